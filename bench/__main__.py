@@ -57,7 +57,9 @@ def main() -> int:
         module = importlib.import_module(f"bench.{module_name}")
         name = module_name.replace("_", "-")
         aliases = [] if name == module.NAME else [module.NAME]
-        command = commands.add_parser(name, aliases=aliases, help=module.ABOUT, description=module.__doc__)
+        command = commands.add_parser(
+            name, aliases=aliases, help=module.ABOUT, description=module.__doc__
+        )
         command.set_defaults(module=module)
         _common(command)
         module.arguments(command)
@@ -69,18 +71,33 @@ def main() -> int:
 
 
 def _common(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--runs", type=int, default=5, help="runs of each case; the table shows the median (default 5)")
-    parser.add_argument("--payload", type=int, default=1024, help="bytes of a job's payload (default 1024)")
     parser.add_argument(
-        "--folder", dest="directory", type=Path, help="directory for databases (default: a temporary one)"
+        "--runs",
+        type=int,
+        default=5,
+        help="runs of each case; the table shows the median (default 5)",
     )
-    parser.add_argument("--json", type=Path, default=None, metavar="FILE", help="write every run to FILE")
+    parser.add_argument(
+        "--payload", type=int, default=1024, help="bytes of a job's payload (default 1024)"
+    )
+    parser.add_argument(
+        "--folder",
+        dest="directory",
+        type=Path,
+        help="directory for databases (default: a temporary one)",
+    )
+    parser.add_argument(
+        "--json", type=Path, default=None, metavar="FILE", help="write every run to FILE"
+    )
 
 
 def _measure(module: ModuleType, options: argparse.Namespace) -> int:
     facts = machine.describe(options.directory or Path(tempfile.gettempdir()))
     if facts["file system"] in ("tmpfs", "ramfs"):
-        print("warning: flushes are free on an in-memory file system; select a disk with --folder", file=sys.stderr)
+        print(
+            "warning: flushes are free on an in-memory file system; select a disk with --folder",
+            file=sys.stderr,
+        )
     result = module.run(options)
     results = result if isinstance(result, list) else [result]
     print(*map(report.table, results), sep="\n\n")

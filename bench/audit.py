@@ -41,7 +41,9 @@ class AuditLog:
         self._writes.clear()
 
     def requests(self) -> Counter[str]:
-        """Read new entries, and return the number of each kind of request, such as "get pods/log"."""
+        """Read new entries, and return the number of each kind of request, such as "get
+        pods/log".
+        """
         self.read()
         return self._requests.copy()
 
@@ -54,7 +56,9 @@ class AuditLog:
         if event["user"]["username"] != self._account:
             return False
         target = event.get("objectRef", {"resource": "discovery"})
-        self._requests[f"{event['verb']} {target['resource']}/{target.get('subresource', '')}".rstrip("/")] += 1
+        self._requests[
+            f"{event['verb']} {target['resource']}/{target.get('subresource', '')}".rstrip("/")
+        ] += 1
         if is_write := event["verb"] in _WRITES:
             self._writes[target["resource"]][target.get("name", "")] += 1
         return is_write

@@ -1,4 +1,6 @@
-"""Measures whether the database cost of starting and completing a job depends on the number of waiting jobs."""
+"""Measures whether the database cost of starting and completing a job depends on the number of
+waiting jobs.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +28,15 @@ _COLUMNS = [
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--backlogs", type=int, nargs="+", default=[1_000, 1_000_000], help="jobs waiting")
     parser.add_argument(
-        "--groups", type=int, nargs="+", default=[0], help="groups that hold the jobs; at least --batch"
+        "--backlogs", type=int, nargs="+", default=[1_000, 1_000_000], help="jobs waiting"
+    )
+    parser.add_argument(
+        "--groups",
+        type=int,
+        nargs="+",
+        default=[0],
+        help="groups that hold the jobs; at least --batch",
     )
     parser.add_argument("--batch", type=int, default=50, help="jobs per transaction (default 50)")
     parser.add_argument("--rounds", type=int, default=60, help="transactions measured (default 60)")
@@ -37,20 +45,32 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> report.Result:
     with ExitStack() as stack:
-        backlogs = [_Backlog(stack, options, *size) for size in product(options.backlogs, options.groups)]
+        backlogs = [
+            _Backlog(stack, options, *size) for size in product(options.backlogs, options.groups)
+        ]
         for _ in range(options.runs):
-            # Alternate after every transaction, so that changes in the machine's speed affect all cases equally.
-            rounds = [[_round(one.store, options, one.groups) for one in backlogs] for _ in range(options.rounds)]
-            costs = [statistics.median(times) / options.batch for times in zip(*rounds, strict=True)]
+            # Alternate after every transaction, so that changes in the machine's speed affect all
+            # cases equally.
+            rounds = [
+                [_round(one.store, options, one.groups) for one in backlogs]
+                for _ in range(options.rounds)
+            ]
+            costs = [
+                statistics.median(times) / options.batch for times in zip(*rounds, strict=True)
+            ]
             for backlog, us in zip(backlogs, costs, strict=True):
                 backlog.case.runs.append(backlog.figures | {"us": us, "ratio": us / costs[0]})
-    return report.Result(NAME, "Cost against the backlog", _COLUMNS, [backlog.case for backlog in backlogs])
+    return report.Result(
+        NAME, "Cost against the backlog", _COLUMNS, [backlog.case for backlog in backlogs]
+    )
 
 
 class _Backlog:
     """A store that is filled with waiting jobs."""
 
-    def __init__(self, stack: ExitStack, options: argparse.Namespace, jobs: int, groups: int) -> None:
+    def __init__(
+        self, stack: ExitStack, options: argparse.Namespace, jobs: int, groups: int
+    ) -> None:
         directory = stack.enter_context(harness.temporary_directory(options.directory))
         self.store = stack.enter_context(storage.fresh_store(directory))
         self.groups = groups
@@ -60,7 +80,8 @@ class _Backlog:
         self.figures = {
             "fill_s": time.perf_counter() - begun,
             "steps": _steps(self.store, options) / options.batch,
-            "file_mib": sum(path.stat().st_size for path in (directory / "data").rglob("*.db")) / 2**20,
+            "file_mib": sum(path.stat().st_size for path in (directory / "data").rglob("*.db"))
+            / 2**20,
         }
 
 

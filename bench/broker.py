@@ -14,7 +14,9 @@ from tests.support.broker_process import BrokerProcess
 
 
 def add_baseline_argument(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--baseline", metavar="PYTHON", help="an interpreter with AnvilMQ 0.3 or newer installed")
+    parser.add_argument(
+        "--baseline", metavar="PYTHON", help="an interpreter with AnvilMQ 0.3 or newer installed"
+    )
 
 
 def resident_mib(pid: int) -> float:
@@ -23,7 +25,9 @@ def resident_mib(pid: int) -> float:
 
 
 class Server(ABC):
-    """A system under test. `client_command` starts a client that follows the protocol of bench.client."""
+    """A system under test. `client_command` starts a client that follows the protocol of
+    bench.client.
+    """
 
     url: str
     client_command: tuple[str, ...] = (sys.executable, "-m", "bench.client")
@@ -62,7 +66,12 @@ class Broker(BrokerProcess, Server):
     """
 
     def __init__(
-        self, directory: Path, *, gateways: int = 1, durability: str = "full", python: str = sys.executable
+        self,
+        directory: Path,
+        *,
+        gateways: int = 1,
+        durability: str = "full",
+        python: str = sys.executable,
     ) -> None:
         super().__init__(directory, gateways=gateways, settings={"ANVILMQ_DURABILITY": durability})
         self.python, self.client_command = python, (python, *self.client_command[1:])
@@ -75,7 +84,11 @@ class Broker(BrokerProcess, Server):
     def completed(self, queue: str) -> int:
         wanted = ("anvilmq_jobs_finished_total{", f'queue="{queue}"', 'state="completed"')
         lines = self.get("/metrics").splitlines()
-        return sum(int(float(line.rsplit(" ", 1)[1])) for line in lines if all(part in line for part in wanted))
+        return sum(
+            int(float(line.rsplit(" ", 1)[1]))
+            for line in lines
+            if all(part in line for part in wanted)
+        )
 
     def counted(self, start: str) -> int:
         """Sum the broker's Prometheus samples whose lines start with the prefix."""

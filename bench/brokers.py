@@ -1,6 +1,8 @@
-"""Measures the combined throughput of several brokers that use separate schemas of one PostgreSQL server.
+"""Measures the combined throughput of several brokers that use separate schemas of one PostgreSQL
+server.
 
-Each broker has one producer and one worker. The total number of jobs, adds in flight and slots is the same in every case.
+Each broker has one producer and one worker. The total number of jobs, adds in flight and slots is
+the same in every case.
 """
 
 from __future__ import annotations
@@ -31,8 +33,16 @@ _COLUMNS = [
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.set_defaults(runs=3)
-    parser.add_argument("--brokers", nargs="+", type=int, default=[1, 2, 4], help="counts to compare (default 1 2 4)")
-    parser.add_argument("--jobs", type=int, default=20_000, help="total jobs per run (default 20000)")
+    parser.add_argument(
+        "--brokers",
+        nargs="+",
+        type=int,
+        default=[1, 2, 4],
+        help="counts to compare (default 1 2 4)",
+    )
+    parser.add_argument(
+        "--jobs", type=int, default=20_000, help="total jobs per run (default 20000)"
+    )
     slow_disk.add_argument(parser)
 
 
@@ -44,7 +54,8 @@ def run(options: argparse.Namespace) -> report.Result:
                 case.runs.append(_measure(count, options))
     first, *others = cases
     ratios = [
-        f"jobs/s, {case.name} ÷ {first.name}: {report.summarize(case.ratios(first, 'rate'), 2)}" for case in others
+        f"jobs/s, {case.name} ÷ {first.name}: {report.summarize(case.ratios(first, 'rate'), 2)}"
+        for case in others
     ]
     title = "Brokers on one PostgreSQL server" + f", {slow_disk.TITLE}" * options.slow_disk
     return report.Result(NAME, title, _COLUMNS, cases, ratios)
@@ -63,7 +74,10 @@ def _measure(count: int, options: argparse.Namespace) -> dict[str, float]:
     )
     all_ready = threading.Barrier(count, timeout=_START_TIMEOUT_S)
     with ExitStack() as stack:
-        directories = [stack.enter_context(harness.temporary_directory(options.directory)) for _ in range(count)]
+        directories = [
+            stack.enter_context(harness.temporary_directory(options.directory))
+            for _ in range(count)
+        ]
         brokers = [stack.enter_context(broker_on_postgres(directory)) for directory in directories]
         with ThreadPoolExecutor(count) as threads:
             runs = [
@@ -74,8 +88,12 @@ def _measure(count: int, options: argparse.Namespace) -> dict[str, float]:
     jobs, slowest = load.jobs * count, max(outcomes, key=lambda outcome: outcome.seconds)
     return {
         "rate": jobs / slowest.seconds,
-        "p50_ms": report.percentile([wait for outcome in outcomes for wait in outcome.wait_us], 0.5) / 1e3,
-        **{part: sum(outcome.cpu_s[part] for outcome in outcomes) * 1e6 / jobs for part in ("engine", "gateway")},
+        "p50_ms": report.percentile([wait for outcome in outcomes for wait in outcome.wait_us], 0.5)
+        / 1e3,
+        **{
+            part: sum(outcome.cpu_s[part] for outcome in outcomes) * 1e6 / jobs
+            for part in ("engine", "gateway")
+        },
         # Every run samples the whole server, and the slowest run spans the others.
         "postgres": slowest.cpu_s["postgres"] * 1e6 / jobs,
     }

@@ -1,4 +1,5 @@
-"""Measures `anvilmq job retry --queue`, while another client adds a job to a different queue every 100 ms.
+"""Measures `anvilmq job retry --queue`, while another client adds a job to a different queue every
+100 ms.
 
 The broker's CPU time includes serving that client. The CLI's CPU time excludes its startup.
 """
@@ -37,7 +38,9 @@ _COLUMNS = [
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--jobs", type=int, default=100_000, help="jobs to retry (default 100,000)")
     add_baseline_argument(parser)
-    parser.add_argument("--baseline-jobs", type=int, default=4_000, help="jobs for the baseline (default 4,000)")
+    parser.add_argument(
+        "--baseline-jobs", type=int, default=4_000, help="jobs for the baseline (default 4,000)"
+    )
     parser.set_defaults(runs=1)
 
 
@@ -90,7 +93,10 @@ async def _add_failed_jobs(admin: Admin, jobs: int, payload: int) -> None:
         while deliveries := (await admin.claim_jobs(claim)).deliveries:
             failures = [
                 Settlement(
-                    job_id=job.job_id, lease_token=job.lease_token, outcome="SETTLE_OUTCOME_FAIL", non_retryable=True
+                    job_id=job.job_id,
+                    lease_token=job.lease_token,
+                    outcome="SETTLE_OUTCOME_FAIL",
+                    non_retryable=True,
                 )
                 for job in deliveries
             ]

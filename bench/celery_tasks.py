@@ -1,7 +1,8 @@
-"""Runs one Celery app on AnvilMQ, Redis and RabbitMQ, in alternating turns on a fast disk and a slow one.
+"""Runs one Celery app on AnvilMQ, Redis and RabbitMQ, in alternating turns on a fast disk and a
+slow one.
 
-Each turn times `delay` while it builds a backlog of empty, 10 ms and 100 ms tasks. It then starts a prefork worker, and
-times each kind of task from the first to the last. The tasks store no result.
+Each turn times `delay` while it builds a backlog of empty, 10 ms and 100 ms tasks. It then starts a
+prefork worker, and times each kind of task from the first to the last. The tasks store no result.
 """
 
 from __future__ import annotations
@@ -31,7 +32,11 @@ _COLUMNS = [
     report.Column("delay", "Median `delay` in ms", 1),
 ]
 _OURS = {"python": "AnvilMQ", "acks-late": "With `acks_late`"}
-_PEERS = {"celery-always": "Redis, always", "celery-default": "Redis, no log", "rabbitmq": "RabbitMQ"}
+_PEERS = {
+    "celery-always": "Redis, always",
+    "celery-default": "Redis, no log",
+    "rabbitmq": "RabbitMQ",
+}
 _TIMEOUT_S = 600
 _APP = """
 import json, os, sys, time
@@ -71,7 +76,11 @@ def run(options: argparse.Namespace) -> list[report.Result]:
         with slow_disk.simulated(is_slow):
             cases = _compare(options)
         notes = report.baseline_ratios(cases["python"], cases.get("baseline"), _COLUMNS)
-        results.append(report.Result(NAME, f"Celery tasks, {disk.lower()}", _COLUMNS, list(cases.values()), notes))
+        results.append(
+            report.Result(
+                NAME, f"Celery tasks, {disk.lower()}", _COLUMNS, list(cases.values()), notes
+            )
+        )
         lines += ["", *_table(disk, cases)]
     if options.publish:
         publish.replace_section(publish.PAGE, NAME, lines)
@@ -99,31 +108,46 @@ def _start(stack: ExitStack, system: str, options: argparse.Namespace) -> str:
     return f"anvilmq://{stack.enter_context(Broker(directory, python=python)).url}"
 
 
-def _measure(system: str, url: str, directory: Path, options: argparse.Namespace) -> dict[str, float]:
+def _measure(
+    system: str, url: str, directory: Path, options: argparse.Namespace
+) -> dict[str, float]:
     command = [sys.executable, "-m", "celery", "-A", "shop", "worker", "--without-mingle"]
     if system == "baseline":
         # Version 0.3 supports only this command.
         command = [options.baseline, "-m", "anvilmq.cli", "worker", "celery", "-A", "shop"]
     command.append(f"--concurrency={options.concurrency}")
     (directory / "shop.py").write_text(_APP)
-    variables = {"SHOP_BROKER": url, "SHOP_SYSTEM": system, "PYTHONPATH": str(install.redis_library("celery"))}
+    variables = {
+        "SHOP_BROKER": url,
+        "SHOP_SYSTEM": system,
+        "PYTHONPATH": str(install.redis_library("celery")),
+    }
     tasks = [ms for ms, count in _TASKS.items() for _ in range(count)]
     producer = [command[0], "shop.py", json.dumps(tasks), str(options.payload)]
-    durations = json.loads(subprocess.check_output(producer, cwd=directory, env=os.environ | variables))
+    durations = json.loads(
+        subprocess.check_output(producer, cwd=directory, env=os.environ | variables)
+    )
 
     journal = directory / "journal"
     with (directory / "worker.log").open("w") as log:
-        worker = subprocess.Popen(command, cwd=directory, env=os.environ | variables, stdout=log, stderr=log)
+        worker = subprocess.Popen(
+            command, cwd=directory, env=os.environ | variables, stdout=log, stderr=log
+        )
     try:
         deadline = time.monotonic() + _TIMEOUT_S
         while journal.read_bytes().count(b"\n") < len(tasks):
             if worker.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"the worker did not finish:\n{(directory / 'worker.log').read_text()}")
+                raise RuntimeError(
+                    f"the worker did not finish:\n{(directory / 'worker.log').read_text()}"
+                )
             time.sleep(0.1)
     finally:
         worker.terminate()
         worker.wait()
-    ends = sorted((int(number), float(end)) for number, end in map(str.split, journal.read_text().splitlines()))
+    ends = sorted(
+        (int(number), float(end))
+        for number, end in map(str.split, journal.read_text().splitlines())
+    )
     if [number for number, _ in ends] != list(range(len(tasks))):
         raise RuntimeError(f"a task was lost or ran twice on {system}")
     figures = {"delay": statistics.median(durations)}
@@ -138,6 +162,9 @@ def _table(disk: str, cases: dict[str, report.Case]) -> Iterator[str]:
     yield "|---|--:|--:|--:|--:|"
     for column in _COLUMNS:
         for system in ("python",) if column.key == "delay" else _OURS:
-            ours, title = cases[system], column.title + " with `acks_late`" * (system == "acks-late")
+            ours, title = (
+                cases[system],
+                column.title + " with `acks_late`" * (system == "acks-late"),
+            )
             ratios = (report.summarize(ours.ratios(cases[peer], column.key), 2) for peer in _PEERS)
             yield f"| {title} | {ours.median(column)} | {' | '.join(ratios)} |"

@@ -1,6 +1,8 @@
-"""Measures the memory of a Celery worker with a large app on Redis and on AnvilMQ, and the commits of idle workers.
+"""Measures the memory of a Celery worker with a large app on Redis and on AnvilMQ, and the commits
+of idle workers.
 
-Memory is the proportional set size of the worker and its four processes, after tasks that each send another task.
+Memory is the proportional set size of the worker and its four processes, after tasks that each send
+another task.
 """
 
 from __future__ import annotations
@@ -73,11 +75,15 @@ def run(options: argparse.Namespace) -> report.Result:
                 systems.SYSTEMS[name].start(directory) as server,
             ):
                 (directory / "shop.py").write_text(_APP)
-                runs.setdefault(title, []).append(_large_app(f"{title.lower()}://{server.url}", directory))
+                runs.setdefault(title, []).append(
+                    _large_app(f"{title.lower()}://{server.url}", directory)
+                )
                 if isinstance(server, Broker) and options.idle_workers:
                     for case, rate in _idle(server, directory, options.idle_workers):
                         runs.setdefault(case, []).append({"commits": rate})
-    return report.Result(NAME, "Celery workers", _COLUMNS, [report.Case(*item) for item in runs.items()])
+    return report.Result(
+        NAME, "Celery workers", _COLUMNS, [report.Case(*item) for item in runs.items()]
+    )
 
 
 def _large_app(url: str, directory: Path) -> dict[str, float]:
@@ -104,10 +110,14 @@ def _idle(broker: Broker, directory: Path, count: int) -> Iterator[tuple[str, fl
     (directory / "journal").unlink()
     with contextlib.ExitStack() as stack:
         for number in range(count):
-            stack.enter_context(_celery(url, directory, f"worker -P solo -l info -n idle-{number}@bench"))
+            stack.enter_context(
+                _celery(url, directory, f"worker -P solo -l info -n idle-{number}@bench")
+            )
             _wait(lambda: _count(directory, "ready") > number)  # noqa: B023
         yield f"{count} idle workers", commits_per_second()
-        stack.enter_context(_celery(url, directory, f"flower --address=127.0.0.1 --port={free_ports(1)[0]}"))
+        stack.enter_context(
+            _celery(url, directory, f"flower --address=127.0.0.1 --port={free_ports(1)[0]}")
+        )
         _wait(lambda: (directory / "celery.log").read_text().count("enabled by remote") >= count)
         yield f"{count} idle workers and Flower", commits_per_second()
 
@@ -115,13 +125,23 @@ def _idle(broker: Broker, directory: Path, count: int) -> Iterator[tuple[str, fl
 @contextlib.contextmanager
 def _celery(url: str, directory: Path, flags: str, tasks: int = 0) -> Iterator[int]:
     is_flower = flags.startswith("flower")
-    packages = install.python_packages("flower", "flower==2.2.0") if is_flower else install.redis_library("celery")
-    environment = os.environ | {"SHOP_BROKER": url, "SHOP_TASKS": str(tasks), "PYTHONPATH": str(packages)}
+    packages = (
+        install.python_packages("flower", "flower==2.2.0")
+        if is_flower
+        else install.redis_library("celery")
+    )
+    environment = os.environ | {
+        "SHOP_BROKER": url,
+        "SHOP_TASKS": str(tasks),
+        "PYTHONPATH": str(packages),
+    }
     command = [sys.executable, "-m", "celery", "-A", "shop", *flags.split()]
     (directory / "journal").touch()
     with (
         (directory / "celery.log").open("a") as log,
-        subprocess.Popen(command, cwd=directory, env=environment, stdout=log, stderr=log, process_group=0) as process,
+        subprocess.Popen(
+            command, cwd=directory, env=environment, stdout=log, stderr=log, process_group=0
+        ) as process,
     ):
         try:
             yield process.pid

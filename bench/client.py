@@ -1,7 +1,7 @@
 """A benchmark producer or worker process: `python -m bench.client ROLE CONFIG`.
 
-The harness sends `go` and `stop` on standard input. The client prints `ready`, and later its results as JSON.
-Timestamps use CLOCK_MONOTONIC, which all processes on a machine share.
+The harness sends `go` and `stop` on standard input. The client prints `ready`, and later its
+results as JSON. Timestamps use CLOCK_MONOTONIC, which all processes on a machine share.
 """
 
 from __future__ import annotations
@@ -23,14 +23,25 @@ import msgspec
 from msgspec.structs import replace
 
 from anvilmq import Anvil, Job, Spec
-from bench.messages import MAX_ATTEMPTS, QUEUE, WARM_UP, Produced, ProducerConfig, Worked, WorkerConfig, trace_headers
+from bench.messages import (
+    MAX_ATTEMPTS,
+    QUEUE,
+    WARM_UP,
+    Produced,
+    ProducerConfig,
+    Worked,
+    WorkerConfig,
+    trace_headers,
+)
 
 T = TypeVar("T")
 _WARM_UP_INFLIGHT = 8
 
 
 class Item(msgspec.Struct):
-    """A job payload, with the time at which it was due to be added and padding to the requested size."""
+    """A job payload, with the time at which it was due to be added and padding to the requested
+    size.
+    """
 
     producer: int
     n: int
@@ -64,7 +75,9 @@ class _Handled:
             self.tally[self.offset : self.offset + 8] = self.count.to_bytes(8, sys.byteorder)
 
     def results(self, cpu_seconds: float) -> Worked:
-        return Worked(self.keys.tolist(), self.wait_us.tolist(), self.started_ns.tolist(), cpu_seconds)
+        return Worked(
+            self.keys.tolist(), self.wait_us.tolist(), self.started_ns.tolist(), cpu_seconds
+        )
 
 
 handled = _Handled()
@@ -82,16 +95,20 @@ def _spec(payload: Item) -> Spec[None]:
 
 
 def tree(nodes: list[Spec[None]]) -> Spec[None]:
-    """Build a flow with one root and three inner nodes, which share the remaining nodes as leaves."""
+    """Build a flow with one root and three inner nodes, which share the remaining nodes as
+    leaves.
+    """
     root, inner, leaves = nodes[0], nodes[1:4], nodes[4:]
     below = [
-        replace(spec, children={str(n): leaf for n, leaf in enumerate(leaves[offset :: len(inner)])})
+        replace(
+            spec, children={str(n): leaf for n, leaf in enumerate(leaves[offset :: len(inner)])}
+        )
         for offset, spec in enumerate(inner)
     ]
     return replace(root, children={str(n): spec for n, spec in enumerate(below)})
 
 
-# --------------------------------------------------------------------------------------------------- producers
+# ---------------------------------------------------------------------------------------- producers
 
 
 async def produce(config: ProducerConfig) -> None:
@@ -116,12 +133,18 @@ class Producer:
         """Warm up, wait for the harness, add the jobs and report."""
         numbers = range(WARM_UP, WARM_UP + self._config.warm_up)
         for first in range(0, len(numbers), _WARM_UP_INFLIGHT):
-            await asyncio.gather(*(self.add(self.item(n, 0)) for n in numbers[first : first + _WARM_UP_INFLIGHT]))
+            await asyncio.gather(
+                *(self.add(self.item(n, 0)) for n in numbers[first : first + _WARM_UP_INFLIGHT])
+            )
         send("ready")
         await in_daemon_thread(input)
         cpu, began = cpu_s(), time.monotonic_ns()
         await self.run()
-        send(Produced(len(self.ack_us), began, time.monotonic_ns(), cpu_s() - cpu, self.ack_us.tolist()))
+        send(
+            Produced(
+                len(self.ack_us), began, time.monotonic_ns(), cpu_s() - cpu, self.ack_us.tolist()
+            )
+        )
 
     def produce_blocking(self, add: Callable[[Item], object]) -> None:
         """Do the same as `produce` with a blocking function, which has one add in flight."""
@@ -134,7 +157,11 @@ class Producer:
             payload = self.item(n, time.monotonic_ns())
             add(payload)
             self.ack_us.append((time.monotonic_ns() - payload.due_ns) // 1_000)
-        send(Produced(len(self.ack_us), began, time.monotonic_ns(), cpu_s() - cpu, self.ack_us.tolist()))
+        send(
+            Produced(
+                len(self.ack_us), began, time.monotonic_ns(), cpu_s() - cpu, self.ack_us.tolist()
+            )
+        )
 
     async def run(self) -> None:
         await {
@@ -151,14 +178,19 @@ class Producer:
     async def _run_grouped(self) -> None:
         index, groups = self._config.index, self._config.groups
         await self._saturate(
-            1, lambda items: item.add(items[0], group_id=f"{index}-{items[0].n % groups}", headers=trace_headers())
+            1,
+            lambda items: item.add(
+                items[0], group_id=f"{index}-{items[0].n % groups}", headers=trace_headers()
+            ),
         )
 
     async def _run_bulk(self) -> None:
         await self._saturate(self._config.batch, lambda items: app.add_bulk(map(_spec, items)))
 
     async def _run_flow(self) -> None:
-        await self._saturate(self._config.batch, lambda items: app.add_flow(tree([*map(_spec, items)])))
+        await self._saturate(
+            self._config.batch, lambda items: app.add_flow(tree([*map(_spec, items)]))
+        )
 
     async def _saturate(self, size: int, add: Callable[[list[Item]], Awaitable[object]]) -> None:
         """Add all jobs, `size` per call, with `inflight` concurrent calls."""
@@ -167,7 +199,12 @@ class Producer:
         async def add_sequentially() -> None:
             for first in firsts:
                 due_ns = time.monotonic_ns()
-                await add([self.item(n, due_ns) for n in range(first, min(first + size, self._config.jobs))])
+                await add(
+                    [
+                        self.item(n, due_ns)
+                        for n in range(first, min(first + size, self._config.jobs))
+                    ]
+                )
                 taken = (time.monotonic_ns() - due_ns) // 1_000
                 self.ack_us.extend([taken] * min(size, self._config.jobs - first))
 
@@ -190,19 +227,24 @@ class Producer:
                 group.create_task(self._add_when_due(n, due_ns))
 
 
-# ----------------------------------------------------------------------------------------------------- workers
+# ------------------------------------------------------------------------------------------ workers
 
 
 async def work(config: WorkerConfig) -> None:
     handled.handler_s = config.handler_ms / 1000
     with open_tally(config):
-        async with app, app.worker(queues=[QUEUE], concurrency=config.concurrency, prefetch=config.prefetch):
+        async with (
+            app,
+            app.worker(queues=[QUEUE], concurrency=config.concurrency, prefetch=config.prefetch),
+        ):
             cpu = await in_daemon_thread(time_worker)
         send(handled.results(cpu))
 
 
 def time_worker() -> float:
-    """Report that the worker is ready, and return the CPU seconds that it uses between `go` and `stop`."""
+    """Report that the worker is ready, and return the CPU seconds that it uses between `go` and
+    `stop`.
+    """
     send("ready")
     input()
     cpu = cpu_s()
@@ -218,11 +260,13 @@ def open_tally(config: WorkerConfig) -> Iterator[None]:
         handled.tally = None
 
 
-# ------------------------------------------------------------------------------------------------------ harness
+# ------------------------------------------------------------------------------------------ harness
 
 
 def in_daemon_thread(function: Callable[[], T]) -> Awaitable[T]:
-    """Call a function that waits for the harness. `asyncio.to_thread` would keep a client that has failed alive."""
+    """Call a function that waits for the harness. `asyncio.to_thread` would keep a client that has
+    failed alive.
+    """
     future: futures.Future[T] = futures.Future()
 
     def run() -> None:
@@ -250,7 +294,9 @@ def main() -> None:
     if role == "worker":
         asyncio.run(work(msgspec.json.decode(config, type=WorkerConfig)))
     elif (producer := msgspec.json.decode(config, type=ProducerConfig)).mode == "blocking":
-        Producer(producer).produce_blocking(lambda payload: item.add_sync(payload, headers=trace_headers()))
+        Producer(producer).produce_blocking(
+            lambda payload: item.add_sync(payload, headers=trace_headers())
+        )
     else:
         asyncio.run(produce(producer))
 

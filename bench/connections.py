@@ -1,7 +1,8 @@
-"""Connects many idle workers to a default broker, each on its own connection, and measures the broker's memory.
+"""Connects many idle workers to a default broker, each on its own connection, and measures the
+broker's memory.
 
-The workers speak the Work protocol directly, because one SDK client per worker would not fit in a single process.
-Afterwards, every worker must receive and complete one job.
+The workers speak the Work protocol directly, because one SDK client per worker would not fit in a
+single process. Afterwards, every worker must receive and complete one job.
 """
 
 from __future__ import annotations
@@ -41,7 +42,9 @@ _CONNECTING = 50
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--workers", type=int, default=5_000)
-    parser.add_argument("--seconds", type=float, default=30, help="how long the workers stay idle (default 30)")
+    parser.add_argument(
+        "--seconds", type=float, default=30, help="how long the workers stay idle (default 30)"
+    )
     parser.add_argument("--tls", action="store_true", help="connect with TLS")
     parser.set_defaults(runs=1)
 
@@ -56,14 +59,22 @@ def run(options: argparse.Namespace) -> report.Result:
             if pem:
                 pem.write_bytes(contents := b"".join(self_signed("broker", "localhost")))
                 credentials = grpc.ssl_channel_credentials(contents)
-                broker.settings |= {"ANVILMQ_TLS_CERT_FILE": str(pem), "ANVILMQ_TLS_KEY_FILE": str(pem)}
+                broker.settings |= {
+                    "ANVILMQ_TLS_CERT_FILE": str(pem),
+                    "ANVILMQ_TLS_KEY_FILE": str(pem),
+                }
             with broker:
                 runs.append(asyncio.run(_measure(options, broker, pem, credentials)))
-    return report.Result(NAME, "Idle workers", _COLUMNS, [report.Case(f"{options.workers} workers", runs)])
+    return report.Result(
+        NAME, "Idle workers", _COLUMNS, [report.Case(f"{options.workers} workers", runs)]
+    )
 
 
 async def _measure(
-    options: argparse.Namespace, broker: Broker, pem: Path | None, credentials: grpc.ChannelCredentials | None
+    options: argparse.Namespace,
+    broker: Broker,
+    pem: Path | None,
+    credentials: grpc.ChannelCredentials | None,
 ) -> dict[str, float]:
     address = broker.url.replace("127.0.0.1", "localhost") if pem else broker.url
     connecting = asyncio.Semaphore(_CONNECTING)
@@ -75,7 +86,11 @@ async def _measure(
                 if credentials
                 else grpc.aio.insecure_channel(address, _OWN_CONNECTION)
             )
-            workers.create_task(_work(await stack.enter_async_context(channel), f"worker-{number}", connecting, opened))
+            workers.create_task(
+                _work(
+                    await stack.enter_async_context(channel), f"worker-{number}", connecting, opened
+                )
+            )
         await opened.wait()
         cpu_s = sum(broker.cpu_s().values())
         await asyncio.sleep(options.seconds)
@@ -83,7 +98,9 @@ async def _measure(
         core = (sum(broker.cpu_s().values()) - cpu_s) / options.seconds * 100
         began = time.monotonic()
         async with Anvil(f"anvilmqs://{address}", ca_file=pem) if pem else Anvil(address) as app:
-            await asyncio.gather(*(app.ref(_QUEUE, "noop").add(None) for _ in range(options.workers)))
+            await asyncio.gather(
+                *(app.ref(_QUEUE, "noop").add(None) for _ in range(options.workers))
+            )
     assert broker.completed(_QUEUE) == options.workers
     return {
         "gateway_mib": rss["gateway"],
@@ -93,13 +110,17 @@ async def _measure(
     }
 
 
-async def _work(channel: grpc.aio.Channel, name: str, connecting: asyncio.Semaphore, opened: asyncio.Barrier) -> None:
+async def _work(
+    channel: grpc.aio.Channel, name: str, connecting: asyncio.Semaphore, opened: asyncio.Barrier
+) -> None:
     """Stay connected until one job has arrived and its completion is acknowledged."""
     outgoing = asyncio.Queue[pb.WorkRequest]()
 
     async def requests() -> AsyncIterator[pb.WorkRequest]:
         pool = pb.Pool(id=1, queues=[_QUEUE], concurrency=1)
-        yield pb.WorkRequest(open=pb.WorkRequest.Open(worker=pb.WorkerIdentity(worker_id=name), pools=[pool]))
+        yield pb.WorkRequest(
+            open=pb.WorkRequest.Open(worker=pb.WorkerIdentity(worker_id=name), pools=[pool])
+        )
         yield pb.WorkRequest(credits=[pb.Credit(pool=1, jobs=1)])
         while True:
             try:
@@ -108,7 +129,9 @@ async def _work(channel: grpc.aio.Channel, name: str, connecting: asyncio.Semaph
                 yield pb.WorkRequest(ping=pb.WorkRequest.Ping(at_ms=1))
 
     work = channel.stream_stream(
-        "/anvilmq.v1.WorkerService/Work", pb.WorkRequest.SerializeToString, pb.WorkResponse.FromString
+        "/anvilmq.v1.WorkerService/Work",
+        pb.WorkRequest.SerializeToString,
+        pb.WorkResponse.FromString,
     )
     async with connecting:
         call: Any = work(requests())
@@ -116,6 +139,8 @@ async def _work(channel: grpc.aio.Channel, name: str, connecting: asyncio.Semaph
     await opened.wait()
     while not (response := await call.read()).settled:
         for job in response.deliveries:
-            done = pb.Settlement(job_id=job.job_id, lease_token=job.lease_token, outcome=pb.SETTLE_OUTCOME_COMPLETE)
+            done = pb.Settlement(
+                job_id=job.job_id, lease_token=job.lease_token, outcome=pb.SETTLE_OUTCOME_COMPLETE
+            )
             outgoing.put_nowait(pb.WorkRequest(settle=pb.SettleJobsRequest(settlements=[done])))
     call.cancel()

@@ -1,7 +1,9 @@
-"""Measures each dashboard page with a small and a large backlog, and the peak memory of the dashboard process.
+"""Measures each dashboard page with a small and a large backlog, and the peak memory of the
+dashboard process.
 
-Both brokers hold the same sample data, which has about 1,100 jobs, most of them in one flow. The backlog is added
-after it, so failed jobs and flows are the oldest rows. Requests alternate between the two dashboards.
+Both brokers hold the same sample data, which has about 1,100 jobs, most of them in one flow. The
+backlog is added after it, so failed jobs and flows are the oldest rows. Requests alternate between
+the two dashboards.
 """
 
 from __future__ import annotations
@@ -46,11 +48,16 @@ class _Dashboard(NamedTuple):
         return (time.perf_counter() - started) * 1_000
 
     def peak_mib(self) -> float:
-        return int(Path(f"/proc/{self.pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / 1_024
+        return (
+            int(Path(f"/proc/{self.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
+            / 1_024
+        )
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--backlogs", type=int, nargs=2, default=[1_000, 1_000_000], help="jobs waiting")
+    parser.add_argument(
+        "--backlogs", type=int, nargs=2, default=[1_000, 1_000_000], help="jobs waiting"
+    )
     parser.set_defaults(runs=21, payload=100)
 
 
@@ -61,7 +68,11 @@ def run(options: argparse.Namespace) -> report.Result:
         for page in small.paths:
             samples = [(small.load_ms(page), large.load_ms(page)) for _ in range(options.runs)]
             small_ms, large_ms = (statistics.median(times) for times in zip(*samples, strict=True))
-            cases.append(report.Case(page, [{"small": small_ms, "large": large_ms, "ratio": large_ms / small_ms}]))
+            cases.append(
+                report.Case(
+                    page, [{"small": small_ms, "large": large_ms, "ratio": large_ms / small_ms}]
+                )
+            )
         memory = f"Peak memory of the dashboard process: {small.peak_mib():.0f} MiB and {large.peak_mib():.0f} MiB."
     columns = [
         report.Column("small", f"ms at {few:,}", 1),
@@ -75,7 +86,16 @@ def run(options: argparse.Namespace) -> report.Result:
 def _start(options: argparse.Namespace, backlog: int) -> Iterator[_Dashboard]:
     with harness.temporary_directory(options.directory) as directory, Broker(directory) as broker:
         paths = asyncio.run(_fill(broker.url, backlog, b"x" * options.payload))
-        command = [sys.executable, "-m", "anvilmq.cli", "dashboard", "--quiet", "--port=0", "--url", broker.url]
+        command = [
+            sys.executable,
+            "-m",
+            "anvilmq.cli",
+            "dashboard",
+            "--quiet",
+            "--port=0",
+            "--url",
+            broker.url,
+        ]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
             try:
                 assert process.stdout is not None
@@ -92,6 +112,8 @@ async def _fill(url: str, backlog: int, payload: bytes) -> dict[str, str]:
         paths = await shop.populate()
         for added in range(0, backlog, _BATCH):
             print(f"\rAdding {backlog:,} jobs: {added / backlog:.0%}", end="", file=sys.stderr)
-            last = await shop.add("backlog", count=min(_BATCH, backlog - added), data=payload, policy=None)
+            last = await shop.add(
+                "backlog", count=min(_BATCH, backlog - added), data=payload, policy=None
+            )
         print(f"\rAdding {backlog:,} jobs: 100%", file=sys.stderr)
         return paths | _BACKLOG_PAGES | {"backlog-job": f"/jobs/{last}"}

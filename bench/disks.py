@@ -1,4 +1,6 @@
-"""Compares AnvilMQ with BullMQ and GroupMQ on this machine's disk and on a simulated cloud volume, in alternating turns."""
+"""Compares AnvilMQ with BullMQ and GroupMQ on this machine's disk and on a simulated cloud volume,
+in alternating turns.
+"""
 
 from __future__ import annotations
 
@@ -70,10 +72,14 @@ def run(options: argparse.Namespace) -> list[report.Result]:
                 keys = ("bullmq-layer" if load.drain else "python", f"{peer}-always", peer)
                 overrides = {"jobs": options.jobs or jobs, "turns": True, "slow_disk": is_slow}
                 systems = {key: SYSTEMS[key] for key in keys}
-                results[name, is_slow] = peers.compare(name, systems, argparse.Namespace(**vars(options) | overrides))
+                results[name, is_slow] = peers.compare(
+                    name, systems, argparse.Namespace(**vars(options) | overrides)
+                )
     if options.publish:
         with harness.temporary_directory(options.directory) as directory:
-            facts = machine.describe(directory) | {"flush": f"{machine.flush_us(directory) / 1e3:.1f}"}
+            facts = machine.describe(directory) | {
+                "flush": f"{machine.flush_us(directory) / 1e3:.1f}"
+            }
         publish.replace_section(publish.README, NAME, _readme(results, facts))
         publish.replace_section(publish.PAGE, NAME, _page(results, facts, options.runs))
     return list(results.values())
@@ -99,7 +105,11 @@ def _page(results: _Results, facts: dict[str, str], runs: int) -> Iterator[str]:
         f"{facts['file system']}, where a flush takes {facts['flush']} ms. The other versions are {versions}.",
     )
     for is_slow, disk in slow_disk.DISKS.items():
-        yield from ("", f"| {disk} | AnvilMQ | ÷ Redis, always | ÷ Redis, every second |", "|---|--:|--:|--:|")
+        yield from (
+            "",
+            f"| {disk} | AnvilMQ | ÷ Redis, always | ÷ Redis, every second |",
+            "|---|--:|--:|--:|",
+        )
         for title, name, key in _ROWS:
             ours, *others = results[name, is_slow].cases
             ratios = (report.summarize(ours.ratios(other, key), 2) for other in others)

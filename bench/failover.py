@@ -1,7 +1,8 @@
 """Measures the downtime that clients see when the leader of three replicas on PostgreSQL fails.
 
-A producer and a worker are connected to each surviving replica. The downtime is the longest pause in acknowledged adds
-on either replica, or in deliveries, and includes the SDK's retry delays. Every acknowledged job must run exactly once.
+A producer and a worker are connected to each surviving replica. The downtime is the longest pause
+in acknowledged adds on either replica, or in deliveries, and includes the SDK's retry delays. Every
+acknowledged job must run exactly once.
 """
 
 from __future__ import annotations
@@ -26,7 +27,11 @@ NAME = "failover"
 ABOUT = "crash, freeze and shutdown of the leader on PostgreSQL: downtime and memory per replica"
 
 _Fault = Callable[[Replica], AbstractContextManager[None]]
-_FAULTS: Final[dict[str, _Fault]] = {"kill -9": Replica.killed, "freeze": Replica.frozen, "SIGTERM": Replica.stopped}
+_FAULTS: Final[dict[str, _Fault]] = {
+    "kill -9": Replica.killed,
+    "freeze": Replica.frozen,
+    "SIGTERM": Replica.stopped,
+}
 _COLUMNS = [
     report.Column("add_ms", "adds paused, ms"),
     report.Column("delivery_ms", "deliveries paused, ms"),
@@ -38,7 +43,9 @@ _WARM_S: Final = 0.5
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--producers", type=int, default=4, help="adds in flight per replica (default 4)")
+    parser.add_argument(
+        "--producers", type=int, default=4, help="adds in flight per replica (default 4)"
+    )
 
 
 def run(options: argparse.Namespace) -> report.Result:
@@ -59,11 +66,14 @@ async def _run_cases(options: argparse.Namespace, replicas: list[Replica]) -> li
     cases = [report.Case(name, []) for name in _FAULTS]
     for case in cases * options.runs:
         case.runs.append(await _measure(options, replicas, _FAULTS[case.name]))
-    await wait_for_leader(replicas)  # A replica that has only just been restarted cannot stop cleanly.
+    # A replica that has only just been restarted cannot stop cleanly.
+    await wait_for_leader(replicas)
     return cases
 
 
-async def _measure(options: argparse.Namespace, replicas: list[Replica], fault: _Fault) -> dict[str, float]:
+async def _measure(
+    options: argparse.Namespace, replicas: list[Replica], fault: _Fault
+) -> dict[str, float]:
     leader = await wait_for_leader(replicas)
     survivors = [replica for replica in replicas if replica is not leader]
     deliveries: list[tuple[str, float]] = []
@@ -72,8 +82,12 @@ async def _measure(options: argparse.Namespace, replicas: list[Replica], fault: 
         for client in clients:
             await stack.enter_async_context(client.app)
             await stack.enter_async_context(client.app.worker(queues=[NAME], concurrency=16))
-        producing = asyncio.gather(*(client.produce(options.payload) for client in clients * options.producers))
-        await until(lambda: bool(deliveries) and all(client.added for client in clients), in_thread=True)
+        producing = asyncio.gather(
+            *(client.produce(options.payload) for client in clients * options.producers)
+        )
+        await until(
+            lambda: bool(deliveries) and all(client.added for client in clients), in_thread=True
+        )
         await asyncio.sleep(_WARM_S)
         memory = {"leader_mib": _rss_mib(leader), "standby_mib": max(map(_rss_mib, survivors))}
         with fault(leader):

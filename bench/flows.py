@@ -1,4 +1,6 @@
-"""Compares the throughput of flows with that of ordinary jobs in batches of the same size, in alternating runs."""
+"""Compares the throughput of flows with that of ordinary jobs in batches of the same size, in
+alternating runs.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +16,12 @@ TARGET = 0.7
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--inflight", type=int, default=16, help="calls in flight per producer (default 16)")
-    parser.add_argument("--nodes", type=int, default=20, help="nodes per flow, jobs per batch (default 20)")
+    parser.add_argument(
+        "--inflight", type=int, default=16, help="calls in flight per producer (default 16)"
+    )
+    parser.add_argument(
+        "--nodes", type=int, default=20, help="nodes per flow, jobs per batch (default 20)"
+    )
     single_adds.load_arguments(parser)
 
 
@@ -24,8 +30,12 @@ def run(options: argparse.Namespace) -> report.Result:
     flows: list[dict[str, float]] = []
     runs, options.runs = options.runs, 1
     for _ in range(runs):
-        plain += single_adds.repeat(options, mode="bulk", batch=options.nodes, inflight=options.inflight)
-        flows += single_adds.repeat(options, mode="flow", batch=options.nodes, inflight=options.inflight)
+        plain += single_adds.repeat(
+            options, mode="bulk", batch=options.nodes, inflight=options.inflight
+        )
+        flows += single_adds.repeat(
+            options, mode="flow", batch=options.nodes, inflight=options.inflight
+        )
     for one, other in zip(plain, flows, strict=True):
         one["ratio"], other["ratio"] = 1.0, other["rate"] / one["rate"]
     options.runs = runs
@@ -34,4 +44,6 @@ def run(options: argparse.Namespace) -> report.Result:
         report.Case(f"flows of {options.nodes} nodes", flows),
     ]
     title = f"Flows; target {TARGET} of the plain rate, here {statistics.median(run['ratio'] for run in flows):.2f}"
-    return report.Result(NAME, title, [report.Column("ratio", "ratio", 2), *single_adds.COLUMNS], cases)
+    return report.Result(
+        NAME, title, [report.Column("ratio", "ratio", 2), *single_adds.COLUMNS], cases
+    )

@@ -1,4 +1,6 @@
-"""Measures how the engine's time and memory grow with the width and depth of a graph. Linear growth has a ratio of 1."""
+"""Measures how the engine's time and memory grow with the width and depth of a graph. Linear growth
+has a ratio of 1.
+"""
 
 from __future__ import annotations
 
@@ -65,13 +67,18 @@ _SHAPES: Final[dict[str, tuple[Callable[[Work, int], Flow], int]]] = {
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--factor", type=int, default=10, help="size of the larger graphs (default 10 times)")
+    parser.add_argument(
+        "--factor", type=int, default=10, help="size of the larger graphs (default 10 times)"
+    )
 
 
 def run(options: argparse.Namespace) -> report.Result:
     cases = []
     for title, (build, size) in _SHAPES.items():
-        usual, large = report.Case(f"{size} {title}", []), report.Case(f"{size * options.factor} {title}", [])
+        usual, large = (
+            report.Case(f"{size} {title}", []),
+            report.Case(f"{size * options.factor} {title}", []),
+        )
         for _ in range(options.runs):
             # Both sizes run the same number of nodes.
             small_run = _measure(options, build, size, options.factor)
@@ -92,7 +99,9 @@ def _measure(
             return asyncio.run(_run_flows(broker, build, size, flows))
 
 
-async def _run_flows(broker: Broker, build: Callable[[Work, int], Flow], size: int, flows: int) -> dict[str, float]:
+async def _run_flows(
+    broker: Broker, build: Callable[[Work, int], Flow], size: int, flows: int
+) -> dict[str, float]:
     app = Anvil(broker.url)
 
     @app.job(queue="graphs")
@@ -107,4 +116,7 @@ async def _run_flows(broker: Broker, build: Callable[[Work, int], Flow], size: i
         for _ in range(flows):
             await (await app.add_flow(graph)).result()
         spent_ms = (broker.cpu_s()["engine"] - cpu_s) * 1_000
-    return {"cpu": spent_ms / broker.completed("graphs"), "memory": broker.rss_mib()["engine"] - memory}
+    return {
+        "cpu": spent_ms / broker.completed("graphs"),
+        "memory": broker.rss_mib()["engine"] - memory,
+    }

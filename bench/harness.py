@@ -1,4 +1,6 @@
-"""Runs a broker with producer and worker processes, and checks that each job is delivered exactly once."""
+"""Runs a broker with producer and worker processes, and checks that each job is delivered exactly
+once.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +32,8 @@ _EXIT_TIMEOUT_S = 5.0
 class Load(msgspec.Struct, frozen=True):
     """The configuration of a run. `jobs` is the total, and `concurrency` is per worker.
 
-    `groups` and `warm_up` are per producer. With `drain`, the workers start after all jobs have been added.
+    `groups` and `warm_up` are per producer. With `drain`, the workers start after all jobs have
+    been added.
     """
 
     mode: str
@@ -69,9 +72,10 @@ class Load(msgspec.Struct, frozen=True):
 class Outcome(msgspec.Struct):
     """The measurements of a run.
 
-    `ack_us` and `wait_us` have one entry per job. If jobs are added at a fixed rate, `backlog` holds samples of
-    (elapsed seconds, jobs due, jobs handled). `start_order` has the key of each job, in the order in which the handlers
-    started. `add_seconds` is the time until the last add was acknowledged.
+    `ack_us` and `wait_us` have one entry per job. If jobs are added at a fixed rate, `backlog`
+    holds samples of (elapsed seconds, jobs due, jobs handled). `start_order` has the key of each
+    job, in the order in which the handlers started. `add_seconds` is the time until the last add
+    was acknowledged.
     """
 
     jobs: int
@@ -99,10 +103,14 @@ class Outcome(msgspec.Struct):
 class Fleet:
     """Starts client processes and stops them at the end of the run."""
 
-    def __init__(self, stack: ExitStack, url: str, command: Sequence[str] = Server.client_command) -> None:
+    def __init__(
+        self, stack: ExitStack, url: str, command: Sequence[str] = Server.client_command
+    ) -> None:
         self._command = command
         self._stack = stack
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
+        }
         inherited.pop("PYTHONSAFEPATH", None)
         self._environment = inherited | {"ANVILMQ_URL": url}
 
@@ -151,7 +159,9 @@ def _receive(process: subprocess.Popen[str], timeout_s: float = _TIMEOUT_S) -> s
 
 
 def _exited(process: subprocess.Popen[str]) -> RuntimeError:
-    return RuntimeError(f"{_describe(process)} exited with exit code {process.wait()}; see its error above")
+    return RuntimeError(
+        f"{_describe(process)} exited with exit code {process.wait()}; see its error above"
+    )
 
 
 def _describe(process: subprocess.Popen[str]) -> str:
@@ -167,7 +177,9 @@ def temporary_directory(parent: Path | None) -> Iterator[Path]:
 
 
 def turns(title: str, systems: Sequence[str], runs: int) -> Iterator[str]:
-    """Yield each system once per run. Reversing the order cancels out a steady change in the machine's speed."""
+    """Yield each system once per run. Reversing the order cancels out a steady change in the
+    machine's speed.
+    """
     for number in range(1, runs + 1):
         print(f"{title}: run {number} of {runs}", file=sys.stderr)
         yield from systems if number % 2 else reversed(systems)
@@ -198,17 +210,25 @@ def measure(
         return outcome
 
 
-def measure_server(load: Load, directory: Path, server: Server, on_ready: Callable[[], Any] | None = None) -> Outcome:
-    """Run a load on a server that is already running. `on_ready` is called just before timing starts."""
+def measure_server(
+    load: Load, directory: Path, server: Server, on_ready: Callable[[], Any] | None = None
+) -> Outcome:
+    """Run a load on a server that is already running. `on_ready` is called just before timing
+    starts.
+    """
     with ExitStack() as stack:
-        return _Run(load, directory, server, machine.flush_us(directory), stack).measure(None, on_ready)
+        return _Run(load, directory, server, machine.flush_us(directory), stack).measure(
+            None, on_ready
+        )
 
 
 def fill(load: Load, server: Server) -> None:
     """Add the load's jobs without running them."""
     with ExitStack() as stack:
         fleet = Fleet(stack, server.url, server.client_command)
-        producers = [fleet.start("producer", load.producer(index)) for index in range(load.producers)]
+        producers = [
+            fleet.start("producer", load.producer(index)) for index in range(load.producers)
+        ]
         _await_ready(producers)
         _send(producers, "go")
         results = [_receive(process, _FILL_TIMEOUT_S) for process in producers]
@@ -223,14 +243,18 @@ def _await_ready(processes: Sequence[subprocess.Popen[str]]) -> None:
 
 
 class _Run:
-    def __init__(self, load: Load, directory: Path, broker: Server, flush: float, stack: ExitStack) -> None:
+    def __init__(
+        self, load: Load, directory: Path, broker: Server, flush: float, stack: ExitStack
+    ) -> None:
         self._load, self._broker, self._flush = load, broker, flush
         self._fleet = Fleet(stack, broker.url, broker.client_command)
         self._completed_before = broker.completed(messages.QUEUE) or 0
         self._tally_path = directory / "tally"
         self._tally = stack.enter_context(_counters(self._tally_path, load.workers))
         self._workers = [] if load.drain else self._start_workers()
-        self._producers = [self._fleet.start("producer", load.producer(index)) for index in range(load.producers)]
+        self._producers = [
+            self._fleet.start("producer", load.producer(index)) for index in range(load.producers)
+        ]
         _await_ready([*self._workers, *self._producers])
 
     def _start_workers(self) -> list[subprocess.Popen[str]]:
@@ -239,25 +263,36 @@ class _Run:
             self._fleet.start(
                 "worker",
                 messages.WorkerConfig(
-                    index, tally, load.concurrency, load.keep_completed, load.prefetch, load.handler_ms
+                    index,
+                    tally,
+                    load.concurrency,
+                    load.keep_completed,
+                    load.prefetch,
+                    load.handler_ms,
                 ),
             )
             for index in range(load.workers)
         ]
 
     def _collect_produced(self) -> list[messages.Produced]:
-        return [msgspec.json.decode(_receive(process), type=messages.Produced) for process in self._producers]
+        return [
+            msgspec.json.decode(_receive(process), type=messages.Produced)
+            for process in self._producers
+        ]
 
     def _handled(self) -> int:
         return sum(
-            int.from_bytes(self._tally[index * 8 : index * 8 + 8], sys.byteorder) for index in range(self._load.workers)
+            int.from_bytes(self._tally[index * 8 : index * 8 + 8], sys.byteorder)
+            for index in range(self._load.workers)
         )
 
     def _completed(self) -> int:
         completed = self._broker.completed(messages.QUEUE)
         return self._handled() if completed is None else completed - self._completed_before
 
-    def measure(self, during: Callable[[], Any] | None, on_ready: Callable[[], Any] | None = None) -> Outcome:
+    def measure(
+        self, during: Callable[[], Any] | None, on_ready: Callable[[], Any] | None = None
+    ) -> Outcome:
         warm = self._load.warm_up * self._load.producers
         self._wait(lambda: self._handled() >= warm and self._completed() >= warm, every_s=0.05)
         produced: list[messages.Produced] = []
@@ -283,10 +318,18 @@ class _Run:
         rss = self._broker.rss_mib()["engine"]
         _send(self._workers, "stop")
         produced += self._collect_produced()
-        worked = [msgspec.json.decode(_receive(process), type=messages.Worked) for process in self._workers]
+        worked = [
+            msgspec.json.decode(_receive(process), type=messages.Worked)
+            for process in self._workers
+        ]
         self._check(jobs, produced, worked)
-        cpu |= {"producers": sum(one.cpu_s for one in produced), "workers": sum(one.cpu_s for one in worked)}
-        starts = sorted(start for one in worked for start in zip(one.started_ns, one.keys, strict=True))
+        cpu |= {
+            "producers": sum(one.cpu_s for one in produced),
+            "workers": sum(one.cpu_s for one in worked),
+        }
+        starts = sorted(
+            start for one in worked for start in zip(one.started_ns, one.keys, strict=True)
+        )
         if self._load.drain:
             # A worker starts its first job before it reports that it is ready.
             seconds = (starts[-1][0] - starts[0][0]) / 1e9
@@ -301,12 +344,17 @@ class _Run:
             engine_rss_mib=rss,
             backlog=backlog,
             start_order=[key for _, key in starts],
-            add_seconds=(max(one.ended_ns for one in produced) - min(one.began_ns for one in produced)) / 1e9,
+            add_seconds=(
+                max(one.ended_ns for one in produced) - min(one.began_ns for one in produced)
+            )
+            / 1e9,
             commits=self._broker.commits() - commits,
         )
 
     def _watch(self, began: int, warm: int, jobs: int) -> list[tuple[float, float, int]]:
-        """Wait until all jobs are handled, sampling the backlog if jobs are added at a fixed rate."""
+        """Wait until all jobs are handled, sampling the backlog if jobs are added at a fixed
+        rate.
+        """
         samples: list[tuple[float, float, int]] = []
 
         def done() -> bool:
@@ -320,7 +368,9 @@ class _Run:
         return samples
 
     def _wait(self, done: Callable[[], bool], every_s: float) -> None:
-        """Wait for a condition, and fail if a client exits early or the workers stop making progress."""
+        """Wait for a condition, and fail if a client exits early or the workers stop making
+        progress.
+        """
         moved, last = time.monotonic(), -1
         while not done():
             for process in (*self._workers, *self._producers):
@@ -333,7 +383,9 @@ class _Run:
                 raise RuntimeError(f"no progress after {now} of {self._load.jobs} jobs")
             time.sleep(every_s)
 
-    def _check(self, jobs: int, produced: list[messages.Produced], worked: list[messages.Worked]) -> None:
+    def _check(
+        self, jobs: int, produced: list[messages.Produced], worked: list[messages.Worked]
+    ) -> None:
         times = Counter(key for one in worked for key in one.keys)
         twice = [key for key, count in times.items() if count > 1]
         acked = sum(one.acked for one in produced)

@@ -28,7 +28,9 @@ _Add = Callable[[], Awaitable[Any]]
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--calls", type=int, default=3_000, help="adds of each kind per run (default 3,000)")
+    parser.add_argument(
+        "--calls", type=int, default=3_000, help="adds of each kind per run (default 3,000)"
+    )
 
 
 def run(options: argparse.Namespace) -> report.Result:
@@ -43,12 +45,22 @@ def run(options: argparse.Namespace) -> report.Result:
             Broker(directory) as broker,
             ApiServer(broker.url) as server,
         ):
-            case.runs.append(asyncio.run(_measure(broker, server.port if protocol == "HTTP" else 0, callers, options)))
+            case.runs.append(
+                asyncio.run(
+                    _measure(broker, server.port if protocol == "HTTP" else 0, callers, options)
+                )
+            )
     return report.Result(NAME, "HTTP API", _COLUMNS, list(cases.values()))
 
 
-async def _measure(broker: Broker, http_port: int, callers: int, options: argparse.Namespace) -> dict[str, float]:
-    payload, indexes, latencies = b'"%s"' % (b"x" * (options.payload - 2)), itertools.count(), list[float]()
+async def _measure(
+    broker: Broker, http_port: int, callers: int, options: argparse.Namespace
+) -> dict[str, float]:
+    payload, indexes, latencies = (
+        b'"%s"' % (b"x" * (options.payload - 2)),
+        itertools.count(),
+        list[float](),
+    )
 
     async def repeat(add: _Add) -> None:
         while next(indexes) < options.calls:
@@ -57,22 +69,35 @@ async def _measure(broker: Broker, http_port: int, callers: int, options: argpar
             latencies.append((time.monotonic() - began) * 1_000)
 
     async with AsyncExitStack() as stack:
-        add_job = stub_client.stub(await stack.enter_async_context(stub_client.connect(broker.url)), "AddJob")
-        adds: list[_Add] = [lambda: add_job(job={"queue": "q", "name": "job", "data": payload})] * callers
+        add_job = stub_client.stub(
+            await stack.enter_async_context(stub_client.connect(broker.url)), "AddJob"
+        )
+        adds: list[_Add] = [
+            lambda: add_job(job={"queue": "q", "name": "job", "data": payload})
+        ] * callers
         if http_port:
             adds = [await _connect(stack, http_port, payload) for _ in range(callers)]
         await asyncio.gather(*(add() for add in adds))
         began = time.monotonic()
         await asyncio.gather(*map(repeat, adds))
         rate = options.calls / (time.monotonic() - began)
-    return {"rate": rate, "p50": report.percentile(latencies, 0.5), "p99": report.percentile(latencies, 0.99)}
+    return {
+        "rate": rate,
+        "p50": report.percentile(latencies, 0.5),
+        "p99": report.percentile(latencies, 0.99),
+    }
 
 
 async def _connect(stack: AsyncExitStack, port: int, payload: bytes) -> _Add:
-    """Open one connection. A full HTTP client would use more CPU time than the server that it measures."""
+    """Open one connection. A full HTTP client would use more CPU time than the server that it
+    measures.
+    """
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     stack.callback(writer.close)
-    head = b"POST /api/v1/queues/q/jobs/job HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(payload)
+    head = (
+        b"POST /api/v1/queues/q/jobs/job HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
+        % len(payload)
+    )
 
     async def add() -> None:
         writer.write(head + payload)

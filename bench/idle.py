@@ -1,4 +1,6 @@
-"""Measures the CPU use and commits of a broker with connected workers and schedulers, but no job that is due."""
+"""Measures the CPU use and commits of a broker with connected workers and schedulers, but no job
+that is due.
+"""
 
 from __future__ import annotations
 
@@ -31,20 +33,26 @@ _QUIET_S = 5.0
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--definitions", type=int, default=10_000)
     parser.add_argument("--workers", type=int, default=100)
-    parser.add_argument("--sleeping", type=int, default=0, help="jobs that sleep in a durable handler (default 0)")
+    parser.add_argument(
+        "--sleeping", type=int, default=0, help="jobs that sleep in a durable handler (default 0)"
+    )
     parser.add_argument("--seconds", type=float, default=60, help="length of a run (default 60)")
     parser.set_defaults(runs=1, payload=300)
 
 
 def run(options: argparse.Namespace) -> report.Result:
     name = f"{options.workers} workers, {options.definitions} schedulers, {options.sleeping} sleeping jobs"
-    cases = [report.Case(name, [_run_once(options, options.directory) for _ in range(options.runs)])]
+    cases = [
+        report.Case(name, [_run_once(options, options.directory) for _ in range(options.runs)])
+    ]
     return report.Result(NAME, "Idle", _COLUMNS, cases)
 
 
 def _run_once(options: argparse.Namespace, parent: Path | None) -> dict[str, float]:
     with harness.temporary_directory(parent) as directory, Broker(directory) as broker:
-        asyncio.run(schedules.define(broker.url, options.definitions, "0 0 29 2 *", options.payload))
+        asyncio.run(
+            schedules.define(broker.url, options.definitions, "0 0 29 2 *", options.payload)
+        )
         asyncio.run(_put_to_sleep(broker, options.sleeping))
         return asyncio.run(_watch(options, broker))
 

@@ -1,7 +1,9 @@
-"""Time a chain of empty steps with `anvilmq try` beside bare containers, and with stubs in the test environment.
+"""Time a chain of empty steps with `anvilmq try` beside bare containers, and with stubs in the test
+environment.
 
-The containers need an engine: run this under `python -m tools.cluster with-engine` or `with-docker`. A run is timed from the
-start of its flow to its end, which omits the start of the broker. The benchmark `pipelines` times the same chain in a cluster.
+The containers need an engine: run this under `python -m tools.cluster with-engine` or
+`with-docker`. A run is timed from the start of its flow to its end, which omits the start of the
+broker. The benchmark `pipelines` times the same chain in a cluster.
 """
 
 from __future__ import annotations
@@ -25,26 +27,41 @@ NAME = "local-runs"
 ABOUT = "A chain of pods with `anvilmq try` beside bare containers, and stubbed pipelines in a test"
 
 _IMAGE: Final = "busybox:1.37"
-_JOB: Final = {"pod": {"spec": {"containers": [{"name": "main", "image": _IMAGE, "command": ["true"]}]}}}
+_JOB: Final = {
+    "pod": {"spec": {"containers": [{"name": "main", "image": _IMAGE, "command": ["true"]}]}}
+}
 _SECONDS: Final = report.Column("seconds", "seconds", 2)
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--steps", type=int, default=8, help="steps in the chain (default 8)")
-    parser.add_argument("--stubs-only", action="store_true", help="omit the cases that need a container engine")
+    parser.add_argument(
+        "--stubs-only", action="store_true", help="omit the cases that need a container engine"
+    )
 
 
 def run(options: argparse.Namespace) -> list[report.Result]:
     with tempfile.TemporaryDirectory() as directory:
         names = [f"s{number}" for number in range(options.steps)]
-        steps = [{"name": name, "dependsOn": names[:number][-1:], "job": _JOB} for number, name in enumerate(names)]
+        steps = [
+            {"name": name, "dependsOn": names[:number][-1:], "job": _JOB}
+            for number, name in enumerate(names)
+        ]
         chain = _save(Path(directory, "chain.yaml"), steps)
-        results = [] if options.stubs_only else [_compare_with_containers(chain, options.steps, options.runs)]
+        results = (
+            []
+            if options.stubs_only
+            else [_compare_with_containers(chain, options.steps, options.runs)]
+        )
         return [*results, _time_stubs(chain, options.runs)]
 
 
 def _save(path: Path, steps: list[Any]) -> Path:
-    header = {"apiVersion": "anvilmq.io/v1alpha1", "kind": "FlowTemplate", "metadata": {"name": "bench"}}
+    header = {
+        "apiVersion": "anvilmq.io/v1alpha1",
+        "kind": "FlowTemplate",
+        "metadata": {"name": "bench"},
+    }
     path.write_text(yaml.safe_dump({**header, "spec": {"steps": steps}}))
     return path
 

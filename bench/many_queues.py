@@ -1,6 +1,8 @@
-"""Measures the longest iteration of the engine, in CPU time, for each dashboard page and CLI listing.
+"""Measures the longest iteration of the engine, in CPU time, for each dashboard page and CLI
+listing.
 
-The engine runs in this process on a libSQL file. Each queue has completed, failed, retrying, active and grouped jobs.
+The engine runs in this process on a libSQL file. Each queue has completed, failed, retrying, active
+and grouped jobs.
 """
 
 from __future__ import annotations
@@ -36,7 +38,9 @@ NAME = "many-queues"
 ABOUT = "the engine's longest pause for a dashboard page or CLI command with 5,000 queues"
 
 COLUMNS = [report.Column("ms", "CPU ms", 0), report.Column("calls", "calls", 0)]
-_PAGES = [f"/jobs?state={state}" for state in ("waiting", "active", "delayed", "completed", "failed")]
+_PAGES = [
+    f"/jobs?state={state}" for state in ("waiting", "active", "delayed", "completed", "failed")
+]
 _PAGES += ["/jobs?state=completed&search=missing", "/jobs?retrying=1", "/errors"]
 _COMMANDS = [
     "doctor",
@@ -72,17 +76,25 @@ def _fill(directory: Path, queues: int) -> protocol.Store:
                 for group in ("", "", "", "g", "g")
             ]
             ((_, effects),) = batch.apply([AddJobs(jobs)], lambda _: protocol.Slot("bench"))
-            started = [effect.delivery for effect in effects if isinstance(effect, protocol.Started)]
+            started = [
+                effect.delivery for effect in effects if isinstance(effect, protocol.Started)
+            ]
             plain = sorted((one for one in started if not one.group_id), key=lambda one: one.number)
             failed = [bundles.fail(one, non_retryable=True) for one in plain[1::3]]
-            settlements = [*map(bundles.complete, plain[::3]), *failed, *map(bundles.fail, plain[2::3])]
+            settlements = [
+                *map(bundles.complete, plain[::3]),
+                *failed,
+                *map(bundles.fail, plain[2::3]),
+            ]
             assert len(settlements) == 3 * len(names)
             batch.apply([Settle(settlements)], protocol.no_slot)
             batch.commit()
     return store
 
 
-async def measure(store: protocol.Store, paths: list[str], commands: list[str]) -> list[report.Case]:
+async def measure(
+    store: protocol.Store, paths: list[str], commands: list[str]
+) -> list[report.Case]:
     """Load every page of the sample shop and these others, and then run the commands."""
     durations, step = list[float](), Engine.step
 
@@ -97,13 +109,24 @@ async def measure(store: protocol.Store, paths: list[str], commands: list[str]) 
         durations.clear()
         with patch.object(Telemetry, "ended") as calls:
             await action
-        return report.Case(name, [{"ms": max(durations, default=0) * 1_000, "calls": calls.call_count}])
+        return report.Case(
+            name, [{"ms": max(durations, default=0) * 1_000, "calls": calls.call_count}]
+        )
 
     async def load(path: str) -> None:
         (await http.get(path)).raise_for_status()
 
     async def command(line: str) -> None:
-        words = [sys.executable, "-m", "anvilmq.cli", *line.split(), "--url", address, "--timeout", "5m"]
+        words = [
+            sys.executable,
+            "-m",
+            "anvilmq.cli",
+            *line.split(),
+            "--url",
+            address,
+            "--timeout",
+            "5m",
+        ]
         process = await asyncio.create_subprocess_exec(*words, stdout=asyncio.subprocess.DEVNULL)
         assert await process.wait() == 0, line
 
@@ -116,7 +139,9 @@ async def measure(store: protocol.Store, paths: list[str], commands: list[str]) 
         async with (
             open_admin(Connection(url=address, timeout_s=300)) as admin,
             dashboard.serve(dashboard.listen(port=0), Settings(address), timeout_s=300) as url,
-            httpx.AsyncClient(base_url=httpx.URL(url).join("/"), trust_env=False, timeout=300) as http,
+            httpx.AsyncClient(
+                base_url=httpx.URL(url).join("/"), trust_env=False, timeout=300
+            ) as http,
         ):
             pages = await Shop(admin).populate() | {path: path for path in paths}
             with patch.object(Engine, "step", timed_step):

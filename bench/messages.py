@@ -21,10 +21,11 @@ def trace_headers() -> dict[str, str]:
 class ProducerConfig(msgspec.Struct, frozen=True):
     """The configuration of a producer.
 
-    The modes "add", "bulk" and "flow" keep `inflight` calls open. The mode "rate" adds `rate` jobs per second without
-    waiting for responses, offset by `phase` times the interval. The mode "grouped" is like "add", but cycles through
-    `groups` groups that belong to this producer. The mode "blocking" uses the library's blocking API, if it has one.
-    The producer adds `warm_up` jobs before it reports that it is ready.
+    The modes "add", "bulk" and "flow" keep `inflight` calls open. The mode "rate" adds `rate` jobs
+    per second without waiting for responses, offset by `phase` times the interval. The mode
+    "grouped" is like "add", but cycles through `groups` groups that belong to this producer. The
+    mode "blocking" uses the library's blocking API, if it has one. The producer adds `warm_up` jobs
+    before it reports that it is ready.
     """
 
     index: int
@@ -42,7 +43,8 @@ class ProducerConfig(msgspec.Struct, frozen=True):
 class WorkerConfig(msgspec.Struct, frozen=True):
     """The configuration of a worker. It counts its jobs in slot `index` of the shared file `tally`.
 
-    `keep_completed` is the number of completed jobs to retain, for systems whose workers delete them. 0 retains all.
+    `keep_completed` is the number of completed jobs to retain, for systems whose workers delete
+    them. 0 retains all.
     """
 
     index: int
@@ -64,7 +66,9 @@ class Produced(msgspec.Struct, frozen=True):
 
 
 class Worked(msgspec.Struct, frozen=True):
-    """A worker's results. Each handled job has a key (producer << 32 | n), a latency and a start time."""
+    """A worker's results. Each handled job has a key (producer << 32 | n), a latency and a start
+    time.
+    """
 
     keys: list[int]
     wait_us: list[int]

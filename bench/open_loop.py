@@ -1,7 +1,7 @@
 """Measures latency while jobs arrive at a fixed rate.
 
-Latency runs from the time a job was due to be added until its handler starts, so a stalled broker cannot hide delays by
-slowing the producers. A backlog slope of 0 means that the workers keep up.
+Latency runs from the time a job was due to be added until its handler starts, so a stalled broker
+cannot hide delays by slowing the producers. A backlog slope of 0 means that the workers keep up.
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ _COLUMNS = [
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--rates", type=float, nargs="+", default=[250, 400, 1000, 2000], help="arrivals per second")
+    parser.add_argument(
+        "--rates", type=float, nargs="+", default=[250, 400, 1000, 2000], help="arrivals per second"
+    )
     parser.add_argument("--seconds", type=float, default=60, help="length of a run (default 60)")
     parser.add_argument("--producers", type=int, default=4)
     parser.add_argument("--workers", type=int, default=4)

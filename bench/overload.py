@@ -1,7 +1,8 @@
 """Measures a broker's memory while many clients send or request as much as they can.
 
-The peak is the highest sum of the running processes' own peaks, so it overstates the peak of the total. Meanwhile,
-another client adds small jobs and records the most CPU time that the broker used during one add.
+The peak is the highest sum of the running processes' own peaks, so it overstates the peak of the
+total. Meanwhile, another client adds small jobs and records the most CPU time that the broker used
+during one add.
 """
 
 from __future__ import annotations
@@ -54,7 +55,8 @@ _LARGE_JOB = {"queue": "large", "name": "n", "data": b'"%s"' % (b"x" * 1_000_000
 
 
 class Load(NamedTuple):
-    """A request that each client repeats, `calls` at a time. `stored_mb` of jobs are added beforehand.
+    """A request that each client repeats, `calls` at a time. `stored_mb` of jobs are added
+    beforehand.
 
     If `reads` is false, each call is sent once and stays open without reading its response.
     """
@@ -83,21 +85,37 @@ _LOADS: dict[str, Callable[[], Load]] = {
     "adds": lambda: Load("AddJob", _encode("AddJob", job=_LARGE_JOB), calls=16),
     "bulks": lambda: Load("AddJobBulk", _encode("AddJobBulk", jobs=[_LARGE_JOB] * 16)),
     "streams": lambda: Load("AddJobStream", _encode("AddJobStream", jobs=[_LARGE_JOB] * 16)),
-    "stream-bursts": lambda: Load("AddJobStream", _encode("AddJobStream", jobs=[_LARGE_JOB] * 16), starts_small=True),
+    "stream-bursts": lambda: Load(
+        "AddJobStream", _encode("AddJobStream", jobs=[_LARGE_JOB] * 16), starts_small=True
+    ),
     "flows": lambda: Load("AddFlowBulk", _encode("AddFlowBulk", roots=[_WIDE_FLOW]) * 100),
-    "templates": lambda: Load("UpsertFlowTemplate", _encode("UpsertFlowTemplate", template=_template())),
+    "templates": lambda: Load(
+        "UpsertFlowTemplate", _encode("UpsertFlowTemplate", template=_template())
+    ),
     "empty-jobs": lambda: Load("AddJobBulk", _encode("AddJobBulk", jobs=[{}]) * 8_000_000),
-    "lists": lambda: Load("ListJobs", _encode("ListJobs", filter={"queue": "large"}, view=2), calls=8, stored_mb=4),
+    "lists": lambda: Load(
+        "ListJobs", _encode("ListJobs", filter={"queue": "large"}, view=2), calls=8, stored_mb=4
+    ),
     "claims": lambda: Load(
         "ClaimJobs",
-        _encode("ClaimJobs", worker={"worker_id": "w"}, queues=["large"], max_jobs=4, claim_id="repeated"),
+        _encode(
+            "ClaimJobs",
+            worker={"worker_id": "w"},
+            queues=["large"],
+            max_jobs=4,
+            claim_id="repeated",
+        ),
         calls=8,
         stored_mb=4,
     ),
     "unread-claims": lambda: _LOADS["claims"]()._replace(reads=False),
     "unread-waits": lambda: Load("WaitJob", b"", calls=16, stored_mb=1, reads=False),
-    "unread-events": lambda: Load("WatchEvents", _encode("WatchEvents", include_payload=True), calls=8, reads=False),
-    "open-calls": lambda: Load("WaitJob", _encode("WaitJob", wait_ms=60_000), calls=200, stored_mb=1, reads=False),
+    "unread-events": lambda: Load(
+        "WatchEvents", _encode("WatchEvents", include_payload=True), calls=8, reads=False
+    ),
+    "open-calls": lambda: Load(
+        "WaitJob", _encode("WaitJob", wait_ms=60_000), calls=200, stored_mb=1, reads=False
+    ),
     "connections": lambda: _LOADS["open-calls"]()._replace(calls=1, connections=48),
     "compressed": lambda: _LOADS["stream-bursts"]()._replace(compression=grpc.Compression.Gzip),
 }
@@ -108,7 +126,9 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--loads", nargs="+", choices=list(_LOADS), default=_DEFAULT_LOADS)
     parser.add_argument("--clients", type=int, default=64, help="client connections (default 64)")
     parser.add_argument("--seconds", type=float, default=8, help="length of a run (default 8)")
-    parser.add_argument("--grace", type=float, default=60, help="extra seconds before a load fails (default 60)")
+    parser.add_argument(
+        "--grace", type=float, default=60, help="extra seconds before a load fails (default 60)"
+    )
     parser.set_defaults(runs=1)
 
 
@@ -123,8 +143,12 @@ def run(options: argparse.Namespace) -> report.Result:
     return report.Result(NAME, f"{options.clients} clients, two gateways", _COLUMNS, cases)
 
 
-def _measure_with_deadline(broker: Broker, name: str, options: argparse.Namespace) -> dict[str, float]:
-    """Run a load in a child process, because an overloaded gRPC client does not reliably respond to cancellation."""
+def _measure_with_deadline(
+    broker: Broker, name: str, options: argparse.Namespace
+) -> dict[str, float]:
+    """Run a load in a child process, because an overloaded gRPC client does not reliably respond to
+    cancellation.
+    """
     context, deadline_s = multiprocessing.get_context("fork"), options.seconds + options.grace
     receiver, sender = context.Pipe(duplex=False)
 
@@ -136,7 +160,9 @@ def _measure_with_deadline(broker: Broker, name: str, options: argparse.Namespac
     sender.close()
     try:
         if not receiver.poll(deadline_s):
-            raise SystemExit(f"load {name!r} did not finish in {deadline_s:g} seconds:\n{broker.tail()}")
+            raise SystemExit(
+                f"load {name!r} did not finish in {deadline_s:g} seconds:\n{broker.tail()}"
+            )
         return dict(receiver.recv())
     finally:
         child.kill()
@@ -149,17 +175,23 @@ async def _measure(broker: Broker, load: Load, options: argparse.Namespace) -> d
     peaks: Counter[str] = Counter()
     bystander = grpc.aio.insecure_channel(broker.url, _OPTIONS)
     channels = [
-        grpc.aio.insecure_channel(broker.url, _OPTIONS if load.reads else _OPTIONS + _SMALL_WINDOW, load.compression)
+        grpc.aio.insecure_channel(
+            broker.url, _OPTIONS if load.reads else _OPTIONS + _SMALL_WINDOW, load.compression
+        )
         for _ in range(options.clients * load.connections)
     ]
-    job_ids = [(await _request(bystander, "AddJob", job=_LARGE_JOB)).job_id for _ in range(load.stored_mb)]
+    job_ids = [
+        (await _request(bystander, "AddJob", job=_LARGE_JOB)).job_id for _ in range(load.stored_mb)
+    ]
     if load.rpc == "WaitJob":
         load = load._replace(request=load.request + _encode("WaitJob", job_id=job_ids[0]))
     await _request(bystander, "AddJob", job=_SMALL_JOB)
     client = _repeat if load.reads else _leave_unread
     async with asyncio.TaskGroup() as group:
         sampler = group.create_task(_track_peaks(broker, peaks))
-        clients = [group.create_task(client(channel, load, counts)) for channel in channels * load.calls]
+        clients = [
+            group.create_task(client(channel, load, counts)) for channel in channels * load.calls
+        ]
         if load.rpc == "WatchEvents":
             clients.append(group.create_task(_complete_jobs(bystander)))
         stall = await _longest_stall(broker, bystander, options.seconds)
@@ -172,7 +204,13 @@ async def _measure(broker: Broker, load: Load, options: argparse.Namespace) -> d
         sampler.cancel()
     assert "child_died" not in broker.log.read_text(), f"a broker process crashed:\n{broker.tail()}"
     restarts = broker.counted("anvilmq_restarts_total")
-    return {"after": sum(broker.rss_mib().values()), "stall": stall, "restarts": restarts, **peaks, **counts}
+    return {
+        "after": sum(broker.rss_mib().values()),
+        "stall": stall,
+        "restarts": restarts,
+        **peaks,
+        **counts,
+    }
 
 
 async def _track_peaks(broker: Broker, peaks: Counter[str]) -> None:
@@ -187,16 +225,25 @@ async def _track_peaks(broker: Broker, peaks: Counter[str]) -> None:
 
 async def _request(channel: Any, rpc: str, **fields: Any) -> Any:
     method = _METHODS[rpc]
-    return method.response.FromString(await channel.unary_unary(method.path)(_encode(rpc, **fields)))
+    return method.response.FromString(
+        await channel.unary_unary(method.path)(_encode(rpc, **fields))
+    )
 
 
 async def _complete_jobs(channel: Any) -> None:
     """Produce events with large results."""
     result = b'"%s"' % (b"x" * 250_000)
     while True:
-        claim = await _request(channel, "ClaimJobs", worker={"worker_id": "w"}, queues=["small"], max_jobs=8)
+        claim = await _request(
+            channel, "ClaimJobs", worker={"worker_id": "w"}, queues=["small"], max_jobs=8
+        )
         for job in claim.deliveries:
-            settlement = {"job_id": job.job_id, "lease_token": job.lease_token, "outcome": 1, "result": result}
+            settlement = {
+                "job_id": job.job_id,
+                "lease_token": job.lease_token,
+                "outcome": 1,
+                "result": result,
+            }
             await _request(channel, "SettleJobs", settlements=[settlement])
         await asyncio.sleep(_RETRY_S)
 
@@ -211,7 +258,11 @@ def _peak_mib(pid: int) -> int:
 
 
 async def _longest_stall(broker: Broker, channel: grpc.aio.Channel, seconds: float) -> float:
-    add, longest, end = Load("AddJob", _encode("AddJob", job=_SMALL_JOB)), 0.0, time.monotonic() + seconds
+    add, longest, end = (
+        Load("AddJob", _encode("AddJob", job=_SMALL_JOB)),
+        0.0,
+        time.monotonic() + seconds,
+    )
     while time.monotonic() < end:
         before = sum(broker.cpu_s().values())
         while not await _call(channel, add):
@@ -229,19 +280,24 @@ async def _repeat(channel: grpc.aio.Channel, load: Load, counts: Counter[str]) -
 
 def _frames(load: Load) -> Iterator[bytes]:
     if load.starts_small:
-        # Send a small message first, because the broker then reads the next one without throttling it.
+        # Send a small message first, because the broker then reads the next one without throttling
+        # it.
         yield _encode(load.rpc, jobs=[_SMALL_JOB])
     yield load.request
 
 
 async def _call(channel: Any, load: Load) -> bool:
-    """Send one request and return whether it was served. After a rejection, wait as a client should."""
+    """Send one request and return whether it was served. After a rejection, wait as a client
+    should.
+    """
     method = _METHODS[load.rpc]
     try:
         if not method.streams:
             await channel.unary_unary(method.path)(load.request)
             return True
-        responses = [response async for response in channel.stream_stream(method.path)(_frames(load))]
+        responses = [
+            response async for response in channel.stream_stream(method.path)(_frames(load))
+        ]
         if not method.response.FromString(responses[-1]).HasField("refused"):
             return True
     except grpc.aio.AioRpcError as error:

@@ -1,7 +1,9 @@
-"""Compare a FlowRun with a script that creates bare Jobs, on the kind cluster (see docs/contributing/cluster.md).
+"""Compare a FlowRun with a script that creates bare Jobs, on the kind cluster (see
+docs/contributing/cluster.md).
 
-Each pod runs `true`. The script creates a Job as soon as a watch shows that an earlier one is complete. A FlowRun is
-timed from its creation until its status shows success. The cases take turns, after one FlowRun that warms up the runner.
+Each pod runs `true`. The script creates a Job as soon as a watch shows that an earlier one is
+complete. A FlowRun is timed from its creation until its status shows success. The cases take turns,
+after one FlowRun that warms up the runner.
 """
 
 from __future__ import annotations
@@ -26,18 +28,29 @@ ABOUT = "A chain and a loop of pods as a FlowRun, beside bare Jobs"
 
 _BARE: Final = "bare Jobs"
 _TIMEOUT_S: Final = 900
-_COLUMNS: Final = [report.Column("seconds", "seconds", 1), report.Column("ratio", "ratio to bare Jobs", 2)]
+_COLUMNS: Final = [
+    report.Column("seconds", "seconds", 1),
+    report.Column("ratio", "ratio to bare Jobs", 2),
+]
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--steps", type=int, default=8, help="steps in the chain (default 8)")
     parser.add_argument("--items", type=int, default=40, help="items in the loop (default 40)")
-    parser.add_argument("--parallelism", type=int, default=10, help="items that run at a time (default 10)")
-    parser.add_argument("--features", action="store_true", help="also run the chain with resultFrom and a workspace")
+    parser.add_argument(
+        "--parallelism", type=int, default=10, help="items that run at a time (default 10)"
+    )
+    parser.add_argument(
+        "--features", action="store_true", help="also run the chain with resultFrom and a workspace"
+    )
 
 
 def run(options: argparse.Namespace) -> list[report.Result]:
-    loop = {"name": "loop", "forEach": list(range(options.items)), "parallelism": options.parallelism}
+    loop = {
+        "name": "loop",
+        "forEach": list(range(options.items)),
+        "parallelism": options.parallelism,
+    }
     chains = {"FlowRun": _chain(options.steps)}
     if options.features:
         chains["with resultFrom"] = _chain(options.steps, "echo 1", resultFrom="LastLine")
@@ -65,7 +78,12 @@ def _pod(script: str) -> Object:
 
 def _chain(length: int, script: str = "true", **options: object) -> Object:
     job = {"pod": _pod(script), **options}
-    return {"steps": [{"name": f"s{n}", "dependsOn": [f"s{n - 1}"] if n else [], "job": job} for n in range(length)]}
+    return {
+        "steps": [
+            {"name": f"s{n}", "dependsOn": [f"s{n - 1}"] if n else [], "job": job}
+            for n in range(length)
+        ]
+    }
 
 
 def _compare(
@@ -73,7 +91,9 @@ def _compare(
 ) -> report.Result:
     connect: Any = config.new_client_from_config
     api = connect(str(settings.KUBECONFIG))
-    cases: dict[str, Callable[[], None]] = {_BARE: partial(_run_jobs, api, kubectl.namespace, pods, parallelism)}
+    cases: dict[str, Callable[[], None]] = {
+        _BARE: partial(_run_jobs, api, kubectl.namespace, pods, parallelism)
+    }
     for name, spec in specs.items():
         template = f"pipeline-{secrets.token_hex(4)}"
         kubectl.apply(resources.resource("FlowTemplate", template, spec))
@@ -87,7 +107,11 @@ def _compare(
             seconds[name].append(_time(kubectl, cases[name]))
     rows = [
         report.Case(
-            name, [{"seconds": one, "ratio": one / bare} for one, bare in zip(own, seconds[_BARE], strict=True)]
+            name,
+            [
+                {"seconds": one, "ratio": one / bare}
+                for one, bare in zip(own, seconds[_BARE], strict=True)
+            ],
         )
         for name, own in seconds.items()
     ]
@@ -110,7 +134,9 @@ def _run_jobs(api: Any, namespace: str, count: int, parallelism: int) -> None:
 
     def create(number: int) -> None:
         metadata = {"name": f"{prefix}-{number}", "labels": {"bench": prefix}}
-        batch.create_namespaced_job(namespace, {"metadata": metadata, "spec": {"template": _pod("true")}})
+        batch.create_namespaced_job(
+            namespace, {"metadata": metadata, "spec": {"template": _pod("true")}}
+        )
 
     for number in range(min(count, parallelism)):
         create(number)

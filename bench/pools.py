@@ -1,8 +1,10 @@
-"""Compare pod handlers with native CronJobs and Jobs on the kind cluster (see docs/contributing/cluster.md).
+"""Compare pod handlers with native CronJobs and Jobs on the kind cluster (see
+docs/contributing/cluster.md).
 
-Each container prints the time at which it started. The native CronJob is due at the start of each minute, and the
-JobScheduler 30 seconds later, so that they do not compete. The benchmark also measures how fast a pool wakes from zero,
-and the memory of a runner whose pods each print a line every five seconds.
+Each container prints the time at which it started. The native CronJob is due at the start of each
+minute, and the JobScheduler 30 seconds later, so that they do not compete. The benchmark also
+measures how fast a pool wakes from zero, and the memory of a runner whose pods each print a line
+every five seconds.
 """
 
 from __future__ import annotations
@@ -37,9 +39,18 @@ _RUNNER_STATUS = "cat $(grep -l '^Name:.python3' /proc/[0-9]*/status)"
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--pods", type=int, default=100, help="pods for the memory measurement (default 100)")
-    parser.add_argument("--schedulers", type=int, default=200, help="scheduled pods that share a runner (default 200)")
-    parser.add_argument("--only", choices=_PARTS, action="append", help="run only this measurement; can be repeated")
+    parser.add_argument(
+        "--pods", type=int, default=100, help="pods for the memory measurement (default 100)"
+    )
+    parser.add_argument(
+        "--schedulers",
+        type=int,
+        default=200,
+        help="scheduled pods that share a runner (default 200)",
+    )
+    parser.add_argument(
+        "--only", choices=_PARTS, action="append", help="run only this measurement; can be repeated"
+    )
 
 
 def run(options: argparse.Namespace) -> list[report.Result]:
@@ -47,7 +58,9 @@ def run(options: argparse.Namespace) -> list[report.Result]:
         kubectl = chart.create_namespace(f"bench-{secrets.token_hex(4)}")
         handlers = [
             pools.pod_handler("clock", _CLOCK),
-            pools.pod_handler("chatter", pools.container("trap exit TERM; while date; do sleep 5; done")),
+            pools.pod_handler(
+                "chatter", pools.container("trap exit TERM; while date; do sleep 5; done")
+            ),
         ]
         try:
             kubectl.apply(pools.pool("pods", handlers=handlers, concurrency=options.pods))
@@ -59,7 +72,11 @@ def run(options: argparse.Namespace) -> list[report.Result]:
                     partial(_memory, kubectl, app, options.pods),
                     partial(_managed_memory, kubectl, app, options.schedulers),
                 )
-                return [part() for name, part in zip(_PARTS, parts, strict=True) if name in (options.only or _PARTS)]
+                return [
+                    part()
+                    for name, part in zip(_PARTS, parts, strict=True)
+                    if name in (options.only or _PARTS)
+                ]
         finally:
             kubectl("delete", "namespace", kubectl.namespace, "--wait=false")
 
@@ -74,19 +91,25 @@ def _start_latency(kubectl: Kubectl, app: Anvil, runs: int) -> report.Result:
     ):
         pairs = zip(ours, native, strict=True)
         cases.append(report.Case(native_name, [{"seconds": seconds} for seconds in native]))
-        cases.append(report.Case(name, [{"seconds": one, "ratio": one / other} for one, other in pairs]))
+        cases.append(
+            report.Case(name, [{"seconds": one, "ratio": one / other} for one, other in pairs])
+        )
     columns = [report.Column("seconds", "seconds", 2), report.Column("ratio", "ratio to native", 2)]
     return report.Result(NAME, "Time from due to container start", columns, cases)
 
 
 def _on_demand(kubectl: Kubectl, app: Anvil, runs: int) -> tuple[list[float], list[float]]:
-    """Alternate between creating a Job and adding a job. Both use a connection that is already open."""
+    """Alternate between creating a Job and adding a job. Both use a connection that is already
+    open.
+    """
     native, ours = [], []
     connect: Any = config.new_client_from_config
     batch: Any = client.BatchV1Api(connect(str(settings.KUBECONFIG)))
     for number in range(runs + 1):
         name, began = f"native-{number}", time.time()
-        batch.create_namespaced_job(kubectl.namespace, {"metadata": {"name": name}, "spec": {"template": _TEMPLATE}})
+        batch.create_namespaced_job(
+            kubectl.namespace, {"metadata": {"name": name}, "spec": {"template": _TEMPLATE}}
+        )
         time.sleep(5)  # Polling would compete with the pod's start.
         kubectl.wait("--for=condition=Complete", f"job/{name}")
         native.append(float(kubectl("logs", f"job/{name}")) - began)
@@ -100,7 +123,9 @@ def _on_demand(kubectl: Kubectl, app: Anvil, runs: int) -> tuple[list[float], li
 
 def _scheduled(kubectl: Kubectl, runs: int) -> tuple[list[float], list[float]]:
     spec = {"schedule": "* * * * *", "successfulJobsHistoryLimit": runs + 2}
-    spec["jobTemplate"] = {"spec": {"template": {"metadata": {"labels": {"cron": "native"}}, **_TEMPLATE}}}
+    spec["jobTemplate"] = {
+        "spec": {"template": {"metadata": {"labels": {"cron": "native"}}, **_TEMPLATE}}
+    }
     job = {"pod": _TEMPLATE}
     kubectl.apply(resources.scheduler("clock", jobTemplate=job))
     kubectl.wait("--for=condition=Ready", "jobscheduler/clock")
@@ -132,33 +157,49 @@ def _wake(kubectl: Kubectl, app: Anvil, runs: int) -> report.Result:
     for number in range(runs):
         kubectl.wait_for_reason("workerpool/idle", "Idle")
         wait_until(lambda: not pools.workers(kubectl, "idle"), "the pool is empty")
-        with kubectl.popen("get", "pods", "--selector=anvilmq.io/pool=idle", "--watch", "--output=name") as watch:
-            time.sleep(3 + 2 * number / runs)  # Spread the runs over the operator's polling interval.
+        with kubectl.popen(
+            "get", "pods", "--selector=anvilmq.io/pool=idle", "--watch", "--output=name"
+        ) as watch:
+            # Spread the runs over the operator's polling interval.
+            time.sleep(3 + 2 * number / runs)
             began = time.time()
             handle = app.ref("idle", "clock").add_sync(None)
             assert watch.stdout is not None
             watch.stdout.readline()
             created_s = time.time() - began
-        samples.append({"created": created_s, "started": handle.result_sync(timeout=pools.WAIT) - began})
-    columns = [report.Column("created", "pod created, s", 1), report.Column("started", "job started, s", 1)]
+        samples.append(
+            {"created": created_s, "started": handle.result_sync(timeout=pools.WAIT) - began}
+        )
+    columns = [
+        report.Column("created", "pod created, s", 1),
+        report.Column("started", "job started, s", 1),
+    ]
     return report.Result(NAME, "Waking from zero", columns, [report.Case("one added job", samples)])
 
 
 def _runner_memory(kubectl: Kubectl, pool: str) -> list[dict[str, float]]:
     status = kubectl.exec(f"deployment/anvilmq-pool-{pool}", "sh", "-c", _RUNNER_STATUS).stdout
-    return [{key: int(value) / 1_024 for key, value in re.findall(r"(VmRSS|VmHWM):\s+(\d+)", status)}]
+    return [
+        {key: int(value) / 1_024 for key, value in re.findall(r"(VmRSS|VmHWM):\s+(\d+)", status)}
+    ]
 
 
 def _managed_memory(kubectl: Kubectl, app: Anvil, count: int) -> report.Result:
     names = [f"scheduled-{number}" for number in range(count)]
     kubectl.apply(*(resources.scheduler(name, jobTemplate={"pod": _TEMPLATE}) for name in names))
-    wait_until(lambda: kubectl("get", "jobschedulers").count("Applied") == count, "the schedulers are ready", 600)
+    wait_until(
+        lambda: kubectl("get", "jobschedulers").count("Applied") == count,
+        "the schedulers are ready",
+        600,
+    )
     kubectl.wait("--for=condition=Reconciling=False", f"workerpool/{MANAGED_POOL}", timeout=600)
     for handle in [app.trigger_sync(name) for name in names[:: max(1, count // 10)]]:
         handle.result_sync(timeout=pools.WAIT)
     wait_until(lambda: len(pools.workers(kubectl, MANAGED_POOL)) == 1, "one runner remains")
     case = report.Case(f"{count} schedulers, after 10 runs", _runner_memory(kubectl, MANAGED_POOL))
-    return report.Result(NAME, "Memory of the runner that a namespace's schedulers share", _MEMORY_COLUMNS, [case])
+    return report.Result(
+        NAME, "Memory of the runner that a namespace's schedulers share", _MEMORY_COLUMNS, [case]
+    )
 
 
 def _memory(kubectl: Kubectl, app: Anvil, count: int) -> report.Result:
@@ -168,5 +209,8 @@ def _memory(kubectl: Kubectl, app: Anvil, count: int) -> report.Result:
     idle = _runner_memory(kubectl, "pods")
     for handle in [app.ref("pods", "chatter").add_sync(None) for _ in range(count)]:
         wait_until(partial(has_logged, handle), "a log", 900)
-    cases = [report.Case("idle", idle), report.Case(f"{count} running pods", _runner_memory(kubectl, "pods"))]
+    cases = [
+        report.Case("idle", idle),
+        report.Case(f"{count} running pods", _runner_memory(kubectl, "pods")),
+    ]
     return report.Result(NAME, "Memory of a runner", _MEMORY_COLUMNS, cases)

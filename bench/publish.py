@@ -14,12 +14,16 @@ PAGE = README.parent / "docs/explanation/performance.md"
 
 
 def add_argument(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--publish", action="store_true", help="write the results to the documentation")
+    parser.add_argument(
+        "--publish", action="store_true", help="write the results to the documentation"
+    )
 
 
 def check_library(options: argparse.Namespace) -> None:
     if options.publish and not machine.LIBSQL_LIBRARY.exists():
-        sys.exit("error: the published figures describe the image's libSQL library; build it with `make libsql`")
+        sys.exit(
+            "error: the published figures describe the image's libSQL library; build it with `make libsql`"
+        )
 
 
 def replace_section(page: Path, section: str, lines: Iterable[str]) -> None:

@@ -1,6 +1,7 @@
 """Measures a minimal SQL queue, as a lower bound for the cost of the broker's storage layer.
 
-It uses the same database driver, but only one table without history, constraints or idempotency records.
+It uses the same database driver, but only one table without history, constraints or idempotency
+records.
 """
 
 from __future__ import annotations
@@ -12,7 +13,13 @@ from anvilmq_broker.store.db.libsql import drivers
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.db.sqlite.connection import Connection
 
-_PRAGMAS = ("journal_mode=WAL", "synchronous=FULL", "wal_autocheckpoint=0", "mmap_size=0", "cache_size=-8192")
+_PRAGMAS = (
+    "journal_mode=WAL",
+    "synchronous=FULL",
+    "wal_autocheckpoint=0",
+    "mmap_size=0",
+    "cache_size=-8192",
+)
 _SCHEMA = (
     (
         "CREATE TABLE jobs (id INTEGER PRIMARY KEY, queue INTEGER, state INTEGER, priority INTEGER, ready_at INTEGER,"
@@ -37,7 +44,9 @@ def measure(directory: Path, jobs: int, batch: int, payload: bytes) -> dict[str,
 
 def _run(connection: Connection, jobs: int, batch: int, payload: bytes) -> dict[str, float]:
     run = connection.execute
-    add = "INSERT INTO jobs VALUES " + ", ".join(["(?, 1, 1, 0, 1700000000000, NULL, NULL, ?)"] * batch)
+    add = "INSERT INTO jobs VALUES " + ", ".join(
+        ["(?, 1, 1, 0, 1700000000000, NULL, NULL, ?)"] * batch
+    )
     claim = (
         "UPDATE jobs SET state = 3, token = hex(randomblob(16)), worker = 'w' WHERE id IN (SELECT id FROM jobs"
         " WHERE queue = 1 AND state = 1 ORDER BY priority, ready_at, id LIMIT ?) RETURNING id, token, data"
@@ -55,7 +64,10 @@ def _run(connection: Connection, jobs: int, batch: int, payload: bytes) -> dict[
         if held:
             done += len(run(settle, tuple(value for row in held for value in row[:2])))
         if first < jobs:
-            run(add, tuple(value for offset in range(batch) for value in (first + offset + 1, payload)))
+            run(
+                add,
+                tuple(value for offset in range(batch) for value in (first + offset + 1, payload)),
+            )
             held = run(claim, (batch,))
         run("COMMIT")
     taken = time.perf_counter_ns() - begun

@@ -21,13 +21,16 @@ _ROOT: Final = Path(__file__).parents[1]
 _OURS: Final = "this checkout"
 _OTHER: Final = "the other checkout"
 _README_BENCHMARKS: Final = [
-    f"peers --systems python --workloads {name} --jobs {disks.JOBS[name]}" for name in disks.HEADLINES
+    f"peers --systems python --workloads {name} --jobs {disks.JOBS[name]}"
+    for name in disks.HEADLINES
 ]
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.set_defaults(runs=7)
-    parser.add_argument("--checkout", type=Path, required=True, help="the other version, after its `make setup`")
+    parser.add_argument(
+        "--checkout", type=Path, required=True, help="the other version, after its `make setup`"
+    )
     parser.add_argument(
         "--benchmark",
         dest="benchmarks",
@@ -52,7 +55,9 @@ def run(options: argparse.Namespace) -> list[report.Result]:
     return results
 
 
-def _run_once(checkout: Path, python: str, benchmark: str, options: argparse.Namespace) -> report.Report:
+def _run_once(
+    checkout: Path, python: str, benchmark: str, options: argparse.Namespace
+) -> report.Report:
     with harness.temporary_directory(options.directory) as directory:
         output = directory.resolve() / "report.json"
         command = [python, "-m", "bench", *shlex.split(benchmark), "--runs=1"]
@@ -74,7 +79,9 @@ def compare(ours: list[report.Report], others: list[report.Report]) -> list[repo
             rows.append(report.Case(f"{case.name}, {_OURS}", our_cases[key]))
             if key in other_cases:
                 rows.append(report.Case(f"{case.name}, {_OTHER}", other_cases[key]))
-                rows.append(report.Case("ratio in %", _percentages(our_cases[key], other_cases[key])))
+                rows.append(
+                    report.Case("ratio in %", _percentages(our_cases[key], other_cases[key]))
+                )
         results.append(report.Result(result.name, result.title, result.columns, rows))
     return results
 
@@ -89,7 +96,9 @@ def _merge(reports: list[report.Report]) -> dict[tuple[str, str], list[dict[str,
     return runs
 
 
-def _percentages(ours: list[dict[str, float]], others: list[dict[str, float]]) -> list[dict[str, float]]:
+def _percentages(
+    ours: list[dict[str, float]], others: list[dict[str, float]]
+) -> list[dict[str, float]]:
     """Express each run's figures as percentages of the other version's, unless those are zero."""
     return [
         {key: 100 * value / other[key] for key, value in own.items() if other.get(key)}

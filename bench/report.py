@@ -31,7 +31,9 @@ class Case(msgspec.Struct, frozen=True):
 
     def ratios(self, other: Case, key: str) -> list[float]:
         """Divide each run's measurement by that of the other case's corresponding run."""
-        return [ours / theirs for ours, theirs in zip(self.values(key), other.values(key), strict=True)]
+        return [
+            ours / theirs for ours, theirs in zip(self.values(key), other.values(key), strict=True)
+        ]
 
 
 class Result(msgspec.Struct, frozen=True):
@@ -58,13 +60,17 @@ def percentile(values: Sequence[float], share: float) -> float:
 def table(result: Result) -> str:
     head = ["case", *(column.title for column in result.columns)]
     lines = [
-        [case.name, *(summarize(case.values(column.key), column.digits) for column in result.columns)]
+        [
+            case.name,
+            *(summarize(case.values(column.key), column.digits) for column in result.columns),
+        ]
         for case in result.cases
     ]
     widths = [max(len(line[index]) for line in [head, *lines]) for index in range(len(head))]
     rows = [head, ["-" * width for width in widths], *lines]
     body = "\n".join(
-        "| " + " | ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)) + " |" for row in rows
+        "| " + " | ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)) + " |"
+        for row in rows
     )
     return "\n".join([f"### {result.title}", "", body, *(f"\n{note}" for note in result.notes)])
 
@@ -84,7 +90,10 @@ def baseline_ratios(ours: Case, baseline: Case | None, columns: Sequence[Column]
     """Describe each measurement relative to another version, if one was measured."""
     if baseline is None:
         return []
-    return [f"{column.title} ÷ baseline: {summarize(ours.ratios(baseline, column.key), 2)}" for column in columns]
+    return [
+        f"{column.title} ÷ baseline: {summarize(ours.ratios(baseline, column.key), 2)}"
+        for column in columns
+    ]
 
 
 def machine_line(machine: dict[str, str]) -> str:
@@ -101,5 +110,8 @@ def load(path: Path) -> Report:
     document = msgspec.json.decode(path.read_bytes())
     for result in document["results"]:
         for case in result["cases"]:
-            case["runs"] = [{key: value for key, value in run.items() if value is not None} for run in case["runs"]]
+            case["runs"] = [
+                {key: value for key, value in run.items() if value is not None}
+                for run in case["runs"]
+            ]
     return msgspec.convert(document, Report)

@@ -1,6 +1,8 @@
-"""Measures what retention costs for each job that it removes, beside jobs that are kept for unfinished runs.
+"""Measures what retention costs for each job that it removes, beside jobs that are kept for
+unfinished runs.
 
-The kept jobs are the items of loops whose runs wait for an approval. They are in the same queue as the removed jobs.
+The kept jobs are the items of loops whose runs wait for an approval. They are in the same queue as
+the removed jobs.
 """
 
 from __future__ import annotations
@@ -36,19 +38,25 @@ _COLUMNS = [
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--kept", type=int, nargs="+", default=[0, 100_000], help="jobs kept for unfinished runs")
+    parser.add_argument(
+        "--kept", type=int, nargs="+", default=[0, 100_000], help="jobs kept for unfinished runs"
+    )
 
 
 def run(options: argparse.Namespace) -> report.Result:
     cases = [
-        report.Case(f"{kept:,} kept", [_run_once(options, kept) for _ in range(options.runs)]) for kept in options.kept
+        report.Case(f"{kept:,} kept", [_run_once(options, kept) for _ in range(options.runs)])
+        for kept in options.kept
     ]
     return report.Result(NAME, "Retention beside unfinished runs", _COLUMNS, cases)
 
 
 def _run_once(options: argparse.Namespace, kept: int) -> dict[str, float]:
     runs = kept // _ITEMS_PER_RUN
-    with harness.temporary_directory(options.directory) as directory, storage.fresh_store(directory) as store:
+    with (
+        harness.temporary_directory(options.directory) as directory,
+        storage.fresh_store(directory) as store,
+    ):
         driver = _Driver(store)
         for _ in range(runs):
             driver.send(AddFlows([_waiting_run()]))
@@ -62,14 +70,23 @@ def _run_once(options: argparse.Namespace, kept: int) -> dict[str, float]:
             spent_ns += driver.prune_two_days_later()
         completed = store.counts().get((storage.QUEUE, State.COMPLETED), 0)
     assert completed == runs * (_ITEMS_PER_RUN + 1), "only the loops and their items must remain"
-    return {"cpu_us": spent_ns / (_ROUNDS * _JOBS_PER_ROUND) / 1_000, "keep_us": keep_ns / kept / 1_000 if kept else 0}
+    return {
+        "cpu_us": spent_ns / (_ROUNDS * _JOBS_PER_ROUND) / 1_000,
+        "keep_us": keep_ns / kept / 1_000 if kept else 0,
+    }
 
 
 def _waiting_run() -> list[NewNode]:
     items = json.dumps(list(range(_ITEMS_PER_RUN))).encode()
-    steps = {"load": Step(StepKind.FOR_EACH, for_each=items), "approve": Step(StepKind.SIGNAL, depends_on=("load",))}
+    steps = {
+        "load": Step(StepKind.FOR_EACH, for_each=items),
+        "approve": Step(StepKind.SIGNAL, depends_on=("load",)),
+    }
     nodes = [NewNode(NewJob(storage.QUEUE, "run", b""), step=Step(StepKind.ROOT))]
-    nodes += [NewNode(NewJob(storage.QUEUE, name, b"{}"), 0, name, step=step) for name, step in steps.items()]
+    nodes += [
+        NewNode(NewJob(storage.QUEUE, name, b"{}"), 0, name, step=step)
+        for name, step in steps.items()
+    ]
     return [graph.compile_step(node, {}) for node in nodes]
 
 
@@ -92,7 +109,9 @@ class _Driver:
             while self._store.has_deferred_work():
                 self.send(RunDeferred())
             batch = self._store.begin(self._now_ms)
-            started = batch.claim(storage.QUEUE, [protocol.Slot("worker-1", handle=1)] * _ITEMS_PER_RUN)
+            started = batch.claim(
+                storage.QUEUE, [protocol.Slot("worker-1", handle=1)] * _ITEMS_PER_RUN
+            )
             batch.commit()
             if not started:
                 return

@@ -1,4 +1,6 @@
-"""Measures how quickly many schedulers fire at the same instant, and the effect on latency in another queue."""
+"""Measures how quickly many schedulers fire at the same instant, and the effect on latency in
+another queue.
+"""
 
 from __future__ import annotations
 
@@ -35,18 +37,34 @@ _BUSY_SHARE = 0.5
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--definitions", type=int, default=10_000)
-    parser.add_argument("--rate", type=float, default=200, help="arrivals per second in the other queue (default 200)")
-    parser.add_argument("--seconds", type=float, default=4, help="length of the open loop around the burst (default 4)")
+    parser.add_argument(
+        "--rate",
+        type=float,
+        default=200,
+        help="arrivals per second in the other queue (default 200)",
+    )
+    parser.add_argument(
+        "--seconds",
+        type=float,
+        default=4,
+        help="length of the open loop around the burst (default 4)",
+    )
     add_baseline_argument(parser)
     parser.set_defaults(runs=3, payload=300)
 
 
 def run(options: argparse.Namespace) -> report.Result:
     titles = {"quiet": "nothing due", "due": f"{options.definitions} due", "baseline": "baseline"}
-    cases = {key: report.Case(title, []) for key, title in titles.items() if key != "baseline" or options.baseline}
+    cases = {
+        key: report.Case(title, [])
+        for key, title in titles.items()
+        if key != "baseline" or options.baseline
+    }
     for key in harness.turns("Schedulers due at once", list(cases), options.runs):
         python = options.baseline if key == "baseline" else sys.executable
-        cases[key].runs.append(_run_once(options, 0 if key == "quiet" else options.definitions, python))
+        cases[key].runs.append(
+            _run_once(options, 0 if key == "quiet" else options.definitions, python)
+        )
     notes = report.baseline_ratios(cases["due"], cases.get("baseline"), _COLUMNS[:2])
     return report.Result(NAME, "Schedulers due at once", _COLUMNS, list(cases.values()), notes)
 
@@ -62,7 +80,12 @@ def _run_once(options: argparse.Namespace, count: int, python: str) -> dict[str,
     )
     burst = _Burst(count, options.payload)
     outcome = harness.measure(
-        load, options.directory, python=python, before=burst.prepare, during=burst.time_burst, after=burst.collect
+        load,
+        options.directory,
+        python=python,
+        before=burst.prepare,
+        during=burst.time_burst,
+        after=burst.collect,
     )
     lags = sorted(burst.lags_ms)
     figures = {
@@ -73,7 +96,11 @@ def _run_once(options: argparse.Namespace, count: int, python: str) -> dict[str,
         "flush_us": outcome.flush_us,
     }
     if lags:
-        figures |= {"all_ms": lags[-1], "p50_ms": report.percentile(lags, 0.5), "cpu_us": burst.cpu_s * 1e6 / count}
+        figures |= {
+            "all_ms": lags[-1],
+            "p50_ms": report.percentile(lags, 0.5),
+            "cpu_us": burst.cpu_s * 1e6 / count,
+        }
     return figures
 
 
@@ -94,7 +121,9 @@ class _Burst:
             return
         began = time.monotonic()
         due_s = round(time.time() + _MIN_LEAD_S + 1 + self._count / _DEFINED_PER_S)
-        asyncio.run(schedules.define(broker.url, self._count, f"{due_s % 60} * * * * *", self._payload))
+        asyncio.run(
+            schedules.define(broker.url, self._count, f"{due_s % 60} * * * * *", self._payload)
+        )
         self.define_s = time.monotonic() - began
         now = time.time()
         while due_s < now + _MIN_LEAD_S:

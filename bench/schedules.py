@@ -24,9 +24,13 @@ async def define(url: str, count: int, cron: str, payload: int) -> None:
     async def make_some(client: Admin) -> None:
         for n in numbers:
             job = types_pb2.JobSpec(queue=f"ticks-{n % QUEUES}", name="tick", data=data)
-            spec = scheduler_service_pb2.SchedulerSpec(schedule=scheduler_service_pb2.Schedule(cron=cron), job=job)
+            spec = scheduler_service_pb2.SchedulerSpec(
+                schedule=scheduler_service_pb2.Schedule(cron=cron), job=job
+            )
             scheduler = scheduler_service_pb2.Scheduler(name=f"s{n}", spec=spec)
-            await client.upsert_scheduler(scheduler_service_pb2.UpsertSchedulerRequest(scheduler=scheduler))
+            await client.upsert_scheduler(
+                scheduler_service_pb2.UpsertSchedulerRequest(scheduler=scheduler)
+            )
 
     async with _client(url) as client, asyncio.TaskGroup() as group:
         for _ in range(_IN_FLIGHT):
@@ -40,7 +44,11 @@ async def runs(url: str) -> list[tuple[str, int, int]]:
     async with _client(url) as client:
         while True:
             page = await client.list_jobs(request)
-            results += [(job.scheduler, job.tick_at_ms, job.created_at_ms) for job in page.jobs if job.scheduler]
+            results += [
+                (job.scheduler, job.tick_at_ms, job.created_at_ms)
+                for job in page.jobs
+                if job.scheduler
+            ]
             request.page_token = page.next_page_token
             if not request.page_token:
                 return results

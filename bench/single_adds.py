@@ -25,7 +25,9 @@ COLUMNS = [
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--inflight", type=int, nargs="+", default=[16, 64], help="adds in flight per producer")
+    parser.add_argument(
+        "--inflight", type=int, nargs="+", default=[16, 64], help="adds in flight per producer"
+    )
     load_arguments(parser)
 
 
@@ -34,24 +36,33 @@ def load_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--jobs", type=int, default=20_000, help="jobs per run (default 20000)")
     parser.add_argument("--producers", type=int, default=4)
     parser.add_argument("--workers", type=int, default=4)
-    parser.add_argument("--concurrency", type=int, default=16, help="slots per worker (default %(default)s)")
+    parser.add_argument(
+        "--concurrency", type=int, default=16, help="slots per worker (default %(default)s)"
+    )
     parser.add_argument("--gateways", type=int, default=1, help="gateway processes (default 1)")
 
 
 def run(options: argparse.Namespace) -> report.Result:
     cases = [
-        report.Case(f"{options.producers} × {inflight} in flight", repeat(options, mode="add", inflight=inflight))
+        report.Case(
+            f"{options.producers} × {inflight} in flight",
+            repeat(options, mode="add", inflight=inflight),
+        )
         for inflight in options.inflight
     ]
     return report.Result(NAME, "End to end, single adds, saturated", COLUMNS, cases)
 
 
-def repeat(options: argparse.Namespace, *, mode: str, inflight: int = 1, batch: int = 100) -> list[dict[str, float]]:
+def repeat(
+    options: argparse.Namespace, *, mode: str, inflight: int = 1, batch: int = 100
+) -> list[dict[str, float]]:
     load = load_of(options, mode=mode, inflight=inflight, batch=batch)
     return [figures(harness.measure(load, options.directory)) for _ in range(options.runs)]
 
 
-def load_of(options: argparse.Namespace, *, mode: str, inflight: int, batch: int = 100) -> harness.Load:
+def load_of(
+    options: argparse.Namespace, *, mode: str, inflight: int, batch: int = 100
+) -> harness.Load:
     return harness.Load(
         mode=mode,
         jobs=options.jobs,

@@ -16,7 +16,9 @@ DISKS = {False: "Fast disk", True: "Slow disk"}
 
 
 def add_argument(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--slow-disk", action="store_true", help="add 1.5 ms to every flush (needs a C compiler)")
+    parser.add_argument(
+        "--slow-disk", action="store_true", help="add 1.5 ms to every flush (needs a C compiler)"
+    )
 
 
 @contextmanager
@@ -29,6 +31,10 @@ def simulated(enabled: bool) -> Iterator[None]:
         # PostgreSQL can run as another user.
         Path(directory).chmod(0o755)
         library = Path(directory, "slow_disk.so")
-        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True)
-        with mock.patch.dict(os.environ, LD_PRELOAD=f"{library} {os.environ.get('LD_PRELOAD', '')}"):
+        subprocess.run(
+            ["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True
+        )
+        with mock.patch.dict(
+            os.environ, LD_PRELOAD=f"{library} {os.environ.get('LD_PRELOAD', '')}"
+        ):
             yield

@@ -1,10 +1,12 @@
-"""Runs a mixed workload with retention active, and fails if delivery is not exact or the broker keeps growing.
+"""Runs a mixed workload with retention active, and fails if delivery is not exact or the broker
+keeps growing.
 
-Each round adds ordinary jobs, jobs with idempotency keys, retried jobs, grouped jobs and a flow, using a new connection
-and a new worker. The first half of the run warms the broker up. The last quarter is then compared with the third.
+Each round adds ordinary jobs, jobs with idempotency keys, retried jobs, grouped jobs and a flow,
+using a new connection and a new worker. The first half of the run warms the broker up. The last
+quarter is then compared with the third.
 
-With --store postgres, another session holds a snapshot during the second quarter, which blocks vacuum. The run also
-fails unless the dead rows are reclaimed afterwards.
+With --store postgres, another session holds a snapshot during the second quarter, which blocks
+vacuum. The run also fails unless the dead rows are reclaimed afterwards.
 """
 
 from __future__ import annotations
@@ -39,9 +41,15 @@ _JOBS_PER_ROUND = 200
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--seconds", type=float, default=1200, help="length of the run (default 1200)")
-    parser.add_argument("--store", choices=["libsql", "postgres"], default="libsql", help="default: libsql")
-    parser.add_argument("--rate", type=float, default=200, help="maximum jobs per second (default 200)")
+    parser.add_argument(
+        "--seconds", type=float, default=1200, help="length of the run (default 1200)"
+    )
+    parser.add_argument(
+        "--store", choices=["libsql", "postgres"], default="libsql", help="default: libsql"
+    )
+    parser.add_argument(
+        "--rate", type=float, default=200, help="maximum jobs per second (default 200)"
+    )
 
 
 def run(options: argparse.Namespace) -> report.Result:
@@ -50,13 +58,20 @@ def run(options: argparse.Namespace) -> report.Result:
         broker = Broker(directory)
         # Keep the event log small, so that it stops growing during the warm-up.
         broker.settings["ANVILMQ_MAX_EVENTS"] = "5000"
-        database = long_snapshot.attach(broker, options.seconds) if options.store == "postgres" else nullcontext()
+        database = (
+            long_snapshot.attach(broker, options.seconds)
+            if options.store == "postgres"
+            else nullcontext()
+        )
         with database as snapshot, broker:
             samples = asyncio.run(_soak(broker, snapshot, options))
             jobs = len(samples) * _JOBS_PER_ROUND
             assert broker.completed(NAME) == jobs
     size = len(samples) // 4
-    quarters = [report.Case(f"quarter {index + 1}", samples[index * size : (index + 1) * size]) for index in range(4)]
+    quarters = [
+        report.Case(f"quarter {index + 1}", samples[index * size : (index + 1) * size])
+        for index in range(4)
+    ]
     columns = _COLUMNS + (long_snapshot.COLUMNS if snapshot else [])
     result = report.Result(NAME, f"Soak: {jobs:,} jobs in {options.seconds:g} s", columns, quarters)
     try:
@@ -124,13 +139,23 @@ async def _round(url: str, number: int, padding: str) -> None:
     payloads = [(number, index, padding) for index in range(_JOBS_PER_ROUND)]
     children = {str(payload[1]): step.spec(payload) for payload in payloads[1:20]}
     specs = [
-        *(step.spec(payload, group_id=f"{number}-{payload[1] % 20}") for payload in payloads[20:80]),
-        *(step.spec(payload, idempotency_key=f"{number}-{payload[1]}") for payload in payloads[80:100]),
+        *(
+            step.spec(payload, group_id=f"{number}-{payload[1] % 20}")
+            for payload in payloads[20:80]
+        ),
+        *(
+            step.spec(payload, idempotency_key=f"{number}-{payload[1]}")
+            for payload in payloads[80:100]
+        ),
         *(step.spec(payload) for payload in payloads[100:]),
     ]
     async with asyncio.timeout(120), app, app.worker(concurrency=100):
         await app.add_flow(step.spec(payloads[0], children=children))
         await app.add_bulk(specs)
         await done.wait()
-    assert handled == Counter(payload[:2] for payload in payloads), "a job was lost or delivered twice"
-    assert all(indexes == sorted(indexes) for indexes in groups.values()), "a group ran out of order"
+    assert handled == Counter(payload[:2] for payload in payloads), (
+        "a job was lost or delivered twice"
+    )
+    assert all(indexes == sorted(indexes) for indexes in groups.values()), (
+        "a group ran out of order"
+    )

@@ -24,7 +24,9 @@ def counted() -> Iterator[Steps]:
         # sqlite_stmt lists a statement only while its cursor is alive.
         cursor = self._inner.execute(sql, tuple(args))
         rows: list[Row] = cursor.fetchall() or []
-        results = self._inner.execute("SELECT nstep FROM sqlite_stmt WHERE sql = ?", (sql,)).fetchall()
+        results = self._inner.execute(
+            "SELECT nstep FROM sqlite_stmt WHERE sql = ?", (sql,)
+        ).fetchall()
         steps.total += sum(row[0] for row in results)
         del cursor
         return rows

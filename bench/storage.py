@@ -46,6 +46,8 @@ def standard_options() -> dict[str, Any]:
 
 def completions(started: Sequence[protocol.Started]) -> list[Settlement]:
     return [
-        Settlement(one.delivery.number, one.delivery.created_ms, one.delivery.token, SettleOutcome.COMPLETE)
+        Settlement(
+            one.delivery.number, one.delivery.created_ms, one.delivery.token, SettleOutcome.COMPLETE
+        )
         for one in started
     ]

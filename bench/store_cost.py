@@ -1,7 +1,8 @@
-"""Measures the cost to add, claim and settle a job in the libSQL store, with full durability and no network.
+"""Measures the cost to add, claim and settle a job in the libSQL store, with full durability and no
+network.
 
-Each transaction settles the previous batch and starts a new one. In the "direct" case, a worker is idle and each job is
-written as active. In the "queued" case, jobs are claimed from the ready queue.
+Each transaction settles the previous batch and starts a new one. In the "direct" case, a worker is
+idle and each job is written as active. In the "queued" case, jobs are claimed from the ready queue.
 """
 
 from __future__ import annotations
@@ -32,8 +33,12 @@ _COLUMNS = [
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--batches", type=int, nargs="+", default=[1, 50, 200], help="jobs per transaction")
-    parser.add_argument("--jobs", type=int, default=0, help="jobs per run (default: depends on the batch size)")
+    parser.add_argument(
+        "--batches", type=int, nargs="+", default=[1, 50, 200], help="jobs per transaction"
+    )
+    parser.add_argument(
+        "--jobs", type=int, default=0, help="jobs per run (default: depends on the batch size)"
+    )
 
 
 def run(options: argparse.Namespace) -> report.Result:
@@ -52,10 +57,16 @@ def _run_once(options: argparse.Namespace, batch: int, *, direct: bool) -> dict[
         flush = machine.flush_us(directory)
         figures = measure(directory, jobs, batch, payload, direct=direct)
         limit = raw_sql.measure(directory, jobs, batch, payload)
-    return figures | {"raw_us": limit["us"], "share": limit["us"] / figures["us"], "flush_us": flush}
+    return figures | {
+        "raw_us": limit["us"],
+        "share": limit["us"] / figures["us"],
+        "flush_us": flush,
+    }
 
 
-def measure(directory: Path, jobs: int, batch: int, payload: bytes, *, direct: bool) -> dict[str, float]:
+def measure(
+    directory: Path, jobs: int, batch: int, payload: bytes, *, direct: bool
+) -> dict[str, float]:
     with storage.fresh_store(directory) as store:
         steady = _Steady(store, batch, payload, direct=direct)
         steady.step(add=True)  # Create the queue and warm the caches.
@@ -77,7 +88,10 @@ class _Steady:
 
     def __init__(self, store: protocol.Store, batch: int, payload: bytes, *, direct: bool) -> None:
         self._store = store
-        self._jobs = [NewJob(storage.QUEUE, "bench", payload, **storage.standard_options()) for _ in range(batch)]
+        self._jobs = [
+            NewJob(storage.QUEUE, "bench", payload, **storage.standard_options())
+            for _ in range(batch)
+        ]
         self._slots = [protocol.Slot("worker-1", handle=1)] * batch
         self._direct = direct
         self._held: list[Settlement] = []
@@ -102,7 +116,9 @@ class _Steady:
         at = self._spend("settle_us", at)
         started: list[protocol.Started] = []
         if add:
-            [applied] = batch.apply([AddJobs(self._jobs)], self._take_slot if self._direct else protocol.no_slot)
+            [applied] = batch.apply(
+                [AddJobs(self._jobs)], self._take_slot if self._direct else protocol.no_slot
+            )
             started = [effect for effect in applied.effects if isinstance(effect, protocol.Started)]
         at = self._spend("add_us", at)
         if add and not self._direct:

@@ -1,4 +1,6 @@
-"""Runs ten-step workflows on one system and prints its steps per second. It fails if a step is lost or runs twice."""
+"""Runs ten-step workflows on one system and prints its steps per second. It fails if a step is lost
+or runs twice.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,9 @@ async def step_async(workflow: int, total: int) -> int:
     return step(workflow, total)
 
 
-async def measure(run_workflow: Callable[[int], Awaitable[int]], inflight: int, seconds: float) -> float:
+async def measure(
+    run_workflow: Callable[[int], Awaitable[int]], inflight: int, seconds: float
+) -> float:
     numbers, stopping = itertools.count(), asyncio.Event()
 
     async def repeat() -> None:
@@ -67,9 +71,18 @@ async def on_anvilmq(url: str, inflight: int, seconds: float) -> float:
 
 
 async def on_dbos(url: str, inflight: int, seconds: float, *, use_threads: bool) -> float:
-    """Call workflows directly, which is the fastest way to start them, with one connection for each."""
+    """Call workflows directly, which is the fastest way to start them, with one connection for
+    each.
+    """
     dbos: Any = importlib.import_module("dbos").DBOS
-    dbos(config={"name": "bench", "system_database_url": url, "sys_db_pool_size": inflight, "log_level": "ERROR"})
+    dbos(
+        config={
+            "name": "bench",
+            "system_database_url": url,
+            "sys_db_pool_size": inflight,
+            "log_level": "ERROR",
+        }
+    )
     durable_step, durable_step_async = dbos.step()(step), dbos.step()(step_async)
 
     def workflow(number: int) -> int:
@@ -88,7 +101,11 @@ async def on_dbos(url: str, inflight: int, seconds: float, *, use_threads: bool)
     dbos.launch()
     loop = asyncio.get_running_loop()
     with ThreadPoolExecutor(inflight) as threads:
-        run_workflow = (lambda number: loop.run_in_executor(threads, blocking, number)) if use_threads else asynchronous
+        run_workflow = (
+            (lambda number: loop.run_in_executor(threads, blocking, number))
+            if use_threads
+            else asynchronous
+        )
         rate = await measure(run_workflow, inflight, seconds)
     dbos.destroy()
     return rate

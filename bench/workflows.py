@@ -1,6 +1,8 @@
-"""Compares durable handlers with DBOS. Each system runs ten-step workflows, 50 at a time, from one Python process.
+"""Compares durable handlers with DBOS. Each system runs ten-step workflows, 50 at a time, from one
+Python process.
 
-That process starts the workflows, runs their empty steps and waits for their results. Every step is flushed to disk.
+That process starts the workflows, runs their empty steps and waits for their results. Every step is
+flushed to disk.
 """
 
 from __future__ import annotations
@@ -28,7 +30,10 @@ _SYSTEMS: Final = {
     "dbos-async": "DBOS on PostgreSQL, async",
     "dbos-threads": "DBOS on PostgreSQL, threads",
 }
-_COLUMNS: Final = [report.Column("rate", "steps/s"), report.Column("ratio", "ratio to the faster DBOS", 1)]
+_COLUMNS: Final = [
+    report.Column("rate", "steps/s"),
+    report.Column("ratio", "ratio to the faster DBOS", 1),
+]
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -42,11 +47,16 @@ def run(options: argparse.Namespace) -> report.Result:
     cases = {system: report.Case(title, []) for system, title in titles.items()}
     for system in harness.turns("Durable steps", list(cases), options.runs):
         cases[system].runs.append({"rate": _measure(system, options)})
-    fastest_peer = list(map(max, cases["dbos-async"].values("rate"), cases["dbos-threads"].values("rate")))
+    fastest_peer = list(
+        map(max, cases["dbos-async"].values("rate"), cases["dbos-threads"].values("rate"))
+    )
     for case in cases.values():
         for figures, peer_rate in zip(case.runs, fastest_peer, strict=True):
             figures["ratio"] = figures["rate"] / peer_rate
-    notes = [f"DBOS {DBOS_VERSION}", *report.baseline_ratios(cases["libsql"], cases.get("baseline"), _COLUMNS[:1])]
+    notes = [
+        f"DBOS {DBOS_VERSION}",
+        *report.baseline_ratios(cases["libsql"], cases.get("baseline"), _COLUMNS[:1]),
+    ]
     return report.Result(NAME, "Durable steps", _COLUMNS, list(cases.values()), notes)
 
 
@@ -55,7 +65,10 @@ def _measure(system: str, options: argparse.Namespace) -> float:
     if system.startswith("dbos"):
         environment["PYTHONPATH"] = str(install.python_packages("dbos", f"dbos=={DBOS_VERSION}"))
     python = options.baseline if system == "baseline" else sys.executable
-    with harness.temporary_directory(options.directory) as directory, _server(system, directory, python) as url:
+    with (
+        harness.temporary_directory(options.directory) as directory,
+        _server(system, directory, python) as url,
+    ):
         arguments = [system, url, str(options.inflight), str(options.seconds)]
         command = [python, "-m", "bench.workflow_client", *arguments]
         output = subprocess.check_output(command, env=environment, timeout=options.seconds + 300)
@@ -68,5 +81,9 @@ def _server(system: str, directory: Path, python: str) -> Iterator[str]:
         yield on_postgres.database_server().create_database()
     else:
         is_postgres = system == "postgres"
-        with on_postgres.broker_on_postgres(directory) if is_postgres else Broker(directory, python=python) as broker:
+        with (
+            on_postgres.broker_on_postgres(directory)
+            if is_postgres
+            else Broker(directory, python=python) as broker
+        ):
             yield broker.url

@@ -28,7 +28,9 @@ from anvilmq_dashboard.local import serve_if_possible
 _START_S = 120.0
 _STOP_S = 20.0
 _POLL_INTERVAL_S = 0.25
-_STOP_SIGNALS = [number for number in signal.Signals if number.name in ("SIGINT", "SIGTERM", "SIGHUP")]
+_STOP_SIGNALS = [
+    number for number in signal.Signals if number.name in ("SIGINT", "SIGTERM", "SIGHUP")
+]
 _received_signals: list[int] = []
 
 
@@ -39,7 +41,8 @@ def run_with_broker(main: Callable[[], Coroutine[object, object, None]]) -> None
     except UnsupportedPlatform as error:
         sys.exit(f"error: {error}")
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(line_buffering=True)  # Flush each line even when the output is piped.
+        # Flush each line even when the output is piped.
+        sys.stdout.reconfigure(line_buffering=True)
     for sig in _STOP_SIGNALS:
         # Only record the signal. An exception raised inside Popen would leave the broker running.
         signal.signal(sig, lambda number, _: _received_signals.append(number))
@@ -87,16 +90,24 @@ def _describe_exit(code: int) -> str:
 @contextmanager
 def _broker() -> Iterator[subprocess.Popen[bytes]]:
     """Start a broker with a temporary data directory, and point ANVILMQ_URL at it."""
-    with Path(__file__).open("rb") as lock, tempfile.TemporaryDirectory(prefix="anvilmq-") as directory:
+    with (
+        Path(__file__).open("rb") as lock,
+        tempfile.TemporaryDirectory(prefix="anvilmq-") as directory,
+    ):
         _wait_for_other_starts(lock)
         grpc, http = f"127.0.0.1:{_free_port(50051)}", f"127.0.0.1:{_free_port(9090)}"
         log = Path(directory) / "broker.log"
         command = [
-            *(str(Path(sys.executable).with_name("anvilmq-broker")), "--data-dir", f"{directory}/data"),
+            *(
+                str(Path(sys.executable).with_name("anvilmq-broker")),
+                "--data-dir",
+                f"{directory}/data",
+            ),
             *("--grpc-address", grpc, "--http-address", http, "--auth", "none"),
         ]
         with log.open("wb") as output:
-            # A separate session keeps Ctrl-C from reaching the broker before the worker has drained.
+            # A separate session keeps Ctrl-C from reaching the broker before the worker has
+            # drained.
             process = subprocess.Popen(
                 command,
                 stdout=output,
@@ -115,7 +126,9 @@ def _broker() -> Iterator[subprocess.Popen[bytes]]:
 
 
 def _wait_for_other_starts(lock: BinaryIO) -> None:
-    """Lock a file, so that two examples do not choose the same ports before either broker listens on them."""
+    """Lock a file, so that two examples do not choose the same ports before either broker listens
+    on them.
+    """
     import fcntl  # Windows lacks this module.
 
     deadline = time.monotonic() + _START_S
@@ -159,7 +172,9 @@ def _wait_ready(process: subprocess.Popen[bytes], url: str, log: Path) -> None:
             without_proxy.open(url, timeout=1).close()
             return
         time.sleep(0.05)
-    raise SystemExit(f"the broker did not start. Its log follows.\n{log.read_text(errors='replace')}")
+    raise SystemExit(
+        f"the broker did not start. Its log follows.\n{log.read_text(errors='replace')}"
+    )
 
 
 def _stop(process: subprocess.Popen[bytes]) -> None:

@@ -1,4 +1,6 @@
-"""A small shop with a producer, a worker, ordered groups, a schedule and two kinds of flow. Start it with `make run`."""
+"""A small shop with a producer, a worker, ordered groups, a schedule and two kinds of flow. Start
+it with `make run`.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +53,9 @@ async def ship(job: Job, number: int) -> None:
 
 @app.job(queue="orders")
 async def bill(job: Job, step: str) -> None:
-    """Run one billing step. The first is slow, but the others wait for it because they are in the same group."""
+    """Run one billing step. The first is slow, but the others wait for it because they are in the
+    same group.
+    """
     await asyncio.sleep(0.3 if step == "authorized" else 0)
     print(f"group {job.group_id}: {step}")
 
@@ -75,7 +79,9 @@ async def reorder(_job: Job, prices: list[int]) -> None:
 
 
 def restock() -> Graph:
-    """Build a graph whose second step runs once for each result of the first, with that result as its payload."""
+    """Build a graph whose second step runs once for each result of the first, with that result as
+    its payload.
+    """
     graph = Graph("restock")
     products = graph.step("find", find_low_stock)
     quotes = graph.step("quote", get_quote, for_each=products.result)
@@ -92,19 +98,26 @@ async def produce() -> None:
         await thank.add(order, delay="2s")
         if number % 6 == 1:
             steps = ("authorized", "charged", "invoiced")
-            await app.add_bulk(bill.spec(step, group_id=f"customer-{n}") for n in (1, 2) for step in steps)
+            await app.add_bulk(
+                bill.spec(step, group_id=f"customer-{n}") for n in (1, 2) for step in steps
+            )
         if number % 6 == 3:
             await app.add_flow(restock())
         if number % 6 == 0:
             parts = {
-                part: pack.spec(Order(number * 100 + index, part)) for index, part in enumerate(["anvil", "stand"])
+                part: pack.spec(Order(number * 100 + index, part))
+                for index, part in enumerate(["anvil", "stand"])
             }
-            await app.add_flow(ship.spec(number, children=parts, idempotency_key=f"shipment-{number}"))
+            await app.add_flow(
+                ship.spec(number, children=parts, idempotency_key=f"shipment-{number}")
+            )
         await asyncio.sleep(0.5)
 
 
 async def main() -> None:
-    """Run the producer and the worker together. In production they are usually separate processes."""
+    """Run the producer and the worker together. In production they are usually separate
+    processes.
+    """
     async with app, app.worker(queues=["orders", "mail"], concurrency=8):
         await app.schedule("tally", tally.spec(None), every="5s")
         await produce()

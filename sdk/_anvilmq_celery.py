@@ -9,7 +9,9 @@ import sys
 
 
 class _Finder:
-    """Finds no modules, and only watches for the imports of kombu's table of transports and of beat."""
+    """Finds no modules, and only watches for the imports of kombu's table of transports and of
+    beat.
+    """
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         if name.startswith("kombu."):

@@ -12,13 +12,15 @@ from tests.support import thorough
 
 hypothesis.settings.register_profile("repeatable", derandomize=True, deadline=None)
 hypothesis.settings.load_profile("repeatable")
-# Hypothesis also draws literals from every imported module of the project, which would make the examples of a seeded
-# test depend on the other tests in its process.
+# Hypothesis also draws literals from every imported module of the project, which would make the
+# examples of a seeded test depend on the other tests in its process.
 providers.is_local_module_file = lambda _path: False
 
 
 def pytest_configure() -> None:
-    """Restore SIGINT for tests and their subprocesses, because shells ignore it in background jobs."""
+    """Restore SIGINT for tests and their subprocesses, because shells ignore it in background
+    jobs.
+    """
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
@@ -43,7 +45,9 @@ def pytest_collection_modifyitems(config, items):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_timeout_set_timer():
-    """Repeat the timeout's signal. An event loop swallows one that interrupts a callback, and the test then hangs."""
+    """Repeat the timeout's signal. An event loop swallows one that interrupts a callback, and the
+    test then hangs.
+    """
     result = yield
     seconds, _ = signal.getitimer(signal.ITIMER_REAL)
     signal.setitimer(signal.ITIMER_REAL, seconds, seconds)
@@ -60,7 +64,9 @@ def _private_state_directory(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def _restore_recursion_limit():
-    """Starting the operator raises the limit for the whole process, which would affect later tests."""
+    """Starting the operator raises the limit for the whole process, which would affect later
+    tests.
+    """
     limit = sys.getrecursionlimit()
     yield
     sys.setrecursionlimit(limit)
@@ -68,15 +74,21 @@ def _restore_recursion_limit():
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_logreport(report):
-    """Escape lone surrogates in captured logs, because pytest-xdist cannot send them between processes."""
-    report.sections = [(name, text.encode(errors="backslashreplace").decode()) for name, text in report.sections]
+    """Escape lone surrogates in captured logs, because pytest-xdist cannot send them between
+    processes.
+    """
+    report.sections = [
+        (name, text.encode(errors="backslashreplace").decode()) for name, text in report.sections
+    ]
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if skipped := terminalreporter.stats.get("skipped"):
         terminalreporter.section("skipped tests fail the run", red=True)
-        terminalreporter.line(f"{len(skipped)} skipped: a test must fail when a prerequisite is missing")
+        terminalreporter.line(
+            f"{len(skipped)} skipped: a test must fail when a prerequisite is missing"
+        )
 
 
 @pytest.hookimpl(trylast=True)

@@ -118,12 +118,16 @@ class Metric(NamedTuple):
 
 def settings_page() -> str:
     others = ", ".join(f"`{name}`" for name in sorted(settings.CLIENT_VARIABLES))
-    broker = f"{SETTINGS_HEAD.format(others=others)}\n{_settings_table(settings.TABLE)}{SETTINGS_FOOT}"
+    broker = (
+        f"{SETTINGS_HEAD.format(others=others)}\n{_settings_table(settings.TABLE)}{SETTINGS_FOOT}"
+    )
     return broker + OPERATOR_SETTINGS.replace("TABLE", _settings_table(operator_settings.TABLE))
 
 
 def _settings_table(table: Iterable[Setting]) -> str:
-    rows = [f"| `{_flag(row)}` | `{row.variable}` | {_default(row)} | {row.help} |\n" for row in table]
+    rows = [
+        f"| `{_flag(row)}` | `{row.variable}` | {_default(row)} | {row.help} |\n" for row in table
+    ]
     return "| Flag | Variable | Default | Description |\n|---|---|---|---|\n" + "".join(rows)
 
 
@@ -139,7 +143,11 @@ def _default(setting: Setting) -> str:
 
 
 def metrics_page() -> str:
-    sections = {METRICS_HEAD: broker_metrics(), WORKERS_HEAD: worker_metrics(), OPERATOR_HEAD: operator_metrics()}
+    sections = {
+        METRICS_HEAD: broker_metrics(),
+        WORKERS_HEAD: worker_metrics(),
+        OPERATOR_HEAD: operator_metrics(),
+    }
     return "".join(head + _table(metrics) for head, metrics in sections.items())
 
 
@@ -157,9 +165,19 @@ def _declared_in(module: ast.Module) -> Iterator[Metric]:
     for node in ast.walk(module):
         if not isinstance(node, ast.Call):
             continue
-        kind = node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
-        strings = [arg.value for arg in node.args if isinstance(arg, ast.Constant) and isinstance(arg.value, str)]
-        if kind in {"Counter", "Gauge", "Histogram"} and strings and strings[0].startswith("anvilmq_"):
+        kind = (
+            node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
+        )
+        strings = [
+            arg.value
+            for arg in node.args
+            if isinstance(arg, ast.Constant) and isinstance(arg.value, str)
+        ]
+        if (
+            kind in {"Counter", "Gauge", "Histogram"}
+            and strings
+            and strings[0].startswith("anvilmq_")
+        ):
             if not isinstance(node.args[1], ast.Constant):
                 raise ValueError(f"the description of {strings[0]} must be a string literal")
             name, text, *labels = strings
@@ -168,7 +186,11 @@ def _declared_in(module: ast.Module) -> Iterator[Metric]:
 
 def worker_metrics() -> list[Metric]:
     """Return the metrics that a new worker exports."""
-    text = Metrics(loop_stalls=_zero, reconnects=_zero, leases_lost=_zero, adds_pending=_zero).text().decode()
+    text = (
+        Metrics(loop_stalls=_zero, reconnects=_zero, leases_lost=_zero, adds_pending=_zero)
+        .text()
+        .decode()
+    )
     helps = dict(re.findall(r"^# HELP (\S+) (.*)$", text, re.MULTILINE))
     labels = {"anvilmq_worker_run_seconds": "queue"}
     metrics = re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE)
@@ -193,7 +215,9 @@ def _zero() -> float:
 
 def _table(metrics: list[Metric]) -> str:
     rows = [f"| `{row.name}` | {row.kind} | {row.labels or '–'} | {row.help} |" for row in metrics]
-    return "\n".join(["| Metric | Type | Labels | Description |", "|---|---|---|---|", *rows]) + "\n"
+    return (
+        "\n".join(["| Metric | Type | Labels | Description |", "|---|---|---|---|", *rows]) + "\n"
+    )
 
 
 def pages() -> dict[Path, str]:
@@ -205,13 +229,17 @@ def pages() -> dict[Path, str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--check", action="store_true")
     if not parser.parse_args().check:
         for path, text in pages().items():
             path.write_text(text, encoding="utf-8")
         return 0
-    stale = [path.name for path, text in pages().items() if path.read_text(encoding="utf-8") != text]
+    stale = [
+        path.name for path, text in pages().items() if path.read_text(encoding="utf-8") != text
+    ]
     if stale:
         print(f"error: out of date: {', '.join(stale)}; run python tools/broker_reference.py")
     return 1 if stale else 0

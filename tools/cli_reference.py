@@ -62,7 +62,9 @@ def reference() -> str:
     parts.append(table([parameter for parameter in app.params if parameter.name in shared]))
     by_name = dict(commands(app))
     # This command has no options other than the filters.
-    filters = [parameter for parameter in by_name["job errors"].params if parameter.name not in shared]
+    filters = [
+        parameter for parameter in by_name["job errors"].params if parameter.name not in shared
+    ]
     parts += ["\n## Job filters\n", "A job must match every filter that you set.\n", table(filters)]
     for words, command in by_name.items():
         parts.append(f"\n## anvilmq {words}\n")
@@ -104,7 +106,9 @@ def text(help_text: str) -> str:
     """Convert help text to Markdown. Preformatted paragraphs become code blocks."""
     paragraphs = help_text.split("\n\n")
     return "\n\n".join(
-        f"```\n{paragraph.removeprefix(chr(8)).strip()}\n```" if paragraph.startswith("\b") else escaped(paragraph)
+        f"```\n{paragraph.removeprefix(chr(8)).strip()}\n```"
+        if paragraph.startswith("\b")
+        else escaped(paragraph)
         for paragraph in paragraphs
     )
 
@@ -127,7 +131,11 @@ def parameter_names(parameter: Any) -> str:
 
 def cell(parameter: Any) -> str:
     """Render a parameter's description and default."""
-    has_default = isinstance(parameter.default, int | str) and parameter.default != "" and not parameter.is_flag
+    has_default = (
+        isinstance(parameter.default, int | str)
+        and parameter.default != ""
+        and not parameter.is_flag
+    )
     shown = f" Defaults to {parameter.default}." if has_default else ""
     required = " Required." if parameter.required and not is_argument(parameter) else ""
     return escaped(f"{parameter.help}{shown}{required}").replace("|", "\\|")
@@ -135,7 +143,9 @@ def cell(parameter: Any) -> str:
 
 def argument(parameter: Any) -> str:
     """Render an argument for the usage line."""
-    name = parameter.metavar.strip("[]") + ("…" if parameter.nargs == -1 and "..." not in parameter.metavar else "")
+    name = parameter.metavar.strip("[]") + (
+        "…" if parameter.nargs == -1 and "..." not in parameter.metavar else ""
+    )
     return str(name) if parameter.required else f"[{name}]"
 
 
@@ -151,7 +161,9 @@ def escaped(words: str) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--check", action="store_true", help="exit with code 1 if the page is out of date")
+    parser.add_argument(
+        "--check", action="store_true", help="exit with code 1 if the page is out of date"
+    )
     if not parser.parse_args().check:
         TARGET.write_text(reference(), encoding="utf-8")
     elif TARGET.read_text(encoding="utf-8") != reference():

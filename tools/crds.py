@@ -1,10 +1,11 @@
 """Generate the files that are derived from crds/.
 
-The Helm chart gets the CRDs as templates, because Helm never upgrades files in a chart's own crds/ directory. They are
-kept on uninstall, because deleting a CRD deletes all of its resources.
+The Helm chart gets the CRDs as templates, because Helm never upgrades files in a chart's own crds/
+directory. They are kept on uninstall, because deleting a CRD deletes all of its resources.
 
-The script also writes JSON schemas to deploy/schemas for kubeconform and editors, and copies the Broker schema to
-brokerDefaults in the chart's values.schema.json. It lists every place that holds a pod or a reference for Kustomize.
+The script also writes JSON schemas to deploy/schemas for kubeconform and editors, and copies the
+Broker schema to brokerDefaults in the chart's values.schema.json. It lists every place that holds a
+pod or a reference for Kustomize.
 """
 
 from __future__ import annotations
@@ -37,11 +38,17 @@ BROKER_DEFAULTS: Final[Mapping[str, tuple[str, ...]]] = {
     "serviceAccount": (),
     "backup": ("s3", "schedule", "keep", "restoreFrom", "restoreHold"),
 }
-"""Broker spec fields allowed in brokerDefaults, with their allowed subfields. An empty tuple allows all subfields."""
+"""Broker spec fields allowed in brokerDefaults, with their allowed subfields. An empty tuple allows
+all subfields.
+"""
 KUSTOMIZE: Final = ROOT / "deploy" / "kustomize" / "references" / "name-references.yaml"
 _POD_REFERENCES: Final[Mapping[str, tuple[str, ...]]] = {
     "ConfigMap": ("volumes/configMap/name", "volumes/projected/sources/configMap/name"),
-    "Secret": ("imagePullSecrets/name", "volumes/secret/secretName", "volumes/projected/sources/secret/name"),
+    "Secret": (
+        "imagePullSecrets/name",
+        "volumes/secret/secretName",
+        "volumes/projected/sources/secret/name",
+    ),
     "ServiceAccount": ("serviceAccountName",),
     "PersistentVolumeClaim": ("volumes/persistentVolumeClaim/claimName",),
     "PriorityClass": ("priorityClassName",),
@@ -57,10 +64,15 @@ _FIELD_REFERENCES: Final = {
     "urlFrom": {"Secret": "/secretName"},
     "tokenSecretName": {"Secret": ""},
     "imagePullSecrets": {"Secret": "/name"},
-    "env": {"ConfigMap": "/valueFrom/configMapKeyRef/name", "Secret": "/valueFrom/secretKeyRef/name"},
+    "env": {
+        "ConfigMap": "/valueFrom/configMapKeyRef/name",
+        "Secret": "/valueFrom/secretKeyRef/name",
+    },
 }
 """For each field of a CRD, the kinds that it refers to and the path to their names."""
-_CONDITIONS: Final = {"workerpools.yaml": 'and .Values.crds.install (ne (toString .Values.workerPools) "false")'}
+_CONDITIONS: Final = {
+    "workerpools.yaml": 'and .Values.crds.install (ne (toString .Values.workerPools) "false")'
+}
 _METADATA: Final = "metadata:\n  annotations:\n"
 _KEEP: Final = "metadata:\n  annotations:\n    helm.sh/resource-policy: keep\n"
 
@@ -72,7 +84,9 @@ def generate() -> dict[Path, str]:
     for text in kinds.values():
         files |= _schemas(yaml.safe_load(text))
     files[VALUES] = _values(yaml.safe_load(kinds["brokers.yaml"]))
-    files[KUSTOMIZE] = _kustomize([yaml.safe_load(text) for name, text in kinds.items() if name != "brokers.yaml"])
+    files[KUSTOMIZE] = _kustomize(
+        [yaml.safe_load(text) for name, text in kinds.items() if name != "brokers.yaml"]
+    )
     return files
 
 
@@ -83,19 +97,29 @@ def stale_files() -> list[str]:
     return [
         f"{path.relative_to(ROOT)} is out of date; run: python tools/crds.py"
         for path in sorted({*wanted, *existing})
-        if path not in wanted or not path.exists() or path.read_text(encoding="utf-8") != wanted[path]
+        if path not in wanted
+        or not path.exists()
+        or path.read_text(encoding="utf-8") != wanted[path]
     ]
 
 
 def to_json_schema(node: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert a CRD schema to JSON Schema, removing Kubernetes extensions and rejecting unknown fields."""
-    schema = {key: value for key, value in node.items() if not key.startswith("x-kubernetes-") and key != "nullable"}
+    """Convert a CRD schema to JSON Schema, removing Kubernetes extensions and rejecting unknown
+    fields.
+    """
+    schema = {
+        key: value
+        for key, value in node.items()
+        if not key.startswith("x-kubernetes-") and key != "nullable"
+    }
     if "x-kubernetes-int-or-string" in node:
         schema.pop("type", None)
     elif node.get("nullable") and "type" in node:
         schema["type"] = [node["type"], "null"]
     if "properties" in node:
-        schema["properties"] = {name: to_json_schema(field) for name, field in node["properties"].items()}
+        schema["properties"] = {
+            name: to_json_schema(field) for name, field in node["properties"].items()
+        }
         if "x-kubernetes-preserve-unknown-fields" not in node:
             schema["additionalProperties"] = False
     for key in ("items", "additionalProperties"):
@@ -107,7 +131,9 @@ def to_json_schema(node: Mapping[str, Any]) -> dict[str, Any]:
 def _schemas(kind: Mapping[str, Any]) -> dict[Path, str]:
     group, name = kind["spec"]["group"], kind["spec"]["names"]["kind"]
     return {
-        SCHEMAS / group / f"{name.lower()}_{version['name']}.json": _text(_object_schema(group, name, version))
+        SCHEMAS / group / f"{name.lower()}_{version['name']}.json": _text(
+            _object_schema(group, name, version)
+        )
         for version in kind["spec"]["versions"]
     }
 
@@ -120,14 +146,18 @@ def _object_schema(group: str, kind: str, version: Mapping[str, Any]) -> dict[st
         "kind": {"type": "string", "enum": [kind]},
         "metadata": {"type": "object"},
     }
-    schema["properties"] = own | {name: field for name, field in schema["properties"].items() if name not in own}
+    schema["properties"] = own | {
+        name: field for name, field in schema["properties"].items() if name not in own
+    }
     schema["required"] = ["apiVersion", "kind", "metadata", *schema.get("required", ())]
     return {"$schema": "http://json-schema.org/draft-07/schema#", **schema}
 
 
 def _values(broker: Mapping[str, Any]) -> str:
     (version,) = broker["spec"]["versions"]
-    fields = to_json_schema(version["schema"]["openAPIV3Schema"])["properties"]["spec"]["properties"]
+    fields = to_json_schema(version["schema"]["openAPIV3Schema"])["properties"]["spec"][
+        "properties"
+    ]
     values = json.loads(VALUES.read_text(encoding="utf-8"))
     values["properties"]["brokerDefaults"]["properties"] = {
         name: _only(fields[name], parts) for name, parts in BROKER_DEFAULTS.items()
@@ -140,30 +170,39 @@ def _values(broker: Mapping[str, Any]) -> str:
         "enum": ["auto"],
     }
     backup["dependencies"] = {"restoreFrom": ["s3"]}
-    values["properties"]["podTemplate"]["properties"]["securityContext"] = fields["podTemplate"]["properties"][
-        "securityContext"
-    ]
+    values["properties"]["podTemplate"]["properties"]["securityContext"] = fields["podTemplate"][
+        "properties"
+    ]["securityContext"]
     return _text(values)
 
 
 def _kustomize(crds: list[Mapping[str, Any]]) -> str:
     references: dict[str, list[dict[str, Any]]] = {}
-    config: dict[str, list[dict[str, Any]]] = {"templateLabels": [], "commonLabels": [], "commonAnnotations": []}
+    config: dict[str, list[dict[str, Any]]] = {
+        "templateLabels": [],
+        "commonLabels": [],
+        "commonAnnotations": [],
+    }
     for crd in crds:
         resource = {"group": crd["spec"]["group"], "kind": crd["spec"]["names"]["kind"]}
-        for path in _paths(crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"], "spec"):
+        for path in _paths(
+            crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"], "spec"
+        ):
             field = path.rpartition("/")[2]
             targets = list(_FIELD_REFERENCES.get(field, {}).items())
             if field in ("pod", "podTemplate", "podDefaults"):
                 targets = list(_pod_references())
-                # Kustomize never creates a field that is marked as a list, so a job without a pod does not get one.
+                # Kustomize never creates a field that is marked as a list, so a job without a pod
+                # does not get one.
                 metadata = f"{path}/metadata".replace("/", "[]/")
                 for name, specs in config.items():
                     leaf = "labels" if "Labels" in name else "annotations"
                     specs.append(resource | {"path": f"{metadata}/{leaf}", "create": True})
             for kind, suffix in targets:
                 references.setdefault(kind, []).append(resource | {"path": path + suffix})
-    config["nameReference"] = [{"kind": kind, "fieldSpecs": specs} | _group(kind) for kind, specs in references.items()]
+    config["nameReference"] = [
+        {"kind": kind, "fieldSpecs": specs} | _group(kind) for kind, specs in references.items()
+    ]
     config["images"] = [{"group": "anvilmq.io", "kind": "WorkerPool", "path": "spec/image"}]
     return f"# Generated from crds/ by tools/crds.py.\n{yaml.safe_dump(config, default_flow_style=None, width=200)}"
 
@@ -179,20 +218,30 @@ def _paths(schema: Mapping[str, Any], path: str) -> Iterator[str]:
 
 
 def _pod_references() -> Iterator[tuple[str, str]]:
-    parts = {"": _POD_REFERENCES, "containers/": _CONTAINER_REFERENCES, "initContainers/": _CONTAINER_REFERENCES}
+    parts = {
+        "": _POD_REFERENCES,
+        "containers/": _CONTAINER_REFERENCES,
+        "initContainers/": _CONTAINER_REFERENCES,
+    }
     for prefix, references in parts.items():
         for kind, paths in references.items():
             yield from ((kind, f"/spec/{prefix}{path}") for path in paths)
 
 
 def _only(field: Mapping[str, Any], parts: tuple[str, ...]) -> dict[str, Any]:
-    return {**field, "properties": {name: field["properties"][name] for name in parts}} if parts else dict(field)
+    return (
+        {**field, "properties": {name: field["properties"][name] for name in parts}}
+        if parts
+        else dict(field)
+    )
 
 
 def _template(name: str, text: str) -> str:
     before, separator, after = text.partition(_METADATA)
     if not separator or "{{" in text:
-        raise SystemExit(f"error: crds/{name} must have annotations and must not contain Helm template syntax")
+        raise SystemExit(
+            f"error: crds/{name} must have annotations and must not contain Helm template syntax"
+        )
     body = f"{before}{_KEEP}{after}".rstrip()
     condition = _CONDITIONS.get(name, ".Values.crds.install")
     return f"{{{{- /* Generated from crds/{name} by tools/crds.py. */ -}}}}\n{{{{- if {condition} }}}}\n{body}\n{{{{- end }}}}\n"
@@ -205,7 +254,9 @@ def _text(value: object) -> str:
 def main() -> int:
     """Write or check the generated files, and return the exit status."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--check", action="store_true", help="exit with status 1 if any file is out of date")
+    parser.add_argument(
+        "--check", action="store_true", help="exit with status 1 if any file is out of date"
+    )
     if parser.parse_args().check:
         problems = stale_files()
         print(*problems, sep="\n", end="")

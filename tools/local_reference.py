@@ -1,4 +1,6 @@
-"""Write the table of a pod's fields in the guide to local runs, from the table that the local runner uses."""
+"""Write the table of a pod's fields in the guide to local runs, from the table that the local
+runner uses.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Generate the schemas with which the SDK checks manifests, from crds/ and the Kubernetes client's model of a pod."""
+"""Generate the schemas with which the SDK checks manifests, from crds/ and the Kubernetes client's
+model of a pod.
+"""
 
 from __future__ import annotations
 
@@ -14,14 +16,24 @@ from kubernetes.client import models  # type: ignore[import-untyped, unused-igno
 ROOT: Final = Path(__file__).resolve().parent.parent
 OUTPUT: Final = ROOT / "sdk" / "anvilmq" / "manifests" / "schemas.json"
 _KINDS: Final = ("flowruns", "flowtemplates", "jobschedulers", "queues", "workerpools")
-_KEYWORDS: Final = "type enum pattern required minimum maximum minLength maxLength minItems maxItems maxProperties"
-_SCALARS: Final = {"str": "string", "datetime": "string", "int": "integer", "bool": "boolean", "float": "number"}
+_KEYWORDS: Final = (
+    "type enum pattern required minimum maximum minLength maxLength minItems maxItems maxProperties"
+)
+_SCALARS: Final = {
+    "str": "string",
+    "datetime": "string",
+    "int": "integer",
+    "bool": "boolean",
+    "float": "number",
+}
 _QUANTITIES: Final = ("limits", "requests", "overhead", "sizeLimit", "divisor")
 """The fields of a pod that hold quantities, which the Kubernetes client describes as strings."""
 
 
 def generate() -> str:
-    """Return the schemas of the resources' specs and of a pod template, with one schema per line."""
+    """Return the schemas of the resources' specs and of a pod template, with one schema per
+    line.
+    """
     schemas: dict[str, Any] = {}
     for plural in _KINDS:
         crd = yaml.safe_load((ROOT / "crds" / f"{plural}.yaml").read_text(encoding="utf-8"))
@@ -29,7 +41,9 @@ def generate() -> str:
         spec = version["schema"]["openAPIV3Schema"]["properties"]["spec"]
         schemas[crd["spec"]["names"]["kind"]] = _from_crd(spec)
     _add_model("V1PodTemplateSpec", schemas)
-    lines = [f"{json.dumps(name)}: {json.dumps(schema)}" for name, schema in sorted(schemas.items())]
+    lines = [
+        f"{json.dumps(name)}: {json.dumps(schema)}" for name, schema in sorted(schemas.items())
+    ]
     return "{\n" + ",\n".join(lines) + "\n}\n"
 
 
@@ -38,7 +52,9 @@ def _from_crd(node: Mapping[str, Any]) -> dict[str, Any]:
         return {"type": "quantity"}
     schema = {keyword: node[keyword] for keyword in _KEYWORDS.split() if keyword in node}
     if "properties" in node:
-        schema["properties"] = {name: _from_crd(field) for name, field in node["properties"].items()}
+        schema["properties"] = {
+            name: _from_crd(field) for name, field in node["properties"].items()
+        }
     for keyword in ("items", "additionalProperties"):
         if keyword in node:
             schema[keyword] = _from_crd(node[keyword])

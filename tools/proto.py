@@ -1,11 +1,11 @@
 """Generate the Python modules and type stubs for the gRPC API.
 
-With --check, list the outdated files and exit with status 1 if there are any. The generator is pinned in
-requirements.lock and is deterministic, so files are compared byte for byte.
+With --check, list the outdated files and exit with status 1 if there are any. The generator is
+pinned in requirements.lock and is deterministic, so files are compared byte for byte.
 
-protoc adds a check that rejects every runtime older than itself. This script removes it and the version comment,
-because applications must be free to choose their protobuf version. The remaining code uses only calls that
-protobuf 4.25 has, and `make e2e-lowest` runs it on that version.
+protoc adds a check that rejects every runtime older than itself. This script removes it and the
+version comment, because applications must be free to choose their protobuf version. The remaining
+code uses only calls that protobuf 4.25 has, and `make e2e-lowest` runs it on that version.
 """
 
 import argparse
@@ -32,7 +32,14 @@ def generate(target: Path) -> None:
     protos = sorted(str(path) for path in (SOURCE / PACKAGE).glob("*.proto"))
     builtin = resources.files("grpc_tools") / "_proto"
     status = protoc.main(
-        ["protoc", f"-I{SOURCE}", f"-I{builtin}", f"--python_out={target}", f"--pyi_out={target}", *protos]
+        [
+            "protoc",
+            f"-I{SOURCE}",
+            f"-I{builtin}",
+            f"--python_out={target}",
+            f"--pyi_out={target}",
+            *protos,
+        ]
     )
     if status != 0:
         raise SystemExit(status)
@@ -74,7 +81,9 @@ def differing() -> list[str]:
 def main() -> int:
     """Write or check the generated files, and return the exit status."""
     parser = argparse.ArgumentParser(description="Generate the Python code for the gRPC API.")
-    parser.add_argument("--check", action="store_true", help="exit with status 1 if any file is out of date")
+    parser.add_argument(
+        "--check", action="store_true", help="exit with status 1 if any file is out of date"
+    )
     if not parser.parse_args().check:
         write()
         return 0

@@ -31,7 +31,9 @@ MANIFEST: Final = DIST / "install.yaml"
 EXAMPLE: Final = DIST / "hello.yaml"
 CHECKSUMS: Final = DIST / "SHA256SUMS"
 
-_REGISTRY: Final = re.compile(r"(localhost|[a-z0-9-]+(\.[a-z0-9-]+)+|[a-z0-9.-]+:\d+)(/[a-z0-9._-]+)*")
+_REGISTRY: Final = re.compile(
+    r"(localhost|[a-z0-9-]+(\.[a-z0-9-]+)+|[a-z0-9.-]+:\d+)(/[a-z0-9._-]+)*"
+)
 
 
 def build(registry: str) -> None:
@@ -62,7 +64,9 @@ def build(registry: str) -> None:
         for directory in filter(Path.is_dir, sorted((settings.ROOT / "deploy").iterdir())):
             archive.add(directory, f"deploy/{directory.name}")
     images.export(engine, f"{repository}:{VERSION}", IMAGE)
-    CHECKSUMS.write_text("".join(f"{_sha256(path)}  {path.name}\n" for path in sorted(DIST.iterdir())))
+    CHECKSUMS.write_text(
+        "".join(f"{_sha256(path)}  {path.name}\n" for path in sorted(DIST.iterdir()))
+    )
     progress(f"Wrote release {VERSION} to {DIST}")
 
 
@@ -108,7 +112,9 @@ def _sha256(path: Path) -> str:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(prog="python -m tools.release", description=__doc__)
-    parser.add_argument("registry", nargs="?", default="localhost", help="registry that will hold the image")
+    parser.add_argument(
+        "registry", nargs="?", default="localhost", help="registry that will hold the image"
+    )
     try:
         build(parser.parse_args().registry)
     except (CommandError, OSError) as error:

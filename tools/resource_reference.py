@@ -54,9 +54,14 @@ def _section(definition: dict[str, Any], listed: dict[str, str]) -> str:
         schema["description"],
         f"Columns of `kubectl get`: {columns}.",
     ]
-    rules = [f"- `{path or 'metadata.name'}`: {message}" for path, message in sorted(_rules(schema))]
+    rules = [
+        f"- `{path or 'metadata.name'}`: {message}" for path, message in sorted(_rules(schema))
+    ]
     if rules:
-        parts.append("The API server also enforces validation rules, which report these errors:\n\n" + "\n".join(rules))
+        parts.append(
+            "The API server also enforces validation rules, which report these errors:\n\n"
+            + "\n".join(rules)
+        )
     rows = _rows(definition["spec"]["names"]["kind"], schema, listed)
     parts.append("\n".join(["| Field | Type | Description |", "|---|---|---|", *rows]))
     return "\n\n".join(parts) + "\n"
@@ -83,12 +88,17 @@ def _rules(schema: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def _rows(kind: str, schema: dict[str, Any], listed: dict[str, str]) -> Iterator[str]:
-    """Yield the table rows. `listed` maps each set of nested fields to its first place, so that it appears only once."""
+    """Yield the table rows. `listed` maps each set of nested fields to its first place, so that it
+    appears only once.
+    """
     omitted: tuple[str, ...] = ()
     for field in _fields(schema):
         if field.path.partition(".")[0] not in ("spec", "status") or field.path.startswith(omitted):
             continue
-        nested, place = list(_fields(field.schema)), f"`{field.path}` of a [{kind}](#{kind.lower()})"
+        nested, place = (
+            list(_fields(field.schema)),
+            f"`{field.path}` of a [{kind}](#{kind.lower()})",
+        )
         first_place = listed.setdefault(repr(nested), place) if len(nested) > 2 else place
         if first_place == place:
             yield _row(field)
@@ -135,8 +145,12 @@ def _bounds(schema: dict[str, Any]) -> str:
 
 def main() -> None:
     """Write the page, or check that it is up to date."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--check", action="store_true", help="exit with status 1 if the page is out of date")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--check", action="store_true", help="exit with status 1 if the page is out of date"
+    )
     text = page()
     if not parser.parse_args().check:
         PAGE.write_text(text, encoding="utf-8")

@@ -1,7 +1,8 @@
 """Generate docs/reference/sdk.md from the SDK's docstrings.
 
-sdk_reference.md is the page's outline. Each `::: NAME` line in it becomes the description of a class, function or module.
-The source is parsed rather than imported, so signatures appear as they are written and no integration has to be installed.
+sdk_reference.md is the page's outline. Each `::: NAME` line in it becomes the description of a
+class, function or module. The source is parsed rather than imported, so signatures appear as they
+are written and no integration has to be installed.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 OUTLINE: Final = ROOT / "tools/sdk_reference.md"
 PAGE: Final = ROOT / "docs/reference/sdk.md"
 _WIDTH: Final = 100
-_SECTION: Final = re.compile(r"^(Args|Attributes|Raises|Returns|Yields):\n((?:(?:    .*)?(?:\n|$))+)", re.MULTILINE)
+_SECTION: Final = re.compile(
+    r"^(Args|Attributes|Raises|Returns|Yields):\n((?:(?:    .*)?(?:\n|$))+)", re.MULTILINE
+)
 _COLUMNS: Final = {"Args": "Argument", "Attributes": "Attribute", "Raises": "Raises"}
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -30,22 +33,33 @@ def page() -> str:
 
     def expand(directive: re.Match[str]) -> str:
         module, node = find(directive[1])
-        return "\n\n".join(filter(None, describe(directive[1], module, node, "###", inherited=bool(directive[2]))))
+        return "\n\n".join(
+            filter(None, describe(directive[1], module, node, "###", inherited=bool(directive[2])))
+        )
 
-    return re.sub(r"(?m)^::: (\S+)( with inherited members)?$", expand, OUTLINE.read_text(encoding="utf-8"))
+    return re.sub(
+        r"(?m)^::: (\S+)( with inherited members)?$", expand, OUTLINE.read_text(encoding="utf-8")
+    )
 
 
 @functools.cache
 def parse(module: str) -> ast.Module | None:
     """Parse a module of the SDK, or return None if there is no such module."""
     base = ROOT / "sdk" / module.replace(".", "/")
-    # Comparing names keeps anvilmq.Worker from matching worker.py on a file system that ignores case.
-    paths = [path for path in (base.with_suffix(".py"), base / "__init__.py") if path.exists() and module.islower()]
+    # Comparing names keeps anvilmq.Worker from matching worker.py on a file system that ignores
+    # case.
+    paths = [
+        path
+        for path in (base.with_suffix(".py"), base / "__init__.py")
+        if path.exists() and module.islower()
+    ]
     return ast.parse(paths[0].read_text(encoding="utf-8")) if paths else None
 
 
 def find(path: str) -> tuple[str, Definition]:
-    """Follow imports to a name's definition, and return its module and its node. Raises LookupError."""
+    """Follow imports to a name's definition, and return its module and its node. Raises
+    LookupError.
+    """
     if tree := parse(path):
         return path, tree
     module, _, name = path.rpartition(".")
@@ -61,7 +75,9 @@ def find(path: str) -> tuple[str, Definition]:
     raise LookupError(f"{path} is not defined in the SDK")
 
 
-def describe(title: str, module: str, node: Definition, heading: str, *, inherited: bool = False) -> Iterator[str]:
+def describe(
+    title: str, module: str, node: Definition, heading: str, *, inherited: bool = False
+) -> Iterator[str]:
     """Yield the paragraphs for a definition and its public members."""
     yield f"{heading} `{title}`"
     if not isinstance(node, ast.Module):
@@ -84,7 +100,11 @@ def public_members(
 ) -> Iterator[tuple[str, ast.ClassDef | Function]]:
     """Yield the documented members. An overloaded function is represented by its implementation."""
     for member in node.body:
-        if isinstance(member, ast.ClassDef | Function) and member.name[0] != "_" and ast.get_docstring(member):
+        if (
+            isinstance(member, ast.ClassDef | Function)
+            and member.name[0] != "_"
+            and ast.get_docstring(member)
+        ):
             yield member.name, member
     for base in node.bases if inherited and isinstance(node, ast.ClassDef) else ():
         base_module, definition = find(f"{module}.{ast.unparse(base)}")
@@ -95,14 +115,24 @@ def public_members(
 def declaration(node: ast.ClassDef | Function, *, with_bases: bool = True) -> str:
     """Return a function's signature, or a class's bases, fields and documented constructor."""
     if isinstance(node, ast.ClassDef):
-        bases = ", ".join(name for name in map(ast.unparse, node.bases) if with_bases and name[0] != "_")
+        bases = ", ".join(
+            name for name in map(ast.unparse, node.bases) if with_bases and name[0] != "_"
+        )
         fields = [ast.unparse(item) for item in node.body if isinstance(item, ast.AnnAssign)]
         lines = [field for field in fields if field[0] != "_"]
         if "Args:" in (ast.get_docstring(node) or ""):
-            lines += [declaration(item) for item in node.body if isinstance(item, Function) and item.name == "__init__"]
+            lines += [
+                declaration(item)
+                for item in node.body
+                if isinstance(item, Function) and item.name == "__init__"
+            ]
         head = f"class {node.name}({bases})" if bases else f"class {node.name}"
         return f"{head}:\n" + textwrap.indent("\n".join(lines), "    ") if lines else head
-    decorators = [f"@{name}\n" for name in map(ast.unparse, node.decorator_list) if re.search("property|method", name)]
+    decorators = [
+        f"@{name}\n"
+        for name in map(ast.unparse, node.decorator_list)
+        if re.search("property|method", name)
+    ]
     head = f"{''.join(decorators)}{'async ' if isinstance(node, ast.AsyncFunctionDef) else ''}def {node.name}("
     tail = f") -> {ast.unparse(node.returns)}" if node.returns else ")"
     names = list(parameters(node.args))
@@ -119,7 +149,11 @@ def parameters(arguments: ast.arguments) -> Iterator[str]:
 
     positional = [*arguments.posonlyargs, *arguments.args]
     defaults = [None] * (len(positional) - len(arguments.defaults)) + [*arguments.defaults]
-    yield from (text(*pair) for pair in zip(positional, defaults, strict=True) if pair[0].arg not in {"self", "cls"})
+    yield from (
+        text(*pair)
+        for pair in zip(positional, defaults, strict=True)
+        if pair[0].arg not in {"self", "cls"}
+    )
     if arguments.vararg or arguments.kwonlyargs:
         yield f"*{ast.unparse(arguments.vararg) if arguments.vararg else ''}"
     yield from map(text, arguments.kwonlyargs, arguments.kw_defaults)
@@ -134,7 +168,10 @@ def prose(docstring: str) -> str:
         body = textwrap.dedent(match[2]).strip()
         if match[1] not in _COLUMNS:
             return f"**{match[1]}:** {' '.join(body.split())}\n\n"
-        entries = (" ".join(entry.split()).replace("|", "\\|").partition(": ") for entry in re.split(r"\n(?=\S)", body))
+        entries = (
+            " ".join(entry.split()).replace("|", "\\|").partition(": ")
+            for entry in re.split(r"\n(?=\S)", body)
+        )
         rows = "".join(f"| `{name}` | {text} |\n" for name, _, text in entries)
         return f"| {_COLUMNS[match[1]]} | Description |\n|---|---|\n{rows}\n"
 

@@ -42,7 +42,9 @@ def environment() -> dict[str, str]:
 
 
 def run_parts(parts: dict[str, Part]) -> bool:
-    """Run every command, print each part's time and failed commands, and return whether all passed."""
+    """Run every command, print each part's time and failed commands, and return whether all
+    passed.
+    """
     summary = []
     has_passed = True
     remaining = list(parts)
@@ -53,7 +55,9 @@ def run_parts(parts: dict[str, Part]) -> bool:
         except KeyboardInterrupt:
             has_passed = False
             summary.append(_heading(name, start, "INTERRUPTED"))
-            summary.append(f'To run the remaining parts: make thorough PART="{" ".join(remaining)}"')
+            summary.append(
+                f'To run the remaining parts: make thorough PART="{" ".join(remaining)}"'
+            )
             break
         remaining.remove(name)
         summary.append(_heading(name, start, "FAILED" if failed else "passed"))
@@ -77,7 +81,9 @@ def _run_command(name: str, command: str) -> bool:
         return process.wait() == 0
     except KeyboardInterrupt:
         # Ctrl-C has also reached the command, which may need minutes to delete its cluster.
-        print("Waiting for the command to clean up. Press Ctrl-C again to stop waiting.", flush=True)
+        print(
+            "Waiting for the command to clean up. Press Ctrl-C again to stop waiting.", flush=True
+        )
         process.wait()
         raise
 
@@ -98,7 +104,9 @@ def main() -> None:
         sys.exit(f"error: PART={unknown[0]} is not a part; `make parts` lists them")
     else:
         if not options.names:
-            print(f"Running all {len(parts)} parts, which takes several hours. PART=NAME selects one.")
+            print(
+                f"Running all {len(parts)} parts, which takes several hours. PART=NAME selects one."
+            )
         if not run_parts({name: parts[name] for name in options.names or parts}):
             sys.exit(1)
 

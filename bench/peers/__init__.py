@@ -27,12 +27,21 @@ _TURN_WARM_UP_JOBS = 200
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), help="default: all")
-    parser.add_argument("--systems", nargs="+", choices=[*SYSTEMS, "baseline"], help="default: depends on the workload")
+    parser.add_argument(
+        "--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), help="default: all"
+    )
+    parser.add_argument(
+        "--systems",
+        nargs="+",
+        choices=[*SYSTEMS, "baseline"],
+        help="default: depends on the workload",
+    )
     parser.add_argument("--jobs", type=int, help="jobs per run (default: depends on the workload)")
     add_baseline_argument(parser)
     parser.add_argument(
-        "--turns", action="store_true", help="keep every server running, so that short runs follow each other closely"
+        "--turns",
+        action="store_true",
+        help="keep every server running, so that short runs follow each other closely",
     )
     slow_disk.add_argument(parser)
 
@@ -44,8 +53,12 @@ def run(options: argparse.Namespace) -> list[report.Result]:
     elif "baseline" in (options.systems or ()):
         sys.exit("error: --systems baseline needs --baseline PYTHON")
     selections = {name: _select(name, systems, options.systems) for name in options.workloads}
-    if options.slow_disk and any(key.startswith("nats") for selected in selections.values() for key in selected):
-        sys.exit("error: --slow-disk cannot delay the flushes of NATS; select other systems with --systems")
+    if options.slow_disk and any(
+        key.startswith("nats") for selected in selections.values() for key in selected
+    ):
+        sys.exit(
+            "error: --slow-disk cannot delay the flushes of NATS; select other systems with --systems"
+        )
     with slow_disk.simulated(options.slow_disk):
         results = [compare(name, selected, options) for name, selected in selections.items()]
     results[-1].notes.append(install.versions())
@@ -54,11 +67,19 @@ def run(options: argparse.Namespace) -> list[report.Result]:
 
 def _select(name: str, systems: dict[str, System], keys: list[str] | None) -> dict[str, System]:
     """Return the systems for a workload, or exit if one of them cannot run it."""
-    selected = {key: systems[key] for key in keys or (*OURS, *WORKLOADS[name].peers, "baseline") if key in systems}
+    selected = {
+        key: systems[key]
+        for key in keys or (*OURS, *WORKLOADS[name].peers, "baseline")
+        if key in systems
+    }
     for key, system in selected.items():
         if WORKLOADS[name].load.mode not in system.modes:
-            supported = " ".join(other for other, workload in WORKLOADS.items() if workload.load.mode in system.modes)
-            sys.exit(f"error: {key} does not support the workload {name}; it supports --workloads {supported}")
+            supported = " ".join(
+                other for other, workload in WORKLOADS.items() if workload.load.mode in system.modes
+            )
+            sys.exit(
+                f"error: {key} does not support the workload {name}; it supports --workloads {supported}"
+            )
     return selected
 
 
@@ -73,17 +94,29 @@ def compare(name: str, systems: dict[str, System], options: argparse.Namespace) 
     # Memory use does not depend on timing, so it is measured once.
     runs = options.runs if load.workers else 1
     with ExitStack() as kept:
-        running = {key: _start(kept, system, options.directory) for key, system in systems.items() if options.turns}
+        running = {
+            key: _start(kept, system, options.directory)
+            for key, system in systems.items()
+            if options.turns
+        }
         for key in harness.turns(workload.title, list(systems), runs):
             with ExitStack() as stack:
-                directory, server = running.get(key) or _start(stack, systems[key], options.directory)
+                directory, server = running.get(key) or _start(
+                    stack, systems[key], options.directory
+                )
                 figures = _measure(systems[key], load, directory, server)
             assert key not in OURS or not figures.get("reordered"), "jobs started out of order"
             cases[key].runs.append(figures)
-    columns = [column for column in workloads.COLUMNS if any(case.values(column.key) for case in cases.values())]
+    columns = [
+        column
+        for column in workloads.COLUMNS
+        if any(case.values(column.key) for case in cases.values())
+    ]
     suffix = f", {slow_disk.TITLE}" * options.slow_disk
     ratios = _describe_ratios(workload, cases)
-    return report.Result(name + suffix, workload.title + suffix, columns, list(cases.values()), ratios)
+    return report.Result(
+        name + suffix, workload.title + suffix, columns, list(cases.values()), ratios
+    )
 
 
 def measure(system: System, load: harness.Load, parent: Path | None) -> dict[str, float]:
@@ -97,7 +130,9 @@ def _start(stack: ExitStack, system: System, parent: Path | None) -> tuple[Path,
     return directory, stack.enter_context(system.start(directory))
 
 
-def _measure(system: System, load: harness.Load, directory: Path, server: Server) -> dict[str, float]:
+def _measure(
+    system: System, load: harness.Load, directory: Path, server: Server
+) -> dict[str, float]:
     if load.mode != "bulk" or not system.is_fast_in_bulk:
         load = replace(load, jobs=min(load.jobs, system.max_jobs))
     if not load.workers:
@@ -109,7 +144,9 @@ def _measure(system: System, load: harness.Load, directory: Path, server: Server
 
 
 def _measure_stored(load: harness.Load, server: Server) -> dict[str, float]:
-    """Measure memory with the jobs waiting, and how much longer they make a broker take to start."""
+    """Measure memory with the jobs waiting, and how much longer they make a broker take to
+    start.
+    """
     empty_s = _startup_s(server) if isinstance(server, Broker) else 0
     harness.fill(load, server)
     figures = {"rss_mib": sum(server.rss_mib().values())}
@@ -125,7 +162,9 @@ def _startup_s(broker: Broker) -> float:
 
 
 def _describe_ratios(workload: Workload, cases: dict[str, report.Case]) -> list[str]:
-    our_keys = [key for key in cases if key in OURS] or [key for key in cases if key.endswith("-layer")]
+    our_keys = [key for key in cases if key in OURS] or [
+        key for key in cases if key.endswith("-layer")
+    ]
     return [
         f"{column.title}, {ours.name} ÷ {peer.name}: {report.summarize(ours.ratios(peer, column.key), 2)}"
         for column in workloads.COLUMNS

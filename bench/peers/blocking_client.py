@@ -1,8 +1,10 @@
-"""The Celery and Dramatiq counterpart of bench.client: `python -m bench.peers.blocking_client LIBRARY ADDRESS ...`.
+"""The Celery and Dramatiq counterpart of bench.client:
+`python -m bench.peers.blocking_client LIBRARY ADDRESS ...`.
 
-Both producer APIs are blocking, so they have one add in flight. Each worker runs tasks in its own process, which keeps
-the process counts equal. Celery uses the high prefetch count that its documentation recommends for short tasks, and
-Dramatiq uses its default of eight threads. The project does not depend on either, so they are imported by name.
+Both producer APIs are blocking, so they have one add in flight. Each worker runs tasks in its own
+process, which keeps the process counts equal. Celery uses the high prefetch count that its
+documentation recommends for short tasks, and Dramatiq uses its default of eight threads. The
+project does not depend on either, so they are imported by name.
 """
 
 from __future__ import annotations
@@ -36,12 +38,17 @@ def use_celery(url: str) -> Client:
     task = app.task(handle, name="item", autoretry_for=(Exception,), max_retries=MAX_ATTEMPTS - 1)
     return (
         lambda item: task.apply_async(astuple(item), headers=trace_headers()),
-        lambda: app.WorkController(pool="solo", concurrency=1, without_mingle=True, without_gossip=True).start(),
+        lambda: app.WorkController(
+            pool="solo", concurrency=1, without_mingle=True, without_gossip=True
+        ).start(),
     )
 
 
 def use_dramatiq(url: str) -> Client:
-    dramatiq, broker = import_module("dramatiq"), import_module("dramatiq.brokers.redis").RedisBroker(url=url)
+    dramatiq, broker = (
+        import_module("dramatiq"),
+        import_module("dramatiq.brokers.redis").RedisBroker(url=url),
+    )
     actor = dramatiq.actor(handle, broker=broker, max_retries=MAX_ATTEMPTS - 1)
 
     def work() -> None:

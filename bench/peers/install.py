@@ -45,12 +45,17 @@ def redis_library(name: str) -> Path:
 def python_packages(name: str, *requirements: str) -> Path:
     """Install a peer's Python packages and return the directory to add to the import path."""
     target, uv = BUILD / name, _ROOT / ".venv/bin/uv"
-    subprocess.run([uv, "pip", "install", "-q", "-p", sys.executable, "--target", target, *requirements], check=True)
+    subprocess.run(
+        [uv, "pip", "install", "-q", "-p", sys.executable, "--target", target, *requirements],
+        check=True,
+    )
     return target
 
 
 def server(program: str) -> str:
-    """Return the path of a server, installing the conda-forge package of the same name if necessary."""
+    """Return the path of a server, installing the conda-forge package of the same name if
+    necessary.
+    """
     if not (path := shutil.which(program)):
         if not shutil.which("micromamba"):
             sys.exit(f"error: the comparison needs {program}; put it or micromamba on PATH")
@@ -61,8 +66,13 @@ def server(program: str) -> str:
 
 
 def versions(*names: str) -> str:
-    """Describe the named packages or else all of the peers' packages, and the servers that this run has used."""
-    found = json.loads(node_script().with_name("package.json").read_text())["dependencies"] | _PYTHON_PEERS
+    """Describe the named packages or else all of the peers' packages, and the servers that this run
+    has used.
+    """
+    found = (
+        json.loads(node_script().with_name("package.json").read_text())["dependencies"]
+        | _PYTHON_PEERS
+    )
     found = {name: found[name] for name in names or found}
     for program in ("node", *sorted(_used_servers)):
         output = subprocess.check_output([program, "--version"], text=True)

@@ -61,7 +61,9 @@ class _Procrastinate(_UsesPostgres):
         return {}
 
     def completed(self, queue: str) -> int:
-        ((count,),) = self._connection.execute("SELECT count(*) FROM procrastinate_jobs WHERE status = 'succeeded'")
+        ((count,),) = self._connection.execute(
+            "SELECT count(*) FROM procrastinate_jobs WHERE status = 'succeeded'"
+        )
         return count
 
 
@@ -96,4 +98,6 @@ def procrastinate(_directory: Path) -> Iterator[Server]:
 
 
 def _install() -> Path:
-    return install.python_packages("procrastinate", f"procrastinate=={PROCRASTINATE_VERSION}", "psycopg[binary]")
+    return install.python_packages(
+        "procrastinate", f"procrastinate=={PROCRASTINATE_VERSION}", "psycopg[binary]"
+    )

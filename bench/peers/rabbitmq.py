@@ -40,7 +40,12 @@ def serve(directory: Path) -> Iterator[str]:
         # Erlang would otherwise start its port mapper as a daemon that outlives the server.
         for program in ("epmd", "rabbitmq-server"):
             process = subprocess.Popen(
-                program, cwd=directory, env=environment, stdout=output, stderr=output, start_new_session=True
+                program,
+                cwd=directory,
+                env=environment,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
             )
             stack.callback(os.killpg, stack.enter_context(process).pid, signal.SIGKILL)
         systems.wait_ready(process, log)

@@ -1,4 +1,5 @@
-"""The counterpart of bench.client that uses only generated messages and unary calls, as a client without an SDK does.
+"""The counterpart of bench.client that uses only generated messages and unary calls, as a client
+without an SDK does.
 
 The worker claims as many jobs as it has slots, runs them, and settles them in one call.
 """
@@ -32,7 +33,9 @@ def connect(address: str) -> grpc.aio.Channel:
 
 
 def stub(channel: grpc.aio.Channel, name: str) -> Callable[..., Awaitable[Any]]:
-    """Return a function that calls a unary method. Its keyword arguments are the fields of the request."""
+    """Return a function that calls a unary method. Its keyword arguments are the fields of the
+    request.
+    """
     method = _METHODS[name]
     request, response = GetMessageClass(method.input_type), GetMessageClass(method.output_type)
     path = f"/{method.containing_service.full_name}/{name}"
@@ -46,19 +49,39 @@ class StubProducer(Producer):
         self._add_job = stub(channel, "AddJob")
 
     async def add(self, payload: Item) -> None:
-        job = {"queue": QUEUE, "name": "item", "data": msgspec.json.encode(payload), "headers": trace_headers()}
+        job = {
+            "queue": QUEUE,
+            "name": "item",
+            "data": msgspec.json.encode(payload),
+            "headers": trace_headers(),
+        }
         await self._add_job(job=job | {"policy": {"max_attempts": MAX_ATTEMPTS}})
 
 
 async def claim_and_settle(config: WorkerConfig, channel: grpc.aio.Channel) -> None:
-    claim, settle, decode = stub(channel, "ClaimJobs"), stub(channel, "SettleJobs"), msgspec.json.Decoder(Item).decode
-    worker, complete = {"worker_id": f"stub-{config.index}"}, worker_service_pb2.SETTLE_OUTCOME_COMPLETE
+    claim, settle, decode = (
+        stub(channel, "ClaimJobs"),
+        stub(channel, "SettleJobs"),
+        msgspec.json.Decoder(Item).decode,
+    )
+    worker, complete = (
+        {"worker_id": f"stub-{config.index}"},
+        worker_service_pb2.SETTLE_OUTCOME_COMPLETE,
+    )
     while True:
-        claimed = await claim(worker=worker, queues=[QUEUE], max_jobs=min(config.concurrency, 256), wait_ms=30_000)
+        claimed = await claim(
+            worker=worker, queues=[QUEUE], max_jobs=min(config.concurrency, 256), wait_ms=30_000
+        )
         settlements = []
         for delivery in claimed.deliveries:
             handled.add(decode(delivery.data))
-            settlements.append({"job_id": delivery.job_id, "lease_token": delivery.lease_token, "outcome": complete})
+            settlements.append(
+                {
+                    "job_id": delivery.job_id,
+                    "lease_token": delivery.lease_token,
+                    "outcome": complete,
+                }
+            )
         if settlements:
             await settle(settlements=settlements)
 

@@ -35,7 +35,9 @@ class System(NamedTuple):
 
 
 class Peer(Server):
-    """A running Redis or NATS server. Reports label it "engine", like the process that owns AnvilMQ's database."""
+    """A running Redis or NATS server. Reports label it "engine", like the process that owns
+    AnvilMQ's database.
+    """
 
     def __init__(self, pid: int, url: str, library: str) -> None:
         self._pid = pid
@@ -65,7 +67,9 @@ def _with_stubs(directory: Path) -> Broker:
     return broker
 
 
-def _on_redis(library: str, appendfsync: str | None, directory: Path) -> AbstractContextManager[Server]:
+def _on_redis(
+    library: str, appendfsync: str | None, directory: Path
+) -> AbstractContextManager[Server]:
     (port,) = free_ports(1)
     settings = {
         "bind": "127.0.0.1",
@@ -81,7 +85,10 @@ def _on_redis(library: str, appendfsync: str | None, directory: Path) -> Abstrac
 
 def _on_nats(sync_interval: str, directory: Path) -> AbstractContextManager[Server]:
     (port,) = free_ports(1)
-    settings = {"listen": f"127.0.0.1:{port}", "jetstream": {"store_dir": ".", "sync_interval": sync_interval}}
+    settings = {
+        "listen": f"127.0.0.1:{port}",
+        "jetstream": {"store_dir": ".", "sync_interval": sync_interval},
+    }
     (directory / "nats.conf").write_text(json.dumps(settings))
     return _serve([install.server("nats-server"), "--config", "nats.conf"], directory, port, "nats")
 
@@ -89,7 +96,10 @@ def _on_nats(sync_interval: str, directory: Path) -> AbstractContextManager[Serv
 @contextmanager
 def _serve(command: list[str], directory: Path, port: int, library: str) -> Iterator[Server]:
     log = directory / "server.log"
-    with log.open("w") as output, subprocess.Popen(command, cwd=directory, stdout=output, stderr=output) as server:
+    with (
+        log.open("w") as output,
+        subprocess.Popen(command, cwd=directory, stdout=output, stderr=output) as server,
+    ):
         try:
             wait_ready(server, log)
             yield Peer(server.pid, f"127.0.0.1:{port}", library)
@@ -117,13 +127,19 @@ SYSTEMS = {
     "python": System("AnvilMQ, Python", Broker),
     "node": System("AnvilMQ, Node.js", partial(_with_node_client, "anvilmq")),
     "package": System("AnvilMQ, libsql package", _with_package),
-    "bullmq-layer": System("AnvilMQ, BullMQ layer", partial(_with_node_client, "bullmq-layer"), modes=_BULK),
+    "bullmq-layer": System(
+        "AnvilMQ, BullMQ layer", partial(_with_node_client, "bullmq-layer"), modes=_BULK
+    ),
     "groupmq-layer": System(
-        "AnvilMQ, GroupMQ layer", partial(_with_node_client, "groupmq-layer"), modes=(*_SINGLE, "grouped")
+        "AnvilMQ, GroupMQ layer",
+        partial(_with_node_client, "groupmq-layer"),
+        modes=(*_SINGLE, "grouped"),
     ),
     "stubs": System("AnvilMQ, stubs only", _with_stubs, 5_000, ("add", "rate")),
     "bullmq": System("BullMQ", partial(_on_redis, "bullmq", "everysec"), modes=(*_BULK, "flow")),
-    "bullmq-always": System("BullMQ, always", partial(_on_redis, "bullmq", "always"), modes=(*_BULK, "flow")),
+    "bullmq-always": System(
+        "BullMQ, always", partial(_on_redis, "bullmq", "always"), modes=(*_BULK, "flow")
+    ),
     **{
         key: System(title, partial(_on_redis, library, appendfsync), modes=(*_SINGLE, "grouped"))
         for key, title, library, appendfsync in (
@@ -135,8 +151,16 @@ SYSTEMS = {
     "graphile": System("Graphile Worker", on_postgres.graphile, 3_000, _BULK, is_fast_in_bulk=True),
     "nats": System("NATS JetStream", partial(_on_nats, "2m"), modes=_BULK),
     "nats-always": System("NATS JetStream, always", partial(_on_nats, "always"), 5_000, _BULK),
-    "celery": System("Celery", partial(_on_redis, "celery", "everysec"), 3_000, ("add", "blocking")),
-    "celery-always": System("Celery, always", partial(_on_redis, "celery", "always"), 3_000, ("add", "blocking")),
-    "celery-default": System("Celery, no log", partial(_on_redis, "celery", None), 3_000, ("add", "blocking")),
-    "dramatiq": System("Dramatiq", partial(_on_redis, "dramatiq", "everysec"), 3_000, ("add", "blocking")),
+    "celery": System(
+        "Celery", partial(_on_redis, "celery", "everysec"), 3_000, ("add", "blocking")
+    ),
+    "celery-always": System(
+        "Celery, always", partial(_on_redis, "celery", "always"), 3_000, ("add", "blocking")
+    ),
+    "celery-default": System(
+        "Celery, no log", partial(_on_redis, "celery", None), 3_000, ("add", "blocking")
+    ),
+    "dramatiq": System(
+        "Dramatiq", partial(_on_redis, "dramatiq", "everysec"), 3_000, ("add", "blocking")
+    ),
 }

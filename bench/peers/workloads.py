@@ -22,16 +22,22 @@ class Workload(NamedTuple):
 
 MODES = ("add", "blocking", "rate", "bulk", "grouped", "flow")
 WARM_UP_JOBS = 1_000
-_ONE_PAIR = Load("add", jobs=30_000, payload=1024, producers=1, workers=1, concurrency=100, warm_up=WARM_UP_JOBS)
+_ONE_PAIR = Load(
+    "add", jobs=30_000, payload=1024, producers=1, workers=1, concurrency=100, warm_up=WARM_UP_JOBS
+)
 _FOUR_PAIRS = replace(_ONE_PAIR, producers=4, workers=4, concurrency=50, warm_up=WARM_UP_JOBS // 4)
 _SEQUENTIAL = replace(_ONE_PAIR, jobs=1_500)
-_ONE_SLOT = replace(_ONE_PAIR, jobs=2_000, inflight=64, concurrency=1, prefetch=0, warm_up=0, drain=True)
+_ONE_SLOT = replace(
+    _ONE_PAIR, jobs=2_000, inflight=64, concurrency=1, prefetch=0, warm_up=0, drain=True
+)
 _OTHERS = ("graphile", "nats", "nats-always")
 _BULLMQ = ("bullmq", "bullmq-always")
 _OPEN_LOOP_S = 5
 
 WORKLOADS = {
-    "sequential": Workload("One add at a time, 2 clients", _SEQUENTIAL, (*_BULLMQ, *_OTHERS, "stubs")),
+    "sequential": Workload(
+        "One add at a time, 2 clients", _SEQUENTIAL, (*_BULLMQ, *_OTHERS, "stubs")
+    ),
     "blocking": Workload(
         "One blocking add at a time, 2 clients",
         replace(_SEQUENTIAL, mode="blocking"),
@@ -66,18 +72,30 @@ WORKLOADS = {
             ("prefetch-empty", 2_000, 32, 0),
         )
     },
-    "single-8": Workload("Single adds, 64 in flight, 8 clients", replace(_FOUR_PAIRS, inflight=16), ("bullmq",)),
-    "single-deep": Workload(
-        "Single adds, 512 in flight, 2 clients", replace(_ONE_PAIR, inflight=512, concurrency=300), ("bullmq",)
+    "single-8": Workload(
+        "Single adds, 64 in flight, 8 clients", replace(_FOUR_PAIRS, inflight=16), ("bullmq",)
     ),
-    "bulk": Workload("Bulk adds of 100, 2 clients", replace(_ONE_PAIR, mode="bulk"), (*_BULLMQ, *_OTHERS)),
-    "bulk-8": Workload("Bulk adds of 100, 8 clients", replace(_FOUR_PAIRS, mode="bulk"), ("bullmq",)),
+    "single-deep": Workload(
+        "Single adds, 512 in flight, 2 clients",
+        replace(_ONE_PAIR, inflight=512, concurrency=300),
+        ("bullmq",),
+    ),
+    "bulk": Workload(
+        "Bulk adds of 100, 2 clients", replace(_ONE_PAIR, mode="bulk"), (*_BULLMQ, *_OTHERS)
+    ),
+    "bulk-8": Workload(
+        "Bulk adds of 100, 8 clients", replace(_FOUR_PAIRS, mode="bulk"), ("bullmq",)
+    ),
     "groups": Workload(
         "500 ordered groups, 8 clients",
         replace(_FOUR_PAIRS, mode="grouped", inflight=64, groups=125),
         ("groupmq", "groupmq-batched", "groupmq-always"),
     ),
-    "flows": Workload("Flows of 20, 2 clients", replace(_ONE_PAIR, mode="flow", batch=20, inflight=16), ("bullmq",)),
+    "flows": Workload(
+        "Flows of 20, 2 clients",
+        replace(_ONE_PAIR, mode="flow", batch=20, inflight=16),
+        ("bullmq",),
+    ),
     "sustained": Workload(
         "Single adds with retention, 2 clients",
         replace(_ONE_PAIR, jobs=100_000, inflight=64, keep_completed=10_000),
@@ -100,7 +118,9 @@ WORKLOADS = {
     ),
     "memory": Workload(
         "1,000,000 waiting jobs",
-        replace(_ONE_PAIR, mode="bulk", jobs=1_000_000, batch=500, inflight=2, workers=0, warm_up=8),
+        replace(
+            _ONE_PAIR, mode="bulk", jobs=1_000_000, batch=500, inflight=2, workers=0, warm_up=8
+        ),
         ("bullmq",),
         ("rss_mib",),
     ),
@@ -148,4 +168,6 @@ def _count_reordered(keys: list[int], groups: int) -> int:
     for key in keys:
         producer, n = divmod(key, 1 << 32)
         by_group.setdefault((producer, n % groups), []).append(n)
-    return sum(later < earlier for started in by_group.values() for earlier, later in pairwise(started))
+    return sum(
+        later < earlier for started in by_group.values() for earlier, later in pairwise(started)
+    )

@@ -1,4 +1,6 @@
-"""An asynchronous client for the control plane's API server, with the administrator's credentials."""
+"""An asynchronous client for the control plane's API server, with the administrator's
+credentials.
+"""
 
 from __future__ import annotations
 
@@ -32,13 +34,17 @@ _PREFIXES: Final = {
 
 
 def path(namespace: str, plural: str, name: str = "") -> str:
-    """Return the path of an object or a collection. An empty namespace stands for the whole cluster."""
+    """Return the path of an object or a collection. An empty namespace stands for the whole
+    cluster.
+    """
     scope = f"/namespaces/{namespace}" if namespace else ""
     return f"{_PREFIXES.get(plural, '/api/v1')}{scope}/{plural}/{name}".removesuffix("/")
 
 
 class Api:
-    """Sends requests. A missing or duplicate object gives an empty result, and any other error fails an assertion."""
+    """Sends requests. A missing or duplicate object gives an empty result, and any other error
+    fails an assertion.
+    """
 
     def __init__(self, session: aiohttp.ClientSession) -> None:
         self._session = session
@@ -50,7 +56,9 @@ class Api:
         return await self._send("POST", path, body)
 
     async def apply(self, path: str, body: Object) -> Object:
-        return await self._send("PATCH", f"{path}?fieldManager=user&force=true", body, "application/apply-patch+yaml")
+        return await self._send(
+            "PATCH", f"{path}?fieldManager=user&force=true", body, "application/apply-patch+yaml"
+        )
 
     async def patch(self, path: str, body: Object) -> Object:
         """Apply a merge patch, and return only the object's metadata."""
@@ -63,7 +71,9 @@ class Api:
         """Yield the type and the object of each event, starting with the objects that exist."""
         query = {"watch": "true", "resourceVersion": "0"}
         while True:
-            async with self._session.get(path, params=query, headers={"Accept": accept}) as response:
+            async with self._session.get(
+                path, params=query, headers={"Accept": accept}
+            ) as response:
                 response.raise_for_status()
                 async for line in response.content:
                     event = msgspec.json.decode(line)
@@ -72,7 +82,12 @@ class Api:
                     yield event["type"], event["object"]
 
     async def _send(
-        self, method: str, path: str, body: Object | None, content_type: str = _JSON, accept: str = _JSON
+        self,
+        method: str,
+        path: str,
+        body: Object | None,
+        content_type: str = _JSON,
+        accept: str = _JSON,
     ) -> Object:
         headers = {"Content-Type": content_type, "Accept": accept}
         data = None if body is None else msgspec.json.encode(body)

@@ -1,4 +1,6 @@
-"""Runs etcd, the Kubernetes API server and the controller manager as local processes, without a scheduler or a node."""
+"""Runs etcd, the Kubernetes API server and the controller manager as local processes, without a
+scheduler or a node.
+"""
 
 from __future__ import annotations
 
@@ -24,16 +26,17 @@ NAMESPACE: Final = "bench"
 
 _PREFIX: Final = settings.CACHE / "control-plane"
 _PACKAGES: Final = (f"kubernetes-server={packages.KUBERNETES_VERSION}", "etcd=3.4.16")
-_CONTROLLERS: Final = (
-    "deployment,garbagecollector,job,pvc-protection,replicaset,serviceaccount,statefulset,ttl-after-finished"
-)
+_CONTROLLERS: Final = "deployment,garbagecollector,job,pvc-protection,replicaset,serviceaccount,statefulset,ttl-after-finished"
 _CONTROLLER_QPS: Final = 1_000
-"""At the default of 20 requests per second, the Job controller would limit a loop to about four pods per second."""
+"""At the default of 20 requests per second, the Job controller would limit a loop to about four
+pods per second.
+"""
 _FRUGAL_FLAGS: Final[dict[str, object]] = {"enable-priority-and-fairness": "false"}
 _AUDIT_POLICY: Final = {
     "apiVersion": "audit.k8s.io/v1",
     "kind": "Policy",
-    # Each request is logged once, when it arrives, even if it is a watch or a log stream that stays open.
+    # Each request is logged once, when it arrives, even if it is a watch or a log stream that stays
+    # open.
     "omitStages": ["ResponseStarted", "ResponseComplete"],
     "rules": [{"level": "Metadata", "userGroups": ["system:serviceaccounts"]}],
 }
@@ -45,7 +48,13 @@ class _LocalKubectl(Kubectl):
 
     def _command(self, args: Sequence[str]) -> Sequence[str]:
         cache = f"--cache-dir={self.kubeconfig.with_name('kubectl-cache')}"
-        return ["kubectl", f"--kubeconfig={self.kubeconfig}", cache, f"--namespace={self.namespace}", *args]
+        return [
+            "kubectl",
+            f"--kubeconfig={self.kubeconfig}",
+            cache,
+            f"--namespace={self.namespace}",
+            *args,
+        ]
 
 
 class ControlPlane:
@@ -61,17 +70,23 @@ class ControlPlane:
         self.kubectl: Kubectl = _LocalKubectl(NAMESPACE, self.kubeconfig)
 
     def account_directory(self, namespace: str, account: str) -> Path:
-        """Write a service account's token and the CA certificate, as the kubelet would mount them in a pod."""
+        """Write a service account's token and the CA certificate, as the kubelet would mount them
+        in a pod.
+        """
         directory = self.directory / account
         directory.mkdir(exist_ok=True)
-        token = _LocalKubectl(namespace, self.kubeconfig)("create", "token", account, "--duration=24h")
+        token = _LocalKubectl(namespace, self.kubeconfig)(
+            "create", "token", account, "--duration=24h"
+        )
         (directory / "token").write_text(token)
         (directory / "ca.crt").write_bytes(self.certificate.read_bytes())
         return directory
 
 
 @contextmanager
-def running(directory: Path, chart_directory: Path, *, is_measured: bool = True) -> Iterator[ControlPlane]:
+def running(
+    directory: Path, chart_directory: Path, *, is_measured: bool = True
+) -> Iterator[ControlPlane]:
     """Start an empty control plane, and apply the chart's default manifests to it.
 
     One that is not measured saves CPU time, and has no audit log.
@@ -83,23 +98,35 @@ def running(directory: Path, chart_directory: Path, *, is_measured: bool = True)
     with ExitStack() as stack:
 
         def start(program: str, flags: dict[str, object]) -> None:
-            command = [str(_PREFIX / "bin" / program), *(f"--{name}={value}" for name, value in flags.items())]
+            command = [
+                str(_PREFIX / "bin" / program),
+                *(f"--{name}={value}" for name, value in flags.items()),
+            ]
             log = stack.enter_context((directory / f"{program}.log").open("wb"))
             environment = None if is_measured else os.environ | {"GOGC": "400"}
-            stack.callback(stack.enter_context(subprocess.Popen(command, stdout=log, stderr=log, env=environment)).kill)
+            stack.callback(
+                stack.enter_context(
+                    subprocess.Popen(command, stdout=log, stderr=log, env=environment)
+                ).kill
+            )
 
         etcd, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
         start("etcd", _etcd_flags(directory, etcd, peer))
         start(
-            "kube-apiserver", _api_server_flags(plane, etcd) | (_audit_flags(plane) if is_measured else _FRUGAL_FLAGS)
+            "kube-apiserver",
+            _api_server_flags(plane, etcd)
+            | (_audit_flags(plane) if is_measured else _FRUGAL_FLAGS),
         )
         wait_until(lambda: plane.kubectl("get", "--raw=/readyz"), "the API server is ready")
         for namespace in (chart.NAMESPACE, NAMESPACE):
             plane.kubectl("create", "namespace", namespace)
-        manifests = run("helm", "template", chart.RELEASE, chart_directory, f"--namespace={chart.NAMESPACE}")
+        manifests = run(
+            "helm", "template", chart.RELEASE, chart_directory, f"--namespace={chart.NAMESPACE}"
+        )
         _LocalKubectl(chart.NAMESPACE, plane.kubeconfig)("create", "-f", "-", stdin=manifests)
         plane.kubectl.wait("--for=condition=Established", "crd", "--all")
-        # The garbage collector would take up to 30 seconds to discover CRDs that are created after it has started.
+        # The garbage collector would take up to 30 seconds to discover CRDs that are created after
+        # it has started.
         start("kube-controller-manager", _controller_flags(plane))
         plane.kubectl.wait("--for=create", "serviceaccount/default")
         yield plane

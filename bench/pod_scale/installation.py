@@ -30,7 +30,9 @@ _STUCK_S: Final = 180.0
 
 @dataclass(frozen=True)
 class Installation:
-    """The running parts. The runner starts only on request, because its Deployment needs a resource with a pod."""
+    """The running parts. The runner starts only on request, because its Deployment needs a resource
+    with a pod.
+    """
 
     kubectl: Kubectl
     kubelet: Kubelet
@@ -43,12 +45,18 @@ class Installation:
     def create(self, objects: list[Object]) -> None:
         """Create many objects."""
         for start in range(0, len(objects), 500):
-            content = json.dumps({"apiVersion": "v1", "kind": "List", "items": objects[start : start + 500]})
+            content = json.dumps(
+                {"apiVersion": "v1", "kind": "List", "items": objects[start : start + 500]}
+            )
             self.kubectl("create", "--validate=false", "-f", "-", stdin=content)
-            progress(f"Created {min(start + 500, len(objects)):,} of {len(objects):,} {objects[0]['kind']}s")
+            progress(
+                f"Created {min(start + 500, len(objects)):,} of {len(objects):,} {objects[0]['kind']}s"
+            )
 
     def wait(self, is_done: Callable[[], object], describe: Callable[[], str]) -> None:
-        """Print progress until `is_done` returns a true value. Fail if the description stops changing."""
+        """Print progress until `is_done` returns a true value. Fail if the description stops
+        changing.
+        """
         changed_at = printed_at = time.monotonic()
         last = ""
         while not is_done():
@@ -57,7 +65,9 @@ class Installation:
             now, description = time.monotonic(), describe()
             if description != last:
                 changed_at, last = now, description
-            assert now - changed_at < _STUCK_S, f"no progress for {_STUCK_S:.0f} seconds: {description}"
+            assert now - changed_at < _STUCK_S, (
+                f"no progress for {_STUCK_S:.0f} seconds: {description}"
+            )
             if now - printed_at >= _PROGRESS_S:
                 printed_at = now
                 progress(description)
@@ -66,16 +76,25 @@ class Installation:
     def rest(self, seconds: float, activity: str) -> None:
         """Let time pass, and print how much remains."""
         end = time.monotonic() + seconds
-        self.wait(lambda: time.monotonic() >= end, lambda: f"{activity}: {end - time.monotonic():.0f} seconds left")
+        self.wait(
+            lambda: time.monotonic() >= end,
+            lambda: f"{activity}: {end - time.monotonic():.0f} seconds left",
+        )
 
 
 @contextmanager
 def running(directory: Path, python: str, pods: int, parallelism: int) -> Iterator[Installation]:
-    """Start the version that is installed for `python`, with limits that allow a loop of the given size."""
-    source = Path(run(python, "-c", "import anvilmq_operator; print(anvilmq_operator.__file__)").strip())
+    """Start the version that is installed for `python`, with limits that allow a loop of the given
+    size.
+    """
+    source = Path(
+        run(python, "-c", "import anvilmq_operator; print(anvilmq_operator.__file__)").strip()
+    )
     progress(f"Starting a control plane for {source.parents[2]}")
     with ExitStack() as stack:
-        plane = stack.enter_context(control_plane.running(directory, source.parents[2] / "charts" / "anvilmq"))
+        plane = stack.enter_context(
+            control_plane.running(directory, source.parents[2] / "charts" / "anvilmq")
+        )
         kubelet = Kubelet(plane)
         stack.enter_context(kubelet.running())
         broker = Broker(directory, python=python)
@@ -83,7 +102,11 @@ def running(directory: Path, python: str, pods: int, parallelism: int) -> Iterat
         broker.settings["ANVILMQ_MAX_FLOW_NODES"] = str(max(1_000, pods + 2))
         stack.enter_context(broker)
         operator = OperatorProcess(
-            Credentials(plane.account_directory(chart.NAMESPACE, _OPERATOR_ACCOUNT), (HOST, plane.port), None),
+            Credentials(
+                plane.account_directory(chart.NAMESPACE, _OPERATOR_ACCOUNT),
+                (HOST, plane.port),
+                None,
+            ),
             broker_address=broker.url,
             inline_handlers=1,
             runner_image="bench.local/operator:1",
@@ -102,6 +125,8 @@ def running(directory: Path, python: str, pods: int, parallelism: int) -> Iterat
             broker,
             operator,
             pod_runner,
-            AuditLog(plane.audit_log, f"system:serviceaccount:{chart.NAMESPACE}:{_OPERATOR_ACCOUNT}"),
+            AuditLog(
+                plane.audit_log, f"system:serviceaccount:{chart.NAMESPACE}:{_OPERATOR_ACCOUNT}"
+            ),
             AuditLog(plane.audit_log, f"system:serviceaccount:{NAMESPACE}:{runner.ACCOUNT}"),
         )

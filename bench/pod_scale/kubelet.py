@@ -1,4 +1,5 @@
-"""The benchmark's node. A pod waits for the number of seconds in its variable SECONDS, and prints its variable ITEM.
+"""The benchmark's node. A pod waits for the number of seconds in its variable SECONDS, and prints
+its variable ITEM.
 
 It then fails if that item is one of `Kubelet.failing`.
 """
@@ -63,7 +64,9 @@ class Kubelet(Node):
     def choose_program(self, pod: Object) -> Program:
         environment = variables(pod)
         item = environment["ITEM"]
-        return Program(float(environment["SECONDS"]), item, exit_code=1 if item in self.failing else 0)
+        return Program(
+            float(environment["SECONDS"]), item, exit_code=1 if item in self.failing else 0
+        )
 
     def on_start(self, container: Container) -> None:
         self.starts[container.program.output] += 1
@@ -81,7 +84,10 @@ class Kubelet(Node):
 
     async def _serve_until_stopped(self) -> None:
         async with api.connect(self._plane) as client, asyncio.TaskGroup() as tasks:
-            watches = [tasks.create_task(self.serve(client)), tasks.create_task(self._follow_jobs(client))]
+            watches = [
+                tasks.create_task(self.serve(client)),
+                tasks.create_task(self._follow_jobs(client)),
+            ]
             while not self._stopping.is_set():  # noqa: ASYNC110 - another thread sets it
                 await asyncio.sleep(0.2)
             for watch in watches:

@@ -1,6 +1,7 @@
 """A simulated node, which reports the status of pods and serves their logs, but runs no containers.
 
-A pod of a Job starts at once, prints a line, and then does what its `Program` says. Every other pod becomes ready.
+A pod of a Job starts at once, prints a line, and then does what its `Program` says. Every other pod
+becomes ready.
 """
 
 from __future__ import annotations
@@ -24,7 +25,9 @@ JOB_NAME: Final = "batch.kubernetes.io/job-name"
 
 
 class Program(NamedTuple):
-    """The simulated behaviour of a container. It prints `output` as its last line, unless it is stopped."""
+    """The simulated behaviour of a container. It prints `output` as its last line, unless it is
+    stopped.
+    """
 
     seconds: float
     output: str = "done"
@@ -35,10 +38,12 @@ class Program(NamedTuple):
 
 @dataclass
 class Container:
-    """The record of one pod. Its times are values of `time.monotonic`, or None if the event has not happened.
+    """The record of one pod. Its times are values of `time.monotonic`, or None if the event has not
+    happened.
 
     Attributes:
-        exit_code: The code with which the container exited by itself, before anyone had deleted its pod.
+        exit_code: The code with which the container exited by itself, before anyone had deleted its
+            pod.
     """
 
     pod: Object
@@ -58,7 +63,9 @@ def variables(pod: Object) -> dict[str, str]:
 
 
 class Node:
-    """Simulates the pods of one namespace. A subclass chooses their programs, and can observe them."""
+    """Simulates the pods of one namespace. A subclass chooses their programs, and can observe
+    them.
+    """
 
     def __init__(self, plane: ControlPlane, namespace: str, name: str) -> None:
         self._plane = plane
@@ -88,7 +95,9 @@ class Node:
         (port,) = free_ports(1)
         app = web.Application()
         app.router.add_get("/containerLogs/{namespace}/{pod}/{container}", self._send_log)
-        server = web.AppRunner(app, access_log=None, handler_cancellation=True, shutdown_timeout=0.1)
+        server = web.AppRunner(
+            app, access_log=None, handler_cancellation=True, shutdown_timeout=0.1
+        )
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(self._plane.certificate, self._plane.key)
         await server.setup()
@@ -98,7 +107,9 @@ class Node:
         }
         try:
             await web.TCPSite(server, "127.0.0.1", port, ssl_context=tls, backlog=1_024).start()
-            await api.create(path("", "nodes"), {"metadata": {"name": self._name}, "status": status})
+            await api.create(
+                path("", "nodes"), {"metadata": {"name": self._name}, "status": status}
+            )
             await self._follow_pods()
         finally:
             await server.cleanup()
@@ -143,13 +154,22 @@ class Node:
             exit_code = program.exit_code
         container.ended_at = time.monotonic()
         container.exited.set()
-        ended = {"exitCode": exit_code, "reason": "Error" if exit_code else "Completed", "finishedAt": _now()}
-        reported = await self._report(pod, "Failed" if exit_code else "Succeeded", {"terminated": started | ended})
+        ended = {
+            "exitCode": exit_code,
+            "reason": "Error" if exit_code else "Completed",
+            "finishedAt": _now(),
+        }
+        reported = await self._report(
+            pod, "Failed" if exit_code else "Succeeded", {"terminated": started | ended}
+        )
         if reported and "deletionTimestamp" not in reported["metadata"]:
             container.exit_code = exit_code
         else:
-            # The API server removes a pod by itself only if the pod had already finished when it was deleted.
-            await self._api.delete(path(self._namespace, "pods", pod["metadata"]["name"]), gracePeriodSeconds=0)
+            # The API server removes a pod by itself only if the pod had already finished when it
+            # was deleted.
+            await self._api.delete(
+                path(self._namespace, "pods", pod["metadata"]["name"]), gracePeriodSeconds=0
+            )
         await self.on_exit(container)
 
     async def _report(self, pod: Object, phase: str, state: Object) -> Object:
@@ -159,7 +179,11 @@ class Node:
             | {"ready": is_running, "started": is_running, "state": state}
             for item in pod["spec"]["containers"]
         ]
-        status = {"phase": phase, "conditions": [_readiness(is_ready=is_running)], "containerStatuses": containers}
+        status = {
+            "phase": phase,
+            "conditions": [_readiness(is_ready=is_running)],
+            "containerStatuses": containers,
+        }
         status_path = path(self._namespace, "pods", f"{pod['metadata']['name']}/status")
         return await self._api.patch(status_path, {"status": status})
 
@@ -172,9 +196,17 @@ class Node:
         with contextlib.suppress(ConnectionError):
             await response.prepare(request)
             while True:
-                has_exited, lines, sent = container.exited.is_set(), container.lines[sent:], len(container.lines)
+                has_exited, lines, sent = (
+                    container.exited.is_set(),
+                    container.lines[sent:],
+                    len(container.lines),
+                )
                 for at, text in (line for line in lines if line[0] >= since):
-                    prefix = f"{at:%Y-%m-%dT%H:%M:%S.%f}000Z " if query.get("timestamps") == "true" else ""
+                    prefix = (
+                        f"{at:%Y-%m-%dT%H:%M:%S.%f}000Z "
+                        if query.get("timestamps") == "true"
+                        else ""
+                    )
                     await response.write(f"{prefix}{text}\n".encode())
                 if has_exited:
                     self.on_log_read(container)

@@ -1,4 +1,6 @@
-"""Runs the managed runner as a local process, with the settings and the account that the operator gave its pod."""
+"""Runs the managed runner as a local process, with the settings and the account that the operator
+gave its pod.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,9 @@ runpy.run_module("anvilmq_operator.runner", run_name="__main__")
 
 
 class Runner:
-    """A runner whose CPU time and peak memory include those of the processes that it has replaced."""
+    """A runner whose CPU time and peak memory include those of the processes that it has
+    replaced.
+    """
 
     def __init__(self, plane: ControlPlane, python: str, broker_url: str) -> None:
         self.log = plane.directory / "runner.log"
@@ -46,9 +50,17 @@ class Runner:
         plane.kubectl.wait("--for=create", _DEPLOYMENT)
         template = plane.kubectl.get(_DEPLOYMENT)["spec"]["template"]
         account = plane.account_directory(NAMESPACE, ACCOUNT)
-        (account / "config").write_text(template["metadata"]["annotations"]["anvilmq.io/runner-config"])
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
-        own = {item["name"]: item["value"] for item in template["spec"]["containers"][0]["env"] if "value" in item}
+        (account / "config").write_text(
+            template["metadata"]["annotations"]["anvilmq.io/runner-config"]
+        )
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
+        }
+        own = {
+            item["name"]: item["value"]
+            for item in template["spec"]["containers"][0]["env"]
+            if "value" in item
+        }
         del own["ANVILMQ_TOKEN_FILE"]
         addresses = {"KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": str(plane.port)}
         with self.log.open("ab") as log:
@@ -67,7 +79,10 @@ class Runner:
         self._earlier_peak_mib = self.peak_mib()
         self._process.terminate()
         # The process is not reaped yet, so that its CPU time can still be read.
-        wait_until(lambda: os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT), "the runner has exited")
+        wait_until(
+            lambda: os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT),
+            "the runner has exited",
+        )
         self._earlier_cpu_s = self.cpu_s()
         assert self._process.wait() == 0, self.log.read_text()[-4_000:]
         self.start()

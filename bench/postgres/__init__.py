@@ -1,8 +1,10 @@
-"""Compares the PostgreSQL store with Procrastinate, Graphile Worker and the libSQL store, in alternating runs.
+"""Compares the PostgreSQL store with Procrastinate, Graphile Worker and the libSQL store, in
+alternating runs.
 
-Every system gets the same number of producer and worker processes, and flushes every commit. Graphile Worker has its
-recommended 24 slots and deletes completed jobs. The others have equal slots and keep them. AnvilMQ also runs its broker
-on the same machine. They share one server with default settings, whose files are in TMPDIR.
+Every system gets the same number of producer and worker processes, and flushes every commit.
+Graphile Worker has its recommended 24 slots and deletes completed jobs. The others have equal slots
+and keep them. AnvilMQ also runs its broker on the same machine. They share one server with default
+settings, whose files are in TMPDIR.
 """
 
 from __future__ import annotations
@@ -12,7 +14,12 @@ import sys
 
 from bench import harness, report
 from bench.broker import Broker
-from bench.peers.on_postgres import PROCRASTINATE_VERSION, broker_on_postgres, graphile, procrastinate
+from bench.peers.on_postgres import (
+    PROCRASTINATE_VERSION,
+    broker_on_postgres,
+    graphile,
+    procrastinate,
+)
 from bench.peers.systems import System
 from bench.peers.workloads import WARM_UP_JOBS, figures
 
@@ -34,9 +41,15 @@ _COLUMNS = [
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     parser.set_defaults(runs=3)
-    parser.add_argument("--modes", nargs="+", choices=_TITLES, default=list(_TITLES), help="default: all")
-    parser.add_argument("--jobs", type=int, default=10_000, help="jobs per AnvilMQ run (default 10000)")
-    parser.add_argument("--pairs", type=int, default=1, help="number of producers, and of workers (default 1)")
+    parser.add_argument(
+        "--modes", nargs="+", choices=_TITLES, default=list(_TITLES), help="default: all"
+    )
+    parser.add_argument(
+        "--jobs", type=int, default=10_000, help="jobs per AnvilMQ run (default 10000)"
+    )
+    parser.add_argument(
+        "--pairs", type=int, default=1, help="number of producers, and of workers (default 1)"
+    )
     parser.add_argument("--concurrency", type=int, default=50, help="slots per worker (default 50)")
 
 
@@ -58,7 +71,8 @@ def _compare(mode: str, options: argparse.Namespace) -> report.Result:
             case.runs.append(_measure(system, mode, options))
     ours, *others = cases
     ratios = [
-        f"jobs/s, {ours.name} ÷ {other.name}: {report.summarize(ours.ratios(other, 'rate'), 2)}" for other in others
+        f"jobs/s, {ours.name} ÷ {other.name}: {report.summarize(ours.ratios(other, 'rate'), 2)}"
+        for other in others
     ]
     return report.Result(f"{NAME}-{mode}", _TITLES[mode], _COLUMNS, cases, ratios)
 
@@ -74,7 +88,10 @@ def _measure(system: System, mode: str, options: argparse.Namespace) -> dict[str
         concurrency=options.concurrency,
         warm_up=min(WARM_UP_JOBS, system.max_jobs // 10) // options.pairs,
     )
-    with harness.temporary_directory(options.directory) as directory, system.start(directory) as server:
+    with (
+        harness.temporary_directory(options.directory) as directory,
+        system.start(directory) as server,
+    ):
         return figures(load, harness.measure_server(load, directory, server)) | {
             "rss_mib": sum(server.rss_mib().values())
         }

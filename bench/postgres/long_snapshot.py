@@ -11,7 +11,10 @@ from bench import report
 from bench.broker import Broker
 from tests.support import postgres
 
-COLUMNS = [report.Column("dead_rows", "dead rows"), report.Column("snapshot_s", "oldest snapshot s")]
+COLUMNS = [
+    report.Column("dead_rows", "dead rows"),
+    report.Column("snapshot_s", "oldest snapshot s"),
+]
 _HELD_FROM, _HELD_UNTIL = 0.25, 0.45
 """The part of the run during which the snapshot is open."""
 
@@ -41,7 +44,8 @@ class LongSnapshot:
 def attach(broker: Broker, seconds: float) -> Iterator[LongSnapshot]:
     """Point a broker that has not started yet at an empty schema."""
     server = postgres.Server()
-    # A run of 20 minutes uses the default interval. Shorter runs get the same number of vacuum cycles.
+    # A run of 20 minutes uses the default interval. Shorter runs get the same number of vacuum
+    # cycles.
     server.restart(autovacuum_naptime=min(60, max(1, round(seconds / 20))))
     with server.schema() as url, psycopg.connect(url) as connection:
         broker.settings |= {"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": url}
@@ -49,8 +53,12 @@ def attach(broker: Broker, seconds: float) -> Iterator[LongSnapshot]:
 
 
 def check_recovery(quarters: list[report.Case], seconds: float) -> None:
-    """Check that the metrics showed the snapshot, and that the dead rows which it retained are gone."""
+    """Check that the metrics showed the snapshot, and that the dead rows which it retained are
+    gone.
+    """
     age_s = max(age for quarter in quarters for age in quarter.values("snapshot_s"))
-    assert age_s > seconds * (_HELD_UNTIL - _HELD_FROM) / 2, f"the oldest snapshot was reported as {age_s} s old"
+    assert age_s > seconds * (_HELD_UNTIL - _HELD_FROM) / 2, (
+        f"the oldest snapshot was reported as {age_s} s old"
+    )
     *earlier, last = (max(quarter.values("dead_rows")) for quarter in quarters)
     assert last < max(earlier) / 2, f"{last} dead rows remain after a peak of {max(earlier)}"

@@ -1,8 +1,9 @@
 """The Procrastinate counterpart of bench.client, with the same protocol.
 
-As its documentation recommends for short jobs, the task is async and the worker's pool can grow to one connection per
-slot plus one. LISTEN/NOTIFY is on, bulk adds use batch deferral, and nothing is logged per job. A run is too short
-for autovacuum, so the producer analyzes the jobs table once it has filled it.
+As its documentation recommends for short jobs, the task is async and the worker's pool can grow to
+one connection per slot plus one. LISTEN/NOTIFY is on, bulk adds use batch deferral, and nothing is
+logged per job. A run is too short for autovacuum, so the producer analyzes the jobs table once it
+has filled it.
 """
 
 from __future__ import annotations
@@ -30,7 +31,9 @@ async def handle(producer: int, n: int, due_ns: int, pad: str) -> None:
 
 def create_app(url: str, max_connections: int) -> Any:
     app = procrastinate.App(
-        connector=procrastinate.PsycopgConnector(conninfo=url, max_size=max(_DEFAULT_POOL_SIZE, max_connections))
+        connector=procrastinate.PsycopgConnector(
+            conninfo=url, max_size=max(_DEFAULT_POOL_SIZE, max_connections)
+        )
     )
     app.task(name="item", queue=QUEUE, retry=MAX_ATTEMPTS - 1)(handle)
     return app
@@ -58,7 +61,10 @@ class DeferringProducer(Producer):
 
 async def work(url: str, config: WorkerConfig) -> None:
     with open_tally(config):
-        async with create_app(url, config.concurrency + 1).open_async() as app, asyncio.TaskGroup() as tasks:
+        async with (
+            create_app(url, config.concurrency + 1).open_async() as app,
+            asyncio.TaskGroup() as tasks,
+        ):
             worker = tasks.create_task(app.run_worker_async(concurrency=config.concurrency))
             send(handled.results(await in_daemon_thread(time_worker)))
             worker.cancel()
@@ -68,7 +74,9 @@ def main() -> None:
     logging.getLogger("procrastinate").setLevel(logging.ERROR)
     url, role, config = sys.argv[1:]
     if role == "producer":
-        asyncio.run(DeferringProducer(msgspec.json.decode(config, type=ProducerConfig), url).produce())
+        asyncio.run(
+            DeferringProducer(msgspec.json.decode(config, type=ProducerConfig), url).produce()
+        )
     else:
         asyncio.run(work(url, msgspec.json.decode(config, type=WorkerConfig)))
 

@@ -6,7 +6,9 @@ import time
 from typing import Final, Protocol
 
 MAX_STANDSTILL_MS: Final = 60_000
-"""If the wall clock is set back by at most this much, the broker's time pauses until the clock catches up."""
+"""If the wall clock is set back by at most this much, the broker's time pauses until the clock
+catches up.
+"""
 
 
 class Clock(Protocol):
@@ -61,6 +63,8 @@ class BrokerTime:
         return max(0, at_ms - self._clock.wall_ms()) if at_ms > self.now_ms() else 0
 
     def stepped_back(self) -> int:
-        """Return the total size of the large backward steps since the previous call, in milliseconds."""
+        """Return the total size of the large backward steps since the previous call, in
+        milliseconds.
+        """
         back, self._back_ms = self._back_ms, 0
         return back

@@ -39,7 +39,9 @@ class Sample(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Family(msgspec.Struct, frozen=True, array_like=True):
-    """A metric and its samples. `kind` is "counter", "gauge" or "histogram". Only histograms have `bounds`."""
+    """A metric and its samples. `kind` is "counter", "gauge" or "histogram". Only histograms have
+    `bounds`.
+    """
 
     name: str
     kind: str
@@ -129,7 +131,9 @@ class Histogram:
 
 
 class QueueNames:
-    """Limits label cardinality. Up to MAX_QUEUES queues keep their names, and the rest share `_other`."""
+    """Limits label cardinality. Up to MAX_QUEUES queues keep their names, and the rest share
+    `_other`.
+    """
 
     __slots__ = ("_names",)
 
@@ -161,7 +165,9 @@ class QueueNames:
 
 
 def collect(owner: object) -> Snapshot:
-    """Return the named metrics among an object's attributes, so that defining a metric also exports it."""
+    """Return the named metrics among an object's attributes, so that defining a metric also exports
+    it.
+    """
     return [
         value.family()
         for value in vars(owner).values()
@@ -170,7 +176,9 @@ def collect(owner: object) -> Snapshot:
 
 
 def drop_series(owner: object, label: str, value: str) -> None:
-    """Remove the series whose first label has this value, from the metrics among an object's attributes."""
+    """Remove the series whose first label has this value, from the metrics among an object's
+    attributes.
+    """
     for metric in vars(owner).values():
         if isinstance(metric, Counter | Histogram) and metric.label_names[:1] == (label,):
             series = metric.values if isinstance(metric, Counter) else metric.samples
@@ -179,7 +187,9 @@ def drop_series(owner: object, label: str, value: str) -> None:
 
 
 def merge(snapshots: Iterable[Snapshot]) -> Snapshot:
-    """Combine the snapshots of several processes, summing samples that have the same name and labels."""
+    """Combine the snapshots of several processes, summing samples that have the same name and
+    labels.
+    """
     merged: dict[str, tuple[Family, dict[Labels, Sample]]] = {}
     for snapshot in snapshots:
         for family in snapshot:

@@ -17,7 +17,9 @@ if TYPE_CHECKING:
 
 
 class Connection(msgspec.Struct, frozen=True):
-    """Connection options from the command line. None selects the environment's value or the default."""
+    """Connection options from the command line. None selects the environment's value or the
+    default.
+    """
 
     url: str | None = None
     token_file: str | None = None
@@ -57,8 +59,8 @@ class Connection(msgspec.Struct, frozen=True):
 async def open_admin(connection: Connection) -> AsyncIterator[Admin]:
     """Open an admin client. Raises SettingInvalid if a connection setting is invalid.
 
-    With --timeout, this waits for a broker that is still starting. Without it, an unreachable broker fails
-    immediately.
+    With --timeout, this waits for a broker that is still starting. Without it, an unreachable
+    broker fails immediately.
     """
     from anvilmq._transport.channel import Channel
     from anvilmq.admin import Admin
@@ -73,7 +75,9 @@ async def open_admin(connection: Connection) -> AsyncIterator[Admin]:
 
 
 async def _wait_ready(channel: Channel, within_s: float) -> None:
-    """Wait for the broker to respond. Errors are ignored because the command's own request will report them."""
+    """Wait for the broker to respond. Errors are ignored because the command's own request will
+    report them.
+    """
     from anvilmq import errors
     from anvilmq.admin import GET_SERVER_INFO
     from anvilmq.tooling.connection import SystemClock, retry

@@ -41,16 +41,21 @@ class Environment(msgspec.Struct, frozen=True):
     create_clock: Callable[[], Clock]
     resolve_connection: Callable[[Connection], Connection] | None = None
     operator_problem: Callable[[], str | None] | None = None
-    """Set by the kubectl plugin. Returns an empty string if the operator is running, and None if that is unknown."""
+    """Set by the kubectl plugin. Returns an empty string if the operator is running, and None if
+    that is unknown.
+    """
     pool_reports: Callable[[], list[PoolReport]] = list
     explain_error: Callable[[AnvilError], str | None] | None = None
-    """Set by the kubectl plugin. Returns a better message than the broker's, if the cluster provides one."""
+    """Set by the kubectl plugin. Returns a better message than the broker's, if the cluster
+    provides one.
+    """
     find_flow: Callable[[str], str] | None = None
     """Set by the kubectl plugin. Returns the flow ID of a FlowRun, or raises CommandExit."""
     broker_outage: Callable[[], str] = str
     """Set by the kubectl plugin. Returns why the Broker is not ready, or an empty string."""
     lost_data: Callable[[], str] = str
-    """Set by the kubectl plugin. Returns why the Broker may have lost its data, or an empty string."""
+    """Set by the kubectl plugin. Returns why the Broker may have lost its data, or an empty string.
+    """
 
 
 class Cli:
@@ -76,7 +81,9 @@ class Cli:
         return self.clock.now_ms()
 
     def resolve_connection(self) -> Connection:
-        """Return the options for connecting. In the kubectl plugin, the first call starts port forwarding."""
+        """Return the options for connecting. In the kubectl plugin, the first call starts port
+        forwarding.
+        """
         resolve = self._environment.resolve_connection
         return resolve(self.connection) if resolve else self.connection
 

@@ -80,7 +80,8 @@ def run(
 ) -> int:
     """Run a command line and return its exit code. With no arguments, print the help.
 
-    `command` is the root of the Click command tree. The kubectl plugin passes its own, and the default is the CLI's.
+    `command` is the root of the Click command tree. The kubectl plugin passes its own, and the
+    default is the CLI's.
     """
     command = command or _root_command(selected_command(arguments))
     try:
@@ -101,7 +102,9 @@ def run(
 
 
 def selected_command(arguments: Sequence[str]) -> str | None:
-    """Return the top-level command or group that a command line runs, or None if only the full parser can tell."""
+    """Return the top-level command or group that a command line runs, or None if only the full
+    parser can tell.
+    """
     words = iter(arguments)
     for word in words:
         if word in _COMMANDS or word in _GROUPS:
@@ -120,7 +123,9 @@ def _root_command(only: str | None) -> Any:
 
 
 def build_app(only: str | None = None, *, is_plugin: bool = False) -> typer.Typer:
-    """Build the command tree. If `only` names a command or group, the others are omitted to start faster."""
+    """Build the command tree. If `only` names a command or group, the others are omitted to start
+    faster.
+    """
     app = _group(_HELP, *_root_parameters())
     app.info.cls = Overview
     for name, (command, options) in _COMMANDS.items():

@@ -167,7 +167,8 @@ def with_signature(
 def _make_callback(
     command: Command, shared: list[inspect.Parameter], ignored: Container[str]
 ) -> Callable[..., Any]:
-    """Wrap a command in a function for Typer, whose signature has the command's own and the `shared` options.
+    """Wrap a command in a function for Typer, whose signature has the command's own and the
+    `shared` options.
 
     Shared options, such as --url, can also precede the command's name. In that position, those in
     `ignored` are dropped, and any other that the command does not take is an error.
@@ -214,7 +215,9 @@ def _merge_shared_options(
 
 
 def _own_parameters(command: Command) -> list[inspect.Parameter]:
-    """Return the parameters after `cli`, expanding `**flags: Unpack[SomeTypedDict]` to one option per key."""
+    """Return the parameters after `cli`, expanding `**flags: Unpack[SomeTypedDict]` to one option
+    per key.
+    """
     parameters: list[inspect.Parameter] = []
     for parameter in list(inspect.signature(command, eval_str=True).parameters.values())[1:]:
         if parameter.kind is inspect.Parameter.VAR_KEYWORD:
@@ -237,7 +240,9 @@ def _expand_flags(flags: type) -> list[inspect.Parameter]:
 
 
 def _root_options(context: typer.Context) -> dict[str, Any]:
-    """Return the options that precede the command name, as in `anvilmq --url HOST:PORT job list`."""
+    """Return the options that precede the command name, as in
+    `anvilmq --url HOST:PORT job list`.
+    """
     return _without_unset(
         {
             parameter.name: context.find_root().params.get(parameter.name)
@@ -255,7 +260,9 @@ def _without_unset(values: dict[str, Any]) -> dict[str, Any]:
 def run_command(
     environment: Environment, shared: dict[str, Any], command: Command, values: dict[str, Any]
 ) -> int:
-    """Run a command, print any usage or SDK error, and return the exit code. CommandExit propagates."""
+    """Run a command, print any usage or SDK error, and return the exit code. CommandExit
+    propagates.
+    """
     from anvilmq.errors import AnvilError
 
     terminal = environment.terminal

@@ -1,1 +1,3 @@
-"""Internal code shared by the broker, the operator and the SDK. It uses only the standard library."""
+"""Internal code shared by the broker, the operator and the SDK. It uses only the standard
+library.
+"""

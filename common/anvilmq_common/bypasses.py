@@ -54,12 +54,16 @@ def step_after_skip(steps: Sequence[Links], optional: str, reader: Links) -> str
 
 
 def remedy(optional: str) -> str:
-    """Return the advice for a warning that the failure of the step named `optional` skips another step."""
+    """Return the advice for a warning that the failure of the step named `optional` skips another
+    step.
+    """
     return f"remove optional from step {optional!r}, or write $(steps.{optional}.result?) and handle null"
 
 
 def _skipped_with(steps: Sequence[Links], name: str) -> set[str]:
-    """Return `name` and the names of all steps that need its result, directly or through other steps."""
+    """Return `name` and the names of all steps that need its result, directly or through other
+    steps.
+    """
     skipped = {name}
     while True:
         more = {step.name for step in steps if not skipped.isdisjoint(step.required)} - skipped

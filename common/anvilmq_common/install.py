@@ -27,7 +27,8 @@ def missing_dependency(error: ModuleNotFoundError, extra: str) -> str:
 
 
 def install_command(extra: str) -> str:
-    """Return a shell command that installs an extra, such as "broker", into the running Python environment.
+    """Return a shell command that installs an extra, such as "broker", into the running Python
+    environment.
 
     AnvilMQ is not on PyPI, so the command never requests it by name. It uses the checkout or wheel
     that AnvilMQ was installed from. If that is not on this machine, it lists the extra's

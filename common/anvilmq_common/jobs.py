@@ -7,15 +7,21 @@ from typing import Final
 MAX_RESULT_BYTES: Final = 256 << 10
 """Maximum size of a result that other steps can read."""
 UNAVAILABLE: Final = "text/vnd.anvilmq.unavailable"
-"""The content type of a result that was lost or truncated, or that a loop could not build. The result is the reason."""
+"""The content type of a result that was lost or truncated, or that a loop could not build. The
+result is the reason.
+"""
 SLOT_HEADER_PREFIX: Final = "anvilmq-slot-"
 SLOT_DIGEST_LENGTH: Final = 32
-"""A step's header names the slot of its run with this prefix and this many hexadecimal digits (rule 9.14)."""
+"""A step's header names the slot of its run with this prefix and this many hexadecimal digits (rule
+9.14).
+"""
 _MAX_DOUBLINGS: Final = 40
 
 
 def backoff_ms(delay_ms: int, max_delay_ms: int, failures: int, *, is_exponential: bool) -> int:
-    """Return the delay after a number of failed attempts, which starts at 1, before jitter reduces it (rule 1.6)."""
+    """Return the delay after a number of failed attempts, which starts at 1, before jitter reduces
+    it (rule 1.6).
+    """
     # After 40 doublings, even a 1 ms delay exceeds the largest cap. Stopping there keeps the
     # integer small.
     return min(

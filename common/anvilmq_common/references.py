@@ -1,4 +1,5 @@
-"""The grammar of references such as `$(steps.list.result.files)` and `$(item)`, and where a step can use each (rule 9.5).
+"""The grammar of references such as `$(steps.list.result.files)` and `$(item)`, and where a step
+can use each (rule 9.5).
 
 The broker resolves references in data, the runner in pods, and the dashboard draws the dependencies
 that they imply.
@@ -15,7 +16,9 @@ from typing import Final, NamedTuple
 MAX_FIELDS: Final = 10
 """Maximum number of fields in the path of a reference."""
 RUN_NAMES: Final = ("run.id", "run.time", "run.date")
-"""Built-in placeholders: the flow ID, the run's ISO 8601 time, and its date in the schedule's time zone."""
+"""Built-in placeholders: the flow ID, the run's ISO 8601 time, and its date in the schedule's time
+zone.
+"""
 ROOTS: Final = ("steps", "item", "item?", "flow")
 """The words that a reference can start with."""
 FORMS: Final = (
@@ -76,7 +79,8 @@ class Outline(NamedTuple):
 
 
 class Reference(NamedTuple):
-    """A field of a step's outcome. If `step` is empty, it is a field of the current item or of the flow's outcome.
+    """A field of a step's outcome. If `step` is empty, it is a field of the current item or of the
+    flow's outcome.
 
     Attributes:
         part: "result", "state", "error", "errors", "items" or "item".
@@ -95,7 +99,8 @@ class Reference(NamedTuple):
 
 
 def parse(name: str) -> Reference | None:
-    """Return the reference that a placeholder's name stands for, or None if it is another kind of placeholder.
+    """Return the reference that a placeholder's name stands for, or None if it is another kind of
+    placeholder.
 
     Raises:
         SubstitutionError: The name starts like a reference but is not one.
@@ -121,7 +126,9 @@ def parse_if_valid(name: str) -> Reference | None:
 
 
 def split_parameter(name: str) -> tuple[str, list[str]]:
-    """Split a name such as `params.build.image` into `params.build` and its fields. Other names have no fields."""
+    """Split a name such as `params.build.image` into `params.build` and its fields. Other names
+    have no fields.
+    """
     parts = name.split(".")
     return (".".join(parts[:2]), parts[2:]) if parts[0] == "params" else (name, [])
 
@@ -132,7 +139,9 @@ def is_mentioned(text: str) -> bool:
 
 
 def names_in(text: str) -> list[str]:
-    """Return the text inside each `$(...)`, valid or not, such as `params.day`. An escaped `$$(...)` is skipped."""
+    """Return the text inside each `$(...)`, valid or not, such as `params.day`. An escaped
+    `$$(...)` is skipped.
+    """
     return _PLACEHOLDER.findall(text)
 
 

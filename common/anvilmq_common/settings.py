@@ -114,7 +114,9 @@ def build_parser(
 def resolve(
     table: Sequence[Setting], flags: Mapping[str, Any], environ: Mapping[str, str]
 ) -> tuple[dict[str, Any], list[str]]:
-    """Parse every setting. Return the valid values by name, and a message for each invalid value."""
+    """Parse every setting. Return the valid values by name, and a message for each invalid
+    value.
+    """
     values: dict[str, Any] = {}
     problems = []
     for setting in table:
@@ -156,7 +158,9 @@ def integer(low: int, high: int) -> ValueType:
 
 
 def size(low: int, high: int) -> ValueType:
-    """Return a type that accepts a number of bytes in an inclusive range, with an optional binary unit."""
+    """Return a type that accepts a number of bytes in an inclusive range, with an optional binary
+    unit.
+    """
 
     def parse(text: str) -> int:
         match = _SIZE.fullmatch(text)

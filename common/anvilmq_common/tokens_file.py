@@ -44,7 +44,9 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, kw_o
 
 
 def parse(text: str) -> list[Entry]:
-    """Parse and validate a tokens file, or raise TokensInvalid. A file with only comments has no entries."""
+    """Parse and validate a tokens file, or raise TokensInvalid. A file with only comments has no
+    entries.
+    """
     try:
         raw = _load(text)
         entries = msgspec.convert([] if raw is None else raw, list[Entry])

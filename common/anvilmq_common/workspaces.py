@@ -1,4 +1,6 @@
-"""The record of a workspace's use, which a runner stores as job progress and the broker reads before a retry."""
+"""The record of a workspace's use, which a runner stores as job progress and the broker reads
+before a retry.
+"""
 
 from __future__ import annotations
 

@@ -48,7 +48,9 @@ def create_app(
     api: bool = False,
     log_url: str = "",
 ) -> ASGIApp:
-    """Build the ASGI application. Every handler that is registered with `route` requires a session."""
+    """Build the ASGI application. Every handler that is registered with `route` requires a
+    session.
+    """
     app = Starlette(
         routes=[
             route("/", overview.show),

@@ -1,4 +1,6 @@
-"""Serves the dashboard beside a development broker. This module can be imported without the dashboard extra."""
+"""Serves the dashboard beside a development broker. This module can be imported without the
+dashboard extra.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,9 @@ from anvilmq_common.install import missing_dependency
 async def serve_if_possible(
     address: str, warn: Callable[[str], None], port: int | None = None
 ) -> AsyncIterator[str]:
-    """Serve on loopback and yield the URL. If the dashboard cannot start, warn and yield an empty string."""
+    """Serve on loopback and yield the URL. If the dashboard cannot start, warn and yield an empty
+    string.
+    """
     async with AsyncExitStack() as stack:
         url = ""
         try:

@@ -18,13 +18,20 @@ router = APIRouter()
 
 @router.put("/customers/{customer}/events/{event_id}", status_code=202)
 async def add_event(
-    customer: str, event_id: str, tags: Annotated[set[str], Body()], x_request_id: Annotated[str, Header()] = ""
+    customer: str,
+    event_id: str,
+    tags: Annotated[set[str], Body()],
+    x_request_id: Annotated[str, Header()] = "",
 ) -> dict[str, str]:
     request_id.set(x_request_id or uuid.uuid4().hex)
     event = Event(customer=customer, tags=tags, received_at=datetime.now(UTC))
     try:
         handle = await record_event.add(
-            event, group_id=customer, idempotency_key=f"{customer}/{event_id}", match_key_only=True, timeout="10s"
+            event,
+            group_id=customer,
+            idempotency_key=f"{customer}/{event_id}",
+            match_key_only=True,
+            timeout="10s",
         )
     except Unavailable:
         raise HTTPException(503) from None

@@ -41,27 +41,41 @@ app.add_middleware(RequestIds())
 
 @app.on_startup
 async def connect_to_crm() -> AsyncIterator[None]:
-    with closing(sqlite3.connect(os.environ.get("CRM_FILE", "crm.db"), isolation_level=None)) as connection:
-        connection.execute("CREATE TABLE IF NOT EXISTS events (id TEXT UNIQUE, customer TEXT, request_id TEXT)")
+    with closing(
+        sqlite3.connect(os.environ.get("CRM_FILE", "crm.db"), isolation_level=None)
+    ) as connection:
+        connection.execute(
+            "CREATE TABLE IF NOT EXISTS events (id TEXT UNIQUE, customer TEXT, request_id TEXT)"
+        )
         crm.set(connection)
         yield
 
 
 @app.job(queue="crm", name="enrich", max_attempts=5, backoff=exponential("1s"))
 async def record_event(job: Job, event: Event) -> None:
-    # The key makes this safe to repeat, both in a retry and in a second job that a rename has caused.
+    # The key makes this safe to repeat, both in a retry and in a second job that a rename has
+    # caused.
     row = (job.idempotency_key, event.customer, request_id.get())
     crm.get().execute("INSERT OR IGNORE INTO events VALUES (?, ?, ?)", row)
 
 
 @app.job(queue="reports")
 async def list_customers() -> list[str]:
-    return [customer for (customer,) in crm.get().execute("SELECT DISTINCT customer FROM events ORDER BY customer")]
+    return [
+        customer
+        for (customer,) in crm.get().execute(
+            "SELECT DISTINCT customer FROM events ORDER BY customer"
+        )
+    ]
 
 
 @app.job(queue="reports")
 async def count_events(customer: str) -> int:
-    return int(crm.get().execute("SELECT count(*) FROM events WHERE customer = ?", (customer,)).fetchone()[0])
+    return int(
+        crm.get()
+        .execute("SELECT count(*) FROM events WHERE customer = ?", (customer,))
+        .fetchone()[0]
+    )
 
 
 def nightly_report() -> Graph:

@@ -77,7 +77,9 @@ def suspended(reason: Reason) -> DesiredCondition:
 
 
 def settled(main: DesiredCondition) -> tuple[DesiredCondition, ...]:
-    """Build the conditions for a fully reconciled resource. `main` is its Ready or Succeeded condition."""
+    """Build the conditions for a fully reconciled resource. `main` is its Ready or Succeeded
+    condition.
+    """
     return (main, reconciling(active=False, reason=Reason.DONE), not_stalled())
 
 
@@ -103,7 +105,9 @@ def rfc3339(at_ms: int) -> str:
 
 
 def parse_ms(text: str | None) -> int | None:
-    """Convert a Kubernetes timestamp to Unix milliseconds. Return None if it is missing or invalid."""
+    """Convert a Kubernetes timestamp to Unix milliseconds. Return None if it is missing or
+    invalid.
+    """
     if not text:
         return None
     try:

@@ -43,7 +43,9 @@ def owner(resource: model.Resource, manager: str) -> types_pb2.Owner:
 def scheduler_request(
     resource: model.Resource, manager: str
 ) -> scheduler_service_pb2.UpsertSchedulerRequest:
-    """Build the upsert request for a JobScheduler. Raises model.Malformed if the spec is invalid."""
+    """Build the upsert request for a JobScheduler. Raises model.Malformed if the spec is
+    invalid.
+    """
     scheduler = definitions.scheduler(resource.key.name, resource.spec)
     scheduler.owner.CopyFrom(owner(resource, manager))
     return scheduler_service_pb2.UpsertSchedulerRequest(scheduler=scheduler, adopt=resource.adopts)
@@ -52,7 +54,9 @@ def scheduler_request(
 def template_request(
     resource: model.Resource, manager: str
 ) -> flow_template_service_pb2.UpsertFlowTemplateRequest:
-    """Build the upsert request for a FlowTemplate. Raises model.Malformed if the spec is invalid."""
+    """Build the upsert request for a FlowTemplate. Raises model.Malformed if the spec is
+    invalid.
+    """
     template = definitions.template(resource.key.name, resource.spec)
     template.owner.CopyFrom(owner(resource, manager))
     return flow_template_service_pb2.UpsertFlowTemplateRequest(
@@ -69,7 +73,9 @@ def queue_request(resource: model.Resource, manager: str) -> queue_service_pb2.A
 
 
 def needed_features(resource: model.Resource) -> list[str]:
-    """Return the broker features that the fields of a definition need, or none if it is malformed."""
+    """Return the broker features that the fields of a definition need, or none if it is
+    malformed.
+    """
     builders = {model.JOB_SCHEDULER: scheduler_request, model.FLOW_TEMPLATE: template_request}
     try:
         build_request = builders.get(resource.key.kind, queue_request)
@@ -87,7 +93,9 @@ def stored_name(resource: model.Resource) -> str:
 def run_request(
     resource: model.Resource, template_hash: str
 ) -> flow_template_service_pb2.RunFlowTemplateRequest:
-    """Build the request that starts a FlowRun. The resource's UID is the run key, so retrying is safe."""
+    """Build the request that starts a FlowRun. The resource's UID is the run key, so retrying is
+    safe.
+    """
     spec = model.parse(resource.spec, model.RunSpec)
     return flow_template_service_pb2.RunFlowTemplateRequest(
         template=spec.template_ref.name,
@@ -115,7 +123,9 @@ def tree_height(nodes: list[specs.Node]) -> int:
 
 
 def node_at_fault(nodes: list[specs.Node], paths: Iterable[str]) -> str:
-    """Return the name of the node that the field paths of a broker error point to, or "" if there is none."""
+    """Return the name of the node that the field paths of a broker error point to, or "" if there
+    is none.
+    """
     path = next((path for path in paths if path.startswith("template.root")), None)
     index = convert.node_index(nodes, path) if path else None
     return "" if index is None else nodes[index].name

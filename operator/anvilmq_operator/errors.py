@@ -59,12 +59,16 @@ class KubeError(OperatorError):
 
     @property
     def is_over_quota(self) -> bool:
-        """Whether a ResourceQuota denied the request. The API server gives no reason or cause for this."""
+        """Whether a ResourceQuota denied the request. The API server gives no reason or cause for
+        this.
+        """
         return self.is_forbidden and "exceeded quota" in self.message
 
     @property
     def is_denied(self) -> bool:
-        """Whether the request will keep failing until someone changes a permission, quota, policy or webhook."""
+        """Whether the request will keep failing until someone changes a permission, quota, policy
+        or webhook.
+        """
         # The API server also responds with 403 while it discovers a new CRD or calculates a new
         # quota.
         is_warming_up = (

@@ -43,15 +43,21 @@ ROTATED: Final = f"{GROUP}/rotated"
 IMPLICIT: Final = f"{GROUP}/implicit"
 """Label that marks a Broker that the operator created automatically."""
 CONFIGURED: Final = f"{GROUP}/configured"
-"""Annotation on the admin Secret that records whether its Broker had a spec. The Secret outlives the Broker."""
+"""Annotation on the admin Secret that records whether its Broker had a spec. The Secret outlives
+the Broker.
+"""
 TRIGGER: Final = f"{GROUP}/trigger"
-"""Annotation that asks a JobScheduler for one run. Its value is UID/REQUEST_ID, so a copy of the resource ignores it."""
+"""Annotation that asks a JobScheduler for one run. Its value is UID/REQUEST_ID, so a copy of the
+resource ignores it.
+"""
 TEST_NOTICE: Final = f"{GROUP}/test-notice"
 """Annotation on a Broker that asks for a test notice whenever its value changes."""
 ACKNOWLEDGE_DATABASE: Final = f"{GROUP}/acknowledge-database"
 """Annotation on a Broker that names the ID of a database which is known to lack earlier data."""
 RUN_RECORD: Final = f"{GROUP}/run"
-"""Annotation that repeats the essentials of a FlowRun's status, because cluster restores drop the status."""
+"""Annotation that repeats the essentials of a FlowRun's status, because cluster restores drop the
+status.
+"""
 
 Malformed = resources.Malformed
 RunSpec = resources.RunSpec
@@ -86,7 +92,9 @@ class Resource(msgspec.Struct, frozen=True):
 
     @property
     def fingerprint(self) -> tuple[object, ...]:
-        """A value that changes when the user recreates the resource, or edits its spec or AnvilMQ annotations."""
+        """A value that changes when the user recreates the resource, or edits its spec or AnvilMQ
+        annotations.
+        """
         annotations = sorted(
             item for item in self.annotations.items() if item[0].startswith(f"{GROUP}/")
         )
@@ -258,7 +266,9 @@ class Backup(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def is_auto(self) -> bool:
-        """Whether an empty volume gets the newest backup if there is one, and otherwise stays empty."""
+        """Whether an empty volume gets the newest backup if there is one, and otherwise stays
+        empty.
+        """
         return self.restore_from == "auto"
 
     @property
@@ -341,7 +351,9 @@ class RunnerDefaults(msgspec.Struct, frozen=True, rename="camel", forbid_unknown
 
 
 def broker_spec(spec: Mapping[str, Any], defaults: BrokerDefaults, namespace: str) -> BrokerSpec:
-    """Parse a Broker's spec after adding the defaults that `effective` does not apply. Raises Malformed."""
+    """Parse a Broker's spec after adding the defaults that `effective` does not apply. Raises
+    Malformed.
+    """
     sections = {
         "commonLabels": defaults.common_labels,
         "tls": defaults.tls,
@@ -422,7 +434,8 @@ def default_image(defaults: BrokerDefaults, fallback: str) -> str:
 def effective(
     spec: BrokerSpec, defaults: BrokerDefaults, image: str, operator_namespace: str
 ) -> EffectiveBroker:
-    """Fill the spec's unset fields from the defaults. Maps and lists are replaced rather than merged.
+    """Fill the spec's unset fields from the defaults. Maps and lists are replaced rather than
+    merged.
 
     `image` is the fallback broker image. The NetworkPolicy uses `operator_namespace` to allow the
     operator's connections.

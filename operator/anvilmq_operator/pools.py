@@ -1,4 +1,6 @@
-"""Immutable models of a WorkerPool, and the configuration that the operator passes to its runners."""
+"""Immutable models of a WorkerPool, and the configuration that the operator passes to its
+runners.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +72,9 @@ class PoolSpec(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def needs_account(self) -> bool:
-        """Whether the pool's runner calls Kubernetes, which a NetworkPolicy may forbid if it only sends requests."""
+        """Whether the pool's runner calls Kubernetes, which a NetworkPolicy may forbid if it only
+        sends requests.
+        """
         return self.runs_pods or self.reads_revisions
 
     def bound(self, taken: Collection[str] = ()) -> PoolSpec:
@@ -103,7 +107,9 @@ class RunnerConfig(msgspec.Struct, frozen=True):
     handlers: tuple[Handler, ...]
 
     def encode(self) -> str:
-        """Serialize the configuration. It is compressed, so that hundreds of pod templates fit in an annotation."""
+        """Serialize the configuration. It is compressed, so that hundreds of pod templates fit in
+        an annotation.
+        """
         serialized = msgspec.json.encode(self, order="deterministic")
         compressed = gzip.compress(serialized, mtime=0)
         return base64.b64encode(compressed).decode()

@@ -31,7 +31,9 @@ SERVICE_ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
 
 
 class Access(msgspec.Struct, frozen=True):
-    """How to connect to the Kubernetes API server. The token file is reread because the kubelet rotates it."""
+    """How to connect to the Kubernetes API server. The token file is reread because the kubelet
+    rotates it.
+    """
 
     server: str
     token_file: Path
@@ -42,7 +44,9 @@ class Access(msgspec.Struct, frozen=True):
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """The parsed values of the settings in TABLE, plus the API server address and pod name set by Kubernetes."""
+    """The parsed values of the settings in TABLE, plus the API server address and pod name set by
+    Kubernetes.
+    """
 
     manager: str
     watch_namespaces: tuple[str, ...]
@@ -357,7 +361,8 @@ TABLE: Final = (
 def read(
     arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None
 ) -> Settings:
-    """Read the settings from the given arguments and environment, which default to those of the process.
+    """Read the settings from the given arguments and environment, which default to those of the
+    process.
 
     Raises:
         SettingsInvalid: One or more settings are invalid.

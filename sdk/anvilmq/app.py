@@ -53,7 +53,9 @@ P = ParamSpec("P")
 
 
 def _require_queue_keyword(job: Callable[P, R]) -> Callable[P, R]:
-    """Raise a helpful error for `@app.job` and `@app.job("orders")` without changing the method's signature."""
+    """Raise a helpful error for `@app.job` and `@app.job("orders")` without changing the method's
+    signature.
+    """
 
     @functools.wraps(job)
     def checked(*args: P.args, **options: P.kwargs) -> R:
@@ -401,7 +403,8 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         return hook
 
     def queue(self, name: str) -> Queue:
-        """Refer to a queue in order to inspect, configure or pause it. This does not contact the broker.
+        """Refer to a queue in order to inspect, configure or pause it. This does not contact the
+        broker.
 
         Args:
             name: The queue name.

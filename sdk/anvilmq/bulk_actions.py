@@ -47,7 +47,8 @@ class FilterOptions(ActionOptions, JobConditions, total=False):
 
 
 class BulkActions:
-    """Actions that the broker applies to a queue's jobs in batches, oldest first. They require the `admin` scope.
+    """Actions that the broker applies to a queue's jobs in batches, oldest first. They require the
+    `admin` scope.
 
     If a call fails, the batches before the failure stay applied. Call the method again to continue.
     """
@@ -104,7 +105,8 @@ class BulkActions:
         skip_compensated: bool = False,
         **options: Unpack[FilterOptions],
     ) -> ActionResult:
-        """Send the matching dead letters back to the queues in which they failed, with their original options.
+        """Send the matching dead letters back to the queues in which they failed, with their
+        original options.
 
         `states` defaults to waiting, delayed and failed.
 
@@ -264,7 +266,8 @@ class BulkActions:
     async def obliterate(
         self, *, confirm: str, force: bool = False, **options: Unpack[ActionOptions]
     ) -> ActionResult:
-        """Delete the queue with its jobs, receipts, deduplication IDs, groups and settings. Schedulers are kept.
+        """Delete the queue with its jobs, receipts, deduplication IDs, groups and settings.
+        Schedulers are kept.
 
         Args:
             confirm: The queue's name.
@@ -304,7 +307,9 @@ class BulkActions:
 def _calls(
     client: Client, request: Request, options: ActionOptions
 ) -> Iterator[Reply[ActionResult]]:
-    """Yield each call for the caller to wait on, so that `on_progress` runs in the caller's thread."""
+    """Yield each call for the caller to wait on, so that `on_progress` runs in the caller's
+    thread.
+    """
     check_options(options, FilterOptions if isinstance(request, FilterRequest) else ActionOptions)
     pages = ActionPages(request, dry_run=options.get("dry_run", False))
     while pages.more:

@@ -1,4 +1,5 @@
-"""Values for the `deduplication` job option, which prevents the same work from being queued more than once.
+"""Values for the `deduplication` job option, which prevents the same work from being queued more
+than once.
 
 An ID is a string of 1 to 255 bytes, and is scoped to the queue.
 """
@@ -17,7 +18,9 @@ Mode = Literal["simple", "throttle", "debounce", "keep_last_if_active"]
 
 
 class Deduplication(msgspec.Struct, frozen=True):
-    """A deduplication option. Create one with `simple`, `throttle`, `debounce` or `keep_last_if_active`."""
+    """A deduplication option. Create one with `simple`, `throttle`, `debounce` or
+    `keep_last_if_active`.
+    """
 
     id: str
     mode: Mode = "simple"

@@ -1,4 +1,6 @@
-"""Durations, given as a string such as "1h30m" or as a timedelta. Numbers are rejected because they have no unit."""
+"""Durations, given as a string such as "1h30m" or as a timedelta. Numbers are rejected because they
+have no unit.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +55,9 @@ def parse_s(duration: Duration) -> float:
 
 
 def _parse_text(text: str) -> int:
-    """Convert text such as "1h 30m" to milliseconds. The caller rejects a negative or oversized result."""
+    """Convert text such as "1h 30m" to milliseconds. The caller rejects a negative or oversized
+    result.
+    """
     compact = text.replace(" ", "")
     if compact == "0":
         return 0

@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from anvilmq_proto.v1 import types_pb2
 
 Outcome = Literal["not_sent", "unknown"]
-"""Whether a failed write was definitely not applied ("not_sent") or may have been applied ("unknown")."""
+"""Whether a failed write was definitely not applied ("not_sent") or may have been applied
+("unknown").
+"""
 
 
 class AnvilError(Exception):
@@ -231,7 +233,9 @@ class TemplateInvalid(InvalidArgument):
 
 
 class ParameterInvalid(InvalidArgument):
-    """A template parameter is missing, unknown or of the wrong type. `metadata["parameter"]` is its name."""
+    """A template parameter is missing, unknown or of the wrong type. `metadata["parameter"]` is its
+    name.
+    """
 
     reason = "PARAMETER_INVALID"
 
@@ -303,13 +307,17 @@ class IdempotencyKeyReused(AlreadyExists):
 
 
 class CustomIdInUse(AlreadyExists):
-    """A job in the flow has the custom ID of an existing job, which `metadata["job_id"]` identifies."""
+    """A job in the flow has the custom ID of an existing job, which `metadata["job_id"]`
+    identifies.
+    """
 
     reason = "CUSTOM_ID_IN_USE"
 
 
 class FlowChildExists(AlreadyExists):
-    """Some, but not all, of the children already exist. `metadata["key"]` identifies one that does."""
+    """Some, but not all, of the children already exist. `metadata["key"]` identifies one that
+    does.
+    """
 
     reason = "FLOW_CHILD_EXISTS"
 
@@ -363,13 +371,17 @@ class OwnedByCrd(FailedPrecondition):
 
 
 class CheckpointLimit(FailedPrecondition):
-    """The job would have too many or too large checkpoints or signals. `metadata["limit"]` is the limit."""
+    """The job would have too many or too large checkpoints or signals. `metadata["limit"]` is the
+    limit.
+    """
 
     reason = "CHECKPOINT_LIMIT"
 
 
 class ChildrenPending(FailedPrecondition):
-    """The handler returned before the job's children finished. Use `raise AwaitChildren()` to wait for them."""
+    """The handler returned before the job's children finished. Use `raise AwaitChildren()` to wait
+    for them.
+    """
 
     reason = "CHILDREN_PENDING"
 
@@ -583,7 +595,9 @@ class Closed(AnvilError):
 
 
 class UsedAfterFork(AnvilError):
-    """An event stream, worker or test environment was inherited through a fork. Create a new one in the child."""
+    """An event stream, worker or test environment was inherited through a fork. Create a new one in
+    the child.
+    """
 
 
 _BY_CODE: Final = {cls.code: cls for cls in CallError.__subclasses__()}
@@ -640,7 +654,9 @@ def from_status(status: Status) -> CallError:
 
 
 def from_item_error(item: types_pb2.ItemError) -> CallError:
-    """Convert the error of one batch item to an exception. Its field paths are relative to that item."""
+    """Convert the error of one batch item to an exception. Its field paths are relative to that
+    item.
+    """
     return from_code(
         item.code,
         item.message,

@@ -361,7 +361,9 @@ def read_children(
 
 
 def _read_plan(plan: pb.PlanRetryResponse) -> list[PlannedStep]:
-    """Return the steps that the broker says a retry would run. Raises OutOfRange if its list is incomplete."""
+    """Return the steps that the broker says a retry would run. Raises OutOfRange if its list is
+    incomplete.
+    """
     if plan.truncated:
         raise errors.OutOfRange(
             f"the retry resets more than {len(plan.steps):,} jobs, which is the most that a plan lists; "

@@ -83,12 +83,16 @@ class Step:
 
     @property
     def result(self) -> Reference:
-        """The step's result. A step that uses it depends on this one, and is skipped unless this one completes."""
+        """The step's result. A step that uses it depends on this one, and is skipped unless this
+        one completes.
+        """
         return Reference(f"steps.{self.name}.result")
 
     @property
     def optional_result(self) -> Reference:
-        """Like `result`, but None if the step did not complete or the result lacks an indexed field."""
+        """Like `result`, but None if the step did not complete or the result lacks an indexed
+        field.
+        """
         return Reference(f"steps.{self.name}.result?")
 
     @property
@@ -130,7 +134,9 @@ class Template:
 
 
 class AnyOf:
-    """A condition that is met if one of the given conditions is. They are checked in order, until one is met."""
+    """A condition that is met if one of the given conditions is. They are checked in order, until
+    one is met.
+    """
 
     def __init__(self, first: Condition | Bound, *others: Condition | Bound) -> None:
         self.conditions = (first, *others)
@@ -275,7 +281,8 @@ class Graph:
         args: Any = None,
         **options: Unpack[StepOptions],
     ) -> Step:
-        """Add a clean-up step, which runs after all others, even if they fail, time out or are cancelled.
+        """Add a clean-up step, which runs after all others, even if they fail, time out or are
+        cancelled.
 
         Args:
             name: A name that is unique among all of the graph's steps.
@@ -291,7 +298,8 @@ class Graph:
     def signal(
         self, name: str, *, timeout: Duration | None = None, **options: Unpack[StepConditions]
     ) -> Step:
-        """Add a step that completes when the flow receives the signal with this name, such as an approval.
+        """Add a step that completes when the flow receives the signal with this name, such as an
+        approval.
 
         Send the signal with `FlowHandle.signal` or `anvilmq flow approve`. Its value becomes the
         step's result.
@@ -346,7 +354,9 @@ class Graph:
         return message
 
     def _put(self, node: types_pb2.FlowNode, specs: Sequence[Spec[Any]]) -> None:
-        """Fill in the root of a request. `specs` are those in `_specs`, after middleware has added its headers."""
+        """Fill in the root of a request. `specs` are those in `_specs`, after middleware has added
+        its headers.
+        """
         node.graph.name, node.graph.idempotency_key = self.name, self._root.idempotency_key
         node.graph.match_key_only = self._root.match_key_only
         node.graph.labels.update(self._root.labels)
@@ -412,7 +422,9 @@ Shape: TypeAlias = "Step | list[Shape]"
 
 
 class Pipeline(msgspec.Struct, frozen=True):
-    """Jobs that run one after another or at the same time. Create one with `chain` or `parallel`."""
+    """Jobs that run one after another or at the same time. Create one with `chain` or
+    `parallel`.
+    """
 
     members: tuple[Member, ...]
     is_parallel: bool
@@ -461,7 +473,9 @@ def parallel(
 def _add_member(
     graph: Graph, member: Member, previous: Shape | None, after: list[Step]
 ) -> tuple[Shape, list[Step]]:
-    """Add a member's steps after the given ones. Return the shape of its result, and the steps that finish it."""
+    """Add a member's steps after the given ones. Return the shape of its result, and the steps that
+    finish it.
+    """
     if isinstance(member, Pipeline) and member.is_parallel:
         added = [_add_member(graph, branch, previous, after) for branch in member.members]
         return [shape for shape, _ in added], [step for _, last in added for step in last] or after

@@ -41,7 +41,9 @@ State = Literal[
     "cancelled",
     "unspecified",
 ]
-"""A job's state. "unspecified" represents a state from a newer broker that this SDK does not recognize."""
+"""A job's state. "unspecified" represents a state from a newer broker that this SDK does not
+recognize.
+"""
 
 _DEFAULT_LIMIT: Final = 100
 _PAGE_SIZE: Final = 1_000
@@ -277,7 +279,9 @@ async def list_jobs(
     options: Mapping[str, Any],
     ref_of: Callable[[types_pb2.Job], JobType[Any]],
 ) -> list[JobInfo[Any, Any]]:
-    """Fetch pages of matching jobs up to the limit. `ref_of` supplies each job's payload and result types."""
+    """Fetch pages of matching jobs up to the limit. `ref_of` supplies each job's payload and result
+    types.
+    """
     check_options(options, ListOptions)
     try:
         limit = options.get("limit", _DEFAULT_LIMIT)

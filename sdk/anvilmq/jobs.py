@@ -228,7 +228,9 @@ class Registry:
         )
 
     def add(self, job: JobDef[Any, Any]) -> None:
-        """Register a definition under each of its queues and names. Raise ValueError if one is already registered."""
+        """Register a definition under each of its queues and names. Raise ValueError if one is
+        already registered.
+        """
         keys = [(queue, name) for queue in job.queues for name in (job.name, *job.aliases)]
         for queue, name in keys:
             earlier = self.get(queue, name)
@@ -252,7 +254,9 @@ class Registry:
 
 
 def exception_types(option: str, value: ExceptionTypes) -> tuple[type[BaseException], ...]:
-    """Return an option's exception classes as a tuple. Raise TypeError if it holds anything else."""
+    """Return an option's exception classes as a tuple. Raise TypeError if it holds anything
+    else.
+    """
     classes: tuple[Any, ...] = (
         tuple(value) if isinstance(value, Iterable) and not isinstance(value, type) else (value,)
     )
@@ -273,7 +277,9 @@ def _check_failure_callback(callback: FailureCallback) -> None:
 
 
 def _redefines(job: JobDef[Any, Any], earlier: JobDef[Any, Any]) -> bool:
-    """Return whether a notebook or an interactive interpreter is running the same definition again."""
+    """Return whether a notebook or an interactive interpreter is running the same definition
+    again.
+    """
     namespace = getattr(inspect.unwrap(job.fn), "__globals__", {})
     interactive = namespace.get("__name__") == "__main__" and (
         "__file__" not in namespace or hasattr(sys, "ps1")

@@ -1,1 +1,3 @@
-"""Checks that released interfaces and stored data keep working. Never remove anything from baseline/."""
+"""Checks that released interfaces and stored data keep working. Never remove anything from
+baseline/.
+"""

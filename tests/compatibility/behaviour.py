@@ -1,4 +1,5 @@
-"""Runs each release's own documented examples and SDK tests, from the Git history, against this checkout.
+"""Runs each release's own documented examples and SDK tests, from the Git history, against this
+checkout.
 
 Usage: python -m tests.compatibility.behaviour RELEASE|latest|all [PYTEST ARGUMENTS]
 
@@ -26,7 +27,10 @@ TESTED_RELEASE = os.environ.get("TESTED_RELEASE")
 # The release's packages are left out, so that only the current ones can be imported.
 PATHS = ["README.md", "docs", "examples", "pyproject.toml", "tests", "tools"]
 DOCUMENT_TESTS = "tests/e2e/docs/test_documents.py"
-PAGE_TESTS = {"docs/howto": "test_each_guide_works_as_written", "docs/tutorial": "test_each_tutorial_works_as_written"}
+PAGE_TESTS = {
+    "docs/howto": "test_each_guide_works_as_written",
+    "docs/tutorial": "test_each_tutorial_works_as_written",
+}
 
 
 def run(release, arguments):
@@ -50,7 +54,9 @@ def run(release, arguments):
 
 
 def options_to_omit_unchanged_tests(checkout):
-    """Omit the test files and the examples that are the same today, because other targets already run those."""
+    """Omit the test files and the examples that are the same today, because other targets already
+    run those.
+    """
     # The released tests import this module as a plugin, and have their own `tests` package.
     from tests.e2e.docs import snippets
     from tests.support import thorough
@@ -80,15 +86,21 @@ def rename_private_names(path):
 
 @pytest.fixture(autouse=True)
 def _fixed_start(monkeypatch):
-    """Start the test clock where it started before 0.3, so that no outcome depends on the time of day."""
+    """Start the test clock where it started before 0.3, so that no outcome depends on the time of
+    day.
+    """
     if TESTED_RELEASE not in ("0c682d2", "88a466e", "b93a2b5"):
         return
-    monkeypatch.setattr(testing, "_current_time", lambda: datetime.fromtimestamp(testing.START_MS / 1_000, UTC))
+    monkeypatch.setattr(
+        testing, "_current_time", lambda: datetime.fromtimestamp(testing.START_MS / 1_000, UTC)
+    )
 
 
 @pytest.fixture(autouse=True)
 def _reworded_errors(monkeypatch):
-    """Compare only the types of the first release's errors, because nearly all of their messages were reworded."""
+    """Compare only the types of the first release's errors, because nearly all of their messages
+    were reworded.
+    """
     if RELEASES[0] == TESTED_RELEASE:
         raises = pytest.raises
         monkeypatch.setattr(pytest, "raises", lambda kind, match=None: raises(kind))
@@ -98,7 +110,9 @@ def pytest_collection_modifyitems(items):
     """Expect each accepted difference to fail, so that the list cannot outlive the difference."""
     items[:] = [item for item in items if item.name not in SETTINGS["inventories"]]
     for difference, item in itertools.product(SETTINGS["differences"], items):
-        if TESTED_RELEASE in difference["releases"] and {item.name, item.originalname} & set(difference["tests"]):
+        if TESTED_RELEASE in difference["releases"] and {item.name, item.originalname} & set(
+            difference["tests"]
+        ):
             item.add_marker(pytest.mark.xfail(reason=difference["reason"], strict=True))
 
 

@@ -24,27 +24,39 @@ class Client:
         self._channel = channel
 
     def call(self, method, /, **request):
-        """Call a unary method, such as "Job/AddJob", and return the response with its zero values included."""
+        """Call a unary method, such as "Job/AddJob", and return the response with its zero values
+        included.
+        """
         service, name = method.split("/")
         stem = re.sub(r"(?<!^)(?=[A-Z])", "_", service).lower()
         module = importlib.import_module(f"anvilmq_proto.v1.{stem}_service_pb2")
         message = json_format.ParseDict(request, getattr(module, f"{name}Request")())
         send = self._channel.unary_unary(f"/anvilmq.v1.{service}Service/{name}")
-        response = getattr(module, f"{name}Response").FromString(send(message.SerializeToString(), timeout=30))
+        response = getattr(module, f"{name}Response").FromString(
+            send(message.SerializeToString(), timeout=30)
+        )
         # The second argument includes zero values. Its name changed in protobuf 5.
         return json_format.MessageToDict(response, True, preserving_proto_field_name=True)
 
     def jobs(self):
-        return self.call("Job/ListJobs", view="JOB_VIEW_FULL", page_size=1000, oldest_first=True)["jobs"]
+        return self.call("Job/ListJobs", view="JOB_VIEW_FULL", page_size=1000, oldest_first=True)[
+            "jobs"
+        ]
 
     def events(self):
         """Return the first page of stored events."""
         request = WatchEventsRequest(cursor="oldest").SerializeToString()
-        stream = self._channel.unary_stream("/anvilmq.v1.EventService/WatchEvents")(request, timeout=30)
-        return next(page.events for page in map(WatchEventsResponse.FromString, stream) if page.events)
+        stream = self._channel.unary_stream("/anvilmq.v1.EventService/WatchEvents")(
+            request, timeout=30
+        )
+        return next(
+            page.events for page in map(WatchEventsResponse.FromString, stream) if page.events
+        )
 
     def claim(self, *queues, max_jobs=1):
-        response = self.call("Worker/ClaimJobs", worker={"worker_id": "w1"}, queues=list(queues), max_jobs=max_jobs)
+        response = self.call(
+            "Worker/ClaimJobs", worker={"worker_id": "w1"}, queues=list(queues), max_jobs=max_jobs
+        )
         return response["deliveries"]
 
     def settle(self, delivery, outcome="COMPLETE", **fields):
@@ -63,12 +75,17 @@ def encode(value):
 
 def frozen_clock(now_ms):
     """Return the environment variables that freeze the wall clock of a Python process."""
-    return {"PYTHONPATH": str(Path(__file__).parent / "frozen_clock"), "FROZEN_CLOCK_MS": str(now_ms)}
+    return {
+        "PYTHONPATH": str(Path(__file__).parent / "frozen_clock"),
+        "FROZEN_CLOCK_MS": str(now_ms),
+    }
 
 
 @contextmanager
 def running(directory, now_ms, **settings):
-    """Run a broker on directory/data, and kill it afterwards so that its write-ahead log is left behind."""
+    """Run a broker on directory/data, and kill it afterwards so that its write-ahead log is left
+    behind.
+    """
     with (
         BrokerProcess(directory, settings=frozen_clock(now_ms) | settings) as broker,
         grpc.insecure_channel(broker.url, options=[("grpc.enable_http_proxy", 0)]) as channel,

@@ -1,4 +1,6 @@
-"""Runs generated handlers, and records their side effects in files. As a program, it is a worker with the first version."""
+"""Runs generated handlers, and records their side effects in files. As a program, it is a worker
+with the first version.
+"""
 
 import asyncio
 import json
@@ -54,7 +56,9 @@ def define(url, version, **options):
             pass
 
         stem, program = arguments
-        return await programs.Interpreter(job, SharedWorld(stem), call, disturb, version).run(program)
+        return await programs.Interpreter(job, SharedWorld(stem), call, disturb, version).run(
+            program
+        )
 
     return app, generated
 

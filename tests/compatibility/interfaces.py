@@ -1,6 +1,8 @@
-"""Lists the public interfaces of this checkout, one fact per line. `buf breaking` covers the gRPC API.
+"""Lists the public interfaces of this checkout, one fact per line. `buf breaking` covers the gRPC
+API.
 
-At a release, build clients/node and record them with: python -m tests.compatibility.interfaces RELEASE
+At a release, build clients/node and record them with: python -m tests.compatibility.interfaces
+RELEASE
 """
 
 import importlib
@@ -24,7 +26,16 @@ from tests.compatibility.node_exports import node
 ROOT = Path(__file__).parents[2]
 REQUIRED = " requires "
 """Marks a requirement on the caller. Removing one is compatible, and adding one is not."""
-SPECIAL_METHODS = {"__init__", "__call__", "__enter__", "__aenter__", "__await__", "__iter__", "__len__", "__getitem__"}
+SPECIAL_METHODS = {
+    "__init__",
+    "__call__",
+    "__enter__",
+    "__aenter__",
+    "__await__",
+    "__iter__",
+    "__len__",
+    "__getitem__",
+}
 
 
 def python():
@@ -33,13 +44,19 @@ def python():
 
 
 def documented_python():
-    """Omit the names that a public module only imports, and those that the SDK reference does not list."""
+    """Omit the names that a public module only imports, and those that the SDK reference does not
+    list.
+    """
     listed = re.findall(r"(?m)^::: (\S+)", (ROOT / "tools/sdk_reference.md").read_text())
     exported = [getattr(anvilmq, name) for name in anvilmq.__all__]
     for path, value in _python_names():
         module = path.rpartition(".")[0]
         defined_here = getattr(value, "__module__", None) == module
-        if module == "anvilmq" or path in listed or (defined_here and (module in listed or value in exported)):
+        if (
+            module == "anvilmq"
+            or path in listed
+            or (defined_here and (module in listed or value in exported))
+        ):
             yield from _describe(path, value)
 
 
@@ -47,9 +64,15 @@ def _python_names():
     yield from ((f"anvilmq.{name}", getattr(anvilmq, name)) for name in anvilmq.__all__)
     for info in pkgutil.walk_packages(anvilmq.__path__, "anvilmq."):
         # Django loads the modules inside its app, and they cannot be imported without a project.
-        if "._" not in info.name and not info.name.startswith(("anvilmq.cli", "anvilmq.contrib.django_outbox.")):
+        if "._" not in info.name and not info.name.startswith(
+            ("anvilmq.cli", "anvilmq.contrib.django_outbox.")
+        ):
             module = importlib.import_module(info.name)
-            yield from ((f"{info.name}.{name}", getattr(module, name)) for name in dir(module) if name[0] != "_")
+            yield from (
+                (f"{info.name}.{name}", getattr(module, name))
+                for name in dir(module)
+                if name[0] != "_"
+            )
 
 
 def _describe(path, value):
@@ -66,17 +89,27 @@ def _describe(path, value):
 
 def _members(path, cls):
     if issubclass(cls, BaseException):
-        yield from (f"{path} is a {base.__name__}" for base in cls.__mro__[1:-2] if not base.__name__.startswith("_"))
+        yield from (
+            f"{path} is a {base.__name__}"
+            for base in cls.__mro__[1:-2]
+            if not base.__name__.startswith("_")
+        )
     names = set()
     for base in cls.__mro__:
         if base.__module__.startswith("anvilmq."):
             names.update(vars(base), inspect.get_annotations(base))
-            if inspect.isfunction(base.__init__) and base.__init__.__code__.co_filename.endswith(".py"):
-                names.update(re.findall(r"self\.(\w+)(?::[^=\n]+)? = ", inspect.getsource(base.__init__)))
+            if inspect.isfunction(base.__init__) and base.__init__.__code__.co_filename.endswith(
+                ".py"
+            ):
+                names.update(
+                    re.findall(r"self\.(\w+)(?::[^=\n]+)? = ", inspect.getsource(base.__init__))
+                )
     for name in names:
         if name in SPECIAL_METHODS or not name.startswith("_"):
             member = getattr(cls, name, None)
-            yield from _describe(f"{path}.{name}", member if inspect.isroutine(member) and callable(member) else None)
+            yield from _describe(
+                f"{path}.{name}", member if inspect.isroutine(member) and callable(member) else None
+            )
 
 
 def _signature(path, function):
@@ -97,7 +130,9 @@ def _signature(path, function):
 def cli(command=None, path="anvilmq"):
     command = command or typer.main.get_command(build_app())
     yield path
-    arguments = [parameter for parameter in command.params if parameter.param_type_name == "argument"]
+    arguments = [
+        parameter for parameter in command.params if parameter.param_type_name == "argument"
+    ]
     for parameter in command.params:
         names = [*parameter.opts, *parameter.secondary_opts]
         if parameter in arguments:
@@ -111,14 +146,21 @@ def cli(command=None, path="anvilmq"):
 
 def settings():
     for program in ("anvilmq-broker", "anvilmq-operator"):
-        usage = subprocess.check_output([Path(sys.executable).with_name(program), "--help"], text=True)
-        yield from (f"{program} {name}" for name in re.findall(r"(?m)(?<=^  )--[a-z-]+|ANVILMQ_[A-Z_]+", usage))
+        usage = subprocess.check_output(
+            [Path(sys.executable).with_name(program), "--help"], text=True
+        )
+        yield from (
+            f"{program} {name}"
+            for name in re.findall(r"(?m)(?<=^  )--[a-z-]+|ANVILMQ_[A-Z_]+", usage)
+        )
 
 
 def metrics():
     """Read the reference tables, which tests/unit/docs compares with the registered metrics."""
     for page in (ROOT / "docs/reference").glob("*.md"):
-        for name, kind, labels in re.findall(r"(?m)^\| `(anvilmq_\w+)` \| (\w+) \|([^|]*)\|", page.read_text()):
+        for name, kind, labels in re.findall(
+            r"(?m)^\| `(anvilmq_\w+)` \| (\w+) \|([^|]*)\|", page.read_text()
+        ):
             yield f"{name} is a {kind}"
             yield from (f"{name} has label {label}" for label in re.findall(r"\w+", labels))
 
@@ -127,7 +169,10 @@ def crds():
     for file in (ROOT / "crds").glob("*.yaml"):
         spec = yaml.safe_load(file.read_text())["spec"]
         names = spec["names"]
-        yield from (f"{names['kind']} is named {name}" for name in [names["plural"], *names.get("shortNames", [])])
+        yield from (
+            f"{names['kind']} is named {name}"
+            for name in [names["plural"], *names.get("shortNames", [])]
+        )
         for version in spec["versions"]:
             schema = version["schema"]["openAPIV3Schema"]
             yield from _schema(f"{names['kind']}/{version['name']}", schema, schema)
@@ -147,7 +192,10 @@ def _schema(path, schema, document):
     yield from (f"{path} accepts {kind}" for kind in ([types] if isinstance(types, str) else types))
     yield from (f"{path} accepts {json.dumps(value)}" for value in schema.get("enum", []))
     yield from (f"{path}{REQUIRED}{name}" for name in schema.get("required", []))
-    children = schema.get("properties", {}) | {"[]": schema.get("items"), "*": schema.get("additionalProperties")}
+    children = schema.get("properties", {}) | {
+        "[]": schema.get("items"),
+        "*": schema.get("additionalProperties"),
+    }
     for name, child in children.items():
         if isinstance(child, dict):
             yield from _schema(f"{path}.{name}", child, document)
@@ -157,7 +205,9 @@ INTERFACES = [python, cli, settings, metrics, crds, helm]
 
 
 def released_facts(name, until=None):
-    """Return the facts of every release, or of those up to a commit. Each release's additions follow its commit."""
+    """Return the facts of every release, or of those up to a commit. Each release's additions
+    follow its commit.
+    """
     facts = set()
     release = ""
     for line in (BASELINE / f"{name}.txt").read_text().splitlines():
@@ -172,18 +222,24 @@ def released_facts(name, until=None):
 
 
 def incompatibilities(interface):
-    """Return the facts that any release had and this checkout lacks, and the new requirements on their callers."""
+    """Return the facts that any release had and this checkout lacks, and the new requirements on
+    their callers.
+    """
     current = set(interface())
     released = released_facts(interface.__name__)
     assert released
     removed = sorted(fact for fact in released - current if REQUIRED not in fact)
-    return removed + sorted(fact for fact in current - released if fact.partition(REQUIRED)[0] in released)
+    return removed + sorted(
+        fact for fact in current - released if fact.partition(REQUIRED)[0] in released
+    )
 
 
 if __name__ == "__main__":
     commit = sys.argv[1]
     (BASELINE / commit).mkdir()
-    recorders = {interface.__name__: interface for interface in [*INTERFACES, node]} | {"python": documented_python}
+    recorders = {interface.__name__: interface for interface in [*INTERFACES, node]} | {
+        "python": documented_python
+    }
     for name, recorder in recorders.items():
         added = sorted(set(recorder()) - released_facts(name))
         with (BASELINE / f"{name}.txt").open("a") as file:

@@ -18,32 +18,51 @@ KINDS = ("FlowTemplate", "WorkerPool", "ControllerRevision")
 
 def pod(image, *arguments, **variables):
     environment = [{"name": name, "value": value} for name, value in variables.items()]
-    return {"spec": {"containers": [{"name": "main", "image": image, "args": list(arguments), "env": environment}]}}
+    return {
+        "spec": {
+            "containers": [
+                {"name": "main", "image": image, "args": list(arguments), "env": environment}
+            ]
+        }
+    }
 
 
 def manifest(image):
-    """`DAY` refers to the step's data. `RAW` refers to a parameter, which version 0.4 passes to the pod as text."""
+    """`DAY` refers to the step's data. `RAW` refers to a parameter, which version 0.4 passes to the
+    pod as text.
+    """
     spec = {
         "updatePolicy": "NewRuns",
         "params": [{"name": "day", "default": "monday"}],
         "steps": [
             {
                 "name": "download",
-                "job": {"data": {"day": "$(params.day)"}, "pod": pod(image, "download", DAY="$(data.day)")},
+                "job": {
+                    "data": {"day": "$(params.day)"},
+                    "pod": pod(image, "download", DAY="$(data.day)"),
+                },
             },
             {
                 "name": "load",
                 "forEach": "$(steps.download.result)",
-                "job": {"data": {"file": "$(item)"}, "pod": pod(image, FILE="$(data.file)", RAW="$(params.day)")},
+                "job": {
+                    "data": {"file": "$(item)"},
+                    "pod": pod(image, FILE="$(data.file)", RAW="$(params.day)"),
+                },
             },
         ],
         "finally": [{"name": "report", "job": {"pod": pod(image, "report")}}],
     }
-    return {"metadata": {"name": "import", "namespace": "shop", "uid": "u2", "generation": 1}, "spec": spec}
+    return {
+        "metadata": {"name": "import", "namespace": "shop", "uid": "u2", "generation": 1},
+        "spec": spec,
+    }
 
 
 def manifest_with_workspace(image):
-    """Use the fields of version 0.5. Each pod inherits an init container, and `VERSION` is replaced."""
+    """Use the fields of version 0.5. Each pod inherits an init container, and `VERSION` is
+    replaced.
+    """
     defaults = pod(image, VERSION="$(params.version)")
     defaults["spec"]["initContainers"] = [{"name": "clone", "image": image}]
     step_pod = {"spec": {"containers": [{"name": "main", "args": ["run"]}]}}
@@ -81,5 +100,8 @@ async def record(path, template):
 
 
 if __name__ == "__main__":
-    for name, build in {"pod-template": manifest, "pod-template-workspace": manifest_with_workspace}.items():
+    for name, build in {
+        "pod-template": manifest,
+        "pod-template-workspace": manifest_with_workspace,
+    }.items():
         asyncio.run(record(BASELINE / sys.argv[1] / f"{name}.json", build("shop/importer:1")))

@@ -1,4 +1,6 @@
-"""Handlers that follow the manual of b93a2b5, and that its own tests did not cover. behaviour.py adds them to those tests."""
+"""Handlers that follow the manual of b93a2b5, and that its own tests did not cover. behaviour.py
+adds them to those tests.
+"""
 
 import asyncio
 import uuid

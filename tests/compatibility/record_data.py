@@ -1,6 +1,8 @@
-"""Records a data directory, a PostgreSQL schema and a backup, and the responses that the broker serves from each.
+"""Records a data directory, a PostgreSQL schema and a backup, and the responses that the broker
+serves from each.
 
-Run this once per released schema, in a checkout of the release: python -m tests.compatibility.record_data schema-29
+Run this once per released schema, in a checkout of the release: python -m
+tests.compatibility.record_data schema-29
 """
 
 import asyncio
@@ -17,20 +19,43 @@ from unittest import mock
 from google.protobuf import json_format
 
 from tests.compatibility import pod_template, stored_app, stored_results
-from tests.compatibility.broker import BASELINE, HOUR_MS, RECORDED_AT_MS, encode, frozen_clock, lease, running
+from tests.compatibility.broker import (
+    BASELINE,
+    HOUR_MS,
+    RECORDED_AT_MS,
+    encode,
+    frozen_clock,
+    lease,
+    running,
+)
 from tests.support import postgres
 
 NEW_YEAR_MS = 1_767_225_600_000  # 2026-01-01T00:00:00Z
-ERROR = {"type": "ValueError", "message": "card declined", "stack": "line 1\nline 2", "details_json": '{"code":7}'}
+ERROR = {
+    "type": "ValueError",
+    "message": "card declined",
+    "stack": "line 1\nline 2",
+    "details_json": '{"code":7}',
+}
 
 
 def job(queue, name, **fields):
-    return {"queue": queue, "name": name, "data": encode({"for": name, "text": "Grüße ✓"}), **fields}
+    return {
+        "queue": queue,
+        "name": name,
+        "data": encode({"for": name, "text": "Grüße ✓"}),
+        **fields,
+    }
 
 
 def node(queue, key, *children, policy="IGNORE"):
     on_failure = f"CHILD_FAILURE_POLICY_{policy}"
-    return {"job": job(queue, key), "key": key, "children": list(children), "on_failure": on_failure}
+    return {
+        "job": job(queue, key),
+        "key": key,
+        "children": list(children),
+        "on_failure": on_failure,
+    }
 
 
 def scheduler(name, schedule, owner=None, **spec):
@@ -43,12 +68,26 @@ TEMPLATE = {
     "name": "report",
     "description": "A report for one region.",
     "parameters": [{"name": "region", "type": "PARAMETER_TYPE_STRING", "default_json": '"eu"'}],
-    "root": {"job": job("reports", "render", data=encode("$(params.region)")), "children": [node("reports", "query")]},
+    "root": {
+        "job": job("reports", "render", data=encode("$(params.region)")),
+        "children": [node("reports", "query")],
+    },
 }
-OWNER = {"kind": "JobScheduler", "namespace": "shop", "name": "evening", "uid": "u1", "generation": 3}
+OWNER = {
+    "kind": "JobScheduler",
+    "namespace": "shop",
+    "name": "evening",
+    "uid": "u1",
+    "generation": 3,
+}
 POLICY = {
     "max_attempts": 9,
-    "backoff": {"kind": "BACKOFF_KIND_EXPONENTIAL", "delay_ms": 2000, "max_delay_ms": 60_000, "jitter": 0.25},
+    "backoff": {
+        "kind": "BACKOFF_KIND_EXPONENTIAL",
+        "delay_ms": 2000,
+        "max_delay_ms": 60_000,
+        "jitter": 0.25,
+    },
     "lease_ms": 45_000,
     "attempt_timeout_ms": 90_000,
     "max_stalled": 4,
@@ -77,8 +116,18 @@ GRAPH = {
             "job": job("graph", "publish", data=encode("$(steps.build.result.tag)")),
             "when": {"value_json": '"$(steps.approve.result)"', "in_json": ["true"]},
         },
-        {"name": "alert", "job": job("graph", "alert"), "depends_on": ["publish"], "run_if": "RUN_IF_FAILED"},
-        {"name": "tidy", "job": job("graph", "tidy"), "depends_on": ["publish"], "run_if": "RUN_IF_FINISHED"},
+        {
+            "name": "alert",
+            "job": job("graph", "alert"),
+            "depends_on": ["publish"],
+            "run_if": "RUN_IF_FAILED",
+        },
+        {
+            "name": "tidy",
+            "job": job("graph", "tidy"),
+            "depends_on": ["publish"],
+            "run_if": "RUN_IF_FINISHED",
+        },
     ],
 }
 VERSIONED = {
@@ -91,19 +140,42 @@ LIMITED = {
     "name": "limited",
     "parameters": [{"name": "name", "type": "PARAMETER_TYPE_STRING"}],
     "concurrency": {"limit": 1},
-    "root": {"graph": {"steps": [{"name": "run", "job": job("limited", "run", data=encode("$(params.name)"))}]}},
+    "root": {
+        "graph": {
+            "steps": [{"name": "run", "job": job("limited", "run", data=encode("$(params.name)"))}]
+        }
+    },
 }
-# Repeating these calls must change nothing, which shows that stored digests and content hashes still match.
+# Repeating these calls must change nothing, which shows that stored digests and content hashes
+# still match.
 IDEMPOTENT_CALLS = [
-    ("Job/AddJob", {"job": job("keys", "retained", idempotency_key="k1", labels={"a": "b"}, priority=2)}),
     (
         "Job/AddJob",
-        {"job": job("keys", "singleton", idempotency_key="k2", idempotency_mode="IDEMPOTENCY_MODE_RELEASE_ON_FINISH")},
+        {"job": job("keys", "retained", idempotency_key="k1", labels={"a": "b"}, priority=2)},
     ),
-    ("Job/AddJobBulk", {"jobs": [job("bulk", "one"), job("bulk", "two")], "producer_id": "p1", "seq": 1}),
+    (
+        "Job/AddJob",
+        {
+            "job": job(
+                "keys",
+                "singleton",
+                idempotency_key="k2",
+                idempotency_mode="IDEMPOTENCY_MODE_RELEASE_ON_FINISH",
+            )
+        },
+    ),
+    (
+        "Job/AddJobBulk",
+        {"jobs": [job("bulk", "one"), job("bulk", "two")], "producer_id": "p1", "seq": 1},
+    ),
     ("FlowTemplate/UpsertFlowTemplate", {"template": TEMPLATE}),
-    ("FlowTemplate/RunFlowTemplate", {"template": "report", "parameters_json": '{"region":"us"}', "run_key": "r1"}),
-    scheduler("hourly", {"every_ms": HOUR_MS}, job=job("ticks", "hourly"), catch_up="CATCH_UP_POLICY_ALL"),
+    (
+        "FlowTemplate/RunFlowTemplate",
+        {"template": "report", "parameters_json": '{"region":"us"}', "run_key": "r1"},
+    ),
+    scheduler(
+        "hourly", {"every_ms": HOUR_MS}, job=job("ticks", "hourly"), catch_up="CATCH_UP_POLICY_ALL"
+    ),
     scheduler("suspended", {"cron": "* * * * *"}, job=job("ticks", "suspended"), suspended=True),
     scheduler(
         "evening",
@@ -115,28 +187,66 @@ IDEMPOTENT_CALLS = [
     ("Scheduler/TriggerScheduler", {"name": "hourly", "run_key": "manual"}),
     (
         "FlowTemplate/UpsertFlowTemplate",
-        {"template": {"name": "policy", "root": {"job": job("policies", "templated", policy=POLICY)}}},
+        {
+            "template": {
+                "name": "policy",
+                "root": {"job": job("policies", "templated", policy=POLICY)},
+            }
+        },
     ),
-    scheduler("policy", {"cron": "30 15 * * *"}, job=job("policies", "scheduled", policy=POLICY, group_id="g")),
+    scheduler(
+        "policy",
+        {"cron": "30 15 * * *"},
+        job=job("policies", "scheduled", policy=POLICY, group_id="g"),
+    ),
     ("Queue/ApplyQueue", {"queue": "groups", "config": QUEUE_CONFIG}),
-    ("Job/AddJob", {"job": job("unique", "keyed", idempotency_key="k4", deduplication={"id": "keyed"}, policy=POLICY)}),
+    (
+        "Job/AddJob",
+        {
+            "job": job(
+                "unique",
+                "keyed",
+                idempotency_key="k4",
+                deduplication={"id": "keyed"},
+                policy=POLICY,
+            )
+        },
+    ),
     ("FlowTemplate/UpsertFlowTemplate", {"template": {"name": "deploy", "root": {"graph": GRAPH}}}),
     ("FlowTemplate/RunFlowTemplate", {"template": "deploy", "run_key": "r1"}),
-    ("Queue/ApplyQueue", {"queue": "charges", "config": {"dead_letter_queue": "dead", "dead_letter_job": "report"}}),
+    (
+        "Queue/ApplyQueue",
+        {"queue": "charges", "config": {"dead_letter_queue": "dead", "dead_letter_job": "report"}},
+    ),
     ("Queue/ApplyQueue", {"queue": "dead", "config": {"dead_letter_job": "report"}}),
     ("Queue/ApplyQueue", {"queue": "counted", "config": {"defaults": {"keep_completed": 2}}}),
     (
         "Queue/ApplyQueue",
-        {"queue": "strict", "config": {"rate_limit": {"max": 2, "window_ms": 24 * HOUR_MS, "strict": True}}},
+        {
+            "queue": "strict",
+            "config": {"rate_limit": {"max": 2, "window_ms": 24 * HOUR_MS, "strict": True}},
+        },
     ),
     ("Job/AddJob", {"job": job("custom", "custom", custom_id="c1")}),
     ("FlowTemplate/UpsertFlowTemplate", {"template": VERSIONED}),
-    ("FlowTemplate/RunFlowTemplate", {"template": "versioned", "version": "1.2.0", "run_key": "r1"}),
+    (
+        "FlowTemplate/RunFlowTemplate",
+        {"template": "versioned", "version": "1.2.0", "run_key": "r1"},
+    ),
     (
         "FlowTemplate/UpsertFlowTemplate",
-        {"template": {"name": "history", "root": {"graph": {"steps": [{"name": "a", "job": job("history", "a")}]}}}},
+        {
+            "template": {
+                "name": "history",
+                "root": {"graph": {"steps": [{"name": "a", "job": job("history", "a")}]}},
+            }
+        },
     ),
-    scheduler("history", {"cron": "0 0 1 1 *"}, flow={"template": "history", "history": {"completed": 2, "failed": 1}}),
+    scheduler(
+        "history",
+        {"cron": "0 0 1 1 *"},
+        flow={"template": "history", "history": {"completed": 2, "failed": 1}},
+    ),
 ]
 
 
@@ -162,14 +272,20 @@ def write_jobs(client):
     add("order", "low", priority=9, data="AP8A/w==", content_type="application/octet-stream")
     add("order", "delayed", delay_ms=HOUR_MS)
     add("order", "first", headers={"tenant": "7"}, labels={"team": "shop"})
-    add("order", "second", policy={"max_attempts": 7, "backoff": {"kind": "BACKOFF_KIND_FIXED", "delay_ms": 5}})
+    add(
+        "order",
+        "second",
+        policy={"max_attempts": 7, "backoff": {"kind": "BACKOFF_KIND_FIXED", "delay_ms": 5}},
+    )
     add("order", "lifo", lifo=True)
     return active
 
 
 def write_flows(client):
     """Create a half-finished flow of three levels, and a flow that is blocked by a failed child."""
-    middle = node("flow", "middle", node("flow", "left"), node("flow", "right", policy="FAIL_PARENT"))
+    middle = node(
+        "flow", "middle", node("flow", "left"), node("flow", "right", policy="FAIL_PARENT")
+    )
     client.call("Flow/AddFlow", root={"job": job("flow", "top"), "children": [middle]})
     client.settle(client.claim("flow")[0], result=encode("left result"))
     blocker = node("blocked", "blocker", policy="BLOCK_PARENT")
@@ -178,13 +294,20 @@ def write_flows(client):
 
 
 def write_groups(client):
-    """Create a halted group, a paused group, and a group with its own limits and explicit order keys."""
+    """Create a halted group, a paused group, and a group with its own limits and explicit order
+    keys.
+    """
     for name in ("halting", "after-halt"):
         client.call("Job/AddJob", job=job("groups", name, group_id="halted"))
     client.settle(client.claim("groups")[0], "FAIL", error=ERROR, non_retryable=True)
     client.call("Queue/PauseGroup", queue="groups", group_id="paused")
     client.call("Job/AddJob", job=job("groups", "paused", group_id="paused"))
-    client.call("Queue/UpdateGroup", queue="groups", group_id="ordered", rate_limit={"max": 50, "window_ms": 1000})
+    client.call(
+        "Queue/UpdateGroup",
+        queue="groups",
+        group_id="ordered",
+        rate_limit={"max": 50, "window_ms": 1000},
+    )
     for name, order_key in (("later", 20), ("earlier", 10)):
         client.call("Job/AddJob", job=job("groups", name, group_id="ordered", order_key=order_key))
 
@@ -194,7 +317,10 @@ def write_deduplicated_jobs(client):
 
     def add(name, mode, **fields):
         deduplication = {"id": mode, "mode": f"DEDUPLICATION_MODE_{mode}", **fields}
-        client.call("Job/AddJob", job=job("unique", name, deduplication=deduplication, policy={"lease_ms": HOUR_MS}))
+        client.call(
+            "Job/AddJob",
+            job=job("unique", name, deduplication=deduplication, policy={"lease_ms": HOUR_MS}),
+        )
 
     client.settle(client.claim("unique")[0])
     add("holder", "KEEP_LAST_IF_ACTIVE")
@@ -206,7 +332,9 @@ def write_deduplicated_jobs(client):
 
 
 def write_durable_jobs(client):
-    """Create jobs that have saved a step and wait for a time, a signal or a call, and one with an early signal."""
+    """Create jobs that have saved a step and wait for a time, a signal or a call, and one with an
+    early signal.
+    """
 
     def suspend(name, kind, **wait):
         client.call("Job/AddJob", job=job("durable", name))
@@ -216,7 +344,9 @@ def write_durable_jobs(client):
         if kind == "CALL":
             child = {"job": job("called", "label"), "key": "wait"}
             client.call("Flow/AddFlowMerge", lease=lease(delivery), children=[child], call=True)
-        client.settle(delivery, "SUSPEND", waits=[{"kind": f"CHECKPOINT_KIND_{kind}", "name": "wait", **wait}])
+        client.settle(
+            delivery, "SUSPEND", waits=[{"kind": f"CHECKPOINT_KIND_{kind}", "name": "wait", **wait}]
+        )
         return delivery["job_id"]
 
     early = suspend("sleeping", "SLEEP", duration_ms=HOUR_MS)
@@ -228,14 +358,23 @@ def write_durable_jobs(client):
 
 def write_graph(client):
     """Finish the first step of the stored graph, and the first item of its loop."""
-    client.settle(client.claim("graph")[0], result=encode({"tag": "v1", "suites": ["unit", "e2e", "docs"]}))
+    client.settle(
+        client.claim("graph")[0], result=encode({"tag": "v1", "suites": ["unit", "e2e", "docs"]})
+    )
     client.settle(client.claim("graph")[0], result=encode("passed"))
 
 
 def write_dead_letters_and_limits(client):
-    """Create two dead letters, a job that is retained forever, and a strict rate limit that has been reached."""
+    """Create two dead letters, a job that is retained forever, and a strict rate limit that has
+    been reached.
+    """
     for name in ("first", "second"):
-        options = {"group_id": "tenant", "priority": 3, "custom_id": name, "headers": {"tenant": "7"}}
+        options = {
+            "group_id": "tenant",
+            "priority": 3,
+            "custom_id": name,
+            "headers": {"tenant": "7"},
+        }
         client.call("Job/AddJob", job=job("charges", name, **options))
         client.settle(client.claim("charges")[0], "FAIL", error=ERROR, non_retryable=True)
     client.call("Job/AddJob", job=job("counted", "forever", policy={"retain_completed_ms": -1}))
@@ -247,13 +386,17 @@ def write_dead_letters_and_limits(client):
 
 
 def write_composed_graphs(client):
-    """Create a cancelled graph in clean-up, and a nested template that awaits an approval after a decided one."""
+    """Create a cancelled graph in clean-up, and a nested template that awaits an approval after a
+    decided one.
+    """
 
     def step(queue, name, *dependencies):
         return {"name": name, "job": job(queue, name), "depends_on": list(dependencies)}
 
     def start(name, **graph):
-        client.call("FlowTemplate/UpsertFlowTemplate", template={"name": name, "root": {"graph": graph}})
+        client.call(
+            "FlowTemplate/UpsertFlowTemplate", template={"name": name, "root": {"graph": graph}}
+        )
         client.call("FlowTemplate/RunFlowTemplate", template=name)
         [first] = client.claim(name)
         client.settle(first)
@@ -267,28 +410,41 @@ def write_composed_graphs(client):
     )
     client.call("Job/CancelJob", job_id=flow_id)
 
-    stage = {"steps": [{"name": "inner-gate", "signal": {}}, step("nested", "roll-out", "inner-gate")]}
-    client.call("FlowTemplate/UpsertFlowTemplate", template={"name": "stage", "root": {"graph": stage}})
+    stage = {
+        "steps": [{"name": "inner-gate", "signal": {}}, step("nested", "roll-out", "inner-gate")]
+    }
+    client.call(
+        "FlowTemplate/UpsertFlowTemplate", template={"name": "stage", "root": {"graph": stage}}
+    )
     gate = {"name": "outer-gate", "signal": {}, "depends_on": ["prepare"]}
     stages = [
         {"name": name, "template": {"name": "stage"}, "depends_on": [previous]}
         for name, previous in (("staging", "outer-gate"), ("production", "staging"))
     ]
     flow_id = start(
-        "nested", steps=[step("nested", "prepare"), gate, *stages], finally_steps=[step("nested", "notify")]
+        "nested",
+        steps=[step("nested", "prepare"), gate, *stages],
+        finally_steps=[step("nested", "notify")],
     )
     client.call("Job/SignalJob", job_id=flow_id, name="outer-gate")
 
 
 def write_pinned_run(client):
-    """Finish the first step of a pipeline of pods, and then edit its template, which does not affect the run."""
+    """Finish the first step of a pipeline of pods, and then edit its template, which does not
+    affect the run.
+    """
 
     def apply(image, generation):
         request = json_format.MessageToDict(pod_template.upsert_request(image, generation))
         client.call("FlowTemplate/UpsertFlowTemplate", **request)
 
     apply("shop/importer:1", 1)
-    client.call("FlowTemplate/RunFlowTemplate", template="import", parameters_json='{"day":"friday"}', run_key="r1")
+    client.call(
+        "FlowTemplate/RunFlowTemplate",
+        template="import",
+        parameters_json='{"day":"friday"}',
+        run_key="r1",
+    )
     client.settle(client.claim("flowtemplate-import")[0], result=encode(["a.csv", "b.csv"]))
     apply("shop/importer:2", 2)
 
@@ -301,10 +457,16 @@ def write_scheduler_history(client):
 
 
 def write_limited_runs(client):
-    """Create a failed run of a limited template, a run that holds its slot, and two that wait in line."""
+    """Create a failed run of a limited template, a run that holds its slot, and two that wait in
+    line.
+    """
     client.call("FlowTemplate/UpsertFlowTemplate", template=LIMITED)
     for name in ("failed", "holder", "first", "second"):
-        client.call("FlowTemplate/RunFlowTemplate", template="limited", parameters_json=json.dumps({"name": name}))
+        client.call(
+            "FlowTemplate/RunFlowTemplate",
+            template="limited",
+            parameters_json=json.dumps({"name": name}),
+        )
     client.settle(client.claim("limited")[0], "FAIL", error=ERROR, non_retryable=True)
 
 
@@ -324,21 +486,40 @@ def write_dated_run(client):
     """Finish the first step of a run whose date in its own time zone differs from that in UTC."""
     steps = [
         {"name": "load", "job": job("dated", "load")},
-        {"name": "publish", "job": job("dated", "publish", data=encode("$(run.date)")), "depends_on": ["load"]},
+        {
+            "name": "publish",
+            "job": job("dated", "publish", data=encode("$(run.date)")),
+            "depends_on": ["load"],
+        },
     ]
-    client.call("FlowTemplate/UpsertFlowTemplate", template={"name": "dated", "root": {"graph": {"steps": steps}}})
+    client.call(
+        "FlowTemplate/UpsertFlowTemplate",
+        template={"name": "dated", "root": {"graph": {"steps": steps}}},
+    )
     run_time_ms = RECORDED_AT_MS - 24 * HOUR_MS
-    client.call("FlowTemplate/RunFlowTemplate", template="dated", run_time_ms=run_time_ms, time_zone="Pacific/Auckland")
+    client.call(
+        "FlowTemplate/RunFlowTemplate",
+        template="dated",
+        run_time_ms=run_time_ms,
+        time_zone="Pacific/Auckland",
+    )
     client.settle(client.claim("dated")[0])
 
 
 def write_failed_backfill(client):
     """Create a backfill that completed its loop and then failed."""
     steps = [
-        {"name": "pay", "job": job("billing", "pay", data=encode("$(item)")), "for_each_json": '["a", "b"]'},
+        {
+            "name": "pay",
+            "job": job("billing", "pay", data=encode("$(item)")),
+            "for_each_json": '["a", "b"]',
+        },
         {"name": "report", "job": job("billing", "report", data=encode("$(steps.pay.result)"))},
     ]
-    client.call("FlowTemplate/UpsertFlowTemplate", template={"name": "billing", "root": {"graph": {"steps": steps}}})
+    client.call(
+        "FlowTemplate/UpsertFlowTemplate",
+        template={"name": "billing", "root": {"graph": {"steps": steps}}},
+    )
     method, request = scheduler("billing", {"cron": "0 0 1 1 *"}, flow={"template": "billing"})
     client.call(method, **request)
     client.call("Scheduler/TriggerScheduler", name="billing", tick_at_ms=NEW_YEAR_MS)
@@ -348,7 +529,9 @@ def write_failed_backfill(client):
 
 
 def write_waiting_cleanup(client):
-    """Create a run whose clean-up has an hour left, and waits for the slot that another run holds."""
+    """Create a run whose clean-up has an hour left, and waits for the slot that another run
+    holds.
+    """
     unlock = {"steps": [{"name": "unlock", "job": job("unlock", "unlock")}]}
     client.call(
         "FlowTemplate/UpsertFlowTemplate",
@@ -392,7 +575,8 @@ def reads(client):
         yield "Receipt/ListReceipts", {"queue": queue}
     for stored in jobs:
         if stored["queue"] == "results":
-            continue  # These results would fill the transcript, so test_data.py checks their effects instead.
+            # These results would fill the transcript, so test_data.py checks their effects instead.
+            continue
         request = {"job_id": stored["job_id"]}
         yield "Job/GetJob", request | {"view": "JOB_VIEW_FULL"}
         yield "Job/ListJobLogs", request
@@ -434,40 +618,65 @@ def archive(name, directory):
 
 def transcribe(name, client, active):
     with gzip.open(BASELINE / f"{name}.jsonl.gz", "xt") as transcript:
-        for method, request in [*IDEMPOTENT_CALLS, *reads(client), ("Worker/RenewLeases", {"leases": [active]})]:
+        for method, request in [
+            *IDEMPOTENT_CALLS,
+            *reads(client),
+            ("Worker/RenewLeases", {"leases": [active]}),
+        ]:
             print(json.dumps([method, request, client.call(method, **request)]), file=transcript)
 
 
 def record_libsql(name, directory, restored, held):
     active = write(directory)
     archive(name, directory / "data")
-    with running(directory, RECORDED_AT_MS, ANVILMQ_BACKUP_LOCATION=str(directory / "backups")) as client:
+    with running(
+        directory, RECORDED_AT_MS, ANVILMQ_BACKUP_LOCATION=str(directory / "backups")
+    ) as client:
         transcribe(name, client, active)
         client.call("System/CreateBackup", label="baseline")
     archive(f"{name}-backup", directory / "backups")
-    with running(restored, RECORDED_AT_MS, ANVILMQ_RESTORE_FROM=str(directory / "backups")) as client:
+    with running(
+        restored, RECORDED_AT_MS, ANVILMQ_RESTORE_FROM=str(directory / "backups")
+    ) as client:
         transcribe(f"{name}-backup", client, active)
-    with running(held, RECORDED_AT_MS, ANVILMQ_RESTORE_FROM=str(directory / "backups"), ANVILMQ_RESTORE_HOLD="1"):
+    with running(
+        held,
+        RECORDED_AT_MS,
+        ANVILMQ_RESTORE_FROM=str(directory / "backups"),
+        ANVILMQ_RESTORE_HOLD="1",
+    ):
         pass
     archive(f"{name}-held", held / "data")
 
 
 def dump(name, url):
-    command = [postgres.find_binaries() / "pg_dump", "--schema=released", "--no-owner", "--inserts", url]
+    command = [
+        postgres.find_binaries() / "pg_dump",
+        "--schema=released",
+        "--no-owner",
+        "--inserts",
+        url,
+    ]
     with gzip.open(BASELINE / f"{name}.sql.gz", "xb") as file:
         file.write(subprocess.check_output(command))
 
 
 def record_postgres(name, directory):
     with postgres.server().schema() as url:
-        settings = {"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": url, "ANVILMQ_POSTGRES_SCHEMA": "released"}
+        settings = {
+            "ANVILMQ_STORE": "postgres",
+            "ANVILMQ_POSTGRES_URL": url,
+            "ANVILMQ_POSTGRES_SCHEMA": "released",
+        }
         postgres.server().execute("CREATE SCHEMA released AUTHORIZATION broker")
         active = write(directory, **settings)
         dump(f"{name}-postgres", url)
         with running(directory, RECORDED_AT_MS, **settings) as client:
             transcribe(f"{name}-postgres", client, active)
         command = [Path(sys.executable).with_name("anvilmq-broker"), "finish-restore", "--hold"]
-        subprocess.run(command, env=os.environ | frozen_clock(RECORDED_AT_MS) | settings, check=True)
+        subprocess.run(
+            command, env=os.environ | frozen_clock(RECORDED_AT_MS) | settings, check=True
+        )
         dump(f"{name}-held-postgres", url)
 
 

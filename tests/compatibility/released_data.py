@@ -19,7 +19,9 @@ LEASE_END = "lease_expires_at_ms"
 
 
 def load_dump(name, url):
-    """Load a plain pg_dump file into the URL's schema, without its psql commands and session settings."""
+    """Load a plain pg_dump file into the URL's schema, without its psql commands and session
+    settings.
+    """
     sql = gzip.decompress((BASELINE / f"{name}.sql.gz").read_bytes()).decode()
     sql = re.sub(r"(?m)^(\\|SET |SELECT pg_catalog.set_config|CREATE SCHEMA ).*", "", sql)
     with psycopg.connect(url) as connection:
@@ -28,13 +30,21 @@ def load_dump(name, url):
 
 @pytest.fixture
 def stored(request, tmp_path):
-    """Unpack recorded data, and provide a way to open it and the calls that its release served from it."""
+    """Unpack recorded data, and provide a way to open it and the calls that its release served from
+    it.
+    """
     name = request.param
-    lines = [] if "-held" in name else gzip.decompress((BASELINE / f"{name}.jsonl.gz").read_bytes()).splitlines()
+    lines = (
+        []
+        if "-held" in name
+        else gzip.decompress((BASELINE / f"{name}.jsonl.gz").read_bytes()).splitlines()
+    )
     transcript = [json.loads(line) for line in lines]
 
     def opened_with(**settings):
-        return SimpleNamespace(transcript=transcript, running=functools.partial(running, tmp_path, **settings))
+        return SimpleNamespace(
+            transcript=transcript, running=functools.partial(running, tmp_path, **settings)
+        )
 
     if name.endswith("-postgres"):
         with postgres.server().schema() as url:
@@ -42,7 +52,11 @@ def stored(request, tmp_path):
             yield opened_with(ANVILMQ_STORE="postgres", ANVILMQ_POSTGRES_URL=url)
     else:
         subprocess.run(["tar", "-xzf", BASELINE / f"{name}.tar.gz", "-C", tmp_path], check=True)
-        yield opened_with(**{"ANVILMQ_RESTORE_FROM": str(tmp_path / "backups")} if name.endswith("-backup") else {})
+        yield opened_with(
+            **{"ANVILMQ_RESTORE_FROM": str(tmp_path / "backups")}
+            if name.endswith("-backup")
+            else {}
+        )
 
 
 def drain(client, queue):
@@ -53,17 +67,26 @@ def drain(client, queue):
 
 def without_new_fields(actual, recorded):
     if isinstance(actual, dict) and isinstance(recorded, dict):
-        # Leases follow the monotonic clock, which is not frozen, so only their presence can be compared.
+        # Leases follow the monotonic clock, which is not frozen, so only their presence can be
+        # compared.
         if "0" not in (actual.get(LEASE_END, "0"), recorded.get(LEASE_END, "0")):
             actual = actual | {LEASE_END: recorded[LEASE_END]}
-        return {key: without_new_fields(value, recorded[key]) for key, value in actual.items() if key in recorded}
+        return {
+            key: without_new_fields(value, recorded[key])
+            for key, value in actual.items()
+            if key in recorded
+        }
     if isinstance(actual, list) and len(actual) == len(recorded):
         return list(map(without_new_fields, actual, recorded))
     return actual
 
 
 def finish_and_check_work(stored):
-    [active] = next(request["leases"] for method, request, _ in stored.transcript if method == "Worker/RenewLeases")
+    [active] = next(
+        request["leases"]
+        for method, request, _ in stored.transcript
+        if method == "Worker/RenewLeases"
+    )
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
         client.settle(active)
         ids = {job["name"]: job["job_id"] for job in client.jobs()}
@@ -77,8 +100,12 @@ def finish_and_check_work(stored):
         assert names("blocked") == ["blocker", "parent"]
         assert names("keys") == ["singleton", "retained"]
         assert names("bulk") == ["one", "two"]
-        assert {job["name"]: job["attempt"] for job in drain(client, "work")} == {"retrying": 2, "released": 1}
-        # One manual run and one tick were stored, and two ticks were missed while the broker was down.
+        assert {job["name"]: job["attempt"] for job in drain(client, "work")} == {
+            "retrying": 2,
+            "released": 1,
+        }
+        # One manual run and one tick were stored, and two ticks were missed while the broker was
+        # down.
         assert names("ticks") == ["hourly"] * 4
         assert [job["data"] for job in drain(client, "reports") if job["name"] == "render"] == [
             encode("us"),
@@ -86,7 +113,10 @@ def finish_and_check_work(stored):
         ]
 
         children = client.call("Flow/GetChildrenValues", job_id=ids["middle"])["children"]
-        assert [child["value"] for child in children] == [encode("left result"), encode("new result")]
+        assert [child["value"] for child in children] == [
+            encode("left result"),
+            encode("new result"),
+        ]
         jobs = [job for job in client.jobs() if job["queue"] in QUEUES_OF_SCHEMA_1]
         assert Counter(job["finish_reason"].removeprefix("FINISH_REASON_") for job in jobs) == {
             "COMPLETED": 27,

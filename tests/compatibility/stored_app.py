@@ -57,16 +57,22 @@ def define(url, effects, *, is_down):
 
 
 async def suspended_at(handle, name):
-    await until(handle.info, lambda info: info.state == "delayed" and name in [c.name for c in info.checkpoints])
+    await until(
+        handle.info,
+        lambda info: info.state == "delayed" and name in [c.name for c in info.checkpoints],
+    )
 
 
 async def write_sagas(url):
-    """Leave one job in a step's backoff, one with a saved failure and an unread message, and one that compensates."""
+    """Leave one job in a step's backoff, one with a saved failure and an unread message, and one
+    that compensates.
+    """
 
     app, saga = define(url, [], is_down=True)
     async with app, app.worker():
         retrying, reading, cancelled = [
-            await saga.add(kind, idempotency_key=kind) for kind in ("retrying", "reading", "cancelled")
+            await saga.add(kind, idempotency_key=kind)
+            for kind in ("retrying", "reading", "cancelled")
         ]
         await suspended_at(retrying, "ship")
         for note in ("one", "two"):
@@ -98,7 +104,9 @@ def add_order(order, name):
 
 
 async def write_orders(url):
-    """Leave one job that took a patch, one that is held after a rollback, and one that waits before the patch."""
+    """Leave one job that took a patch, one that is held after a rollback, and one that waits before
+    the patch.
+    """
 
     app, order = define_orders(url, [], version=2)
     async with app, app.worker():

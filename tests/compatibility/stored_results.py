@@ -1,6 +1,7 @@
 """Unfinished flows that each have one kind of unavailable or incomplete result.
 
-In each flow, the step `source` has finished, and the job of the step `last` is waiting in the queue `last`.
+In each flow, the step `source` has finished, and the job of the step `last` is waiting in the queue
+`last`.
 """
 
 import base64
@@ -12,7 +13,10 @@ RESULTS = {
     "small": {"result": encode("small")},
     "large": {"result": encode("x" * 150_000)},
     "binary": {"result": "AP8A/w==", "result_content_type": "application/octet-stream"},
-    "lost": {"result": base64.b64encode(b"the log was rotated").decode(), "result_content_type": UNAVAILABLE},
+    "lost": {
+        "result": base64.b64encode(b"the log was rotated").decode(),
+        "result_content_type": UNAVAILABLE,
+    },
 }
 """Maps each job's payload to its result."""
 
@@ -45,9 +49,14 @@ SOURCES = {
 
 def write(client):
     for name, graph in NESTED.items():
-        client.call("FlowTemplate/UpsertFlowTemplate", template={"name": name, "root": {"graph": graph}})
+        client.call(
+            "FlowTemplate/UpsertFlowTemplate", template={"name": name, "root": {"graph": graph}}
+        )
     for name, source in SOURCES.items():
-        steps = [source | {"name": "source"}, {"name": "last", "job": {"queue": "last", "name": name}}]
+        steps = [
+            source | {"name": "source"},
+            {"name": "last", "job": {"queue": "last", "name": name}},
+        ]
         client.call("Flow/AddFlow", root={"graph": {"name": name, "steps": steps}})
     outcomes = {encode(name): outcome for name, outcome in RESULTS.items()}
     while deliveries := client.claim("results"):

@@ -1,4 +1,6 @@
-"""A durable handler that uses only the API of b93a2b5. `main` suspends one job at each of its waits."""
+"""A durable handler that uses only the API of b93a2b5. `main` suspends one job at each of its
+waits.
+"""
 
 import asyncio
 import uuid
@@ -28,7 +30,10 @@ def define(url, effects, *, upgraded=False):
             return name
 
         async def pay(name):
-            return [await job.step(f"{part}-{name}", effect, f"{part}-{name}") for part in ("hold", "charge")]
+            return [
+                await job.step(f"{part}-{name}", effect, f"{part}-{name}")
+                for part in ("hold", "charge")
+            ]
 
         def decline():
             effects.append(f"decline {order}")
@@ -72,7 +77,9 @@ async def main(url):
             await handle.signal("early", "sent early")
             if order != "awaiting":
                 await handle.signal("picked-up", "DHL")
-            while not await has_stopped(handle, awaited, is_labelled=order == "calling" or f"label {order}" in effects):  # noqa: ASYNC110
+            while not await has_stopped(  # noqa: ASYNC110
+                handle, awaited, is_labelled=order == "calling" or f"label {order}" in effects
+            ):
                 await asyncio.sleep(0.05)
     print("\n".join(effects))
 
@@ -81,4 +88,6 @@ async def has_stopped(handle, awaited, *, is_labelled):
     why = await handle.why()
     if why is None or not is_labelled:
         return False
-    return [wait.name for wait in why.checkpoints] == [awaited] or (awaited == "ship" and why.reason == "delay")
+    return [wait.name for wait in why.checkpoints] == [awaited] or (
+        awaited == "ship" and why.reason == "delay"
+    )

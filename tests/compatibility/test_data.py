@@ -38,9 +38,13 @@ BACKUPS = [f"schema-{version}-backup" for version in (7, 15, 20, 22, 23, 27, 29)
 @pytest.mark.parametrize("stored", [*STORES, *BACKUPS], indirect=True)
 def test_reads_and_repeated_writes_return_the_recorded_responses(stored):
     with stored.running(RECORDED_AT_MS) as client:
-        assert len({job["state"] for job in client.jobs()} | {"JOB_STATE_ACTIVE"}) == 7  # A restore ends leases.
+        # A restore ends leases.
+        assert len({job["state"] for job in client.jobs()} | {"JOB_STATE_ACTIVE"}) == 7
         for method, request, recorded in stored.transcript:
-            assert without_new_fields(client.call(method, **request), recorded) == recorded, (method, request)
+            assert without_new_fields(client.call(method, **request), recorded) == recorded, (
+                method,
+                request,
+            )
 
 
 @pytest.mark.parametrize("stored", STORES, indirect=True)
@@ -66,8 +70,13 @@ def test_groups_deduplication_and_policies_stay_in_effect(stored):
         assert sorted(names("unique")) == ["debounced", "simple", "throttled"]
 
         client.call("FlowTemplate/RunFlowTemplate", template="policy")
-        limits = {job["name"]: (job["max_attempts"], int(job["lease_ms"])) for job in drain(client, "policies")}
-        assert limits == dict.fromkeys(["scheduled", "templated"], (POLICY["max_attempts"], POLICY["lease_ms"]))
+        limits = {
+            job["name"]: (job["max_attempts"], int(job["lease_ms"]))
+            for job in drain(client, "policies")
+        }
+        assert limits == dict.fromkeys(
+            ["scheduled", "templated"], (POLICY["max_attempts"], POLICY["lease_ms"])
+        )
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_15, indirect=True)
@@ -77,21 +86,30 @@ def test_suspended_jobs_resume_with_their_checkpoints(stored):
         def resumed():
             return {
                 delivery["name"]: {
-                    saved["name"]: saved["value"] or saved["status"].removeprefix("CHECKPOINT_STATUS_")
+                    saved["name"]: saved["value"]
+                    or saved["status"].removeprefix("CHECKPOINT_STATUS_")
                     for saved in delivery["checkpoints"]
                 }
                 for delivery in drain(client, "durable")
             }
 
         assert resumed() == {
-            "sleeping": {"charge": encode({"id": "sleeping"}), "wait": "DONE", "early": encode("sent early")},
+            "sleeping": {
+                "charge": encode({"id": "sleeping"}),
+                "wait": "DONE",
+                "early": encode("sent early"),
+            },
             "timing-out": {"charge": encode({"id": "timing-out"}), "wait": "TIMED_OUT"},
         }
         [awaiting] = (job["job_id"] for job in client.jobs() if job["name"] == "awaiting")
         client.call("Job/SignalJob", job_id=awaiting, name="approve", value=encode("yes"))
         assert [delivery["name"] for delivery in drain(client, "called")] == ["label"]
         assert resumed() == {
-            "awaiting": {"charge": encode({"id": "awaiting"}), "wait": "DONE", "approve": encode("yes")},
+            "awaiting": {
+                "charge": encode({"id": "awaiting"}),
+                "wait": "DONE",
+                "approve": encode("yes"),
+            },
             "calling": {"charge": encode({"id": "calling"}), "wait": "DONE"},
         }
 
@@ -113,8 +131,11 @@ def test_dead_letters_and_strict_limits_stay_in_effect(stored):
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
         assert client.claim("strict") == []
         letters = client.claim("dead", max_jobs=10)
-        assert [letter["data"] for letter in letters] == [job_spec("", name)["data"] for name in ("first", "second")]
-        # The queue of these follow-up jobs names them as its own follow-up job, which must not start a loop.
+        assert [letter["data"] for letter in letters] == [
+            job_spec("", name)["data"] for name in ("first", "second")
+        ]
+        # The queue of these follow-up jobs names them as its own follow-up job, which must not
+        # start a loop.
         for letter in letters:
             client.settle(letter, "FAIL", non_retryable=True)
         assert client.claim("dead") == []
@@ -123,7 +144,11 @@ def test_dead_letters_and_strict_limits_stay_in_effect(stored):
 @pytest.mark.parametrize("stored", STORES, indirect=True)
 def test_stored_events_lead_to_the_state_of_each_job(stored):
     with stored.running(RECORDED_AT_MS) as client:
-        latest = {event.job_id: (JobState.Name(event.state), event.flow_id) for event in client.events() if event.state}
+        latest = {
+            event.job_id: (JobState.Name(event.state), event.flow_id)
+            for event in client.events()
+            if event.state
+        }
         jobs = {job["job_id"]: (job["state"], job["flow_id"]) for job in client.jobs()}
     assert jobs
     assert {job_id: latest[job_id] for job_id in jobs} == jobs
@@ -136,7 +161,9 @@ def test_cleanup_and_nested_templates_continue(stored):
         def finish(queue):
             deliveries = list(drain(client, queue))
             root = client.call("Job/GetJob", job_id=deliveries[0]["flow_id"])["job"]
-            return [delivery["name"] for delivery in deliveries], root["state"].removeprefix("JOB_STATE_")
+            return [delivery["name"] for delivery in deliveries], root["state"].removeprefix(
+                "JOB_STATE_"
+            )
 
         assert finish("cleanup") == (["destroy", "audit"], "CANCELLED")
         for expected in (["roll-out"], "WAITING_CHILDREN"), (["roll-out", "notify"], "COMPLETED"):
@@ -169,8 +196,12 @@ async def test_keys_find_their_jobs_and_patched_and_held_jobs_continue(stored, m
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
         app, order = stored_app.define_orders(client.url, effects := [], version=2)
         async with app, app.worker():
-            handles = [await stored_app.add_order(order, name) for name in ("patched", "held", "unpatched")]
-            assert [handle.id for handle in handles] == [j["job_id"] for j in client.jobs() if j["queue"] == "orders"]
+            handles = [
+                await stored_app.add_order(order, name) for name in ("patched", "held", "unpatched")
+            ]
+            assert [handle.id for handle in handles] == [
+                j["job_id"] for j in client.jobs() if j["queue"] == "orders"
+            ]
             for handle in handles[0], handles[2]:
                 await handle.signal("picked-up", "UPS")
             results = [await handle.result(timeout="60s") for handle in handles]
@@ -183,15 +214,25 @@ def test_pinned_pipeline_continues_with_its_first_revision(stored):
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
         first_revision = pod_template.upsert_request("shop/importer:1", 1).template.owner.spec_hash
         waiting = next(job["job_id"] for job in client.jobs() if job["name"] == "import/report")
-        assert client.call("Job/GetJob", job_id=waiting)["pinned_spec_hashes"] == {"import": first_revision}
+        assert client.call("Job/GetJob", job_id=waiting)["pinned_spec_hashes"] == {
+            "import": first_revision
+        }
         steps = list(drain(client, "flowtemplate-import"))
-        payloads = [pod_references.detach(base64.b64decode(step["data"]).decode())[0] for step in steps]
-        assert [(step["name"], json.loads(data or "null")) for step, data in zip(steps, payloads, strict=True)] == [
+        payloads = [
+            pod_references.detach(base64.b64decode(step["data"]).decode())[0] for step in steps
+        ]
+        assert [
+            (step["name"], json.loads(data or "null"))
+            for step, data in zip(steps, payloads, strict=True)
+        ] == [
             ("import/load", {"file": "a.csv"}),
             ("import/load", {"file": "b.csv"}),
             ("import/report", None),
         ]
-        assert client.call("Job/GetJob", job_id=steps[0]["flow_id"])["job"]["state"] == "JOB_STATE_COMPLETED"
+        assert (
+            client.call("Job/GetJob", job_id=steps[0]["flow_id"])["job"]["state"]
+            == "JOB_STATE_COMPLETED"
+        )
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_23, indirect=True)
@@ -226,7 +267,9 @@ def test_run_keeps_its_version_and_scheduler_keeps_its_history(stored):
             client.call("Flow/RetryFlow", flow_id=migration["flow_id"])
 
         def runs():
-            roots = (job for job in client.jobs() if (job["queue"], job["name"]) == ("history", "flow"))
+            roots = (
+                job for job in client.jobs() if (job["queue"], job["name"]) == ("history", "flow")
+            )
             return [job["state"].removeprefix("JOB_STATE_") for job in roots]
 
         assert runs() == ["COMPLETED", "FAILED", "COMPLETED"]
@@ -269,21 +312,42 @@ def test_retry_of_a_failed_backfill_keeps_its_completed_loop(stored):
 def test_clean_up_keeps_its_time_while_it_waits_for_a_slot(stored):
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
         _holder, cleanup = drain(client, "unlock")
-        assert client.call("Job/GetJob", job_id=cleanup["flow_id"])["job"]["state"] == "JOB_STATE_COMPLETED"
+        assert (
+            client.call("Job/GetJob", job_id=cleanup["flow_id"])["job"]["state"]
+            == "JOB_STATE_COMPLETED"
+        )
 
 
-@pytest.mark.parametrize("stored", [f"schema-{version}-held{SUFFIX}" for version in (23, 27, 29)], indirect=True)
+@pytest.mark.parametrize(
+    "stored", [f"schema-{version}-held{SUFFIX}" for version in (23, 27, 29)], indirect=True
+)
 def test_restore_hold_lasts_until_the_broker_is_resumed(stored):
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
         assert client.call("System/GetServerInfo")["restore_held_at_ms"] == str(RECORDED_AT_MS)
         assert client.claim("order") == []
         client.call("System/ResumeBroker")
-        assert [job["name"] for job in drain(client, "order")] == ["lifo", "first", "second", "delayed", "low"]
+        assert [job["name"] for job in drain(client, "order")] == [
+            "lifo",
+            "first",
+            "second",
+            "delayed",
+            "low",
+        ]
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_20, indirect=True)
 def test_waiting_celery_tasks_run_once(stored, tmp_path):
-    command = [sys.executable, "-m", "anvilmq.cli", "worker", "celery", "-A", "stored_app:celery", "-c", "1"]
+    command = [
+        sys.executable,
+        "-m",
+        "anvilmq.cli",
+        "worker",
+        "celery",
+        "-A",
+        "stored_app:celery",
+        "-c",
+        "1",
+    ]
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
         paths = os.pathsep.join(map(str, (BASELINE.parent, BASELINE.parents[2])))
         settings = {"CELERY_BROKER_URL": f"anvilmq://{client.url}", "PYTHONPATH": paths}

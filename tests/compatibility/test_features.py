@@ -1,4 +1,6 @@
-"""The SDK knows which feature each request field needs, unless an older broker can safely ignore the field."""
+"""The SDK knows which feature each request field needs, unless an older broker can safely ignore
+the field.
+"""
 
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
@@ -24,12 +26,18 @@ SAFE_TO_IGNORE = {
     "GetFlowRequest.subtree_only": "an older broker returns more",
     "GetJobRequest.queue": "it accompanies custom_id",
     "ListJobsRequest.include_previews": "previews are optional",
-    **{f"LastRun.failed_{name}": "only the broker sets it" for name in ("count", "flow_id", "reason", "at_ms")},
+    **{
+        f"LastRun.failed_{name}": "only the broker sets it"
+        for name in ("count", "flow_id", "reason", "at_ms")
+    },
     "RunHealth.backfill_failures": "only the broker sets it",
     "RunHealth.blocked": "only the broker sets it",
     "RunHealth.repair": "only the broker sets it",
     "RunHealth.failures": "only the broker sets it",
-    **{f"TemplateRuns.{name}": "only the broker sets it" for name in ("uncounted", "waiting", "oldest_waiting_job_id")},
+    **{
+        f"TemplateRuns.{name}": "only the broker sets it"
+        for name in ("uncounted", "waiting", "oldest_waiting_job_id")
+    },
     "RunHealth.overdue": "only the broker sets it",
     "RunHealth.overdue_at_ms": "only the broker sets it",
     "RunFlowTemplateRequest.reported_by_caller": "an older broker counts no failures",
@@ -48,27 +56,41 @@ def released_names(release):
             yield from (f"{prefix}.{message.name}.{field.name}" for field in message.field)
             yield from names(f"{prefix}.{message.name}", message.nested_type)
 
-    for file in FileDescriptorSet.FromString((ROOT / f"proto/baseline-{release}.binpb").read_bytes()).file:
+    for file in FileDescriptorSet.FromString(
+        (ROOT / f"proto/baseline-{release}.binpb").read_bytes()
+    ).file:
         yield from names(file.package, file.message_type)
-        yield from (f"/{file.package}.{service.name}/{rpc.name}" for service in file.service for rpc in service.method)
+        yield from (
+            f"/{file.package}.{service.name}/{rpc.name}"
+            for service in file.service
+            for rpc in service.method
+        )
 
 
 def newer_fields(descriptor, released, visited):
     for field in descriptor.fields:
         if field.full_name not in released:
             yield field.full_name
-        elif field.message_type and field.full_name not in visited and field.full_name not in FEATURE_OF_FIELD:
+        elif (
+            field.message_type
+            and field.full_name not in visited
+            and field.full_name not in FEATURE_OF_FIELD
+        ):
             visited.add(field.full_name)
             yield from newer_fields(field.message_type, released, visited)
 
 
-@pytest.mark.parametrize("release", ["88a466e", "b93a2b5", "a7a97acc", "0bd1a236", "63bc88ad", "69ed2db9", "3b696691"])
+@pytest.mark.parametrize(
+    "release", ["88a466e", "b93a2b5", "a7a97acc", "0bd1a236", "63bc88ad", "69ed2db9", "3b696691"]
+)
 def test_every_newer_field_of_a_request_is_checked(release):
     released = set(released_names(release))
     # Workers check these two against the features that the broker lists when their session opens.
     unary = [path for path in METHODS if not path.endswith(("/Work", "/SaveSteps"))]
     requests = [METHODS[path].request for path in unary if path in released]
-    newer = {name for request in requests for name in newer_fields(request.DESCRIPTOR, released, set())}
+    newer = {
+        name for request in requests for name in newer_fields(request.DESCRIPTOR, released, set())
+    }
     assert {
         name.removeprefix("anvilmq.v1.") for name in newer - FEATURE_OF_FIELD.keys()
     } - SAFE_TO_IGNORE.keys() == set()

@@ -9,7 +9,9 @@ from tests.compatibility.broker import BASELINE
 
 
 @pytest.mark.parametrize(
-    "manifests", sorted(BASELINE.glob("*/imported-cronjobs.yaml")), ids=lambda path: path.parent.name
+    "manifests",
+    sorted(BASELINE.glob("*/imported-cronjobs.yaml")),
+    ids=lambda path: path.parent.name,
 )
 def test_imported_manifests_pass_lint(manifests):
     command = [sys.executable, "-m", "anvilmq.cli", "schedule", "lint", manifests]

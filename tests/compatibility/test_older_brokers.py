@@ -63,7 +63,9 @@ async def test_call_is_rejected_and_changes_nothing(release):
             for action in actions if name in (FIRST, last_without) else ():
                 with pytest.raises((errors.Unimplemented, errors.BulkStopped)) as raised:
                     await action()
-                assert isinstance(raised.value, errors.Unimplemented) or "needs a newer broker" in str(raised.value)
+                assert isinstance(
+                    raised.value, errors.Unimplemented
+                ) or "needs a newer broker" in str(raised.value)
         assert await state() == before
 
 
@@ -90,6 +92,10 @@ async def test_durable_call_fails_before_it_runs_anything(release):
 
     async with app, app.worker():
         handles = [await handler.add(use) for use in uses]
-        outcomes = await asyncio.gather(*(handle.result(timeout="60s") for handle in handles), return_exceptions=True)
-        assert [("newer broker" in str(outcome)) or outcome for outcome in outcomes] == [True] * len(uses)
+        outcomes = await asyncio.gather(
+            *(handle.result(timeout="60s") for handle in handles), return_exceptions=True
+        )
+        assert [("newer broker" in str(outcome)) or outcome for outcome in outcomes] == [
+            True
+        ] * len(uses)
         assert (effects, await app.queue("called").jobs()) == ([], [])

@@ -1,4 +1,6 @@
-"""The operator takes over a FlowTemplate with pods from each release without changing what its runs execute."""
+"""The operator takes over a FlowTemplate with pods from each release without changing what its runs
+execute.
+"""
 
 import json
 
@@ -9,7 +11,9 @@ from tests.unit.operator_ import harness
 
 
 @pytest.mark.parametrize(
-    "path", sorted(BASELINE.glob("*/pod-template*.json")), ids=lambda path: f"{path.parent.name}-{path.stem}"
+    "path",
+    sorted(BASELINE.glob("*/pod-template*.json")),
+    ids=lambda path: f"{path.parent.name}-{path.stem}",
 )
 async def test_template_keeps_its_hash_handlers_and_revision(path, tmp_path):
     recorded = {body["kind"]: body for body in json.loads(path.read_text())}
@@ -20,7 +24,10 @@ async def test_template_keeps_its_hash_handlers_and_revision(path, tmp_path):
         await operator.converge("FlowTemplate", "import")
         await operator.reconciler.resync.sync_namespace(harness.NAMESPACE)
         await operator.settle()
-        current = {kind: operator.api.get(kind, body["metadata"]["name"]) for kind, body in recorded.items()}
+        current = {
+            kind: operator.api.get(kind, body["metadata"]["name"])
+            for kind, body in recorded.items()
+        }
         [stored] = await operator.definitions()
 
     assert stored.owner.spec_hash == recorded["FlowTemplate"]["status"]["appliedHash"]

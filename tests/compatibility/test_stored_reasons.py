@@ -1,4 +1,6 @@
-"""The broker stores why a result is missing as text, so the starts of three reasons are a stored format."""
+"""The broker stores why a result is missing as text, so the starts of three reasons are a stored
+format.
+"""
 
 import pytest
 
@@ -14,7 +16,10 @@ def test_new_reasons_start_with_the_released_bytes():
     reason, content_type = step_rules.array_result([large], {})
     assert (reason[:31], content_type) == (b"the results of its items total ", UNAVAILABLE)
     sources = {".7": Source(b"\xff", "application/octet-stream")}
-    assert step_rules.array_result([binary], sources) == (b"the result of item 7 is not JSON", UNAVAILABLE)
+    assert step_rules.array_result([binary], sources) == (
+        b"the result of item 7 is not JSON",
+        UNAVAILABLE,
+    )
     _, content_type = step_rules.root_result([Outcome(1, "a")], {}, is_step=True)
     assert content_type.startswith('application/json; omitted={"a":"the result of step \'a\' ')
 

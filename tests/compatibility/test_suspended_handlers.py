@@ -51,7 +51,9 @@ async def test_jobs_resume_without_repeating_a_step(tmp_path, release, first_bro
             "-c",
             f"import asyncio, {suspending_app.__name__} as app; asyncio.run(app.main({broker.url!r}))",
         ]
-        effects = subprocess.check_output(command, env=os.environ | released, text=True, timeout=200).splitlines()  # noqa: ASYNC221
+        effects = subprocess.check_output(  # noqa: ASYNC221
+            command, env=os.environ | released, text=True, timeout=200
+        ).splitlines()
 
     # Version 0.2 repeated a caught failure in every run. The first newer run saves it.
     effects = [effect for effect in effects if saves_failures or not effect.startswith("decline")]
@@ -62,7 +64,9 @@ async def test_jobs_resume_without_repeating_a_step(tmp_path, release, first_bro
             stored = [await handle.info() for handle in handles.values()]
             assert {info.state for info in stored} == {"delayed"}
             assert saves_failures == any(
-                checkpoint.kind == "step_failure" for info in stored for checkpoint in info.checkpoints
+                checkpoint.kind == "step_failure"
+                for info in stored
+                for checkpoint in info.checkpoints
             )
             await app.queue("q").promote_jobs(name="label")
             await handles["sleeping"].promote()
@@ -90,7 +94,8 @@ class Order:
     def __init__(self, directory, seed):
         rng = random.Random(seed)
         blocks = (
-            handler_programs.Generator(rng, concurrent=True, changes=["patch"] * 2).block(2) for _ in itertools.count()
+            handler_programs.Generator(rng, concurrent=True, changes=["patch"] * 2).block(2)
+            for _ in itertools.count()
         )
         # Sleeps would take real time, and the losers of races are not in the journal.
         body = next(
@@ -104,7 +109,12 @@ class Order:
             ["signal", "end"],
             ["step", "ship"],
         ]
-        self.seed, self.stem, self.handle, self._sent = seed, str(directory / str(seed)), None, Counter()
+        self.seed, self.stem, self.handle, self._sent = (
+            seed,
+            str(directory / str(seed)),
+            None,
+            Counter(),
+        )
 
     async def run_to(self, signal):
         """End the job's waits until it waits for this signal, or has completed."""
@@ -141,10 +151,18 @@ async def released_worker(broker, environment):
         await process.wait()
 
 
-async def test_generated_handlers_survive_a_rolling_update_from_released_workers_and_a_rollback(tmp_path):
-    orders, environment = [Order(tmp_path, seed) for seed in range(24)], os.environ | check_out("a7a97acc", tmp_path)
-    # The broker chooses between two workers, so only `after_update` is certain to reach its patch in the new code.
-    before_update, finished_in_update, during_update, after_update = (orders[index::4] for index in range(4))
+async def test_generated_handlers_survive_a_rolling_update_from_released_workers_and_a_rollback(
+    tmp_path,
+):
+    orders, environment = (
+        [Order(tmp_path, seed) for seed in range(24)],
+        os.environ | check_out("a7a97acc", tmp_path),
+    )
+    # The broker chooses between two workers, so only `after_update` is certain to reach its patch
+    # in the new code.
+    before_update, finished_in_update, during_update, after_update = (
+        orders[index::4] for index in range(4)
+    )
     with BrokerProcess(tmp_path) as broker:
         app, generated = generated_app.define(broker.url, 2, strict=True)
         async with app:
@@ -156,7 +174,9 @@ async def test_generated_handlers_survive_a_rolling_update_from_released_workers
                     await run_to("end", before_update)
                     worker = await new_version.enter_async_context(app.worker())
                     await until(lambda: worker.ready)
-                    await asyncio.gather(run_to(None, finished_in_update), run_to("end", during_update))
+                    await asyncio.gather(
+                        run_to(None, finished_in_update), run_to("end", during_update)
+                    )
                 await asyncio.gather(run_to(None, before_update[1:]), run_to("end", after_update))
 
             patched = [order for order in during_update + after_update if True in order.decisions()]
@@ -166,11 +186,20 @@ async def test_generated_handlers_survive_a_rolling_update_from_released_workers
                     await order.handle.signal("end", "value of end")
                 await run_to(None, [order for order in orders if order not in patched])
                 await until(
-                    lambda: f'anvilmq_jobs_blocked{{queue="q"}} {len(patched)}' in broker.get("/metrics"), interval=0.2
+                    lambda: (
+                        f'anvilmq_jobs_blocked{{queue="q"}} {len(patched)}'
+                        in broker.get("/metrics")
+                    ),
+                    interval=0.2,
                 )
-            assert not any("ship" in generated_app.SharedWorld(order.stem).tries() for order in patched)
+            assert not any(
+                "ship" in generated_app.SharedWorld(order.stem).tries() for order in patched
+            )
             async with app.worker():
                 results = [await order.handle.result() for order in orders]
 
     for order, result in zip(orders, results, strict=True):
-        assert await compare(order.seed, order.program, result, generated_app.SharedWorld(order.stem)) is None
+        assert (
+            await compare(order.seed, order.program, result, generated_app.SharedWorld(order.stem))
+            is None
+        )

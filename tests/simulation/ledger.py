@@ -1,6 +1,7 @@
 """An account of a scheduler's ticks, which its records must agree with (rules 6.15 to 6.17).
 
-The ledger imports nothing from the broker. It learns about runs from the worker, and about ticks from the clock.
+The ledger imports nothing from the broker. It learns about runs from the worker, and about ticks
+from the clock.
 """
 
 from collections import Counter, defaultdict
@@ -34,8 +35,8 @@ class Entry:
 
     Attributes:
         result: A copy of the run that decided the outcome, as it was when it ended.
-        without_run: The outcomes that are possible while no run has ended. No worker sees a skip, so the policies
-            decide this. Once the record has shown one of them, it must keep it.
+        without_run: The outcomes that are possible while no run has ended. No worker sees a skip,
+            so the policies decide this. Once the record has shown one of them, it must keep it.
         is_offered: Whether the tick has come due while the scheduler was allowed to fire it.
         may_wait: Whether the tick may still be waiting for a repair's run.
     """
@@ -135,12 +136,18 @@ class Ledger:
         if entry.may_wait and outcome == "unfinished":
             return
         entry.may_wait = False
-        assert outcome in entry.outcomes, f"the outcome of {tick_ms} is {outcome}, but the ledger has {entry}"
+        assert outcome in entry.outcomes, (
+            f"the outcome of {tick_ms} is {outcome}, but the ledger has {entry}"
+        )
         if entry.open_runs:
-            assert record.run_id in entry.runs, f"the run of {tick_ms} is {record.run_id}, but the ledger has {entry}"
+            assert record.run_id in entry.runs, (
+                f"the run of {tick_ms} is {record.run_id}, but the ledger has {entry}"
+            )
             return
         if entry.result:
-            run = Run(record.run_id, enum_name(TickSource, record.source), record.failed_step, outcome)
+            run = Run(
+                record.run_id, enum_name(TickSource, record.source), record.failed_step, outcome
+            )
             assert run == entry.result, f"the run of {tick_ms} is {run}, but the ledger has {entry}"
         else:
             # After the clock is set back, a tick from between a backup and its restore can be
@@ -150,15 +157,21 @@ class Ledger:
             entry.was_unknown = outcome == UNKNOWN
             entry.without_run = {outcome}
         is_restored = bool(record and record.restored)
-        assert is_restored == entry.is_restored, f"{tick_ms} has restored={is_restored}, but the ledger has {entry}"
+        assert is_restored == entry.is_restored, (
+            f"{tick_ms} has restored={is_restored}, but the ledger has {entry}"
+        )
 
     def _check_days(self, days):
         expected = Counter()
         for tick_ms, entry in self.entries.items():
             (outcome,) = entry.outcomes
             if outcome in COUNTED:
-                expected[datetime.fromtimestamp(tick_ms / 1_000, self._zone).date().isoformat(), outcome] += 1
-        counts = Counter({(day.date, outcome): getattr(day, outcome) for day in days for outcome in COUNTED})
+                expected[
+                    datetime.fromtimestamp(tick_ms / 1_000, self._zone).date().isoformat(), outcome
+                ] += 1
+        counts = Counter(
+            {(day.date, outcome): getattr(day, outcome) for day in days for outcome in COUNTED}
+        )
         assert counts == expected, f"the daily counts are {+counts}, but the ledger has {expected}"
 
 
@@ -166,7 +179,9 @@ def _by_time(ticks):
     """Expand the ranges. The simulated schedules are evenly spaced."""
     records = {}
     for record in ticks:
-        interval_ms = (record.last_at_ms - record.at_ms) // (record.count - 1) if record.count > 1 else 1
+        interval_ms = (
+            (record.last_at_ms - record.at_ms) // (record.count - 1) if record.count > 1 else 1
+        )
         for tick_ms in range(record.at_ms, record.last_at_ms + 1, interval_ms):
             assert tick_ms not in records, f"{tick_ms} has two records"
             records[tick_ms] = record

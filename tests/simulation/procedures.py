@@ -1,4 +1,6 @@
-"""The manual's procedures for failures. Each one causes its failure, lets the workload continue, and follows the manual."""
+"""The manual's procedures for failures. Each one causes its failure, lets the workload continue,
+and follows the manual.
+"""
 
 import asyncio
 from contextlib import contextmanager
@@ -14,7 +16,9 @@ PATCH = {"name": "approval", "kind": "CHECKPOINT_KIND_PATCH", "value": b"true"}
 
 
 class Procedures:
-    """An administrator who follows the guides. Any call can be refused, because other features are in use."""
+    """An administrator who follows the guides. Any call can be refused, because other features are
+    in use.
+    """
 
     def __init__(self, workload):
         self.workload, self.world, self.specs = workload, workload.world, workload.specs
@@ -32,26 +36,37 @@ class Procedures:
     async def redrive_dead_letters(self):
         """docs/howto/retries.md"""
         queue = self.specs.pick("a", "b")
-        await self._call("UpdateQueue", queue=queue, config={"dead_letter_queue": "c", "dead_letter_job": "dead"})
-        await self._recover_from_an_outage(queue, "RedriveJobs", filter={"queue": "c"}, failed_in=queue)
+        await self._call(
+            "UpdateQueue", queue=queue, config={"dead_letter_queue": "c", "dead_letter_job": "dead"}
+        )
+        await self._recover_from_an_outage(
+            queue, "RedriveJobs", filter={"queue": "c"}, failed_in=queue
+        )
 
     async def recover_a_halted_group(self):
         """docs/howto/groups.md"""
         specs = self.specs
         group = {"queue": specs.queue(), "group_id": specs.pick(*GROUPS)}
         retention = specs.pick({"defaults": {"retain_failed_ms": 1_000}}, {"max_failed": 1}, {})
-        await self._call("UpdateQueue", queue=group["queue"], config={"on_group_failure": 2, **retention})
+        await self._call(
+            "UpdateQueue", queue=group["queue"], config={"on_group_failure": 2, **retention}
+        )
         for lease in await self._start_jobs(**group):
             await self._settle(lease, "FAIL", non_retryable=True)
         await self._meanwhile()
-        if (found := await self._call("GetGroup", **group)) and (job_id := found.group.halted_by_job_id):
+        if (found := await self._call("GetGroup", **group)) and (
+            job_id := found.group.halted_by_job_id
+        ):
             if remedy := specs.pick("RetryJob", "RetryJob", "DeleteJob", None):
                 await self._call(remedy, job_id=job_id)
             await self._call("ResumeGroup", **group)
 
     async def free_a_full_disk(self):
         """docs/howto/disk-space.md"""
-        world, failures = self.world, [StorageFull("the disk is full")] * self.specs.pick(0, 1, 2, 3)
+        world, failures = (
+            self.world,
+            [StorageFull("the disk is full")] * self.specs.pick(0, 1, 2, 3),
+        )
         database = world.store.database
         commit = database.commit
 
@@ -69,24 +84,41 @@ class Procedures:
             await work
             failures.clear()
             await world.advance(RETRY_WRITES_MS)
-            assert await world.call("AddJob", job={"queue": "a", "name": "job"}) is None, "a full disk accepted a job"
+            assert await world.call("AddJob", job={"queue": "a", "name": "job"}) is None, (
+                "a full disk accepted a job"
+            )
             await self._meanwhile()
             await self._call("CleanQueue", queue=self.specs.queue(), states=[State.COMPLETED])
 
     async def restore_a_backup(self):
-        """docs/howto/back-up-and-restore.md. The workers keep their leases, which the restore has ended."""
+        """docs/howto/back-up-and-restore.md. The workers keep their leases, which the restore has
+        ended.
+        """
         world = self.world
         await world.engine.settle()
         world.observe()
-        jobs, definitions, rows = world.jobs, world.definitions(), backups.dump(world.store.database)
-        expiries = dict(world.select("SELECT id, expires_at FROM jobs WHERE expires_at IS NOT NULL"))
+        jobs, definitions, rows = (
+            world.jobs,
+            world.definitions(),
+            backups.dump(world.store.database),
+        )
+        expiries = dict(
+            world.select("SELECT id, expires_at FROM jobs WHERE expires_at IS NOT NULL")
+        )
         await self._meanwhile()
         hold = self.specs.flip(0.5)
         await world.restore(lambda database: backups.load(database, rows), definitions, hold=hold)
-        # Without a hold, a job that has expired meanwhile is cancelled, and its retention may then delete it.
-        expired = {number for number, at_ms in expiries.items() if at_ms <= world.clock.wall_ms() and not hold}
+        # Without a hold, a job that has expired meanwhile is cancelled, and its retention may then
+        # delete it.
+        expired = {
+            number
+            for number, at_ms in expiries.items()
+            if at_ms <= world.clock.wall_ms() and not hold
+        }
         kept = (job for job in jobs.values() if job.number not in expired)
-        unfinished = {job.id for job in kept if job.state < State.COMPLETED and job.state != State.ACTIVE}
+        unfinished = {
+            job.id for job in kept if job.state < State.COMPLETED and job.state != State.ACTIVE
+        }
         assert unfinished <= {job.id for job in world.jobs.values()}, "the restore lost a job"
         if hold:
             await self._meanwhile()
@@ -108,7 +140,9 @@ class Procedures:
             await self._call(method, job_id=lease["job_id"], **fields)
 
     async def _recover_from_an_outage(self, queue, method, **fields):
-        """Fail some jobs, with or without compensation. Resume them by filter, and restart those that are skipped."""
+        """Fail some jobs, with or without compensation. Resume them by filter, and restart those
+        that are skipped.
+        """
         world = self.world
         for lease in await self._start_jobs(queue):
             if self.specs.flip(0.5):
@@ -133,19 +167,27 @@ class Procedures:
         world.observe()
 
     async def _start_jobs(self, queue, *, supports_patches=None, **options):
-        jobs = [{"queue": queue, "name": "job", "policy": self.specs.job()["policy"], **options} for _ in range(2)]
+        jobs = [
+            {"queue": queue, "name": "job", "policy": self.specs.job()["policy"], **options}
+            for _ in range(2)
+        ]
         await self.world.call("AddJobBulk", jobs=jobs)
         return await self._claim(queue, supports_patches=supports_patches or self.specs.flip(0.5))
 
     async def _claim(self, queue, *, supports_patches):
         world, held = self.world, len(self.world.leases)
-        worker = {"worker_id": "new" if supports_patches else "old", "supports_patches": supports_patches}
+        worker = {
+            "worker_id": "new" if supports_patches else "old",
+            "supports_patches": supports_patches,
+        }
         await world.call("ClaimJobs", worker=worker, queues=[queue], max_jobs=3)
         leases, world.leases = world.leases[held:], world.leases[:held]
         return leases
 
     async def _settle(self, lease, outcome, **fields):
-        await self.world.call("SettleJobs", settlements=[lease | fields | {"outcome": f"SETTLE_OUTCOME_{outcome}"}])
+        await self.world.call(
+            "SettleJobs", settlements=[lease | fields | {"outcome": f"SETTLE_OUTCOME_{outcome}"}]
+        )
 
     async def _call(self, method, **fields):
         self.world.observe()

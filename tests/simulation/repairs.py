@@ -1,4 +1,6 @@
-"""The repairs that people make during an incident, each with the checks of its promises (rules 9.9, 9.14 and 9.15)."""
+"""The repairs that people make during an incident, each with the checks of its promises (rules 9.9,
+9.14 and 9.15).
+"""
 
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.state import AttemptOutcome, State
@@ -7,7 +9,17 @@ from tests.simulation.specs import CONCURRENCY, QUEUES, TEMPLATES
 from tests.simulation.world import TEAM
 
 RETRIES = ("RetryJob", "RetryFlow")
-_TABLES = ("jobs", "job_bodies", "edges", "graph_steps", "checkpoints", "results", "slots", "template_uses", "receipts")
+_TABLES = (
+    "jobs",
+    "job_bodies",
+    "edges",
+    "graph_steps",
+    "checkpoints",
+    "results",
+    "slots",
+    "template_uses",
+    "receipts",
+)
 
 
 class Repairs:
@@ -21,7 +33,9 @@ class Repairs:
         return [sorted(self.world.select(f"SELECT * FROM {table}"), key=repr) for table in _TABLES]
 
     async def retry(self, method, fields):
-        """Retry after a dry run, which must predict the outcome. Send some repairs a second time."""
+        """Retry after a dry run, which must predict the outcome. Send some repairs a second
+        time.
+        """
         world = self.world
         # A pending trim shares the commit of the next request, which must not be the dry run.
         await world.admin.call("GetServerInfo", metadata={"authorization": f"Bearer {TEAM}"})
@@ -34,7 +48,9 @@ class Repairs:
         response = await world.call(method, **fields)
         _, _, rejection = world.history[-1]
         world.observe(method, fields)
-        assert rejection == predicted_rejection, f"the dry run said {predicted_rejection!r} instead of {rejection!r}"
+        assert rejection == predicted_rejection, (
+            f"the dry run said {predicted_rejection!r} instead of {rejection!r}"
+        )
         if response is None:
             assert self._stored() == stored, f"{method} was refused, but changed something"
             return
@@ -47,12 +63,22 @@ class Repairs:
 
     def _check_plan(self, plan, response, before):
         world = self.world
-        for field in ("retried_count", "later_steps", "pinned_templates", "warnings", "already_done_steps"):
+        for field in (
+            "retried_count",
+            "later_steps",
+            "pinned_templates",
+            "warnings",
+            "already_done_steps",
+        ):
             if hasattr(response, field):
-                assert getattr(plan, field) == getattr(response, field), f"the dry run has another {field}"
+                assert getattr(plan, field) == getattr(response, field), (
+                    f"the dry run has another {field}"
+                )
         planned = {ids.decode(step.job_id)[1]: step for step in plan.steps}
         unfinished = {number for number, job in world.jobs.items() if job.state < State.COMPLETED}
-        reopened = {number for number, job in before.items() if job.state >= State.COMPLETED} & unfinished
+        reopened = {
+            number for number, job in before.items() if job.state >= State.COMPLETED
+        } & unfinished
         assert reopened <= planned.keys(), f"the dry run omits the jobs {reopened - planned.keys()}"
         finished_at = dict(world.select("SELECT id, finished_at FROM jobs"))
         for number, step in planned.items():
@@ -62,7 +88,9 @@ class Repairs:
             # A step can be skipped again, or a graph can finish, in the same transaction.
             is_reset = number in unfinished or finished_at[number] == world.clock.wall_ms()
             assert is_reset, f"job {number} is in the dry run, but was not retried"
-            assert not step.done or world.jobs[number].state == State.COMPLETED, f"step {number} is not done"
+            assert not step.done or world.jobs[number].state == State.COMPLETED, (
+                f"step {number} is not done"
+            )
 
     async def edit_limit(self):
         """Change, add or remove only the concurrency of a template."""
@@ -78,11 +106,20 @@ class Repairs:
         await self.world.call("UpsertFlowTemplate", template=edited)
 
     async def _lease_in_limited_run(self, condition="1 = 1"):
-        """Take the lease of a job below a run that holds a slot, and return it with its job and that run's job."""
+        """Take the lease of a job below a run that holds a slot, and return it with its job and
+        that run's job.
+        """
         world = self.world
-        await world.call("ClaimJobs", worker={"worker_id": "k", "supports_patches": True}, queues=QUEUES, max_jobs=5)
+        await world.call(
+            "ClaimJobs",
+            worker={"worker_id": "k", "supports_patches": True},
+            queues=QUEUES,
+            max_jobs=5,
+        )
         world.observe()
-        tokens = dict(world.select(f"SELECT token, id FROM jobs WHERE token IS NOT NULL AND {condition}"))
+        tokens = dict(
+            world.select(f"SELECT token, id FROM jobs WHERE token IS NOT NULL AND {condition}")
+        )
         for lease in world.leases:
             job = run = world.jobs.get(tokens.get(lease["lease_token"]))
             while run is not None and run.number not in world.slots.holders():
@@ -93,27 +130,39 @@ class Repairs:
         return None
 
     async def overrun(self):
-        """Let an attempt of a limited run time out. It must stay active until its worker reports, in any way."""
+        """Let an attempt of a limited run time out. It must stay active until its worker reports,
+        in any way.
+        """
         world = self.world
-        found = await self._lease_in_limited_run(f"timeout_at > {world.clock.wall_ms()} AND level > 1")
+        found = await self._lease_in_limited_run(
+            f"timeout_at > {world.clock.wall_ms()} AND level > 1"
+        )
         if found is None:
             return
         lease, job, _ = found
         await world.call("RenewLeases", leases=[lease])
         await world.advance(3_100)
         attempt = f"SELECT outcome FROM attempts WHERE job_id = {job.number} AND token = '{lease['lease_token']}'"
-        assert (AttemptOutcome.TIMED_OUT,) not in world.select(attempt), "a timeout did not wait for its handler"
+        assert (AttemptOutcome.TIMED_OUT,) not in world.select(attempt), (
+            "a timeout did not wait for its handler"
+        )
         is_overdue = world.select(
             f"SELECT 1 FROM jobs WHERE token = '{lease['lease_token']}' AND traits & {TIMED_OUT} <> 0"
         )
         if is_overdue and self.specs.flip(0.7):
             outcome = self.specs.pick("COMPLETE", "FAIL", "RELEASE")
-            await world.call("SettleJobs", settlements=[lease | {"outcome": f"SETTLE_OUTCOME_{outcome}"}])
-            assert world.select(attempt) in ([], [(AttemptOutcome.TIMED_OUT,)]), "a late report was accepted"
+            await world.call(
+                "SettleJobs", settlements=[lease | {"outcome": f"SETTLE_OUTCOME_{outcome}"}]
+            )
+            assert world.select(attempt) in ([], [(AttemptOutcome.TIMED_OUT,)]), (
+                "a late report was accepted"
+            )
             world.history.append(("overrun", {}, ""))
 
     async def fail_through_call(self):
-        """Fail a step of a limited run through a graph or a job that it called, and retry it behind another run."""
+        """Fail a step of a limited run through a graph or a job that it called, and retry it behind
+        another run.
+        """
         world, specs = self.world, self.specs
         if (found := await self._lease_in_limited_run()) is None:
             return
@@ -123,9 +172,18 @@ class Repairs:
         if merged is None:
             return
         await world.call("CancelJob", job_id=merged.children[0].job_id, cascade=True, force=True)
-        failure = {"name": "call", "kind": "CHECKPOINT_KIND_CALL", "status": 4, "error": {"message": "cancelled"}}
+        failure = {
+            "name": "call",
+            "kind": "CHECKPOINT_KIND_CALL",
+            "status": 4,
+            "error": {"message": "cancelled"},
+        }
         await world.call("SaveSteps", steps=[lease | failure])
-        ending = {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True, "discarded_failures": ["call"]}
+        ending = {
+            "outcome": "SETTLE_OUTCOME_FAIL",
+            "non_retryable": True,
+            "discarded_failures": ["call"],
+        }
         await world.call("SettleJobs", settlements=[lease | ending])
         await world.call("CancelJob", job_id=run.id, force=True)
         for name in TEMPLATES:

@@ -1,4 +1,6 @@
-"""Builds a random request for each unary RPC. A builder returns None if there is nothing to act on."""
+"""Builds a random request for each unary RPC. A builder returns None if there is nothing to act
+on.
+"""
 
 from anvilmq_broker.domain.messages.schedulers import ListSchedulers
 from anvilmq_broker.domain.state import State
@@ -9,8 +11,12 @@ UNSUCCESSFUL = (State.FAILED, State.CANCELLED)
 OWNER = {"kind": "FlowTemplate", "namespace": "shop", "name": "inner", "uid": "1"}
 
 WEIGHTS = {"ClaimJobs": 45, "AddJob": 14, "AddFlow": 16, "RetryJobs": 9, "GetJob": 10}
-WEIGHTS |= dict.fromkeys(("RunFlowTemplate", "UpsertFlowTemplate", "UpsertScheduler", "TriggerScheduler"), 4)
-WEIGHTS |= dict.fromkeys(("CancelJob", "CancelFlow", "RetryJob", "RetryFlow", "DecideApproval", "UpdateQueue"), 5)
+WEIGHTS |= dict.fromkeys(
+    ("RunFlowTemplate", "UpsertFlowTemplate", "UpsertScheduler", "TriggerScheduler"), 4
+)
+WEIGHTS |= dict.fromkeys(
+    ("CancelJob", "CancelFlow", "RetryJob", "RetryFlow", "DecideApproval", "UpdateQueue"), 5
+)
 WEIGHTS |= dict.fromkeys(("GetScheduler", "SetSchedulerSuspended", "RepairScheduler"), 3)
 """How much more often than the others an RPC is called."""
 
@@ -29,7 +35,10 @@ def builders(specs, world):
 
     def scheduler():
         name = pick(*KEYS)
-        stored = [record.name for record in world.store.query(ListSchedulers(), specs.clock.wall_ms()).schedulers]
+        stored = [
+            record.name
+            for record in world.store.query(ListSchedulers(), specs.clock.wall_ms()).schedulers
+        ]
         return stored[0] if stored and name not in stored else name
 
     def done_steps():
@@ -42,10 +51,16 @@ def builders(specs, world):
         first = pick(*jobs)
         others = [job.id for job in jobs if job.flow == first.flow and job != first and flip(0.5)]
         result = "" if others else pick("", "[1, 2]")
-        return {"flow_id": first.flow_id, "done_steps": [first.id, *others], "done_result_json": result}
+        return {
+            "flow_id": first.flow_id,
+            "done_steps": [first.id, *others],
+            "done_result_json": result,
+        }
 
     def approval(**fields):
-        jobs = [job for job in world.jobs.values() if job.key == "approve" and job.state in UNFINISHED]
+        jobs = [
+            job for job in world.jobs.values() if job.key == "approve" and job.state in UNFINISHED
+        ]
         return {"job_id": pick(*jobs).id, **fields} if jobs else None
 
     def lease(**fields):
@@ -58,35 +73,62 @@ def builders(specs, world):
         return queue(group_id=pick(*GROUPS), **fields)
 
     def receipt():
-        stored = world.select("SELECT q.name, key FROM receipts JOIN queues AS q ON q.id = queue_id ORDER BY 1, 2")
+        stored = world.select(
+            "SELECT q.name, key FROM receipts JOIN queues AS q ON q.id = queue_id ORDER BY 1, 2"
+        )
         name, key = pick(*stored) if stored else (specs.queue(), pick(*KEYS))
         return {"queue": name, "name": "job", "idempotency_key": key}
 
     def bulk(*states, **fields):
         name = pick("", *QUEUES)
-        return {"filter": {"queue": name, "states": states}, "all_queues": not name, "limit": pick(2, 20), **fields}
+        return {
+            "filter": {"queue": name, "states": states},
+            "all_queues": not name,
+            "limit": pick(2, 20),
+            **fields,
+        }
 
     def flags(*names):
         return {name: flip() for name in names}
 
     return {
         "AddJob": lambda: {"job": specs.single_job()},
-        "AddJobBulk": lambda: {"jobs": [specs.single_job() for _ in range(3)], "atomic": pick(1, 2)},
+        "AddJobBulk": lambda: {
+            "jobs": [specs.single_job() for _ in range(3)],
+            "atomic": pick(1, 2),
+        },
         **dict.fromkeys(("WaitJob", "ListJobLogs"), job),
-        "GetChildrenValues": lambda: job(states=pick((), UNFINISHED), skip=pick(0, 1), limit=pick(0, 1)),
+        "GetChildrenValues": lambda: job(
+            states=pick((), UNFINISHED), skip=pick(0, 1), limit=pick(0, 1)
+        ),
         "GetJob": lambda: job(*UNFINISHED),
-        "ListJobs": lambda: {"filter": {"states": [pick(5, 6, 7)]}, **flags("by_finish_time", "group_errors")},
-        "UpdateJob": lambda: job(**pick({"priority": 2}, {"delay_ms": pick(0, 900)}, {"lifo": True}, {"data": b"1"})),
+        "ListJobs": lambda: {
+            "filter": {"states": [pick(5, 6, 7)]},
+            **flags("by_finish_time", "group_errors"),
+        },
+        "UpdateJob": lambda: job(
+            **pick({"priority": 2}, {"delay_ms": pick(0, 900)}, {"lifo": True}, {"data": b"1"})
+        ),
         "CancelJob": lambda: job(*UNFINISHED, **flags("cascade", "force", "handler_removed")),
-        "RetryJob": lambda: job(State.COMPLETED, *UNSUCCESSFUL, **flags("restart", "reset_attempts")),
-        "RedriveJob": lambda: next(({"job_id": one.id} for one in world.jobs.values() if one.name == "dead"), None),
+        "RetryJob": lambda: job(
+            State.COMPLETED, *UNSUCCESSFUL, **flags("restart", "reset_attempts")
+        ),
+        "RedriveJob": lambda: next(
+            ({"job_id": one.id} for one in world.jobs.values() if one.name == "dead"), None
+        ),
         "PromoteJob": lambda: job(State.DELAYED),
-        "SignalJob": lambda: job(*UNFINISHED, name=pick("go", "approve"), message_id=pick("", "", "m")),
+        "SignalJob": lambda: job(
+            *UNFINISHED, name=pick("go", "approve"), message_id=pick("", "", "m")
+        ),
         "DeleteJob": lambda: job(**flags("force", "keep_for_parent")),
-        "RetryJobs": lambda: bulk(*UNSUCCESSFUL[: pick(1, 2)], dry_run=flip(0.1), **flags("skip_compensated")),
+        "RetryJobs": lambda: bulk(
+            *UNSUCCESSFUL[: pick(1, 2)], dry_run=flip(0.1), **flags("skip_compensated")
+        ),
         "RedriveJobs": lambda: bulk(**flags("skip_compensated")),
         "PromoteJobs": lambda: bulk(**flags("include_sleeping")),
-        "CancelJobs": lambda: bulk(**flags("force")) if flip(0.7) else {"filter": queue(custom_ids=KEYS[:2])},
+        "CancelJobs": lambda: (
+            bulk(**flags("force")) if flip(0.7) else {"filter": queue(custom_ids=KEYS[:2])}
+        ),
         "DeleteJobs": lambda: bulk(pick(*State), **flags("force")),
         "AddFlow": lambda: {"root": specs.flow()},
         "AddFlowBulk": lambda: {"roots": [specs.flow(), specs.tree()]},
@@ -99,7 +141,9 @@ def builders(specs, world):
         "PlanRetry": lambda: (one := flow()) and {"flow": one},
         "CancelFlow": lambda: flow(**flags("force")),
         "ListApprovals": lambda: flags("include_data"),
-        "DecideApproval": lambda: approval(**({"reject_reason": "no"} if flip() else {"approve_json": "true"})),
+        "DecideApproval": lambda: approval(
+            **({"reject_reason": "no"} if flip() else {"approve_json": "true"})
+        ),
         "UpsertFlowTemplate": lambda: {"template": specs.template(pick(*TEMPLATES))},
         "GetFlowTemplate": lambda: {"name": pick(*TEMPLATES)},
         "DeleteFlowTemplate": lambda: {"name": pick(*TEMPLATES), **flags("force")},
@@ -114,7 +158,10 @@ def builders(specs, world):
         "GetScheduler": lambda: {"name": pick(*KEYS), "include_recent_runs": True},
         "DeleteScheduler": lambda: {"name": pick(*KEYS)},
         "SetSchedulerSuspended": lambda: {"name": pick(*KEYS), **flags("suspended")},
-        "TriggerScheduler": lambda: {"name": pick(*KEYS), "tick_at_ms": pick(0, 0, specs.clock.wall_ms() - 9_000)},
+        "TriggerScheduler": lambda: {
+            "name": pick(*KEYS),
+            "tick_at_ms": pick(0, 0, specs.clock.wall_ms() - 9_000),
+        },
         "ListTicks": lambda: {"name": scheduler(), "day_count": pick(0, 400)},
         "RepairScheduler": lambda: {
             "name": pick(*KEYS),
@@ -124,20 +171,36 @@ def builders(specs, world):
         },
         "CancelRepair": lambda: {"name": scheduler()},
         "PreviewSchedule": lambda: {"schedule": {"every_ms": 1_000}},
-        **dict.fromkeys(("GetQueue", "ResetQueue", "PauseQueue", "ResumeQueue", "GetQueueMetrics"), queue),
+        **dict.fromkeys(
+            ("GetQueue", "ResetQueue", "PauseQueue", "ResumeQueue", "GetQueueMetrics"), queue
+        ),
         **dict.fromkeys(("GetQueueDemand", "ListGroups", "ListReceipts"), queue),
         **dict.fromkeys(("UpdateQueue", "ApplyQueue"), lambda: queue(config=specs.queue_config())),
         "RateLimitFor": lambda: pick(queue, group)(duration_ms=1_500),
-        "DrainQueue": lambda: queue(**flags("include_delayed", "include_started", "remove_parents")),
-        "CleanQueue": lambda: queue(states=[pick(5, 6, 7)], **flags("remove_parents", "keep_for_parent")),
-        "ObliterateQueue": lambda: (one := queue(**flags("force", "remove_schedulers"))) | {"confirm": one["queue"]},
-        **dict.fromkeys(("GetDeduplication", "ReleaseDeduplication"), lambda: queue(deduplication_id=pick(*KEYS))),
+        "DrainQueue": lambda: queue(
+            **flags("include_delayed", "include_started", "remove_parents")
+        ),
+        "CleanQueue": lambda: queue(
+            states=[pick(5, 6, 7)], **flags("remove_parents", "keep_for_parent")
+        ),
+        "ObliterateQueue": lambda: (
+            (one := queue(**flags("force", "remove_schedulers"))) | {"confirm": one["queue"]}
+        ),
+        **dict.fromkeys(
+            ("GetDeduplication", "ReleaseDeduplication"),
+            lambda: queue(deduplication_id=pick(*KEYS)),
+        ),
         **dict.fromkeys(("GetGroup", "PauseGroup", "ResumeGroup"), group),
         "UpdateGroup": lambda: group(concurrency=pick(0, 2)),
         **dict.fromkeys(("GetReceipt", "DeleteReceipt"), receipt),
         "ReleaseReceipt": lambda: (one := job()) and receipt() | {"expected_job_id": one["job_id"]},
-        **dict.fromkeys(("ListQueues", "ListFlowTemplates", "ListDefinitions", "ListWorkers"), dict),
-        **dict.fromkeys(("GetServerInfo", "GetStorageInfo", "CreateBackup", "CompactStorage", "ListBackups"), dict),
+        **dict.fromkeys(
+            ("ListQueues", "ListFlowTemplates", "ListDefinitions", "ListWorkers"), dict
+        ),
+        **dict.fromkeys(
+            ("GetServerInfo", "GetStorageInfo", "CreateBackup", "CompactStorage", "ListBackups"),
+            dict,
+        ),
         "VerifyBackup": lambda: {"path": "nightly.db"},
         "ResumeBroker": dict,
         "SetMaintenance": lambda: {"enabled": flip(0.2)},
@@ -148,6 +211,8 @@ def builders(specs, world):
             "max_jobs": 3,
         },
         "RenewLeases": lambda: {"leases": world.leases},
-        "ReportProgress": lambda: lease(**pick({"progress_json": "1"}, {"blocked": {"reason": "LockHeld"}})),
+        "ReportProgress": lambda: lease(
+            **pick({"progress_json": "1"}, {"blocked": {"reason": "LockHeld"}})
+        ),
         "AppendJobLogs": lambda: lease(lines=[{"line": "text"}]),
     }

@@ -139,9 +139,16 @@ class Node:
         self.is_stopping = False
         self.app = Anvil()
         self._site = site
-        client = Client(Settings(address="test:1"), InlineIo(site.clock), lambda: self.link, rng=site.random.random)
+        client = Client(
+            Settings(address="test:1"),
+            InlineIo(site.clock),
+            lambda: self.link,
+            rng=site.random.random,
+        )
         self.app.use_client(client)
-        self.worker = Worker(self.app, queues=[QUEUE], concurrency=2, prefetch=0, grace=f"{shutdown_s}s")
+        self.worker = Worker(
+            self.app, queues=[QUEUE], concurrency=2, prefetch=0, grace=f"{shutdown_s}s"
+        )
 
         @self.app.job(queue=QUEUE)
         async def work(job: Job, seconds: int) -> None:
@@ -209,7 +216,9 @@ class Site:
         self.admin = Admin(Loopback(broker), timeout_s=60)
 
     async def stop_broker(self, meanwhile=None):
-        """Stop the broker as its supervisor does. `meanwhile` is awaited one second after the broker's SIGTERM."""
+        """Stop the broker as its supervisor does. `meanwhile` is awaited one second after the
+        broker's SIGTERM.
+        """
         if meanwhile is not None:
             await self.engine.prepare_restart(PERIOD_S * 1_000)
             await self.advance(1)
@@ -221,7 +230,9 @@ class Site:
         await self.crash_broker()
 
     async def crash_broker(self, *, after_storing=False):
-        """End the broker without a word to its workers, optionally just after it has stored the periods."""
+        """End the broker without a word to its workers, optionally just after it has stored the
+        periods.
+        """
         if after_storing:
             self._note_periods()
             await self.engine.prepare_restart(PERIOD_S * 1_000)
@@ -230,7 +241,9 @@ class Site:
         await run_until_idle()
         await broker.stop()
 
-    async def start_worker(self, *, is_released=False, shutdown_s=SHUTDOWN_S, define=lambda app: None):
+    async def start_worker(
+        self, *, is_released=False, shutdown_s=SHUTDOWN_S, define=lambda app: None
+    ):
         node = Node(self, is_released=is_released, shutdown_s=shutdown_s)
         define(node.app)
         self.nodes.append(node)
@@ -245,16 +258,23 @@ class Site:
         return response.job_id
 
     async def job(self, job_id):
-        return (await self.admin.get_job(jobs.GetJobRequest(job_id=job_id, view=types.JOB_VIEW_FULL))).job
+        return (
+            await self.admin.get_job(jobs.GetJobRequest(job_id=job_id, view=types.JOB_VIEW_FULL))
+        ).job
 
     def active_tokens(self):
         return [
-            token for (token,) in self.store.database.execute(f"SELECT token FROM jobs WHERE state = {State.ACTIVE:d}")
+            token
+            for (token,) in self.store.database.execute(
+                f"SELECT token FROM jobs WHERE state = {State.ACTIVE:d}"
+            )
         ]
 
     def note_start(self, job, node):
         if any(earlier.job.id == job.id and earlier.is_held for earlier in self.starts):
-            self.overlaps.append(f"job {job.id} was redelivered at {self.now:.1f} while its worker still held it")
+            self.overlaps.append(
+                f"job {job.id} was redelivered at {self.now:.1f} while its worker still held it"
+            )
         self.starts.append(Start(job, node, self.now))
         return self.starts[-1]
 

@@ -1,4 +1,6 @@
-"""Runs one seed about a single scheduler, and compares its records with the ledger after every operation."""
+"""Runs one seed about a single scheduler, and compares its records with the ledger after every
+operation.
+"""
 
 import asyncio
 import copy
@@ -51,7 +53,9 @@ WEIGHTS = {
 
 
 async def run(seed, database="memory", calls=None):
-    """Raise AssertionError if the seed meets a fault. Every operation and call is appended to `calls`."""
+    """Raise AssertionError if the seed meets a fault. Every operation and call is appended to
+    `calls`.
+    """
     with databases.temporary(database) as create_database:
         rng = SeededRandom()
         world = World(lambda: SqlStore(create_database(), rng=rng))
@@ -72,8 +76,10 @@ class Knowledge:
     """Everything that the simulated people know about the broker's data. A backup includes a copy.
 
     Attributes:
-        runs: The ledger and the tick of each run, by its ID. A manual trigger has a ledger of its own.
-        suspended_ms: The time after which a suspension's ticks have yet to be recorded, or None if there is none.
+        runs: The ledger and the tick of each run, by its ID. A manual trigger has a ledger of its
+            own.
+        suspended_ms: The time after which a suspension's ticks have yet to be recorded, or None if
+            there is none.
         marked: The ticks that the repair has yet to run. It is None if no repair is active.
     """
 
@@ -102,10 +108,17 @@ class History:
 
     async def run(self):
         if self.is_flow:
-            steps = [{"name": STEPS[0], "job": JOB}, {"name": STEPS[1], "job": JOB, "depends_on": [STEPS[0]]}]
-            await self.world.call("UpsertFlowTemplate", template={"name": NAME, "root": {"graph": {"steps": steps}}})
+            steps = [
+                {"name": STEPS[0], "job": JOB},
+                {"name": STEPS[1], "job": JOB, "depends_on": [STEPS[0]]},
+            ]
+            await self.world.call(
+                "UpsertFlowTemplate", template={"name": NAME, "root": {"graph": {"steps": steps}}}
+            )
         else:
-            await self.world.call("UpdateQueue", queue=QUEUE, config={"dead_letter_queue": DEAD_LETTERS})
+            await self.world.call(
+                "UpdateQueue", queue=QUEUE, config={"dead_letter_queue": DEAD_LETTERS}
+            )
         await self.edit()
         for name in self.rng.choices(list(WEIGHTS), list(WEIGHTS.values()), k=OPERATIONS):
             self.world.history.append((name, {"at_ms": self.now_ms}, ""))
@@ -132,7 +145,9 @@ class History:
         await self._skip_time(self.rng.choice((31_000, 58_000, 66_000)), self._wake_engine)
 
     async def set_clock_back(self):
-        """Step far enough for the broker to follow, and often come back to the times that have records."""
+        """Step far enough for the broker to follow, and often come back to the times that have
+        records.
+        """
         self.latest_ms = max(self.latest_ms, self.now_ms)
         self._allow_for_waiting_ticks(ABSENT)
         self.world.clock.set_wall(self.now_ms - 62_000)
@@ -186,7 +201,9 @@ class History:
         known = self.known
         may_wait = known.marked is not None and known.policy != "ALLOW"
         for tick_ms in ticks:
-            if self.ledger.offer(tick_ms, may_skip=may_skip or known.policy == "FORBID", may_wait=may_wait):
+            if self.ledger.offer(
+                tick_ms, may_skip=may_skip or known.policy == "FORBID", may_wait=may_wait
+            ):
                 self.must_fire.append(tick_ms)
 
     def _drop(self, ticks, outcome):
@@ -236,7 +253,9 @@ class History:
         known.interval_ms = self.rng.choice((2_000, 3_000, 5_000))
         known.policy = self.rng.choice(("ALLOW", "FORBID", "REPLACE"))
         # A catch-up would replace its own runs before the worker could see them.
-        known.catch_up = self.rng.choice(("NONE", "LATEST") if known.policy == "REPLACE" else tuple(CAUGHT_UP))
+        known.catch_up = self.rng.choice(
+            ("NONE", "LATEST") if known.policy == "REPLACE" else tuple(CAUGHT_UP)
+        )
         cron = {"cron": f"*/{known.interval_ms // 1_000} * * * * *", "time_zone": ZONE}
         spec = {
             "schedule": cron if self.is_cron else {"every_ms": known.interval_ms},
@@ -246,7 +265,9 @@ class History:
             "description": str(self.rng.random()),
         }
         target = {"flow": {"template": NAME}} if self.is_flow else {"job": JOB}
-        assert await self.world.call("UpsertScheduler", scheduler={"name": NAME, "spec": spec | target})
+        assert await self.world.call(
+            "UpsertScheduler", scheduler={"name": NAME, "spec": spec | target}
+        )
 
     def _record_suspension(self):
         if self.known.suspended_ms is not None:
@@ -260,12 +281,18 @@ class History:
 
     async def finish(self):
         if self.attempts:
-            await self._settle(self.rng.choice(list(self.attempts)), self.rng.choice(("completed", "failed")))
+            await self._settle(
+                self.rng.choice(list(self.attempts)), self.rng.choice(("completed", "failed"))
+            )
             await self._observe()
 
     async def backfill(self):
         tick_ms = (self.now_ms // 1_000 - self.rng.randrange(12)) * 1_000
-        ended = [at_ms for at_ms, entry in self.ledger.entries.items() if entry.result and at_ms <= self.now_ms]
+        ended = [
+            at_ms
+            for at_ms, entry in self.ledger.entries.items()
+            if entry.result and at_ms <= self.now_ms
+        ]
         if ended and self.rng.random() < 0.4:
             tick_ms = self.rng.choice(sorted(ended))
         elif self.rng.random() < 0.8:
@@ -293,25 +320,37 @@ class History:
         await self._observe({run.id: "retry" for run in self._stored_runs("failed", "cancelled")})
         for run in current:
             if run.is_superseded:
-                assert run.id not in self.attempts, f"a filter retried {run}, whose tick has completed since"
+                assert run.id not in self.attempts, (
+                    f"a filter retried {run}, whose tick has completed since"
+                )
             elif self._entry_of(run.id).result.id == run.id:
                 assert run.id in self.attempts, f"a filter did not retry {run}"
 
     async def repeat(self):
         """Run a flow again, or redrive a job. A new run belongs to the same tick."""
-        runs = [run for run in self._runs() if self.known.runs[run.id][0] is self.ledger and run.outcome == "failed"]
+        runs = [
+            run
+            for run in self._runs()
+            if self.known.runs[run.id][0] is self.ledger and run.outcome == "failed"
+        ]
         if not runs:
             return
         run = self.rng.choice(runs)
         if not self.is_flow:
-            letters = (await self.world.call("ListJobs", filter={"queue": DEAD_LETTERS}, view="JOB_VIEW_FULL")).jobs
+            letters = (
+                await self.world.call(
+                    "ListJobs", filter={"queue": DEAD_LETTERS}, view="JOB_VIEW_FULL"
+                )
+            ).jobs
             for letter in [one for one in letters if run.id in one.headers.values()][:1]:
                 response = await self.world.call("RedriveJob", job_id=letter.job_id)
                 await self._observe({response.job_id: "retry"})
         elif not run.is_removed:
             _, tick_ms = self.known.runs[run.id]
             time = {"run_time_ms": tick_ms, "time_zone": ZONE if self.is_cron else ""}
-            response = await self.world.call("RunFlowTemplate", template=NAME, repeats_flow_id=run.id, **time)
+            response = await self.world.call(
+                "RunFlowTemplate", template=NAME, repeats_flow_id=run.id, **time
+            )
             await self._observe({response.flow_id: "retry"})
 
     async def cancel(self):
@@ -352,7 +391,8 @@ class History:
         selected = [
             tick_ms
             for tick_ms, entry in sorted(self.ledger.entries.items())
-            if from_ms <= tick_ms <= self.now_ms and self._is_selected(entry, include, from_start=from_start)
+            if from_ms <= tick_ms <= self.now_ms
+            and self._is_selected(entry, include, from_start=from_start)
         ]
         response = await self.world.call(
             "RepairScheduler",
@@ -365,7 +405,9 @@ class History:
         if self.known.marked is not None:
             assert response is None or response.existing, "a second repair started"
             return
-        assert response.selected_count == len(selected), f"the ledger selects {selected}, but the plan is {response}"
+        assert response.selected_count == len(selected), (
+            f"the ledger selects {selected}, but the plan is {response}"
+        )
         self.known.marked = selected or None
         await self.world.engine.settle()
         await self._observe()
@@ -374,7 +416,12 @@ class History:
         if entry.may_wait or (entry.is_restored and "restored" not in include):
             return False
         (outcome,) = entry.outcomes
-        if self.is_flow and entry.result and entry.runs[entry.result.id].is_removed and not from_start:
+        if (
+            self.is_flow
+            and entry.result
+            and entry.runs[entry.result.id].is_removed
+            and not from_start
+        ):
             return False
         return outcome in ("failed", *include)
 
@@ -397,7 +444,9 @@ class History:
         self.backup = None
         # The broker's time would stand still until the clock had caught up with the backup.
         self.world.clock.set_wall(max(self.now_ms, backup_ms))
-        await self.world.restore(lambda database: backups.load(database, rows), definitions, hold=False)
+        await self.world.restore(
+            lambda database: backups.load(database, rows), definitions, hold=False
+        )
         self.ledger.restore()
         if self.known.suspended_ms is None:
             self._drop(self._ticks(backup_ms, self.now_ms), UNKNOWN)
@@ -410,7 +459,9 @@ class History:
     # The worker
 
     async def _observe(self, requested=None):
-        """Let the worker catch up, and compare. `requested` has the source of each run that a person has started."""
+        """Let the worker catch up, and compare. `requested` has the source of each run that a
+        person has started.
+        """
         world = self.world
         await world.engine.settle()
         if self.known.policy == "REPLACE" and self.attempts:
@@ -437,7 +488,9 @@ class History:
         self.attempts[run_id] = delivery
         if run_id in self.known.runs and self._entry_of(run_id).runs[run_id].outcome is None:
             return  # It is the run's next step, or an attempt that a restore has ended.
-        source = requested.get(run_id) or ("repair" if repair and run_id == repair.run_id else "schedule")
+        source = requested.get(run_id) or (
+            "repair" if repair and run_id == repair.run_id else "schedule"
+        )
         if source == "repair":
             self._check_turn(tick_ms)
         ledger, _ = self.known.runs.setdefault(
@@ -448,16 +501,24 @@ class History:
     def _check_turn(self, tick_ms):
         """Check that a repair may start this tick now."""
         known = self.known
-        assert tick_ms in known.marked, f"the repair ran {tick_ms} out of turn, with {known.marked} left"
+        assert tick_ms in known.marked, (
+            f"the repair ran {tick_ms} out of turn, with {known.marked} left"
+        )
         known.marked = known.marked[known.marked.index(tick_ms) + 1 :]
         entry = self.ledger.entries[tick_ms]
-        assert not entry.outcomes & {"completed", "unfinished"}, f"the repair ran {tick_ms} again: {entry}"
+        assert not entry.outcomes & {"completed", "unfinished"}, (
+            f"the repair ran {tick_ms} again: {entry}"
+        )
         others = [run for entry in self.ledger.entries.values() for run in entry.open_runs]
         assert known.policy == "ALLOW" or not others, f"the repair of {tick_ms} overlaps {others}"
 
     async def _stop_interrupted(self):
-        leases = [{"job_id": one.job_id, "lease_token": one.lease_token} for one in self.attempts.values()]
-        interrupted = {one.job_id for one in (await self.world.call("RenewLeases", leases=leases)).interrupts}
+        leases = [
+            {"job_id": one.job_id, "lease_token": one.lease_token} for one in self.attempts.values()
+        ]
+        interrupted = {
+            one.job_id for one in (await self.world.call("RenewLeases", leases=leases)).interrupts
+        }
         for run_id, delivery in list(self.attempts.items()):
             if delivery.job_id in interrupted:
                 await self._settle(run_id, "cancelled")
@@ -467,7 +528,9 @@ class History:
         settlement = {
             "job_id": delivery.job_id,
             "lease_token": delivery.lease_token,
-            "outcome": "SETTLE_OUTCOME_COMPLETE" if outcome == "completed" else "SETTLE_OUTCOME_FAIL",
+            "outcome": "SETTLE_OUTCOME_COMPLETE"
+            if outcome == "completed"
+            else "SETTLE_OUTCOME_FAIL",
         }
         await self.world.call("SettleJobs", settlements=[settlement])
         if outcome != "completed" or delivery.node_key != STEPS[0]:

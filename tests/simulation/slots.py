@@ -1,7 +1,7 @@
 """Checks the concurrency limits of templates after every commit (rule 9.14).
 
-The limits and the order of the line are checked from the jobs and the templates alone. The `slots` table is only checked
-against them.
+The limits and the order of the line are checked from the jobs and the templates alone. The `slots`
+table is only checked against them.
 """
 
 import math
@@ -61,8 +61,10 @@ class SlotChecker:
     """Follows the runs from one commit to the next.
 
     Attributes:
-        faults: The violations so far. Raising one inside a commit would only make the engine reject that batch.
-        unslotted: The jobs that a retry restarted below a waiting run. Only a retry with a warning may do that.
+        faults: The violations so far. Raising one inside a commit would only make the engine reject
+            that batch.
+        unslotted: The jobs that a retry restarted below a waiting run. Only a retry with a warning
+            may do that.
         handovers: How often a run has started after a wait.
     """
 
@@ -114,14 +116,24 @@ class SlotChecker:
 
     def _check(self, select):
         jobs = {number: Node(*rest) for number, *rest in select(_JOBS)}
-        limits = {name: _template_limit(spec) for name, spec in select("SELECT name, spec FROM templates")}
-        rows = select("SELECT graph_id, slot, template, max_holders, held, watched_id FROM slots ORDER BY place")
+        limits = {
+            name: _template_limit(spec) for name, spec in select("SELECT name, spec FROM templates")
+        }
+        rows = select(
+            "SELECT graph_id, slot, template, max_holders, held, watched_id FROM slots ORDER BY place"
+        )
         unfinished = _unfinished_below(jobs)
         opened, waiting = _find_runs(select, jobs)
         # A finished run stays busy until its last job has finished.
-        stopping = {run for run in self._busy if run.number in unfinished and _has_ended(jobs, run.number)}
+        stopping = {
+            run for run in self._busy if run.number in unfinished and _has_ended(jobs, run.number)
+        }
         continuing = (self._busy & opened) | stopping
-        earlier_since, earlier_limits, earlier_ended = self._waiting_since, self._limits, self._ended
+        earlier_since, earlier_limits, earlier_ended = (
+            self._waiting_since,
+            self._limits,
+            self._ended,
+        )
         commit = next(self._commits)
         self._busy = opened | stopping
         self._waiting_since = {run: earlier_since.get(run, commit) for run in waiting}
@@ -133,7 +145,9 @@ class SlotChecker:
             return max(one.get(run.template, run.own_limit) for one in (earlier_limits, limits))
 
         started = sorted(opened - continuing, key=limit_of)
-        self._unlimited = (self._unlimited & continuing) | {run for run in started if limit_of(run) == math.inf}
+        self._unlimited = (self._unlimited & continuing) | {
+            run for run in started if limit_of(run) == math.inf
+        }
         granted = {number for number, _, _, _, held, _ in rows if held}
         for run in started:
             self.handovers += run in earlier_since
@@ -144,7 +158,9 @@ class SlotChecker:
             continuing.add(run)
             if run in earlier_since:
                 same_line = [other for other in waiting if other.slot == run.slot]
-                ahead = [other for other in same_line if self._waiting_since[other] < earlier_since[run]]
+                ahead = [
+                    other for other in same_line if self._waiting_since[other] < earlier_since[run]
+                ]
                 assert all(other.number in granted for other in ahead), f"{run} overtook {ahead}"
         waiting_numbers = {run.number for run in waiting}
         self._check_descendants(jobs, waiting_numbers, earlier_ended)
@@ -189,13 +205,20 @@ def _find_runs(select, jobs):
 def _check_table(rows, limits, waiting, unfinished):
     holders, lines = defaultdict(int), defaultdict(list)
     for number, slot, template, own_limit, held, watched in rows:
-        # Retention can delete the edges between a finished graph and the job that it still waits for.
-        assert {number, watched} & unfinished, f"graph {number} has finished, but it still holds or awaits a slot"
-        assert not (held and number in waiting), f"graph {number} has a slot, but it has not started"
+        # Retention can delete the edges between a finished graph and the job that it still waits
+        # for.
+        assert {number, watched} & unfinished, (
+            f"graph {number} has finished, but it still holds or awaits a slot"
+        )
+        assert not (held and number in waiting), (
+            f"graph {number} has a slot, but it has not started"
+        )
         holders[slot] += held
         if not held:
             limit = limits.get(template, own_limit)
-            assert limit != math.inf, f"graph {number} is waiting although its template has no limit"
+            assert limit != math.inf, (
+                f"graph {number} is waiting although its template has no limit"
+            )
             lines[slot].append(limit)
     assert waiting <= {number for number, *_ in rows}, "a waiting graph is not in line"
     for slot, line in lines.items():

@@ -1,4 +1,6 @@
-"""Each promise of the restart grace period, with real workers and a real broker on a manual clock."""
+"""Each promise of the restart grace period, with real workers and a real broker on a manual
+clock.
+"""
 
 import pytest
 
@@ -35,7 +37,11 @@ async def seconds_until_redelivery(site):
 
 
 def jobs_in_grace(site):
-    (family,) = [family for family in site.engine.snapshot() if family.name == "anvilmq_jobs_in_restart_grace"]
+    (family,) = [
+        family
+        for family in site.engine.snapshot()
+        if family.name == "anvilmq_jobs_in_restart_grace"
+    ]
     return family.samples[0].value
 
 
@@ -84,13 +90,17 @@ async def test_job_of_a_dead_worker_waits_for_the_whole_period_and_says_why(site
     assert jobs_in_grace(site) == 0
 
 
-@pytest.mark.parametrize("event", ["restart", "crash", "clock forward", "clock back", "unary renewal"])
+@pytest.mark.parametrize(
+    "event", ["restart", "crash", "clock forward", "clock back", "unary renewal"]
+)
 async def test_period_of_a_cut_off_worker_is_granted_in_full(site, event):
     node = await site.start_worker()
     job_id = await site.add()
     await site.stop_broker()
     node.link.cut()
-    site.broker_clock.offset_ms = {"clock forward": 86_400_000, "clock back": -86_400_000}.get(event, 0)
+    site.broker_clock.offset_ms = {"clock forward": 86_400_000, "clock back": -86_400_000}.get(
+        event, 0
+    )
     await site.start_broker()
     if event == "restart":
         await restart(site, 1)
@@ -160,7 +170,9 @@ async def test_broker_does_not_wait_for_workers_that_hold_no_jobs(site):
 
 
 @rule("1.24")
-async def test_worker_that_stops_during_the_outage_frees_its_jobs_if_the_broker_returns_in_time(site):
+async def test_worker_that_stops_during_the_outage_frees_its_jobs_if_the_broker_returns_in_time(
+    site,
+):
     """Like a proxy, the site's network does not tell workers when the broker is back."""
     nodes = [await site.start_worker() for _ in range(4)]
     job_ids = [await site.add() for _ in range(8)]
@@ -204,7 +216,10 @@ async def test_worker_that_exits_before_the_broker_returns_logs_its_unreported_j
     await node.drain()
     await site.advance(40)
     assert node.has_exited
-    assert "outcomes_not_reported: the broker will treat 1 jobs as if this worker had died" in caplog.messages
+    assert (
+        "outcomes_not_reported: the broker will treat 1 jobs as if this worker had died"
+        in caplog.messages
+    )
 
 
 async def test_worker_that_reports_every_outcome_logs_no_unreported_jobs(site, caplog):

@@ -1,4 +1,6 @@
-"""Random histories of restarts, crashes, clock changes and failing workers, with a restart grace period."""
+"""Random histories of restarts, crashes, clock changes and failing workers, with a restart grace
+period.
+"""
 
 import os
 
@@ -88,10 +90,14 @@ class History:
         await self.site.start_broker()
 
     async def change_clock(self):
-        self.site.broker_clock.offset_ms += self.random.choice((-HOUR_MS, -PERIOD_S * 500, PERIOD_S * 500, HOUR_MS))
+        self.site.broker_clock.offset_ms += self.random.choice(
+            (-HOUR_MS, -PERIOD_S * 500, PERIOD_S * 500, HOUR_MS)
+        )
 
     async def start_worker(self):
-        await self.site.start_worker(is_released=self.random.random() < 0.3, shutdown_s=self.random.choice((25, 3_600)))
+        await self.site.start_worker(
+            is_released=self.random.random() < 0.3, shutdown_s=self.random.choice((25, 3_600))
+        )
 
     async def kill_worker(self):
         await self.random.choice(self.site.nodes).kill()
@@ -133,7 +139,11 @@ async def test_no_job_is_redelivered_while_held_or_waits_too_long(seed):
 
 async def test_histories_fail_if_the_broker_ignores_the_stored_period(monkeypatch):
     restore = Leases.restore
-    monkeypatch.setattr(Leases, "restore", lambda self, held, now_ms, wall_ms, _: restore(self, held, now_ms, wall_ms))
+    monkeypatch.setattr(
+        Leases,
+        "restore",
+        lambda self, held, now_ms, wall_ms, _: restore(self, held, now_ms, wall_ms),
+    )
     with pytest.raises(AssertionError, match="while its worker still held it"):
         await run_until_one_fails()
 

@@ -22,7 +22,9 @@ async def run(seeds, database="memory"):
         try:
             await schedules.run(seed, database, calls)
         except AssertionError as error:
-            error.add_note(f'Run `make simulation ARGS="--schedules --first {seed} --seeds 1 --calls"` to see it.')
+            error.add_note(
+                f'Run `make simulation ARGS="--schedules --first {seed} --seeds 1 --calls"` to see it.'
+            )
             raise
     return {name for name, _, _ in calls}
 
@@ -47,7 +49,12 @@ def _do_nothing(*_):
 @pytest.mark.parametrize(
     ("target", "name", "fault", "message"),
     [
-        (tick_records, "ended", _let_a_cancellation_replace_a_completion, "is cancelled, but the ledger"),
+        (
+            tick_records,
+            "ended",
+            _let_a_cancellation_replace_a_completion,
+            "is cancelled, but the ledger",
+        ),
         (tick_records, "dropped", _do_nothing, "is absent, but the ledger"),
         (tick_outcomes, "record_removals", _do_nothing, "is unfinished, but the ledger"),
         (tick_outcomes, "after_restore", _do_nothing, "has restored=False, but the ledger"),

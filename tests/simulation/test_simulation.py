@@ -1,4 +1,6 @@
-"""Runs the first seeds of the simulation, and checks that they use the whole API. `make simulation` runs 5,000."""
+"""Runs the first seeds of the simulation, and checks that they use the whole API. `make simulation`
+runs 5,000.
+"""
 
 import pytest
 
@@ -20,13 +22,17 @@ async def run(seeds, database="memory"):
         try:
             await history.run(seed, database, calls)
         except AssertionError as error:
-            error.add_note(f'Run `make simulation ARGS="--first {seed} --seeds 1 --calls"` to see the history.')
+            error.add_note(
+                f'Run `make simulation ARGS="--first {seed} --seeds 1 --calls"` to see the history.'
+            )
             raise
     return calls
 
 
 def seeds_from(likely_seed):
-    """Return the seeds that must find a planted fault. Starting with one that is known to find it only saves time."""
+    """Return the seeds that must find a planted fault. Starting with one that is known to find it
+    only saves time.
+    """
     return [*range(likely_seed, 160), *range(likely_seed)]
 
 
@@ -89,14 +95,18 @@ def _release_before_jobs_stop(tx):
         ("release_finished", _release_before_jobs_stop, "started beside", 13),
     ],
 )
-async def test_random_histories_find_a_fault_in_the_slots(monkeypatch, name, fault, message, likely_seed):
+async def test_random_histories_find_a_fault_in_the_slots(
+    monkeypatch, name, fault, message, likely_seed
+):
     monkeypatch.setattr(slots, name, fault)
     with pytest.raises(AssertionError, match=message):
         await run(seeds_from(likely_seed))
 
 
 async def test_random_histories_find_a_called_graph_that_restarts_without_its_slot(monkeypatch):
-    monkeypatch.setattr(retry_slots, "_cannot_wait", lambda job: job.level > 1 and not job.graph_flags)
+    monkeypatch.setattr(
+        retry_slots, "_cannot_wait", lambda job: job.level > 1 and not job.graph_flags
+    )
     with pytest.raises(AssertionError, match="without their run's slot"):
         await run(seeds_from(15))
 

@@ -1,4 +1,6 @@
-"""Runs the first pairs of histories with and without waiting. `make simulation ARGS="--pairs --seeds 1000"` runs more."""
+"""Runs the first pairs of histories with and without waiting.
+`make simulation ARGS="--pairs --seeds 1000"` runs more.
+"""
 
 from collections import Counter
 
@@ -17,14 +19,24 @@ def run(seeds, database="memory"):
         try:
             counts += waiting.run_pair(seed, database)
         except AssertionError as error:
-            error.add_note(f'Run `make simulation ARGS="--pairs --first {seed} --seeds 1"` to repeat it.')
+            error.add_note(
+                f'Run `make simulation ARGS="--pairs --first {seed} --seeds 1"` to repeat it.'
+            )
             raise
     return counts
 
 
 @rule("1.12")
 def test_waiting_changes_nothing():
-    assert run(range(PAIRS)).keys() >= {"approve", "reject", "flow", "step", "done", "filter", "refused"}
+    assert run(range(PAIRS)).keys() >= {
+        "approve",
+        "reject",
+        "flow",
+        "step",
+        "done",
+        "filter",
+        "refused",
+    }
 
 
 def test_waiting_changes_nothing_on_a_persistent_database():
@@ -32,7 +44,9 @@ def test_waiting_changes_nothing_on_a_persistent_database():
 
 
 def differences(likely_seed):
-    """Yield what each failing pair reports. Starting with a seed that is known to fail only saves time."""
+    """Yield what each failing pair reports. Starting with a seed that is known to fail only saves
+    time.
+    """
     for seed in (*range(likely_seed, 400), *range(likely_seed)):
         try:
             waiting.run_pair(seed)

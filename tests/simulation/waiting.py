@@ -1,7 +1,9 @@
-"""Runs a history twice, once with days before each repair or approval, and checks that waiting changes nothing.
+"""Runs a history twice, once with days before each repair or approval, and checks that waiting
+changes nothing.
 
-The same steps must run with the same inputs. The only other outcome is that a repair and its dry run are both refused,
-and with the default retention that needs the run itself to have expired. The graphs have no deadlines.
+The same steps must run with the same inputs. The only other outcome is that a repair and its dry
+run are both refused, and with the default retention that needs the run itself to have expired. The
+graphs have no deadlines.
 """
 
 import json
@@ -40,7 +42,9 @@ class Action(NamedTuple):
 
 
 class Outcome(NamedTuple):
-    """Whether an action was refused, the steps that then ran with their inputs, and the state of the run."""
+    """Whether an action was refused, the steps that then ran with their inputs, and the state of
+    the run.
+    """
 
     is_refused: bool
     ran: list[tuple[str, bytes]]
@@ -53,7 +57,8 @@ def _random_steps(rng, *, is_nested, reads_items):
     choices = ("job", "loop", "loop", "approval", "job" if is_nested else "template")
     kinds = rng.choices(choices, k=rng.randint(2, 3 if is_nested else 5))
     if rng.random() < 0.3:
-        kinds[:3] = ["loop", "approval", "job"]  # A decision between a loop and its reader is otherwise rare.
+        # A decision between a loop and its reader is otherwise rare.
+        kinds[:3] = ["loop", "approval", "job"]
     if not {"job", "loop"} & set(kinds):
         kinds.append("job")  # A graph needs at least one.
     for index, kind in enumerate(kinds):
@@ -62,8 +67,16 @@ def _random_steps(rng, *, is_nested, reads_items):
         options = {"optional": rng.random() < 0.1}
         if earlier and rng.random() < 0.15:
             options["run_if"] = rng.choice(("failed", "finished"))
-        data = {one: f"$(steps.{one}.{rng.choice(('result?', 'state'))})" for one in earlier if rng.random() < 0.4}
-        data |= {f"{one}-items": f"$(steps.{one}.items)" for one in loops if reads_items and rng.random() < 0.6}
+        data = {
+            one: f"$(steps.{one}.{rng.choice(('result?', 'state'))})"
+            for one in earlier
+            if rng.random() < 0.4
+        }
+        data |= {
+            f"{one}-items": f"$(steps.{one}.items)"
+            for one in loops
+            if reads_items and rng.random() < 0.6
+        }
         if kind == "approval":
             options["signal"] = 0
         elif kind == "template":
@@ -83,7 +96,9 @@ def _random_steps(rng, *, is_nested, reads_items):
 
 
 class _Run:
-    """One execution of a history. Whether an attempt fails depends only on the seed, the step and its earlier runs."""
+    """One execution of a history. Whether an attempt fails depends only on the seed, the step and
+    its earlier runs.
+    """
 
     def __init__(self, store, seed):
         self._store = store
@@ -93,9 +108,12 @@ class _Run:
         self.has_explicit_retention = rng.random() < 0.4
         if self.has_explicit_retention:
             store.send(bundles.configure(defaults=PolicyPatch(retain_completed_ms=HOUR_MS)))
-        # An approval cannot be refused, so a step after it may fail if explicit retention has removed its items.
+        # An approval cannot be refused, so a step after it may fail if explicit retention has
+        # removed its items.
         reads_items = not self.has_explicit_retention
-        stored = store_template(store, "inner", *_random_steps(rng, is_nested=True, reads_items=reads_items))
+        stored = store_template(
+            store, "inner", *_random_steps(rng, is_nested=True, reads_items=reads_items)
+        )
         assert not isinstance(stored, Rejection), stored
         cleanup = [step("tidy", data="$(flow.state)")] if rng.random() < 0.3 else []
         steps = _random_steps(rng, is_nested=False, reads_items=reads_items)
@@ -127,7 +145,9 @@ class _Run:
         self._runs[path] += 1
         rng = random.Random(f"{self._seed} {path} {self._runs[path]}")
         if rng.random() < 0.25:
-            return bundles.fail(delivery, ErrorInfo("Error", rng.choice(ERRORS)), non_retryable=True)
+            return bundles.fail(
+                delivery, ErrorInfo("Error", rng.choice(ERRORS)), non_retryable=True
+            )
         return bundles.complete(delivery, json.dumps(f"{path} #{self._runs[path]}").encode())
 
     def choose(self, rng):
@@ -142,7 +162,9 @@ class _Run:
         if waiting and rng.random() < 0.7:
             return Action("approve" if rng.random() < 0.85 else "reject", rng.choice(waiting))
         finished = [path for path, job in records.items() if path and job.state >= State.COMPLETED]
-        failed = [path for path in finished if records[path].state is State.FAILED and path not in parents]
+        failed = [
+            path for path in finished if records[path].state is State.FAILED and path not in parents
+        ]
         actions = [Action("flow"), Action("filter", rng.choice(("", *ERRORS)))]
         if finished:
             actions.append(Action("step", rng.choice(finished)))
@@ -160,7 +182,9 @@ class _Run:
             decided = self._store.send(DecideApproval(flow, name, action.kind == "approve"))
             return self.work(is_refused=isinstance(decided, Rejection))
         if action.kind == "filter":
-            command = BulkBatch(BulkAction.RETRY, JobFilter(states=[State.FAILED], error=action.subject))
+            command = BulkBatch(
+                BulkAction.RETRY, JobFilter(states=[State.FAILED], error=action.subject)
+            )
             planned, is_refused = self._retry_by_filter(replace(command, dry_run=True))
             retried, _ = self._retry_by_filter(command)
             assert retried == planned, f"the dry run counted {planned} jobs instead of {retried}"
@@ -171,11 +195,15 @@ class _Run:
                 return self.work(is_refused=True)
             retry = RetryJob(bundles.ref(job))
         else:
-            retry = RetryFlow(flow, done=DoneSteps((name,), {name: b"7"}) if action.kind == "done" else None)
+            retry = RetryFlow(
+                flow, done=DoneSteps((name,), {name: b"7"}) if action.kind == "done" else None
+            )
         plan = self._store.send(PlanRetry(retry))
         outcome = self._store.send(retry)
         is_refused = isinstance(outcome, Rejection)
-        assert isinstance(plan, Rejection) == is_refused, f"the dry run said {plan}, and the retry {outcome}"
+        assert isinstance(plan, Rejection) == is_refused, (
+            f"the dry run said {plan}, and the retry {outcome}"
+        )
         return self.work(is_refused=is_refused)
 
     def _retry_by_filter(self, command):
@@ -197,7 +225,9 @@ def _play(seed, database, play):
 
 
 def run_pair(seed, database="memory"):
-    """Run a history with and without waiting. Return how often each kind of action had the same outcome, or was refused."""
+    """Run a history with and without waiting. Return how often each kind of action had the same
+    outcome, or was refused.
+    """
     rng = random.Random(f"actions {seed}")
     history = []
 
@@ -216,7 +246,9 @@ def run_pair(seed, database="memory"):
             is_brief = state is State.COMPLETED and rng.random() < 0.8
             run.wait(WAITS_MS[0] if is_brief else rng.choice(WAITS_MS))
             if not run.records():
-                assert state in (State.COMPLETED, State.FAILED), "a run expired before it had finished"
+                assert state in (State.COMPLETED, State.FAILED), (
+                    "a run expired before it had finished"
+                )
                 counts["expired"] += 1
                 break
             outcome = run.act(action)
@@ -224,8 +256,11 @@ def run_pair(seed, database="memory"):
                 assert outcome.ran == [], f"{action} was refused, but ran {outcome.ran}"
                 counts["refused"] += 1
                 break
-            # A request that would have done nothing may also be refused or skipped for another reason.
-            assert outcome[1:] == expected[1:], f"after a wait, {action} gave {outcome} instead of {expected}"
+            # A request that would have done nothing may also be refused or skipped for another
+            # reason.
+            assert outcome[1:] == expected[1:], (
+                f"after a wait, {action} gave {outcome} instead of {expected}"
+            )
             counts[action.kind] += 1
             state = outcome.state
         return counts

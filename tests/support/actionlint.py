@@ -1,4 +1,6 @@
-"""Check the GitHub Actions workflows and the installation scripts, with actionlint and ShellCheck from conda-forge."""
+"""Check the GitHub Actions workflows and the installation scripts, with actionlint and ShellCheck
+from conda-forge.
+"""
 
 import subprocess
 import sys
@@ -13,7 +15,14 @@ if __name__ == "__main__":
     sys.exit(
         subprocess.call([actionlint, f"-shellcheck={shellcheck}"], cwd=settings.ROOT)
         or subprocess.call(
-            [shellcheck, "deploy/install.sh", "images/push.sh", ".ci/run", "tools/e2e.sh", "tools/run-suites.sh"],
+            [
+                shellcheck,
+                "deploy/install.sh",
+                "images/push.sh",
+                ".ci/run",
+                "tools/e2e.sh",
+                "tools/run-suites.sh",
+            ],
             cwd=settings.ROOT,
         )
     )

@@ -1,4 +1,6 @@
-"""A real Alertmanager for tests, which listens on loopback and has no peers. Running this module downloads it."""
+"""A real Alertmanager for tests, which listens on loopback and has no peers. Running this module
+downloads it.
+"""
 
 import json
 import shutil
@@ -25,9 +27,19 @@ def find_command() -> list[str]:
     if not binary.exists():
         assert shutil.which("apt-get"), "install alertmanager and add it to the PATH"
         debian.unpack(_PACKAGE, _PREFIX)
-    # Debian's build reads its templates from /usr/share, so it gets a private view of that directory.
+    # Debian's build reads its templates from /usr/share, so it gets a private view of that
+    # directory.
     script = 'mount --bind "$0" /usr/share && exec "$@"'
-    return ["unshare", "--map-root-user", "--mount", "sh", "-c", script, str(_PREFIX / "usr/share"), str(binary)]
+    return [
+        "unshare",
+        "--map-root-user",
+        "--mount",
+        "sh",
+        "-c",
+        script,
+        str(_PREFIX / "usr/share"),
+        str(binary),
+    ]
 
 
 @contextmanager
@@ -35,7 +47,11 @@ def serve(directory: Path, config: dict):
     """Yield a function that posts one alert."""
     (directory / "alertmanager.yml").write_text(json.dumps(config))
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    flags = ["--config.file=alertmanager.yml", "--storage.path=data", f"--web.listen-address={address}"]
+    flags = [
+        "--config.file=alertmanager.yml",
+        "--storage.path=data",
+        f"--web.listen-address={address}",
+    ]
 
     def is_ready() -> bool:
         assert server.poll() is None, "Alertmanager exited"
@@ -46,7 +62,9 @@ def serve(directory: Path, config: dict):
 
     with (
         httpx.Client(base_url=f"http://{address}", trust_env=False, timeout=60) as client,
-        subprocess.Popen([*find_command(), "--cluster.listen-address=", *flags], cwd=directory) as server,
+        subprocess.Popen(
+            [*find_command(), "--cluster.listen-address=", *flags], cwd=directory
+        ) as server,
     ):
         try:
             wait_until(is_ready, description="Alertmanager is ready")

@@ -12,7 +12,13 @@ class ApiServer:
     def __init__(self, broker_url: str, *flags: str) -> None:
         [self.port] = free_ports(1)
         self.url = f"http://127.0.0.1:{self.port}/"
-        self._arguments = ["dashboard", "--api", f"--url={broker_url}", f"--port={self.port}", *flags]
+        self._arguments = [
+            "dashboard",
+            "--api",
+            f"--url={broker_url}",
+            f"--port={self.port}",
+            *flags,
+        ]
 
     def __enter__(self) -> Self:
         self.start()
@@ -22,7 +28,9 @@ class ApiServer:
         self.kill()
 
     def start(self) -> None:
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
+        environment = {
+            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
+        }
         command = [sys.executable, "-m", "anvilmq.cli", *self._arguments]
         self.process = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
         assert self.process.stdout is not None

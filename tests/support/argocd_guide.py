@@ -9,4 +9,10 @@ from tools.cluster.settings import ROOT
 def add_health_checks(namespace):
     blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/howto/argocd.md").read_text(), re.DOTALL)
     (command,) = [block for block in blocks if "argocd-cm" in block]
-    run("bash", "-eo", "pipefail", "-c", command.replace("--namespace argocd", f"--namespace {namespace}"))
+    run(
+        "bash",
+        "-eo",
+        "pipefail",
+        "-c",
+        command.replace("--namespace argocd", f"--namespace {namespace}"),
+    )

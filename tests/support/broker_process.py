@@ -29,12 +29,17 @@ atexit.register(_port_reservations.close)
 class BrokerProcess:
     """Runs `anvilmq-broker` on free ports, with its data and log in `directory`.
 
-    `settings` holds extra environment variables. As a context manager, it waits for readiness on entry. On exit, it
-    stops the broker and asserts a clean shutdown, unless the test killed it.
+    `settings` holds extra environment variables. As a context manager, it waits for readiness on
+    entry. On exit, it stops the broker and asserts a clean shutdown, unless the test killed it.
     """
 
     def __init__(
-        self, directory: Path, *, gateways: int = 1, host: str = "127.0.0.1", settings: dict[str, str] | None = None
+        self,
+        directory: Path,
+        *,
+        gateways: int = 1,
+        host: str = "127.0.0.1",
+        settings: dict[str, str] | None = None,
     ) -> None:
         grpc_port, self._http_port = free_ports(2)
         self.url = f"{host}:{grpc_port}"
@@ -59,7 +64,10 @@ class BrokerProcess:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
     ) -> None:
         code = self.stop()
         if kind is None:
@@ -67,7 +75,9 @@ class BrokerProcess:
 
     def start(self, wait: bool = True) -> None:
         """Start the broker and, by default, wait until it is ready."""
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
+        }
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [*self.command_prefix, self.python, "-m", "anvilmq_broker.app"],
@@ -88,20 +98,28 @@ class BrokerProcess:
             raise
 
     def wait_ready(self, within_s: float = _START_S) -> float:
-        """Wait for /readyz to succeed and return the elapsed seconds. Fail if the broker exits or times out."""
+        """Wait for /readyz to succeed and return the elapsed seconds. Fail if the broker exits or
+        times out.
+        """
         began = time.monotonic()
         while time.monotonic() - began < within_s:
-            assert self.process.poll() is None, f"the broker exited with {self.process.poll()}:\n{self.tail()}"
+            assert self.process.poll() is None, (
+                f"the broker exited with {self.process.poll()}:\n{self.tail()}"
+            )
             if self.ready():
                 return time.monotonic() - began
             time.sleep(_POLL_INTERVAL_S)
         raise AssertionError(f"not ready within {within_s} s:\n{self.tail()}")
 
     def wait_gone_and_back(self, parts: tuple[str, ...]) -> float:
-        """Wait until the killed children have restarted and the broker is ready. Return the elapsed seconds."""
+        """Wait until the killed children have restarted and the broker is ready. Return the elapsed
+        seconds.
+        """
         began = time.monotonic()
         while not set(parts) <= set(self.children().values()) or not self.ready():
-            assert time.monotonic() - began < _START_S, f"not restarted within {_START_S} s:\n{self.tail()}"
+            assert time.monotonic() - began < _START_S, (
+                f"not restarted within {_START_S} s:\n{self.tail()}"
+            )
             time.sleep(_POLL_INTERVAL_S)
         return time.monotonic() - began
 
@@ -128,7 +146,9 @@ class BrokerProcess:
         return self._process
 
     def stop(self) -> int | None:
-        """Send SIGTERM and return the exit code, or None if the broker was killed or never started."""
+        """Send SIGTERM and return the exit code, or None if the broker was killed or never
+        started.
+        """
         if self._process is None or self._process.poll() is not None:
             code = self._process.poll() if self._process else None
             self._process = None
@@ -138,14 +158,22 @@ class BrokerProcess:
             return self._process.wait(_STOP_S)
         except subprocess.TimeoutExpired:
             self.kill_all()
-            raise AssertionError(f"the broker did not exit within {_STOP_S} s:\n{self.tail()}") from None
+            raise AssertionError(
+                f"the broker did not exit within {_STOP_S} s:\n{self.tail()}"
+            ) from None
         finally:
             self._process = None
 
     @contextlib.contextmanager
     def frozen(self, part: str | None = None) -> Iterator[None]:
-        """Suspend all of the broker's processes, or its "engine" or "gateway", for the duration of the block."""
-        pids = [pid for pid, name in self.children().items() if name == part] if part else [-self.process.pid]
+        """Suspend all of the broker's processes, or its "engine" or "gateway", for the duration of
+        the block.
+        """
+        pids = (
+            [pid for pid, name in self.children().items() if name == part]
+            if part
+            else [-self.process.pid]
+        )
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)
         try:
@@ -189,8 +217,9 @@ class BrokerProcess:
 def free_ports(count: int) -> list[int]:
     """Reserve loopback TCP ports until this process exits.
 
-    A port is unbound while its server starts or restarts. To keep parallel tests from picking it in that window, the
-    UDP port with the same number is held as a lock. The range is below the kernel's ephemeral ports.
+    A port is unbound while its server starts or restarts. To keep parallel tests from picking it in
+    that window, the UDP port with the same number is held as a lock. The range is below the
+    kernel's ephemeral ports.
     """
     ports: list[int] = []
     while len(ports) < count:

@@ -26,4 +26,9 @@ def run_bulk(store, action, queue=QUEUE, **fields):
     results = list(bulk_batches(store, action, queue, **fields))
     if isinstance(results[-1], Rejection):
         return results[-1]
-    return BulkResult(*(sum(getattr(one, name) for one in results) for name in ("changed", "signalled", "skipped")))
+    return BulkResult(
+        *(
+            sum(getattr(one, name) for one in results)
+            for name in ("changed", "signalled", "skipped")
+        )
+    )

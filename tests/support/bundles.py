@@ -22,11 +22,15 @@ NO_BACKOFF: Final = Backoff(Kind.FIXED, 0, 0, 0)
 
 
 def new_job(queue: str = QUEUE, name: str = NAME, **fields: Any) -> NewJob:
-    """Build a job. A non-singleton job with an idempotency key gets a request hash, as it would in the gateway."""
+    """Build a job. A non-singleton job with an idempotency key gets a request hash, as it would in
+    the gateway.
+    """
     job = NewJob(queue, name, **fields)
     if job.key and not job.singleton and not job.digest:
         request = msgspec.structs.replace(job, key="")
-        return msgspec.structs.replace(job, digest=hashlib.sha256(msgspec.msgpack.encode(request)).digest())
+        return msgspec.structs.replace(
+            job, digest=hashlib.sha256(msgspec.msgpack.encode(request)).digest()
+        )
     return job
 
 
@@ -57,7 +61,9 @@ def lease(delivery: Delivery) -> LeaseRef:
 
 
 def complete(delivery: Delivery, result: bytes = b"", content_type: str = "") -> Settlement:
-    return _settlement(delivery, SettleOutcome.COMPLETE, result=result, result_content_type=content_type)
+    return _settlement(
+        delivery, SettleOutcome.COMPLETE, result=result, result_content_type=content_type
+    )
 
 
 def fail(delivery: Delivery, error: ErrorInfo | None = None, **fields: Any) -> Settlement:

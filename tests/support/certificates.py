@@ -18,8 +18,12 @@ class Pair(NamedTuple):
     certificate: bytes
 
 
-def self_signed(subject: str, *hosts: str, valid: tuple[dt.datetime, dt.datetime] | None = None) -> Pair:
-    """Create a self-signed certificate for the hosts. By default, it is valid from yesterday until tomorrow."""
+def self_signed(
+    subject: str, *hosts: str, valid: tuple[dt.datetime, dt.datetime] | None = None
+) -> Pair:
+    """Create a self-signed certificate for the hosts. By default, it is valid from yesterday until
+    tomorrow.
+    """
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, subject)])
     now = dt.datetime.now(dt.UTC)
@@ -32,7 +36,9 @@ def self_signed(subject: str, *hosts: str, valid: tuple[dt.datetime, dt.datetime
         .serial_number(x509.random_serial_number())
         .not_valid_before(start)
         .not_valid_after(end)
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName(host) for host in hosts]), critical=False)
+        .add_extension(
+            x509.SubjectAlternativeName([x509.DNSName(host) for host in hosts]), critical=False
+        )
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .sign(key, hashes.SHA256())
     )

@@ -57,7 +57,11 @@ def text_of(response):
 def http_client(url):
     origin = "/".join(url.split("/")[:3])
     return httpx.AsyncClient(
-        base_url=origin, verify=_TLS_CONTEXT, headers={"origin": origin}, trust_env=False, timeout=60
+        base_url=origin,
+        verify=_TLS_CONTEXT,
+        headers={"origin": origin},
+        trust_env=False,
+        timeout=60,
     )
 
 

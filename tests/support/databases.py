@@ -37,7 +37,9 @@ def temporary(kind: str) -> Iterator[Callable[[], Database]]:
 
 
 def skip_migrations(data_dir: Path) -> None:
-    """Put an empty database with the current schema in a new data directory, which is much faster than migrating."""
+    """Put an empty database with the current schema in a new data directory, which is much faster
+    than migrating.
+    """
     path = data_dir / volume.DATABASE
     if not path.parent.exists():
         volume.prepare(data_dir)

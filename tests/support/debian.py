@@ -12,4 +12,6 @@ def unpack(package: str, prefix: Path) -> None:
         if subprocess.run(download, cwd=directory).returncode:
             subprocess.run(["apt-get", "update", "-qq"], check=True)
             subprocess.run(download, cwd=directory, check=True)
-        subprocess.run(["dpkg-deb", "--extract", *Path(directory).glob("*.deb"), prefix], check=True)
+        subprocess.run(
+            ["dpkg-deb", "--extract", *Path(directory).glob("*.deb"), prefix], check=True
+        )

@@ -1,7 +1,15 @@
 """Builds the store commands of durable handlers."""
 
 from anvilmq_broker.domain.messages.attempts import Settlement
-from anvilmq_broker.domain.messages.checkpoints import Details, Kind, NewStep, NewWait, SaveSteps, SendSignal, Status
+from anvilmq_broker.domain.messages.checkpoints import (
+    Details,
+    Kind,
+    NewStep,
+    NewWait,
+    SaveSteps,
+    SendSignal,
+    Status,
+)
 from anvilmq_broker.domain.messages.flows import MergeFlow
 from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.state import SettleOutcome
@@ -23,7 +31,9 @@ def save(store, delivery, name, value=b"1"):
 
 def record(store, delivery, kind, name, status=Status.DONE, message_id="", **details):
     """Save an outcome other than the result of a step."""
-    item = NewStep(lease(delivery), name, b"", "", kind, status, Details(**details), message_id=message_id)
+    item = NewStep(
+        lease(delivery), name, b"", "", kind, status, Details(**details), message_id=message_id
+    )
     return store.send(SaveSteps([item]))
 
 
@@ -40,7 +50,9 @@ def call(store, delivery, *children):
 
 
 def suspend(delivery, *waits):
-    return Settlement(delivery.number, delivery.created_ms, delivery.token, SettleOutcome.SUSPEND, waits=waits)
+    return Settlement(
+        delivery.number, delivery.created_ms, delivery.token, SettleOutcome.SUSPEND, waits=waits
+    )
 
 
 def sleep(name, duration_ms):
@@ -78,7 +90,11 @@ def workload(store):
     yield "discard a failure"
     store.add_one(queue="durable")
     running = store.start("durable")
-    store.settle(Settlement(running.number, running.created_ms, running.token, SettleOutcome.RELEASE, hold=True))
+    store.settle(
+        Settlement(
+            running.number, running.created_ms, running.token, SettleOutcome.RELEASE, hold=True
+        )
+    )
     store.clock.advance(1_000)
     store.settle(complete(store.start("durable")))
     yield "hold"

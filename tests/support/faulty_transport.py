@@ -96,7 +96,9 @@ class FaultyTransport:
         self._cleanup = ExitStack()
         database = self._cleanup.enter_context(recycled_memory.database())
         with mock.patch.object(inproc, "MemoryStore", partial(SqlStore, database)):
-            self.broker, self.engine = inproc.in_memory(self._engine_clock, self.clock, draw=random.Random(0).randbytes)
+            self.broker, self.engine = inproc.in_memory(
+                self._engine_clock, self.clock, draw=random.Random(0).randbytes
+            )
         await self.broker.start()
         self._loopback = Loopback(self.broker)
         self.admin = Admin(self._loopback, timeout_s=60)
@@ -109,8 +111,9 @@ class FaultyTransport:
     def inject(self, name, *faults):
         """Apply one fault to each of the next requests of an RPC, such as "GetJob".
 
-        An exception is raised, and a message is returned, without the request reaching the broker. A function is
-        called with the broker's response and can modify it or raise. None lets the request through.
+        An exception is raised, and a message is returned, without the request reaching the broker.
+        A function is called with the broker's response and can modify it or raise. None lets the
+        request through.
         """
         self._faults[name].extend(faults)
 

@@ -33,7 +33,12 @@ from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.messages.maintenance import Trim
 from anvilmq_broker.domain.messages.queues import GetQueue
 from anvilmq_broker.domain.messages.storage import GetStorageInfo
-from anvilmq_broker.domain.messages.templates import DeleteTemplate, RunTemplate, TemplateSpec, UpsertTemplate
+from anvilmq_broker.domain.messages.templates import (
+    DeleteTemplate,
+    RunTemplate,
+    TemplateSpec,
+    UpsertTemplate,
+)
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.gateway import limits
 from anvilmq_broker.gateway.convert.graphs import parse_graph
@@ -55,16 +60,24 @@ _SKIPS: dict[int, str] = {
 def step(name: str, *depends_on: str, data: Any = None, **options: Any) -> types_pb2.Step:
     """Build a step whose job has the step's name and one attempt.
 
-    The options are `signal` (a timeout), `for_each`, `when` (a value and a list), `job` (JobSpec fields),
-    `template` (a name, whose parameters are the data) and the fields of Step.
+    The options are `signal` (a timeout), `for_each`, `when` (a value and a list), `job` (JobSpec
+    fields), `template` (a name, whose parameters are the data) and the fields of Step.
     """
     if "signal" in options:
         options["signal"] = {"timeout_ms": options["signal"]}
     elif "template" in options:
-        options["template"] = {"name": options["template"], "parameters_json": json.dumps(data or {})}
+        options["template"] = {
+            "name": options["template"],
+            "parameters_json": json.dumps(data or {}),
+        }
     else:
         payload = b"" if data is None else json.dumps(data).encode()
-        defaults = {"queue": bundles.QUEUE, "name": name, "data": payload, "policy": {"max_attempts": 1}}
+        defaults = {
+            "queue": bundles.QUEUE,
+            "name": name,
+            "data": payload,
+            "policy": {"max_attempts": 1},
+        }
         options["job"] = defaults | options.get("job", {})
     if "for_each" in options:
         options["for_each_json"] = json.dumps(options.pop("for_each"))
@@ -83,7 +96,10 @@ def template_nodes(*steps: types_pb2.Step, **fields: Any) -> list[NewNode]:
     """Parse steps without compiling them."""
     bounds = limits.Limits()
     return parse_graph(
-        root(*steps, **fields), "root", lambda spec, **_: parse_job_spec(spec, bounds, in_flow=True), bounds
+        root(*steps, **fields),
+        "root",
+        lambda spec, **_: parse_job_spec(spec, bounds, in_flow=True),
+        bounds,
     )
 
 
@@ -93,10 +109,15 @@ def compiled_nodes(*steps: types_pb2.Step, **fields: Any) -> list[NewNode]:
     return [graph.compile_step(node, {}) for node in nodes]
 
 
-def store_template(store: StoreDriver, name: str, *steps: types_pb2.Step, params: Any = (), **fields: Any) -> Any:
+def store_template(
+    store: StoreDriver, name: str, *steps: types_pb2.Step, params: Any = (), **fields: Any
+) -> Any:
     """Store a graph as a template whose parameters, given by name, are required integers."""
     return store.send(
-        UpsertTemplate(name, TemplateSpec(template_nodes(*steps, **fields), [Parameter(one, 2) for one in params]))
+        UpsertTemplate(
+            name,
+            TemplateSpec(template_nodes(*steps, **fields), [Parameter(one, 2) for one in params]),
+        )
     )
 
 
@@ -138,7 +159,9 @@ class RunningGraph:
         while level:
             records |= {path: node.job for path, node in level.items()}
             level = {
-                f"{path}/{_key(child)}".lstrip("/"): child for path, node in level.items() for child in node.children
+                f"{path}/{_key(child)}".lstrip("/"): child
+                for path, node in level.items()
+                for child in node.children
             }
         return records
 
@@ -163,7 +186,9 @@ class RunningGraph:
     def complete(self, name: str, result: Any = None) -> Any:
         """Run the next job successfully, and return its payload."""
         delivery = self.start(name)
-        self.store.settle_one(bundles.complete(delivery, b"" if result is None else json.dumps(result).encode()))
+        self.store.settle_one(
+            bundles.complete(delivery, b"" if result is None else json.dumps(result).encode())
+        )
         return json.loads(delivery.data or "null")
 
     def fail(self, name: str) -> None:
@@ -210,7 +235,8 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.send(DeleteJob(graph.ref))
     yield "stop a loop at its first failure"
     pinned = TemplateSpec(
-        template_nodes(step("first", job=job), step("then", "first", template="nested")), pins_runs=True
+        template_nodes(step("first", job=job), step("then", "first", template="nested")),
+        pins_runs=True,
     )
     store_template(store, "nested", step("inner", job=job))
     store.send(UpsertTemplate("pinned", pinned))
@@ -218,14 +244,19 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.send(DeleteTemplate("nested"))
     graph.job("first")
     store.settle(bundles.complete(store.start("graphs")))
-    store.settle(replace(bundles.fail(store.start("graphs")), error=ErrorInfo("HandlerRemoved", "")))
+    store.settle(
+        replace(bundles.fail(store.start("graphs")), error=ErrorInfo("HandlerRemoved", ""))
+    )
     store.send(BulkBatch(BulkAction.RETRY, JobFilter("graphs", [State.FAILED]), 10, dry_run=True))
     store.send(RetryJob(graph["first"]))
     store.send(DeleteJob(graph.ref))
     store.send(DeleteTemplate("pinned"))
     yield "run a pinned template"
     store.send(
-        UpsertTemplate("limited", TemplateSpec(template_nodes(step("only", job=job)), concurrency=RunLimit("limited")))
+        UpsertTemplate(
+            "limited",
+            TemplateSpec(template_nodes(step("only", job=job)), concurrency=RunLimit("limited")),
+        )
     )
     first, second = (RunningGraph(store, store.send(RunTemplate("limited")).flow) for _ in range(2))
     second.job("only")
@@ -246,7 +277,13 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.settle(bundles.fail(parent, non_retryable=True))
     store.send(RetryJob(bundles.ref(parent)))
     store.settle(bundles.complete(store.start("graphs")))
-    store.send(MergeFlow([replace(extra, key="call")], lease=bundles.lease(parent := store.start("graphs")), call=True))
+    store.send(
+        MergeFlow(
+            [replace(extra, key="call")],
+            lease=bundles.lease(parent := store.start("graphs")),
+            call=True,
+        )
+    )
     store.settle(bundles.complete(parent))
     store.clock.advance(2)
     store.send(Trim(jobs=[parent.number]))
@@ -266,7 +303,9 @@ def workload(store: StoreDriver) -> Iterator[str]:
 
 
 def _kept_jobs_workload(store: StoreDriver) -> Iterator[str]:
-    graph = add_graph(store, step("each", for_each=[1], job={"queue": "kept"}), step("approve", "each", signal=0))
+    graph = add_graph(
+        store, step("each", for_each=[1], job={"queue": "kept"}), step("approve", "each", signal=0)
+    )
     store.settle(bundles.complete(store.start("kept")))
     store.send(bundles.configure("kept", defaults=PolicyPatch(retain_completed_ms=1_000)))
     item = graph["each/0"]
@@ -297,7 +336,9 @@ def _limit_edit_workload(store: StoreDriver) -> Iterator[str]:
     store.clock.advance(2)
     store.reap(expired=[failed.ref])
     yield "time out an attempt and a retry of a limited run"
-    outer = add_graph(store, step("first", signal=0), finally_steps=[step("undo", template="limited")])
+    outer = add_graph(
+        store, step("first", signal=0), finally_steps=[step("undo", template="limited")]
+    )
     store.send(CancelJob(outer.ref))
     put(RunLimit("limited", 2, key="$(run.date)"))
     store.send(PlanRetry(RetryFlow(failed.ref)))

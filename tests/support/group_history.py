@@ -1,7 +1,7 @@
 """Extends the history checker with group order, exclusion, pauses and limits.
 
-A client cannot see when the broker started a job, only that it happened between the request and the response. A
-violation is therefore reported only if it holds for every instant in that interval.
+A client cannot see when the broker started a job, only that it happened between the request and the
+response. A violation is therefore reported only if it holds for every instant in that interval.
 """
 
 import dataclasses
@@ -45,7 +45,9 @@ class Pause:
 
 @dataclasses.dataclass(frozen=True)
 class Limits:
-    """The maximum number of active jobs, and an optional token bucket of `starts` per `window_s`."""
+    """The maximum number of active jobs, and an optional token bucket of `starts` per
+    `window_s`.
+    """
 
     concurrency: int = 1
     starts: int = 0
@@ -66,7 +68,9 @@ class GroupHistory(History):
             leases = [lease for lease in self.leases if group in (WHOLE_QUEUE, lease.group)]
             leases.sort(key=lambda lease: lease.received_s)
             violations += _over_concurrency(group, leases, limits.concurrency)
-            violations += _started_while_paused(leases, [pause for pause in self.pauses if pause.group == group])
+            violations += _started_while_paused(
+                leases, [pause for pause in self.pauses if pause.group == group]
+            )
             if limits.starts:
                 violations += _over_rate(leases, limits)
             if group != WHOLE_QUEUE:
@@ -75,7 +79,9 @@ class GroupHistory(History):
 
 
 def _over_concurrency(group, leases, concurrency):
-    changes = sorted(change for lease in leases for change in ((lease.received_s, 1), (lease.released_s, -1)))
+    changes = sorted(
+        change for lease in leases for change in ((lease.received_s, 1), (lease.released_s, -1))
+    )
     if (peak := max(accumulate(change for _, change in changes), default=0)) > concurrency:
         yield f"exclusion: {group or 'the queue'} had {peak} active jobs, but allows {concurrency}"
 
@@ -83,7 +89,9 @@ def _over_concurrency(group, leases, concurrency):
 def _started_while_paused(leases, pauses):
     received = [lease.received_s for lease in leases]
     for pause in pauses:
-        for lease in leases[bisect_right(received, pause.from_s) : bisect_right(received, pause.until_s)]:
+        for lease in leases[
+            bisect_right(received, pause.from_s) : bisect_right(received, pause.until_s)
+        ]:
             if lease.requested_s >= pause.from_s:
                 yield f"pause: {lease} started during {pause}"
 
@@ -101,7 +109,9 @@ def _over_rate(leases, limits):
 
 
 def _out_of_order(leases, concurrency):
-    """When a job starts, every earlier job must have finished or be occupying one of the group's other slots."""
+    """When a job starts, every earlier job must have finished or be occupying one of the group's
+    other slots.
+    """
     finished = {lease.position: lease.released_s for lease in leases if lease.final}
     requested = {lease.position: lease.requested_s for lease in reversed(leases)}
     unfinished, seen = [], 0
@@ -110,5 +120,7 @@ def _out_of_order(leases, concurrency):
         seen = max(seen, lease.position)
         unfinished = [job for job in unfinished if finished.get(job, math.inf) > lease.received_s]
         earlier = [job for job in unfinished if job < lease.position]
-        if len(earlier) >= concurrency or any(requested.get(job, math.inf) > lease.received_s for job in earlier):
+        if len(earlier) >= concurrency or any(
+            requested.get(job, math.inf) > lease.received_s for job in earlier
+        ):
             yield f"order: {lease} overtook jobs {earlier[:5]}"

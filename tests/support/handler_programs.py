@@ -1,6 +1,7 @@
 """Generates small handlers, and runs them against anything that has the methods of a durable job.
 
-A program is a list of nodes, and a node is a list that starts with its kind. The Node.js client's test has the same kinds.
+A program is a list of nodes, and a node is a list that starts with its kind. The Node.js client's
+test has the same kinds.
 """
 
 import asyncio
@@ -38,24 +39,44 @@ class Generator:
         return [self._node(depth, topic) for _ in range(self._rng.randint(1, 3))]
 
     def cancelled_tail(self, join):
-        """Return a last node, in which the job is cancelled once all of its branches are waiting."""
+        """Return a last node, in which the job is cancelled once all of its branches are
+        waiting.
+        """
         branches = [self.block(1, f"tail-{index}") for index in range(2 if self._concurrent else 1)]
         return ["cancel", "tail", join if self._concurrent else None, branches, self.block(1)]
 
     def _step(self, failures=(0, 0, 0, 1, 2, ALWAYS)):
-        return ["step", next(self._names), self._rng.choice(failures), self._rng.choice(["Declined", "OSError"])]
+        return [
+            "step",
+            next(self._names),
+            self._rng.choice(failures),
+            self._rng.choice(["Declined", "OSError"]),
+        ]
 
     def _node(self, depth, topic):
         rng, name = self._rng, next(self._names)
         kinds = ["step"] * 3 + ["sleep", "call", "signal", "message"]
         if depth:
-            kinds += ["try"] * 4 + ["loop"] + (["gather", "fan_out", "ask", "race"] if self._concurrent else [])
+            kinds += (
+                ["try"] * 4
+                + ["loop"]
+                + (["gather", "fan_out", "ask", "race"] if self._concurrent else [])
+            )
             kinds += self._changes * 3
         match rng.choice(kinds):
             case "patch":
-                return ["patch", name, *(self.block(depth - 1, topic) if rng.random() < 0.7 else [] for _ in range(2))]
+                return [
+                    "patch",
+                    name,
+                    *(self.block(depth - 1, topic) if rng.random() < 0.7 else [] for _ in range(2)),
+                ]
             case "real_error":
-                return ["real_error", name, rng.choice(list(LIBRARIES)), self.block(depth - 1, topic)]
+                return [
+                    "real_error",
+                    name,
+                    rng.choice(list(LIBRARIES)),
+                    self.block(depth - 1, topic),
+                ]
             case "step":
                 return self._step()
             case "call":
@@ -64,14 +85,24 @@ class Generator:
                 return ["message", name, topic]
             case "try":
                 body, handler, last = (self.block(depth - 1, topic) for _ in range(3))
-                return ["try", name, body, rng.choice([*ERRORS, None]), handler, last if rng.random() < 0.5 else []]
+                return [
+                    "try",
+                    name,
+                    body,
+                    rng.choice([*ERRORS, None]),
+                    handler,
+                    last if rng.random() < 0.5 else [],
+                ]
             case "loop":
                 return ["loop", name, self.block(depth - 1, topic)]
             case "gather":
                 return [
                     "gather",
                     name,
-                    [self.block(depth - 1, f"{name}-{index}") for index in range(rng.randint(2, 3))],
+                    [
+                        self.block(depth - 1, f"{name}-{index}")
+                        for index in range(rng.randint(2, 3))
+                    ],
                 ]
             case "fan_out":
                 steps = [self._step(), self._step((0, 1)), self._step((0,))]
@@ -147,7 +178,9 @@ class PlainJob:
 
 
 class Interpreter:
-    """Runs a program. `disturb` is called before each node and inside each step, and can suspend or crash the job."""
+    """Runs a program. `disturb` is called before each node and inside each step, and can suspend or
+    crash the job.
+    """
 
     def __init__(self, job, world, call, disturb, version=1):
         self._version = version
@@ -173,7 +206,11 @@ class Interpreter:
             if error in LIBRARIES:
                 LIBRARIES[error][0]()
             if self._world.effects.count((branch, name)) <= failures:
-                raise Declined(name, code=51) if error == "Declined" else ConnectionResetError(104, name)
+                raise (
+                    Declined(name, code=51)
+                    if error == "Declined"
+                    else ConnectionResetError(104, name)
+                )
             return name.upper()
 
         self._world.unfinished.add(name)
@@ -209,12 +246,18 @@ class Interpreter:
         is_plain = isinstance(self._job, PlainJob)
 
         async def work(index):
-            await self._try(f"{name}/{index}", scope, f"{name}/{index}", blocks[index], "Exception", [], [])
+            await self._try(
+                f"{name}/{index}", scope, f"{name}/{index}", blocks[index], "Exception", [], []
+            )
             if not is_plain:
                 await self._job.wait_for_signal(f"never {index}")
 
         try:
-            await (JOINS[join]([functools.partial(work, index) for index in range(len(blocks))]) if join else work(0))
+            await (
+                JOINS[join]([functools.partial(work, index) for index in range(len(blocks))])
+                if join
+                else work(0)
+            )
             if is_plain:
                 raise CancelRequested
             await self._step("publish", scope, branch)
@@ -238,13 +281,17 @@ class Interpreter:
     async def _gather(self, name, scope, branch, blocks):
         branches = (self.run(block, scope, f"{name}/{index}") for index, block in enumerate(blocks))
         results = await asyncio.gather(*branches, return_exceptions=True)
-        return [describe(result) if isinstance(result, BaseException) else result for result in results]
+        return [
+            describe(result) if isinstance(result, BaseException) else result for result in results
+        ]
 
     async def _fan_out(self, name, scope, branch, steps):
         """At most one step fails permanently, and the slower ones are still running then."""
         return await asyncio.gather(
             *(
-                self._step(scope + step, scope, scope + step, failures, error, 0 if failures else 0.002)
+                self._step(
+                    scope + step, scope, scope + step, failures, error, 0 if failures else 0.002
+                )
                 for _, step, failures, error in steps
             )
         )

@@ -1,7 +1,7 @@
 """Checks events observed by clients against the broker's guarantees, without using its internals.
 
-A test records adds and their responses, handler starts and ends, parent-child relationships, and the final state of
-each job. `History.violations` then lists every broken guarantee.
+A test records adds and their responses, handler starts and ends, parent-child relationships, and
+the final state of each job. `History.violations` then lists every broken guarantee.
 """
 
 from __future__ import annotations
@@ -14,7 +14,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
 _IN_TIME = 0.8
-"""The part of a timeout that is certainly available, because it begins before the job reaches its handler."""
+"""The part of a timeout that is certainly available, because it begins before the job reaches its
+handler.
+"""
 
 
 class AddOutcome(enum.Enum):
@@ -31,7 +33,8 @@ class Add:
 
     Attributes:
         job_id: The ID from the response, or an empty string if it is unknown.
-        unit: Identifies a group of jobs that must be added atomically. It is empty for a single job.
+        unit: Identifies a group of jobs that must be added atomically. It is empty for a single
+            job.
         ends: The job's expected final state.
     """
 
@@ -47,8 +50,8 @@ class Edge:
     """A dependency of a parent on a child, both identified by payload.
 
     Attributes:
-        since_s: When the caller learned that the child was accepted. It is 0 if the child was added with its parent,
-            and infinite if the response was lost.
+        since_s: When the caller learned that the child was accepted. It is 0 if the child was added
+            with its parent, and infinite if the response was lost.
         on_failure: The child's failure policy.
     """
 
@@ -127,12 +130,18 @@ class History:
                 yield f"lost: {add.payload} {add.job_id} was acknowledged but is missing"
             if add.unit:
                 units[add.unit].add(add.payload in kept)
-        yield from (f"lost: {unit} was only partly stored" for unit, present in units.items() if len(present) > 1)
+        yield from (
+            f"lost: {unit} was only partly stored"
+            for unit, present in units.items()
+            if len(present) > 1
+        )
 
     def _unexpected(self) -> Iterable[str]:
         added = {add.payload for add in self.adds if add.outcome is not AddOutcome.REJECTED}
         seen = {start.payload for start in self.starts} | {final.payload for final in self.finals}
-        return (f"unexpected: {payload} exists but was never added" for payload in sorted(seen - added))
+        return (
+            f"unexpected: {payload} exists but was never added" for payload in sorted(seen - added)
+        )
 
     def _duplicated(self) -> Iterable[str]:
         jobs: dict[str, set[str]] = defaultdict(set)
@@ -141,7 +150,10 @@ class History:
             if event.job_id:
                 jobs[event.payload].add(event.job_id)
         many = {payload: ids for payload, ids in jobs.items() if len(ids) > 1}
-        return (f"duplicated: {payload} is {len(ids)} jobs: {sorted(ids)}" for payload, ids in many.items())
+        return (
+            f"duplicated: {payload} is {len(ids)} jobs: {sorted(ids)}"
+            for payload, ids in many.items()
+        )
 
     def _started_twice(self) -> Iterable[str]:
         counted = Counter((start.job_id, start.starts) for start in self.starts)
@@ -155,7 +167,8 @@ class History:
         stalls = {final.job_id: final.stalled_count for final in self.finals}
         counted = Counter(end.job_id for end in self.ends if end.completed)
         return (
-            # A handler may succeed again only if its earlier result was discarded because the lease expired.
+            # A handler may succeed again only if its earlier result was discarded because the lease
+            # expired.
             f"completion: {job_id} completed {times} times, its lease was lost {stalls.get(job_id, 0)} times"
             for job_id, times in counted.items()
             if times > 1 + stalls.get(job_id, 0)
@@ -177,20 +190,32 @@ class History:
         )
 
     def _punished_for_downtime(self) -> Iterable[str]:
-        """Check that a job with a timeout neither times out nor runs again once its handler has returned in time."""
+        """Check that a job with a timeout neither times out nor runs again once its handler has
+        returned in time.
+        """
         finals = {final.job_id: final for final in self.finals if final.timeout_s < math.inf}
         began = {(start.job_id, start.starts): start.at_s for start in self.starts}
         for end in self.ends:
             final = finals.get(end.job_id)
-            if final and end.completed and end.at_s - began[end.job_id, end.starts] < final.timeout_s * _IN_TIME:
-                overran = sum(job_id == end.job_id and starts < end.starts for job_id, starts in began)
-                ran_again = any(job_id == end.job_id and starts > end.starts for job_id, starts in began)
+            if (
+                final
+                and end.completed
+                and end.at_s - began[end.job_id, end.starts] < final.timeout_s * _IN_TIME
+            ):
+                overran = sum(
+                    job_id == end.job_id and starts < end.starts for job_id, starts in began
+                )
+                ran_again = any(
+                    job_id == end.job_id and starts > end.starts for job_id, starts in began
+                )
                 if ran_again or final.timeouts > overran:
                     yield f"timeout: start {end.starts} of {end.job_id} finished in time, but its result was discarded"
 
 
 class _Flows:
-    """Checks that a parent starts only after its accepted children finish, unless a failure policy releases it."""
+    """Checks that a parent starts only after its accepted children finish, unless a failure policy
+    releases it.
+    """
 
     def __init__(self, history: History) -> None:
         self._children: Mapping[str, list[Edge]] = defaultdict(list)
@@ -207,7 +232,9 @@ class _Flows:
         for parent, edges in self._children.items():
             released = self._first_failure(parent, "continue_parent")
             for edge in edges:
-                began = min([edge.since_s, *(start.at_s for start in self._starts.get(edge.child, ()))])
+                began = min(
+                    [edge.since_s, *(start.at_s for start in self._starts.get(edge.child, ()))]
+                )
                 if edge.on_failure == "fail_parent" and edge.child in self._fails:
                     until = math.inf
                 else:
@@ -217,7 +244,9 @@ class _Flows:
                         yield f"parent: start {start.starts} of {parent} came before {edge.child} finished"
 
     def _ended_s(self, payload: str) -> float:
-        """Return when the job finished according to its handlers, or infinity if that was not observed."""
+        """Return when the job finished according to its handlers, or infinity if that was not
+        observed.
+        """
         starts = self._starts.get(payload, ())
         if not starts:
             # A job that never ran can only have finished because a child failed.

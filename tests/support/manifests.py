@@ -6,7 +6,12 @@ BUSYBOX = "busybox:1.37"
 
 
 def resource(kind, name, **spec):
-    return {"apiVersion": "anvilmq.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec}
+    return {
+        "apiVersion": "anvilmq.io/v1alpha1",
+        "kind": kind,
+        "metadata": {"name": name},
+        "spec": spec,
+    }
 
 
 def template(*steps, name="pipeline", **spec):
@@ -26,8 +31,16 @@ def env(**values):
 
 
 def step(name, script="true", *, main=(), spec=(), job=(), **fields):
-    """Build a step with one attempt. The dictionaries add fields to its container, its pod's spec and its job."""
-    pod = {"spec": {"containers": [container(script) | dict(main)], "terminationGracePeriodSeconds": 1, **dict(spec)}}
+    """Build a step with one attempt. The dictionaries add fields to its container, its pod's spec
+    and its job.
+    """
+    pod = {
+        "spec": {
+            "containers": [container(script) | dict(main)],
+            "terminationGracePeriodSeconds": 1,
+            **dict(spec),
+        }
+    }
     return {"name": name, "job": {"pod": pod, "maxAttempts": 1, **dict(job)}, **fields}
 
 

@@ -9,7 +9,9 @@ def documented(*, postgres):
     page = (Path(__file__).parents[2] / "docs/reference/metrics.md").read_text(encoding="utf-8")
     rows = re.findall(r"(?m)^\| `(\w+)` \| (\w+) \|(.*)", page.partition("## Worker metrics")[0])
     return {
-        (name, kind) for name, kind, text in rows if postgres == ("_postgres_" in name or "PostgreSQL only" in text)
+        (name, kind)
+        for name, kind, text in rows
+        if postgres == ("_postgres_" in name or "PostgreSQL only" in text)
     }
 
 

@@ -22,9 +22,16 @@ def find_binary() -> Path:
 def serve():
     """Run a server, and yield the SQLAlchemy URL of an empty database."""
     with tempfile.TemporaryDirectory(prefix="anvilmq-") as directory:
-        log, script, socket = (Path(directory, name) for name in ("server.log", "init.sql", "mysql.sock"))
+        log, script, socket = (
+            Path(directory, name) for name in ("server.log", "init.sql", "mysql.sock")
+        )
         script.write_text("CREATE DATABASE shop;\n")
-        command = [find_binary(), "--no-defaults", f"--user={getpass.getuser()}", f"--datadir={directory}/data"]
+        command = [
+            find_binary(),
+            "--no-defaults",
+            f"--user={getpass.getuser()}",
+            f"--datadir={directory}/data",
+        ]
         subprocess.run([*command, "--initialize-insecure", f"--init-file={script}"], check=True)
         command += ["--skip-networking", "--mysqlx=OFF", f"--socket={socket}"]
         with log.open("wb") as output, subprocess.Popen(command, stderr=output) as server:

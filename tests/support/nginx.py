@@ -33,8 +33,12 @@ def find_binary():
 
 @contextlib.asynccontextmanager
 async def proxy(directory, upstream, prefix, token):
-    """Serve `upstream` under a prefix, which is stripped, and add a token as an authenticating proxy would."""
-    async with _serving(directory, "", _HTTP_LOCATION.format(upstream=upstream, prefix=prefix, token=token)) as address:
+    """Serve `upstream` under a prefix, which is stripped, and add a token as an authenticating
+    proxy would.
+    """
+    async with _serving(
+        directory, "", _HTTP_LOCATION.format(upstream=upstream, prefix=prefix, token=token)
+    ) as address:
         yield f"http://{address}{prefix}/"
 
 
@@ -50,7 +54,9 @@ def grpc_location(upstream, directives=""):
 def configure(directory, port, protocol, location):
     """Write a configuration file, and return the command that serves it."""
     assert find_binary(), "install nginx"
-    (directory / "nginx.conf").write_text(_CONFIG.format(port=port, protocol=protocol, location=location))
+    (directory / "nginx.conf").write_text(
+        _CONFIG.format(port=port, protocol=protocol, location=location)
+    )
     return [find_binary(), "-e", "stderr", "-p", directory, "-c", "nginx.conf"]
 
 

@@ -24,7 +24,11 @@ def _command():
         dependencies = subprocess.check_output(["apt-cache", "depends", "pgbouncer"], text=True)
         for library in re.findall(r"\blib(?:event|c-?ares)\S*", dependencies):
             debian.unpack(library, _PREFIX)
-    return ["env", f"LD_LIBRARY_PATH={':'.join(map(str, _PREFIX.glob('usr/lib/*-linux-*')))}", binary]
+    return [
+        "env",
+        f"LD_LIBRARY_PATH={':'.join(map(str, _PREFIX.glob('usr/lib/*-linux-*')))}",
+        binary,
+    ]
 
 
 @contextmanager
@@ -43,7 +47,9 @@ auth_type = any
 pool_mode = {pool_mode}
 """)
     user = ["--user=nobody"] if os.getuid() == 0 else []
-    with subprocess.Popen([*_command(), *user, config], stderr=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(
+        [*_command(), *user, config], stderr=subprocess.PIPE, text=True
+    ) as process:
         try:
             assert any("process up" in line for line in process.stderr), "PgBouncer did not start"
             yield f"postgresql://broker:{postgres.PASSWORD}@127.0.0.1:{port}/postgres"

@@ -40,7 +40,9 @@ END $$
 
 
 def find_binaries() -> Path:
-    """Return the bin directory of the selected major version, installing it from conda-forge if necessary."""
+    """Return the bin directory of the selected major version, installing it from conda-forge if
+    necessary.
+    """
     candidates = [*Path("/usr/lib/postgresql").glob("*/bin"), *map(Path, os.get_exec_path())]
     for directory in candidates:
         if (directory / "postgres").exists() and (directory / "initdb").exists():
@@ -52,7 +54,8 @@ def find_binaries() -> Path:
 
 def install(version: int) -> Path:
     """Install a major version from conda-forge, and return its bin directory."""
-    # The temporary directory is used because the server cannot run as root, and so cannot read root's home.
+    # The temporary directory is used because the server cannot run as root, and so cannot read
+    # root's home.
     _INSTALL_DIR.mkdir(mode=0o755, exist_ok=True)
     assert _INSTALL_DIR.lstat().st_uid == os.getuid(), f"{_INSTALL_DIR} belongs to another user"
     prefix = _INSTALL_DIR / str(version)
@@ -95,7 +98,9 @@ class Server:
 
     def _replicate(self, primary: "Server") -> None:
         source = f"host={primary._directory} port={primary.port} user=admin"
-        self._run("pg_basebackup", "-d", source, "--write-recovery-conf", "--checkpoint=fast", "--no-sync")
+        self._run(
+            "pg_basebackup", "-d", source, "--write-recovery-conf", "--checkpoint=fast", "--no-sync"
+        )
         self.start()
         primary.execute("ALTER SYSTEM SET synchronous_standby_names = '*'")
         primary.execute("SELECT pg_reload_conf()")
@@ -109,10 +114,17 @@ class Server:
         self._run("pg_ctl", "stop", "-m", "immediate")
 
     def restart(self, **settings: object) -> None:
-        """Restart on the loopback address. Settings that are not given return to PostgreSQL's defaults."""
+        """Restart on the loopback address. Settings that are not given return to PostgreSQL's
+        defaults.
+        """
         flags = " ".join(f"-c {name}={value}" for name, value in settings.items())
         self._run(
-            "pg_ctl", "restart", "-l", "server.log", "-o", f"-h 127.0.0.1 -p {self.port} -k {self._directory} {flags}"
+            "pg_ctl",
+            "restart",
+            "-l",
+            "server.log",
+            "-o",
+            f"-h 127.0.0.1 -p {self.port} -k {self._directory} {flags}",
         )
 
     def write_file(self, name: str, content: bytes = b"") -> None:
@@ -129,7 +141,9 @@ class Server:
     def connect(self) -> psycopg.Connection:
         """Connect as the superuser."""
         host = str(self._directory)
-        return psycopg.connect(host=host, port=self.port, user="admin", dbname="postgres", autocommit=True)
+        return psycopg.connect(
+            host=host, port=self.port, user="admin", dbname="postgres", autocommit=True
+        )
 
     def execute(self, sql: str) -> None:
         """Run SQL as the superuser."""
@@ -138,7 +152,9 @@ class Server:
 
     def run_client(self, program: str, url: str, *args: object) -> subprocess.CompletedProcess[str]:
         """Run a client program, such as pg_dump, without checking its exit code."""
-        return subprocess.run([self._binaries / program, "-d", url, *map(str, args)], capture_output=True, text=True)
+        return subprocess.run(
+            [self._binaries / program, "-d", url, *map(str, args)], capture_output=True, text=True
+        )
 
     def create_database(self) -> str:
         """Create a database that the broker's role owns, and return its URL."""
@@ -155,7 +171,9 @@ class Server:
 
     @contextmanager
     def recycled_schema(self) -> Iterator[str]:
-        """Yield the URL of a schema that has no data. Emptying its tables is much faster than recreating them."""
+        """Yield the URL of a schema that has no data. Emptying its tables is much faster than
+        recreating them.
+        """
         name = self._recycled.pop() if self._recycled else self._create_schema()
         yield self._url(name)
         self.execute(f"SET search_path = {name}; {_DELETE_ALL_DATA}")

@@ -1,4 +1,6 @@
-"""Print those of the given make targets that this machine can run, and say on standard error what the others lack."""
+"""Print those of the given make targets that this machine can run, and say on standard error what
+the others lack.
+"""
 
 import os
 import shutil
@@ -23,7 +25,9 @@ def _engine():
 
 
 def requirements():
-    """Map each suite to its requirements, and to whether each is met or the suite can install it."""
+    """Map each suite to its requirements, and to whether each is met or the suite can install
+    it.
+    """
     is_root, has_apt, has_conda = os.geteuid() == 0, shutil.which("apt-get"), packages.conda()
 
     def from_conda(name):

@@ -19,7 +19,8 @@ _PREFIX = settings.CACHE / "prometheus"
 def find_binary(name: str) -> Path:
     """Return the path of `prometheus` or `promtool`, installing it from Debian if necessary.
 
-    The package is unpacked into the cache. Its maintainer scripts do not run, so no service is enabled or started.
+    The package is unpacked into the cache. Its maintainer scripts do not run, so no service is
+    enabled or started.
     """
     if path := shutil.which(name):
         return Path(path)
@@ -34,8 +35,16 @@ def find_binary(name: str) -> Path:
 
 
 @contextmanager
-def serve(directory: Path, target: str, labels: dict[str, str], rules: Path, other_targets: Sequence[str] = ()):
-    """Scrape a target and evaluate rules every second. Yield a function that runs an instant query."""
+def serve(
+    directory: Path,
+    target: str,
+    labels: dict[str, str],
+    rules: Path,
+    other_targets: Sequence[str] = (),
+):
+    """Scrape a target and evaluate rules every second. Yield a function that runs an instant
+    query.
+    """
     targets = [{"targets": [target], "labels": labels}, {"targets": list(other_targets)}]
     config = {
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
@@ -44,13 +53,19 @@ def serve(directory: Path, target: str, labels: dict[str, str], rules: Path, oth
     }
     (directory / "prometheus.yml").write_text(json.dumps(config))
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    flags = ["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={address}"]
+    flags = [
+        "--config.file=prometheus.yml",
+        "--storage.tsdb.path=tsdb",
+        f"--web.listen-address={address}",
+    ]
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
     def query(expression: str) -> list[dict]:
         assert server.poll() is None, "Prometheus exited"
         try:
-            with opener.open(f"http://{address}/api/v1/query?query={urllib.parse.quote(expression)}") as response:
+            with opener.open(
+                f"http://{address}/api/v1/query?query={urllib.parse.quote(expression)}"
+            ) as response:
                 return json.load(response)["data"]["result"]
         except OSError as error:
             # While the server is starting, it refuses connections or responds with 503.
@@ -58,7 +73,9 @@ def serve(directory: Path, target: str, labels: dict[str, str], rules: Path, oth
                 raise
             return []
 
-    with subprocess.Popen([find_binary("prometheus"), "--log.level=warn", *flags], cwd=directory) as server:
+    with subprocess.Popen(
+        [find_binary("prometheus"), "--log.level=warn", *flags], cwd=directory
+    ) as server:
         try:
             yield query
         finally:

@@ -1,4 +1,6 @@
-"""Random nested and looping templates with random stubs. Each request names the job that sent it."""
+"""Random nested and looping templates with random stubs. Each request names the job that sent
+it.
+"""
 
 import random
 import re
@@ -14,7 +16,8 @@ class Pipeline:
 
     Attributes:
         name: The outermost template.
-        jobs: The path of each job in a run of it, and the paths within each nested template around that job.
+        jobs: The path of each job in a run of it, and the paths within each nested template around
+            that job.
     """
 
     def __init__(self, seed, recorder):
@@ -28,7 +31,9 @@ class Pipeline:
             nested = [inner, *(self._random.choice([inner, None, None]) for _ in names[1:])]
             self._steps[self.name] = [self._step(*pair) for pair in zip(names, nested, strict=True)]
             inner = self.name
-        self.manifests = [template(*steps, name=name, params=_PARAMETERS) for name, steps in self._steps.items()]
+        self.manifests = [
+            template(*steps, name=name, params=_PARAMETERS) for name, steps in self._steps.items()
+        ]
         self.jobs = dict(self._jobs(self.name))
 
     def pattern(self):
@@ -56,7 +61,9 @@ class Pipeline:
 
     def _jobs(self, name):
         for step in self._steps[name]:
-            for key in [f"{step['name']}.{item}" for item in step.get("forEach", ())] or [step["name"]]:
+            for key in [f"{step['name']}.{item}" for item in step.get("forEach", ())] or [
+                step["name"]
+            ]:
                 if "job" in step:
                     yield key, []
                     continue
@@ -75,8 +82,12 @@ def listed(err, title):
 
 
 def check_report(pipeline, err, place, sent):
-    """Check the steps that a command has listed as stubbed and as real against the jobs that `sent` a request."""
-    stubbed, partly, real = (listed(err, title + place) for title in ("stubbed", "stubbed for some items", "real"))
+    """Check the steps that a command has listed as stubbed and as real against the jobs that `sent`
+    a request.
+    """
+    stubbed, partly, real = (
+        listed(err, title + place) for title in ("stubbed", "stubbed for some items", "real")
+    )
     assert stubbed | partly | real == set(map(without_indexes, pipeline.jobs))
     assert {path for path in sent if without_indexes(path) in stubbed} == set()
     assert {path for path in pipeline.jobs if without_indexes(path) in real} <= sent

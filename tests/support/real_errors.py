@@ -1,4 +1,6 @@
-"""Makes real libraries raise their errors without a network, and reads what handlers usually branch on."""
+"""Makes real libraries raise their errors without a network, and reads what handlers usually branch
+on.
+"""
 
 import enum
 import functools
@@ -33,26 +35,38 @@ class Card(pydantic.BaseModel):
 
 def _httpx():
     response = httpx.Response(402, json={"detail": SECRET}, headers={"set-cookie": SECRET})
-    with httpx.Client(transport=httpx.MockTransport(lambda _: response), headers={"authorization": SECRET}) as client:
+    with httpx.Client(
+        transport=httpx.MockTransport(lambda _: response), headers={"authorization": SECRET}
+    ) as client:
         client.post("http://payments.invalid/").raise_for_status()
 
 
 def _requests():
     response = requests.Response()
-    response.status_code, response._content, response.headers["set-cookie"] = 429, SECRET.encode(), SECRET
-    response.request = requests.Request("GET", "http://payments.invalid/", headers={"authorization": SECRET}).prepare()
+    response.status_code, response._content, response.headers["set-cookie"] = (
+        429,
+        SECRET.encode(),
+        SECRET,
+    )
+    response.request = requests.Request(
+        "GET", "http://payments.invalid/", headers={"authorization": SECRET}
+    ).prepare()
     response.raise_for_status()
 
 
 @functools.cache
 def _sts():
     keys = {"aws_access_key_id": "test", "aws_secret_access_key": SECRET}
-    return botocore.session.Session().create_client("sts", "us-east-1", endpoint_url="http://sts.invalid", **keys)
+    return botocore.session.Session().create_client(
+        "sts", "us-east-1", endpoint_url="http://sts.invalid", **keys
+    )
 
 
 def _botocore():
     with botocore.stub.Stubber(_sts()) as stubber:
-        stubber.add_client_error("get_caller_identity", "ExpiredTokenException", http_status_code=403)
+        stubber.add_client_error(
+            "get_caller_identity", "ExpiredTokenException", http_status_code=403
+        )
         _sts().get_caller_identity()
 
 
@@ -66,7 +80,11 @@ LIBRARIES = {
         httpx.HTTPStatusError,
         lambda error: (error.response.status_code, error.response.is_client_error),
     ),
-    "requests": (_requests, requests.HTTPError, lambda error: (error.response.status_code, bool(error.response))),
+    "requests": (
+        _requests,
+        requests.HTTPError,
+        lambda error: (error.response.status_code, bool(error.response)),
+    ),
     "botocore": (
         _botocore,
         botocore.exceptions.ClientError,
@@ -75,8 +93,16 @@ LIBRARIES = {
     "pydantic": (
         lambda: Card(number="x"),
         pydantic.ValidationError,
-        lambda error: [(error.title, item["type"], item["loc"], item["msg"]) for item in error.errors()],
+        lambda error: [
+            (error.title, item["type"], item["loc"], item["msg"]) for item in error.errors()
+        ],
     ),
-    "enum": (_enum, RejectedError, lambda error: (error.reason is error.args[0] is Reason.FRAUD, error.severity)),
+    "enum": (
+        _enum,
+        RejectedError,
+        lambda error: (error.reason is error.args[0] is Reason.FRAUD, error.severity),
+    ),
 }
-"""For each library, a function that raises, the class to catch, and a function that reads the error."""
+"""For each library, a function that raises, the class to catch, and a function that reads the
+error.
+"""

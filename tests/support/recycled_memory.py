@@ -1,4 +1,6 @@
-"""Lends out in-memory databases, because compiling the statements again is a large part of a short test's cost."""
+"""Lends out in-memory databases, because compiling the statements again is a large part of a short
+test's cost.
+"""
 
 import copy
 from collections.abc import Iterator
@@ -14,8 +16,12 @@ class _Reusable:
         self.database = MemoryDatabase()
         self.database.open()
         # The queues come last, because other rows refer to them.
-        tables = self.database.execute("SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name = 'queues'")
-        self._initial_rows = {table: self.database.execute(f"SELECT * FROM {table}") for (table,) in tables}
+        tables = self.database.execute(
+            "SELECT name FROM sqlite_schema WHERE type = 'table' ORDER BY name = 'queues'"
+        )
+        self._initial_rows = {
+            table: self.database.execute(f"SELECT * FROM {table}") for (table,) in tables
+        }
         self._initial_configuration = self._configuration()
 
     def is_reconfigured(self) -> bool:
@@ -27,7 +33,9 @@ class _Reusable:
             self.database.execute(f"DELETE FROM {table}")
             for row in rows:
                 placeholders = ", ".join("?" * len(row))
-                self.database.connection.execute(f"INSERT INTO {table} VALUES ({placeholders})", row)
+                self.database.connection.execute(
+                    f"INSERT INTO {table} VALUES ({placeholders})", row
+                )
         self.database.commit()
 
     def _configuration(self) -> list[object]:
@@ -40,7 +48,9 @@ _unused: list[_Reusable] = []
 
 @contextmanager
 def database() -> Iterator[MemoryDatabase]:
-    """Yield an empty database with the current schema. Stop everything that uses it before the block ends."""
+    """Yield an empty database with the current schema. Stop everything that uses it before the
+    block ends.
+    """
     reusable = _unused.pop() if _unused else _Reusable()
     # The borrower gets copies of the Python objects, so that it can replace their methods.
     borrowed = copy.copy(reusable.database)

@@ -1,4 +1,5 @@
-"""Cancels a durable job with branches in a Python whose asyncio has one name changed, and prints what happened.
+"""Cancels a durable job with branches in a Python whose asyncio has one name changed, and prints
+what happened.
 
 Its argument is the name to change.
 """
@@ -19,7 +20,9 @@ def rename(name):
     def get_code(self, module):
         if module.partition(".")[0] != "asyncio":
             return original(self, module)
-        return compile(re.sub(rf"\b{name}\b", f"{name}_renamed", self.get_source(module)), self.path, "exec")
+        return compile(
+            re.sub(rf"\b{name}\b", f"{name}_renamed", self.get_source(module)), self.path, "exec"
+        )
 
     loader.get_code = get_code
 
@@ -31,7 +34,9 @@ async def cancel_job():
     async def book(job: Job, is_concurrent: bool) -> None:
         await job.compensate_on_cancel()
         if is_concurrent:
-            await asyncio.gather(job.wait_for_signal("room"), job.wait_for_signal("flight"), return_exceptions=True)
+            await asyncio.gather(
+                job.wait_for_signal("room"), job.wait_for_signal("flight"), return_exceptions=True
+            )
         else:
             await job.wait_for_signal("room")
         await job.step("publish", effects.append, "publish")
@@ -43,7 +48,11 @@ async def cancel_job():
             await handle.cancel()
         await env.advance("10s")
         states = [await handle.state() for handle in handles]
-        return {"states": states, "effects": effects, "held": "".join(job.blocked.message for job in await env.jobs())}
+        return {
+            "states": states,
+            "effects": effects,
+            "held": "".join(job.blocked.message for job in await env.jobs()),
+        }
 
 
 if __name__ == "__main__":

@@ -44,12 +44,18 @@ class Replica(BrokerProcess):
 
 
 @contextmanager
-def replica_set(directory: Path, url: str, hosts: Sequence[str], **settings: str) -> Iterator[list[Replica]]:
+def replica_set(
+    directory: Path, url: str, hosts: Sequence[str], **settings: str
+) -> Iterator[list[Replica]]:
     """Configure one replica per host without starting it, and stop them all on exit."""
     pem = directory / "link.pem"
     pem.write_bytes(b"".join(self_signed("link", REPLICA_DNS_NAME)))
     settings |= {f"ANVILMQ_LINK_{part}_FILE": str(pem) for part in ("CERT", "KEY", "CA")}
-    settings |= {"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": url, "ANVILMQ_ALLOW_OPEN": "1"}
+    settings |= {
+        "ANVILMQ_STORE": "postgres",
+        "ANVILMQ_POSTGRES_URL": url,
+        "ANVILMQ_ALLOW_OPEN": "1",
+    }
     replicas = []
     for index, host in enumerate(hosts):
         (home := directory / f"replica-{index}").mkdir()
@@ -62,7 +68,9 @@ def replica_set(directory: Path, url: str, hosts: Sequence[str], **settings: str
     for replica, code in zip(replicas, codes, strict=True):
         log = replica.log.read_text()
         assert code in (0, None), replica.tail()
-        assert not [line for line in log.splitlines() if "Traceback" in line or "child_died" in line], log
+        assert not [
+            line for line in log.splitlines() if "Traceback" in line or "child_died" in line
+        ], log
 
 
 async def start_all(replicas: Sequence[Replica]) -> Replica:
@@ -73,10 +81,14 @@ async def start_all(replicas: Sequence[Replica]) -> Replica:
 
 
 async def wait_for_leader(replicas: Sequence[Replica]) -> Replica:
-    """Wait until all the replicas are ready and agree that one of them leads, and return that one."""
+    """Wait until all the replicas are ready and agree that one of them leads, and return that
+    one.
+    """
 
     def agreed_leader() -> Replica | None:
-        views = {(status.get("ready"), status.get("leader")) for status in map(Replica.status, replicas)}
+        views = {
+            (status.get("ready"), status.get("leader")) for status in map(Replica.status, replicas)
+        }
         return next((replica for replica in replicas if views == {(True, replica.name)}), None)
 
     leader: Replica = await until(agreed_leader, in_thread=True)

@@ -25,7 +25,9 @@ class Recorder(contextlib.AbstractContextManager):
 
         class Handler(http.server.BaseHTTPRequestHandler):
             def do_POST(self):
-                recorder.bodies.append(json.loads(self.rfile.read(int(self.headers["content-length"])) or "null"))
+                recorder.bodies.append(
+                    json.loads(self.rfile.read(int(self.headers["content-length"])) or "null")
+                )
                 recorder.paths.append(self.path[1:])
                 recorder.headers.append(self.headers)
                 recorder.on_request()
@@ -47,6 +49,12 @@ class Recorder(contextlib.AbstractContextManager):
         self._server.server_close()
 
     def step(self, name, path=None, *, job=(), **fields):
-        """Build a step with one attempt, which sends a request to `path`, or else to its own name."""
+        """Build a step with one attempt, which sends a request to `path`, or else to its own
+        name.
+        """
         url = f"http://127.0.0.1:{self._server.server_port}/{path or name}"
-        return {"name": name, "job": {"maxAttempts": 1, "http": {"url": url}, **dict(job)}, **fields}
+        return {
+            "name": name,
+            "job": {"maxAttempts": 1, "http": {"url": url}, **dict(job)},
+            **fields,
+        }

@@ -15,4 +15,6 @@ def restore_in_place(store, now_ms):
 def start_on_hold(monkeypatch):
     """Make every store start as though it had just been restored with a hold."""
     start = SqlStore.start
-    monkeypatch.setattr(SqlStore, "start", lambda store: start(store) and restore_in_place(store, 1_000))
+    monkeypatch.setattr(
+        SqlStore, "start", lambda store: start(store) and restore_in_place(store, 1_000)
+    )

@@ -7,7 +7,11 @@ import pytest
 _RULES_IN_SECTION: Final = {1: 24, 2: 3, 3: 8, 4: 3, 5: 9, 6: 17, 8: 7, 9: 15, 10: 14}
 
 RULES: Final[tuple[str, ...]] = (
-    *(f"{section}.{number}" for section, count in _RULES_IN_SECTION.items() for number in range(1, count + 1)),
+    *(
+        f"{section}.{number}"
+        for section, count in _RULES_IN_SECTION.items()
+        for number in range(1, count + 1)
+    ),
     "7",  # errors
     "8",  # durability
 )

@@ -1,4 +1,6 @@
-"""Fills a broker with the jobs of an imaginary shop, for the dashboard's tests, screenshots and benchmark."""
+"""Fills a broker with the jobs of an imaginary shop, for the dashboard's tests, screenshots and
+benchmark.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +26,13 @@ _STACK = """Traceback (most recent call last):
 
 
 def spec(queue: str, name: str = "task", **fields: Any) -> types.JobSpec:
-    payload = json.dumps({"order": 48213, "total": "129.90", "currency": "EUR", "items": ["anvil", "tongs"]})
-    defaults: dict[str, Any] = {"data": payload.encode(), "policy": types.JobPolicy(lease_ms=3_600_000)}
+    payload = json.dumps(
+        {"order": 48213, "total": "129.90", "currency": "EUR", "items": ["anvil", "tongs"]}
+    )
+    defaults: dict[str, Any] = {
+        "data": payload.encode(),
+        "policy": types.JobPolicy(lease_ms=3_600_000),
+    }
     return types.JobSpec(queue=queue, name=name, **(defaults | fields))
 
 
@@ -39,11 +46,18 @@ class Shop:
         """Add identical jobs, and return the ID of the last one."""
         job = spec(queue, name, **fields)
         for first in range(0, count, 1_000):
-            response = await self.admin.add_job_bulk(job_api.AddJobBulkRequest(jobs=[job] * min(1_000, count - first)))
+            response = await self.admin.add_job_bulk(
+                job_api.AddJobBulkRequest(jobs=[job] * min(1_000, count - first))
+            )
         return response.job_ids[-1]
 
     async def claim(self, queue: str, count: int = 1, **identity: Any) -> list[worker_api.Delivery]:
-        defaults = {"worker_id": f"{queue}-7d9c5-x2k4q", "node": "node-2", "sdk": "python", "sdk_version": "0.1.0"}
+        defaults = {
+            "worker_id": f"{queue}-7d9c5-x2k4q",
+            "node": "node-2",
+            "sdk": "python",
+            "sdk_version": "0.1.0",
+        }
         worker = worker_api.WorkerIdentity(**(defaults | identity))
         request = worker_api.ClaimJobsRequest(worker=worker, queues=[queue], max_jobs=count)
         return list((await self.admin.claim_jobs(request)).deliveries)
@@ -56,7 +70,9 @@ class Shop:
         result: bytes = b'{"ok":true}',
         retry_after_ms: int | None = None,
     ) -> None:
-        """Complete the next jobs, or fail them with an error such as "Timeout: no response", by default permanently."""
+        """Complete the next jobs, or fail them with an error such as "Timeout: no response", by
+        default permanently.
+        """
         for first in range(0, count, 100):
             settlements = []
             for job in await self.claim(queue, min(100, count - first)):
@@ -65,20 +81,34 @@ class Shop:
                     if error
                     else {"outcome": worker_api.SETTLE_OUTCOME_COMPLETE, "result": result}
                 )
-                settlements.append(worker_api.Settlement(job_id=job.job_id, lease_token=job.lease_token, **outcome))
-            assert not (await self.admin.settle_jobs(worker_api.SettleJobsRequest(settlements=settlements))).errors
+                settlements.append(
+                    worker_api.Settlement(job_id=job.job_id, lease_token=job.lease_token, **outcome)
+                )
+            assert not (
+                await self.admin.settle_jobs(worker_api.SettleJobsRequest(settlements=settlements))
+            ).errors
 
-    async def _fail(self, job: worker_api.Delivery, error: str, retry_after_ms: int | None) -> dict[str, Any]:
+    async def _fail(
+        self, job: worker_api.Delivery, error: str, retry_after_ms: int | None
+    ) -> dict[str, Any]:
         lease: dict[str, Any] = {"job_id": job.job_id, "lease_token": job.lease_token}
         lines = [
             types.JobLogLine(at_ms=job.created_at_ms, level="info", line="Loaded order 48213"),
             types.JobLogLine(at_ms=job.created_at_ms, level="error", line=error),
         ]
         await self.admin.append_job_logs(worker_api.AppendJobLogsRequest(lines=lines, **lease))
-        await self.admin.report_progress(worker_api.ReportProgressRequest(progress_json="60", **lease))
+        await self.admin.report_progress(
+            worker_api.ReportProgressRequest(progress_json="60", **lease)
+        )
         kind, _, message = error.partition(": ")
-        failure = types.JobError(type=kind, message=message, stack=_STACK.format(name=job.name, error=error))
-        retry = {"non_retryable": True} if retry_after_ms is None else {"retry_after_ms": retry_after_ms}
+        failure = types.JobError(
+            type=kind, message=message, stack=_STACK.format(name=job.name, error=error)
+        )
+        retry = (
+            {"non_retryable": True}
+            if retry_after_ms is None
+            else {"retry_after_ms": retry_after_ms}
+        )
         return {"outcome": worker_api.SETTLE_OUTCOME_FAIL, "error": failure, **retry}
 
     async def add_failed(
@@ -88,11 +118,17 @@ class Shop:
         await self.work(queue, error=error)
         return job_id
 
-    async def halt_group(self, queue: str, group: str, error: str = "CardDeclined: insufficient funds") -> str:
-        """Create a group in which a failed job blocks two others, and return the ID of the failed job."""
+    async def halt_group(
+        self, queue: str, group: str, error: str = "CardDeclined: insufficient funds"
+    ) -> str:
+        """Create a group in which a failed job blocks two others, and return the ID of the failed
+        job.
+        """
         config = queue_api.QueueConfig(on_group_failure=queue_api.GROUP_FAILURE_POLICY_HALT)
         await self.admin.update_queue(queue_api.UpdateQueueRequest(queue=queue, config=config))
-        job_id = await self.add_failed(queue, "charge", error, group_id=group, labels={"region": "eu"})
+        job_id = await self.add_failed(
+            queue, "charge", error, group_id=group, labels={"region": "eu"}
+        )
         await self.add(queue, "invoice", 2, group_id=group)
         return job_id
 
@@ -100,13 +136,19 @@ class Shop:
         self, name: str, queue: str, cron: str = "0 2 1 1 *", *, owned: bool = False, **fields: Any
     ) -> None:
         schedule = scheduler_api.Schedule(cron=cron, time_zone="Europe/Berlin")
-        owner = types.Owner(kind="JobScheduler", namespace="shop", name=name, uid=name, generation=1) if owned else None
+        owner = (
+            types.Owner(kind="JobScheduler", namespace="shop", name=name, uid=name, generation=1)
+            if owned
+            else None
+        )
         definition = scheduler_api.SchedulerSpec(schedule=schedule, job=spec(queue, name), **fields)
         scheduler = scheduler_api.Scheduler(name=name, spec=definition, owner=owner)
         await self.admin.upsert_scheduler(scheduler_api.UpsertSchedulerRequest(scheduler=scheduler))
 
     async def add_failed_flow(self, branches: int, leaves: int, queue: str = "imports") -> str:
-        """Add a flow with three levels, complete about half of it, and fail one leaf along with its ancestors."""
+        """Add a flow with three levels, complete about half of it, and fail one leaf along with its
+        ancestors.
+        """
         root = types.FlowNode(job=spec(queue, "publish_catalog"))
         policy = types.CHILD_FAILURE_POLICY_FAIL_PARENT
         for branch in range(branches):
@@ -121,7 +163,9 @@ class Shop:
         return flow_id
 
     async def add_graph(self, queue: str = "sales") -> str:
-        """Add a graph in which one step is skipped, an optional one fails, and another waits for its approval."""
+        """Add a graph in which one step is skipped, an optional one fails, and another waits for
+        its approval.
+        """
         job = {"queue": queue}
         root = graphs.root(
             graphs.step("list", job=job),
@@ -139,15 +183,23 @@ class Shop:
         return flow_id
 
     async def add_rollout(self) -> str:
-        """Add a graph with a deadline and clean-up, whose loop over a template has one item that awaits approval."""
+        """Add a graph with a deadline and clean-up, whose loop over a template has one item that
+        awaits approval.
+        """
         job = {"queue": "deploys"}
         region = graphs.root(
             graphs.step("plan", job=job),
             graphs.step("approve", "plan", signal=3_600_000),
-            graphs.step("apply", "approve", data={"region": "$(params.region)", "version": "1.4.2"}, job=job),
+            graphs.step(
+                "apply", "approve", data={"region": "$(params.region)", "version": "1.4.2"}, job=job
+            ),
         )
-        template = template_api.FlowTemplate(name="region", root=region, parameters=[{"name": "region"}])
-        await self.admin.upsert_flow_template(template_api.UpsertFlowTemplateRequest(template=template))
+        template = template_api.FlowTemplate(
+            name="region", root=region, parameters=[{"name": "region"}]
+        )
+        await self.admin.upsert_flow_template(
+            template_api.UpsertFlowTemplateRequest(template=template)
+        )
         root = graphs.root(
             graphs.step("staging", template="region", data={"region": "staging"}),
             graphs.step(
@@ -177,7 +229,9 @@ class Shop:
         """Add a graph whose loop has four failed items."""
         job, paths = {"queue": "photos"}, [f"albums/2030/{index:04}.jpg" for index in range(items)]
         root = graphs.root(
-            graphs.step("resize", for_each=paths, job=job), graphs.step("publish", "resize", job=job), name="album"
+            graphs.step("resize", for_each=paths, job=job),
+            graphs.step("publish", "resize", job=job),
+            name="album",
         )
         flow_id = (await self.admin.add_flow(flow_api.AddFlowRequest(root=root))).flow_id
         await self.work("photos", 2)
@@ -185,12 +239,18 @@ class Shop:
         await self.work("photos", items - 6)
         return flow_id
 
-    async def store_template(self, name: str, root: Any, **fields: Any) -> template_api.FlowTemplate:
-        request = template_api.UpsertFlowTemplateRequest(template={"name": name, "root": root, **fields})
+    async def store_template(
+        self, name: str, root: Any, **fields: Any
+    ) -> template_api.FlowTemplate:
+        request = template_api.UpsertFlowTemplateRequest(
+            template={"name": name, "root": root, **fields}
+        )
         return (await self.admin.upsert_flow_template(request)).template
 
     async def run_template(self, name: str, **parameters: Any) -> str:
-        request = template_api.RunFlowTemplateRequest(template=name, parameters_json=json.dumps(parameters))
+        request = template_api.RunFlowTemplateRequest(
+            template=name, parameters_json=json.dumps(parameters)
+        )
         return (await self.admin.run_flow_template(request)).flow_id
 
     async def add_report_template(self) -> None:
@@ -206,12 +266,18 @@ class Shop:
         ]
         job = {"queue": "reports"}
         root = graphs.root(
-            graphs.step("extract", data=[f"$(params.{parameter['name']})" for parameter in parameters], job=job),
+            graphs.step(
+                "extract",
+                data=[f"$(params.{parameter['name']})" for parameter in parameters],
+                job=job,
+            ),
             graphs.step("validate", data="$(steps.extract.result)", job=job),
             graphs.step("publish", "validate", job=job),
             graphs.step("archive", "validate", job=job),
         )
-        await self.store_template("sales-report", root, parameters=parameters, description="Publishes a day's sales.")
+        await self.store_template(
+            "sales-report", root, parameters=parameters, description="Publishes a day's sales."
+        )
 
     async def populate(self) -> dict[str, str]:
         """Create one problem of each kind. Return the paths of the dashboard's pages by name."""
@@ -225,7 +291,12 @@ class Shop:
         waiting = await self.add("thumbnails", "resize", 60)
         await self.add("mail", "send_reminder", 37, delay_ms=7_200_000)
         await self.add("webhooks", "deliver", 24)
-        await self.work("webhooks", 24, "ConnectionError: 10.2.0.7 refused the connection", retry_after_ms=3_600_000)
+        await self.work(
+            "webhooks",
+            24,
+            "ConnectionError: 10.2.0.7 refused the connection",
+            retry_after_ms=3_600_000,
+        )
         await self.schedule("nightly-report", "mail", "30 2 * * 1-5", owned=True)
         await self.add_report_template()
         await self.run_template("sales-report", day="2030-01-31")

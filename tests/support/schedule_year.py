@@ -1,7 +1,8 @@
 """Gives schedulers a past, by driving a real store with a manual clock and no engine.
 
-The past ends on the morning of 24 December 2030, after a bad weekend. The nightly `billing` failed on the 20th, 21st and 23rd,
-and missed the 22nd because the broker was down. The monthly `close-books` failed on 1 December. `sync-stock` runs every five minutes.
+The past ends on the morning of 24 December 2030, after a bad weekend. The nightly `billing` failed
+on the 20th, 21st and 23rd, and missed the 22nd because the broker was down. The monthly
+`close-books` failed on 1 December. `sync-stock` runs every five minutes.
 """
 
 import random
@@ -25,14 +26,20 @@ END_MS = round(datetime(2030, 12, 24, 9, 42, tzinfo=ZONE).timestamp()) * SECOND
 
 _REFUSED = ErrorInfo("ConnectionError", "warehouse.shop.svc:5432 refused the connection")
 _FAILURES = {
-    ("billing", date(2030, 3, 12)): ("extract", ErrorInfo("TimeoutError", "the export did not finish")),
+    ("billing", date(2030, 3, 12)): (
+        "extract",
+        ErrorInfo("TimeoutError", "the export did not finish"),
+    ),
     ("billing", date(2030, 9, 17)): ("load", _REFUSED),
     ("billing", date(2030, 12, 5)): ("load", _REFUSED),
     ("billing", date(2030, 12, 20)): ("load", _REFUSED),
     ("billing", date(2030, 12, 21)): ("load", _REFUSED),
     ("billing", date(2030, 12, 23)): ("publish", ErrorInfo("HTTPError", "503 from <ledger>")),
     ("close-books", date(2030, 4, 1)): ("load", _REFUSED),
-    ("close-books", date(2030, 12, 1)): ("publish", ErrorInfo("ValueError", "the totals differ by 0.02")),
+    ("close-books", date(2030, 12, 1)): (
+        "publish",
+        ErrorInfo("ValueError", "the totals differ by 0.02"),
+    ),
 }
 _BACKFILLED = date(2030, 12, 5)
 _SUSPENDED = date(2030, 8, 4)
@@ -40,7 +47,9 @@ _OUTAGE_HOURS = {date(2030, 5, 18): 50, date(2030, 12, 21): 26}
 
 
 def engine_after(days, *, frequent=False):
-    """Return an engine that has not been started, and its clock. With `frequent`, the past includes `sync-stock`."""
+    """Return an engine that has not been started, and its clock. With `frequent`, the past includes
+    `sync-stock`.
+    """
     clock = FakeClock(END_MS - days * DAY)
     store = MemoryStore(rng=SeededRandom())
     _Past(StoreDriver(lambda: store, clock), frequent).simulate()
@@ -58,16 +67,24 @@ class _Past:
             job = {"queue": name}
             steps = [graphs.step("extract", job=job), graphs.step("load", "extract", job=job)]
             graphs.store_template(store, name, *steps, graphs.step("publish", "load", job=job))
-            options = {"concurrency_policy": Concurrency.FORBID, "catch_up": CatchUp.NONE, "time_zone": ZONE.key}
-            self.pipelines[self.schedules.define(name, cron=cron, job=None, flow=FlowTarget(name), **options).uid] = (
-                name
-            )
+            options = {
+                "concurrency_policy": Concurrency.FORBID,
+                "catch_up": CatchUp.NONE,
+                "time_zone": ZONE.key,
+            }
+            self.pipelines[
+                self.schedules.define(
+                    name, cron=cron, job=None, flow=FlowTarget(name), **options
+                ).uid
+            ] = name
         self.stock = None
         if frequent:
             job = new_job("stock", "sync-stock", policy=policy(max_attempts=1))
             # Catching up once a day is much cheaper than firing each tick on time.
             options = {"catch_up": CatchUp.ALL, "max_catch_up_runs": 300, "time_zone": ZONE.key}
-            self.stock = self.schedules.define("sync-stock", cron="*/5 * * * *", job=job, **options).uid
+            self.stock = self.schedules.define(
+                "sync-stock", cron="*/5 * * * *", job=job, **options
+            ).uid
 
     def simulate(self):
         while True:
@@ -110,7 +127,9 @@ class _Past:
         while jobs := self.store.claim(300, "stock"):
             self.store.clock.advance(self.rng.randrange(4_000, 9_000))
             failures = self.rng.randrange(1, 6) if is_bad_day else 0
-            self.store.settle(*(fail(job, error) for job in jobs[:failures]), *map(complete, jobs[failures:]))
+            self.store.settle(
+                *(fail(job, error) for job in jobs[:failures]), *map(complete, jobs[failures:])
+            )
 
     def apply_incidents(self, tick_ms):
         today = self.today()

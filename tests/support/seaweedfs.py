@@ -31,7 +31,9 @@ def find_binary() -> Path:
 
 
 def environment(port: int) -> dict[str, str]:
-    """Return AWS settings that select the test server and disable every other source of credentials."""
+    """Return AWS settings that select the test server and disable every other source of
+    credentials.
+    """
     return {
         "AWS_ENDPOINT_URL": f"http://127.0.0.1:{port}",
         "AWS_ACCESS_KEY_ID": ACCESS_KEY,
@@ -48,7 +50,9 @@ def environment(port: int) -> dict[str, str]:
 
 @contextmanager
 def serve(directory: Path, port: int, tls_port: int, host: str = "127.0.0.1"):
-    """Run a server with one empty bucket, and yield a boto3 client for it. Its TLS certificate is directory/ca.pem."""
+    """Run a server with one empty bucket, and yield a boto3 client for it. Its TLS certificate is
+    directory/ca.pem.
+    """
     pair = self_signed("s3", "localhost")
     (directory / "ca.pem").write_bytes(pair.certificate)
     (directory / "key.pem").write_bytes(pair.key)
@@ -58,9 +62,7 @@ def serve(directory: Path, port: int, tls_port: int, host: str = "127.0.0.1"):
         "actions": ["Admin"],
     }
     (directory / "s3.json").write_text(json.dumps({"identities": [identity]}))
-    other_ports = (
-        "master.port master.port.grpc volume.port volume.port.grpc filer.port filer.port.grpc s3.port.grpc".split()
-    )
+    other_ports = "master.port master.port.grpc volume.port volume.port.grpc filer.port filer.port.grpc s3.port.grpc".split()
     command = [
         find_binary(),
         *"-logtostderr server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none".split(),
@@ -69,7 +71,10 @@ def serve(directory: Path, port: int, tls_port: int, host: str = "127.0.0.1"):
         f"-s3.port={port}",
         f"-s3.ip.bind={host}",
         *f"-s3.port.https={tls_port} -s3.cert.file=ca.pem -s3.key.file=key.pem".split(),
-        *(f"-{flag}={number}" for flag, number in zip(other_ports, free_ports(len(other_ports)), strict=True)),
+        *(
+            f"-{flag}={number}"
+            for flag, number in zip(other_ports, free_ports(len(other_ports)), strict=True)
+        ),
     ]
     log = directory / "server.log"
     with log.open("wb") as output:
@@ -82,7 +87,9 @@ def serve(directory: Path, port: int, tls_port: int, host: str = "127.0.0.1"):
         )
     try:
         client = boto3.Session(ACCESS_KEY, SECRET_KEY, region_name="us-east-1").client(
-            "s3", endpoint_url=f"http://{host}:{port}", config=Config(proxies={}, retries={"max_attempts": 0})
+            "s3",
+            endpoint_url=f"http://{host}:{port}",
+            config=Config(proxies={}, retries={"max_attempts": 0}),
         )
         deadline = time.monotonic() + _START_TIMEOUT_S
         while not _is_writable(client):

@@ -1,7 +1,7 @@
 """Unhealthy situations, and what every tool must report for each.
 
-Each situation has a queue and a scheduler with its name. The tests of the CLI, the dashboard, resource status and the
-alerts all read this table.
+Each situation has a queue and a scheduler with its name. The tests of the CLI, the dashboard,
+resource status and the alerts all read this table.
 """
 
 import asyncio
@@ -18,7 +18,9 @@ ERROR = "ValueError: no such account"
 
 
 class Situation(NamedTuple):
-    """`doctor` lists the checks that name it, and `run_reason` is the reason of the RunsHealthy condition."""
+    """`doctor` lists the checks that name it, and `run_reason` is the reason of the RunsHealthy
+    condition.
+    """
 
     name: str
     arrange: Callable
@@ -39,7 +41,9 @@ class Situation(NamedTuple):
 
 
 async def run(shop, name):
-    return (await shop.admin.trigger_scheduler(scheduler_api.TriggerSchedulerRequest(name=name))).job_id
+    return (
+        await shop.admin.trigger_scheduler(scheduler_api.TriggerSchedulerRequest(name=name))
+    ).job_id
 
 
 async def _succeed(shop, name):
@@ -65,12 +69,16 @@ async def _pause(shop, name):
 
 
 async def _hold(shop, name):
-    await shop.admin.rate_limit_for(queue_api.RateLimitForRequest(queue=name, duration_ms=3_600_000))
+    await shop.admin.rate_limit_for(
+        queue_api.RateLimitForRequest(queue=name, duration_ms=3_600_000)
+    )
     await run(shop, name)
 
 
 async def _fill(shop, name):
-    await shop.admin.update_queue(queue_api.UpdateQueueRequest(queue=name, config={"max_active": 1}))
+    await shop.admin.update_queue(
+        queue_api.UpdateQueueRequest(queue=name, config={"max_active": 1})
+    )
     await shop.add(name)
     await shop.claim(name)
     await run(shop, name)
@@ -80,14 +88,23 @@ async def _block(shop, name):
     job_id = await run(shop, name)
     (delivery,) = await shop.claim(name)
     blocked = {"reason": "JobRefused", "message": "exceeded quota"}
-    report = worker_api.ReportProgressRequest(job_id=job_id, lease_token=delivery.lease_token, blocked=blocked)
+    report = worker_api.ReportProgressRequest(
+        job_id=job_id, lease_token=delivery.lease_token, blocked=blocked
+    )
     await shop.admin.report_progress(report)
 
 
 async def _hang(shop, name):
     policy = "CONCURRENCY_POLICY_FORBID"
-    timed = {"schedule": {"every_ms": 1000}, "job": spec(name), "concurrency_policy": policy, "overdue_after_ms": 1}
-    await shop.admin.upsert_scheduler(scheduler_api.UpsertSchedulerRequest(scheduler={"name": name, "spec": timed}))
+    timed = {
+        "schedule": {"every_ms": 1000},
+        "job": spec(name),
+        "concurrency_policy": policy,
+        "overdue_after_ms": 1,
+    }
+    await shop.admin.upsert_scheduler(
+        scheduler_api.UpsertSchedulerRequest(scheduler={"name": name, "spec": timed})
+    )
     async with asyncio.timeout(30):
         while not await shop.claim(name):  # noqa: ASYNC110 - the broker does not announce a tick
             await asyncio.sleep(0.1)

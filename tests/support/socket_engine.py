@@ -18,7 +18,9 @@ from tests.support.clock import FakeClock
 
 
 class SocketEngine(InprocEngine):
-    """An InprocEngine whose frames pass through a Unix socket at `path`, as they do in production."""
+    """An InprocEngine whose frames pass through a Unix socket at `path`, as they do in
+    production.
+    """
 
     def __init__(self, store: protocol.Store, clock: FakeClock, path: Path) -> None:
         super().__init__(store, clock, held=True)
@@ -30,7 +32,12 @@ class SocketEngine(InprocEngine):
         self._loop = asyncio.get_running_loop()
         opening = self._store.start()
         hello = link.Hello(
-            link.schema_hash(), "test", self._clock.wall_ms(), self._store.schema_version, 1, os.urandom(32)
+            link.schema_hash(),
+            "test",
+            self._clock.wall_ms(),
+            self._store.schema_version,
+            1,
+            os.urandom(32),
         )
         hub = SocketHub(self._path, link.encode(0, hello))
         # Only `connect` depends on the hub's type, and this class overrides it.

@@ -26,7 +26,9 @@ Rows = dict[str, list[tuple[object, ...]]]
 
 
 class StoreDriver:
-    """Starts a store and sends it commands. `open_store` must return a store on the same data each time."""
+    """Starts a store and sends it commands. `open_store` must return a store on the same data each
+    time.
+    """
 
     def __init__(self, open_store: Callable[[], protocol.Store], clock: FakeClock) -> None:
         self._open_store = open_store
@@ -61,7 +63,9 @@ class StoreDriver:
         return self.batch(command, idle=idle)[0].outcome
 
     def add(self, *jobs: NewJob, idle: Sequence[Slot] = ()) -> list[JobRef]:
-        """Add jobs atomically and return their references. A duplicate refers to the existing job."""
+        """Add jobs atomically and return their references. A duplicate refers to the existing
+        job.
+        """
         added = self.send(AddJobs(list(jobs)), idle)
         assert isinstance(added, AddedJobs), added
         return refs(added, len(jobs))
@@ -70,7 +74,9 @@ class StoreDriver:
         """Add one job, passing `fields` to `bundles.new_job`."""
         return self.add(bundles.new_job(**fields), idle=idle)[0]
 
-    def claim(self, jobs: int = 1, queue: str = bundles.QUEUE, worker_id: str = bundles.WORKER) -> list[Delivery]:
+    def claim(
+        self, jobs: int = 1, queue: str = bundles.QUEUE, worker_id: str = bundles.WORKER
+    ) -> list[Delivery]:
         """Start up to `jobs` jobs, as the dispatcher would."""
         opened = self.store.begin(self.now_ms)
         started = opened.claim(queue, bundles.slots(jobs, worker_id))
@@ -151,9 +157,14 @@ def refs(added: AddedJobs, items: int) -> list[JobRef]:
     assert not added.rejected, added.rejected
     existing = {earlier.index: earlier.ref for earlier in added.earlier}
     numbers = iter(range(added.first_number, added.first_number + items))
-    return [existing[index] if index in existing else JobRef(next(numbers), added.created_ms) for index in range(items)]
+    return [
+        existing[index] if index in existing else JobRef(next(numbers), added.created_ms)
+        for index in range(items)
+    ]
 
 
-def file_store(data_dir: Path, *, rng: protocol.RandomSource, limits: Limits | None = None, **options: Any) -> SqlStore:
+def file_store(
+    data_dir: Path, *, rng: protocol.RandomSource, limits: Limits | None = None, **options: Any
+) -> SqlStore:
     """Create a store on a file without starting it. Extra options go to FileDatabase."""
     return SqlStore(FileDatabase(data_dir, **options), rng=rng, limits=limits)

@@ -24,8 +24,12 @@ class Tree(msgspec.Struct, frozen=True):
     on_failure: ChildFailure = ChildFailure.IGNORE
 
 
-def node(name: str, /, *children: Tree, on_failure: ChildFailure = ChildFailure.IGNORE, **fields: Any) -> Tree:
-    """Build a node. The first argument is its key and default job name, and `fields` are passed to `new_job`."""
+def node(
+    name: str, /, *children: Tree, on_failure: ChildFailure = ChildFailure.IGNORE, **fields: Any
+) -> Tree:
+    """Build a node. The first argument is its key and default job name, and `fields` are passed to
+    `new_job`.
+    """
     return Tree(bundles.new_job(**{"name": name, **fields}), name, children, on_failure)
 
 
@@ -61,7 +65,11 @@ class StoredFlow:
 
     def states(self) -> dict[str, str]:
         """Return the lowercase state of each node that still exists."""
-        return {key: self.store.state(ref).name.lower() for key, ref in self.by_key.items() if self.store.exists(ref)}
+        return {
+            key: self.store.state(ref).name.lower()
+            for key, ref in self.by_key.items()
+            if self.store.exists(ref)
+        }
 
 
 def add_flow(store: StoreDriver, tree: Tree) -> StoredFlow:
@@ -69,9 +77,13 @@ def add_flow(store: StoreDriver, tree: Tree) -> StoredFlow:
     added = store.send(AddFlows([nodes]))
     assert isinstance(added, AddedFlows), added
     (root,) = added.roots
-    return StoredFlow(store, nodes, [JobRef(root.number + n, root.created_ms) for n in range(len(nodes))])
+    return StoredFlow(
+        store, nodes, [JobRef(root.number + n, root.created_ms) for n in range(len(nodes))]
+    )
 
 
-def merge(store: StoreDriver, *roots: Tree, key: FlowKey | None = None, lease: LeaseRef | None = None) -> Any:
+def merge(
+    store: StoreDriver, *roots: Tree, key: FlowKey | None = None, lease: LeaseRef | None = None
+) -> Any:
     """Attach subtrees to an existing job and return the outcome."""
     return store.send(MergeFlow(flat(*roots), key, lease))

@@ -1,7 +1,7 @@
 """Polling for a state that no event announces.
 
-`expected` is a value or a predicate. By default, any true value ends the wait. Each function returns that value, and a
-timeout reports the last one:
+`expected` is a value or a predicate. By default, any true value ends the wait. Each function
+returns that value, and a timeout reports the last one:
 
     wait_until(lambda: result.state, "RETRY")
     info = await until(handle.info, lambda info: info.blocked)
@@ -49,7 +49,9 @@ async def until(
     description: str = "",
     in_thread: bool = False,
 ) -> Any:
-    """Like `wait_until`, on an event loop. `read` can be a coroutine function, or a blocking one with `in_thread`."""
+    """Like `wait_until`, on an event loop. `read` can be a coroutine function, or a blocking one
+    with `in_thread`.
+    """
     __tracebackhide__ = True
     deadline = time.monotonic() + timeout
     while True:
@@ -67,7 +69,9 @@ def _matches(value: object, expected: Any) -> object:
     return expected(value) if callable(expected) else value == expected
 
 
-def _timeout_message(read: Any, value: object, expected: Any, timeout: float, description: str) -> str:
+def _timeout_message(
+    read: Any, value: object, expected: Any, timeout: float, description: str
+) -> str:
     if not description:
         goal = _source(expected) if callable(expected) else _SHORT.repr(expected)
         description = _source(read) if expected is bool else f"{goal} from {_source(read)}"

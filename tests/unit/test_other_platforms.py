@@ -16,7 +16,9 @@ def test_example_starts_its_broker_without_prctl(monkeypatch):
     assert calls == []
 
 
-def test_one_gateway_is_the_default_where_the_kernel_does_not_balance_connections(monkeypatch, tmp_path):
+def test_one_gateway_is_the_default_where_the_kernel_does_not_balance_connections(
+    monkeypatch, tmp_path
+):
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: range(8), raising=False)
     monkeypatch.setattr(sys, "platform", "darwin")
     assert resources.default_gateways(tmp_path) == 1

@@ -38,7 +38,9 @@ def main() -> None:
             demo.main()
         case "run":
             with lifecycle.connected():
-                os.execvpe(options.program, [options.program, *options.args], settings.environment())  # noqa: S606
+                os.execvpe(  # noqa: S606
+                    options.program, [options.program, *options.args], settings.environment()
+                )
         case name if name in _ENGINES:
             laptop.install_busybox()
             with _ENGINES[name]() as environment:
@@ -63,10 +65,15 @@ def _parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(dest="command", required=True)
     commands.add_parser("up", help="create or update the cluster and leave it running")
     commands.add_parser("down", help="delete the cluster")
-    commands.add_parser("demo", help="take a guided tour of a schedule, a graph, a failure and the dashboard")
+    commands.add_parser(
+        "demo", help="take a guided tour of a schedule, a graph, a failure and the dashboard"
+    )
     for name, description in (
         ("run", "run a program, such as kubectl or helm, with access to the cluster"),
-        ("with-docker", "run a program with your Docker engine, or with a private one if you have none"),
+        (
+            "with-docker",
+            "run a program with your Docker engine, or with a private one if you have none",
+        ),
         ("with-engine", "run a program with the cluster's container engine, but without a cluster"),
         ("with-newest-docker", "run a program with a private Docker engine from Debian unstable"),
         ("with-rootless-podman", "run a program with a rootless Podman from Debian unstable"),
@@ -74,8 +81,12 @@ def _parser() -> argparse.ArgumentParser:
         run = commands.add_parser(name, help=description)
         run.add_argument("program")
         run.add_argument("args", nargs=argparse.REMAINDER)
-    build = commands.add_parser("images", help="build the image and save it as build/images/anvilmq.tar")
-    build.add_argument("--context-only", action="store_true", help="only copy the build context to build/images")
+    build = commands.add_parser(
+        "images", help="build the image and save it as build/images/anvilmq.tar"
+    )
+    build.add_argument(
+        "--context-only", action="store_true", help="only copy the build context to build/images"
+    )
     return parser
 
 

@@ -18,13 +18,22 @@ OPERATOR_SELECTOR: Final = "app.kubernetes.io/name=anvilmq-operator"
 
 def values(tag: str = images.TAG) -> dict[str, Any]:
     """Return the values that suit the test cluster."""
-    # Each build of the working tree has the same tag. After a change of version, the chart would take that unchanged
-    # tag for the image of the earlier release.
+    # Each build of the working tree has the same tag. After a change of version, the chart would
+    # take that unchanged tag for the image of the earlier release.
     is_current = tag == images.TAG
     return {
-        "image": {"repository": images.REPOSITORY, "tag": tag, "pullPolicy": "Never", "skipVersionCheck": is_current},
+        "image": {
+            "repository": images.REPOSITORY,
+            "tag": tag,
+            "pullPolicy": "Never",
+            "skipVersionCheck": is_current,
+        },
         "brokerImage": {"repository": images.REPOSITORY, "tag": tag},
-        "brokerDefaults": {"imagePullPolicy": "Never", "storage": {"size": "1Gi"}, "resources": settings.POD_REQUESTS},
+        "brokerDefaults": {
+            "imagePullPolicy": "Never",
+            "storage": {"size": "1Gi"},
+            "resources": settings.POD_REQUESTS,
+        },
     }
 
 
@@ -42,7 +51,16 @@ def install(tag: str = images.TAG) -> None:
 def upgraded(*flags: str) -> Iterator[None]:
     """Change the release's values with these Helm flags, and restore them afterwards."""
     try:
-        run("helm", "upgrade", RELEASE, DIRECTORY, f"--namespace={NAMESPACE}", "--wait", "--reuse-values", *flags)
+        run(
+            "helm",
+            "upgrade",
+            RELEASE,
+            DIRECTORY,
+            f"--namespace={NAMESPACE}",
+            "--wait",
+            "--reuse-values",
+            *flags,
+        )
         yield
     finally:
         install()
@@ -58,7 +76,9 @@ def render(*flags: str, namespace: str = NAMESPACE) -> str:
 def create_namespace(name: str) -> Kubectl:
     """Create a namespace that enforces the restricted Pod Security Standard, unless it exists."""
     metadata = {"name": name, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
-    Kubectl().apply({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}, flags=["--server-side"])
+    Kubectl().apply(
+        {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}, flags=["--server-side"]
+    )
     return Kubectl(name)
 
 

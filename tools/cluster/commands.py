@@ -29,7 +29,12 @@ class CommandError(Exception):
     """A command failed or is not installed."""
 
 
-def run(*args: str | Path, stdin: str = "", env: Mapping[str, str] | None = None, timeout: float | None = None) -> str:
+def run(
+    *args: str | Path,
+    stdin: str = "",
+    env: Mapping[str, str] | None = None,
+    timeout: float | None = None,
+) -> str:
     """Run a command in the repository root and return its standard output.
 
     Raises:
@@ -50,15 +55,21 @@ def run(*args: str | Path, stdin: str = "", env: Mapping[str, str] | None = None
     except FileNotFoundError:
         raise _not_installed(command) from None
     except subprocess.TimeoutExpired:
-        raise CommandError(f"{shlex.join(command)} did not finish in {timeout:.0f} seconds") from None
+        raise CommandError(
+            f"{shlex.join(command)} did not finish in {timeout:.0f} seconds"
+        ) from None
     except subprocess.CalledProcessError as error:
-        raise CommandError(f"{shlex.join(command)} failed:\n{error.stdout[-2000:]}{error.stderr[-6000:]}") from None
+        raise CommandError(
+            f"{shlex.join(command)} failed:\n{error.stdout[-2000:]}{error.stderr[-6000:]}"
+        ) from None
 
 
 def run_with_steps(
     *args: str | Path, steps: re.Pattern[str], stdin: str = "", env: Mapping[str, str] | None = None
 ) -> None:
-    """Run a slow command as `run` does, and report the first group of each output line that matches `steps`."""
+    """Run a slow command as `run` does, and report the first group of each output line that matches
+    `steps`.
+    """
     command = [str(arg) for arg in args]
     last_lines = collections.deque[str](maxlen=_LINES_IN_ERROR)
     with tempfile.TemporaryFile("w+") as input_file:

@@ -66,11 +66,22 @@ def _tour(listener: socket.socket) -> None:
     _failure()
     _heading("4 of 4: Explore")
     with _dashboard(listener) as (url, process):
-        _say("The dashboard shows the same queues, jobs, flows and schedules. This URL signs you in:")
+        _say(
+            "The dashboard shows the same queues, jobs, flows and schedules. This URL signs you in:"
+        )
         _indented(url)
-        _say("To try kubectl, paste these commands into another terminal. The alias selects the tour's cluster.")
+        _say(
+            "To try kubectl, paste these commands into another terminal. The alias selects the tour's cluster."
+        )
         alias = shlex.quote(shlex.quote(str(settings.ROOT / "tools" / "kind-kubectl")))
-        _indented("\n".join([f"alias kubectl={alias}", *(f"kubectl {text} -n demo" for text in _COMMANDS_TO_TRY)]))
+        _indented(
+            "\n".join(
+                [
+                    f"alias kubectl={alias}",
+                    *(f"kubectl {text} -n demo" for text in _COMMANDS_TO_TRY),
+                ]
+            )
+        )
         _say("To install AnvilMQ on your own cluster, see docs/howto/install-on-kubernetes.md.")
         _say("Press Ctrl-C to stop and clean up.")
         raise CommandError(f"the dashboard stopped unexpectedly:\n{process.communicate()[1]}")
@@ -82,11 +93,17 @@ def _schedule() -> None:
         "A JobScheduler runs a pod of any image on a cron schedule, like a CronJob. This is "
         "examples/kubernetes/hello.yaml, with a local image and a run every 15 seconds."
     )
-    _apply((examples.DIRECTORY / "hello.yaml").read_text().replace('"* * * * *"', '"*/15 * * * * *"'))
-    with _waiting("Waiting for the operator to start a broker, and for the first run (about a minute)"):
+    _apply(
+        (examples.DIRECTORY / "hello.yaml").read_text().replace('"* * * * *"', '"*/15 * * * * *"')
+    )
+    with _waiting(
+        "Waiting for the operator to start a broker, and for the first run (about a minute)"
+    ):
         _kubectl.wait("--for=condition=RunsHealthy", "jobscheduler/hello", timeout=300)
     _show("get", "jobschedulers")
-    job_id = _run("anvilmq", "job", "list", "--state=completed", "--limit=1", "--output=name").strip()
+    job_id = _run(
+        "anvilmq", "job", "list", "--state=completed", "--limit=1", "--output=name"
+    ).strip()
     _show("anvilmq", "job", "logs", job_id)
 
 
@@ -130,8 +147,13 @@ def _failure() -> None:
 
 @contextmanager
 def _dashboard(listener: socket.socket) -> Iterator[tuple[str, subprocess.Popen[str]]]:
-    command, pipe = ["kubectl", "anvilmq", "dashboard", "--port=0", "-n", NAMESPACE], subprocess.PIPE
-    with subprocess.Popen(command, env=settings.environment(), stdout=pipe, stderr=pipe, text=True) as process:
+    command, pipe = (
+        ["kubectl", "anvilmq", "dashboard", "--port=0", "-n", NAMESPACE],
+        subprocess.PIPE,
+    )
+    with subprocess.Popen(
+        command, env=settings.environment(), stdout=pipe, stderr=pipe, text=True
+    ) as process:
         try:
             assert process.stdout is not None
             url = urlsplit(process.stdout.readline().strip())

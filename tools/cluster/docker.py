@@ -1,8 +1,9 @@
-"""Provide a real Docker engine for the image tests: the user's own, or a private one from Debian's packages.
+"""Provide a real Docker engine for the image tests: the user's own, or a private one from Debian's
+packages.
 
-The private engine runs in a network namespace without an external route. Its `python:3.13-slim` is assembled from
-Debian's packages, and its builds take the locked wheels from a server on the engine's bridge. They skip the libSQL
-library, which needs crates.io.
+The private engine runs in a network namespace without an external route. Its `python:3.13-slim` is
+assembled from Debian's packages, and its builds take the locked wheels from a server on the
+engine's bridge. They skip the libSQL library, which needs crates.io.
 """
 
 import hashlib
@@ -40,22 +41,31 @@ RUN mkdir /etc/uv \\
 
 @contextmanager
 def engine(*, newest: bool = False) -> Iterator[dict[str, str]]:
-    """Yield the environment for programs that use the engine. They must be started from this thread.
+    """Yield the environment for programs that use the engine. They must be started from this
+    thread.
 
     Args:
-        newest: Run Debian unstable's engine with the containerd image store, even if the user has an engine.
+        newest: Run Debian unstable's engine with the containerd image store, even if the user has
+            an engine.
     """
     if not newest and _has_own_engine():
         if prerequisites.engine_program("docker") != "docker":
-            raise CommandError("the docker command runs Podman; to test with Podman, run `make e2e-images`")
-        progress(f"Using your Docker engine, version {services.version('docker', settings.environment())}")
+            raise CommandError(
+                "the docker command runs Podman; to test with Podman, run `make e2e-images`"
+            )
+        progress(
+            f"Using your Docker engine, version {services.version('docker', settings.environment())}"
+        )
         yield settings.environment() | {"CLUSTER_ENGINE": "docker"}
         return
     if os.geteuid() != 0 or not shutil.which("apt-get"):
-        raise CommandError("no Docker engine was found; start one, or run this as root on Debian to use a private one")
+        raise CommandError(
+            "no Docker engine was found; start one, or run this as root on Debian to use a private one"
+        )
     with exclusive(_HOME / "lock", "the private Docker engine"):
         with reporting_activity():
-            packages.install_clients()  # The tests would otherwise try this where there is no network.
+            # The tests would otherwise try this where there is no network.
+            packages.install_clients()
             _unpack()
             wheels = _download_wheels()
             if newest:
@@ -66,11 +76,15 @@ def engine(*, newest: bool = False) -> Iterator[dict[str, str]]:
 
 def _has_own_engine() -> bool:
     # Docker Desktop and Colima select their socket with a context.
-    return settings.has_docker() or bool(shutil.which("docker") and run("docker", "context", "show") != "default\n")
+    return settings.has_docker() or bool(
+        shutil.which("docker") and run("docker", "context", "show") != "default\n"
+    )
 
 
 def _unpack() -> None:
-    if missing := [name for name in ("mmdebstrap", "runc", "iptables", "ip") if not shutil.which(name)]:
+    if missing := [
+        name for name in ("mmdebstrap", "runc", "iptables", "ip") if not shutil.which(name)
+    ]:
         packages.install_from_debian(*("iproute2" if name == "ip" else name for name in missing))
     stamp, root = _HOME / "unpacked", _HOME / "root"
     if stamp.exists():
@@ -87,26 +101,56 @@ def _unpack() -> None:
 
 
 def _download_wheels() -> Path:
-    """Download the wheels that the images and the example worker need, unless the lock files are unchanged."""
-    locks = [settings.ROOT / name for name in ("requirements.lock", "images/build-requirements.lock")]
-    wheels = _HOME / f"wheels-{hashlib.sha256(b''.join(map(Path.read_bytes, locks))).hexdigest()[:12]}"
+    """Download the wheels that the images and the example worker need, unless the lock files are
+    unchanged.
+    """
+    locks = [
+        settings.ROOT / name for name in ("requirements.lock", "images/build-requirements.lock")
+    ]
+    wheels = (
+        _HOME / f"wheels-{hashlib.sha256(b''.join(map(Path.read_bytes, locks))).hexdigest()[:12]}"
+    )
     if not wheels.exists():
         progress("Downloading the locked wheels")
         uv = Path(sys.executable).with_name("uv")
         sources = ("pyproject.toml", "examples/worker/requirements.txt", locks[1], "-")
-        flags = ("--all-extras", f"--constraints={locks[0]}", "--python-version=3.13", "--no-annotate")
+        flags = (
+            "--all-extras",
+            f"--constraints={locks[0]}",
+            "--python-version=3.13",
+            "--no-annotate",
+        )
         with tempfile.TemporaryDirectory(dir=_HOME) as directory:
             pins = Path(directory, "requirements.txt")
             pins.write_text(run(uv, "pip", "compile", *sources, *flags, stdin="hatchling"))
-            download = ("download", "--no-deps", "--only-binary=:all:", "--python-version=3.13", "--requirement", pins)
-            run(uv, "tool", "run", f"--python={sys.executable}", "pip", *download, "--dest", f"{directory}/wheels")
+            download = (
+                "download",
+                "--no-deps",
+                "--only-binary=:all:",
+                "--python-version=3.13",
+                "--requirement",
+                pins,
+            )
+            run(
+                uv,
+                "tool",
+                "run",
+                f"--python={sys.executable}",
+                "pip",
+                *download,
+                "--dest",
+                f"{directory}/wheels",
+            )
             Path(directory, "wheels").rename(wheels)
     return wheels
 
 
 @contextmanager
 def _private_engine(wheels: Path, *, newest: bool) -> Iterator[dict[str, str]]:
-    with tempfile.TemporaryDirectory(prefix="anvilmq-docker-", dir="/run") as name, network.temporary(_NAMESPACE):
+    with (
+        tempfile.TemporaryDirectory(prefix="anvilmq-docker-", dir="/run") as name,
+        network.temporary(_NAMESPACE),
+    ):
         directory = Path(name)
         environment = _configure(directory, newest=newest)
         command: list[str | Path] = ["dockerd", "--config-file", directory / "daemon.json"]
@@ -115,18 +159,32 @@ def _private_engine(wheels: Path, *, newest: bool) -> Iterator[dict[str, str]]:
         progress("Starting a private Docker engine")
         log = _HOME / "dockerd.log"
         with services.running(*command, log=log, env=environment) as daemon:
-            progress(f"Using Docker {services.wait_for_version('docker', daemon, log, environment)}")
-            server = ("-m", "http.server", f"--bind={_BRIDGE}", f"--directory={wheels}", str(_WHEELS_PORT))
-            with services.running(sys.executable, *server, log=_HOME / "wheels.log", env=environment):
+            progress(
+                f"Using Docker {services.wait_for_version('docker', daemon, log, environment)}"
+            )
+            server = (
+                "-m",
+                "http.server",
+                f"--bind={_BRIDGE}",
+                f"--directory={wheels}",
+                str(_WHEELS_PORT),
+            )
+            with services.running(
+                sys.executable, *server, log=_HOME / "wheels.log", env=environment
+            ):
                 if not run("docker", "images", "--quiet", "anvilmq-debian", env=environment):
                     run("docker", "import", _HOME / "debian.tar", "anvilmq-debian", env=environment)
                 base = Engine("docker").base_image()
-                run("docker", "build", f"--tag={base}", "-", stdin=_BASE_DOCKERFILE, env=environment)
+                run(
+                    "docker", "build", f"--tag={base}", "-", stdin=_BASE_DOCKERFILE, env=environment
+                )
                 yield environment
 
 
 def _configure(directory: Path, *, newest: bool) -> dict[str, str]:
-    """Write the settings of the engine and its client, and return the environment that selects them."""
+    """Write the settings of the engine and its client, and return the environment that selects
+    them.
+    """
     address = f"unix://{directory}/docker.sock"
     daemon: dict[str, object] = {
         "hosts": [address],

@@ -60,7 +60,9 @@ class Engine:
     def build(self, *args: str | Path, base: str = "") -> None:
         """Build a Dockerfile that takes its base image from the BASE argument."""
         flags = (*self.build_flags(), f"--build-arg=BASE={base or self.base_image()}")
-        run_with_steps(self.program, "build", *flags, *args, steps=_BUILD_STEP, env=self.environment())
+        run_with_steps(
+            self.program, "build", *flags, *args, steps=_BUILD_STEP, env=self.environment()
+        )
 
     def save(self, archive: Path, *tags: str) -> None:
         """Write images to one uncompressed archive, in which they share their common layers."""
@@ -85,18 +87,38 @@ class Engine:
         return config
 
     def create_cluster(self) -> None:
-        command = ("kind", "create", "cluster", "--config=-", "--retain", f"--name={settings.CLUSTER_NAME}")
+        command = (
+            "kind",
+            "create",
+            "cluster",
+            "--config=-",
+            "--retain",
+            f"--name={settings.CLUSTER_NAME}",
+        )
         config = yaml.safe_dump(self.cluster_config())
         with self.network():
             run_with_steps(*command, steps=_KIND_STEP, stdin=config, env=self.environment())
 
     def delete_cluster(self) -> None:
         if settings.VOLUMES.exists():
-            # The files belong to the pods' users, so only a node is sure to have permission to delete them.
+            # The files belong to the pods' users, so only a node is sure to have permission to
+            # delete them.
             with suppress(CommandError):
-                self("exec", settings.CONTROL_PLANE, "find", _NODE_VOLUMES, "-mindepth", "1", "-delete")
+                self(
+                    "exec",
+                    settings.CONTROL_PLANE,
+                    "find",
+                    _NODE_VOLUMES,
+                    "-mindepth",
+                    "1",
+                    "-delete",
+                )
         self.kind("delete", "cluster")
 
     def host_address(self) -> str:
-        """Return an address of this machine that pods can reach. This needs a rootful engine on Linux."""
-        return self("inspect", "--format={{.NetworkSettings.Networks.kind.Gateway}}", settings.CONTROL_PLANE).strip()
+        """Return an address of this machine that pods can reach. This needs a rootful engine on
+        Linux.
+        """
+        return self(
+            "inspect", "--format={{.NetworkSettings.Networks.kind.Gateway}}", settings.CONTROL_PLANE
+        ).strip()

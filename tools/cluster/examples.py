@@ -35,30 +35,46 @@ def broker() -> Object:
     """Return the example Broker without the settings that require a production cluster."""
     manifest = load("broker.yaml")[0]
     spec = manifest["spec"]
-    spec |= {"image": images.IMAGE, "resources": settings.POD_REQUESTS | {"limits": {"memory": "1Gi"}}}
+    spec |= {
+        "image": images.IMAGE,
+        "resources": settings.POD_REQUESTS | {"limits": {"memory": "1Gi"}},
+    }
     spec["storage"] |= {"storageClassName": settings.STORAGE_CLASS, "accessMode": "ReadWriteOnce"}
     del spec["podTemplate"]["priorityClassName"], spec["podTemplate"]["nodeSelector"]
     return manifest
 
 
 def definitions() -> list[Object]:
-    """Return every example JobScheduler, FlowTemplate, FlowRun and Queue, each with a fixed name."""
+    """Return every example JobScheduler, FlowTemplate, FlowRun and Queue, each with a fixed
+    name.
+    """
     # These two files need a stock image, so they have tests of their own.
-    files = sorted(path.name for path in DIRECTORY.glob("*.yaml") if path.name not in ("hello.yaml", "graph.yaml"))
+    files = sorted(
+        path.name
+        for path in DIRECTORY.glob("*.yaml")
+        if path.name not in ("hello.yaml", "graph.yaml")
+    )
     manifests = [manifest for name in files for manifest in load(name)]
     for metadata in (manifest["metadata"] for manifest in manifests):
         if prefix := metadata.pop("generateName", None):
             metadata["name"] = f"{prefix}example"
     return [
-        manifest for manifest in manifests if manifest["kind"] in ("JobScheduler", "FlowTemplate", "FlowRun", "Queue")
+        manifest
+        for manifest in manifests
+        if manifest["kind"] in ("JobScheduler", "FlowTemplate", "FlowRun", "Queue")
     ]
 
 
 def graph() -> list[Object]:
-    """Return the template, scheduler and pool of the example graph, with pods that a restricted namespace admits."""
+    """Return the template, scheduler and pool of the example graph, with pods that a restricted
+    namespace admits.
+    """
     manifests = load("graph.yaml")
     for handler in manifests[-1]["spec"]["handlers"]:
-        handler["pod"]["spec"]["containers"][0] |= {"image": images.STOCK, "securityContext": RESTRICTED}
+        handler["pod"]["spec"]["containers"][0] |= {
+            "image": images.STOCK,
+            "securityContext": RESTRICTED,
+        }
     return manifests
 
 
@@ -79,5 +95,10 @@ def worker(code: str = _REPORT_HANDLER, queues: str = "reports") -> list[Object]
     container["resources"] = settings.POD_REQUESTS
     container["volumeMounts"].append({"name": "code", "mountPath": "/app/shop"})
     pod["volumes"].append({"name": "code", "configMap": {"name": "shop"}})
-    config_map = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "shop"}, "data": {"reports.py": code}}
+    config_map = {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "shop"},
+        "data": {"reports.py": code},
+    }
     return [config_map, deployment]

@@ -23,8 +23,14 @@ POSTGRES: Final = f"e2e.local/postgres:{TAG}"
 
 
 def build(engine: Engine, name: str = IMAGE, *, libsql: bool = True) -> None:
-    """Build the image from the working tree. The container engine caches the base and dependency layers."""
-    progress(f"Building {name}" if libsql else f"Building {name} without compiling libSQL (CLUSTER_LIBSQL=1 adds it)")
+    """Build the image from the working tree. The container engine caches the base and dependency
+    layers.
+    """
+    progress(
+        f"Building {name}"
+        if libsql
+        else f"Building {name} without compiling libSQL (CLUSTER_LIBSQL=1 adds it)"
+    )
     flags = [] if libsql else ["--build-arg=LIBSQL_LIBRARY="]
     engine.build(*flags, "--tag", name, "--file", "images/Dockerfile", ".")
 

@@ -19,7 +19,9 @@ Object = dict[str, Any]
 
 @dataclass(frozen=True)
 class Kubectl:
-    """Runs kubectl in one namespace. A failed command raises CommandError, except in `run` and `exec`."""
+    """Runs kubectl in one namespace. A failed command raises CommandError, except in `run` and
+    `exec`.
+    """
 
     namespace: str = ""
 
@@ -31,7 +33,13 @@ class Kubectl:
         """Run a command without checking its exit code."""
         command, env = self._command(args), settings.environment()
         return subprocess.run(
-            command, input=stdin, env=env, capture_output=True, text=True, timeout=TIMEOUT_S, check=False
+            command,
+            input=stdin,
+            env=env,
+            capture_output=True,
+            text=True,
+            timeout=TIMEOUT_S,
+            check=False,
         )
 
     def exec(self, workload: str, *args: str) -> subprocess.CompletedProcess[str]:
@@ -55,7 +63,9 @@ class Kubectl:
 
     def condition(self, resource: str, type: str = "Ready") -> Object:
         """Return one of the object's status conditions."""
-        conditions: dict[str, Object] = {entry["type"]: entry for entry in self.get(resource)["status"]["conditions"]}
+        conditions: dict[str, Object] = {
+            entry["type"]: entry for entry in self.get(resource)["status"]["conditions"]
+        }
         return conditions[type]
 
     def patch(self, resource: str, change: Mapping[str, Any], *flags: str) -> None:
@@ -68,7 +78,9 @@ class Kubectl:
 
     def wait_for_reason(self, resource: str, reason: str, type: str = "Ready") -> None:
         """Wait until a status condition has the given reason."""
-        self.wait(f"--for=jsonpath={{.status.conditions[?(@.type=='{type}')].reason}}={reason}", resource)
+        self.wait(
+            f"--for=jsonpath={{.status.conditions[?(@.type=='{type}')].reason}}={reason}", resource
+        )
 
     def wait_for_rollout(self, workload: str) -> None:
         self("rollout", "status", workload, f"--timeout={TIMEOUT_S}s")
@@ -77,15 +89,22 @@ class Kubectl:
         """Follow a log from its beginning until `count` lines have contained the text."""
         with self.popen("logs", "--follow", workload) as process:
             assert process.stdout is not None
-            matches = sum(1 for _ in itertools.islice((line for line in process.stdout if text in line), count))
+            matches = sum(
+                1
+                for _ in itertools.islice((line for line in process.stdout if text in line), count)
+            )
         if matches < count:
-            raise commands.CommandError(f"{workload} exited after {matches} of {count} lines containing {text!r}")
+            raise commands.CommandError(
+                f"{workload} exited after {matches} of {count} lines containing {text!r}"
+            )
 
     @contextmanager
     def popen(self, *args: str) -> Iterator[subprocess.Popen[str]]:
         """Run a command in the background with piped input and output, and kill it on exit."""
         pipe, env = subprocess.PIPE, settings.environment()
-        with subprocess.Popen(self._command(args), stdin=pipe, stdout=pipe, text=True, env=env) as process:
+        with subprocess.Popen(
+            self._command(args), stdin=pipe, stdout=pipe, text=True, env=env
+        ) as process:
             try:
                 yield process
             finally:
@@ -93,16 +112,31 @@ class Kubectl:
 
     def diagnostics(self) -> str:
         """Return the namespace's objects, events and logs for a failure report."""
-        queries = ["get all,pvc,secrets,configmaps -o wide", "get anvilmq -o yaml", "describe pods", "events"]
+        queries = [
+            "get all,pvc,secrets,configmaps -o wide",
+            "get anvilmq -o yaml",
+            "describe pods",
+            "events",
+        ]
         for pod in self.run("get", "pods", "-o", "name").stdout.split():
             queries += [f"logs {pod} --tail=200", f"logs {pod} --tail=200 --previous"]
         results = {query: self.run(*query.split()) for query in queries}
-        return "\n".join(f"$ kubectl {query}\n{result.stdout or result.stderr}" for query, result in results.items())
+        return "\n".join(
+            f"$ kubectl {query}\n{result.stdout or result.stderr}"
+            for query, result in results.items()
+        )
 
     def _command(self, args: Sequence[str]) -> Sequence[str]:
-        return ["kubectl", f"--context=kind-{settings.CLUSTER_NAME}", f"--namespace={self.namespace}", *args]
+        return [
+            "kubectl",
+            f"--context=kind-{settings.CLUSTER_NAME}",
+            f"--namespace={self.namespace}",
+            *args,
+        ]
 
 
 def complete_lines(process: subprocess.Popen[str]) -> Iterator[str]:
-    """Yield the lines of a process's output, omitting a last line that was cut short when the process was killed."""
+    """Yield the lines of a process's output, omitting a last line that was cut short when the
+    process was killed.
+    """
     return (line for line in process.stdout or () if line.endswith("\n"))

@@ -22,7 +22,9 @@ _GROUP: Final = b"root:x:0:\nnobody:x:65534:\n"
 
 @contextmanager
 def engine() -> Iterator[dict[str, str]]:
-    """Yield the environment for programs that use the cluster's engine. They must be started from this thread."""
+    """Yield the environment for programs that use the cluster's engine. They must be started from
+    this thread.
+    """
     selected = lifecycle.select_engine()
     selected.install()
     is_private = isinstance(selected, OfflineEngine)
@@ -35,13 +37,27 @@ def environment(selected: Engine) -> dict[str, str]:
     inherited = settings.environment() | {"CLUSTER_ENGINE": selected.program}
     if not isinstance(selected, OfflineEngine):
         return inherited
-    private = {name: value for name, value in selected.environment().items() if name.startswith("CONTAINERS_")}
-    return {name: value for name, value in inherited.items() if not name.lower().endswith("_proxy")} | private
+    private = {
+        name: value
+        for name, value in selected.environment().items()
+        if name.startswith("CONTAINERS_")
+    }
+    return {
+        name: value for name, value in inherited.items() if not name.lower().endswith("_proxy")
+    } | private
 
 
 def provide_busybox(program: str, variables: Mapping[str, str]) -> None:
-    """Give an engine the image of the examples. Without a registry, it is assembled from Debian's BusyBox."""
-    if run(program, "images", "--quiet", BUSYBOX.removeprefix("docker.io/library/"), env=dict(variables)).strip():
+    """Give an engine the image of the examples. Without a registry, it is assembled from Debian's
+    BusyBox.
+    """
+    if run(
+        program,
+        "images",
+        "--quiet",
+        BUSYBOX.removeprefix("docker.io/library/"),
+        env=dict(variables),
+    ).strip():
         return
     if settings.engine_name() != "offline":
         run(program, "pull", BUSYBOX, env=dict(variables))
@@ -64,9 +80,19 @@ def _write_busybox(archive: Path) -> None:
     program = shutil.which("busybox")
     assert program is not None
     with tarfile.open(archive, "w") as writer:
-        for name, mode in {"bin": 0o755, "etc": 0o755, "home": 0o755, "root": 0o700, "tmp": 0o1777}.items():
+        for name, mode in {
+            "bin": 0o755,
+            "etc": 0o755,
+            "home": 0o755,
+            "root": 0o700,
+            "tmp": 0o1777,
+        }.items():
             writer.addfile(_member(name, tarfile.DIRTYPE, mode))
-        files = {"bin/busybox": Path(program).read_bytes(), "etc/passwd": _PASSWD, "etc/group": _GROUP}
+        files = {
+            "bin/busybox": Path(program).read_bytes(),
+            "etc/passwd": _PASSWD,
+            "etc/group": _GROUP,
+        }
         for name, content in files.items():
             member = _member(name, tarfile.REGTYPE, 0o755)
             member.size = len(content)

@@ -26,7 +26,9 @@ def select_engine() -> Engine:
 
 @contextmanager
 def locked(*, needs_clients: bool = True) -> Iterator[Engine]:
-    """Wait for exclusive use of the cluster, and install the required programs. Images alone need no clients."""
+    """Wait for exclusive use of the cluster, and install the required programs. Images alone need
+    no clients.
+    """
     prerequisites.check(needs_clients=needs_clients)
     engine = select_engine()
     with exclusive(settings.CACHE / "lock", "the cluster"):
@@ -48,7 +50,9 @@ def running() -> Iterator[None]:
                 yield
         finally:
             if keep:
-                progress("Leaving the cluster running, as it was before. To delete it, run: make cluster ARGS=down")
+                progress(
+                    "Leaving the cluster running, as it was before. To delete it, run: make cluster ARGS=down"
+                )
             else:
                 down(engine)
 
@@ -71,11 +75,15 @@ def is_running(engine: Engine) -> bool:
 
 @reporting_activity()
 def up(engine: Engine) -> None:
-    """Create the cluster if necessary, then install the images and the chart from the working tree."""
+    """Create the cluster if necessary, then install the images and the chart from the working
+    tree.
+    """
     workers = settings.workers()
     if is_running(engine) and (existing := int(_CREATED.read_text() or 0)) != workers:
         remedy = f"set CLUSTER_WORKERS={existing}, or delete it with `make cluster ARGS=down`"
-        raise CommandError(f"the running cluster has {existing} worker nodes instead of {workers}; {remedy}")
+        raise CommandError(
+            f"the running cluster has {existing} worker nodes instead of {workers}; {remedy}"
+        )
     images.build(engine, libsql=settings.compiles_libsql())
     images.build_stock(engine)
     if not is_running(engine):
@@ -118,7 +126,15 @@ def _create(engine: Engine) -> None:
         system = Kubectl("kube-system")
         system("scale", "deployment/coredns", "--replicas=1")
         if settings.workers():
-            system.patch("deployment/coredns", {"spec": {"template": {"spec": settings.ON_CONTROL_PLANE}}})
-        system("delete", "storageclass/standard")  # manifests/provisioner.yaml defines the default class.
-        system("create", "configmap", "provisioner", f"--from-file={Path(__file__).with_name('provisioner.py')}")
+            system.patch(
+                "deployment/coredns", {"spec": {"template": {"spec": settings.ON_CONTROL_PLANE}}}
+            )
+        # manifests/provisioner.yaml defines the default class.
+        system("delete", "storageclass/standard")
+        system(
+            "create",
+            "configmap",
+            "provisioner",
+            f"--from-file={Path(__file__).with_name('provisioner.py')}",
+        )
     _CREATED.write_text(str(settings.workers()))

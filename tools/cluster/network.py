@@ -1,4 +1,6 @@
-"""Network namespaces for private container engines. They have no route to the host or to any other network."""
+"""Network namespaces for private container engines. They have no route to the host or to any other
+network.
+"""
 
 import ctypes
 import os
@@ -33,7 +35,10 @@ def entered(name: str = settings.CLUSTER_NAME) -> Iterator[None]:
 
     `ip netns exec` is not an alternative, because it hides the cgroup mounts that containers need.
     """
-    with Path("/proc/thread-self/ns/net").open("rb") as original, (_DIRECTORY / name).open("rb") as isolated:
+    with (
+        Path("/proc/thread-self/ns/net").open("rb") as original,
+        (_DIRECTORY / name).open("rb") as isolated,
+    ):
         _setns(isolated.fileno())
         try:
             yield

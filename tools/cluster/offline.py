@@ -18,21 +18,23 @@ _SHARED: Final = settings.STATE / "shared"
 _NODE_FILES: Final = Path(__file__).with_name("node")
 _VERSION: Final = packages.KUBERNETES_VERSION
 DEBIAN_RELEASE: Final = "trixie"
-PYTHON_DEBIAN_PACKAGES: Final = "apt,python3-venv,ca-certificates,libstdc++6"  # grpcio links against libstdc++.
+# grpcio links against libstdc++.
+PYTHON_DEBIAN_PACKAGES: Final = "apt,python3-venv,ca-certificates,libstdc++6"
 SLIM: Final = (
     *(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "info", "locale")),
     '--customize-hook=find "$1/usr/lib" -name "*.pyc" -delete',
 )
 """Omits files that python:3.13-slim also lacks."""
-_NODE_DEBIAN_PACKAGES: Final = (
-    "containerd,runc,containernetworking-plugins,iptables,nftables,iproute2,conntrack,mount,etcd-server,tini,tzdata"
-)
+_NODE_DEBIAN_PACKAGES: Final = "containerd,runc,containernetworking-plugins,iptables,nftables,iproute2,conntrack,mount,etcd-server,tini,tzdata"
 _NODE_CONDA_PACKAGES: Final = (
     *(f"kubernetes-{part}={_VERSION}" for part in ("server", "node", "client")),
     "coredns=1.8.4",
 )
 _CONTROL_PLANE_TAGS: Final = (
-    *(f"localhost/kube-{name}:v{_VERSION}" for name in ("apiserver", "controller-manager", "scheduler", "proxy")),
+    *(
+        f"localhost/kube-{name}:v{_VERSION}"
+        for name in ("apiserver", "controller-manager", "scheduler", "proxy")
+    ),
     "localhost/etcd:3.5.16-0",
     "localhost/coredns:v1.8.4",
 )
@@ -45,7 +47,9 @@ class OfflineEngine(Engine):
 
     def __init__(self) -> None:
         if os.geteuid() != 0:
-            raise CommandError("the offline engine requires root; set CLUSTER_ENGINE to docker or podman")
+            raise CommandError(
+                "the offline engine requires root; set CLUSTER_ENGINE to docker or podman"
+            )
         super().__init__("podman")
         sources = [path.read_text() for path in sorted(_NODE_FILES.iterdir())]
         version = _digest(*sources, DEBIAN_RELEASE, _NODE_DEBIAN_PACKAGES, *_NODE_CONDA_PACKAGES)
@@ -55,7 +59,9 @@ class OfflineEngine(Engine):
     def environment(self) -> dict[str, str]:
         # kind would copy proxy variables into the node, which cannot reach a proxy.
         inherited = super().environment()
-        return {name: inherited[name] for name in ("PATH", "KUBECONFIG", "KIND_EXPERIMENTAL_PROVIDER")} | {
+        return {
+            name: inherited[name] for name in ("PATH", "KUBECONFIG", "KIND_EXPERIMENTAL_PROVIDER")
+        } | {
             "HOME": str(_HOME),
             "CONTAINERS_CONF": str(_HOME / "containers.conf"),
             "CONTAINERS_STORAGE_CONF": str(_HOME / "storage.conf"),
@@ -69,15 +75,22 @@ class OfflineEngine(Engine):
         packages.install_podman()
         (_HOME / "networks").mkdir(parents=True, exist_ok=True)
         for name in ("containers.conf", "storage.conf"):
-            (_HOME / name).write_text(Template((MANIFESTS / name).read_text()).substitute(home=_HOME))
+            (_HOME / name).write_text(
+                Template((MANIFESTS / name).read_text()).substitute(home=_HOME)
+            )
 
     def base_image(self) -> str:
         return self._debian_image(PYTHON_DEBIAN_PACKAGES, *SLIM)
 
     def build_flags(self) -> list[str]:
-        # Builds download packages, so they use the host's network, name servers and root certificates.
+        # Builds download packages, so they use the host's network, name servers and root
+        # certificates.
         shared = ("/etc/resolv.conf", "/etc/hosts", "/etc/ssl/certs/ca-certificates.crt")
-        return ["--isolation=chroot", *(f"--volume={path}:{path}:ro" for path in shared), *super().build_flags()]
+        return [
+            "--isolation=chroot",
+            *(f"--volume={path}:{path}:ro" for path in shared),
+            *super().build_flags(),
+        ]
 
     def build(self, *args: str | Path, base: str = "") -> None:
         super().build("--pull=never", *args, base=base)
@@ -85,10 +98,15 @@ class OfflineEngine(Engine):
     def cluster_config(self) -> dict[str, Any]:
         config = super().cluster_config()
         config["networking"] = {"disableDefaultCNI": True, "kubeProxyMode": "nftables"}
-        config["kubeadmConfigPatches"] += (MANIFESTS / "offline-kubeadm.yaml").read_text().split("---\n")
+        config["kubeadmConfigPatches"] += (
+            (MANIFESTS / "offline-kubeadm.yaml").read_text().split("---\n")
+        )
         for node in config["nodes"]:
             node["image"] = self._node_image
-            node["extraMounts"] += [mount(self._system_images, "/kind/images.tar"), mount(_SHARED, "/kind/shared")]
+            node["extraMounts"] += [
+                mount(self._system_images, "/kind/images.tar"),
+                mount(_SHARED, "/kind/shared"),
+            ]
         return config
 
     def create_cluster(self) -> None:
@@ -102,11 +120,14 @@ class OfflineEngine(Engine):
                 self("network", "create", "--disable-dns", "--subnet=10.89.0.0/24", "kind")
             super().create_cluster()
             system = Kubectl("kube-system")
-            system.patch("configmap/coredns", {"data": {"Corefile": (MANIFESTS / "Corefile").read_text()}})
+            system.patch(
+                "configmap/coredns", {"data": {"Corefile": (MANIFESTS / "Corefile").read_text()}}
+            )
             system("delete", "pods", "--selector=k8s-app=kube-dns", "--wait=false")
 
     def host_address(self) -> str:
-        # The nodes do not masquerade traffic from pods, so replies need the same routes as in entrypoint.sh.
+        # The nodes do not masquerade traffic from pods, so replies need the same routes as in
+        # entrypoint.sh.
         routes = "".join(f"route replace 10.244.{n}.0/24 via 10.89.0.{n}\n" for n in range(2, 255))
         with self.network():
             run("ip", "-batch", "-", stdin=routes)
@@ -119,11 +140,19 @@ class OfflineEngine(Engine):
     def _build_node_image(self) -> None:
         prefix = settings.CACHE / "node-programs"
         packages.install_from_conda(prefix, *_NODE_CONDA_PACKAGES)
-        targets = {"node": [self._node_image], "control-plane": _CONTROL_PLANE_TAGS, "pause": [_PAUSE_TAG]}
+        targets = {
+            "node": [self._node_image],
+            "control-plane": _CONTROL_PLANE_TAGS,
+            "pause": [_PAUSE_TAG],
+        }
         base = self._debian_image(_NODE_DEBIAN_PACKAGES)
         for target, tags in targets.items():
             progress(f"Building the {target} image")
-            flags = [f"--target={target}", f"--build-context=programs={prefix / 'bin'}", "--layers=false"]
+            flags = [
+                f"--target={target}",
+                f"--build-context=programs={prefix / 'bin'}",
+                "--layers=false",
+            ]
             self.build(*flags, *(f"--tag={tag}" for tag in tags), _NODE_FILES, base=base)
         with tempfile.TemporaryDirectory(dir=_HOME) as directory:
             archive = Path(directory, "images.tar")
@@ -144,7 +173,9 @@ class OfflineEngine(Engine):
 
 def assemble_debian(include: str, archive: Path, *flags: str) -> None:
     """Write a minimal Debian file system, with these comma-separated packages, to a tar archive."""
-    run("mmdebstrap", "--variant=essential", f"--include={include}", *flags, DEBIAN_RELEASE, archive)
+    run(
+        "mmdebstrap", "--variant=essential", f"--include={include}", *flags, DEBIAN_RELEASE, archive
+    )
 
 
 def _digest(*parts: str) -> str:

@@ -34,14 +34,20 @@ def install_clients() -> None:
     except CommandError as error:
         # conda-forge does not build this version of kubectl for Linux on Arm or for Intel Macs.
         if missing := _missing_clients():
-            raise CommandError(f"{error}\nTo continue without conda-forge, install {missing}") from error
-        progress("Using kind, kubectl and Helm from the PATH, because they could not be installed from conda-forge")
+            raise CommandError(
+                f"{error}\nTo continue without conda-forge, install {missing}"
+            ) from error
+        progress(
+            "Using kind, kubectl and Helm from the PATH, because they could not be installed from conda-forge"
+        )
 
 
 def require_clients() -> None:
     """Raise CommandError unless kind, kubectl and Helm are on the PATH or can be installed."""
     if (missing := _missing_clients()) and not conda():
-        raise CommandError(f"install {missing}, or install micromamba to download them automatically")
+        raise CommandError(
+            f"install {missing}, or install micromamba to download them automatically"
+        )
 
 
 def _missing_clients() -> str:
@@ -58,13 +64,24 @@ def install_from_conda(prefix: Path, *packages: str) -> None:
         progress(f"Installing {wanted}")
         shutil.rmtree(prefix, ignore_errors=True)
         channel = ("--override-channels", "--channel=conda-forge")
-        run(conda() or "micromamba", "create", "--yes", "--quiet", "--prefix", prefix, *channel, *packages)
+        run(
+            conda() or "micromamba",
+            "create",
+            "--yes",
+            "--quiet",
+            "--prefix",
+            prefix,
+            *channel,
+            *packages,
+        )
         stamp.write_text(wanted)
 
 
 def install_podman() -> None:
     """Install Podman and the other Debian packages that the offline container engine needs."""
-    if missing := [package for package, program in _DEBIAN_PACKAGES.items() if not shutil.which(program)]:
+    if missing := [
+        package for package, program in _DEBIAN_PACKAGES.items() if not shutil.which(program)
+    ]:
         install_from_debian(*missing)
 
 
@@ -72,7 +89,14 @@ def install_from_debian(*packages: str) -> None:
     """Install Debian packages system-wide. This requires root."""
     progress(f"Installing {' '.join(packages)}")
     run("apt-get", "update")
-    install = ("apt-get", "install", "-o", "DPkg::Lock::Timeout=600", "-y", "--no-install-recommends")
+    install = (
+        "apt-get",
+        "install",
+        "-o",
+        "DPkg::Lock::Timeout=600",
+        "-y",
+        "--no-install-recommends",
+    )
     run("env", "DEBIAN_FRONTEND=noninteractive", *install, *packages)
 
 

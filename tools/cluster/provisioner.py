@@ -1,7 +1,9 @@
-"""A volume provisioner for a cluster whose nodes share a directory. Usage: provisioner.py STORAGE_CLASS DIRECTORY
+"""A volume provisioner for a cluster whose nodes share a directory. Usage: provisioner.py
+STORAGE_CLASS DIRECTORY
 
-Unlike kind's provisioner, it supports volume expansion. It creates `local` volumes because the kubelet does not apply
-fsGroup to `hostPath` volumes. Volumes are retained until the cluster is deleted.
+Unlike kind's provisioner, it supports volume expansion. It creates `local` volumes because the
+kubelet does not apply fsGroup to `hostPath` volumes. Volumes are retained until the cluster is
+deleted.
 """
 
 import sys
@@ -23,7 +25,11 @@ def provision(api: Any, claim: Any, root: Path) -> None:
         "accessModes": claim.spec.access_modes,
         "storageClassName": claim.spec.storage_class_name,
         "local": {"path": str(root / name)},
-        "claimRef": {"namespace": claim.metadata.namespace, "name": claim.metadata.name, "uid": claim.metadata.uid},
+        "claimRef": {
+            "namespace": claim.metadata.namespace,
+            "name": claim.metadata.name,
+            "uid": claim.metadata.uid,
+        },
         "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [any_node]}]}},
     }
     try:
@@ -35,7 +41,9 @@ def provision(api: Any, claim: Any, root: Path) -> None:
 
 
 def main(storage_class: str, root: Path) -> None:
-    """Watch claims. After an error, the kubelet restarts the container and the watch replays every claim."""
+    """Watch claims. After an error, the kubelet restarts the container and the watch replays every
+    claim.
+    """
     config.load_incluster_config()  # type: ignore[no-untyped-call]
     api = client.CoreV1Api()
     for event in watch.Watch().stream(api.list_persistent_volume_claim_for_all_namespaces):  # type: ignore[no-untyped-call]

@@ -1,4 +1,6 @@
-"""Forward TCP connections between network namespaces, so that a browser can reach the offline engine's cluster."""
+"""Forward TCP connections between network namespaces, so that a browser can reach the offline
+engine's cluster.
+"""
 
 import socket
 import threading
@@ -8,7 +10,9 @@ _HOST = "127.0.0.1"
 
 
 def listen(preferred_port: int) -> socket.socket:
-    """Listen on the current namespace's loopback interface. Use any free port if the preferred one is taken."""
+    """Listen on the current namespace's loopback interface. Use any free port if the preferred one
+    is taken.
+    """
     try:
         return socket.create_server((_HOST, preferred_port))
     except OSError:
@@ -16,14 +20,18 @@ def listen(preferred_port: int) -> socket.socket:
 
 
 def start(listener: socket.socket, port: int) -> None:
-    """Forward the listener's connections to a loopback port in the current namespace, until the process exits."""
+    """Forward the listener's connections to a loopback port in the current namespace, until the
+    process exits.
+    """
     threading.Thread(target=_accept, args=(listener, port), daemon=True).start()
 
 
 def _accept(listener: socket.socket, port: int) -> None:
     with suppress(OSError):  # The listener was closed.
         while True:
-            threading.Thread(target=_forward, args=(listener.accept()[0], port), daemon=True).start()
+            threading.Thread(
+                target=_forward, args=(listener.accept()[0], port), daemon=True
+            ).start()
 
 
 def _forward(client: socket.socket, port: int) -> None:

@@ -1,4 +1,6 @@
-"""Provide the newest Podman, as a service that an ordinary user runs. Its containers have no network."""
+"""Provide the newest Podman, as a service that an ordinary user runs. Its containers have no
+network.
+"""
 
 import os
 import tempfile
@@ -24,12 +26,19 @@ events_logger = "file"
 
 @contextmanager
 def engine() -> Iterator[dict[str, str]]:
-    """Yield the environment for programs that use the engine. They must be started from this thread."""
+    """Yield the environment for programs that use the engine. They must be started from this
+    thread.
+    """
     if os.geteuid() != 0:
-        raise CommandError("this needs root on Debian; to test your own rootless Podman, run `make e2e-local`")
+        raise CommandError(
+            "this needs root on Debian; to test your own rootless Podman, run `make e2e-local`"
+        )
     packages.install_podman()
     unstable.unpack()
-    with tempfile.TemporaryDirectory(dir="/tmp") as name, network.temporary(f"anvilmq-rootless-{os.getpid()}"):
+    with (
+        tempfile.TemporaryDirectory(dir="/tmp") as name,
+        network.temporary(f"anvilmq-rootless-{os.getpid()}"),
+    ):
         home = Path(name)
         os.chown(home, unstable.USER_ID, unstable.USER_ID)
         (home / "containers.conf").write_text(_CONTAINERS_CONF)
@@ -49,5 +58,7 @@ def engine() -> Iterator[dict[str, str]]:
         }
         log = home / "podman.log"
         with services.running(*command, log=log, env=service_environment) as process:
-            progress(f"Using rootless Podman {services.wait_for_version('podman', process, log, environment)}")
+            progress(
+                f"Using rootless Podman {services.wait_for_version('podman', process, log, environment)}"
+            )
             yield environment

@@ -15,11 +15,15 @@ _START_TIMEOUT_S: Final = 120
 
 
 @contextmanager
-def running(*command: str | Path, log: Path, env: dict[str, str]) -> Iterator[subprocess.Popen[bytes]]:
+def running(
+    *command: str | Path, log: Path, env: dict[str, str]
+) -> Iterator[subprocess.Popen[bytes]]:
     """Run a program until the block ends."""
     with (
         log.open("wb") as output,
-        subprocess.Popen(command, env=env, stdout=output, stderr=output, start_new_session=True) as process,
+        subprocess.Popen(
+            command, env=env, stdout=output, stderr=output, start_new_session=True
+        ) as process,
     ):
         try:
             yield process
@@ -34,7 +38,9 @@ def version(client: str, environment: dict[str, str]) -> str:
     return run(client, "version", "--format={{.Server.Version}}", env=environment).strip()
 
 
-def wait_for_version(client: str, engine: subprocess.Popen[bytes], log: Path, environment: dict[str, str]) -> str:
+def wait_for_version(
+    client: str, engine: subprocess.Popen[bytes], log: Path, environment: dict[str, str]
+) -> str:
     """Wait until a starting engine responds, and return its version."""
     deadline = time.monotonic() + _START_TIMEOUT_S
     while engine.poll() is None and time.monotonic() < deadline:

@@ -35,7 +35,9 @@ def engine_name() -> str:
     """Return "docker", "podman" or "offline". The choice never depends on a network request."""
     if name := os.environ.get("CLUSTER_ENGINE"):
         if name not in ("docker", "podman", "offline"):
-            raise SystemExit(f"error: CLUSTER_ENGINE must be docker, podman or offline, got {name!r}")
+            raise SystemExit(
+                f"error: CLUSTER_ENGINE must be docker, podman or offline, got {name!r}"
+            )
         return name
     if has_docker():
         return "docker"
@@ -58,7 +60,9 @@ def build_flags() -> list[str]:
 
 
 def compiles_libsql() -> bool:
-    """Return whether the cluster's image includes the libSQL library, which takes minutes to compile."""
+    """Return whether the cluster's image includes the libSQL library, which takes minutes to
+    compile.
+    """
     value = os.environ.get("CLUSTER_LIBSQL") or "1"
     if value not in ("0", "1"):
         raise SystemExit(f"error: CLUSTER_LIBSQL must be 0 or 1, got {value!r}")
@@ -71,7 +75,9 @@ def skip_libsql_by_default() -> None:
 
 def has_docker() -> bool:
     """Return whether Docker is installed and has a socket to connect to."""
-    return bool(shutil.which("docker") and (os.environ.get("DOCKER_HOST") or DOCKER_SOCKET.exists()))
+    return bool(
+        shutil.which("docker") and (os.environ.get("DOCKER_HOST") or DOCKER_SOCKET.exists())
+    )
 
 
 def expose_plugin() -> None:
@@ -80,8 +86,12 @@ def expose_plugin() -> None:
 
 
 def environment() -> dict[str, str]:
-    """Return the environment for subprocesses, in which kubectl and Helm see only the test cluster."""
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith("HELM_KUBE")}
+    """Return the environment for subprocesses, in which kubectl and Helm see only the test
+    cluster.
+    """
+    inherited = {
+        name: value for name, value in os.environ.items() if not name.startswith("HELM_KUBE")
+    }
     return inherited | {
         "KUBECONFIG": str(KUBECONFIG),
         "PATH": f"{PROGRAMS / 'bin'}{os.pathsep}{os.environ['PATH']}",

@@ -1,7 +1,7 @@
 """Run the newest Docker and Podman, from Debian unstable, without installing them.
 
-They need a newer C library than the host may have, so they run in their own root directory. It shares
-the host's temporary directory, where tests keep the files that they mount.
+They need a newer C library than the host may have, so they run in their own root directory. It
+shares the host's temporary directory, where tests keep the files that they mount.
 """
 
 import shutil

@@ -13,7 +13,8 @@ class AddressTaken(Exception):
 
 
 def reserve_address(address: Address) -> socket.socket:
-    """Reserve the gRPC port by binding a socket without listening on it. Raises AddressTaken if it is in use.
+    """Reserve the gRPC port by binding a socket without listening on it. Raises AddressTaken if it
+    is in use.
 
     A first bind without SO_REUSEPORT checks that the port is free. Without that check, a second
     broker would silently receive a share of the connections.

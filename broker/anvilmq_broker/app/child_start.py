@@ -22,7 +22,9 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 def run_child(argv: list[str], run: Callable[[Start, ControlChannel], int]) -> int:
-    """Set up a child process, call `run`, and return the exit code. `argv[1]` is the control socket's descriptor."""
+    """Set up a child process, call `run`, and return the exit code. `argv[1]` is the control
+    socket's descriptor.
+    """
     _die_with_parent()
     # Ctrl-C and systemd signal every process in the group. Ignore them so that the supervisor
     # controls the shutdown order.
@@ -64,6 +66,8 @@ def run_child(argv: list[str], run: Callable[[Start, ControlChannel], int]) -> i
 
 
 def _die_with_parent() -> None:
-    """Have the kernel kill this process if the supervisor dies, even if it is too busy to notice."""
+    """Have the kernel kill this process if the supervisor dies, even if it is too busy to
+    notice.
+    """
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)

@@ -59,7 +59,9 @@ class Start(msgspec.Struct, frozen=True, tag="start"):
 
 
 class Ping(msgspec.Struct, frozen=True, tag="ping"):
-    """Requests a `Pong` with the same number, optionally including the child's metrics or a queue's demand."""
+    """Requests a `Pong` with the same number, optionally including the child's metrics or a queue's
+    demand.
+    """
 
     number: int
     metrics: bool = False
@@ -67,13 +69,17 @@ class Ping(msgspec.Struct, frozen=True, tag="ping"):
 
 
 class PrepareRestart(msgspec.Struct, frozen=True, tag="prepare_restart"):
-    """Asks the engine to stop delivering and to store a grace period. It responds with `RestartGraces`."""
+    """Asks the engine to stop delivering and to store a grace period. It responds with
+    `RestartGraces`.
+    """
 
     period_ms: int
 
 
 class RestartGraces(msgspec.Struct, frozen=True, tag="restart_graces"):
-    """The stored grace periods, by worker ID. The supervisor passes them from the engine to the gateways."""
+    """The stored grace periods, by worker ID. The supervisor passes them from the engine to the
+    gateways.
+    """
 
     periods_ms: dict[str, int]
 
@@ -85,7 +91,9 @@ class Stop(msgspec.Struct, frozen=True, tag="stop"):
 
 
 class Ready(msgspec.Struct, frozen=True, tag="ready"):
-    """Reports that the child has started. A gateway resends it when it loses or regains its engine connection."""
+    """Reports that the child has started. A gateway resends it when it loses or regains its engine
+    connection.
+    """
 
     serving: bool = True
 
@@ -115,7 +123,9 @@ class Stopping(msgspec.Struct, frozen=True, tag="stopping"):
 
 
 class Fatal(msgspec.Struct, frozen=True, tag="fatal"):
-    """Reports why the child is exiting. `reason` is a snake_case code, and `message` explains how to fix it."""
+    """Reports why the child is exiting. `reason` is a snake_case code, and `message` explains how
+    to fix it.
+    """
 
     reason: str
     message: str
@@ -148,7 +158,9 @@ def link_credentials(settings: Settings) -> Credentials | None:
 
 
 class ControlChannel:
-    """The child's end of the socket, which implements `Reporter`. Only `receive_start` and `fatal` block."""
+    """The child's end of the socket, which implements `Reporter`. Only `receive_start` and `fatal`
+    block.
+    """
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
@@ -184,7 +196,9 @@ class ControlChannel:
         return start
 
     def serve(self, handler: Handler) -> None:
-        """Set the handler, and process any requests that arrived together with the Start message."""
+        """Set the handler, and process any requests that arrived together with the Start
+        message.
+        """
         self._handler = handler
         self._respond(b"")
 
@@ -249,7 +263,9 @@ class ControlChannel:
         self.flush()
 
     def flush(self) -> None:
-        """Write as much buffered output as possible. A closed socket is detected by the next `readable` call."""
+        """Write as much buffered output as possible. A closed socket is detected by the next
+        `readable` call.
+        """
         try:
             while self._unsent:
                 del self._unsent[: self._sock.send(self._unsent)]

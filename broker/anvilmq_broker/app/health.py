@@ -27,7 +27,8 @@ _METRICS_TIMEOUT_S: Final = 2.0
 
 
 class Health:
-    """Serves the HTTP endpoints. The supervisor keeps the attributes and the mappings that it passes up to date.
+    """Serves the HTTP endpoints. The supervisor keeps the attributes and the mappings that it
+    passes up to date.
 
     Attributes:
         started: Whether the broker has been ready at least once.
@@ -78,7 +79,9 @@ class Health:
         return bool(gateways) and all(map(_serves, gateways)) and (forwards or _serves(engine))
 
     def depends_on_database(self, child: Child) -> bool:
-        """Return whether a database server can block the child. Such a child is restarted instead of failing /livez."""
+        """Return whether a database server can block the child. Such a child is restarted instead
+        of failing /livez.
+        """
         return self._on_postgres and child.name == "engine"
 
     async def _readyz(self) -> Response:
@@ -96,7 +99,9 @@ class Health:
         return 200, self._replica.describe(ready=self.is_ready())
 
     async def _live(self) -> Response:
-        """Check that the children respond to heartbeats. Liveness deliberately does not check the disk."""
+        """Check that the children respond to heartbeats. Liveness deliberately does not check the
+        disk.
+        """
         children = [
             child for child in self._children.values() if not self.depends_on_database(child)
         ]

@@ -37,7 +37,9 @@ __all__ = ["Failure", "Inproc", "SavableInproc", "StartupError", "StoreError", "
 DEADLINE_EXCEEDED: Final = 4
 PING_EVERY_MS: Final = 10_000
 MANUAL_CLOCK_PING_EVERY_MS: Final = 3_600_000
-"""Ping interval with a manual clock. It is long because every ping slows down a test that advances the clock."""
+"""Ping interval with a manual clock. It is long because every ping slows down a test that advances
+the clock.
+"""
 _GO_AWAY_MS: Final = 1_000
 _READ_AHEAD: Final = 16
 """Maximum number of unread responses per stream."""
@@ -82,7 +84,9 @@ class Inproc:
         self._context.connected(self._broker)
 
     async def announce_restart(self, period_ms: int) -> None:
-        """Store a restart grace period and send the workers away, as a supervisor does. Call `stop` next."""
+        """Store a restart grace period and send the workers away, as a supervisor does. Call `stop`
+        next.
+        """
         self.gateway.restart_graces_ms = await self._engine.prepare_restart(period_ms)
         await self.gateway.drain(_GO_AWAY_MS)
 
@@ -123,7 +127,9 @@ class Inproc:
         *,
         metadata: Mapping[str, str] | None = None,
     ) -> AsyncGenerator[Message, None]:
-        """Call a streaming method and yield its responses. Closing the iterator cancels the call."""
+        """Call a streaming method and yield its responses. Closing the iterator cancels the
+        call.
+        """
         wire = _Channel(requests)
         serving = asyncio.create_task(self.gateway.stream(method, wire, metadata or {}))
         serving.add_done_callback(lambda _: wire.end())
@@ -141,7 +147,8 @@ class Inproc:
 def in_memory(
     clock: ManualClock, timers: Timers, *, draw: Callable[[int], bytes] = os.urandom
 ) -> tuple[Inproc, InprocEngine]:
-    """Create an in-memory broker on a manual clock. Return it with its engine, which is used to advance time.
+    """Create an in-memory broker on a manual clock. Return it with its engine, which is used to
+    advance time.
 
     `draw(n)` supplies n random bytes for lease tokens and jitter.
     """
@@ -201,7 +208,9 @@ class _Channel:
         self._changed.set()
 
     async def next_response(self) -> bytes | None:
-        """Return the next response, or None once the call has finished and all responses have been read."""
+        """Return the next response, or None once the call has finished and all responses have been
+        read.
+        """
         while not self._responses and not self._ended:
             self._changed.clear()
             await self._changed.wait()

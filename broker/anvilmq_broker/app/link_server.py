@@ -1,4 +1,5 @@
-"""Serves other replicas by relaying their gateways to the local engine and answering their demand queries.
+"""Serves other replicas by relaying their gateways to the local engine and answering their demand
+queries.
 
 This runs in the supervisor so that encryption takes no CPU time from the engine, which limits the
 broker's throughput.
@@ -33,7 +34,9 @@ class _DemandRequest(msgspec.Struct, frozen=True):
 
 
 class LinkServer:
-    """Accepts mutual TLS connections. `demand` is called with the expected engine's instance ID and a queue name."""
+    """Accepts mutual TLS connections. `demand` is called with the expected engine's instance ID and
+    a queue name.
+    """
 
     def __init__(
         self,
@@ -112,7 +115,9 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 async def fetch_demand(
     leader: Candidate, credentials: remote.Credentials, queue: str
 ) -> Demand | None:
-    """Return a queue's demand from another replica, or None if that replica is unreachable or no longer leads."""
+    """Return a queue's demand from another replica, or None if that replica is unreachable or no
+    longer leads.
+    """
     with suppress(OSError, msgspec.DecodeError):
         async with asyncio.timeout(remote.CONNECT_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(

@@ -1,4 +1,6 @@
-"""The commands that work on a stopped broker's data: `anvilmq-broker migrate` and `finish-restore`."""
+"""The commands that work on a stopped broker's data: `anvilmq-broker migrate` and
+`finish-restore`.
+"""
 
 from __future__ import annotations
 

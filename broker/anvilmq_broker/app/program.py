@@ -57,7 +57,9 @@ def _fail_startup(reason: str, message: str) -> int:
 
 
 def report_exit(reason: str, message: str) -> None:
-    """Write the outcome as JSON to stderr and the termination log. The reason is CamelCase, as in Kubernetes."""
+    """Write the outcome as JSON to stderr and the termination log. The reason is CamelCase, as in
+    Kubernetes.
+    """
     line = json.dumps({"reason": camel_case(reason), "message": message})
     sys.stderr.write(line + "\n")
     with contextlib.suppress(OSError):

@@ -1,4 +1,6 @@
-"""The supervisor's view of leader election, which it passes on to the gateways, /statusz, /metrics and /demand."""
+"""The supervisor's view of leader election, which it passes on to the gateways, /statusz, /metrics
+and /demand.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,8 @@ _NOT_RESPONDING: Final = ElectionStatus(
 
 
 class Replica:
-    """Derives this replica's role from its engine's reports. On an embedded store, a running engine is the leader.
+    """Derives this replica's role from its engine's reports. On an embedded store, a running engine
+    is the leader.
 
     `children` and `startup_errors` are the supervisor's live mappings, keyed by process name.
     """
@@ -52,7 +55,9 @@ class Replica:
         return engine.election
 
     def route_gateways(self) -> None:
-        """Send the last known leader to the gateways. It may still be serving if only this replica lost the database."""
+        """Send the last known leader to the gateways. It may still be serving if only this replica
+        lost the database.
+        """
         if self.credentials is None:
             return
         if (status := self.status).leader is not None:

@@ -1,4 +1,6 @@
-"""Chooses the default number and size of the gateways from the CPU and memory that the broker may use."""
+"""Chooses the default number and size of the gateways from the CPU and memory that the broker may
+use.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,9 @@ from pathlib import Path
 from typing import Final
 
 MAX_GATEWAYS: Final = 4
-"""All gateways share one single-threaded engine, so their number should not grow with the size of the node."""
+"""All gateways share one single-threaded engine, so their number should not grow with the size of
+the node.
+"""
 RESERVED_BYTES: Final = 256 << 20
 """Memory set aside for the engine and the supervisor."""
 GATEWAY_BYTES: Final = 256 << 20
@@ -42,7 +46,9 @@ def default_gateways(root: Path = Path("/")) -> int:
 
 
 def default_gateway_memory(gateways: int, root: Path = Path("/")) -> int:
-    """Return each gateway's share of the container's memory limit in bytes, but at least GATEWAY_BYTES."""
+    """Return each gateway's share of the container's memory limit in bytes, but at least
+    GATEWAY_BYTES.
+    """
     limit = _memory_limit(root)
     # The engine's memory also grows with the number of clients.
     share = (limit - max(RESERVED_BYTES, limit // 4)) // gateways
@@ -63,7 +69,9 @@ def _memory_limit(root: Path) -> int:
 
 
 def _cgroups(root: Path, controller: str) -> Iterator[Path]:
-    """Yield the directory of this process's cgroup and those of its ancestors, whose limits also apply."""
+    """Yield the directory of this process's cgroup and those of its ancestors, whose limits also
+    apply.
+    """
     for line in _read(root / "proc/self/cgroup").splitlines():
         _, controllers, name = line.split(":", 2)
         # Cgroup v1 has a hierarchy per controller. Cgroup v2 has a single one, listed without
@@ -75,7 +83,9 @@ def _cgroups(root: Path, controller: str) -> Iterator[Path]:
 
 
 def _read_limit(cgroup: Path, *files: str) -> list[int]:
-    """Return the numbers in the files, or an empty list if they are missing or unlimited ("max" or -1)."""
+    """Return the numbers in the files, or an empty list if they are missing or unlimited ("max" or
+    -1).
+    """
     words = [word for file in files for word in _read(cgroup / file).split()]
     return [int(word) for word in words] if all(word.isdecimal() for word in words) else []
 

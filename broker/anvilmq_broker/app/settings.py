@@ -57,7 +57,9 @@ CLIENT_VARIABLES: Final = frozenset(
 SERVICE_LINK_VARIABLE: Final = re.compile(
     r"^ANVILMQ_([A-Z0-9_]+_)?(PORT(_.*)?|SERVICE_(HOST|PORT)(_.*)?)$"
 )
-"""Matches the variables that Kubernetes sets for Services named anvilmq or anvilmq-*. No setting may match it."""
+"""Matches the variables that Kubernetes sets for Services named anvilmq or anvilmq-*. No setting
+may match it.
+"""
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -80,7 +82,9 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """The parsed values of the settings in TABLE. Durations are in milliseconds, and sizes are in bytes."""
+    """The parsed values of the settings in TABLE. Durations are in milliseconds, and sizes are in
+    bytes.
+    """
 
     store: str
     data_dir: str
@@ -134,7 +138,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     log_level: str
     log_format: str
     gateway_memory_grows: bool = False
-    """Whether `gateway_memory` excludes the memory for connections. This is derived from the other settings."""
+    """Whether `gateway_memory` excludes the memory for connections. This is derived from the other
+    settings.
+    """
 
     @property
     def replica(self) -> str:
@@ -510,7 +516,8 @@ MIGRATION_TABLE: Final = tuple(
 def read(
     arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None
 ) -> Settings:
-    """Read the settings from the given arguments and environment, which default to those of the process.
+    """Read the settings from the given arguments and environment, which default to those of the
+    process.
 
     Raises:
         SettingsInvalid: One or more settings are invalid.
@@ -532,7 +539,9 @@ def read(
 
 
 def read_for_migration(flags: Mapping[str, str | None]) -> Settings:
-    """Read the settings in MIGRATION_TABLE, or raise SettingsInvalid. All other settings keep their defaults."""
+    """Read the settings in MIGRATION_TABLE, or raise SettingsInvalid. All other settings keep their
+    defaults.
+    """
     environ = {
         setting.variable: os.environ.get(setting.variable, "") for setting in MIGRATION_TABLE
     }
@@ -573,7 +582,9 @@ def warnings(settings: Settings) -> list[str]:
 
 
 def child_environment(settings: Settings, role: str) -> dict[str, str]:
-    """Return a child's environment. The engine passes its library on to the processes that read its database."""
+    """Return a child's environment. The engine passes its library on to the processes that read its
+    database.
+    """
     environment = dict(os.environ)
     if role == "engine" and settings.libsql_library and settings.store != "postgres":
         environment["LD_PRELOAD"] = (
@@ -589,7 +600,9 @@ def runtime_dirs() -> list[Path]:
 
 
 def _with_optional(environ: Mapping[str, str]) -> dict[str, str]:
-    """Use each OPTIONAL_ANVILMQ_* variable of a known setting, unless the setting's own variable is set."""
+    """Use each OPTIONAL_ANVILMQ_* variable of a known setting, unless the setting's own variable is
+    set.
+    """
     merged = dict(environ)
     for setting in TABLE:
         optional = environ.get(OPTIONAL_PREFIX + setting.variable)

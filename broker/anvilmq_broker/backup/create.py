@@ -95,7 +95,9 @@ def staging_path(data_dir: Path, url: str) -> Path:
 
 
 def apply_retention(data_dir: Path, url: str, latest: Manifest, keep: int) -> None:
-    """Delete the oldest scheduled backups of the same database until `keep` remain, including `latest`."""
+    """Delete the oldest scheduled backups of the same database until `keep` remain, including
+    `latest`.
+    """
     with reporting(f"delete old backups from {url}"):
         location = open_location(url)
         # Leave a backup alone if its manifest is unreadable, because it may belong to another

@@ -23,7 +23,9 @@ _MESSAGEPACK_COLUMNS: Final = frozenset({
     "backoff", "body", "bookkeeping", "decision", "defaults", "definition", "details", "headers", "info", "labels",
     "owner", "recent_starts", "spec", "step",
 })  # fmt: skip
-"""The BLOB columns that hold MessagePack. A TEXT column can have the same name, as `flows.defaults` does."""
+"""The BLOB columns that hold MessagePack. A TEXT column can have the same name, as `flows.defaults`
+does.
+"""
 
 
 def copy(db: StdlibConnection, table: Table) -> list[range] | None:
@@ -76,7 +78,9 @@ def _possibly_lost_ranges(db: Connection, table: Table) -> list[range]:
 
 
 def missing_keys(db: Connection, table: str, columns: str, index: str = "") -> str:
-    """Return a query for the keys of the rows that were not copied intact, which it reads from `index` or a unique one."""
+    """Return a query for the keys of the rows that were not copied intact, which it reads from
+    `index` or a unique one.
+    """
     if not (index := index or _unique_index(db, table)):
         raise Corrupt("its schema is unreadable")
     keys = [
@@ -102,7 +106,9 @@ def _unique_index(db: Connection, table: str) -> str:
 
 
 def _is_complete(db: Connection, table: str) -> bool:
-    """Count the original rows, because a search by row ID can step over an overwritten row without an error."""
+    """Count the original rows, because a search by row ID can step over an overwritten row without
+    an error.
+    """
     copied = db.execute(f"SELECT count(*) FROM main.{table}")
     if index := _unique_index(db, table):
         with suppress(Corrupt):
@@ -114,7 +120,9 @@ def _is_complete(db: Connection, table: str) -> bool:
 
 
 def _was_empty(db: Connection, table: str, hole: range) -> bool:
-    """Return whether a scan of the original table goes straight from the row before a hole to the row after it."""
+    """Return whether a scan of the original table goes straight from the row before a hole to the
+    row after it.
+    """
     expected = [(rowid,) for rowid in (hole.start - 1, hole.stop) if 0 < rowid < _MAX_ROWID]
     start = f"WHERE rowid >= {hole.start - 1}" if hole.start > 1 else ""
     with suppress(Corrupt):
@@ -128,7 +136,9 @@ def _was_empty(db: Connection, table: str, hole: range) -> bool:
 
 
 def _delete_garbled(db: StdlibConnection, table: Table, *, is_damaged: bool) -> bool:
-    """Delete the copied rows whose text or MessagePack is invalid, and return whether there were any."""
+    """Delete the copied rows whose text or MessagePack is invalid, and return whether there were
+    any.
+    """
     texts = [name for name, kind in zip(table.columns, table.types, strict=True) if kind == "TEXT"]
     text = " || ".join(["''", *(f"coalesce({name}, '')" for name in texts)])
     packed_columns = _MESSAGEPACK_COLUMNS.intersection(table.columns).difference(texts)
@@ -155,7 +165,9 @@ def _copy_whole(db: Connection, table: Table) -> list[range] | None:
 
 
 def _scan(db: Connection, table: Table, low: int, high: int, *, step: int) -> int:
-    """Copy rows from one end of a range. Return the row ID at which damage stopped the scan, or one beyond the range."""
+    """Copy rows from one end of a range. Return the row ID at which damage stopped the scan, or one
+    beyond the range.
+    """
     columns, limit = f"rowid, {table.column_list}", _PAGE_SIZE
     sql = (
         f"INSERT INTO main.{table.name} ({columns}) SELECT {columns} FROM damaged.{table.name} NOT INDEXED "
@@ -185,7 +197,9 @@ def _probes(low: int, high: int) -> Iterator[int]:
 
 
 def _seek(db: Connection, table: Table, start: int, high: int) -> int | None:
-    """Return the row ID from `start` onward at which a scan can continue, or None if that part is unreadable."""
+    """Return the row ID from `start` onward at which a scan can continue, or None if that part is
+    unreadable.
+    """
     try:
         rows = db.execute(
             f"SELECT rowid FROM damaged.{table.name} NOT INDEXED WHERE rowid >= ? LIMIT 1", (start,)

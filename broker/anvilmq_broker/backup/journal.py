@@ -1,4 +1,5 @@
-"""Records which backup is being stored or deleted, so that a crash does not leave its database file behind.
+"""Records which backup is being stored or deleted, so that a crash does not leave its database file
+behind.
 
 A file without a manifest cannot simply be deleted, because another broker may still be storing it.
 """
@@ -29,7 +30,9 @@ def changing(data_dir: Path, name: str) -> Iterator[None]:
 
 
 def delete_orphans(data_dir: Path, location: Location) -> None:
-    """Delete the marked backups that have no manifest. If a deletion fails, the next call tries again."""
+    """Delete the marked backups that have no manifest. If a deletion fails, the next call tries
+    again.
+    """
     for marker in data_dir.glob(f"anvilmq-*{_SUFFIX}"):
         with suppress(OSError):
             if marker.stem not in location.backup_names():

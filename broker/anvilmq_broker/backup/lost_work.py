@@ -65,7 +65,9 @@ _FIELDS: Final = (
 )  # fmt: skip
 _TO_REPEAT: Final = f"""SELECT id FROM described WHERE coalesce(flow_id, id) NOT IN (
     SELECT id FROM described WHERE state = {State.COMPLETED:d})"""
-"""The jobs that give up their keys. Completed jobs and flows keep theirs, so that a repeated add cannot run them twice."""
+"""The jobs that give up their keys. Completed jobs and flows keep theirs, so that a repeated add
+cannot run them twice.
+"""
 
 
 class LostJob(msgspec.Struct, frozen=True, rename="camel"):
@@ -98,7 +100,9 @@ class LostJob(msgspec.Struct, frozen=True, rename="camel"):
 
 
 class LostFlow(msgspec.Struct, frozen=True, rename="camel"):
-    """The readable details of a flow that was left out. `name`, `state` and `idempotency_key` are those of its root."""
+    """The readable details of a flow that was left out. `name`, `state` and `idempotency_key` are
+    those of its root.
+    """
 
     flow_id: str
     name: str

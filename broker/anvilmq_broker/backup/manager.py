@@ -33,8 +33,8 @@ class Policy(msgspec.Struct, frozen=True):
 
     Attributes:
         location: If it is empty, backups go to `backups` in the data directory.
-        waits_for_hold: Whether scheduled backups wait for the end of a restore's hold. A broker that
-            restores automatically may share its location with one that is still running, whose
+        waits_for_hold: Whether scheduled backups wait for the end of a restore's hold. A broker
+            that restores automatically may share its location with one that is still running, whose
             newest backup must stay its own.
     """
 
@@ -45,7 +45,8 @@ class Policy(msgspec.Struct, frozen=True):
 
 
 class BackupManager:
-    """Implements `engine.storage.FileTasks` for an open database. Call it only between transactions.
+    """Implements `engine.storage.FileTasks` for an open database. Call it only between
+    transactions.
 
     `is_held` tells whether a restore's hold is on.
     """

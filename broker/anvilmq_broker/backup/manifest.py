@@ -1,4 +1,6 @@
-"""The names and manifests of backups. A backup consists of the database NAME.db and its manifest NAME.json."""
+"""The names and manifests of backups. A backup consists of the database NAME.db and its manifest
+NAME.json.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +50,9 @@ class Listed(NamedTuple):
 
 
 def time_in_name(name: str) -> int:
-    """Return the Unix time in milliseconds that a backup's name contains, or 0 if it is not a valid date."""
+    """Return the Unix time in milliseconds that a backup's name contains, or 0 if it is not a valid
+    date.
+    """
     try:
         return round(datetime.fromisoformat(name.split("-")[1]).timestamp() * 1000)
     except ValueError:

@@ -42,7 +42,8 @@ def restore(
     hold: bool = False,
     on_progress: OnProgress = ignore,
 ) -> Restored:
-    """Verify a backup and install it with one rename, so that a failure or crash leaves no database behind.
+    """Verify a backup and install it with one rename, so that a failure or crash leaves no database
+    behind.
 
     Raises:
         DataExists: The directory is in use.
@@ -90,7 +91,9 @@ def finish_restore(
 
 @contextmanager
 def _reserve(data_dir: Path) -> Iterator[None]:
-    """Create the directory and exclude other restores. Afterwards, remove the new directories if they are empty."""
+    """Create the directory and exclude other restores. Afterwards, remove the new directories if
+    they are empty.
+    """
     with ExitStack() as cleanup:
         for created in volume.create_directory(data_dir):
             cleanup.callback(_remove_if_empty, created)
@@ -122,7 +125,8 @@ def _prepare(
     *,
     hold: bool,
 ) -> bool:
-    """Migrate the copy, requeue its active jobs, and skip scheduled runs that may already have fired.
+    """Migrate the copy, requeue its active jobs, and skip scheduled runs that may already have
+    fired.
 
     Return whether the copy is on hold.
     """

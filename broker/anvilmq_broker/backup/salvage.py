@@ -68,7 +68,9 @@ EXEMPT: Final = {
     "restart_graces": "A restore clears it.",
     "meta": "It holds only markers, and a restore sets the ones that it needs.",
 }
-"""The other tables, and why they need no rule. A test checks that every table is in one of these four dictionaries."""
+"""The other tables, and why they need no rule. A test checks that every table is in one of these
+four dictionaries.
+"""
 _LOST_WATCHES: Final = "SELECT watched_id FROM slots WHERE watched_id NOT IN (SELECT id FROM jobs)"
 _ADVANCE_COUNTERS: Final = """UPDATE engine SET
     next_number = (SELECT max(value) FROM (
@@ -80,7 +82,9 @@ _ADVANCE_COUNTERS: Final = """UPDATE engine SET
 
 
 class Salvaged(msgspec.Struct, frozen=True, rename="camel"):
-    """The new backup, and what it lacks. `suspect_job_ids` names the saved jobs that have invalid JSON."""
+    """The new backup, and what it lacks. `suspect_job_ids` names the saved jobs that have invalid
+    JSON.
+    """
 
     source: str
     job_count: int
@@ -99,7 +103,9 @@ def salvage(
     rng: protocol.RandomSource,
     on_progress: OnProgress = ignore,
 ) -> Salvaged:
-    """Back up what can be read from a stopped broker's database, which is not changed. Raise BackupError on failure."""
+    """Back up what can be read from a stopped broker's database, which is not changed. Raise
+    BackupError on failure.
+    """
     source = data_dir / volume.DATABASE
     if not source.exists():
         raise BackupError(f"{data_dir} has no database; pass the broker's data directory")
@@ -162,7 +168,8 @@ def _copy_tables(
     now_ms: int,
     on_progress: OnProgress,
 ) -> list[str]:
-    """Copy the readable rows of `source` into the new database, and return the names of the damaged tables.
+    """Copy the readable rows of `source` into the new database, and return the names of the damaged
+    tables.
 
     Two temporary tables record the damage. `lost` has the jobs that may have lost a row in another
     table, and `unreadable` has the jobs whose own rows are gone.
@@ -308,7 +315,9 @@ def _lose_limited_runs(connection: StdlibConnection) -> None:
 
 
 def _repair_groups(db: SqliteDatabase, now_ms: int, rng: protocol.RandomSource) -> list[str]:
-    """Pause the groups whose later jobs would overtake a lost one, and queue the next job of the others."""
+    """Pause the groups whose later jobs would overtake a lost one, and queue the next job of the
+    others.
+    """
     db.execute(
         "CREATE TEMP TABLE saved (queue_id INTEGER, group_id TEXT, jobs, PRIMARY KEY (queue_id, group_id))"
     )

@@ -17,7 +17,9 @@ from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 
 
 class Contents(NamedTuple):
-    """A summary of a database that passed its checks. `inconsistencies` names the wrong derived values, such as counts."""
+    """A summary of a database that passed its checks. `inconsistencies` names the wrong derived
+    values, such as counts.
+    """
 
     schema_version: int
     job_count: int
@@ -26,7 +28,9 @@ class Contents(NamedTuple):
 
 @contextmanager
 def staging_directory(path: Path) -> Iterator[Path]:
-    """Provide an empty, private directory. Its name is fixed, so that files left by a crash are removed."""
+    """Provide an empty, private directory. Its name is fixed, so that files left by a crash are
+    removed.
+    """
     shutil.rmtree(path, ignore_errors=True)
     volume.create_directory(path)
     try:
@@ -58,7 +62,9 @@ def copy(
 
 
 def check(path: Path, on_progress: OnProgress) -> Contents:
-    """Check a database's pages, indexes, foreign keys and invariants. Raise BackupError if its data is damaged."""
+    """Check a database's pages, indexes, foreign keys and invariants. Raise BackupError if its data
+    is damaged.
+    """
     on_progress(Progress("checking"))
     with closing(SqliteDatabase(drivers.connect_read_only(path))) as db:
         version, latest = db.schema_version(), migrations.load("sqlite")[-1].version

@@ -25,7 +25,9 @@ from anvilmq_broker.store.db.libsql import readers, volume
 
 
 class Backup(msgspec.Struct, frozen=True, tag=True):
-    """A request for a backup. `keep` is the number of scheduled backups to keep, or 0 for a manual backup."""
+    """A request for a backup. `keep` is the number of scheduled backups to keep, or 0 for a manual
+    backup.
+    """
 
     url: str
     now_ms: int
@@ -50,7 +52,9 @@ Request = Backup | Compaction | Inspection
 
 
 class Result(msgspec.Struct, frozen=True, tag=True):
-    """The outcome of a task. Both `manifest` and `error` are set if only the deletion of old backups failed."""
+    """The outcome of a task. Both `manifest` and `error` are set if only the deletion of old
+    backups failed.
+    """
 
     manifest: Manifest | None = None
     error: str = ""

@@ -1,4 +1,6 @@
-"""Tracks when the last backup was made and when the next one is due, while the wall clock may jump."""
+"""Tracks when the last backup was made and when the next one is due, while the wall clock may
+jump.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +10,19 @@ from anvilmq_broker.clock import MAX_STANDSTILL_MS, Clock
 from anvilmq_broker.domain.schedules import schedule
 
 RETRY_MS: Final = 300_000
-"""Delay after a scheduled backup fails, or after an automatic compaction fails or is interrupted."""
+"""Delay after a scheduled backup fails, or after an automatic compaction fails or is interrupted.
+"""
 UNKNOWN_TIME_MS: Final = 1_000
-"""Stands for the time of a backup whose age is unknown, so that it counts as overdue. 0 would mean no backup."""
+"""Stands for the time of a backup whose age is unknown, so that it counts as overdue. 0 would mean
+no backup.
+"""
 _TOLERANCE_MS: Final = 1_000
 
 
 class Timing:
-    """Keeps both times correct after the clock is set back. A forward step only makes the next backup due sooner."""
+    """Keeps both times correct after the clock is set back. A forward step only makes the next
+    backup due sooner.
+    """
 
     def __init__(self, expression: str, clock: Clock, last_ms: int) -> None:
         self._schedule = schedule.parse_cron(expression or "@manual")
@@ -29,7 +36,9 @@ class Timing:
         self._plan(self._last_ms or now_ms, retry=False)
 
     def last_ms(self) -> int:
-        """Return when the last backup started according to the current wall clock, or 0 if there is none."""
+        """Return when the last backup started according to the current wall clock, or 0 if there is
+        none.
+        """
         latest_ms = round(
             self._clock.wall_ms() - (self._clock.monotonic_ms() - self._last_monotonic_ms)
         )

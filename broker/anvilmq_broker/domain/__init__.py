@@ -1,1 +1,3 @@
-"""The broker's rules as values and pure functions. Callers perform all I/O and pass in the time and randomness."""
+"""The broker's rules as values and pure functions. Callers perform all I/O and pass in the time and
+randomness.
+"""

@@ -18,7 +18,9 @@ class Kind(IntEnum):
 
 
 class Backoff(msgspec.Struct, frozen=True, array_like=True):
-    """A retry delay policy. `jitter_permille` is the largest random reduction of the delay, in thousandths."""
+    """A retry delay policy. `jitter_permille` is the largest random reduction of the delay, in
+    thousandths.
+    """
 
     kind: Kind = Kind.EXPONENTIAL
     delay_ms: int = 1_000
@@ -30,7 +32,8 @@ DEFAULT: Final = Backoff()
 
 
 def next_delay_ms(policy: Backoff, failures: int, spread: float) -> int:
-    """Return the delay before the next attempt. The delay is capped first and then reduced by jitter.
+    """Return the delay before the next attempt. The delay is capped first and then reduced by
+    jitter.
 
     Args:
         failures: Number of failed attempts so far, starting at 1.

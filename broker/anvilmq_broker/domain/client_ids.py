@@ -20,7 +20,9 @@ _SEPARATOR: Final = "\x1f"
 
 
 def identity_tag(identity: str) -> str:
-    """Return the suffix that scopes an ID to an identity. Tags are stored, so the format must not change."""
+    """Return the suffix that scopes an ID to an identity. Tags are stored, so the format must not
+    change.
+    """
     return _SEPARATOR + hashlib.sha256(identity.encode(errors="surrogatepass")).hexdigest()[:16]
 
 

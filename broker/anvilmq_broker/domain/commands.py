@@ -1,4 +1,6 @@
-"""The unions of messages that the engine handles. Import each message itself from its module in `messages`."""
+"""The unions of messages that the engine handles. Import each message itself from its module in
+`messages`.
+"""
 
 from __future__ import annotations
 

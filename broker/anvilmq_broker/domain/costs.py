@@ -33,11 +33,14 @@ _OPEN_ENDED: Final = frozenset(
         UpsertTemplate,
     }
 )
-"""Commands whose cost depends on stored data, so that a small request can affect a thousand jobs."""
+"""Commands whose cost depends on stored data, so that a small request can affect a thousand jobs.
+"""
 
 
 def is_expensive(command: object) -> bool:
-    """Return whether the command may take tens of milliseconds, and can run after commands that arrive later."""
+    """Return whether the command may take tens of milliseconds, and can run after commands that
+    arrive later.
+    """
     if type(command) is AddFlows:
         return node_count(command) > MAX_CHEAP_JOBS
     if type(command) is MergeFlow:
@@ -46,12 +49,16 @@ def is_expensive(command: object) -> bool:
 
 
 def is_large_add(command: object) -> bool:
-    """Return whether the command adds many ordinary jobs. The engine never reorders these, because streams send them."""
+    """Return whether the command adds many ordinary jobs. The engine never reorders these, because
+    streams send them.
+    """
     return type(command) is AddJobs and len(command.jobs) > MAX_CHEAP_JOBS
 
 
 def needs_deferral(command: AddFlows) -> bool:
-    """Return whether the flows are too large to insert in one transaction. A single flow is never split."""
+    """Return whether the flows are too large to insert in one transaction. A single flow is never
+    split.
+    """
     return len(command.flows) > 1 and node_count(command) > MAX_NODES_PER_TRANSACTION
 
 

@@ -75,7 +75,9 @@ class Fenced(StoreError):
 
 
 class StartupError(BrokerError):
-    """The engine cannot start. `reason` is a stable snake_case identifier, and `message` includes a remedy."""
+    """The engine cannot start. `reason` is a stable snake_case identifier, and `message` includes a
+    remedy.
+    """
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
@@ -84,7 +86,9 @@ class StartupError(BrokerError):
 
 
 def is_containable(error: Exception) -> bool:
-    """Return whether the broker can roll back the work that raised an exception, and keep serving."""
+    """Return whether the broker can roll back the work that raised an exception, and keep
+    serving.
+    """
     return isinstance(error, Constraint) or not isinstance(error, BrokerError | MemoryError)
 
 

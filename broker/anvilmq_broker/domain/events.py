@@ -1,4 +1,6 @@
-"""The durable event log. Each event is written in the same transaction as the change it records (rule 1.13)."""
+"""The durable event log. Each event is written in the same transaction as the change it records
+(rule 1.13).
+"""
 
 from __future__ import annotations
 
@@ -10,10 +12,14 @@ import msgspec
 from anvilmq_broker.domain.messages.common import JobRef
 
 MAX_PROGRESS_CHARS: Final = 1_024
-"""Larger progress values are not copied into the log, which would otherwise grow by up to 64 KiB per event."""
+"""Larger progress values are not copied into the log, which would otherwise grow by up to 64 KiB
+per event.
+"""
 
 Links = tuple[str, int, str, JobRef | None]
-"""The scheduler that created a job, its scheduled fire time, its group ID and the root job of its flow."""
+"""The scheduler that created a job, its scheduled fire time, its group ID and the root job of its
+flow.
+"""
 
 
 class Kind(IntEnum):
@@ -77,7 +83,9 @@ class Run(msgspec.Struct, array_like=True):
 
 
 class Log:
-    """Collects the events of one transaction in order, merging similar consecutive events into one `Run`."""
+    """Collects the events of one transaction in order, merging similar consecutive events into one
+    `Run`.
+    """
 
     __slots__ = ("_last", "count", "runs")
 
@@ -175,7 +183,9 @@ class Log:
         name: str = "",
         job: tuple[int, int] = (0, 0),
     ) -> None:
-        """Append a scheduler event. `job` is the number and creation time of the job that it created."""
+        """Append a scheduler event. `job` is the number and creation time of the job that it
+        created.
+        """
         self.add_single(
             Run(kind, queue, name, 0, 0, [*job, 0], scheduler=scheduler, tick_ms=tick_ms)
         )
@@ -183,7 +193,9 @@ class Log:
     def add_control(
         self, kind: Kind, queue: str, group_id: str = "", job: tuple[int, int] = (0, 0)
     ) -> None:
-        """Append an event about a queue or group. `job` is the number and creation time of the job that caused it."""
+        """Append an event about a queue or group. `job` is the number and creation time of the job
+        that caused it.
+        """
         self.add_single(Run(kind, queue, "", 0, 0, [*job, 0], group_id=group_id))
 
     def mark(self) -> tuple[int, int, int]:

@@ -38,7 +38,8 @@ def template_row(stored: template.Template) -> tuple[object, ...]:
 
 
 def event_rows(first: int, at_ms: int, runs: Sequence[events.Run]) -> list[tuple[object, ...]]:
-    """Flatten the events of one commit into rows, sorted by job. `first` is the number of its first event.
+    """Flatten the events of one commit into rows, sorted by job. `first` is the number of its first
+    event.
 
     Event order is guaranteed only within a job, so sorting makes equivalent commits compare equal.
     """

@@ -26,7 +26,9 @@ MAX_SCANNED_ROWS: Final = 10_000
 
 
 class Details(NamedTuple):
-    """The details of a job that only some filters need. `payload` is loaded only if the query needs it."""
+    """The details of a job that only some filters need. `payload` is loaded only if the query needs
+    it.
+    """
 
     last_error: str = ""
     worker_id: str = ""

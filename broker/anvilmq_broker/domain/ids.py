@@ -28,7 +28,9 @@ _NUMBER_BITS: Final = 80
 _NUMBER_MASK: Final = (1 << _NUMBER_BITS) - 1
 _MAX_TIME: Final = 1 << 48
 _MAX_NUMBER: Final = 1 << 63
-"""The databases store a job's number as a signed 64-bit integer, so no job has this number or a larger one."""
+"""The databases store a job's number as a signed 64-bit integer, so no job has this number or a
+larger one.
+"""
 
 
 @lru_cache(maxsize=1_024)
@@ -54,7 +56,9 @@ def encode(created_ms: int, number: int) -> str:
 
 
 def encode_run(created_ms: int, first: int, count: int) -> list[str]:
-    """Return the IDs of `count` consecutive jobs with the same creation time, starting at number `first`."""
+    """Return the IDs of `count` consecutive jobs with the same creation time, starting at number
+    `first`.
+    """
     job_ids: list[str] = []
     while count > 0:
         low_bits = first & 1023

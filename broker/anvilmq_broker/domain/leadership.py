@@ -57,7 +57,9 @@ class Leader(msgspec.Struct, frozen=True):
 
 
 class LastBatch(msgspec.Struct, frozen=True, tag="last_batch"):
-    """The last batch that an engine committed. Its supervisor passes this on to the engine that replaces it."""
+    """The last batch that an engine committed. Its supervisor passes this on to the engine that
+    replaces it.
+    """
 
     instance_id: str = ""
     number: int = 0
@@ -71,7 +73,9 @@ class LostWrites(msgspec.Struct, frozen=True):
 
 
 class ElectionStatus(msgspec.Struct, frozen=True, tag="election"):
-    """An engine's report to its supervisor. `reason` and `message` describe its connection to the database."""
+    """An engine's report to its supervisor. `reason` and `message` describe its connection to the
+    database.
+    """
 
     role: Literal["standby", "starting", "leader"] = "standby"
     leader: Leader | None = None

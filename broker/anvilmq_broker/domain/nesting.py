@@ -1,4 +1,5 @@
-"""The limit on the nesting of JSON that the broker interprets: progress, error details, parameters and templates.
+"""The limit on the nesting of JSON that the broker interprets: progress, error details, parameters
+and templates.
 
 The depth at which a decoder raises RecursionError depends on the Python version, from about 1,000
 on Python 3.11 to about 10,000 on Python 3.13. Callers therefore check new input here, and also
@@ -20,7 +21,9 @@ _OTHER_BYTES: Final = bytes(byte for byte in range(256) if byte not in b'[{]}"')
 
 
 def is_too_deep(text: str | bytes) -> bool:
-    """Return whether JSON has more than MAX_DEPTH levels of arrays and objects. The syntax is not validated."""
+    """Return whether JSON has more than MAX_DEPTH levels of arrays and objects. The syntax is not
+    validated.
+    """
     if len(text) <= MAX_DEPTH:
         return False
     data = text.encode(errors="replace") if isinstance(text, str) else text

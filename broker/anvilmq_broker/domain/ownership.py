@@ -14,7 +14,9 @@ from anvilmq_broker.domain.messages.owners import Owner
 def check_delete(
     kind: str, name: str, stored: Owner | None, caller: Owner | None
 ) -> Rejection | None:
-    """Reject the deletion of an owned definition by a caller that does not identify itself as an owner."""
+    """Reject the deletion of an owned definition by a caller that does not identify itself as an
+    owner.
+    """
     return (
         rejections.owned_by_crd(name, stored, "delete", kind) if stored and caller is None else None
     )

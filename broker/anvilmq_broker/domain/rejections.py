@@ -1,4 +1,6 @@
-"""Constructors for the rejections that the store returns, so that each error is worded in one place."""
+"""Constructors for the rejections that the store returns, so that each error is worded in one
+place.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +43,9 @@ def group_not_found(queue: str, group_id: str) -> Rejection:
 
 
 def lease_lost(lease: LeaseRef | Settlement, holder: Job | None) -> Rejection:
-    """Reject a token that does not belong to a running attempt. `holder` is the job, or None if it was removed."""
+    """Reject a token that does not belong to a running attempt. `holder` is the job, or None if it
+    was removed.
+    """
     job_id = ids.encode(lease.created_ms, lease.number)
     return Rejection(
         "LEASE_LOST",
@@ -65,7 +69,9 @@ def children_pending(job: Job) -> Rejection:
 
 
 def job_state(job: Job, wanted: str) -> Rejection:
-    """Reject an operation that the job's state does not allow. `wanted` describes the jobs that it applies to."""
+    """Reject an operation that the job's state does not allow. `wanted` describes the jobs that it
+    applies to.
+    """
     return _wrong_state(
         "JOB_STATE",
         job,
@@ -75,7 +81,9 @@ def job_state(job: Job, wanted: str) -> Rejection:
 
 
 def needed_by_workflow(job: Job) -> Rejection:
-    """Reject the bulk removal of a finished job whose caller or graph may still read its outcome."""
+    """Reject the bulk removal of a finished job whose caller or graph may still read its
+    outcome.
+    """
     text = "belongs to a workflow that has not completed; remove it with `anvilmq job rm --force`"
     return _wrong_state("JOB_STATE", job, text, "job_id")
 
@@ -139,7 +147,9 @@ def limit_does_not_fit(template: str, problem: str) -> Rejection:
 
 
 def slot_unavailable(job: Job) -> Rejection:
-    """Reject a retry that would start a job of a handler while the graph around it waits for a slot."""
+    """Reject a retry that would start a job of a handler while the graph around it waits for a
+    slot.
+    """
     problem = (
         "was added or called by a step, and would run before its graph has a concurrency slot; retry one step when a "
         "slot is free, or start the step from the beginning with `anvilmq job retry STEP_ID --restart`"
@@ -201,7 +211,9 @@ def key_held(job: Job, holder: JobRef) -> Rejection:
 
 
 def custom_id_in_use(new: NewJob, holder: JobRef | None) -> Rejection:
-    """Reject a flow node whose custom ID belongs to an existing job, or to another node if `holder` is None."""
+    """Reject a flow node whose custom ID belongs to an existing job, or to another node if `holder`
+    is None.
+    """
     job_id = ids.encode(holder.created_ms, holder.number) if holder else ""
     remedy = (
         f"by job {job_id}; remove that job or choose another ID"
@@ -240,7 +252,9 @@ def shared_slots_not_authorized() -> Rejection:
 
 
 def author_not_authorized(scheduler: str, queue: str) -> Rejection:
-    """Reject a scheduled run whose template now uses a queue that the token that saved the scheduler cannot access."""
+    """Reject a scheduled run whose template now uses a queue that the token that saved the
+    scheduler cannot access.
+    """
     message = (
         f"the template now uses queue {queue!r}, but scheduler {scheduler!r} was stored with a token that was not "
         "authorized for it; apply the scheduler again with a token that is"
@@ -399,7 +413,9 @@ def owned_by_crd(name: str, owner: Owner, verb: str, kind: str = "scheduler") ->
 def name_conflict(
     name: str, holder: Owner | None, field: str = "scheduler.name", kind: str = "scheduler"
 ) -> Rejection:
-    """Reject a resource's attempt to change a definition that it does not own. `holder` is the owner, if any."""
+    """Reject a resource's attempt to change a definition that it does not own. `holder` is the
+    owner, if any.
+    """
     if holder is None:
         return Rejection(
             "NAME_CONFLICT",
@@ -431,7 +447,9 @@ def template_in_use(name: str, scheduler: str) -> Rejection:
 
 
 def revision_mismatch(revision: str) -> Rejection:
-    """Reject a run that expects a different version of the template. `revision` is the stored spec hash."""
+    """Reject a run that expects a different version of the template. `revision` is the stored spec
+    hash.
+    """
     message = (
         f"the stored template has a different spec hash, {revision!r}; fetch it again and retry"
     )

@@ -1,4 +1,6 @@
-"""A heap of keyed deadlines, used for attempt timeouts, job expiry, delayed releases and long polls."""
+"""A heap of keyed deadlines, used for attempt timeouts, job expiry, delayed releases and long
+polls.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,9 @@ class Timers(Generic[K]):
 
     def __init__(self) -> None:
         self.deadlines: dict[K, tuple[float, int]] = {}
-        """Maps each key to (deadline, insertion order). Hot paths read it directly, but must not modify it."""
+        """Maps each key to (deadline, insertion order). Hot paths read it directly, but must not
+        modify it.
+        """
         self._heap: list[tuple[float, int, K]] = []
         self._order = 0
 
@@ -51,7 +55,9 @@ class Timers(Generic[K]):
         return None
 
     def pop_due(self, now_ms: float, limit: int) -> list[K]:
-        """Remove and return up to `limit` due keys, ordered by deadline and then by when they were set."""
+        """Remove and return up to `limit` due keys, ordered by deadline and then by when they were
+        set.
+        """
         due: list[K] = []
         while len(due) < limit and (at_ms := self.next_ms()) is not None and at_ms <= now_ms:
             key = heapq.heappop(self._heap)[2]
@@ -60,6 +66,8 @@ class Timers(Generic[K]):
         return due
 
     def _compact(self) -> None:
-        """Remove stale heap entries. Most timers are dropped before they fire, so these would otherwise accumulate."""
+        """Remove stale heap entries. Most timers are dropped before they fire, so these would
+        otherwise accumulate.
+        """
         self._heap = [(at_ms, order, key) for key, (at_ms, order) in self.deadlines.items()]
         heapq.heapify(self._heap)

@@ -52,11 +52,15 @@ _MUST_NOT_BE_LOST: Final = (
     FollowClock,
     ReanchorSchedulers,
 )
-"""Commands that must be postponed rather than rejected, because workers and timers do not send them again."""
+"""Commands that must be postponed rather than rejected, because workers and timers do not send them
+again.
+"""
 
 
 def reject_adds(iteration: Iteration, items: list[Item]) -> list[Item]:
-    """Reject client commands that need disk space, skip scheduled runs, and return the remaining items."""
+    """Reject client commands that need disk space, skip scheduled runs, and return the remaining
+    items.
+    """
     return _reject(iteration, items, _needs_space, _LOW_SPACE)
 
 
@@ -67,7 +71,9 @@ def _needs_space(command: Command) -> bool:
 
 
 def reject_writes(iteration: Iteration, items: list[Item]) -> list[Item]:
-    """Reject commands because nothing can be written, and return those that must be postponed instead."""
+    """Reject commands because nothing can be written, and return those that must be postponed
+    instead.
+    """
     return _reject(
         iteration, items, lambda command: not isinstance(command, _MUST_NOT_BE_LOST), _NO_SPACE
     )

@@ -1,4 +1,6 @@
-"""Holds back ClaimJobs calls while earlier ones have large unsent responses, so that other calls can overtake them."""
+"""Holds back ClaimJobs calls while earlier ones have large unsent responses, so that other calls
+can overtake them.
+"""
 
 from __future__ import annotations
 
@@ -9,11 +11,15 @@ from anvilmq_broker.engine.iteration import Item, Iteration
 from anvilmq_broker.ipc.server import Peer
 
 MAX_CLAIMED_BYTES: Final = 2 << 20
-"""Claims wait while the claimed payloads in the current batch, or in their gateway's output, exceed this size."""
+"""Claims wait while the claimed payloads in the current batch, or in their gateway's output, exceed
+this size.
+"""
 
 
 class ClaimBacklog:
-    """The claims that have not run yet, in arrival order per gateway. The gateways' in-flight limits bound its size."""
+    """The claims that have not run yet, in arrival order per gateway. The gateways' in-flight
+    limits bound its size.
+    """
 
     def __init__(self) -> None:
         self._by_peer: dict[Peer, OrderedDict[int, Item]] = {}

@@ -19,7 +19,9 @@ def respond_or_wait(
     item: Item,
     outcome: Claimed,
 ) -> None:
-    """Respond with the claimed jobs, or keep the call open if there are none and the caller wants to wait."""
+    """Respond with the claimed jobs, or keep the call open if there are none and the caller wants
+    to wait.
+    """
     claim, peer = item.command, item.peer
     assert isinstance(claim, Claim)
     assert peer is not None
@@ -49,7 +51,9 @@ def gather(memory: Memory, batch: protocol.Batch, iteration: Iteration) -> None:
 def _truncate(
     memory: Memory, batch: protocol.Batch, iteration: Iteration, started: list[Delivery]
 ) -> list[Delivery]:
-    """Return the deliveries that fit in one response, and requeue the rest without counting an attempt."""
+    """Return the deliveries that fit in one response, and requeue the rest without counting an
+    attempt.
+    """
     kept = next(split_deliveries(started), [])
     if len(kept) < len(started):
         left = [LeaseRef(d.number, d.created_ms, d.token) for d in reversed(started[len(kept) :])]

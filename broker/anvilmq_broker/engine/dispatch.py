@@ -21,9 +21,12 @@ from anvilmq_broker.store import protocol
 
 MAX_CREDIT: Final = 1_000
 CLAIM_SLOTS: Final = 256
-"""Maximum number of slots assigned in one pass. This matches the store's largest claim statement."""
+"""Maximum number of slots assigned in one pass. This matches the store's largest claim statement.
+"""
 MAX_CONSECUTIVE: Final = CLAIM_SLOTS // 2
-"""Maximum number of consecutive slots of one pool, so that a pass offers the store more than one worker."""
+"""Maximum number of consecutive slots of one pool, so that a pass offers the store more than one
+worker.
+"""
 MAX_STARTED: Final = 1_000
 MAX_STARTED_BYTES: Final = 8 << 20
 
@@ -51,7 +54,8 @@ class QueueState:
 
 
 class Pool:
-    """A group of worker slots that serves a set of queues. It belongs to a session or a waiting ClaimJobs call.
+    """A group of worker slots that serves a set of queues. It belongs to a session or a waiting
+    ClaimJobs call.
 
     Attributes:
         prefetch: How much of the credit is for jobs that would have to wait for a slot.
@@ -90,7 +94,9 @@ class Dispatcher:
         self.suspended: set[WaitReason] = set()
         """While this has a reason, no jobs are assigned, and workers keep their credit."""
         self.taken: dict[int, int] = {}
-        """The number of slots reserved in this batch that have not started a job yet, by slot handle."""
+        """The number of slots reserved in this batch that have not started a job yet, by slot
+        handle.
+        """
 
     def open(self, pool: Pool, handlers: Sequence[HandlerLimits] = ()) -> None:
         """Register a pool. It starts with no credit."""
@@ -161,7 +167,9 @@ class Dispatcher:
         self._queue_state(queue).ready_at = ready_at_ms
 
     def invalidate_hints(self) -> None:
-        """Assume that every queue may have ready jobs. This is needed after a rollback or a backward clock step."""
+        """Assume that every queue may have ready jobs. This is needed after a rollback or a
+        backward clock step.
+        """
         for state in self._queues.values():
             state.ready_at = 0
             if state.ring:
@@ -209,7 +217,9 @@ class Dispatcher:
             self.add_credit(pool, count)
 
     def has_work(self, now_ms: int) -> bool:
-        """Return whether any queue may have both ready jobs and credit. This does not query the store."""
+        """Return whether any queue may have both ready jobs and credit. This does not query the
+        store.
+        """
         self._now_ms = now_ms
         if self._congested:
             self._recover()
@@ -350,7 +360,9 @@ class Dispatcher:
         )
 
     def _next_pool(self, state: QueueState) -> Pool | None:
-        """Return the next pool that can receive a job. Pools that cannot are removed from the round-robin order."""
+        """Return the next pool that can receive a job. Pools that cannot are removed from the
+        round-robin order.
+        """
         ring = state.ring
         while ring:
             pool = next(iter(ring))

@@ -20,7 +20,9 @@ def must_wait(query: ReadEvents, response: object) -> bool:
 
 
 class EventPolls:
-    """Long polls for events. Each waits for new events or its timeout, even if the client has cancelled the call."""
+    """Long polls for events. Each waits for new events or its timeout, even if the client has
+    cancelled the call.
+    """
 
     def __init__(self) -> None:
         self.waiting: dict[CallKey, Poll] = {}
@@ -38,7 +40,9 @@ class EventPolls:
         return [self.waiting.pop(key) for key in self._deadlines.pop_due(now_ms, len(self.waiting))]
 
     def pop_matching(self, runs: list[Run], end: Position) -> list[Poll]:
-        """Return the waiting queries that may match a commit's events. Advance the other queries' cursors past them."""
+        """Return the waiting queries that may match a commit's events. Advance the other queries'
+        cursors past them.
+        """
         polls = []
         for key, (peer, call, query) in list(self.waiting.items()) if runs else ():
             if any(may_match(run, query.filter) for run in runs):

@@ -13,7 +13,9 @@ from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import Hub, Peer
 
 MAX_SILENCE_MS: Final = MAX_RECONNECT_MS + REPORT_MS
-"""A gateway that is silent for this long is ignored, because its workers have had time to connect to another one."""
+"""A gateway that is silent for this long is ignored, because its workers have had time to connect
+to another one.
+"""
 _PROBE: Final = link.encode(0, link.Probe())
 
 
@@ -27,7 +29,9 @@ class GatewayProbes:
         self._caught_up_ms = self._confirmed_ms = -math.inf
 
     def confirmed_ms(self, due_ms: float | None, now_ms: float) -> float:
-        """Return the latest time at which every gateway was running. Start a round if `due_ms` is later but has passed."""
+        """Return the latest time at which every gateway was running. Start a round if `due_ms` is
+        later but has passed.
+        """
         if (
             self._round_began_ms is None
             and due_ms is not None
@@ -46,12 +50,16 @@ class GatewayProbes:
         return self._confirmed_ms
 
     def responded(self, peer: Peer, now_ms: float) -> None:
-        """Record a response. A gateway that was slow gets as much time again to forward its workers' messages."""
+        """Record a response. A gateway that was slow gets as much time again to forward its
+        workers' messages.
+        """
         waited_ms = now_ms - self._pending.pop(peer, now_ms)
         self._caught_up_ms = max(self._caught_up_ms, now_ms + min(waited_ms, REPORT_MS))
 
     def next_ms(self, due_ms: float | None) -> float | None:
-        """Return when to call `confirmed_ms`, given the time at which the next lease or timeout is due."""
+        """Return when to call `confirmed_ms`, given the time at which the next lease or timeout is
+        due.
+        """
         return due_ms if self._round_began_ms is None else self._round_ends_ms()
 
     def _round_ends_ms(self) -> float:

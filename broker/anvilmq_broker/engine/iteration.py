@@ -13,7 +13,9 @@ from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
 
 MAX_FRAME_BYTES: Final = 4 << 20
-"""Maximum total payload size of the deliveries in one frame. A larger delivery is sent in its own frame."""
+"""Maximum total payload size of the deliveries in one frame. A larger delivery is sent in its own
+frame.
+"""
 
 
 class Item(NamedTuple):
@@ -25,7 +27,9 @@ class Item(NamedTuple):
 
 
 class PendingNotices:
-    """Messages to send to workers after the commit, split by whether they precede or follow the job deliveries."""
+    """Messages to send to workers after the commit, split by whether they precede or follow the job
+    deliveries.
+    """
 
     __slots__ = ("after", "before")
 

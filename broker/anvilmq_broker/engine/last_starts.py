@@ -1,4 +1,5 @@
-"""Runs a suspect's last start alone on its worker, so that another job's crash cannot fail it (rule 1.14).
+"""Runs a suspect's last start alone on its worker, so that another job's crash cannot fail it (rule
+1.14).
 
 The worker is reserved, which stops its deliveries. The suspect starts once the worker's other jobs
 have ended, and the reservation ends with the suspect. Both waits are limited, because a job can run
@@ -46,7 +47,9 @@ class LastStarts:
         self._reserved: dict[Session, _Reservation] = {}
         self._starting: _Reservation | None = None
         self._overdue: set[str] = set()
-        """Queues whose reserved worker could start no job, perhaps because of a limit. Their next suspect takes any slot."""
+        """Queues whose reserved worker could start no job, perhaps because of a limit. Their next
+        suspect takes any slot.
+        """
 
     def admit(self, queue: str, slots: Sequence[protocol.Slot]) -> bool:
         """Implement `protocol.AdmitLastStart`."""
@@ -93,7 +96,9 @@ class LastStarts:
         ]
 
     def advance(self, batch: protocol.Batch, effects: list[protocol.Effect]) -> None:
-        """Start the suspects whose workers are ready, and end the other reservations that are due."""
+        """Start the suspects whose workers are ready, and end the other reservations that are
+        due.
+        """
         for session in self._due():
             reservation = self._reserved[session]
             if (

@@ -1,4 +1,6 @@
-"""Takes an engine on PostgreSQL from standby to leader, and keeps checking that it still leads. See FAILOVER.md."""
+"""Takes an engine on PostgreSQL from standby to leader, and keeps checking that it still leads. See
+FAILOVER.md.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +27,13 @@ from anvilmq_broker.store.store import SqlStore
 log: Final = structlog.get_logger("anvilmq.election")
 
 CONFIRM_INTERVAL_MS: Final = 500
-"""The leader handles a request only if its last confirmation began less than this long before the request arrived."""
+"""The leader handles a request only if its last confirmation began less than this long before the
+request arrived.
+"""
 TAKEOVER_GRACE_MS: Final = 2_000
-"""Extra lease time after a takeover. It covers renewals that the previous leader granted after it lost the lock."""
+"""Extra lease time after a takeover. It covers renewals that the previous leader granted after it
+lost the lock.
+"""
 _POLL_S: Final = 0.25
 _LEADERLESS_POLL_S: Final = 0.05
 _RECONNECT_S: Final = 1.0
@@ -50,7 +56,9 @@ _CANNOT_EVICT: Final = (
 
 
 class Leadership:
-    """One term as leader. Call `acquire`, start the engine, call `announce`, and then call `step` in a loop."""
+    """One term as leader. Call `acquire`, start the engine, call `announce`, and then call `step`
+    in a loop.
+    """
 
     def __init__(
         self,
@@ -139,7 +147,9 @@ class Leadership:
             self._reporter.last_batch(batch)
 
     def _check_for_lost_writes(self, first_batch: int) -> None:
-        """Report a new leader that began behind the last batch of this replica's previous engine."""
+        """Report a new leader that began behind the last batch of this replica's previous
+        engine.
+        """
         if (lost := self._last_batch.number - first_batch) > 0:
             text = "PostgreSQL has lost acknowledged writes in a failover or a restore; jobs may be missing or run again"
             log.error("writes_lost", transactions=lost, text=text)
@@ -205,7 +215,9 @@ class Leadership:
         self._reporter.readable()
 
     def _report(self, status: ElectionStatus) -> None:
-        """Send the status even if it is unchanged, because the supervisor treats it as a standby's heartbeat."""
+        """Send the status even if it is unchanged, because the supervisor treats it as a standby's
+        heartbeat.
+        """
         self._reporter.election(status)
         if status == self._status:
             return

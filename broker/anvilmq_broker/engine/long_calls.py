@@ -1,4 +1,6 @@
-"""Schedules expensive commands so that they do not delay the cheap ones. See "Long calls" in DESIGN.md."""
+"""Schedules expensive commands so that they do not delay the cheap ones. See "Long calls" in
+DESIGN.md.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +36,8 @@ _RENDER_POLL_MS: Final = 5
 
 
 class LongCalls:
-    """Holds the requests that wait for their turn, for the store's deferred tasks, or for a template to be rendered.
+    """Holds the requests that wait for their turn, for the store's deferred tasks, or for a
+    template to be rendered.
 
     The gateways' limits on requests in flight bound these queues.
     """
@@ -78,7 +81,9 @@ class LongCalls:
         return ready
 
     def pause_deferred_work(self, iteration: Iteration) -> None:
-        """Remove the deferred task from a batch that did not fit on the disk, so that the rest can free some space."""
+        """Remove the deferred task from a batch that did not fit on the disk, so that the rest can
+        free some space.
+        """
         self._next_task_ms = self._clock.monotonic_ms() + admission.RETRY_WRITES_MS
         iteration.items = [
             item for item in iteration.items if not isinstance(item.command, RunDeferred)
@@ -97,7 +102,9 @@ class LongCalls:
         ]
 
     def take_unrendered(self) -> list[Item]:
-        """Return the oldest command that needs the renderer, if it can start its task or collect the result."""
+        """Return the oldest command that needs the renderer, if it can start its task or collect
+        the result.
+        """
         renderer = self._renderer
         if not self._unrendered or renderer is None or renderer.is_running:
             return []
@@ -194,7 +201,9 @@ class LongCalls:
 
 
 def _sequences(command: AddJobs) -> set[tuple[str, ...]]:
-    """Return the sequences in which an add must keep its place, because a stream can pipeline its adds."""
+    """Return the sequences in which an add must keep its place, because a stream can pipeline its
+    adds.
+    """
     groups = {("group", job.queue, job.group_id) for job in command.jobs if job.group_id}
     if command.producer_id:
         return {("producer", command.producer_id), *groups}

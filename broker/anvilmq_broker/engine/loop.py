@@ -53,17 +53,25 @@ from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store import protocol
 
 MAX_ITEMS: Final = 1_000
-"""Maximum number of jobs and settlements per batch. The last command may take the batch over this limit."""
+"""Maximum number of jobs and settlements per batch. The last command may take the batch over this
+limit.
+"""
 MAX_APPLY_MS: Final = 20
-"""Time budget for each phase of an iteration: applying commands, dispatching jobs and running queries."""
+"""Time budget for each phase of an iteration: applying commands, dispatching jobs and running
+queries.
+"""
 MAX_JOBS_PER_READ: Final = 8
-"""Maximum number of GetJob and WaitJob queries that share statements. Each response can take a few megabytes."""
+"""Maximum number of GetJob and WaitJob queries that share statements. Each response can take a few
+megabytes.
+"""
 MAX_WAIT_MS: Final = 10_000
 """An idle engine wakes this often, so that it notices when the wall clock jumps forward."""
 IDLE_MS: Final = 1_000
 """How long the engine must be idle before the store runs its heavier maintenance."""
 PAUSE_THRESHOLD_MS: Final = 1_000
-"""If an iteration is delayed by more than this, every lease and attempt timeout is extended by the delay."""
+"""If an iteration is delayed by more than this, every lease and attempt timeout is extended by the
+delay.
+"""
 PAUSE_CHECK_MS: Final = 500
 """The longest wait while jobs are active. A pause that ends during a wait cannot be measured."""
 
@@ -129,7 +137,9 @@ class Engine:
         self._iteration_ms = 0.0
         self._previous_batch_size = 0
         self.confirm_leadership: Callable[[], None] | None = None
-        """Called between receiving requests and handling them. It raises StoreError if another engine has taken over."""
+        """Called between receiving requests and handling them. It raises StoreError if another
+        engine has taken over.
+        """
 
     def start(self, opening: protocol.Opening) -> None:
         """Rebuild the in-memory state from the store. Call this before the first `step`."""
@@ -140,7 +150,9 @@ class Engine:
         self._telemetry.serving(self._store.driver, self._store.schema_version, len(opening.leases))
 
     def wait_ms(self, longest_ms: float = MAX_WAIT_MS) -> float:
-        """Return how long the loop can sleep, up to `longest_ms`. A result of 0 means that work is pending."""
+        """Return how long the loop can sleep, up to `longest_ms`. A result of 0 means that work is
+        pending.
+        """
         if self._next_batch_ms is not None:
             return min(longest_ms, max(0.0, self._next_batch_ms - self._clock.monotonic_ms()))
         memory = self.memory
@@ -266,7 +278,9 @@ class Engine:
         return max(self.memory.dispatcher.suspended, default=None)
 
     def _write(self, iteration: Iteration) -> None:
-        """Write a batch. If the volume is full, retry without the adds, and then wait for free space."""
+        """Write a batch. If the volume is full, retry without the adds, and then wait for free
+        space.
+        """
         if self._try_transact(iteration, self._chunks(iteration)):
             return
         self._telemetry.storage_full()
@@ -302,7 +316,9 @@ class Engine:
         return True
 
     def _postpone_commands(self, iteration: Iteration) -> None:
-        """Keep serving queries and lease renewals while commands that write to the database wait."""
+        """Keep serving queries and lease renewals while commands that write to the database
+        wait.
+        """
         self._postponed = self._postponed or admission.Postponed(iteration.started_ms)
         iteration.bytes = self._postponed.bytes
         self._postponed.add(self._admit(iteration, self._inbox.take(iteration)))
@@ -368,7 +384,8 @@ class Engine:
         return batch
 
     def _chunks(self, iteration: Iteration) -> Iterator[list[Item]]:
-        """Yield the batch's commands in order: pruning, client commands, timer commands and expensive commands.
+        """Yield the batch's commands in order: pruning, client commands, timer commands and
+        expensive commands.
 
         Pruning goes first so that it cannot delete a job that finishes in this batch before its
         result is read. The caller applies each chunk before it asks for the next, so timing a
@@ -424,7 +441,9 @@ class Engine:
         return items
 
     def _must_write(self, iteration: Iteration, due: list[Item]) -> bool:
-        """Return whether the deferred completions are overdue or can share a commit with other work."""
+        """Return whether the deferred completions are overdue or can share a commit with other
+        work.
+        """
         deadline_ms = self._inbox.next_ms()
         if deadline_ms is None:
             return False
@@ -503,7 +522,9 @@ class Engine:
         return self._clock.monotonic_ms() - began_ms < MAX_APPLY_MS
 
     def _admit(self, iteration: Iteration, items: list[Item]) -> list[Item]:
-        """Reject the commands that maintenance mode or low disk space rules out, and return the others."""
+        """Reject the commands that maintenance mode or low disk space rules out, and return the
+        others.
+        """
         if (reason := self._storage.maintenance_reason) is not None:
             items = admission.reject_for_maintenance(iteration, items, reason)
         return (
@@ -513,7 +534,9 @@ class Engine:
         )
 
     def _wait(self, wait_ms: float) -> float:
-        """Wait for frames and return the monotonic time. If the process was paused, make up for the time lost."""
+        """Wait for frames and return the monotonic time. If the process was paused, make up for the
+        time lost.
+        """
         began, leases = self._clock.monotonic_ms(), self.memory.leases
         self._hub.poll(wait_ms)
         ended = self._clock.monotonic_ms()
@@ -589,7 +612,9 @@ class Engine:
         self._hub.flush()
 
     def _get_jobs(self, peer: Peer, calls: dict[int, GetJob | WaitJob], now_ms: int) -> None:
-        """Run a GetJob or WaitJob query together with those from the same gateway that directly follow it."""
+        """Run a GetJob or WaitJob query together with those from the same gateway that directly
+        follow it.
+        """
         waiting = self.memory.queries
         while waiting and len(calls) < MAX_JOBS_PER_READ:
             next_peer, call, query = waiting[0]
@@ -620,7 +645,9 @@ class Engine:
 
 
 def _split_at_dependent_adds(chunk: list[Item]) -> Iterator[tuple[list[Item], bool]]:
-    """Split a chunk at its first add of flows or grouped jobs. Yield each non-empty part and whether it starts there."""
+    """Split a chunk at its first add of flows or grouped jobs. Yield each non-empty part and
+    whether it starts there.
+    """
     first = next(
         (index for index, item in enumerate(chunk) if _adds_dependent_jobs(item.command)),
         len(chunk),

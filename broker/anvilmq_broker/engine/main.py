@@ -46,7 +46,9 @@ It is high because a batch creates thousands of objects but no cycles.
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):
-    """The engine's configuration. `socket` must be in a directory that only the current user can access."""
+    """The engine's configuration. `socket` must be in a directory that only the current user can
+    access.
+    """
 
     store: str
     data_dir: Path
@@ -77,7 +79,8 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def run_engine(config: Config, reporter: Reporter, warn: Callable[[str], None]) -> int:
-    """Serve until the supervisor requests a stop, and return the exit code. `warn` receives the store's warnings.
+    """Serve until the supervisor requests a stop, and return the exit code. `warn` receives the
+    store's warnings.
 
     Raises:
         StartupError: The store cannot be opened, or time zone data is missing.

@@ -45,21 +45,29 @@ _ENDED_BY_BROKER: Final = {
 
 
 class _Outgoing:
-    """The deliveries and interrupts produced by one commit. Each attempt gets at most one interrupt."""
+    """The deliveries and interrupts produced by one commit. Each attempt gets at most one
+    interrupt.
+    """
 
     __slots__ = ("deliveries", "interrupts", "kept_leases", "targets")
 
     def __init__(self) -> None:
         self.deliveries: dict[Session, list[Delivery]] = {}
         self.targets: dict[int, tuple[int, list[Delivery]] | None] = {}
-        """Caches where the jobs for each `Slot.handle` go: the ID of a worker's pool, and that worker's list in
-        `deliveries`. The value is None if the handle belongs to no connected worker."""
+        """Caches where the jobs for each `Slot.handle` go: the ID of a worker's pool, and that
+        worker's list in `deliveries`. The value is None if the handle belongs to no connected
+        worker.
+        """
         self.interrupts: dict[str, tuple[Session, Interrupt]] = {}
         self.kept_leases: set[str] = set()
-        """The tokens of the attempts that have timed out, but keep their leases until their handlers stop."""
+        """The tokens of the attempts that have timed out, but keep their leases until their
+        handlers stop.
+        """
 
     def notices(self) -> Iterator[tuple[Peer, Notice]]:
-        """Yield the notices to send. Interrupts go first, because they may free capacity for the deliveries."""
+        """Yield the notices to send. Interrupts go first, because they may free capacity for the
+        deliveries.
+        """
         by_session: dict[Session, list[Interrupt]] = {}
         for session, interrupt in self.interrupts.values():
             by_session.setdefault(session, []).append(interrupt)
@@ -104,7 +112,9 @@ class Memory:
         self._trims: list[Trim] = []
 
     def restore(self, opening: protocol.Opening, now_ms: int) -> None:
-        """Load the state found in the store at startup. Every active job gets a full new lease (rule 1.5)."""
+        """Load the state found in the store at startup. Every active job gets a full new lease
+        (rule 1.5).
+        """
         self._telemetry.history.advance(now_ms)
         self.scheduler.restore(opening.ticks, now_ms)
         if opening.restore_held_at_ms:
@@ -128,7 +138,9 @@ class Memory:
         self._telemetry.restore_hold_changed(held=bool(at_ms))
 
     def drop_peer(self, peer: Peer) -> None:
-        """Remove a disconnected gateway's sessions and waiting calls. Its workers keep their leases."""
+        """Remove a disconnected gateway's sessions and waiting calls. Its workers keep their
+        leases.
+        """
         self._telemetry.gateway_lost(peer.id)
         # Workers without a session may have used this gateway too.
         self.leases.await_reports(self.leases)
@@ -151,7 +163,9 @@ class Memory:
         return bool(self._trims)
 
     def take_trims(self) -> list[Trim]:
-        """Return the commands that enforce retention counts, unless workers still need to be sent the jobs."""
+        """Return the commands that enforce retention counts, unless workers still need to be sent
+        the jobs.
+        """
         if not self._trims or self.sessions.setbacks.is_due():
             return []
         trims, self._trims = self._trims, []
@@ -183,7 +197,8 @@ class Memory:
         return min((moment for moment in moments if moment is not None), default=None)
 
     def reap(self, iteration: Iteration) -> Reap | None:
-        """Return a command for the store to handle everything that is overdue, or None if nothing is.
+        """Return a command for the store to handle everything that is overdue, or None if nothing
+        is.
 
         That covers expired leases, timed-out attempts, jobs that never reached their worker, jobs
         that expired before starting, and parked jobs, which a worker returned with a delay that has
@@ -251,7 +266,9 @@ class Memory:
             self._queue_lookups(self.watches.pop_overdue(self._clock.monotonic_ms()))
 
     def hint(self, effects: list[protocol.Effect]) -> None:
-        """Notify the dispatcher of queued jobs and used slots. This is safe to do before the commit."""
+        """Notify the dispatcher of queued jobs and used slots. This is safe to do before the
+        commit.
+        """
         dispatcher = self.dispatcher
         for effect in effects:
             kind = type(effect)
@@ -262,7 +279,9 @@ class Memory:
                 dispatcher.queued(effect.queue, effect.ready_at_ms)  # type: ignore[union-attr]
 
     def undo(self, iteration: Iteration) -> None:
-        """After a rollback, restore worker credit and discard the batch's ready times, responses and claims."""
+        """After a rollback, restore worker credit and discard the batch's ready times, responses
+        and claims.
+        """
         dispatcher = self.dispatcher
         for effect in iteration.effects:
             if isinstance(effect, protocol.Started):
@@ -350,7 +369,9 @@ class Memory:
         self._telemetry.started(starts, now_ms)
 
     def _target(self, handle: int, out: _Outgoing) -> tuple[int, list[Delivery]] | None:
-        """Return the pool ID and the worker's delivery list for a `Slot.handle`, or None if there is no session."""
+        """Return the pool ID and the worker's delivery list for a `Slot.handle`, or None if there
+        is no session.
+        """
         session, pool = self.sessions.by_handle(handle), self.dispatcher.find(handle)
         if session is None or pool is None:
             return None

@@ -1,4 +1,6 @@
-"""Metrics for the attempts of each job name. The number of names is limited, because some applications generate them."""
+"""Metrics for the attempts of each job name. The number of names is limited, because some
+applications generate them.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,9 @@ FAILURES: Final = ("failed", "timed_out", "stalled")
 
 
 class NameMetrics:
-    """Counts and times attempts by queue and job name. Each `queue` argument is the label of a queue."""
+    """Counts and times attempts by queue and job name. Each `queue` argument is the label of a
+    queue.
+    """
 
     def __init__(self) -> None:
         self._names: defaultdict[str, set[str]] = defaultdict(set)
@@ -40,7 +44,8 @@ class NameMetrics:
         )
 
     def labels(self, queue: str, name: str) -> Labels:
-        """Return the (queue, name) labels for a job name. A new name becomes `_other` once a limit has been reached.
+        """Return the (queue, name) labels for a job name. A new name becomes `_other` once a limit
+        has been reached.
 
         This also creates the name's failure counters at zero, so call it when a job starts.
         Prometheus sees the first failure as an increase only if its series already exists.

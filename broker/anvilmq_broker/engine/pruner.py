@@ -18,18 +18,24 @@ FIRST_CHECK_MS: Final = 10_000
 PAUSE_MS: Final = 10
 """Delay between consecutive passes."""
 RECHECK_MS: Final = 250
-"""Delay before checking again after a pass that caught up, or a write that may have created an earlier expiry."""
+"""Delay before checking again after a pass that caught up, or a write that may have created an
+earlier expiry.
+"""
 EMPTY_PASS_DELAY_MS: Final = 60_000
 """Delay after a pass that deleted nothing."""
 MIN_ROWS: Final = 200
 MAX_ROWS: Final = 1_000
 """Maximum number of rows of each kind to delete in one pass."""
 PASS_BUDGET_MS: Final = 10.0
-"""Time budget for one pass. A row limit is not enough, because large payloads take 100 times longer to delete."""
+"""Time budget for one pass. A row limit is not enough, because large payloads take 100 times longer
+to delete.
+"""
 
 
 class Pruner:
-    """Decides when to prune and how many rows to delete. The loop executes the resulting command."""
+    """Decides when to prune and how many rows to delete. The loop executes the resulting
+    command.
+    """
 
     def __init__(self, clock: Clock, prune_at_ms: Callable[[], int | None]) -> None:
         self._clock = clock
@@ -41,7 +47,9 @@ class Pruner:
         self._next_expiry_ms: int | None = None
 
     def next_ms(self) -> float | None:
-        """Return the monotonic time of the next pass or check, or None if neither is needed before `next_expiry_ms`."""
+        """Return the monotonic time of the next pass or check, or None if neither is needed before
+        `next_expiry_ms`.
+        """
         return self._next_ms
 
     @property

@@ -19,7 +19,9 @@ import msgspec
 from anvilmq_broker.domain.messages.queues import GetQueueMetrics, QueueMetricPoint
 
 BOUNDS_S: Final = tuple(0.001 * 1.4**step for step in range(72))
-"""Bucket bounds from 1 ms to 275 days. The middle of a bucket is within 20% of every duration in it."""
+"""Bucket bounds from 1 ms to 275 days. The middle of a bucket is within 20% of every duration in
+it.
+"""
 _MINUTE_MS: Final = 60_000
 _DEFAULT_RANGE_MS: Final = 60 * _MINUTE_MS
 _KEPT_MINUTES: Final = 24 * 60
@@ -28,14 +30,18 @@ _BUCKETS: Final = len(BOUNDS_S) + 1
 _BACKLOG: Final = 4
 
 Activity = list[int]
-"""The numbers of added, completed and failed jobs, failed attempts and queued jobs, then the wait and run time buckets."""
+"""The numbers of added, completed and failed jobs, failed attempts and queued jobs, then the wait
+and run time buckets.
+"""
 
 _IDLE: Final[Activity] = [0] * (5 + 2 * _BUCKETS)
 _decode_minute = msgspec.msgpack.Decoder(tuple[int, Activity]).decode
 
 
 class QueueHistory:
-    """Records per-minute changes in `read_totals`, which returns the cumulative activity of each queue."""
+    """Records per-minute changes in `read_totals`, which returns the cumulative activity of each
+    queue.
+    """
 
     def __init__(self, read_totals: Callable[[], dict[str, Activity]]) -> None:
         self._read_totals = read_totals
@@ -65,7 +71,9 @@ class QueueHistory:
         self._minutes.pop(queue, None)
 
     def points(self, query: GetQueueMetrics, now_ms: int) -> list[QueueMetricPoint]:
-        """Return a point for each step that overlaps both the requested range and the recorded period."""
+        """Return a point for each step that overlaps both the requested range and the recorded
+        period.
+        """
         step_ms, end_ms = query.step_ms, min(query.end_at_ms or now_ms + 1, now_ms + 1)
         oldest_ms = max(self._first_minute_ms or 0, now_ms - _KEPT_MINUTES * _MINUTE_MS)
         start_ms = max(query.start_at_ms or end_ms - _DEFAULT_RANGE_MS, oldest_ms)

@@ -142,7 +142,9 @@ class Reader:
         )
 
     def _explain_ready_job(self, queue: str, wait: Wait) -> Wait:
-        """Replace NEXT if the broker or the queue's workers cannot start a job that the store considers ready."""
+        """Replace NEXT if the broker or the queue's workers cannot start a job that the store
+        considers ready.
+        """
         if (reason := self._stopped()) is not None:
             return msgspec.structs.replace(wait, reason=reason)
         if not any(self._sessions.available_workers(queue)):
@@ -228,7 +230,9 @@ class Reader:
         return response
 
     def _with_obstacles(self, records: list[Record], now_ms: int) -> list[Record]:
-        """Add each scheduler's unserved queue, its oldest blocked job, and what pauses its repair."""
+        """Add each scheduler's unserved queue, its oldest blocked job, and what pauses its
+        repair.
+        """
         blocked = {item.scheduler: item for item in reversed(self._store.blocked_jobs())}
 
         def annotate(record: Record) -> Record:

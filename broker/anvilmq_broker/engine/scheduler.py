@@ -20,13 +20,19 @@ MIN_FIRED: Final = 50
 MAX_FIRED: Final = 200
 """Maximum number of schedulers to fire in one batch. The actual limit adapts to the time budget."""
 _FIRING_MS: Final = 10.0
-"""Time budget per batch. It keeps other requests responsive when thousands of schedulers are due at once."""
+"""Time budget per batch. It keeps other requests responsive when thousands of schedulers are due at
+once.
+"""
 PAUSE_MS: Final = 30_000
-"""A gap between iterations longer than this counts as downtime. The loop normally wakes at least every 10 seconds."""
+"""A gap between iterations longer than this counts as downtime. The loop normally wakes at least
+every 10 seconds.
+"""
 RECHECK_MS: Final = 1_000
 """How often to check for free space while the volume is full."""
 RETRY_MS: Final = 3_600_000
-"""How often to retry schedulers whose schedule cannot be evaluated, for example because of a missing time zone."""
+"""How often to retry schedulers whose schedule cannot be evaluated, for example because of a
+missing time zone.
+"""
 
 
 class Scheduler:
@@ -74,7 +80,9 @@ class Scheduler:
             self._states.pop(effect.uid, None)
 
     def next_wall_ms(self) -> float | None:
-        """Return the Unix time in milliseconds at which the next scheduler is due, or 0 if work is already pending."""
+        """Return the Unix time in milliseconds at which the next scheduler is due, or 0 if work is
+        already pending.
+        """
         if self._reanchor_after is not None:
             return 0
         return None if self._full_until is not None else self._timers.next_ms()
@@ -87,7 +95,9 @@ class Scheduler:
         return min((moment for moment in moments if moment is not None), default=None)
 
     def stepped_back(self, now_ms: int) -> None:
-        """Start recomputing every scheduler's next run after a large backward clock step (rule 6.4)."""
+        """Start recomputing every scheduler's next run after a large backward clock step (rule
+        6.4).
+        """
         self.serving_since_ms = self._last_ms = now_ms
         self._reanchor_after = ""
 
@@ -133,11 +143,15 @@ class Scheduler:
         self._reanchor_after = outcome.next or None
 
     def committed(self) -> None:
-        """Forget the schedulers that just fired. The commit's effects have already reset their timers."""
+        """Forget the schedulers that just fired. The commit's effects have already reset their
+        timers.
+        """
         self._firing = []
 
     def undo(self, now_ms: int) -> None:
-        """Restore the timers of a batch that was rolled back, and pause firing until the volume has free space."""
+        """Restore the timers of a batch that was rolled back, and pause firing until the volume has
+        free space.
+        """
         for uid in self._firing:
             self._timers.set(uid, now_ms)
         self._firing = []

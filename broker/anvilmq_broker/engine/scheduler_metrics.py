@@ -1,4 +1,6 @@
-"""Metrics for the results of each scheduler's runs, and for blocked jobs, waiting approvals and waiting runs."""
+"""Metrics for the results of each scheduler's runs, and for blocked jobs, waiting approvals and
+waiting runs.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,9 @@ MAX_WAITING_RUNS: Final = 10_000
 
 
 class SchedulerLabels:
-    """Chooses the schedulers that have series, so that old ones cannot silence the alerts of new ones."""
+    """Chooses the schedulers that have series, so that old ones cannot silence the alerts of new
+    ones.
+    """
 
     def __init__(self) -> None:
         self._labelled: list[str] = []
@@ -49,7 +53,9 @@ class SchedulerLabels:
 
 
 def snapshot(store: Store, labels: SchedulerLabels, now_ms: int = 0) -> Snapshot:
-    """Return gauges for a bounded number of schedulers, blocked jobs, approvals and waiting runs."""
+    """Return gauges for a bounded number of schedulers, blocked jobs, approvals and waiting
+    runs.
+    """
     successes = Gauge(
         "anvilmq_scheduler_last_success_timestamp_seconds",
         "Unix time at which a run last completed, or 0 if none has. Reported for up to 500 schedulers.",

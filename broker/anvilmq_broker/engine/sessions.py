@@ -81,7 +81,8 @@ class Session:
         self.reserved = False
         self.supports_restart_grace = False
         self.is_stopping = False
-        """Whether the worker is shutting down. One that is only draining may run for much longer."""
+        """Whether the worker is shutting down. One that is only draining may run for much longer.
+        """
 
 
 class _Caller(msgspec.Struct):
@@ -102,7 +103,8 @@ class Sessions:
     ) -> None:
         self.setbacks = SetbackNotices()
         self.is_restarting = False
-        """Whether the broker is about to restart. Sessions then get no credit, and none can open."""
+        """Whether the broker is about to restart. Sessions then get no credit, and none can open.
+        """
         self._worker_limits = WorkerLimits(dispatcher, set_limits)
         self._dispatcher = dispatcher
         self._leases = leases
@@ -206,7 +208,9 @@ class Sessions:
                     self._dispatcher.add_credit(pool, jobs)
 
     def drain(self, peer: Peer, message: DrainSession, notices: PendingNotices) -> None:
-        """Stop assigning jobs to the worker pools. The `Drained` notice is sent after any pending deliveries."""
+        """Stop assigning jobs to the worker pools. The `Drained` notice is sent after any pending
+        deliveries.
+        """
         session = self._by_key.get((peer.id, message.session))
         if session is None:
             return
@@ -244,7 +248,9 @@ class Sessions:
         return worker_ids
 
     def close(self, peer: Peer, number: int) -> None:
-        """Close a session and discard its credit. Its leases remain so that the worker can resume them."""
+        """Close a session and discard its credit. Its leases remain so that the worker can resume
+        them.
+        """
         session = self._by_key.get((peer.id, number))
         if session is not None:
             self._leases.await_reports(self._leases.held_by(session.worker.worker_id))
@@ -269,7 +275,9 @@ class Sessions:
             self._update_paused(session)
 
     def backlog(self, peer: Peer, number: int, *, full: bool) -> None:
-        """Pause deliveries while the worker's send buffer is full, and resume them when it catches up."""
+        """Pause deliveries while the worker's send buffer is full, and resume them when it catches
+        up.
+        """
         session = self._by_key.get((peer.id, number))
         if session is not None:
             session.backlogged = full
@@ -294,7 +302,9 @@ class Sessions:
         return True
 
     def renew(self, ref: LeaseRef, worker_id: str) -> Interrupt | None:
-        """Renew a lease. Return an interrupt if it is lost, the attempt timed out, or the job is being cancelled."""
+        """Renew a lease. Return an interrupt if it is lost, the attempt timed out, or the job is
+        being cancelled.
+        """
         if (session := self._by_worker.get(worker_id)) is not None:
             self._mark_responsive(session)
         lease = self._leases.renew(ref, worker_id, self._clock.monotonic_ms())
@@ -323,7 +333,9 @@ class Sessions:
     def slot(
         self, worker: WorkerIdentity, claim_id: str = "", leases: LeaseOptions | None = None
     ) -> protocol.Slot:
-        """Create a `Slot` with a unique `handle`, which is used to route started jobs back to the worker."""
+        """Create a `Slot` with a unique `handle`, which is used to route started jobs back to the
+        worker.
+        """
         return protocol.Slot(
             worker.worker_id, claim_id, next(self._handles), leases, worker.supports_patches
         )
@@ -343,7 +355,9 @@ class Sessions:
         )
 
     def available_workers(self, queue: str) -> Iterator[str]:
-        """Yield the workers that get the queue's jobs when they have a free slot. A worker may be repeated."""
+        """Yield the workers that get the queue's jobs when they have a free slot. A worker may be
+        repeated.
+        """
         for pool in self._dispatcher.pools(queue):
             session = self._by_handle.get(pool.slot.handle)
             if not (pool.paused or pool.peer.congested or (session and session.draining)):
@@ -353,7 +367,9 @@ class Sessions:
         )
 
     def share_holders(self, queue: str) -> tuple[JobRef, ...]:
-        """Return the three oldest running jobs of a queue that has used up its share of the operator's runner."""
+        """Return the three oldest running jobs of a queue that has used up its share of the
+        operator's runner.
+        """
         held: list[tuple[int, int]] = []
         for pool in self._dispatcher.pools(queue):
             session = self._by_handle.get(pool.slot.handle)

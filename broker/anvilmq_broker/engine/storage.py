@@ -34,7 +34,9 @@ class FileTasks(Protocol):
         """Start a task, and call `respond` when it ends."""
 
     def step(self, wrote: bool) -> None:
-        """Start and finish tasks. The engine calls this in every iteration, and reports whether it committed."""
+        """Start and finish tasks. The engine calls this in every iteration, and reports whether it
+        committed.
+        """
 
     def wait_ms(self, longest_ms: float) -> float:
         """Return how long the engine can wait before calling `step`."""
@@ -135,5 +137,7 @@ class StorageService:
                 self._tasks.request(query, respond)
 
     def accepts_jobs(self) -> bool:
-        """Return whether there is space for new jobs and neither maintenance mode nor a restore's hold is on."""
+        """Return whether there is space for new jobs and neither maintenance mode nor a restore's
+        hold is on.
+        """
         return not self._dispatcher.suspended and self._store.accepts_adds()

@@ -44,7 +44,9 @@ class Telemetry:
         self.templates = TemplateMetrics()
         self.history = QueueHistory(self.queue_totals)
         self.read_counts: Callable[[], dict[tuple[str, int], int]] = dict
-        """Returns the committed number of jobs by queue and state. The engine sets it when it opens the store."""
+        """Returns the committed number of jobs by queue and state. The engine sets it when it opens
+        the store.
+        """
         # Every queue that `queue_totals` has reported.
         self._charted: set[str] = set()
         # The history charts need finer buckets than the Prometheus metrics, so they have their own
@@ -219,7 +221,9 @@ class Telemetry:
             self._tick_lag.observe(late / 1000 if late > 0 else 0.0)
 
     def started(self, starts: Iterable[protocol.Started], now_ms: int) -> None:
-        """Record how long the started jobs had been waiting, and create the metric series for their names."""
+        """Record how long the started jobs had been waiting, and create the metric series for their
+        names.
+        """
         # Many jobs in a batch have the same timestamps. Group them and update the histogram once
         # per group.
         waits: dict[tuple[str, int, bool], int] = {}
@@ -280,7 +284,9 @@ class Telemetry:
     def _record_run_time(
         self, elapsed_ms: int, labels: Labels, name: str, outcome: int, times: int
     ) -> None:
-        """Record `times` attempts that had the same duration and outcome. `labels` holds only the queue's label."""
+        """Record `times` attempts that had the same duration and outcome. `labels` holds only the
+        queue's label.
+        """
         seconds = max(0.0, elapsed_ms / 1000)
         self._run.observe(seconds, labels, times)
         self._history_run.observe(seconds, labels, times)
@@ -400,7 +406,9 @@ class Telemetry:
         self._log.error("bulk_incomplete", err_message=message)
 
     def pruned_early(self, jobs: int, monotonic_ms: float) -> None:
-        """Count the jobs that were deleted to free space, and warn about it at most once a minute."""
+        """Count the jobs that were deleted to free space, and warn about it at most once a
+        minute.
+        """
         self._pruned_early.add((), jobs)
         if jobs and monotonic_ms >= self._next_low_space_log_ms:
             self._next_low_space_log_ms = monotonic_ms + 60_000
@@ -488,7 +496,8 @@ class Telemetry:
         return self._queues.has_own_label(queue)
 
     def queue_totals(self) -> dict[str, Activity]:
-        """Return each queue's activity since startup and its current backlog, for the history charts.
+        """Return each queue's activity since startup and its current backlog, for the history
+        charts.
 
         Each value is a flat list of five counts, followed by the buckets of the wait times and of
         the run times.
@@ -546,7 +555,9 @@ class Telemetry:
         return [paused.family(), limited.family(), max_active.family()]
 
     def group_waits(self, ages: dict[str, int]) -> metrics.Snapshot:
-        """Return a gauge for each queue's longest wait behind a group, which is given in milliseconds."""
+        """Return a gauge for each queue's longest wait behind a group, which is given in
+        milliseconds.
+        """
         gauge = Gauge(
             "anvilmq_queue_oldest_group_wait_seconds",
             "How long the oldest due job has been waiting behind its group, unless that is paused or halted.",

@@ -81,7 +81,8 @@ class Audit:
         result: Message | BaseException,
         flows: Sequence[JobRef] = (),
     ) -> None:
-        """Write the audit line for a call, unless the call is exempt or its token has used up its limit of lines.
+        """Write the audit line for a call, unless the call is exempt or its token has used up its
+        limit of lines.
 
         A call that was denied access is never exempt. `caller` and `request` are None if the call
         failed before they were known. `flows` are the flows that the call acted on.
@@ -143,17 +144,22 @@ def _outcome(result: Message | BaseException) -> str:
 
 
 def user_of(metadata: Mapping[str, str]) -> str:
-    """Return the user name that the client claims to act for, or an empty string. It is not verified."""
+    """Return the user name that the client claims to act for, or an empty string. It is not
+    verified.
+    """
     return metadata.get("anvilmq-user", "")[:_MAX_TEXT]
 
 
 def is_exempt_request(request: Any) -> bool:
-    """Return whether a request needs no audit line, because it is a dry run or comes from a worker with a lease."""
+    """Return whether a request needs no audit line, because it is a dry run or comes from a worker
+    with a lease.
+    """
     return bool(getattr(request, "dry_run", False) or getattr(request, "lease_token", ""))
 
 
 def _is_exempt(name: str, request: Any, result: Any) -> bool:
-    """Return whether a call needs no audit line. `result` is its response, or the exception that it raised.
+    """Return whether a call needs no audit line. `result` is its response, or the exception that it
+    raised.
 
     Dry runs, workers' calls, calls that changed nothing, and signals other than approvals are
     exempt.
@@ -172,7 +178,9 @@ def _is_exempt(name: str, request: Any, result: Any) -> bool:
 
 
 def _flow_fields(flows: Sequence[JobRef], *, is_bulk: bool) -> dict[str, Any]:
-    """Return the log fields with a call's flow IDs, so that a search for a run's ID finds the actions on its steps."""
+    """Return the log fields with a call's flow IDs, so that a search for a run's ID finds the
+    actions on its steps.
+    """
     flow_ids = [ids.encode(flow.created_ms, flow.number) for flow in dict.fromkeys(flows)]
     if not flow_ids:
         return {}
@@ -186,7 +194,9 @@ def _flow_fields(flows: Sequence[JobRef], *, is_bulk: bool) -> dict[str, Any]:
 
 
 def _response_fields(response: Message) -> dict[str, Any]:
-    """Return the log fields for a response: the number of objects affected, and its job and flow IDs if it has any."""
+    """Return the log fields for a response: the number of objects affected, and its job and flow
+    IDs if it has any.
+    """
     values = {field.name: getattr(response, field.name) for field in response.DESCRIPTOR.fields}
     counts = [
         value
@@ -204,7 +214,9 @@ def _response_fields(response: Message) -> dict[str, Any]:
 
 
 def _describe(message: Message | None) -> dict[str, Any]:
-    """Return the fields that identify a target or set an option, and only the names of the others."""
+    """Return the fields that identify a target or set an option, and only the names of the
+    others.
+    """
     described: dict[str, Any] = {}
     for field, value in message.ListFields() if message is not None else ():
         if isinstance(value, Message):

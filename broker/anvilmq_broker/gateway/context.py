@@ -29,7 +29,9 @@ from anvilmq_broker.ipc.link import Broker, EngineLost
 T = TypeVar("T")
 
 MAX_EXPENSIVE_CALLS: Final = 4
-"""Number of expensive commands that one connection can have in the engine, ahead of those of other connections."""
+"""Number of expensive commands that one connection can have in the engine, ahead of those of other
+connections.
+"""
 RESPONSE_MARGIN_MS: Final = 250
 """A long poll ends this long before the call's deadline, to leave time for sending the response."""
 
@@ -56,7 +58,9 @@ class LoopTimers:
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """The broker version, namespace, replica name and number of gateways that GetServerInfo reports."""
+    """The broker version, namespace, replica name and number of gateways that GetServerInfo
+    reports.
+    """
 
     version: str
     namespace: str = ""
@@ -124,7 +128,9 @@ class Context:
 
     @property
     def pages(self) -> Pages:
-        """The page token codec. Raises Rejected until the engine has connected for the first time."""
+        """The page token codec. Raises Rejected until the engine has connected for the first
+        time.
+        """
         if self._pages is None:
             raise not_ready()
         return self._pages
@@ -209,7 +215,9 @@ class Context:
             poll.cancel()
 
     async def query(self, query: Query, result_type: type[T]) -> T:
-        """Run a query in the engine and return its result. Raises Rejected in the same cases as `submit`."""
+        """Run a query in the engine and return its result. Raises Rejected in the same cases as
+        `submit`.
+        """
         try:
             result = await self.broker.query(query)
         except EngineLost:
@@ -266,11 +274,15 @@ class Call:
 
     @property
     def allowed(self) -> list[str] | None:
-        """The queue patterns that authorize this call, or None if it is authorized for every queue."""
+        """The queue patterns that authorize this call, or None if it is authorized for every
+        queue.
+        """
         return self.caller.patterns(self.scopes)
 
     def reauthorize(self, queues: Iterable[str] = ()) -> None:
-        """Apply the token's current permissions. Raises Rejected if it was revoked or does not cover the queues."""
+        """Apply the token's current permissions. Raises Rejected if it was revoked or does not
+        cover the queues.
+        """
         if self._authenticator is not None:
             if (caller := self._authenticator.current(self.caller)) is None:
                 raise token_invalid()
@@ -279,7 +291,9 @@ class Call:
             self.caller.require(self.scopes, queue)
 
     def wait_ms(self, requested_ms: int, now_ms: float) -> int:
-        """Shorten the requested wait so that the response can be sent before the call's deadline."""
+        """Shorten the requested wait so that the response can be sent before the call's
+        deadline.
+        """
         if self.deadline_ms is None:
             return requested_ms
         return max(0, min(requested_ms, int(self.deadline_ms - now_ms) - RESPONSE_MARGIN_MS))

@@ -1,4 +1,6 @@
-"""Measures how much of one core a gateway uses, which shows whether the broker needs more gateways."""
+"""Measures how much of one core a gateway uses, which shows whether the broker needs more
+gateways.
+"""
 
 from __future__ import annotations
 

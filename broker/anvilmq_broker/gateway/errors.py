@@ -1,4 +1,6 @@
-"""The errors that the gateway raises. Each has a stable reason, and a field path and remedy where they apply."""
+"""The errors that the gateway raises. Each has a stable reason, and a field path and remedy where
+they apply.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,9 @@ from anvilmq_broker.domain.errors import OVERLOADED, Rejection
 
 
 class Rejected(Exception):
-    """A request or batch item was rejected. Wraps the same Rejection type that the engine returns."""
+    """A request or batch item was rejected. Wraps the same Rejection type that the engine
+    returns.
+    """
 
     def __init__(self, rejection: Rejection) -> None:
         super().__init__(rejection.message)
@@ -125,7 +129,9 @@ def parameter_invalid(field: str, message: str) -> Rejected:
 
 
 def scope_missing(token_name: str, scopes: Iterable[str], queue: str) -> Rejected:
-    """Build the error for a token that has none of the scopes. `queue` is empty if no specific queue is involved."""
+    """Build the error for a token that has none of the scopes. `queue` is empty if no specific
+    queue is involved.
+    """
     names = " or ".join(scopes)
     where = f" for queue {queue!r}" if queue else ""
     message = f"token {token_name!r} lacks the {names} scope{where}; add it to the token's entry in the tokens file"
@@ -158,7 +164,9 @@ def page_token_invalid() -> Rejected:
 
 
 def not_ready() -> Rejected:
-    """Build the error for a disconnected engine. A write that was in flight may or may not have been applied."""
+    """Build the error for a disconnected engine. A write that was in flight may or may not have
+    been applied.
+    """
     return Rejected(
         Rejection("NOT_READY", "the broker is not ready; retry shortly", retry_after_ms=200)
     )
@@ -170,7 +178,9 @@ def overloaded() -> Rejected:
 
 
 def low_memory() -> Rejected:
-    """Build the error for a call that was ended to save memory. Earlier messages on a stream may have been applied."""
+    """Build the error for a call that was ended to save memory. Earlier messages on a stream may
+    have been applied.
+    """
     return Rejected(
         Rejection("NOT_READY", "the broker is low on memory; retry shortly", retry_after_ms=200)
     )

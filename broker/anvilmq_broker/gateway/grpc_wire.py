@@ -56,7 +56,9 @@ class GrpcWire:
         self.on_response: Callable[[], None] | None = None
 
     def admit(self, *, long_lived: bool) -> None:
-        """Count the call until its task, which also sends the final response, finishes. Raises Rejected."""
+        """Count the call until its task, which also sends the final response, finishes. Raises
+        Rejected.
+        """
         if not self._intake.usage.open_call(self.source, long_lived=long_lived):
             raise self._lane.rejection()
         task = asyncio.current_task()
@@ -64,7 +66,9 @@ class GrpcWire:
         task.add_done_callback(self._close)
 
     def detach(self) -> None:
-        """Release the finished call and its buffers. A stream's handler can outlive it in a reference cycle."""
+        """Release the finished call and its buffers. A stream's handler can outlive it in a
+        reference cycle.
+        """
         del self._context
 
     async def send_headers(self) -> None:

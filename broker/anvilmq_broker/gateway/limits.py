@@ -71,7 +71,9 @@ MAX_INTEGER: Final = (1 << 53) - 1
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """The configurable limits. `max_payload_bytes` applies to each job and ranges from 1 KiB to 15 MiB."""
+    """The configurable limits. `max_payload_bytes` applies to each job and ranges from 1 KiB to 15
+    MiB.
+    """
 
     max_payload_bytes: int = MIB
     max_flow_depth: int = 10
@@ -80,7 +82,9 @@ class Limits(msgspec.Struct, frozen=True):
 
     @property
     def max_result_bytes(self) -> int:
-        """The payload limit, as long as one response can hold both a job's payload and its result."""
+        """The payload limit, as long as one response can hold both a job's payload and its
+        result.
+        """
         return max(MAX_RESULT_BYTES, min(self.max_payload_bytes, 16 * MIB - self.max_payload_bytes))
 
     @property
@@ -90,7 +94,9 @@ class Limits(msgspec.Struct, frozen=True):
 
     @property
     def extra_flow_bytes(self) -> int:
-        """The additional memory that the largest AddFlowBulk request needs if the flow limits have been raised."""
+        """The additional memory that the largest AddFlowBulk request needs if the flow limits have
+        been raised.
+        """
         default = Limits()
         extra_jobs = (
             self.max_flow_bulk * self.max_flow_nodes

@@ -1,4 +1,6 @@
-"""The gateway process. It serves gRPC, stays connected to the engine, and reports to the supervisor."""
+"""The gateway process. It serves gRPC, stays connected to the engine, and reports to the
+supervisor.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +39,8 @@ CLEANUP_S: Final = 0.5
 MONITOR_INTERVAL_S: Final = 1.0
 """Interval between checks of the reloaded files and measurements of event loop lag."""
 MAX_DISCONNECTED_S: Final = 10.0
-"""A replica's gateway restarts after this long without a leader, so that its clients move to another replica.
+"""A replica's gateway restarts after this long without a leader, so that its clients move to
+another replica.
 
 Failing the readiness probe is not enough, because a Kubernetes Service does not close established
 connections.
@@ -182,7 +185,9 @@ class Process:
         await self._server.stop(grace_ms / 1_000)
 
     async def _keep_connected(self) -> None:
-        """Reconnect whenever the engine connection is lost. A local engine from another build is a fatal error."""
+        """Reconnect whenever the engine connection is lost. A local engine from another build is a
+        fatal error.
+        """
         broker = await self._connector.connect()
         while True:
             try:
@@ -218,7 +223,9 @@ class Process:
         self._report_readiness(serving=False)
 
     async def _monitor(self) -> None:
-        """Periodically measure event loop lag, count connections, release free memory and reload changed files."""
+        """Periodically measure event loop lag, count connections, release free memory and reload
+        changed files.
+        """
         while True:
             due_ms = self._clock.monotonic_ms() + MONITOR_INTERVAL_S * 1_000
             await asyncio.sleep(MONITOR_INTERVAL_S)

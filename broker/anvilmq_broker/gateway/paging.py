@@ -1,4 +1,6 @@
-"""Signed page tokens. Each holds a keyset position and is valid only for the RPC and filter that produced it."""
+"""Signed page tokens. Each holds a keyset position and is valid only for the RPC and filter that
+produced it.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +26,17 @@ class Pages:
         self._key = key
 
     def token(self, request: Message, after: Any) -> str:
-        """Return the token for the page that follows position `after`, or an empty string if `after` is None."""
+        """Return the token for the page that follows position `after`, or an empty string if
+        `after` is None.
+        """
         if after is None:
             return ""
         position = msgspec.msgpack.encode(after)
         return base64.urlsafe_b64encode(self._mac(request, position) + position).decode()
 
     def position(self, request: Message, kind: type[Any]) -> Any:
-        """Decode the request's page token into a position of type `kind`. Return None for the first page.
+        """Decode the request's page token into a position of type `kind`. Return None for the first
+        page.
 
         Raises:
             Rejected: The token is malformed, or was issued for another broker, RPC or filter.

@@ -1,4 +1,6 @@
-"""gRPC server reflection, which lets tools such as grpcurl call the broker without the .proto files."""
+"""gRPC server reflection, which lets tools such as grpcurl call the broker without the .proto
+files.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,9 @@ PATHS: Final = tuple(
 
 
 async def serve(wire: Wire) -> None:
-    """Respond to reflection requests until the client closes the stream. Raises Rejected for a malformed request."""
+    """Respond to reflection requests until the client closes the stream. Raises Rejected for a
+    malformed request.
+    """
     # Most gateways never receive this call, so they do not pay for the import.
     from grpc_reflection.v1alpha import reflection, reflection_pb2
 

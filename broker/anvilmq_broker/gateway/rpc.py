@@ -1,4 +1,5 @@
-"""Dispatches RPCs: authenticates the caller, parses the request, runs the handler and translates errors.
+"""Dispatches RPCs: authenticates the caller, parses the request, runs the handler and translates
+errors.
 
 This module works on bytes and does not import grpc, so the gRPC server and the in-process broker
 share it.
@@ -292,7 +293,9 @@ class Gateway:
         self._admit(metadata)
 
     def reauthorize(self) -> None:
-        """Apply reloaded tokens to open streams and long polls, and end those that are no longer authorized."""
+        """Apply reloaded tokens to open streams and long polls, and end those that are no longer
+        authorized.
+        """
         self.context.reauthorize_long_polls()
         for stream in list(self._streams):
             try:
@@ -304,7 +307,9 @@ class Gateway:
                 stream.handler.reauthorize()
 
     async def drain(self, within_ms: int) -> None:
-        """Reject new calls, ask workers to reconnect, and give open streams `within_ms` to finish."""
+        """Reject new calls, ask workers to reconnect, and give open streams `within_ms` to
+        finish.
+        """
         self._draining = True
         self._audit.flush()
         self.context.cancel_long_polls()

@@ -148,12 +148,16 @@ class Server:
         return port
 
     async def serving(self, ready: bool) -> None:
-        """Set the health status of each service. The overall status, which reports liveness, stays SERVING."""
+        """Set the health status of each service. The overall status, which reports liveness, stays
+        SERVING.
+        """
         for service in SERVICES:
             await self._health.set(service, _SERVING if ready else _NOT_SERVING)
 
     async def stop(self, grace_s: float) -> None:
-        """Shut down, giving unary calls `grace_s` seconds to finish. Does nothing if the server is not running."""
+        """Shut down, giving unary calls `grace_s` seconds to finish. Does nothing if the server is
+        not running.
+        """
         server, self._server = self._server, None
         if server is None:
             return
@@ -190,7 +194,8 @@ class _Handlers(grpc.GenericRpcHandler):
 
 
 def _handler(gateway: Gateway, intake: Intake, method: Method) -> Any:
-    """Build a handler that receives raw bytes, so that the gateway can report a malformed request properly.
+    """Build a handler that receives raw bytes, so that the gateway can report a malformed request
+    properly.
 
     Every RPC is registered as client-streaming, which is the same on the wire. Otherwise gRPC would
     buffer the whole request before the handler could authenticate or delay it.
@@ -256,7 +261,9 @@ def _reflection_handler(gateway: Gateway, intake: Intake) -> Any:
 
 
 def _health_handlers(servicer: Any, intake: Intake) -> grpc.GenericRpcHandler:
-    """Wrap the standard health service, which would return UNKNOWN and log a traceback for a malformed request."""
+    """Wrap the standard health service, which would return UNKNOWN and log a traceback for a
+    malformed request.
+    """
 
     def parsed(
         handler: Callable[..., Awaitable[Any]], label: str

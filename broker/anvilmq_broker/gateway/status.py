@@ -61,7 +61,9 @@ class Failure(Exception):
 
 
 def to_status(rejection: Rejection, *, index: int | None = None) -> status_pb2.Status:
-    """Build the status for a rejected call. `index` identifies the batch item that caused the rejection."""
+    """Build the status for a rejected call. `index` identifies the batch item that caused the
+    rejection.
+    """
     rejection = _bounded(rejection)
     code = CODES[rejection.reason]
     status = status_pb2.Status(code=code, message=rejection.message)
@@ -97,7 +99,9 @@ def reason_of(failure: Failure) -> str:
 
 
 def internal() -> Failure:
-    """Build the failure for an unexpected exception. Its details are logged but not sent to the client."""
+    """Build the failure for an unexpected exception. Its details are logged but not sent to the
+    client.
+    """
     return Failure(
         status_pb2.Status(code=INTERNAL, message="internal error; see the broker log for details")
     )
@@ -118,7 +122,9 @@ def item_error(rejection: Rejection, index: int) -> types_pb2.ItemError:
 
 
 def retry_after_ms(rejection: Rejection) -> int:
-    """Return how long the client should wait before retrying, or 0 if the error is not retryable."""
+    """Return how long the client should wait before retrying, or 0 if the error is not
+    retryable.
+    """
     if CODES[rejection.reason] not in _RETRYABLE:
         return 0
     return rejection.retry_after_ms or DEFAULT_RETRY_MS
@@ -136,7 +142,9 @@ def _bounded(rejection: Rejection) -> Rejection:
 
 
 def _shorten(text: str, max_bytes: int) -> str:
-    """Remove the middle of a long string, because a message starts with the field and ends with the remedy."""
+    """Remove the middle of a long string, because a message starts with the field and ends with the
+    remedy.
+    """
     encoded = text.encode()
     if len(encoded) <= max_bytes:
         return text

@@ -193,7 +193,9 @@ def job_id(text_: str, field: str = "job_id") -> tuple[int, int]:
 
 
 def page_size(value: int) -> int:
-    """Return the effective page size. Zero selects the default, and larger sizes are capped at the maximum."""
+    """Return the effective page size. Zero selects the default, and larger sizes are capped at the
+    maximum.
+    """
     if value < 0:
         raise invalid("page_size", "must not be negative")
     return min(value or limits.DEFAULT_PAGE_SIZE, limits.MAX_PAGE_SIZE)
@@ -202,7 +204,9 @@ def page_size(value: int) -> int:
 def batch(
     size: int, field: str, limit: int, error: Callable[[str, int, int], Rejected] = batch_too_large
 ) -> None:
-    """Require between 1 and `limit` entries. `error` builds the exception for a list that is too long."""
+    """Require between 1 and `limit` entries. `error` builds the exception for a list that is too
+    long.
+    """
     if not size:
         raise invalid(field, "must have at least one entry")
     if size > limit:
@@ -210,7 +214,9 @@ def batch(
 
 
 def message(request: Message, path: str = "") -> None:
-    """Reject NUL characters and integers of 2^53 or more anywhere in a request. This is too slow for hot paths."""
+    """Reject NUL characters and integers of 2^53 or more anywhere in a request. This is too slow
+    for hot paths.
+    """
     for field, value in request.ListFields():
         field_path = f"{path}{field.name}"
         if is_repeated(field):

@@ -1,1 +1,3 @@
-"""Communication between the gateways and the engine: the message format, the client and the server."""
+"""Communication between the gateways and the engine: the message format, the client and the
+server.
+"""

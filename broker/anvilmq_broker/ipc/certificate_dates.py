@@ -1,6 +1,7 @@
 """Reads when certificates expire.
 
-The ssl module reports dates only for a peer, and `cryptography` would add to every gateway's memory.
+The ssl module reports dates only for a peer, and `cryptography` would add to every gateway's
+memory.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from typing import Final, NamedTuple
 
 MAX_WARNING_MS: Final = 14 * 86_400_000
 _WARNING_SHARE: Final = 6
-"""Issuers usually renew when a third of the lifetime is left, so a sixth means that they are late."""
+"""Issuers usually renew when a third of the lifetime is left, so a sixth means that they are late.
+"""
 _PEM: Final = re.compile(rb"-----BEGIN CERTIFICATE-----(.+?)-----END CERTIFICATE-----", re.DOTALL)
 _VERSION_TAG: Final = 0xA0
 _UTC_TIME_TAG: Final = 0x17

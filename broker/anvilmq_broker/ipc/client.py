@@ -33,7 +33,9 @@ from anvilmq_broker.ipc import link, remote
 from anvilmq_broker.ipc.fair_share import FairShare
 
 MAX_IN_FLIGHT_ADD_BYTES: Final = link.MAX_IN_FLIGHT_BYTES * 3 // 4
-"""Requests that add jobs have a lower in-flight limit than others, so that running jobs can finish under overload."""
+"""Requests that add jobs have a lower in-flight limit than others, so that running jobs can finish
+under overload.
+"""
 _ADDING: Final = frozenset({AddJobs, AddFlows})
 _NEVER_REJECTED: Final = frozenset({Settle, SaveSteps, Renew, Report, Reap})
 _HELLO_TIMEOUT_S: Final = 10.0
@@ -42,7 +44,9 @@ OnNotice = Callable[[Notice], None]
 
 
 class _Call:
-    """An in-flight call. `source` is set only for adds, and `repeatable` marks a claim with a client-supplied ID."""
+    """An in-flight call. `source` is set only for adds, and `repeatable` marks a claim with a
+    client-supplied ID.
+    """
 
     __slots__ = ("future", "number", "repeatable", "size", "source")
 
@@ -106,7 +110,9 @@ class FramedBroker:
             raise
 
     def _start_call(self, message: link.Message, source: str = "") -> _Call:
-        """Send a message and return its call. If it cannot be sent, the call's future is already resolved."""
+        """Send a message and return its call. If it cannot be sent, the call's future is already
+        resolved.
+        """
         number, self._next_call = self._next_call, self._next_call + 1
         future: asyncio.Future[link.Reply] = self._loop.create_future()
         call = _Call(
@@ -282,7 +288,9 @@ class SocketBroker(FramedBroker, asyncio.Protocol):
 
     @classmethod
     async def connect(cls, path: str | Path) -> SocketBroker:
-        """Connect and complete the handshake. Raises OSError, EngineLost or BuildMismatch on failure."""
+        """Connect and complete the handshake. Raises OSError, EngineLost or BuildMismatch on
+        failure.
+        """
         loop = asyncio.get_running_loop()
         _, broker = await loop.create_unix_connection(lambda: cls(loop), os.fspath(path))
         await broker.handshake()

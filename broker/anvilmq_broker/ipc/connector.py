@@ -36,7 +36,9 @@ class Connector:
         self._broker: SocketBroker | None = None
 
     def follow(self, status: ElectionStatus) -> None:
-        """Switch to a new leader. The previous one may be frozen, so do not wait for it to close the connection."""
+        """Switch to a new leader. The previous one may be frozen, so do not wait for it to close
+        the connection.
+        """
         assert status.leader is not None
         leader = status.leader.candidate
         self._remote = None if status.role == "leader" else leader
@@ -46,7 +48,9 @@ class Connector:
             self._broker.abort()
 
     async def connect(self) -> SocketBroker:
-        """Retry until the leader accepts. Raises BuildMismatch if the local engine is from a different build."""
+        """Retry until the leader accepts. Raises BuildMismatch if the local engine is from a
+        different build.
+        """
         self._broker = None
         while True:
             target = self._remote

@@ -1,4 +1,5 @@
-"""Shares the limit on in-flight adds between clients, so that one busy producer cannot block the others.
+"""Shares the limit on in-flight adds between clients, so that one busy producer cannot block the
+others.
 
 Below the limit, every request is admitted. Above it, a request is admitted only if its source has
 nothing in flight or stays within an equal share of the limit.
@@ -23,7 +24,9 @@ class FairShare:
         self.total = 0
 
     def admits(self, source: str, size: int) -> bool:
-        """Return whether the source may send `size` more bytes. Any size is allowed if nothing is in flight."""
+        """Return whether the source may send `size` more bytes. Any size is allowed if nothing is
+        in flight.
+        """
         total = self.total
         if total + size <= self._limit or not total:
             return True

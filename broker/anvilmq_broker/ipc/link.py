@@ -24,7 +24,9 @@ from anvilmq_broker.domain.messages.workers import DrainWorker
 
 
 class EngineLost(Exception):
-    """The connection to the engine was lost, so the call's outcome is unknown. Clients receive NOT_READY."""
+    """The connection to the engine was lost, so the call's outcome is unknown. Clients receive
+    NOT_READY.
+    """
 
 
 class BuildMismatch(EngineLost):
@@ -32,7 +34,9 @@ class BuildMismatch(EngineLost):
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=190):
-    """The engine's first message on a connection. The gateway disconnects if `schema_hash` differs from its own."""
+    """The engine's first message on a connection. The gateway disconnects if `schema_hash` differs
+    from its own.
+    """
 
     schema_hash: str
     instance_id: str
@@ -48,13 +52,17 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=190):
 
 
 class Forget(msgspec.Struct, frozen=True, array_like=True, tag=90):
-    """Reports that a call was cancelled. A command that the engine has already received may still be executed."""
+    """Reports that a call was cancelled. A command that the engine has already received may still
+    be executed.
+    """
 
     call: int
 
 
 class Backlog(msgspec.Struct, frozen=True, array_like=True, tag=91):
-    """Reports whether the gateway's send buffer for a session is full. A full session receives no more jobs."""
+    """Reports whether the gateway's send buffer for a session is full. A full session receives no
+    more jobs.
+    """
 
     session: int
     full: bool
@@ -137,7 +145,9 @@ def encode(call: int, body: Message | Reply) -> bytes:
 
 
 def encode_response(call: int, response: Reply) -> bytes:
-    """Encode a response, replacing it with a BATCH_TOO_LARGE rejection if it does not fit in a frame."""
+    """Encode a response, replacing it with a BATCH_TOO_LARGE rejection if it does not fit in a
+    frame.
+    """
     try:
         return encode(call, response)
     except FrameTooLarge as error:
@@ -170,7 +180,9 @@ class Splitter:
         self._buffer = bytearray()
 
     def feed(self, data: bytes | memoryview) -> list[bytes]:
-        """Buffer the data and return all complete payloads. Raises ProtocolError if a frame is too long."""
+        """Buffer the data and return all complete payloads. Raises ProtocolError if a frame is too
+        long.
+        """
         buffer = self._buffer
         buffer += data
         payloads: list[bytes] = []
@@ -192,7 +204,9 @@ class Splitter:
 
 @functools.cache
 def schema_hash() -> str:
-    """Return a digest of every type that a frame can contain, which is used to detect incompatible builds."""
+    """Return a digest of every type that a frame can contain, which is used to detect incompatible
+    builds.
+    """
     definitions: dict[object, str] = {}
     pending: list[object] = [Message, Reply]
     while pending:

@@ -38,7 +38,8 @@ class Kind(NamedTuple):
 
 
 class Reloaded(Generic[T]):
-    """A value that is parsed from files. `parse` raises OSError or ValueError if their contents are invalid.
+    """A value that is parsed from files. `parse` raises OSError or ValueError if their contents are
+    invalid.
 
     Attributes:
         contents: The last valid version.
@@ -66,7 +67,9 @@ class Reloaded(Generic[T]):
             self._fail(error)
 
     def current(self) -> T:
-        """Return the last valid value, after reloading the files if they have changed. This is thread-safe."""
+        """Return the last valid value, after reloading the files if they have changed. This is
+        thread-safe.
+        """
         with self._lock:
             state = self._state()
             if state != self._seen or (self.failed and time.monotonic() >= self._retry_at_s):
@@ -102,7 +105,9 @@ class Reloaded(Generic[T]):
 
 
 class ReloadedFiles:
-    """All the reloaded files of one process. `last_valid` holds the versions that the supervisor has kept."""
+    """All the reloaded files of one process. `last_valid` holds the versions that the supervisor
+    has kept.
+    """
 
     def __init__(self, last_valid: Mapping[str, Contents] | None = None) -> None:
         self._last_valid = dict(last_valid or {})
@@ -111,14 +116,18 @@ class ReloadedFiles:
     def watch(
         self, kind: Kind, paths: Sequence[Path], parse: Callable[[Contents], T]
     ) -> Reloaded[T]:
-        """Load the files. Raises OSError or ValueError if they are invalid and there is no earlier version."""
+        """Load the files. Raises OSError or ValueError if they are invalid and there is no earlier
+        version.
+        """
         files = self._watched[kind.name] = Reloaded(
             kind, paths, parse, self._last_valid.get(kind.name)
         )
         return files
 
     def take_changes(self) -> dict[str, Contents]:
-        """Reload the files that have changed, and return the valid versions that the supervisor does not have yet."""
+        """Reload the files that have changed, and return the valid versions that the supervisor
+        does not have yet.
+        """
         changes = {}
         for name, files in self._watched.items():
             files.current()
@@ -144,7 +153,9 @@ class ReloadedFiles:
 
 
 def load_pem(context: ssl.SSLContext, cert: bytes, key: bytes, ca: bytes | None = None) -> None:
-    """Load a certificate, its key and the trusted authorities from memory. Raises SSLError if one is invalid."""
+    """Load a certificate, its key and the trusted authorities from memory. Raises SSLError if one
+    is invalid.
+    """
     with _as_file(cert) as cert_path, _as_file(key) as key_path:
         # The empty password stops OpenSSL from prompting on the terminal for an encrypted key.
         context.load_cert_chain(cert_path, key_path, password="")
@@ -155,7 +166,9 @@ def load_pem(context: ssl.SSLContext, cert: bytes, key: bytes, ca: bytes | None 
 
 @contextmanager
 def _as_file(data: bytes) -> Iterator[str]:
-    """Yield a path for the data, because the ssl module reads keys only from files. On Linux, it stays in memory."""
+    """Yield a path for the data, because the ssl module reads keys only from files. On Linux, it
+    stays in memory.
+    """
     with (
         os.fdopen(os.memfd_create("pem"), "w+b")
         if hasattr(os, "memfd_create")

@@ -17,7 +17,9 @@ from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.ipc.reloaded_files import Contents, Kind, ReloadedFiles, load_pem
 
 REPLICA_DNS_NAME: Final = "anvilmq-replica"
-"""Both sides require this name, because a link bypasses token checks and the CA may issue other certificates too."""
+"""Both sides require this name, because a link bypasses token checks and the CA may issue other
+certificates too.
+"""
 ENGINE_REQUEST: Final = b"engine\n"
 """Selects the engine. The rest of the connection carries the frames of `link`."""
 CONNECT_TIMEOUT_S: Final = 5.0
@@ -63,7 +65,9 @@ def create_context(contents: Contents, *, server: bool = False) -> ssl.SSLContex
 
 
 def _parse(contents: Contents) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """Return the client's and the server's context, after checking them with a handshake in memory."""
+    """Return the client's and the server's context, after checking them with a handshake in
+    memory.
+    """
     contexts = create_context(contents), create_context(contents, server=True)
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = contexts[0].wrap_bio(to_client, to_server, server_hostname=REPLICA_DNS_NAME)

@@ -30,7 +30,9 @@ MAX_BUFFERED_BYTES: Final = link.MAX_IN_FLIGHT_BYTES
 CONGESTED_BYTES: Final = 8 << 20
 """A peer's workers receive no more jobs while its buffered output exceeds this size."""
 SATURATED_BYTES: Final = 20 << 20
-"""A peer's requests wait while its buffered output exceeds this size, because their responses would add to it."""
+"""A peer's requests wait while its buffered output exceeds this size, because their responses would
+add to it.
+"""
 _UCRED: Final = struct.Struct("3i")
 
 
@@ -65,7 +67,9 @@ class Peer:
 
     @property
     def unsent_claim_bytes(self) -> int:
-        """An estimate of the claimed payloads in the output. Any write lowers it, so queries cannot starve claims."""
+        """An estimate of the claimed payloads in the output. Any write lowers it, so queries cannot
+        starve claims.
+        """
         return min(self._claimed, self._unsent)
 
     def record_claim(self, size: int) -> None:
@@ -109,7 +113,9 @@ class Peer:
 
 
 class Hub:
-    """The engine's set of gateway connections. Disconnected peers are added to `lost` for the engine to clean up."""
+    """The engine's set of gateway connections. Disconnected peers are added to `lost` for the
+    engine to clean up.
+    """
 
     def __init__(self) -> None:
         self._peers: deque[Peer] = deque()
@@ -144,7 +150,9 @@ class Hub:
         return any(peer.frames and not peer.saturated for peer in self._peers)
 
     def take(self) -> tuple[Peer, bytes] | None:
-        """Return the next frame and its sender in round-robin order, or None if there are no frames."""
+        """Return the next frame and its sender in round-robin order, or None if there are no
+        frames.
+        """
         peers = self._peers
         for _ in range(len(peers)):
             peer = peers[0]
@@ -171,7 +179,9 @@ class Hub:
 
 
 class _SocketPeer(Peer):
-    """A peer connected by a socket. `unwritten` holds the output that the socket has not accepted yet."""
+    """A peer connected by a socket. `unwritten` holds the output that the socket has not accepted
+    yet.
+    """
 
     __slots__ = ("events", "sock", "splitter", "unwritten")
 
@@ -297,7 +307,9 @@ class SocketHub(Hub):
             self.drop(peer)
 
     def _rearm(self) -> None:
-        """Update the selector to read from peers with buffer space and to write to peers with pending output."""
+        """Update the selector to read from peers with buffer space and to write to peers with
+        pending output.
+        """
         for peer in self._sockets.values():
             wanted = (0 if peer.full else selectors.EVENT_READ) | (
                 selectors.EVENT_WRITE if peer.unwritten else 0
@@ -331,7 +343,9 @@ class InprocPeer(Peer):
 
 
 class InprocHub(Hub):
-    """Exchanges frames in memory. `wake` is called when input arrives, so that the engine can run."""
+    """Exchanges frames in memory. `wake` is called when input arrives, so that the engine can
+    run.
+    """
 
     def __init__(self, hello: bytes, wake: Callable[[], None]) -> None:
         super().__init__()
@@ -387,7 +401,9 @@ def _listen(path: Path) -> socket.socket:
 
 
 def _same_user(sock: socket.socket) -> bool:
-    """Check the peer's user ID on Linux. Other systems rely on the permissions of the socket's directory."""
+    """Check the peer's user ID on Linux. Other systems rely on the permissions of the socket's
+    directory.
+    """
     if sys.platform != "linux":
         return True
     _, uid, _ = _UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))

@@ -1,4 +1,6 @@
-"""Routes commands to their handlers and isolates those that violate a constraint or raise an error."""
+"""Routes commands to their handlers and isolates those that violate a constraint or raise an
+error.
+"""
 
 from __future__ import annotations
 

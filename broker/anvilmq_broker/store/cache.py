@@ -20,7 +20,9 @@ from anvilmq_broker.store.rows.bookkeeping import Response, Unfolded
 from anvilmq_broker.store.schema import counter_of, queue_of
 
 MAX_CACHED_PRODUCERS: Final = 4_096
-"""Maximum number of producers whose last response is cached. Other responses are read from the database."""
+"""Maximum number of producers whose last response is cached. Other responses are read from the
+database.
+"""
 
 
 class Queue(msgspec.Struct):
@@ -196,14 +198,18 @@ class Cache:
         self.size_limited: set[str] = set()
         self.strictly_limited: set[str] = set()
         self.worker_limits: dict[str, tuple[RateLimit, ...]] = {}
-        """By queue name, the rate limits that connected workers declare. They can change during a transaction."""
+        """By queue name, the rate limits that connected workers declare. They can change during a
+        transaction.
+        """
         self.counts: dict[int, int] = {}
         self.group_counts: dict[int, int] = {}
         self.running: dict[str, Running] = {}
         self.suspects: set[int] = set()
         """A superset of the active jobs that are suspected of crashing workers (rule 1.14)."""
         self.run_slot_watches: set[int] = set()
-        """A superset of the jobs that may, by ending, free a concurrency slot or a place in its line (rule 9.14)."""
+        """A superset of the jobs that may, by ending, free a concurrency slot or a place in its
+        line (rule 9.14).
+        """
         self.waiting_cleanups: set[int] = set()
         """A superset of the flows in which clean-up is waiting for a slot (rule 9.11)."""
         self.producers: dict[str, LastResponse] = {}
@@ -259,7 +265,9 @@ class Cache:
         self.set_controls(queue, queue.controls)
 
     def set_worker_limits(self, name: str, limits: tuple[RateLimit, ...]) -> None:
-        """Replace the rate limits that a queue's workers declare. The queue does not have to exist."""
+        """Replace the rate limits that a queue's workers declare. The queue does not have to
+        exist.
+        """
         if limits:
             self.worker_limits[name] = limits
         else:
@@ -277,7 +285,9 @@ class Cache:
         )
 
     def set_controls(self, queue: Queue, controls: QueueControls) -> None:
-        """Replace a queue's settings, pauses and owner, and the values that are derived from them."""
+        """Replace a queue's settings, pauses and owner, and the values that are derived from
+        them.
+        """
         controls = self.with_worker_limits(queue.name, controls)
         if (settings := controls.settings) != queue.controls.settings:
             queue.defaults = queue_controls.job_defaults(settings)

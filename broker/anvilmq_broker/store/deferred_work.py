@@ -49,11 +49,15 @@ class AdvanceGraphs(msgspec.Struct, frozen=True, tag="advance_graphs"):
 
 
 class ReleaseHistory(msgspec.Struct, frozen=True, tag="release_history"):
-    """Give a page of the runs of deleted schedulers their queues' retention, and add a task for the next page."""
+    """Give a page of the runs of deleted schedulers their queues' retention, and add a task for the
+    next page.
+    """
 
 
 class ReviewSlots(msgspec.Struct, frozen=True, tag="review_slots"):
-    """Apply a template's current limit to a page of its waiting runs, and add a task for the next page."""
+    """Apply a template's current limit to a page of its waiting runs, and add a task for the next
+    page.
+    """
 
     template: str
     after: int = 0
@@ -82,7 +86,8 @@ def _key_name(queue: str, name: str, key: str) -> str:
 
 @dataclass(frozen=True)
 class DeferredWork:
-    """An immutable copy of the `pending_steps` table, without the payloads. It contains at most one bulk add.
+    """An immutable copy of the `pending_steps` table, without the payloads. It contains at most one
+    bulk add.
 
     Attributes:
         by_id: The tasks, in execution order.
@@ -112,7 +117,9 @@ class DeferredWork:
         return {group for task in self.inserts for group in task.held_groups}
 
     def conflicts_with(self, jobs: Iterable[NewJob]) -> bool:
-        """Return whether any of the jobs shares a key or a group with a job that has yet to be inserted."""
+        """Return whether any of the jobs shares a key or a group with a job that has yet to be
+        inserted.
+        """
         if not self.inserts or not (names := reserved_names(jobs)):
             return False
         return any(not task.reserved.isdisjoint(names) for task in self.inserts)

@@ -33,7 +33,9 @@ def violations(db: Database, *, structural_only: bool) -> list[str]:
 
 
 def recount(db: Database) -> None:
-    """Recompute the stored counters from the rows. This scans tables, and the bookkeeping must have been folded."""
+    """Recompute the stored counters from the rows. This scans tables, and the bookkeeping must have
+    been folded.
+    """
     db.run("recount_pins")
     db.run("recount_clear_jobs")
     db.run("recount_jobs")

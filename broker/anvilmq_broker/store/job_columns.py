@@ -1,4 +1,6 @@
-"""The columns that store a job. Its INSERT statements, `JOB_COLUMNS` and `rows/job_rows.py` are derived from them."""
+"""The columns that store a job. Its INSERT statements, `JOB_COLUMNS` and `rows/job_rows.py` are
+derived from them.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,9 @@ class Column(NamedTuple):
 
 
 class Table:
-    """A table that `Database.insert` can write. Only these column names can appear in the generated SQL."""
+    """A table that `Database.insert` can write. Only these column names can appear in the generated
+    SQL.
+    """
 
     def __init__(self, name: str, *columns: Column) -> None:
         self.name = name

@@ -43,33 +43,43 @@ T = TypeVar("T")
 NOT_RENDERED: Final = Rejection(
     "NOT_READY", "the template is still being rendered; retry the request"
 )
-"""A placeholder for the result of unfinished background work. Handlers turn it into an AwaitingRender outcome."""
+"""A placeholder for the result of unfinished background work. Handlers turn it into an
+AwaitingRender outcome.
+"""
 MAX_BLOCKED_JOBS: Final = 1_000
 BLOCKED: Final = Rejection(
     "NOT_READY", "a bulk add with the same key or group is in progress; retry the request"
 )
-"""The outcome of a command that changed nothing, and that the engine must repeat after the current bulk add."""
+"""The outcome of a command that changed nothing, and that the engine must repeat after the current
+bulk add.
+"""
 
 
 class Offload(Protocol):
     """Validates and renders templates outside the engine loop."""
 
     def result(self, key: str, compute: Callable[[], T]) -> T | Rejection:
-        """Return the result of the pure function `compute`, or NOT_RENDERED. `key` identifies its inputs."""
+        """Return the result of the pure function `compute`, or NOT_RENDERED. `key` identifies its
+        inputs.
+        """
 
 
 class RandomSource(Protocol):
     """A source of lease tokens and jitter. Tests use a seeded one."""
 
     def token(self) -> str:
-        """Return a new lease token of at most 64 bytes. In production it must have at least 128 bits of entropy."""
+        """Return a new lease token of at most 64 bytes. In production it must have at least 128
+        bits of entropy.
+        """
 
     def spread(self) -> float:
         """Return a number in [0, 1) for jitter."""
 
 
 class Slot(msgspec.Struct, frozen=True):
-    """A worker's capacity for one job. `claim_id` is empty for a session, and `handle` is opaque to the store."""
+    """A worker's capacity for one job. `claim_id` is empty for a session, and `handle` is opaque to
+    the store.
+    """
 
     worker_id: str
     claim_id: str = ""
@@ -83,7 +93,9 @@ TakeSlot = Callable[[str], Slot | None]
 
 
 AdmitLastStart = Callable[[str, Sequence[Slot]], bool]
-"""Decides whether a suspect in this queue may have its last start in the first slot, or must wait for an idle worker."""
+"""Decides whether a suspect in this queue may have its last start in the first slot, or must wait
+for an idle worker.
+"""
 
 
 def no_slot(_queue: str) -> None:
@@ -127,7 +139,8 @@ class Freed(msgspec.Struct, frozen=True):
 
 
 class Completed(msgspec.Struct, frozen=True):
-    """Several jobs of one name completed. This is a cheaper equivalent of one Freed and one Ended per job.
+    """Several jobs of one name completed. This is a cheaper equivalent of one Freed and one Ended
+    per job.
 
     Each entry in `jobs` is (number, created_ms, token, started_at_ms).
     """
@@ -148,14 +161,18 @@ class Interrupted(msgspec.Struct, frozen=True):
 
 
 class Overdue(msgspec.Struct, frozen=True):
-    """An attempt has timed out, but keeps its lease until its handler stops, for at most `wait_ms` (rule 9.14)."""
+    """An attempt has timed out, but keeps its lease until its handler stops, for at most `wait_ms`
+    (rule 9.14).
+    """
 
     token: str
     wait_ms: int
 
 
 class Parked(msgspec.Struct, frozen=True):
-    """A worker returned a job with a delay. The engine requeues it at `at_ms` by sending `Reap.parked`."""
+    """A worker returned a job with a delay. The engine requeues it at `at_ms` by sending
+    `Reap.parked`.
+    """
 
     number: int
     created_ms: int
@@ -163,7 +180,9 @@ class Parked(msgspec.Struct, frozen=True):
 
 
 class Expires(msgspec.Struct, frozen=True):
-    """A job must start by `at_ms`. The engine then sends `Reap.expired`, which ignores jobs that have started."""
+    """A job must start by `at_ms`. The engine then sends `Reap.expired`, which ignores jobs that
+    have started.
+    """
 
     number: int
     created_ms: int
@@ -178,7 +197,9 @@ class Queued(msgspec.Struct, frozen=True):
 
 
 class Added(msgspec.Struct, frozen=True):
-    """Counts added jobs for metrics. `existing` counts repeated idempotency keys. `source` is the metric's label."""
+    """Counts added jobs for metrics. `existing` counts repeated idempotency keys. `source` is the
+    metric's label.
+    """
 
     queue: str
     count: int
@@ -196,7 +217,9 @@ class Removed(msgspec.Struct, frozen=True):
 
 
 class Setback(msgspec.Struct, frozen=True):
-    """The broker failed a job, or requeued it after a stall. The engine tells one of its queue's workers."""
+    """The broker failed a job, or requeued it after a stall. The engine tells one of its queue's
+    workers.
+    """
 
     queue: str
     ref: JobRef
@@ -204,13 +227,17 @@ class Setback(msgspec.Struct, frozen=True):
 
 
 class OverCount(msgspec.Struct, frozen=True):
-    """Retention counts may have been exceeded. The engine sends this command at the start of its next batch."""
+    """Retention counts may have been exceeded. The engine sends this command at the start of its
+    next batch.
+    """
 
     trim: Trim
 
 
 class Administered(msgspec.Struct, frozen=True):
-    """Counts the jobs that an administrative request changed, for metrics. `flows` is for the audit log."""
+    """Counts the jobs that an administrative request changed, for metrics. `flows` is for the audit
+    log.
+    """
 
     queue: str
     action: str
@@ -276,7 +303,9 @@ class Ticks(msgspec.Struct, frozen=True):
 
 
 class Contained(msgspec.Struct, frozen=True):
-    """Reports an unexpected error whose work was rolled back. `subject` names the job, scheduler or command."""
+    """Reports an unexpected error whose work was rolled back. `subject` names the job, scheduler or
+    command.
+    """
 
     subject: str
     error: Exception
@@ -289,7 +318,9 @@ class QueueDeleted(msgspec.Struct, frozen=True):
 
 
 class Ticked(msgspec.Struct, frozen=True):
-    """Summarizes a FireDue command for metrics. `late_ms` holds the delay of each tick that created a run."""
+    """Summarizes a FireDue command for metrics. `late_ms` holds the delay of each tick that created
+    a run.
+    """
 
     late_ms: list[int]
     skipped: int = 0
@@ -325,7 +356,9 @@ Effect = (
 
 
 def administered(action: str, jobs: Sequence[Job]) -> list[Effect]:
-    """Return one effect per queue, which reports an administrative action on these jobs for metrics and auditing."""
+    """Return one effect per queue, which reports an administrative action on these jobs for metrics
+    and auditing.
+    """
     by_queue: dict[str, list[Job]] = {}
     for job in jobs:
         by_queue.setdefault(job.queue, []).append(job)
@@ -418,7 +451,8 @@ class Batch(Protocol):
     """An open transaction."""
 
     is_replay: bool
-    """Set this to repeat a batch whose dispatch raised an error, so that the error affects only its job (rule 8.5).
+    """Set this to repeat a batch whose dispatch raised an error, so that the error affects only its
+    job (rule 8.5).
 
     A job that cannot be claimed is skipped, and the next `apply` fails it.
     """
@@ -446,7 +480,9 @@ class Batch(Protocol):
         """
 
     def apply_handler_limits(self, starts: Sequence[tuple[Started, HandlerLimits]]) -> list[Effect]:
-        """Apply handlers' limits to jobs that started in this batch (rule 1.15). Return their effects, then any reports."""
+        """Apply handlers' limits to jobs that started in this batch (rule 1.15). Return their
+        effects, then any reports.
+        """
 
     def next_ready_at(self, queue: str) -> int | None:
         """Return when the queue's next job can start, or 0 if one can start now.
@@ -538,10 +574,14 @@ class Store(Protocol):
     """If this is None, templates of any size are rendered inside the transaction."""
 
     def start(self) -> Opening:
-        """Open and migrate the database, and take ownership of it. Raise StartupError if that is not possible."""
+        """Open and migrate the database, and take ownership of it. Raise StartupError if that is
+        not possible.
+        """
 
     def begin(self, now_ms: int) -> Batch:
-        """Begin a batch at the given time. Raise Fenced if another broker has taken over the database."""
+        """Begin a batch at the given time. Raise Fenced if another broker has taken over the
+        database.
+        """
 
     def query(self, query: Query, now_ms: int) -> QueryResult:
         """Run a query against committed state.
@@ -559,13 +599,17 @@ class Store(Protocol):
         """Return whether a committed command has left work for RunDeferred."""
 
     def must_wait(self, command: Command) -> bool:
-        """Return whether the command must not run until the current bulk add has finished. See also BLOCKED."""
+        """Return whether the command must not run until the current bulk add has finished. See also
+        BLOCKED.
+        """
 
     def counts(self) -> dict[tuple[str, int], int]:
         """Return the committed number of jobs per (queue, state), without querying the database."""
 
     def group_counts(self) -> dict[tuple[str, GroupState], int]:
-        """Return the committed number of groups per (queue, state), without querying the database."""
+        """Return the committed number of groups per (queue, state), without querying the
+        database.
+        """
 
     def waiting_run_counts(self, limit: int) -> dict[str, int]:
         """Count up to `limit` runs that are waiting for a slot, by template."""
@@ -591,19 +635,27 @@ class Store(Protocol):
         """Return the number of waiting approvals in each queue, up to `limit` in total."""
 
     def queue_controls(self) -> dict[str, QueueControls]:
-        """Return the committed settings, pauses and owner of every queue, without querying the database."""
+        """Return the committed settings, pauses and owner of every queue, without querying the
+        database.
+        """
 
     def set_worker_limits(self, queue: str, limits: tuple[RateLimit, ...]) -> None:
-        """Replace the rate limits that a queue's workers declare. They apply from the next claim and are not stored."""
+        """Replace the rate limits that a queue's workers declare. They apply from the next claim
+        and are not stored.
+        """
 
     def limits_concurrency(self, queue: str) -> bool:
         """Return whether the queue has a concurrency limit, without querying the database."""
 
     def is_held(self, queue: str, now_ms: int) -> bool:
-        """Return whether a pause or a rate limit stops the queue's jobs, without querying the database."""
+        """Return whether a pause or a rate limit stops the queue's jobs, without querying the
+        database.
+        """
 
     def limits_strictly(self, queues: Iterable[str]) -> bool:
-        """Return whether any of the queues has a strict rate limit, without querying the database."""
+        """Return whether any of the queues has a strict rate limit, without querying the
+        database.
+        """
 
     def waiting_since_ms(self, now_ms: int) -> dict[str, int]:
         """Return, for each queue with ready jobs, when its longest-waiting job became ready.
@@ -629,19 +681,27 @@ class Store(Protocol):
         """
 
     def maintain(self, idle: bool) -> bool:
-        """Do a bounded amount of maintenance between batches. Return True to be called again soon."""
+        """Do a bounded amount of maintenance between batches. Return True to be called again
+        soon.
+        """
 
     def should_free_space(self) -> bool:
-        """Return whether space is low and there are completed jobs that a Prune with `free_space` could delete."""
+        """Return whether space is low and there are completed jobs that a Prune with `free_space`
+        could delete.
+        """
 
     def accepts_adds(self) -> bool:
-        """Return whether there is enough free space. If not, the engine rejects new jobs with STORAGE_FULL."""
+        """Return whether there is enough free space. If not, the engine rejects new jobs with
+        STORAGE_FULL.
+        """
 
     def stop(self) -> None:
         """Close the store. Safe to call twice."""
 
     def abandon(self) -> None:
-        """Stop using the database after a StoreError. The next start determines what was committed."""
+        """Stop using the database after a StoreError. The next start determines what was
+        committed.
+        """
 
     def export(self) -> dict[str, list[tuple[object, ...]]]:
         """Return all rows by table, in a form that can be compared between databases."""

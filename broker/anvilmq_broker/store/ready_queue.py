@@ -20,7 +20,9 @@ NEVER: Final = 1 << 62
 """The `next_ready_at` of an empty queue."""
 
 UNKNOWN: Final = -1
-"""The `next_ready_at` of a queue whose first job may have been removed. It must be read from the database again."""
+"""The `next_ready_at` of a queue whose first job may have been removed. It must be read from the
+database again.
+"""
 
 BEFORE_FIRST_PRIORITY: Final = -1
 
@@ -50,7 +52,9 @@ class DueJobs(NamedTuple):
 
 
 def find_next_ready_at(db: Database, queue_id: int, now_ms: int = -1) -> int:
-    """Return when the queue's first job becomes ready, `now_ms` if a job is due by then, or NEVER if it is empty."""
+    """Return when the queue's first job becomes ready, `now_ms` if a job is due by then, or NEVER
+    if it is empty.
+    """
     due, later = find_next_due(db, queue_id, BEFORE_FIRST_PRIORITY, now_ms)
     return later if due is None else now_ms
 
@@ -58,7 +62,8 @@ def find_next_ready_at(db: Database, queue_id: int, now_ms: int = -1) -> int:
 def find_next_due(
     db: Database, queue_id: int, above: int, now_ms: int, depth: int = 0
 ) -> tuple[int | None, int]:
-    """Return the next priority that has a due job, and the earliest ready time among those skipped, or NEVER.
+    """Return the next priority that has a due job, and the earliest ready time among those skipped,
+    or NEVER.
 
     With a `depth` of 1 or 2, the search is over blocks or regions instead.
     """
@@ -79,7 +84,9 @@ def find_next_due(
 def count_due(
     db: Database, queue_id: int, now_ms: int, limit: int, below: int = _AFTER_LAST_PRIORITY
 ) -> Iterator[DueJobs]:
-    """Count the due jobs with a priority less than `below`, by bucket, until the counts add up to `limit`."""
+    """Count the due jobs with a priority less than `below`, by bucket, until the counts add up to
+    `limit`.
+    """
     block, region = below // _FANOUT, below // _FANOUT**2
     for level, first, end in (
         ("priority", 0, min(below, _FANOUT)),

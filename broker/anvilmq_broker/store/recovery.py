@@ -17,7 +17,9 @@ from anvilmq_broker.store.schema import counter_of
 def recover(
     db: Database, *, check: bool = True, recount: bool = False
 ) -> tuple[Cache, protocol.Opening]:
-    """Stop any previous broker from writing, and return the store's cache and the engine's initial state."""
+    """Stop any previous broker from writing, and return the store's cache and the engine's initial
+    state.
+    """
     transfer_marker.require_active(db)
     db.begin()
     (engine_row,) = db.run("take_epoch")
@@ -59,7 +61,9 @@ def recover(
 
 
 def _timer(due_ms: int | None, definition: Scheduler) -> protocol.Ticks:
-    """Return a scheduler's timer. A repair, or a tick that new time zone data has moved, makes it due."""
+    """Return a scheduler's timer. A repair, or a tick that new time zone data has moved, makes it
+    due.
+    """
     status = protocol.scheduler_status(due_ms, definition.suspended, definition.problem_reason)
     has_moved = scheduler.realigned(definition) is not definition
     return protocol.Ticks(

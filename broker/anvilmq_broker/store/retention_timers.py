@@ -126,7 +126,9 @@ def excess(prunable: int, rules: retention.QueueRules, key: int) -> int:
 
 
 def due_times(db: Database, keys: list[int], source: Cache | Transaction) -> dict[int, int | None]:
-    """Return the next retention deadline for each (queue, state) key, or None if it has no jobs to prune."""
+    """Return the next retention deadline for each (queue, state) key, or None if it has no jobs to
+    prune.
+    """
     deadlines = {
         key: None
         if ended_ms is None

@@ -95,7 +95,9 @@ SQL_CONSTANTS: Final[dict[str, int]] = {
     "FLAG_SUCCESSOR": SUCCESSOR,
     "FLAGS_NO_BULK_COMPLETION": NO_BULK_COMPLETION,
 }
-"""Names that the statement loader replaces with literals. A bound parameter could not use a partial index."""
+"""Names that the statement loader replaces with literals. A bound parameter could not use a partial
+index.
+"""
 
 _IN_RANGE_INDEX: Final = "ready_at IS NOT NULL AND priority >= 128"
 PRIORITY_LEVELS: Final = {
@@ -115,7 +117,9 @@ PRIORITY_LEVELS: Final = {
         "IS_INDEXED": _IN_RANGE_INDEX,
     },
 }
-"""The indexes of queued jobs, and the names that the loader replaces in a statement for each. See ready_queue.py."""
+"""The indexes of queued jobs, and the names that the loader replaces in a statement for each. See
+ready_queue.py.
+"""
 
 # Upper bounds for keyset pagination.
 MAX_TEXT: Final = "\U0010ffff"
@@ -152,5 +156,7 @@ def own_counter(state: int) -> int:
 
 
 def pinned_counter(state: int) -> int:
-    """Return the counter index for finished jobs that are kept past their retention because a parent needs them."""
+    """Return the counter index for finished jobs that are kept past their retention because a
+    parent needs them.
+    """
     return state + 3

@@ -121,7 +121,9 @@ class SqlStore:
         return msgspec.json.decode(stored, type=RestoreOrigin) if stored else None
 
     def identify(self, new_id: str) -> str:
-        """Return the identity of the data, which is `new_id` in a new or restored database, or "" if the disk is full."""
+        """Return the identity of the data, which is `new_id` in a new or restored database, or ""
+        if the disk is full.
+        """
         db = self._require_open()
         try:
             if stored := db.scalar("get_store_id"):

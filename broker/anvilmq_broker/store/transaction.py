@@ -31,7 +31,9 @@ _UNFINISHED: Final = frozenset(State) - TERMINAL
 
 
 class Transaction:
-    """Gives handlers the database, the current time, and a view of the cache that includes staged changes."""
+    """Gives handlers the database, the current time, and a view of the cache that includes staged
+    changes.
+    """
 
     def __init__(
         self, db: Database, cache: Cache, now_ms: int, rng: protocol.RandomSource, limits: Limits
@@ -49,15 +51,23 @@ class Transaction:
         self.started_suspects: set[int] = set()
         self.finished_suspects: set[int] = set()
         self.only_suspects_ready: set[str] = set()
-        """Queues with jobs held back because each worker is already running a repeatedly stalled job (rule 1.14)."""
+        """Queues with jobs held back because each worker is already running a repeatedly stalled
+        job (rule 1.14).
+        """
         self.is_isolating = False
-        """Whether a command has raised an error, so that graphs must advance one node at a time to find its cause."""
+        """Whether a command has raised an error, so that graphs must advance one node at a time to
+        find its cause.
+        """
         self.damaged: list[tuple[int, protocol.Contained]] = []
-        """The numbers of the jobs whose claims raised an error. They are failed after the next commands."""
+        """The numbers of the jobs whose claims raised an error. They are failed after the next
+        commands.
+        """
         self._slots = SlotPool(protocol.no_slot)
         self.take_slot: TakeSlot = self._slots.take
         self._backlogged: set[int] = set()
-        """IDs of the queues whose next ready time is UNKNOWN, but which this transaction treats as having a due job."""
+        """IDs of the queues whose next ready time is UNKNOWN, but which this transaction treats as
+        having a due job.
+        """
         self._pristine = True
         # The context must not refer back to the transaction, so that reference counting alone can
         # free it.
@@ -135,7 +145,9 @@ class Transaction:
         return self.staged.next_ready_at.get(queue.id, queue.next_ready_at)
 
     def can_start_directly(self, queue: Queue) -> bool:
-        """Return whether a new job may skip the ready queue, because no job is ahead of it and no limit applies."""
+        """Return whether a new job may skip the ready queue, because no job is ahead of it and no
+        limit applies.
+        """
         return (
             queue.id not in self.staged.touched_groups
             and self._ready_at(queue) > self.now_ms
@@ -143,7 +155,9 @@ class Transaction:
         )
 
     def assume_backlogs(self, names: Iterable[str]) -> None:
-        """Have new jobs enter these queues, unless it is known without a read that they can start directly."""
+        """Have new jobs enter these queues, unless it is known without a read that they can start
+        directly.
+        """
         queues = filter(None, map(self.find_queue, names))
         self._backlogged.update(queue.id for queue in queues if self.ready_hint(queue) == UNKNOWN)
 
@@ -179,7 +193,9 @@ class Transaction:
         return max(0, self.cache.jobs_in(key) + self.staged.counts.get(key, 0))
 
     def touch_group(self, queue_id: int, group_id: str, change: int = 0) -> None:
-        """Have a group recomputed before the next claim, and adjust its number of unfinished jobs by `change`."""
+        """Have a group recomputed before the next claim, and adjust its number of unfinished jobs
+        by `change`.
+        """
         touched = self.staged.touched_groups.setdefault(queue_id, {})
         touched[group_id] = touched.get(group_id, 0) + change
 
@@ -221,7 +237,9 @@ class Transaction:
         return queue_controls.retention_rules(staged.settings) if staged else self.cache.rules(key)
 
     def past_retention(self, limit: int) -> list[int]:
-        """Return the (queue, state) keys that may have jobs to prune, least recently examined first."""
+        """Return the (queue, state) keys that may have jobs to prune, least recently examined
+        first.
+        """
         keys = self.cache.retained.pop_due(self.now_ms, limit)
         for key in keys:
             # Keep the timer due, in case this transaction is rolled back.
@@ -246,7 +264,9 @@ class Transaction:
         return [by_number[number] for number in numbers if number in by_number]
 
     def mark_dequeued(self, queue: Queue, job: Job) -> None:
-        """Record that a job is being deleted, which may unblock its group or change the queue's next ready time."""
+        """Record that a job is being deleted, which may unblock its group or change the queue's
+        next ready time.
+        """
         if job.group_id and not job.terminal:
             self.touch_group(queue.id, job.group_id, -1)
         if job.ready_at_ms is not None:
@@ -267,7 +287,9 @@ class Transaction:
         return ready_at
 
     def attempt(self, action: Callable[[], T]) -> T:
-        """Run `action`, and undo all of its changes if it raises a containable error. Calls can be nested."""
+        """Run `action`, and undo all of its changes if it raises a containable error. Calls can be
+        nested.
+        """
         # A savepoint copies every page that changes. If nothing has been written yet, it is cheaper
         # to restart the transaction on failure.
         can_restart, self._pristine = self._pristine, False
@@ -316,7 +338,9 @@ class Transaction:
             return error.with_traceback(None)
 
     def undo_if_rejected(self, action: Callable[[], T | Rejection]) -> T | Rejection:
-        """Run `action`, and undo all of its changes if it returns a rejection. Call this only inside `attempt`."""
+        """Run `action`, and undo all of its changes if it returns a rejection. Call this only
+        inside `attempt`.
+        """
         snapshot, logged, taken = self.staged.copy(), self.log.mark(), self._slots.mark()
         self.db.savepoint("undo_if_rejected")
         result = action()
@@ -331,7 +355,9 @@ class Transaction:
 
 
 class SlotPool:
-    """Hands out worker slots, and reuses those of rolled-back commands when the commands are replayed."""
+    """Hands out worker slots, and reuses those of rolled-back commands when the commands are
+    replayed.
+    """
 
     def __init__(self, take_slot: TakeSlot) -> None:
         self._take = take_slot

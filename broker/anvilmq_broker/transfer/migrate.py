@@ -69,7 +69,8 @@ class TargetReady(msgspec.Struct, frozen=True, rename="camel"):
 
 
 def migrate(options: Options, on_progress: OnProgress = lambda _: None) -> Result:
-    """Move a stopped broker's data to the other store. It is safe to call this again after any failure.
+    """Move a stopped broker's data to the other store. It is safe to call this again after any
+    failure.
 
     Raises:
         StartupError: The migration did not finish.

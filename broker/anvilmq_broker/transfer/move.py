@@ -1,4 +1,6 @@
-"""Moves all data from one open database to another, so that at most one of them can serve at any time."""
+"""Moves all data from one open database to another, so that at most one of them can serve at any
+time.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +101,9 @@ def _copy_and_verify(
 
 
 class _Checksums:
-    """Adds up row hashes, so that a table's checksum does not depend on row order, and reports progress."""
+    """Adds up row hashes, so that a table's checksum does not depend on row order, and reports
+    progress.
+    """
 
     def __init__(self, phase: str, total: int, on_progress: OnProgress) -> None:
         self.by_table: dict[str, int] = {}

@@ -18,7 +18,9 @@ _LIST_TIMEOUT_S: Final = 30
 async def check_backups(
     admin: Admin, info: system.GetServerInfoResponse, storage: system.GetStorageInfoResponse
 ) -> AsyncIterator[Finding]:
-    """Yield findings about the database's origin, its backups and the databases that it replaced."""
+    """Yield findings about the database's origin, its backups and the databases that it
+    replaced.
+    """
     if info.HasField("restore_origin"):
         yield Finding("origin", "ok", _describe_origin(info.restore_origin, info.now_at_ms))
     if storage.last_backup_error:

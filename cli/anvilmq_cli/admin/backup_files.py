@@ -1,4 +1,6 @@
-"""Verifies, restores and salvages data without a running broker. Importing this requires the `broker` extra."""
+"""Verifies, restores and salvages data without a running broker. Importing this requires the
+`broker` extra.
+"""
 
 from __future__ import annotations
 

@@ -87,8 +87,8 @@ async def dashboard(
 ) -> None:
     """Serve the web dashboard until Ctrl-C.
 
-    Users sign in with a broker token and get its permissions. If this command has a token and listens on a loopback
-    address, the URL that it prints signs you in with that token.
+    Users sign in with a broker token and get its permissions. If this command has a token and
+    listens on a loopback address, the URL that it prints signs you in with that token.
     """
     import asyncio
 

@@ -75,11 +75,15 @@ _QUEUE_CHECKS: Final[dict[health.QueueCondition, tuple[str, str, str, str]]] = {
         "Add workers, or raise the queue's limits.",
     ),
 }
-"""For each condition, the name of the check, its text without and with the condition, and the remedy."""
+"""For each condition, the name of the check, its text without and with the condition, and the
+remedy.
+"""
 
 
 async def run_checks(cli: Cli) -> AsyncIterator[Finding]:
-    """Yield each result as it becomes known. If the broker cannot be reached, the last result gives the cause."""
+    """Yield each result as it becomes known. If the broker cannot be reached, the last result gives
+    the cause.
+    """
     try:
         if cli.operator_problem is not None:
             yield _check_operator(cli.operator_problem())
@@ -158,7 +162,9 @@ async def _check_network(settings: Settings) -> AsyncIterator[Finding]:
 
 
 async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
-    """Yield the findings of every check that needs the broker. A check that the broker refuses is skipped."""
+    """Yield the findings of every check that needs the broker. A check that the broker refuses is
+    skipped.
+    """
     sent_ms = cli.now_ms()
     info = await admin.get_server_info(system.GetServerInfoRequest())
     received_ms = cli.now_ms()
@@ -284,7 +290,9 @@ async def _check_storage(
 
 
 async def _check_queues(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
-    """Yield findings about unhealthy queues, blocked jobs, long waits in groups and absent workers."""
+    """Yield findings about unhealthy queues, blocked jobs, long waits in groups and absent
+    workers.
+    """
     request = ListQueuesRequest(count_due_as_waiting=True)
     queues = [
         queue
@@ -322,7 +330,9 @@ async def _jobs_in_restart_grace(admin: Admin, queue: Queue) -> AsyncIterator[Jo
 
 
 def _restart_grace_warning(kept: list[Job], now_ms: int) -> Finding:
-    """Return the warning for jobs that are kept for workers that have not returned since a restart."""
+    """Return the warning for jobs that are kept for workers that have not returned since a
+    restart.
+    """
     names = [f"{job.job_id} in {job.queue}" for job in kept]
     workers = sorted({job.worker_id for job in kept})
     left_ms = max(0, max(job.lease_expires_at_ms for job in kept) - now_ms)
@@ -398,7 +408,9 @@ async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
 
 
 async def _check_templates(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
-    """Yield each template's warnings, and the problems of runs that wait for its concurrency slots."""
+    """Yield each template's warnings, and the problems of runs that wait for its concurrency
+    slots.
+    """
     slot_lines = SlotLines(admin, now_ms)
     async for page in pages(
         admin.list_flow_templates, ListFlowTemplatesRequest(), lambda page: page.templates, None

@@ -12,8 +12,9 @@ from anvilmq_cli.output.printer import Format
 async def doctor(cli: Cli) -> int:
     """Check the connection and the broker, and suggest a fix for each problem.
 
-    Checks settings, proxies, DNS, TLS, the token, versions, clocks, storage, backups, workers, schedules, slots and
-    approvals without changing anything. The exit code is 1 if a check fails. Warnings do not affect it.
+    Checks settings, proxies, DNS, TLS, the token, versions, clocks, storage, backups, workers,
+    schedules, slots and approvals without changing anything. The exit code is 1 if a check fails.
+    Warnings do not affect it.
     """
     from anvilmq_cli.admin import diagnosis
 

@@ -13,7 +13,9 @@ if TYPE_CHECKING:
 
 
 class Phases(ExitStack):
-    """A context manager that prints the name of each phase, and shows one progress bar at a time."""
+    """A context manager that prints the name of each phase, and shows one progress bar at a
+    time.
+    """
 
     def __init__(self, terminal: Terminal, clock: Clock) -> None:
         super().__init__()

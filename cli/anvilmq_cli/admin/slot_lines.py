@@ -1,4 +1,6 @@
-"""Finds long waits for the concurrency slots of templates, and runs that wait for each other (rule 9.14)."""
+"""Finds long waits for the concurrency slots of templates, and runs that wait for each other (rule
+9.14).
+"""
 
 from __future__ import annotations
 
@@ -23,7 +25,9 @@ class Problem(NamedTuple):
 
 
 class SlotLines:
-    """Examines the runs that wait for a template's concurrency slots, and reports each deadlock only once."""
+    """Examines the runs that wait for a template's concurrency slots, and reports each deadlock
+    only once.
+    """
 
     def __init__(self, admin: Admin, now_ms: int) -> None:
         self._admin = admin
@@ -71,7 +75,8 @@ class SlotLines:
             )
 
     async def _find_cycle(self, waiter: Job) -> list[str]:
-        """Return the IDs of the flows that wait for each other's slots, or an empty list if no deadlock is found.
+        """Return the IDs of the flows that wait for each other's slots, or an empty list if no
+        deadlock is found.
 
         The search goes from `waiter` to the run that holds its slot, then to the run that this
         holder waits for, and so on. Reaching a holder twice shows a cycle.

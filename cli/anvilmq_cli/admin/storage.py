@@ -58,8 +58,8 @@ async def backup(
 ) -> None:
     """Back up a running broker and print the backup's path.
 
-    The broker verifies the backup and stores it in the directory or S3 prefix set by its ANVILMQ_BACKUP_LOCATION. The
-    backup continues if this command is interrupted.
+    The broker verifies the backup and stores it in the directory or S3 prefix set by its
+    ANVILMQ_BACKUP_LOCATION. The backup continues if this command is interrupted.
     """
     from anvilmq_proto.v1.system_service_pb2 import CreateBackupRequest
 
@@ -73,7 +73,8 @@ async def backup(
 def verify(cli: Cli, source: _Source) -> None:
     """Check a backup, or the data directory of a stopped broker.
 
-    This reads SOURCE directly and does not contact a broker. The exit code is 1 if the data is damaged.
+    This reads SOURCE directly and does not contact a broker. The exit code is 1 if the data is
+    damaged.
     """
     summary = _read_backup(cli, source, None)
     _print_summary(cli, summary, f"{summary['source']} is intact")
@@ -93,7 +94,8 @@ def restore(
 ) -> None:
     """Verify a backup and restore it into a new data directory.
 
-    Existing data is never replaced. Jobs added after the backup are lost, and jobs that finished after it run again.
+    Existing data is never replaced. Jobs added after the backup are lost, and jobs that finished
+    after it run again.
     """
     summary = _read_backup(cli, source, data_dir, hold=hold)
     _print_summary(cli, summary, f"restored {summary['source']} into {data_dir}")
@@ -114,8 +116,8 @@ def salvage(
 ) -> None:
     """Make a backup from the readable part of a damaged database.
 
-    This is a last resort, because some damage cannot be detected. The database is not changed. The jobs and flows that
-    are known to be lost are listed, with their readable details in JSON output.
+    This is a last resort, because some damage cannot be detected. The database is not changed. The
+    jobs and flows that are known to be lost are listed, with their readable details in JSON output.
     """
     from google.protobuf.json_format import ParseDict
 
@@ -154,7 +156,8 @@ def salvage(
 async def resume(cli: Cli) -> None:
     """End the hold that a restore began.
 
-    Jobs start and overdue timeouts pass at once, so first repeat the signals and cancellations that the restore lost.
+    Jobs start and overdue timeouts pass at once, so first repeat the signals and cancellations that
+    the restore lost.
     """
     from anvilmq import errors
     from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, ResumeBrokerRequest
@@ -195,8 +198,9 @@ def migrate(
 ) -> None:
     """Move a stopped broker's data between libSQL and PostgreSQL.
 
-    Set ANVILMQ_POSTGRES_URL to the database's URL. The options default to the broker's environment variables. After the
-    copy is verified, brokers no longer start on the source. It is safe to run this again after a failure.
+    Set ANVILMQ_POSTGRES_URL to the database's URL. The options default to the broker's environment
+    variables. After the copy is verified, brokers no longer start on the source. It is safe to run
+    this again after a failure.
     """
     if to not in ("postgres", "libsql"):
         # Do not repeat the value, which may be a URL with a password.
@@ -264,7 +268,8 @@ async def maintenance(
 ) -> None:
     """Turn maintenance mode on or off.
 
-    In maintenance mode, running jobs can finish, but no jobs are added or started. A restart turns it off.
+    In maintenance mode, running jobs can finish, but no jobs are added or started. A restart turns
+    it off.
     """
     from anvilmq_proto.v1.system_service_pb2 import SetMaintenanceRequest
 

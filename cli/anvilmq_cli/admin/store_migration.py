@@ -30,7 +30,9 @@ _EXIT_CODES: Final = {
 
 
 def migrate_store(cli: Cli, to: str, flags: Mapping[str, str | None], *, check_only: bool) -> None:
-    """Run or check a migration and print the result. Unset flags are read from the broker's environment variables."""
+    """Run or check a migration and print the result. Unset flags are read from the broker's
+    environment variables.
+    """
     result: Result | TargetReady
     try:
         options = Options.from_settings(to, read_for_migration(flags))

@@ -33,7 +33,8 @@ async def apply(
 ) -> int:
     """Upsert each definition and return the exit code for the first one that the broker rejects.
 
-    Nothing is sent if any entry is invalid. `dry_run` only adds a note, so `upsert` must set it on the request.
+    Nothing is sent if any entry is invalid. `dry_run` only adds a note, so `upsert` must set it on
+    the request.
     """
     valid: list[tuple[Entry[T], T]] = []
     for entry in entries:

@@ -39,7 +39,9 @@ class Report:
         self.counts = Counter[str]()
 
     def confirm(self, count: int, *, ask: bool, dry_run: bool, is_capped: bool = False) -> bool:
-        """Show the number of matches and return whether to proceed. Raises CommandExit if the user declines."""
+        """Show the number of matches and return whether to proceed. Raises CommandExit if the user
+        declines.
+        """
         jobs = f"{'more than ' if is_capped else ''}{count_text(count)}"
         has_matches = count or is_capped
         if dry_run or not has_matches:
@@ -90,7 +92,9 @@ class Report:
         self.warn_of_compensated(pages.result.compensated)
 
     def warn_of_compensated(self, job_ids: Iterable[str]) -> None:
-        """Name the jobs that a retry or redrive skips because they ran steps after their failure."""
+        """Name the jobs that a retry or redrive skips because they ran steps after their
+        failure.
+        """
         for job_id in job_ids:
             self._cli.terminal.error(
                 f"warning: job {job_id} is skipped, because steps ran after its failure"

@@ -56,7 +56,9 @@ async def pages(
     get_items: Callable[[P], Iterable[Any]],
     limit: int | None,
 ) -> AsyncIterator[P]:
-    """Yield pages until `limit` items are fetched, or all pages if it is None. This modifies the request."""
+    """Yield pages until `limit` items are fetched, or all pages if it is None. This modifies the
+    request.
+    """
     left = limit
     while left is None or left > 0:
         request.page_size = MAX_PAGE_SIZE if left is None else min(MAX_PAGE_SIZE, left)

@@ -56,7 +56,9 @@ def create_waiter(cli: Cli, admin: Admin) -> Waiter:
 
 
 def print_outcome(cli: Cli, job: types.Job) -> int:
-    """Print a finished job's result, or the whole job in JSON and YAML output. Return the exit code."""
+    """Print a finished job's result, or the whole job in JSON and YAML output. Return the exit
+    code.
+    """
     if not cli.printer.format.is_table:
         cli.printer.one(job, job_views.view(cli.now_ms()))
     elif problem := proto_values.unavailable_result(job):

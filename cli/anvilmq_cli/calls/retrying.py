@@ -29,7 +29,9 @@ class Retrier:
         self._has_responded = False
 
     async def call(self, send: Callable[[], Awaitable[T]], until: float | None = None) -> T:
-        """Call `send` until it succeeds, or raise its last error. `until` sets an earlier monotonic deadline."""
+        """Call `send` until it succeeds, or raise its last error. `until` sets an earlier monotonic
+        deadline.
+        """
         started_at = self._clock.monotonic()
         deadline = (
             started_at + RETRY_BUDGET_S

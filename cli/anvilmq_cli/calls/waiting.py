@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 POLL_MS: Final = 5_000
 LOG_POLL_MS: Final = 1_000
 EXPLAIN_AFTER_MS: Final = 4_000
-"""Delay before explaining why a job has not started. At 5 seconds, a job with no handler is redelivered and would
-briefly look active.
+"""Delay before explaining why a job has not started. At 5 seconds, a job with no handler is
+redelivered and would briefly look active.
 """
 _PAGE_SIZE: Final = 1_000
 
@@ -70,8 +70,9 @@ class Waiter:
     async def wait(self, job_id: str, on_poll: Callable[[], Awaitable[None]] | None = None) -> Job:
         """Wait for the job to finish and return it.
 
-        `on_poll` is called every second and once after the job finishes. If the job does not start within a few
-        seconds, the reason is reported once. So is each reason that blocks it while it runs.
+        `on_poll` is called every second and once after the job finishes. If the job does not start
+        within a few seconds, the reason is reported once. So is each reason that blocks it while it
+        runs.
 
         Raises:
             WaitTimeout: The timeout expired.

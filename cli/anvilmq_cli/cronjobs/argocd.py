@@ -22,7 +22,9 @@ _KUSTOMIZATIONS: Final = ("kustomization.yaml", "kustomization.yml", "Kustomizat
 
 
 def run(terminal: Terminal, max_history: int) -> None:
-    """Print the Application's manifests. Argo CD limits how long this may take. Raises UsageError."""
+    """Print the Application's manifests. Argo CD limits how long this may take. Raises
+    UsageError.
+    """
     settings = read_settings()
     history = settings.history
     if history and not (history.isdecimal() and 1 <= int(history) <= max_history):

@@ -61,9 +61,9 @@ def cronjobs(
 ) -> int:
     """Convert Kubernetes CronJobs to AnvilMQ resources.
 
-    Prints one JobScheduler for each CronJob, which contains its pod. Nothing is applied. Other kinds of resources are
-    ignored, and each difference in behaviour is reported. The exit code is 1 if a CronJob had to be left out.
-    With --passthrough, nothing is ignored or left out.
+    Prints one JobScheduler for each CronJob, which contains its pod. Nothing is applied. Other
+    kinds of resources are ignored, and each difference in behaviour is reported. The exit code is 1
+    if a CronJob had to be left out. With --passthrough, nothing is ignored or left out.
 
     \b
     kubectl get cronjobs -o yaml | anvilmq import cronjobs > anvilmq.yaml
@@ -97,8 +97,8 @@ def cronjobs(
 def argocd(cli: Cli) -> None:
     """Render an Argo CD Application and convert its CronJobs.
 
-    Argo CD runs this command as a config management plugin, in the directory of a chart, an overlay or manifests.
-    It passes the Application's plugin.parameters in the environment.
+    Argo CD runs this command as a config management plugin, in the directory of a chart, an overlay
+    or manifests. It passes the Application's plugin.parameters in the environment.
     """
     from anvilmq_cli.cronjobs.argocd import run
 

@@ -1,4 +1,6 @@
-"""Converts one CronJob to a JobScheduler that contains its pod, or to a JobScheduler, a Queue and a pool's handler."""
+"""Converts one CronJob to a JobScheduler that contains its pod, or to a JobScheduler, a Queue and a
+pool's handler.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,9 @@ from anvilmq_cli.cronjobs.cronjob_files import FailureRule, Metadata, Source
 Manifest = dict[str, Any]
 
 MAX_OVERLAPPING_RUNS: Final = 10
-"""Each CronJob's share of its pool's concurrency. Its queue enforces the share, so that it cannot delay the others."""
+"""Each CronJob's share of its pool's concurrency. Its queue enforces the share, so that it cannot
+delay the others.
+"""
 
 _COMMON_DIFFERENCES: Final = {
     "spec.suspend": "when you resume a scheduler, it does not start a run that it missed while it was suspended",
@@ -63,7 +67,9 @@ _OWNERSHIP_PREFIXES: Final = (
     "argocd.argoproj.io/instance", "argocd.argoproj.io/tracking-id", "helm.sh/", "helm.toolkit.fluxcd.io/",
     "kapp.k14s.io/", "kubectl.kubernetes.io/", "kustomize.toolkit.fluxcd.io/", "meta.helm.sh/",
 )  # fmt: skip
-"""Labels and annotations by which a deployment tool would claim the new resource, and then prune it."""
+"""Labels and annotations by which a deployment tool would claim the new resource, and then prune
+it.
+"""
 _ZONE_PREFIX: Final = re.compile(r"(?:CRON_)?TZ=(\S+) (.*)")
 _PAYLOAD_REFERENCE: Final = re.compile(r"\$\(data[.)]")
 
@@ -278,7 +284,9 @@ class Conversion:
         return manifest("Queue", self.queue_name, self.namespace, spec)
 
     def _pod_options(self) -> Manifest:
-        """Return the pod, and the options that differ from the defaults of a scheduler's own pod."""
+        """Return the pod, and the options that differ from the defaults of a scheduler's own
+        pod.
+        """
         job, rules = self._job, self._job.pod_failure_policy.rules
         handler: Manifest = {"startTimeoutSeconds": 0} if self._kueue_labels else {}
         if (deadline := job.active_deadline_seconds) is not None:
@@ -327,7 +335,9 @@ class Conversion:
         return _labels_and_annotations(pod)
 
     def _permanent_exit_codes(self) -> list[int]:
-        """Return the exit codes for which the first matching rule of podFailurePolicy fails the Job."""
+        """Return the exit codes for which the first matching rule of podFailurePolicy fails the
+        Job.
+        """
         unmatched, permanent = set(_EXIT_CODES), set[int]()
         for index, rule in enumerate(self._job.pod_failure_policy.rules):
             field = f"{_JOB}.podFailurePolicy.rules[{index}]"
@@ -370,7 +380,9 @@ def common_differences(conversions: list[Conversion]) -> dict[str, str]:
 
 
 def manifest(kind: str, name: str, namespace: str, spec: Manifest) -> Manifest:
-    """Build a resource. Without a namespace, kubectl chooses one, as it would have for the CronJob."""
+    """Build a resource. Without a namespace, kubectl chooses one, as it would have for the
+    CronJob.
+    """
     metadata = {"name": name, "namespace": namespace} if namespace else {"name": name}
     return {"apiVersion": API_VERSION, "kind": kind, "metadata": metadata, "spec": spec}
 

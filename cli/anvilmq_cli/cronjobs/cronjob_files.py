@@ -1,4 +1,6 @@
-"""Finds the CronJobs in manifests, kubectl output and Helm output, and checks the fields that the importer reads."""
+"""Finds the CronJobs in manifests, kubectl output and Helm output, and checks the fields that the
+importer reads.
+"""
 
 from __future__ import annotations
 
@@ -155,7 +157,9 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Input(msgspec.Struct, frozen=True):
-    """The valid CronJobs, one error for each invalid one, warnings about the files, and the number of other documents by kind."""
+    """The valid CronJobs, one error for each invalid one, warnings about the files, and the number
+    of other documents by kind.
+    """
 
     sources: list[Source] = []
     errors: list[str] = []

@@ -1,4 +1,6 @@
-"""Converts a set of CronJobs, optionally groups their handlers into WorkerPools, and reports what was not carried over."""
+"""Converts a set of CronJobs, optionally groups their handlers into WorkerPools, and reports what
+was not carried over.
+"""
 
 from __future__ import annotations
 

@@ -23,7 +23,9 @@ _DOCUMENT_START: Final = re.compile(r"^(?=---(?:\s|$))", re.MULTILINE)
 
 
 def run(terminal: Terminal, paths: list[str], options: Options, excluded: Collection[str]) -> int:
-    """Print the converted stream and return the exit code. Nothing is printed if any of the input is invalid."""
+    """Print the converted stream and return the exit code. Nothing is printed if any of the input
+    is invalid.
+    """
     inputs = [(files.display_name(path), files.read("", path, terminal)) for path in paths]
     empty = [name for name, data in inputs if not _has_manifests(data, name)]
     if len(empty) == len(inputs):

@@ -1,4 +1,6 @@
-"""Reads an Application's settings from the variables that Argo CD passes to a config management plugin."""
+"""Reads an Application's settings from the variables that Argo CD passes to a config management
+plugin.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +78,9 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 def read_settings() -> Settings:
-    """Return the settings from `plugin.parameters`, or else from `plugin.env`. Raises UsageError."""
+    """Return the settings from `plugin.parameters`, or else from `plugin.env`. Raises
+    UsageError.
+    """
     variables = {
         name: value for name in _VARIABLES if (value := os.environ.get(f"ARGOCD_ENV_{name}"))
     }
@@ -160,7 +164,9 @@ def _source(text: str) -> Source:
 
 
 def _values_path(entry: str) -> str:
-    """Resolve a values file as Argo CD does, where an absolute path starts at the root of the repository."""
+    """Resolve a values file as Argo CD does, where an absolute path starts at the root of the
+    repository.
+    """
     path = _expand(entry)
     depth = len(PurePath(os.environ.get("ARGOCD_APP_SOURCE_PATH", "").strip("/")).parts)
     root = Path(*[".."] * depth).resolve()
@@ -173,7 +179,9 @@ def _values_path(entry: str) -> str:
 
 
 def _expand(text: str) -> str:
-    """Replace Argo CD's own variables. Any other one is an error, because Argo CD would silently delete it."""
+    """Replace Argo CD's own variables. Any other one is an error, because Argo CD would silently
+    delete it.
+    """
 
     def value(match: re.Match[str]) -> str:
         name = match[1].strip("{}")

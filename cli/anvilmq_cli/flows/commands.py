@@ -77,8 +77,8 @@ def add(
 ) -> Awaitable[int]:
     """Add the flows in a file and print their IDs.
 
-    The flows are added atomically. As in a FlowTemplate, each flow is a list of steps or a list of nodes. Steps can
-    depend on each other and use each other's results:
+    The flows are added atomically. As in a FlowTemplate, each flow is a list of steps or a list of
+    nodes. Steps can depend on each other and use each other's results:
 
     \b
     steps:
@@ -88,7 +88,8 @@ def add(
       forEach: $(steps.list.result)
       job: {queue: images, name: resize, data: {url: $(item)}}
 
-    Nodes form a tree, with parents listed before their children. The first node is the root, which runs last.
+    Nodes form a tree, with parents listed before their children. The first node is the root, which
+    runs last.
 
     \b
     nodes:
@@ -147,7 +148,9 @@ async def _add(
 
 
 async def _add_one(admin: Admin, tree: FlowNode) -> tuple[AddFlowResponse, str]:
-    """Add a flow. Return the response, and "idempotency key" if the flow already existed or "" if it is new."""
+    """Add a flow. Return the response, and "idempotency key" if the flow already existed or "" if
+    it is new.
+    """
     from anvilmq import errors
     from anvilmq_proto.v1.flow_service_pb2 import AddFlowRequest, AddFlowResponse
 
@@ -252,8 +255,8 @@ async def tree(
 ) -> None:
     """Show a flow as a tree of jobs and their states.
 
-    If a job has more than 20 children, failed and unfinished ones take precedence and the rest are summarized.
-    A graph is shown as in `flow steps`.
+    If a job has more than 20 children, failed and unfinished ones take precedence and the rest are
+    summarized. A graph is shown as in `flow steps`.
     """
     from anvilmq_cli.flows import flow_watching
 
@@ -269,8 +272,8 @@ async def watch(
 ) -> int:
     """Show a flow's progress until it finishes.
 
-    On a terminal, the tree is redrawn every second. The exit code is 0 if the flow completed, 1 if it failed or was
-    cancelled, and 5 if --timeout expired. The flow keeps running after a timeout.
+    On a terminal, the tree is redrawn every second. The exit code is 0 if the flow completed, 1 if
+    it failed or was cancelled, and 5 if --timeout expired. The flow keeps running after a timeout.
     """
     from anvilmq_cli.flows import flow_watching
 
@@ -354,7 +357,9 @@ async def list_flows(
     failed_by_flow: dict[str, str] = {}
 
     async def list_page(request: ListFlowsRequest) -> ListFlowsResponse:
-        """Fetch a page. For a table, also add its flows' details to the dicts that the view reads."""
+        """Fetch a page. For a table, also add its flows' details to the dicts that the view
+        reads.
+        """
         page = await admin.list_flows(request)
         if cli.printer.format.is_table:
             summaries = await run_parameters.fetch(admin, [job.job_id for job in page.roots])
@@ -409,7 +414,9 @@ def _tree_request(
 async def _report_flow(
     cli: Cli, admin: Admin, flow_id: str, response: Message, *, matched_by: str, wait: bool
 ) -> int:
-    """Print the flow's ID, or wait for its result. `matched_by` is empty unless the flow already existed."""
+    """Print the flow's ID, or wait for its result. `matched_by` is empty unless the flow already
+    existed.
+    """
     from anvilmq_cli.calls.results import wait_and_print
 
     if matched_by:

@@ -25,7 +25,9 @@ class _BareSpec(TemplateSpec, frozen=True, kw_only=True):
 
 
 def to_template(document: Any) -> FlowTemplate:
-    """Convert a manifest, a bare spec or protobuf JSON. Raises ManifestError if the document is invalid."""
+    """Convert a manifest, a bare spec or protobuf JSON. Raises ManifestError if the document is
+    invalid.
+    """
     template = _parse(document)
     validation.check_name(template.name, "metadata.name" if "metadata" in document else "name")
     return template

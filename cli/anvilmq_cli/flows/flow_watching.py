@@ -1,4 +1,6 @@
-"""Shows a flow's progress as a live tree on a terminal, or as a line every five seconds otherwise."""
+"""Shows a flow's progress as a live tree on a terminal, or as a line every five seconds
+otherwise.
+"""
 
 from __future__ import annotations
 
@@ -104,7 +106,9 @@ class _LiveProgress:
             self._live.stop()
 
     def show(self, flow: GetFlowResponse) -> None:
-        """Redraw the live tree, or print a progress line at intervals if there is no live display."""
+        """Redraw the live tree, or print a progress line at intervals if there is no live
+        display.
+        """
         self.last = flow
         if self._live is not None:
             from rich.text import Text

@@ -19,7 +19,9 @@ _HEADER: Final = ("STEP", "STATE", "TIME", "TIMELINE", "DETAILS")
 
 
 def lines(root: flows.FlowTree, now_ms: int, *, fold: bool = True) -> list[str]:
-    """Return a title and a table of the steps. With `fold`, only the first failed or held items of a loop are listed."""
+    """Return a title and a table of the steps. With `fold`, only the first failed or held items of
+    a loop are listed.
+    """
     steps = list(flow_steps.outline(root, fold=fold))
     start, length = flow_steps.time_range(root, steps, now_ms)
     finished = {(*step.parents, step.name) for step in steps if step.job.finished_at_ms}

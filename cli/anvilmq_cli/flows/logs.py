@@ -32,7 +32,8 @@ async def logs(
 ) -> None:
     """Print the logs of a flow's steps, including those inside loops and templates.
 
-    Each line starts with the path of its step, such as load.3.parse for the step parse of item 3 in the loop load.
+    Each line starts with the path of its step, such as load.3.parse for the step parse of item 3 in
+    the loop load.
     """
     from anvilmq_cli.calls.results import create_waiter
     from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest
@@ -49,7 +50,9 @@ async def logs(
 
 
 class LogPrinter:
-    """Prints each line of a flow's logs once. A finished job is not read again unless it is retried."""
+    """Prints each line of a flow's logs once. A finished job is not read again unless it is
+    retried.
+    """
 
     def __init__(self, cli: Cli, admin: Admin, flow_id: str, *, only_failed: bool = False) -> None:
         self._cli = cli

@@ -65,11 +65,12 @@ async def retry(
 ) -> int:
     """Retry the failed and cancelled jobs of one or more flows, children first.
 
-    In a graph, this resets the failed steps and every step after them. Other steps keep their results. The count
-    includes everything that was reset, such as later steps, loops and the flow's root.
+    In a graph, this resets the failed steps and every step after them. Other steps keep their
+    results. The count includes everything that was reset, such as later steps, loops and the flow's
+    root.
 
-    Each flow is retried separately. If one is refused, the others are still retried, and the exit code is that of the
-    first error.
+    Each flow is retried separately. If one is refused, the others are still retried, and the exit
+    code is that of the first error.
 
     \b
     anvilmq flow retry ID --done pay.0 --result 5 --done pay.1 --result 6
@@ -217,7 +218,9 @@ def _read_results(cli: Cli, steps: list[str], results: list[str]) -> dict[str, s
 def _print_flow_retry(
     cli: Cli, response: RetryFlowResponse, done_steps: list[str], flow_id: str, prefix: str
 ) -> None:
-    """Print the steps that a retry marked as done, the number of jobs that it retried, and its warnings."""
+    """Print the steps that a retry marked as done, the number of jobs that it retried, and its
+    warnings.
+    """
     from anvilmq.tooling import retry_plans
 
     parts = []

@@ -44,8 +44,8 @@ async def steps(
 ) -> None:
     """Show a flow in running order, with durations and a timeline.
 
-    An arrow points from the steps that a step waits for. This works for both graphs and trees. `-o name` lists the
-    job ID of each step, and with --all also those inside loops and templates.
+    An arrow points from the steps that a step waits for. This works for both graphs and trees.
+    `-o name` lists the job ID of each step, and with --all also those inside loops and templates.
     """
     from anvilmq.tooling import flow_steps
     from anvilmq_cli.flows import flow_watching
@@ -78,7 +78,8 @@ async def list_approvals(
 ) -> None:
     """List the steps that are waiting for approval.
 
-    With an ID, it also shows the results of the steps before each approval, and the payloads of the steps after it.
+    With an ID, it also shows the results of the steps before each approval, and the payloads of the
+    steps after it.
     """
     from anvilmq.tooling.connection import features
     from anvilmq_cli.flows import approval_views
@@ -115,8 +116,8 @@ async def approve(
 ) -> int:
     """Complete a step of a graph that waits for a signal.
 
-    A step that you name can be approved before it starts. Any data approves it, even `false`. To reject it, use
-    `flow reject`.
+    A step that you name can be approved before it starts. Any data approves it, even `false`. To
+    reject it, use `flow reject`.
 
     \b
     anvilmq flow approve "$FLOW_ID"
@@ -156,7 +157,8 @@ async def reject(
 ) -> int:
     """Cancel a step of a graph that waits for a signal.
 
-    The steps that need it are skipped, those with `runIf: Failed` run, and the flow fails unless the step is optional.
+    The steps that need it are skipped, those with `runIf: Failed` run, and the flow fails unless
+    the step is optional.
 
     \b
     anvilmq flow reject "$FLOW_ID" --reason "the totals are wrong"
@@ -213,7 +215,9 @@ async def _decide(
 
 
 def _start_time_ms(text: str) -> int:
-    """Parse --if-started-at, which is either Unix milliseconds or an ISO 8601 time with a UTC offset."""
+    """Parse --if-started-at, which is either Unix milliseconds or an ISO 8601 time with a UTC
+    offset.
+    """
     if re.fullmatch("[1-9][0-9]{0,14}", text):
         return int(text)
     with suppress(ValueError):

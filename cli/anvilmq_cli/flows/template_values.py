@@ -24,7 +24,9 @@ if TYPE_CHECKING:
 async def for_run(
     cli: Cli, admin: Admin, template: str, pairs: list[str] | None, params_json: str | None
 ) -> str:
-    """Return the parameters as JSON, fetching the template if its parameter types are needed to parse --param."""
+    """Return the parameters as JSON, fetching the template if its parameter types are needed to
+    parse --param.
+    """
     declared: Iterable[pb.FlowParameter] = ()
     if pairs:
         stored = (await admin.get_flow_template(pb.GetFlowTemplateRequest(name=template))).template
@@ -53,7 +55,9 @@ def as_text(
 
 @contextmanager
 def errors_named_by_flag(pairs: list[str] | None, params_json: str | None) -> Iterator[None]:
-    """Report the broker's errors about parameters under the flag that supplied them, instead of the request field."""
+    """Report the broker's errors about parameters under the flag that supplied them, instead of the
+    request field.
+    """
     try:
         yield
     except CallError as error:

@@ -66,8 +66,9 @@ async def apply(
 ) -> int:
     """Create or update templates from files.
 
-    Running flows keep their steps. Unless they have updatePolicy: NewRuns, they use the new version of a nested
-    template that has yet to start. Each document is either a FlowTemplate manifest or its spec with a name added:
+    Running flows keep their steps. Unless they have updatePolicy: NewRuns, they use the new version
+    of a nested template that has yet to start. Each document is either a FlowTemplate manifest or
+    its spec with a name added:
 
     \b
     name: import
@@ -123,7 +124,9 @@ async def remove(
         ),
     ] = False,
 ) -> None:
-    """Delete a template. A step that has yet to start it fails, unless its flow has updatePolicy: NewRuns."""
+    """Delete a template. A step that has yet to start it fails, unless its flow has updatePolicy:
+    NewRuns.
+    """
     from anvilmq_proto.v1.flow_template_service_pb2 import DeleteFlowTemplateRequest
 
     async with cli.admin() as admin:
@@ -134,8 +137,9 @@ async def remove(
 def lint(cli: Cli, files: Files) -> int:
     """Check template files without contacting a broker.
 
-    Checks the steps or nodes, parameters and placeholders, and exits with code 1 if any are invalid. It reports the
-    first error in each template, as a broker with the default size limits would.
+    Checks the steps or nodes, parameters and placeholders, and exits with code 1 if any are
+    invalid. It reports the first error in each template, as a broker with the default size limits
+    would.
     """
     from anvilmq.manifests import workspaces
     from anvilmq.manifests.pitfalls import shared_slots

@@ -31,7 +31,9 @@ _RANKS: Final = {
 
 
 def lines(tree: FlowTree, now_ms: int, *, fold: bool = True) -> list[str]:
-    """Return the lines of the tree. With `fold`, use at most MAX_SIBLINGS lines for each job's direct children."""
+    """Return the lines of the tree. With `fold`, use at most MAX_SIBLINGS lines for each job's
+    direct children.
+    """
     return list(_lines(tree, now_ms, "", "", fold=fold))
 
 

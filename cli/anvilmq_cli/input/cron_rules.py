@@ -1,4 +1,6 @@
-"""Checks schedulers, cron expressions and time zones with the broker's parser. Importing this requires the `broker` extra."""
+"""Checks schedulers, cron expressions and time zones with the broker's parser. Importing this
+requires the `broker` extra.
+"""
 
 from anvilmq.manifests.specs import ManifestError
 from anvilmq_broker.domain.schedules import schedule

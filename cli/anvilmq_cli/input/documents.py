@@ -1,4 +1,6 @@
-"""Reads definitions from YAML or JSON files that hold one document, several documents, or lists of them."""
+"""Reads definitions from YAML or JSON files that hold one document, several documents, or lists of
+them.
+"""
 
 from __future__ import annotations
 
@@ -38,8 +40,8 @@ class Entry(msgspec.Struct, Generic[T], frozen=True):
 def read(paths: Iterable[str], terminal: Terminal, convert: Callable[[Any], T]) -> list[Entry[T]]:
     """Read and convert every document in the files.
 
-    A document that cannot be converted gets an entry with a ManifestError as its value. Raises UsageError if a file
-    cannot be parsed or is empty.
+    A document that cannot be converted gets an entry with a ManifestError as its value. Raises
+    UsageError if a file cannot be parsed or is empty.
     """
     entries: list[Entry[T]] = []
     for path in paths:
@@ -79,9 +81,11 @@ def warn_of_booleans(lines: list[int], source: str, terminal: Terminal) -> None:
 
 
 def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list[Any]:
-    """Return the documents in a file, with lists expanded and empty documents omitted. Raises UsageError if invalid.
+    """Return the documents in a file, with lists expanded and empty documents omitted. Raises
+    UsageError if invalid.
 
-    If `duplicates` is given, a repeated YAML key below the top level adds a warning to that list instead of raising.
+    If `duplicates` is given, a repeated YAML key below the top level adds a warning to that list
+    instead of raising.
     """
     try:
         return parsing.parse(data, source, duplicates)
@@ -104,7 +108,8 @@ def reject_duplicates(
 
 
 def skip_other_resources(entries: list[Entry[T]], kind: str, terminal: Terminal) -> list[Entry[T]]:
-    """Return the entries without Secrets, ConfigMaps and AnvilMQ resources other than `kind`, noting each one.
+    """Return the entries without Secrets, ConfigMaps and AnvilMQ resources other than `kind`,
+    noting each one.
 
     If that would leave nothing, return all the entries, so that the caller reports them as errors.
     """

@@ -13,7 +13,9 @@ _PARAMETERS: Final = ("job_id", "job_ids", *_FLOW_PARAMETERS)
 
 
 def canonical(text: str) -> str:
-    """Return an ID in upper case, although a pod's name has it in lower case. Any other text is unchanged."""
+    """Return an ID in upper case, although a pod's name has it in lower case. Any other text is
+    unchanged.
+    """
     return text.upper() if _ID.fullmatch(text) else text
 
 
@@ -23,7 +25,9 @@ def dev_run_key(name: str) -> str:
 
 
 def resolve(values: dict[str, Any], find_flow: Callable[[str], str] | None) -> dict[str, Any]:
-    """Return a command's arguments with canonical IDs. `find_flow` returns the flow ID of a FlowRun."""
+    """Return a command's arguments with canonical IDs. `find_flow` returns the flow ID of a
+    FlowRun.
+    """
 
     def convert(name: str, value: Any) -> Any:
         if isinstance(value, list):

@@ -328,8 +328,8 @@ class LineError(Exception):
 def from_line(line: bytes, queue: str, name: str | None) -> JobSpec:
     """Parse a line of JSON into a job spec. Raises LineError if it is invalid.
 
-    If `name` is set, the line is the payload. Otherwise it is a JobSpec in protobuf JSON, except that `data` holds
-    any JSON value and `dataBase64` holds a binary payload.
+    If `name` is set, the line is the payload. Otherwise it is a JobSpec in protobuf JSON, except
+    that `data` holds any JSON value and `dataBase64` holds a binary payload.
     """
     from anvilmq.manifests import parsing
 

@@ -6,7 +6,9 @@ import typer
 
 
 def option(usage: str, help: str, **settings: Any) -> Any:
-    """Declare an option from its usage, such as "-d --data JSON". Other settings are passed to `typer.Option`."""
+    """Declare an option from its usage, such as "-d --data JSON". Other settings are passed to
+    `typer.Option`.
+    """
     names = usage.split()
     metavar = None if names[-1].startswith("-") else names.pop()
     return typer.Option(*names, metavar=metavar, help=help, **settings)

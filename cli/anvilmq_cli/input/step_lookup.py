@@ -18,7 +18,9 @@ _HAS_RUN: Final = ("completed", "failed", "cancelled")
 
 
 async def fetch(admin: Admin, job_id: str, *, from_root: bool = True) -> GetFlowResponse:
-    """Return the whole flow that a job belongs to, or without `from_root` only the job and its descendants."""
+    """Return the whole flow that a job belongs to, or without `from_root` only the job and its
+    descendants.
+    """
     return await admin.get_flow(flow_steps.whole_flow(job_id, from_root=from_root))
 
 
@@ -46,7 +48,9 @@ def named(root: FlowTree, name: str) -> str:
 
 
 def to_retry(root: FlowTree, path: str) -> str:
-    """Return the job ID of a step to retry from. If it is missing, the error names the step around it."""
+    """Return the job ID of a step to retry from. If it is missing, the error names the step around
+    it.
+    """
     around = [
         step
         for step in all_steps(root)
@@ -103,7 +107,9 @@ def awaiting_signal(root: FlowTree) -> str:
 
 
 def describe_retry(name: str, state: int) -> str:
-    """Describe the outcome of retrying a step, which the broker may have skipped or failed again at once."""
+    """Describe the outcome of retrying a step, which the broker may have skipped or failed again at
+    once.
+    """
     if state in (types_pb2.JOB_STATE_FAILED, types_pb2.JOB_STATE_CANCELLED):
         return f"{name} was reset, but its conditions or inputs still keep it from running; retry an earlier step"
     return f"retried from {name}"

@@ -17,7 +17,9 @@ def duration_ms(flag: str, text: str) -> int:
 
 
 def date_or_time(flag: str, text: str) -> date:
-    """Parse an ISO 8601 date, or a time with or without a UTC offset. Raises UsageError if it is invalid."""
+    """Parse an ISO 8601 date, or a time with or without a UTC offset. Raises UsageError if it is
+    invalid.
+    """
     try:
         return (
             datetime.fromisoformat(text)
@@ -32,7 +34,9 @@ def date_or_time(flag: str, text: str) -> date:
 
 
 def timestamp_ms(flag: str, text: str) -> int:
-    """Parse an ISO 8601 timestamp with a UTC offset into Unix milliseconds. Raises UsageError if it is invalid."""
+    """Parse an ISO 8601 timestamp with a UTC offset into Unix milliseconds. Raises UsageError if it
+    is invalid.
+    """
     try:
         moment = datetime.fromisoformat(text)
     except ValueError as error:

@@ -1,4 +1,6 @@
-"""Parses option values. Each function raises a UsageError that names the option if the value is invalid."""
+"""Parses option values. Each function raises a UsageError that names the option if the value is
+invalid.
+"""
 
 from __future__ import annotations
 
@@ -34,14 +36,18 @@ def pairs(flag: str, texts: Iterable[str] | None) -> dict[str, str]:
 
 
 def key(flag: str, text: str | None) -> str:
-    """Return a key, or "" if it is unset. An empty key is rejected because it would silently disable deduplication."""
+    """Return a key, or "" if it is unset. An empty key is rejected because it would silently
+    disable deduplication.
+    """
     if text == "":
         raise UsageError(flag, "is empty; provide a key or omit the option")
     return text or ""
 
 
 def group_id(text: str | None) -> str:
-    """Return the value of --group-id. An empty ID is rejected because the option would be silently ignored."""
+    """Return the value of --group-id. An empty ID is rejected because the option would be silently
+    ignored.
+    """
     if text == "":
         raise UsageError("--group-id", "is empty; provide a group ID or omit the option")
     return text or ""
@@ -61,7 +67,9 @@ def split_lists(flag: str, texts: Iterable[str] | None) -> list[str]:
 
 
 def payload(flag: str, text: str | None, content_type: str, terminal: Terminal) -> bytes:
-    """Read a payload from the value itself, from @FILE or from stdin (-). JSON payloads are validated."""
+    """Read a payload from the value itself, from @FILE or from stdin (-). JSON payloads are
+    validated.
+    """
     if text is None:
         return b""
     source, data = _read(flag, text, terminal)
@@ -91,7 +99,9 @@ def _read(flag: str, text: str, terminal: Terminal) -> tuple[str, bytes]:
 
 
 def _check_json(flag: str, data: bytes, source: str, remedy: str) -> None:
-    """Raise UsageError unless the data is valid JSON. `source` says where it came from, and `remedy` can be empty."""
+    """Raise UsageError unless the data is valid JSON. `source` says where it came from, and
+    `remedy` can be empty.
+    """
     from anvilmq.manifests import parsing
 
     if wrong_encoding := parsing.encoding_problem(data):

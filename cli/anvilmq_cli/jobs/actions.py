@@ -117,7 +117,9 @@ def retry(
     skip_compensated: bool = False,
     warn: Callable[[str], None],
 ) -> Action:
-    """Return the action that retries jobs. Children go first so that their parents wait for them again."""
+    """Return the action that retries jobs. Children go first so that their parents wait for them
+    again.
+    """
     advice = "use `anvilmq flow retry --from` with the step"
 
     async def plan(admin: Admin, job_id: str) -> str:
@@ -130,7 +132,9 @@ def retry(
         return f"{retry_plans.list_names(names) or 'no step'} would run"
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
-        """Retry one job and pass on its warnings, and return its outcome and the number of jobs affected."""
+        """Retry one job and pass on its warnings, and return its outcome and the number of jobs
+        affected.
+        """
         request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
         await lost_files.check(admin, request, retry_from=advice)
         response = await admin.retry_job(request)
@@ -153,12 +157,15 @@ def retry(
 def redrive(failed_in: str, *, skip_compensated: bool, warn: Callable[[str], None]) -> Action:
     """Return the action that runs failed jobs again from a dead-letter queue.
 
-    It applies to dead letters, which are the jobs that the broker adds to that queue when other jobs fail. If `failed_in`
-    is set, a filter matches only the letters of jobs that failed in that queue.
+    It applies to dead letters, which are the jobs that the broker adds to that queue when other
+    jobs fail. If `failed_in` is set, a filter matches only the letters of jobs that failed in that
+    queue.
     """
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
-        """Redrive one dead letter and pass on its warnings, and return its outcome and the number of jobs affected."""
+        """Redrive one dead letter and pass on its warnings, and return its outcome and the number
+        of jobs affected.
+        """
         response = await admin.redrive_job(RedriveJobRequest(job_id=job_id))
         if response.later_steps:
             warn(f"warning: job {response.job_id}: {job_reasons.later_steps(response.later_steps)}")
@@ -167,7 +174,9 @@ def redrive(failed_in: str, *, skip_compensated: bool, warn: Callable[[str], Non
         return "redriven", 1
 
     async def failed_job(admin: Admin, job_id: str) -> str:
-        """Return the ID of the failed job that a dead letter reports, or "" if the job is not a dead letter."""
+        """Return the ID of the failed job that a dead letter reports, or "" if the job is not a
+        dead letter.
+        """
         letter = (await admin.get_job(GetJobRequest(job_id=job_id, view=types.JOB_VIEW_FULL))).job
         return letter.headers.get("anvilmq-failed-id", "")
 
@@ -206,7 +215,9 @@ def promote(*, include_sleeping: bool) -> Action:
 
 
 def remove(*, force: bool) -> Action:
-    """Return the action that deletes jobs. Children go first because deleting a parent also deletes them."""
+    """Return the action that deletes jobs. Children go first because deleting a parent also deletes
+    them.
+    """
 
     async def act(admin: Admin, job_id: str) -> tuple[str, int]:
         response = await admin.delete_job(DeleteJobRequest(job_id=job_id, force=force))
@@ -237,7 +248,9 @@ class ActionRunner:
         self._preview = ActionResult()
 
     async def by_id(self, job_ids: Iterable[str], *, dry_run: bool) -> int:
-        """Process the given jobs and return the exit code. Missing and skipped jobs do not stop the others."""
+        """Process the given jobs and return the exit code. Missing and skipped jobs do not stop the
+        others.
+        """
         unique_ids = list(dict.fromkeys(job_ids))
         if dry_run:
             count = await self._print_plans(unique_ids)
@@ -256,7 +269,9 @@ class ActionRunner:
         return exits.NOT_FOUND if self._missing else code
 
     async def _print_plans(self, job_ids: list[str]) -> int:
-        """Print what the action would do to each job, if it can tell, and return the number that it may change."""
+        """Print what the action would do to each job, if it can tell, and return the number that it
+        may change.
+        """
         count = len(job_ids)
         if self._action.plan is None:
             return count
@@ -408,7 +423,9 @@ class ActionRunner:
         return self._report.finish()
 
     async def _process_flow(self, by_filter: FilterRequest, flow_id: str) -> None:
-        """Let the broker apply a request to one flow, and print the IDs of the matching jobs that it changed."""
+        """Let the broker apply a request to one flow, and print the IDs of the matching jobs that
+        it changed.
+        """
         request = copy.deepcopy(by_filter)
         request.filter.flow_id = flow_id
         before = await self._finish_times(request.filter)
@@ -485,7 +502,9 @@ class ActionRunner:
 
 
 def _children_first_batches(jobs: Iterable[types.Job]) -> list[list[types.Job]]:
-    """Split jobs, given newest first, into batches so that each parent comes after its descendants."""
+    """Split jobs, given newest first, into batches so that each parent comes after its
+    descendants.
+    """
     heights = defaultdict[str, int](int)
     batches: list[list[types.Job]] = []
     for job in jobs:

@@ -38,10 +38,11 @@ def add(
     \b
     anvilmq add images resize -d '{"url": "https://example.org/cat.png"}' --max-attempts 5
 
-    Unset options use the queue's defaults. Of the options declared with @app.job, only max_attempts and attempt_timeout
-    apply, and they take precedence over those defaults.
+    Unset options use the queue's defaults. Of the options declared with @app.job, only max_attempts
+    and attempt_timeout apply, and they take precedence over those defaults.
 
-    If the connection fails, the job may or may not have been added. Use --idempotency-key to make it safe to retry.
+    If the connection fails, the job may or may not have been added. Use --idempotency-key to make
+    it safe to retry.
     """
     from anvilmq_proto.v1.types_pb2 import JobSpec
 

@@ -175,8 +175,8 @@ async def wait(
 ) -> int:
     """Wait for a job to finish and print its result.
 
-    The exit code is 0 if the job completed, 1 if it failed or was cancelled, and 5 if --timeout expired. The job
-    keeps running after a timeout.
+    The exit code is 0 if the job completed, 1 if it failed or was cancelled, and 5 if --timeout
+    expired. The job keeps running after a timeout.
     """
     from anvilmq_cli.calls.results import wait_and_print
 
@@ -196,9 +196,9 @@ async def cancel(
 ) -> int:
     """Cancel unfinished jobs by ID or by filter.
 
-    Waiting jobs are cancelled immediately. An active job is cancelled when its worker stops it or its lease expires.
-    A durable handler that compensates runs again first. With filters, the command shows the number of matches and
-    asks for confirmation.
+    Waiting jobs are cancelled immediately. An active job is cancelled when its worker stops it or
+    its lease expires. A durable handler that compensates runs again first. With filters, the
+    command shows the number of matches and asks for confirmation.
 
     \b
     anvilmq job cancel --queue mail --name newsletter --yes
@@ -231,16 +231,18 @@ async def retry(
 ) -> int:
     """Retry finished jobs by ID or by filter.
 
-    Filters match failed jobs unless you set --state, and the command asks for confirmation. A job is skipped if it
-    has not finished or another job holds its idempotency key. A filter also skips a failure that its workflow has
-    handled, such as an optional step of a completed flow, and a job whose durable handler ran steps after its failure,
-    which may have undone earlier steps. The exit code is 4 if any job is skipped.
+    Filters match failed jobs unless you set --state, and the command asks for confirmation. A job
+    is skipped if it has not finished or another job holds its idempotency key. A filter also skips
+    a failure that its workflow has handled, such as an optional step of a completed flow, and a job
+    whose durable handler ran steps after its failure, which may have undone earlier steps. The exit
+    code is 4 if any job is skipped.
 
-    In a graph, --error and --error-group retry only the steps that had that error, and the steps after them. A filter
-    never reopens a rejected approval. --dry-run lists each run with its time and its steps.
+    In a graph, --error and --error-group retry only the steps that had that error, and the steps
+    after them. A filter never reopens a rejected approval. --dry-run lists each run with its time
+    and its steps.
 
-    In a flow, a retried parent waits for the children that are retried with it. Use `flow retry` to retry a whole
-    flow.
+    In a flow, a retried parent waits for the children that are retried with it. Use `flow retry` to
+    retry a whole flow.
 
     \b
     anvilmq job retry --queue mail --since 2h --finish-reason attempts_exhausted
@@ -281,9 +283,10 @@ async def redrive(
 ) -> int:
     """Send dead letters back to the queues in which they failed, by ID or by filter.
 
-    Each job runs again with its original options and all of its attempts, and its dead letter is deleted. Filters
-    match waiting, delayed and failed dead letters unless you set --state, and the command asks for confirmation. A
-    filter skips the same failures as in `job retry`. The exit code is 4 if any job is skipped.
+    Each job runs again with its original options and all of its attempts, and its dead letter is
+    deleted. Filters match waiting, delayed and failed dead letters unless you set --state, and the
+    command asks for confirmation. A filter skips the same failures as in `job retry`. The exit code
+    is 4 if any job is skipped.
 
     \b
     anvilmq job redrive --queue failures --failed-in payments
@@ -312,8 +315,9 @@ async def promote(
 ) -> int:
     """Make delayed jobs due now, by ID or by filter.
 
-    This also ends a retry backoff. If you name a suspended job, its sleeps end and its handler runs again. With
-    filters, the command asks for confirmation. The exit code is 4 if a job that you name by ID is not delayed.
+    This also ends a retry backoff. If you name a suspended job, its sleeps end and its handler runs
+    again. With filters, the command asks for confirmation. The exit code is 4 if a job that you
+    name by ID is not delayed.
 
     \b
     anvilmq job promote --queue mail --name newsletter
@@ -343,11 +347,12 @@ async def remove(
 ) -> int:
     """Permanently delete jobs by ID or by filter.
 
-    This also deletes their payloads, results and logs. Filters must include --state, and the command asks for
-    confirmation. Active jobs are skipped unless you set --force. The exit code is 4 if any job is skipped.
+    This also deletes their payloads, results and logs. Filters must include --state, and the
+    command asks for confirmation. Active jobs are skipped unless you set --force. The exit code is
+    4 if any job is skipped.
 
-    Deleting a job in a flow also deletes its descendants, which are included in the final count. Its parent stops
-    waiting for it.
+    Deleting a job in a flow also deletes its descendants, which are included in the final count.
+    Its parent stops waiting for it.
 
     \b
     anvilmq job rm --queue mail --state failed --before 7d

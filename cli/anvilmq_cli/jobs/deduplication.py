@@ -47,8 +47,8 @@ async def release(
 ) -> int:
     """Release a deduplication ID so that the next add creates a job.
 
-    No job is cancelled, and a pending keep-last job stops waiting. The command succeeds if the ID is not in use. The
-    exit code is 4 if a job other than --job-id holds it.
+    No job is cancelled, and a pending keep-last job stops waiting. The command succeeds if the ID
+    is not in use. The exit code is 4 if a job other than --job-id holds it.
     """
     from anvilmq_proto.v1.queue_service_pb2 import ReleaseDeduplicationRequest
 

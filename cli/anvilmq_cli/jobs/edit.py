@@ -43,8 +43,8 @@ class EditFlags(TypedDict):
 def edit(cli: Cli, job_id: JobId, **flags: Unpack[EditFlags]) -> Awaitable[None]:
     """Change a job's payload, priority or start time.
 
-    The job must be waiting to run. You can also change the payload of a failed or cancelled job before you retry it.
-    The command prints the updated job.
+    The job must be waiting to run. You can also change the payload of a failed or cancelled job
+    before you retry it. The command prints the updated job.
 
     \b
     anvilmq job edit "$JOB_ID" --priority 0 --lifo

@@ -20,7 +20,9 @@ def print_event(terminal: Terminal, printer: Printer, event: Event) -> None:
 
 
 def print_gap(terminal: Terminal, printer: Printer, response: WatchEventsResponse) -> None:
-    """Warn about missed events. JSON and YAML output also gets a marker, so that scripts can detect the gap."""
+    """Warn about missed events. JSON and YAML output also gets a marker, so that scripts can detect
+    the gap.
+    """
     terminal.error("warning: some events were missed because the broker no longer stores them")
     if not printer.format.is_table and printer.format is not Format.NAME:
         _print_document(terminal, printer, response)

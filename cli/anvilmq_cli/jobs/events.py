@@ -60,8 +60,9 @@ async def events(
     \b
     anvilmq events --queue mail --kind failed -o jsonl
 
-    The command reconnects and resumes if the broker restarts. It runs until it is interrupted or reaches --limit or
-    --timeout. Every output format except table and name includes each event's cursor.
+    The command reconnects and resumes if the broker restarts. It runs until it is interrupted or
+    reaches --limit or --timeout. Every output format except table and name includes each event's
+    cursor.
     """
     import asyncio
 

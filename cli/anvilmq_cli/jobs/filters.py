@@ -116,7 +116,9 @@ def is_empty(flags: FilterFlags) -> bool:
 
 
 def reject_empty_values(flags: FilterFlags) -> None:
-    """Raise UsageError if a filter is an empty string, so that an unset shell variable cannot match every job."""
+    """Raise UsageError if a filter is an empty string, so that an unset shell variable cannot match
+    every job.
+    """
     for name in FilterFlags.__annotations__:
         if flags.get(name) == "":
             raise UsageError(

@@ -58,7 +58,9 @@ class Source:
             self.count = len(self._elements)
 
     def lines(self) -> Iterator[Line]:
-        """Yield each job's JSON. An oversized line is cut just above MAX_LINE_BYTES, so the caller can reject it."""
+        """Yield each job's JSON. An oversized line is cut just above MAX_LINE_BYTES, so the caller
+        can reject it.
+        """
         if self._elements is not None:
             for number, element in enumerate(self._elements, start=1):
                 yield Line(number, msgspec.json.format(bytes(element), indent=-1))

@@ -44,20 +44,21 @@ def load(
 ) -> int:
     """Add one job per line of a file, in order.
 
-    Without --name, each line is an object with a name and either data (any JSON value) or dataBase64 and
-    contentType. It can also set priority, delayMs, labels, headers, idempotencyKey, policy and other JobSpec fields.
-    If the file is a JSON array, each element counts as one line.
+    Without --name, each line is an object with a name and either data (any JSON value) or
+    dataBase64 and contentType. It can also set priority, delayMs, labels, headers, idempotencyKey,
+    policy and other JobSpec fields. If the file is a JSON array, each element counts as one line.
 
     \b
     {"name": "resize", "data": {"url": "https://example.org/cat.png"}, "priority": 5}
 
-    Unset fields use the queue's defaults. Of the options declared with @app.job, only max_attempts and attempt_timeout
-    apply, and they take precedence over those defaults.
+    Unset fields use the queue's defaults. Of the options declared with @app.job, only max_attempts
+    and attempt_timeout apply, and they take precedence over those defaults.
 
-    An interrupted load is safe to run again. A line without an idempotencyKey gets one based on the file's hash and
-    the line number. By default, these keys expire one day after the job finishes.
+    An interrupted load is safe to run again. A line without an idempotencyKey gets one based on the
+    file's hash and the line number. By default, these keys expire one day after the job finishes.
 
-    If any lines are rejected, they are saved with their errors and the exit code is 1. To resubmit them:
+    If any lines are rejected, they are saved with their errors and the exit code is 1. To resubmit
+    them:
 
     \b
     jq -r .input FILE.rejected | anvilmq load QUEUE -

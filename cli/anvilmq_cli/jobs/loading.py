@@ -204,7 +204,9 @@ class Loader:
     def _count(
         self, batch: list[Item], response: jobs.AddJobBulkResponse
     ) -> tuple[list[Item], errors.CallError | None]:
-        """Update the totals from a response. Return the items to retry and the last transient error."""
+        """Update the totals from a response. Return the items to retry and the last transient
+        error.
+        """
         to_retry: list[Item] = []
         last_error: errors.CallError | None = None
         for item_error in response.errors:

@@ -88,8 +88,8 @@ async def release(
 async def remove(cli: Cli, queue: QueueName, name: Name, key: Key) -> None:
     """Release a key regardless of which job holds it.
 
-    The job is not changed, and the command succeeds even if the key is not in use. Repeating the command can release
-    the key from a newer job, so prefer `receipt release` in scripts.
+    The job is not changed, and the command succeeds even if the key is not in use. Repeating the
+    command can release the key from a newer job, so prefer `receipt release` in scripts.
     """
     from anvilmq_proto.v1.receipt_service_pb2 import DeleteReceiptRequest
 

@@ -39,8 +39,8 @@ async def signal(
 ) -> int:
     """Send a signal to a job or a flow.
 
-    The signal is stored, so it can be sent before the job waits for it. Repeating it has no effect. The exit code is 4
-    if the wait has already timed out.
+    The signal is stored, so it can be sent before the job waits for it. Repeating it has no effect.
+    The exit code is 4 if the wait has already timed out.
 
     \b
     anvilmq job signal "$JOB_ID" picked-up --data '{"carrier": "DHL"}'
@@ -64,7 +64,8 @@ async def send(
 ) -> int:
     """Send a message to a job's durable handler.
 
-    A job can receive many messages with the same name. Each `job.receive` in its handler consumes one, in order.
+    A job can receive many messages with the same name. Each `job.receive` in its handler consumes
+    one, in order.
 
     \b
     anvilmq job send "$JOB_ID" approval --data '{"approved": true}'

@@ -62,7 +62,9 @@ class Approver:
                 )
 
     def _decision_for(self, path: str) -> bool | None:
-        """Return False if --reject matches a step, or else True if --approve does, or None if neither does."""
+        """Return False if --reject matches a step, or else True if --approve does, or None if
+        neither does.
+        """
         names = (path, patterns.without_indexes(path))
         if any(patterns.matches(pattern, names) for pattern in self._rejected):
             return False
@@ -71,7 +73,9 @@ class Approver:
         return None
 
     async def run(self, admin: Admin) -> None:
-        """Poll for waiting approvals and decide each, until cancelled. Return at once if no step is an approval."""
+        """Poll for waiting approvals and decide each, until cancelled. Return at once if no step is
+        an approval.
+        """
         if not self._steps:
             return
         while True:

@@ -68,11 +68,13 @@ async def dev(
 ) -> int:
     """Run a local broker for development.
 
-    The broker listens on 127.0.0.1 without authentication. Press Ctrl-C to stop after running jobs finish. Press it
-    again to return those jobs to the queue and stop immediately. With --reload, running jobs get two seconds to finish.
+    The broker listens on 127.0.0.1 without authentication. Press Ctrl-C to stop after running jobs
+    finish. Press it again to return those jobs to the queue and stop immediately. With --reload,
+    running jobs get two seconds to finish.
 
-    With --file, pods run as real containers and HTTP requests are really sent, as in `anvilmq try`. Ctrl-C stops the
-    containers at once, and their steps run again after a restart with the same --data. Restart to apply an edit.
+    With --file, pods run as real containers and HTTP requests are really sent, as in `anvilmq try`.
+    Ctrl-C stops the containers at once, and their steps run again after a restart with the same
+    --data. Restart to apply an edit.
     """
     require_posix("`anvilmq dev`")
     if reload and app is None:

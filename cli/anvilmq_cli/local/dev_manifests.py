@@ -57,7 +57,8 @@ class DevManifests:
     def __init__(
         self, cli: Cli, paths: list[str], flags: LocalFlags, *, has_app: bool, fires_schedules: bool
     ) -> None:
-        """Read the manifests and plan how to run all of their steps. Call this before the broker starts.
+        """Read the manifests and plan how to run all of their steps. Call this before the broker
+        starts.
 
         `has_app` is whether --app runs the user's own worker, and `fires_schedules` is whether
         --schedules is set.
@@ -90,8 +91,8 @@ class DevManifests:
     ) -> AsyncIterator[None]:
         """Apply the manifests to the broker at `address`, and run their jobs during the block.
 
-        `directory` is the broker's data directory, and `is_persistent` says whether it outlives the command. Raises
-        UsageError or CommandExit.
+        `directory` is the broker's data directory, and `is_persistent` says whether it outlives the
+        command. Raises UsageError or CommandExit.
         """
         cli = self._cli
         plan = self._plan
@@ -171,7 +172,9 @@ class DevManifests:
                 self._cli.terminal.note(f"started FlowRun {run.name} as flow {flow_id}")
 
     async def _cancel_new_runs(self, admin: Admin, scheduler: str) -> None:
-        """Cancel the ticks that the broker fired while starting, before the scheduler was suspended or deleted."""
+        """Cancel the ticks that the broker fired while starting, before the scheduler was suspended
+        or deleted.
+        """
         request = CancelJobsRequest(
             filter=JobFilter(scheduler=scheduler, created_after_at_ms=self._before_broker_start_ms),
             all_queues=True,
@@ -195,7 +198,9 @@ class DevManifests:
             await asyncio.sleep(_SWEEP_S)
 
     def _print_notes(self) -> None:
-        """Print the manifests' warnings, and point out suspended schedules and queues that have no worker."""
+        """Print the manifests' warnings, and point out suspended schedules and queues that have no
+        worker.
+        """
         plan = self._plan
         terminal = self._cli.terminal
         plans.print_warnings(

@@ -34,7 +34,8 @@ _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 class DevBroker:
-    """Runs the processes until one exits or a signal arrives, then stops the worker and the broker in that order.
+    """Runs the processes until one exits or a signal arrives, then stops the worker and the broker
+    in that order.
 
     Args:
         data: Database directory, or None for a temporary one.
@@ -66,7 +67,9 @@ class DevBroker:
     async def run(
         self, *, dashboard: bool, dashboard_port: int | None, manifests: DevManifests | None
     ) -> int:
-        """Run until stopped. Return 0 after a signal, or a failure code if a process exited unexpectedly."""
+        """Run until stopped. Return 0 after a signal, or a failure code if a process exited
+        unexpectedly.
+        """
         with self._signal_handlers(), self._data_directory() as directory:
             broker = await self._start_broker(directory)
             try:
@@ -105,7 +108,9 @@ class DevBroker:
                 await self._stop(worker)
 
     async def _serve_with_reload(self, broker: Process) -> int:
-        """Restart the worker after each change. The broker keeps running, even while the worker's code is broken."""
+        """Restart the worker after each change. The broker keeps running, even while the worker's
+        code is broken.
+        """
         from anvilmq_cli.workers.source_watcher import SourceWatcher
 
         with contextlib.closing(SourceWatcher(Path.cwd())) as sources:
@@ -224,7 +229,9 @@ class DevBroker:
         return exits.USAGE if process.returncode == exits.USAGE else exits.FAILED
 
     async def _stop(self, process: Process) -> None:
-        """Send SIGTERM, repeat it after a second Ctrl-C, and kill the process if it does not exit."""
+        """Send SIGTERM, repeat it after a second Ctrl-C, and kill the process if it does not
+        exit.
+        """
         exited = asyncio.ensure_future(process.wait())
         forced = asyncio.ensure_future(self._forced.wait())
         try:
@@ -256,7 +263,9 @@ def _signal(process: Process, number: signal.Signals) -> None:
 
 
 def _free_port(flag: str, port: int) -> int:
-    """Return a usable port. Without this check, another broker on the port could be mistaken for ours."""
+    """Return a usable port. Without this check, another broker on the port could be mistaken for
+    ours.
+    """
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

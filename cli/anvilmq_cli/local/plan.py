@@ -1,4 +1,6 @@
-"""Reads the input of a local run, and checks it together with the options before anything starts."""
+"""Reads the input of a local run, and checks it together with the options before anything
+starts.
+"""
 
 from __future__ import annotations
 
@@ -48,12 +50,16 @@ class Plan(NamedTuple):
 
     @property
     def needs_engine(self) -> bool:
-        """Whether a container engine such as Docker is needed, because some pod is not replaced by a stub."""
+        """Whether a container engine such as Docker is needed, because some pod is not replaced by
+        a stub.
+        """
         return any(defined.handler.pod is not None for defined in self.real)
 
     @property
     def worker_steps(self) -> list[Step]:
-        """The steps that need the user's own worker, because the manifests define no pod or HTTP request for them."""
+        """The steps that need the user's own worker, because the manifests define no pod or HTTP
+        request for them.
+        """
         return [step for step in self.steps if step.target and step.target not in self.handlers]
 
 
@@ -135,7 +141,9 @@ def build(
 
 
 def require_package(name: str) -> None:
-    """Raise CommandExit with the command that installs the `local` extra if this package is missing."""
+    """Raise CommandExit with the command that installs the `local` extra if this package is
+    missing.
+    """
     if importlib.util.find_spec(name) is None:
         raise exits.CommandExit(
             exits.FAILED, f"error: {name} is not installed; run: {install_command('local')}"
@@ -143,7 +151,9 @@ def require_package(name: str) -> None:
 
 
 def print_warnings(plan: Plan, resources: Iterable[Resource], terminal: Terminal) -> None:
-    """Print the likely mistakes in these templates and schedulers, and the pod fields that a local run ignores."""
+    """Print the likely mistakes in these templates and schedulers, and the pod fields that a local
+    run ignores.
+    """
     checks = {FLOW_TEMPLATE: pitfalls.of_template, JOB_SCHEDULER: pitfalls.of_scheduler}
     distinct = {
         (resource.kind, resource.name): resource
@@ -165,7 +175,9 @@ def print_warnings(plan: Plan, resources: Iterable[Resource], terminal: Terminal
 
 
 def _stubs(flags: LocalFlags, runnable: Sequence[Step], *, runs_any_template: bool) -> Stubs:
-    """Build the stubs from --stub and --fail. Raises UsageError if a result is not JSON or a pattern matches no job."""
+    """Build the stubs from --stub and --fail. Raises UsageError if a result is not JSON or a
+    pattern matches no job.
+    """
     listed = []
     for pattern, text in values.pairs("--stub", flags["stub"]).items():
         try:
@@ -252,7 +264,9 @@ def _may_name_image(name: str, image: str) -> bool:
 
 
 def _images(flags: LocalFlags, handlers: Iterable[DefinedHandler]) -> dict[str, str]:
-    """Return the substitute for each --image OLD=NEW. Raises UsageError if NEW is empty or no pod can use OLD."""
+    """Return the substitute for each --image OLD=NEW. Raises UsageError if NEW is empty or no pod
+    can use OLD.
+    """
     pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
     known = sorted(
         {container["image"] for pod in pods for _, container in pod_checks.containers(pod)}

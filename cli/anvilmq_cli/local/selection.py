@@ -14,10 +14,11 @@ _KINDS: Final = (FLOW_RUN, JOB_SCHEDULER, FLOW_TEMPLATE)
 
 
 def choose(bundle: Bundle, name: str | None) -> Resource:
-    """Return the resource to run. Raises UsageError if there is none, or if the choice is ambiguous.
+    """Return the resource to run. Raises UsageError if there is none, or if the choice is
+    ambiguous.
 
-    Without a name, FlowRuns are preferred to schedulers, and schedulers to templates. The preferred kind must have
-    exactly one candidate. A template that is nested in another is not a candidate.
+    Without a name, FlowRuns are preferred to schedulers, and schedulers to templates. The preferred
+    kind must have exactly one candidate. A template that is nested in another is not a candidate.
     """
     runnable = [resource for kind in _KINDS for resource in bundle.of(kind)]
     if not runnable and bundle.skipped["CronJob"]:

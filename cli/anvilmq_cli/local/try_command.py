@@ -76,9 +76,10 @@ async def try_manifests(
 ) -> int:
     """Run a pipeline or a schedule once on this machine.
 
-    Pods run as real containers in Docker or Podman, and HTTP requests are really sent, unless you stub them. The
-    command uses a temporary broker, and reads Secrets only from its input. It prints the result to stdout, and exits
-    with code 1 if the run fails. Ctrl-C cancels the run and lets it clean up. Press it again to stop immediately.
+    Pods run as real containers in Docker or Podman, and HTTP requests are really sent, unless you
+    stub them. The command uses a temporary broker, and reads Secrets only from its input. It prints
+    the result to stdout, and exits with code 1 if the run fails. Ctrl-C cancels the run and lets it
+    clean up. Press it again to stop immediately.
 
     \b
     anvilmq try import.yaml -p day=2030-01-31

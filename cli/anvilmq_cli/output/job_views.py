@@ -143,7 +143,9 @@ def payload_text(data: bytes, content_type: str) -> str:
 
 
 def policy_text(policy: types.JobPolicy) -> str:
-    """Format the policy fields that are set, one per line, using the option names of `anvilmq add`."""
+    """Format the policy fields that are set, one per line, using the option names of
+    `anvilmq add`.
+    """
     lines = [f"backoff {_backoff_text(policy.backoff)}"] if policy.HasField("backoff") else []
     for field, _ in policy.ListFields():
         name, is_duration = field.name.removesuffix("_ms"), field.name.endswith("_ms")
@@ -175,7 +177,9 @@ def attempt_text(attempt: types.Attempt, now_ms: int) -> str:
 
 
 def _timeline_text(entries: list[timeline.Entry], now_ms: int) -> str:
-    """Format a timeline as aligned columns: the time since its start, what happened, its status and its duration."""
+    """Format a timeline as aligned columns: the time since its start, what happened, its status and
+    its duration.
+    """
     rows = [
         (
             f"+{time_text.short(entry.started_at_ms - entries[0].started_at_ms)}",

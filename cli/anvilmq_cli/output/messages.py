@@ -48,6 +48,8 @@ def _with_flag(setting: str, text: str) -> str:
 
 
 def _describe_field(path: str, problem: str) -> str:
-    """Prefix a message with its field path, without repeating a field name that the message starts with."""
+    """Prefix a message with its field path, without repeating a field name that the message starts
+    with.
+    """
     head, _, rest = problem.partition(": ")
     return f"{path}: {rest if rest and path.endswith(head) else problem}"

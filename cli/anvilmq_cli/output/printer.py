@@ -112,12 +112,16 @@ class Printer:
             self.message(response)
 
     def listing(self, view: View[M], *, detailed: bool = False) -> Listing[M]:
-        """Start a list that is filled one page at a time. With `detailed`, each item's fields replace the table."""
+        """Start a list that is filled one page at a time. With `detailed`, each item's fields
+        replace the table.
+        """
         return Listing(self, self._terminal, view, detailed=detailed)
 
 
 class Listing(Generic[M]):
-    """Prints a paged list. A long one is printed in parts, so that its length does not affect memory use."""
+    """Prints a paged list. A long one is printed in parts, so that its length does not affect
+    memory use.
+    """
 
     def __init__(
         self, printer: Printer, terminal: Terminal, view: View[M], *, detailed: bool = False

@@ -28,7 +28,9 @@ class Column(msgspec.Struct, Generic[M], frozen=True):
 
 
 class Table(Generic[M]):
-    """Prints a header, and then rows in one or more parts. A column widens if a later part needs more space."""
+    """Prints a header, and then rows in one or more parts. A column widens if a later part needs
+    more space.
+    """
 
     def __init__(self, terminal: Terminal, columns: Sequence[Column[M]]) -> None:
         self._terminal = terminal
@@ -94,7 +96,9 @@ def width(text: str) -> int:
 
 
 def _fitted(rows: Sequence[Sequence[str]], max_width: int) -> list[list[str]]:
-    """Truncate the widest columns until the rows fit. The first column identifies the item, so it is kept whole."""
+    """Truncate the widest columns until the rows fit. The first column identifies the item, so it
+    is kept whole.
+    """
     widths = [max(map(width, column)) for column in zip(*rows, strict=True)]
     excess = sum(widths) + len(_GAP) * (len(widths) - 1) - max_width
     while excess > 0 and len(widths) > 1 and max(widths[1:]) > _MIN_COLUMN_WIDTH:

@@ -39,7 +39,9 @@ class Terminal:
         self._program = program
 
     def with_program(self, text: str) -> str:
-        """Make the commands that a message suggests start with the user's program, such as the kubectl plugin."""
+        """Make the commands that a message suggests start with the user's program, such as the
+        kubectl plugin.
+        """
         return text.replace("`anvilmq ", f"`{self._program()} ")
 
     @property
@@ -57,7 +59,9 @@ class Terminal:
         self.write(f"{escape_controls(line) if self.out_is_tty else line}\n")
 
     def write(self, text: str) -> None:
-        """Write text that is already escaped to stdout. Characters that its encoding lacks become JSON escapes."""
+        """Write text that is already escaped to stdout. Characters that its encoding lacks become
+        JSON escapes.
+        """
         with self._writing():
             try:
                 self.stdout.write(text)
@@ -72,7 +76,9 @@ class Terminal:
             self.stdout.flush()
 
     def out_bytes(self, data: bytes) -> None:
-        """Write a payload to stdout. Text ends with a newline, and binary data is never written to a terminal."""
+        """Write a payload to stdout. Text ends with a newline, and binary data is never written to
+        a terminal.
+        """
         text = _text(data)
         if text is not None:
             self.out(text.removesuffix("\n"))
@@ -103,7 +109,9 @@ class Terminal:
         return self.ask(question, "[y/N]", "--yes").lower() in {"y", "yes"}
 
     def ask(self, question: str, hint: str, flag: str) -> str:
-        """Read a confirmation. If stdin is not a terminal, raise a UsageError that suggests `flag`."""
+        """Read a confirmation. If stdin is not a terminal, raise a UsageError that suggests
+        `flag`.
+        """
         if not self.stdin.isatty():
             raise UsageError(
                 "",
@@ -134,7 +142,9 @@ def _open_devnull(mode: Literal["r", "w"]) -> TextIO:
 
 @contextlib.contextmanager
 def _interruptible() -> Iterator[None]:
-    """Let Ctrl-C interrupt a blocking read. The event loop's handler would wait until the read returns."""
+    """Let Ctrl-C interrupt a blocking read. The event loop's handler would wait until the read
+    returns.
+    """
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         yield
@@ -143,7 +153,9 @@ def _interruptible() -> Iterator[None]:
 
 
 def escape_controls(text: str) -> str:
-    """Escape non-printable characters, except tabs and newlines, so that text cannot control the terminal."""
+    """Escape non-printable characters, except tabs and newlines, so that text cannot control the
+    terminal.
+    """
     if text.isprintable():
         return text
     return "".join(

@@ -7,7 +7,9 @@ from anvilmq_cli.plugin.kubectl import Kubectl
 
 
 def find_flow(kubectl: Kubectl, text: str) -> str:
-    """Return the flow ID of a FlowRun, given as NAME or flowrun/NAME. Raises CommandExit if there is none."""
+    """Return the flow ID of a FlowRun, given as NAME or flowrun/NAME. Raises CommandExit if there
+    is none.
+    """
     name = text.partition("/")[2] if text.startswith("flowrun") and "/" in text else text
     if not (run := kubectl.get(f"flowruns.anvilmq.io/{name}", optional=True)):
         problem = f"{text!r} is neither a flow ID nor a FlowRun that you can read; see `kubectl get flowruns`"

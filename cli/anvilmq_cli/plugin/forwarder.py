@@ -23,7 +23,9 @@ _STALLED: Final = re.compile(
 
 
 class Forwarder:
-    """Reopens the tunnel on the same local port whenever kubectl stalls or exits, as it does when the pod restarts."""
+    """Reopens the tunnel on the same local port whenever kubectl stalls or exits, as it does when
+    the pod restarts.
+    """
 
     def __init__(self, remote_port: str, command: list[str]) -> None:
         self._remote_port = remote_port
@@ -35,7 +37,9 @@ class Forwarder:
         self._process = self._spawn()
 
     def run(self) -> None:
-        """Forward until `stop` is called. If the first attempt fails, print its error instead of retrying."""
+        """Forward until `stop` is called. If the first attempt fails, print its error instead of
+        retrying.
+        """
         last_line = self._follow_output()
         if not self._local_port:
             _report(last_line)

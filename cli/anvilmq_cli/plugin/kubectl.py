@@ -49,7 +49,8 @@ class Kubectl:
     def get(self, resource: str, *flags: str, optional: bool = False) -> dict[str, Any]:
         """Return an object or list, or an empty dictionary if it does not exist.
 
-        If `optional` is set, a resource is treated as missing if the user cannot read it or its CRD is not installed.
+        If `optional` is set, a resource is treated as missing if the user cannot read it or its CRD
+        is not installed.
         """
         command = self._command("get", resource, *flags, "--ignore-not-found", "--output=json")
         # Credential plugins print their login prompts to stderr, so normally leave it connected to
@@ -86,7 +87,9 @@ class Kubectl:
         return result.stdout.startswith("yes")
 
     def is_denied(self, verb: str, resource: str) -> bool:
-        """Return whether the user is known to lack a permission. Unlike `can`, this shows kubectl's prompts."""
+        """Return whether the user is known to lack a permission. Unlike `can`, this shows kubectl's
+        prompts.
+        """
         command = self._command("auth", "can-i", verb, resource)
         result = subprocess.run(command, stdout=subprocess.PIPE, encoding="utf-8", check=False)
         return result.stdout.startswith("no")
@@ -117,7 +120,9 @@ class Kubectl:
 
     @contextmanager
     def port_forward(self, target: str, port: str) -> Iterator[str]:
-        """Forward a free loopback port to a pod, or to one pod of a Service, and yield the local address."""
+        """Forward a free loopback port to a pod, or to one pod of a Service, and yield the local
+        address.
+        """
         command = self._command("port-forward", "--address=127.0.0.1", target)
         # A separate session keeps the tunnel open after Ctrl-C, while a worker finishes its jobs.
         helper = subprocess.Popen(

@@ -49,7 +49,9 @@ def main() -> NoReturn:
 
         @cache
         def resolve(options: Connection) -> Connection:
-            """Open a tunnel to the cluster's broker on first use, and keep it open until the command ends."""
+            """Open a tunnel to the cluster's broker on first use, and keep it open until the
+            command ends.
+            """
             return stack.enter_context(open_tunnel(kubectl, terminal, options))
 
         environment = Environment(
@@ -69,14 +71,16 @@ def main() -> NoReturn:
 
 
 def build_command(kubectl: Kubectl, only: str | None = None) -> Any:
-    """Build the plugin's command tree. Parsing a command line stores its cluster options in `kubectl`."""
+    """Build the plugin's command tree. Parsing a command line stores its cluster options in
+    `kubectl`.
+    """
 
     def status(cli: Cli) -> int:
         """Show the Broker's conditions, pod, volume and recent warnings, and the WorkerPools.
 
-        This works while the broker is down. The exit code is 1 if the Broker is not ready, stalled or unreachable, if it
-        may have lost its data, if a pool is not ready or has failed its upgrade, if notices cannot be sent, or if
-        the operator is not running.
+        This works while the broker is down. The exit code is 1 if the Broker is not ready, stalled
+        or unreachable, if it may have lost its data, if a pool is not ready or has failed its
+        upgrade, if notices cannot be sent, or if the operator is not running.
         """
         return print_status(cli, kubectl)
 
@@ -115,7 +119,9 @@ def build_command(kubectl: Kubectl, only: str | None = None) -> Any:
 
 
 def _cluster_option(kubectl: Kubectl, usage: str, text: str) -> Any:
-    """Build an option that can be attached to any command. Typer creates options only from function signatures."""
+    """Build an option that can be attached to any command. Typer creates options only from function
+    signatures.
+    """
     flag = usage.split()[-2]
 
     def store(values: list[str] | None) -> None:

@@ -35,7 +35,9 @@ def lost_data(kubectl: Kubectl) -> str:
 
 
 def unapplied_resource(kubectl: Kubectl, error: AnvilError) -> str | None:
-    """Return why the broker lacks the definition that an error names, or None if it has no resource."""
+    """Return why the broker lacks the definition that an error names, or None if it has no
+    resource.
+    """
     from anvilmq.errors import CallError
 
     if not isinstance(error, CallError) or error.reason not in _KINDS:

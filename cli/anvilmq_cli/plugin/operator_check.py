@@ -1,4 +1,6 @@
-"""Finds out whether the operator is running. A stopped operator leaves every status unchanged, however outdated."""
+"""Finds out whether the operator is running. A stopped operator leaves every status unchanged,
+however outdated.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +12,15 @@ from anvilmq_cli.plugin.kubectl import Kubectl
 _DEPLOYMENTS: Final = ("deployments", "--all-namespaces")
 _WATCH_FLAG: Final = "--watch-namespace="
 _MAX_DELAY: Final = timedelta(minutes=5)
-"""A running operator writes a new resource's status, or a schedule's next time, well within this time."""
+"""A running operator writes a new resource's status, or a schedule's next time, well within this
+time.
+"""
 
 
 def operator_problem(kubectl: Kubectl) -> str | None:
-    """Return why no operator serves the namespace, an empty string if one does, or None if the user cannot tell."""
+    """Return why no operator serves the namespace, an empty string if one does, or None if the user
+    cannot tell.
+    """
     resources = kubectl.get("brokers.anvilmq.io,jobschedulers.anvilmq.io", optional=True).get(
         "items", []
     )
@@ -48,7 +54,9 @@ def _watches(deployment: dict[str, Any], namespaces: set[str]) -> bool:
 
 
 def _neglect(resources: list[dict[str, Any]]) -> str | None:
-    """Look for work that a running operator would have done, using only the namespace's own resources."""
+    """Look for work that a running operator would have done, using only the namespace's own
+    resources.
+    """
     now = datetime.now(UTC)
     is_reachable = any(
         resource.get("status", {}).get("reason") == "Available" for resource in resources

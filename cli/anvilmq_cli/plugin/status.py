@@ -1,4 +1,6 @@
-"""The `kubectl anvilmq status` command. It uses only the Kubernetes API, so it works while the broker is down."""
+"""The `kubectl anvilmq status` command. It uses only the Kubernetes API, so it works while the
+broker is down.
+"""
 
 from __future__ import annotations
 
@@ -109,7 +111,9 @@ def _describe_claim(claim: dict[str, Any]) -> str:
 
 
 def _ready_since(pod: dict[str, Any]) -> str:
-    """Return the UTC timestamp at which the pod became ready, or an empty string if it is not ready."""
+    """Return the UTC timestamp at which the pod became ready, or an empty string if it is not
+    ready.
+    """
     for condition in pod["status"].get("conditions", ()):
         if condition["type"] == "Ready" and condition["status"] == "True":
             return condition.get("lastTransitionTime") or ""

@@ -25,7 +25,9 @@ _VIEWER: Final = "anvilmq-viewer"
 
 @contextmanager
 def open_tunnel(kubectl: Kubectl, terminal: Terminal, options: Connection) -> Iterator[Connection]:
-    """Forward a port to the broker, and fill in the credentials that the command line does not provide."""
+    """Forward a port to the broker, and fill in the credentials that the command line does not
+    provide.
+    """
     if options.url:
         raise exits.UsageError(
             "--url", "the plugin finds the broker itself; use -n, or run anvilmq without kubectl"

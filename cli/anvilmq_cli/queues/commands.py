@@ -52,8 +52,8 @@ async def top(
 ) -> None:
     """Show live backlogs, rates and workers, with the longest-waiting queue first.
 
-    Press Ctrl-C to exit. Rates appear from the second update. If stdout is not a terminal, each update is printed
-    below the previous one.
+    Press Ctrl-C to exit. Rates appear from the second update. If stdout is not a terminal, each
+    update is printed below the previous one.
     """
     from anvilmq_cli.queues import queue_top
 
@@ -94,8 +94,8 @@ async def metrics(
 async def set_queue(cli: Cli, queue: QueueName, **flags: Unpack[QueueFlags]) -> None:
     """Change a queue's limits and default job options, creating the queue if necessary.
 
-    Settings that you omit are kept. Job options such as --max-attempts apply to new jobs that do not set their own.
-    Retention also applies to existing jobs.
+    Settings that you omit are kept. Job options such as --max-attempts apply to new jobs that do
+    not set their own. Retention also applies to existing jobs.
     """
     from anvilmq.errors import QueueNotFound
     from anvilmq_proto.v1.queue_service_pb2 import UpdateQueueRequest
@@ -122,8 +122,8 @@ async def apply(cli: Cli, files: Files, *, dry_run: DryRun = False) -> int:
     rateLimit: {max: 100, windowSeconds: 60}
     jobDefaults: {maxAttempts: 5}
 
-    Queue manifests and the YAML or JSON output of `queue get` are also accepted. Settings that a file omits return to
-    their defaults. A pause from `queue pause` stays in effect.
+    Queue manifests and the YAML or JSON output of `queue get` are also accepted. Settings that a
+    file omits return to their defaults. A pause from `queue pause` stays in effect.
     """
     from anvilmq_cli.calls import applying
     from anvilmq_cli.input import documents
@@ -146,8 +146,8 @@ async def reset(
 ) -> None:
     """Restore a queue's default settings.
 
-    This removes all limits, and finished jobs become subject to the default retention. A pause from `queue pause` stays
-    in effect.
+    This removes all limits, and finished jobs become subject to the default retention. A pause from
+    `queue pause` stays in effect.
     """
     from anvilmq_proto.v1.queue_service_pb2 import ResetQueueRequest
 
@@ -173,8 +173,8 @@ async def pause(
 ) -> None:
     """Stop delivering a queue's jobs.
 
-    Workers finish the jobs that they have received, and new jobs can still be added. This also works on a queue that a
-    Kubernetes resource manages, and the operator does not undo it.
+    Workers finish the jobs that they have received, and new jobs can still be added. This also
+    works on a queue that a Kubernetes resource manages, and the operator does not undo it.
     """
     from anvilmq.errors import PermissionDenied
     from anvilmq_proto.v1.queue_service_pb2 import PauseQueueRequest

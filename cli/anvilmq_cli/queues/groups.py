@@ -91,7 +91,8 @@ async def set_group(
 async def pause(cli: Cli, queue: QueueName, group_id: GroupId) -> None:
     """Stop delivering a group's jobs.
 
-    Running jobs can finish, and new jobs can still be added. A group can be paused before it has any jobs.
+    Running jobs can finish, and new jobs can still be added. A group can be paused before it has
+    any jobs.
     """
     from anvilmq_proto.v1.queue_service_pb2 import PauseGroupRequest
 

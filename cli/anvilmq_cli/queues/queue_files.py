@@ -12,7 +12,9 @@ class _BareSpec(QueueSpec, frozen=True, kw_only=True):
 
 
 def to_request(document: Any) -> ApplyQueueRequest:
-    """Convert a manifest, a bare spec or protobuf JSON. Raises ManifestError if the document is invalid."""
+    """Convert a manifest, a bare spec or protobuf JSON. Raises ManifestError if the document is
+    invalid.
+    """
     if validation.is_manifest(document):
         request = validation.from_manifest(document, "Queue", QueueSpec, _build)
         name_field = "metadata.name"

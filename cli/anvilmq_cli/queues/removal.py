@@ -25,8 +25,8 @@ async def drain(
 ) -> int:
     """Delete the waiting jobs that have never started.
 
-    Running jobs, jobs between attempts and parents that are waiting for children are kept. The command shows the
-    number of jobs and asks for confirmation.
+    Running jobs, jobs between attempts and parents that are waiting for children are kept. The
+    command shows the number of jobs and asks for confirmation.
     """
     from anvilmq_proto.v1.queue_service_pb2 import DrainQueueRequest
 
@@ -57,8 +57,8 @@ async def clean(
 ) -> int:
     """Delete jobs by state and age.
 
-    The age of a finished job is measured from when it finished. Descendants in a flow are deleted too. The command
-    shows the number of matches and asks for confirmation.
+    The age of a finished job is measured from when it finished. Descendants in a flow are deleted
+    too. The command shows the number of matches and asks for confirmation.
 
     \b
     anvilmq queue clean mail --state completed,failed --older-than 7d
@@ -97,10 +97,12 @@ async def obliterate(
 ) -> int:
     """Delete a queue and everything in it.
 
-    This deletes its jobs and their descendants, receipts, deduplication IDs, groups and settings. Schedules are kept,
-    and adding a job creates the queue again. The command asks you to type the queue's name.
+    This deletes its jobs and their descendants, receipts, deduplication IDs, groups and settings.
+    Schedules are kept, and adding a job creates the queue again. The command asks you to type the
+    queue's name.
 
-    If the command is interrupted, the queue stays paused until you run it again or resume the queue.
+    If the command is interrupted, the queue stays paused until you run it again or resume the
+    queue.
     """
     from anvilmq_cli.calls.bulk_actions import Report, count_matches, count_text
     from anvilmq_proto.v1.queue_service_pb2 import ObliterateQueueRequest

@@ -47,9 +47,9 @@ async def backfill(
 ) -> int:
     """Run a schedule for each of its scheduled times in a past range.
 
-    Shows the number of runs, starts them oldest first with their original scheduled times, and waits for them. The exit
-    code is 1 if any run fails or is cancelled. Interrupting the command stops new runs from starting, and repeating it
-    within 24 hours resumes the backfill.
+    Shows the number of runs, starts them oldest first with their original scheduled times, and
+    waits for them. The exit code is 1 if any run fails or is cancelled. Interrupting the command
+    stops new runs from starting, and repeating it within 24 hours resumes the backfill.
 
     \b
     anvilmq schedule backfill nightly-report --from 2026-03-01 --to 2026-04-01 --parallel 2

@@ -117,7 +117,8 @@ async def preview(
 ) -> None:
     """Show a schedule's next run times.
 
-    Also describes the schedule in plain English and warns about daylight saving changes. Nothing is stored.
+    Also describes the schedule in plain English and warns about daylight saving changes. Nothing is
+    stored.
 
     \b
     anvilmq schedule preview --cron "30 2 * * *" --time-zone Europe/Berlin
@@ -161,8 +162,8 @@ async def run(
 ) -> int:
     """Run a schedule now and print the job or flow ID.
 
-    This also works for suspended and finished schedules, and does not affect future runs. If the connection fails,
-    the run may or may not have started. Use --run-key to make it safe to retry.
+    This also works for suspended and finished schedules, and does not affect future runs. If the
+    connection fails, the run may or may not have started. Use --run-key to make it safe to retry.
     """
     from anvilmq_cli.calls.results import wait_and_print
     from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
@@ -218,8 +219,9 @@ async def apply(
     timeZone: Europe/Berlin
     jobTemplate: {queue: reports, name: nightly-report, data: {format: pdf}}
 
-    JobScheduler manifests and the YAML or JSON output of `schedule get` are also accepted. All files are validated
-    before anything is sent. If the broker rejects a schedule, the others are still applied.
+    JobScheduler manifests and the YAML or JSON output of `schedule get` are also accepted. All
+    files are validated before anything is sent. If the broker rejects a schedule, the others are
+    still applied.
     """
     from anvilmq_cli.schedules import schedule_applying
 
@@ -236,9 +238,9 @@ async def lint(
 ) -> int:
     """Check schedule files for errors.
 
-    Checks fields, cron expressions and time zones without contacting a broker, and exits with code 1 if any are
-    invalid. Checking expressions and time zones offline requires the `broker` extra. Use --server to also check that
-    referenced flow templates exist.
+    Checks fields, cron expressions and time zones without contacting a broker, and exits with code
+    1 if any are invalid. Checking expressions and time zones offline requires the `broker` extra.
+    Use --server to also check that referenced flow templates exist.
     """
     from anvilmq_cli.schedules import schedule_applying
 
@@ -260,7 +262,9 @@ async def _set_suspended(cli: Cli, names: list[str], *, suspended: bool) -> int:
 async def _for_each_schedule(
     cli: Cli, names: list[str], act: Callable[[Admin, str], Awaitable[str]]
 ) -> int:
-    """Apply an action to every schedule, even if some fail. Return the exit code for the first failure."""
+    """Apply an action to every schedule, even if some fail. Return the exit code for the first
+    failure.
+    """
     from anvilmq.errors import CallError
 
     failures: list[CallError] = []

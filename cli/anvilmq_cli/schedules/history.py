@@ -92,9 +92,9 @@ async def repair(
 ) -> None:
     """Run a schedule's failed run times again, oldest first and one at a time.
 
-    Shows a plan and asks for confirmation. The broker then does the work, so the command returns at once, and
-    `anvilmq schedule get` shows the progress. Times that are done are never run again. The repair stops at its first
-    failure.
+    Shows a plan and asks for confirmation. The broker then does the work, so the command returns at
+    once, and `anvilmq schedule get` shows the progress. Times that are done are never run again.
+    The repair stops at its first failure.
 
     \b
     anvilmq schedule repair nightly-report --from 2026-03-01 --include missed

@@ -15,7 +15,9 @@ class _BareSpec(SchedulerSpec, frozen=True, kw_only=True):
 
 
 def to_scheduler(document: Any) -> Scheduler:
-    """Convert a manifest, a bare spec or protobuf JSON. Raises ManifestError if the document is invalid."""
+    """Convert a manifest, a bare spec or protobuf JSON. Raises ManifestError if the document is
+    invalid.
+    """
     if validation.is_manifest(document):
         scheduler = validation.from_manifest(document, "JobScheduler", SchedulerSpec, _build)
     elif "spec" in document:
@@ -31,7 +33,9 @@ def to_scheduler(document: Any) -> Scheduler:
 
 
 def warnings(document: Any) -> list[str]:
-    """List the likely mistakes in a valid document, which is a JobScheduler manifest, a bare spec or protobuf JSON."""
+    """List the likely mistakes in a valid document, which is a JobScheduler manifest, a bare spec
+    or protobuf JSON.
+    """
     is_manifest = validation.is_manifest(document)
     is_protobuf_json = "spec" in document and not is_manifest
     if is_protobuf_json:

@@ -91,8 +91,8 @@ def run(
 ) -> int:
     """Run the tasks of a Celery app.
 
-    This starts Celery's own worker with health probes, JSON logs and a WorkerPool's settings. Unset options come from
-    the app's settings. For Celery's other options, run `celery worker`.
+    This starts Celery's own worker with health probes, JSON logs and a WorkerPool's settings. Unset
+    options come from the app's settings. For Celery's other options, run `celery worker`.
 
     \b
     anvilmq worker celery -A shop -Q celery,mail -c 4

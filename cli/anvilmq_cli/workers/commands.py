@@ -104,9 +104,9 @@ def run(
     \b
     anvilmq worker run shop.jobs:app --queues images,mail --pool pdf=2
 
-    On SIGTERM or Ctrl-C, the worker stops taking jobs and waits for running ones. In the last fifth of the grace
-    period (at most 5 seconds), it cancels the remaining handlers so that they can clean up. Unfinished jobs then
-    return to the queue. A second signal returns them immediately.
+    On SIGTERM or Ctrl-C, the worker stops taking jobs and waits for running ones. In the last fifth
+    of the grace period (at most 5 seconds), it cancels the remaining handlers so that they can
+    clean up. Unfinished jobs then return to the queue. A second signal returns them immediately.
     """
     from anvilmq_cli.workers import startup
 

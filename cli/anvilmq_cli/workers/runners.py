@@ -1,4 +1,6 @@
-"""The `anvilmq worker exec` and `anvilmq worker http` commands, which run jobs without an SDK handler."""
+"""The `anvilmq worker exec` and `anvilmq worker http` commands, which run jobs without an SDK
+handler.
+"""
 
 from __future__ import annotations
 
@@ -72,9 +74,9 @@ def exec_command(
 ) -> int:
     """Run a command for each job.
 
-    The command reads the payload from standard input, and the job's details from variables such as ANVILMQ_JOB_ID.
-    Its standard output becomes the result, and its standard error goes to the job's log. Any exit code other than 0
-    fails the attempt.
+    The command reads the payload from standard input, and the job's details from variables such as
+    ANVILMQ_JOB_ID. Its standard output becomes the result, and its standard error goes to the job's
+    log. Any exit code other than 0 fails the attempt.
 
     \b
     anvilmq worker exec --queues reports -- ./report.sh --format pdf
@@ -124,9 +126,10 @@ def http_command(
 ) -> int:
     """Send each job to a URL.
 
-    The payload is the body of the request, and the job's details are in headers such as AnvilMQ-Job-Id. The body
-    of a 2xx response becomes the result. Connection errors and the statuses 408, 425 and 5xx are retried. A 429
-    holds the queue without using an attempt. Any other status fails the job permanently.
+    The payload is the body of the request, and the job's details are in headers such as
+    AnvilMQ-Job-Id. The body of a 2xx response becomes the result. Connection errors and the
+    statuses 408, 425 and 5xx are retried. A 429 holds the queue without using an attempt. Any other
+    status fails the job permanently.
 
     \b
     anvilmq worker http --queues hooks http://localhost:8000/tasks
@@ -169,7 +172,9 @@ def http_command(
 
 
 def _read_headers(cli: Cli, texts: list[str]) -> dict[str, str]:
-    """Parse the --header values, each of which is `NAME: VALUE` or an `@FILE` with one header per line."""
+    """Parse the --header values, each of which is `NAME: VALUE` or an `@FILE` with one header per
+    line.
+    """
     lines: list[str] = []
     for text in texts:
         if text.startswith("@"):

@@ -28,7 +28,9 @@ _STANDARD_FIELDS: Final = frozenset({*vars(logging.makeLogRecord({})), "message"
 def configured(
     stream: TextIO, level: LogLevel | None, log_format: LogFormat | None
 ) -> Iterator[None]:
-    """Configure logging around the app's import. Flags override the app's configuration, which overrides the default."""
+    """Configure logging around the app's import. Flags override the app's configuration, which
+    overrides the default.
+    """
     handler = logging.StreamHandler(stream)
     is_text = stream.isatty() if log_format in (None, "auto") else log_format == "text"
     handler.setFormatter(PlainLines() if is_text else JsonLines())
@@ -53,12 +55,16 @@ def configured(
 
 
 def _has_basic_format(handler: logging.Handler) -> bool:
-    """Return whether the app chose no format. A call such as `logging.info` installs this handler implicitly."""
+    """Return whether the app chose no format. A call such as `logging.info` installs this handler
+    implicitly.
+    """
     return getattr(handler.formatter, "_fmt", None) == logging.BASIC_FORMAT
 
 
 class JsonLines(logging.Formatter):
-    """Formats each record as one JSON object that includes its `extra` fields and the current job's fields."""
+    """Formats each record as one JSON object that includes its `extra` fields and the current job's
+    fields.
+    """
 
     def format(self, record: logging.LogRecord) -> str:
         line: dict[str, object] = {

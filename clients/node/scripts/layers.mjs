@@ -1,8 +1,12 @@
-// Checks that each directory of src/ imports only from lower layers, and that no imports form a cycle. Type imports count too.
+// Checks that each directory of src/ imports only from lower layers, and that no imports form a
+// cycle. Type imports count too.
 import { readdirSync, readFileSync } from "node:fs";
 import { dirname, join, sep } from "node:path";
 
-/** From the lowest layer to the highest. Directories in one layer are independent. "." is the top level of src/. */
+/**
+ * From the lowest layer to the highest. Directories in one layer are independent. "." is the top
+ * level of src/.
+ */
 const LAYERS = [
   ["generated"],
   ["common"],
@@ -33,7 +37,8 @@ const imports = new Map();
 for (const path of readdirSync("src", { recursive: true })) {
   const directory = directoryOf(path);
   if (!path.endsWith(".ts") || directory === "generated") continue;
-  if (layerOf(directory) < 0) reject(`src/${path}: add its directory to the layers in scripts/layers.mjs`);
+  if (layerOf(directory) < 0)
+    reject(`src/${path}: add its directory to the layers in scripts/layers.mjs`);
   const targets = [];
   imports.set(path.slice(0, -".ts".length), targets);
   for (const [, specifier] of readFileSync(join("src", path), "utf8").matchAll(RELATIVE_IMPORT)) {
@@ -51,7 +56,9 @@ const visited = new Set();
 
 function findCycles(file, importers) {
   if (importers.includes(file)) {
-    reject(`src/${file}.ts: imports form a cycle: ${[...importers.slice(importers.indexOf(file)), file].join(" -> ")}`);
+    reject(
+      `src/${file}.ts: imports form a cycle: ${[...importers.slice(importers.indexOf(file)), file].join(" -> ")}`,
+    );
   } else if (!visited.has(file)) {
     visited.add(file);
     for (const imported of imports.get(file) ?? []) findCycles(imported, [...importers, file]);

@@ -12,7 +12,14 @@ import type { FlowQuery } from "./queries/flows";
 import { findJob } from "./queries/lookup";
 import type { Queue } from "./queue";
 
-const STATUSES = ["active", "waiting", "waiting-children", "completed", "failed", "delayed"] as const;
+const STATUSES = [
+  "active",
+  "waiting",
+  "waiting-children",
+  "completed",
+  "failed",
+  "delayed",
+] as const;
 const HTTP_STATUSES: Partial<Record<status, number>> = {
   [status.INVALID_ARGUMENT]: 400,
   [status.PERMISSION_DENIED]: 403,
@@ -30,20 +37,33 @@ function toStates(name: board.JobStatus | board.JobCleanStatus): JobState[] {
 /** Bull Board responds with an error's `statusCode`, and otherwise with 500. */
 function rethrowWithStatus(error: unknown): never {
   if (error instanceof TypeError) throw Object.assign(error, { statusCode: 400 });
-  if (error instanceof AnvilError) throw Object.assign(error, { statusCode: HTTP_STATUSES[error.code] });
+  if (error instanceof AnvilError)
+    throw Object.assign(error, { statusCode: HTTP_STATUSES[error.code] });
   throw error;
 }
 
 async function retry(queue: Queue, job: Job, state: string | undefined): Promise<void> {
-  const expected = (await job.getState()) === "cancelled" ? undefined : state === "completed" ? state : "failed";
+  const expected =
+    (await job.getState()) === "cancelled" ? undefined : state === "completed" ? state : "failed";
   await retryDespiteDuplicate(queue[internal.connection], job.queueName, job.deduplicationId, () =>
     job.retry(expected),
   );
 }
 
-function toBoardJob(queue: Queue, job: Job, parent?: { id: string; queue: string }): board.QueueJob {
+function toBoardJob(
+  queue: Queue,
+  job: Job,
+  parent?: { id: string; queue: string },
+): board.QueueJob {
   const { id, name, progress, queueName } = job;
-  const flowViewFields = { id, name, progress, queueName, queueQualifiedName: queueName, opts: { parent } as object };
+  const flowViewFields = {
+    id,
+    name,
+    progress,
+    queueName,
+    queueQualifiedName: queueName,
+    opts: { parent } as object,
+  };
   return {
     ...flowViewFields,
     // If a job finished without starting, Bull Board would measure its run time from 1970.
@@ -79,13 +99,15 @@ export class AnvilMQAdapter extends BaseAdapter {
   resume = () => this.queue.resume();
   empty = () => this.queue.drain(false, { includeStarted: true });
   promoteAll = () => this.queue.promoteJobs();
-  obliterate = (options?: board.ObliterateOptions) => this.queue.obliterate({ ...options, removeSchedulers: true });
+  obliterate = (options?: board.ObliterateOptions) =>
+    this.queue.obliterate({ ...options, removeSchedulers: true });
   getJobLogs = async (id: string) => (await this.queue.getJobLogs(id)).logs;
   getGlobalConcurrency = () => this.queue.getGlobalConcurrency();
   setGlobalConcurrency = (concurrency: number) => this.queue.setGlobalConcurrency(concurrency);
   getJobSchedulers = () => this.queue.getJobSchedulers();
   getJobSchedulersCount = () => this.queue.getJobSchedulersCount();
-  getMetrics = (type: board.MetricsType, start?: number, end?: number) => this.queue.getMetrics(type, start, end);
+  getMetrics = (type: board.MetricsType, start?: number, end?: number) =>
+    this.queue.getMetrics(type, start, end);
   removeJobScheduler = (id: string) => this.queue.removeJobScheduler(id);
   override getQueueDefaultJobOptions = () => ({ ...this.queue.defaultJobOptions });
 
@@ -97,8 +119,15 @@ export class AnvilMQAdapter extends BaseAdapter {
     return true;
   }
 
-  async addJob(name: string, data: unknown, options: board.QueueJobOptions): Promise<board.QueueJob> {
-    return toBoardJob(this.queue, await this.queue.add(name, data, options).catch(rethrowWithStatus));
+  async addJob(
+    name: string,
+    data: unknown,
+    options: board.QueueJobOptions,
+  ): Promise<board.QueueJob> {
+    return toBoardJob(
+      this.queue,
+      await this.queue.add(name, data, options).catch(rethrowWithStatus),
+    );
   }
 
   async getJob(id: string): Promise<board.QueueJob | undefined> {
@@ -106,7 +135,9 @@ export class AnvilMQAdapter extends BaseAdapter {
     if (!job?.parentId) return job && toBoardJob(this.queue, job);
     // The job can still be shown if its parent is in a queue that the token cannot read.
     const parent = (
-      await this.queue[internal.connection].call("GetJob", { jobId: job.parentId }).catch(() => undefined)
+      await this.queue[internal.connection]
+        .call("GetJob", { jobId: job.parentId })
+        .catch(() => undefined)
     )?.job;
     return toBoardJob(
       this.queue,
@@ -115,7 +146,11 @@ export class AnvilMQAdapter extends BaseAdapter {
     );
   }
 
-  async getJobs(statuses: board.JobStatus[], start?: number, end?: number): Promise<board.QueueJob[]> {
+  async getJobs(
+    statuses: board.JobStatus[],
+    start?: number,
+    end?: number,
+  ): Promise<board.QueueJob[]> {
     const states = statuses.flatMap(toStates);
     return states.length
       ? (await this.queue.getJobs(states, start, end)).map((job) => toBoardJob(this.queue, job))
@@ -133,7 +168,12 @@ export class AnvilMQAdapter extends BaseAdapter {
 
   override async getWorkers(): Promise<board.QueueWorker[]> {
     const workers = await this.queue.getWorkers();
-    return workers.map(({ id = "", name, addr = "", age }) => ({ id, name: name || null, addr, age: Number(age) }));
+    return workers.map(({ id = "", name, addr = "", age }) => ({
+      id,
+      name: name || null,
+      addr,
+      age: Number(age),
+    }));
   }
 
   async runJobSchedulerNow(id: string): Promise<board.QueueJob | "not-found"> {
@@ -146,13 +186,21 @@ export class AnvilMQAdapter extends BaseAdapter {
     repeat: board.JobSchedulerRepeatOptions,
   ): Promise<board.JobSchedulerUpdateResult> {
     const connection = this.queue[internal.connection];
-    const spec = (await connection.call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler?.spec;
+    const spec = (await connection.call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler
+      ?.spec;
     if (spec?.job?.queue !== this.queue.brokerName) return "not-found";
     try {
       // Keep the settings that Bull Board's form does not show.
       const { startAtMs, jitterMs, offsetMs = 0 } = spec.schedule ?? {};
-      const schedule = { ...toSchedule(repeat), startAtMs, jitterMs, offsetMs: offsetMs % (repeat.every ?? 1) };
-      await connection.call("UpsertScheduler", { scheduler: { name, spec: { ...spec, schedule } } });
+      const schedule = {
+        ...toSchedule(repeat),
+        startAtMs,
+        jitterMs,
+        offsetMs: offsetMs % (repeat.every ?? 1),
+      };
+      await connection.call("UpsertScheduler", {
+        scheduler: { name, spec: { ...spec, schedule } },
+      });
       return "updated";
     } catch (error) {
       if (error instanceof AnvilError && error.code !== status.INVALID_ARGUMENT) throw error;

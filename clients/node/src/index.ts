@@ -22,14 +22,26 @@ export {
   type StepTemplate,
 } from "./graphs/graph";
 export { chain, type Pipeline, type PipelineJob, parallel } from "./graphs/pipelines";
-export { type Condition, flowOutcome, item, param, type Reference, templateRun } from "./graphs/references";
+export {
+  type Condition,
+  flowOutcome,
+  item,
+  param,
+  type Reference,
+  templateRun,
+} from "./graphs/references";
 export type { GraphRetryOptions, PlannedStep } from "./graphs/retries";
 export type { GraphRun } from "./graphs/run";
 export type { TemplateConcurrency, TemplateOptions } from "./graphs/templates";
 export type { JobProgress, RetryOptions } from "./jobs/base";
 export { Job, type JobState } from "./jobs/job";
 export type { FlowJob, FlowJobOptions, TemplateCall } from "./producer/flow-nodes";
-export type { BackoffOptions, DeduplicationOptions, JobsOptions, KeepJobs } from "./producer/job-options";
+export type {
+  BackoffOptions,
+  DeduplicationOptions,
+  JobsOptions,
+  KeepJobs,
+} from "./producer/job-options";
 export type { JobScheduler, JobTemplate, RepeatOptions } from "./producer/schedulers";
 export type { FlowQuery } from "./queries/flows";
 export type { WaitOptions } from "./queries/wait";

@@ -9,7 +9,10 @@ import { QueueEventsBase } from "./queues/events";
 import type { BaseOptions } from "./transport/settings";
 
 export interface QueueEventsOptions extends BaseOptions {
-  /** Resume after this event ID, or use "oldest" for all stored events. By default, only new events are emitted. */
+  /**
+   * Resume after this event ID, or use "oldest" for all stored events. By default, only new events
+   * are emitted.
+   */
   lastEventId?: string;
   /** If false, no events are emitted until `run` is called. */
   autorun?: boolean;
@@ -26,7 +29,9 @@ export interface QueueEventMap<Result> {
   "waiting-children": JobEvent;
   active: JobEvent;
   progress: JobEvent<{ data: JobProgress }>;
-  /** `resultUnavailable` is set if the job has been removed and the broker no longer has its result. */
+  /**
+   * `resultUnavailable` is set if the job has been removed and the broker no longer has its result.
+   */
   completed: JobEvent<{ returnvalue: Result; resultUnavailable?: true }>;
   /** An attempt failed, and the job will be retried. */
   retrying: JobEvent<{ failedReason: string }>;
@@ -48,7 +53,9 @@ export interface QueueEventMap<Result> {
   gap: [];
   /** The broker is unreachable. The stream will resume where it stopped. */
   disconnected: [error: Error];
-  /** A listener threw, or the stream has stopped because of an error that reconnecting cannot fix. */
+  /**
+   * A listener threw, or the stream has stopped because of an error that reconnecting cannot fix.
+   */
   error: [error: Error];
 }
 
@@ -59,7 +66,10 @@ const checkOptions = shape<QueueEventsOptions>({
   autorun: boolean,
 });
 
-/** Emits a queue's events from all producers and workers, in the order in which the broker stored them. */
+/**
+ * Emits a queue's events from all producers and workers, in the order in which the broker stored
+ * them.
+ */
 export class QueueEvents<Result = Untyped> extends QueueEventsBase<QueueEventMap<Result>> {
   readonly name: string;
 

@@ -32,10 +32,16 @@ export interface QueueOptions extends BaseOptions {
   telemetry?: Telemetry;
 }
 
-/** A state, or one of BullMQ's other names. Jobs that BullMQ calls paused or prioritized are waiting here. */
+/**
+ * A state, or one of BullMQ's other names. Jobs that BullMQ calls paused or prioritized are waiting
+ * here.
+ */
 export type JobType = JobState | "wait" | "paused" | "prioritized";
 
-/** Events for the calls that are made through this object and its jobs. `QueueEvents` reports those of all clients. */
+/**
+ * Events for the calls that are made through this object and its jobs. `QueueEvents` reports those
+ * of all clients.
+ */
 export interface QueueListeners<J> {
   waiting: [job: J];
   progress: [job: J | string, progress: JobProgress];
@@ -49,8 +55,20 @@ export interface QueueListeners<J> {
 const USE_CONFIGURE = "Pass it to queue.configure";
 const checkOptions = shape(
   // NestJS passes the queue's name among the options.
-  { connection: anything, prefix: text, defaultJobOptions: checkJobOptions, name: text, telemetry: checkTelemetry },
-  { hints: { keepCompleted: USE_CONFIGURE, keepFailed: USE_CONFIGURE, orderingDelayMs: USE_CONFIGURE } },
+  {
+    connection: anything,
+    prefix: text,
+    defaultJobOptions: checkJobOptions,
+    name: text,
+    telemetry: checkTelemetry,
+  },
+  {
+    hints: {
+      keepCompleted: USE_CONFIGURE,
+      keepFailed: USE_CONFIGURE,
+      orderingDelayMs: USE_CONFIGURE,
+    },
+  },
 );
 const checkTemplate = shape<JobTemplate>({ name: text, data: anything, opts: checkJobOptions });
 const checkType = oneOf(...STATE_NAMES, "wait", "paused", "prioritized");
@@ -64,10 +82,11 @@ function toStates(type: JobType): JobState[] {
 }
 
 /** Adds jobs to one queue, and manages its jobs, settings and schedulers. */
-export class Queue<Data = Untyped, Result = Untyped, Name extends string = string> extends QueueBase<
-  Job<Data, Result, Name>,
-  QueueListeners<Job<Data, Result, Name>>
-> {
+export class Queue<
+  Data = Untyped,
+  Result = Untyped,
+  Name extends string = string,
+> extends QueueBase<Job<Data, Result, Name>, QueueListeners<Job<Data, Result, Name>>> {
   readonly name: string;
   readonly defaultJobOptions: JobsOptions | undefined;
   readonly #options: QueueOptions;
@@ -81,12 +100,18 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     this.#options = options;
   }
 
-  /** The options that were passed to the constructor. It is an accessor, so that logging the queue shows no token. */
+  /**
+   * The options that were passed to the constructor. It is an accessor, so that logging the queue
+   * shows no token.
+   */
   get opts(): QueueOptions {
     return this.#options;
   }
 
-  /** Adds a job, and resolves once the broker has stored it. Concurrent calls are batched and keep their order. */
+  /**
+   * Adds a job, and resolves once the broker has stored it. Concurrent calls are batched and keep
+   * their order.
+   */
   async add(name: Name, data: Data, options?: JobsOptions): Promise<Job<Data, Result, Name>> {
     checkName(name, "name", "queue.add(name, data, options)");
     if (options !== undefined && options !== null) checkJobOptions(options, "options");
@@ -102,7 +127,9 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
    *
    * @throws AnvilError if a batch fails. Its `addedJobIds` lists the jobs in the earlier batches.
    */
-  async addBulk(jobs: { name: Name; data: Data; opts?: JobsOptions }[]): Promise<Job<Data, Result, Name>[]> {
+  async addBulk(
+    jobs: { name: Name; data: Data; opts?: JobsOptions }[],
+  ): Promise<Job<Data, Result, Name>[]> {
     array(jobs, "jobs");
     const requests = jobs.map((job, index) => {
       checkTemplate(job, `jobs[${index}]`);
@@ -114,8 +141,16 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     );
   }
 
-  /** Lists jobs by creation time, newest first unless `asc` is set. `end` is inclusive, and -1 means the last job. */
-  async getJobs(types: JobType | JobType[] = [], start = 0, end = -1, asc = false): Promise<Job<Data, Result, Name>[]> {
+  /**
+   * Lists jobs by creation time, newest first unless `asc` is set. `end` is inclusive, and -1 means
+   * the last job.
+   */
+  async getJobs(
+    types: JobType | JobType[] = [],
+    start = 0,
+    end = -1,
+    asc = false,
+  ): Promise<Job<Data, Result, Name>[]> {
     const requested = [types].flat();
     const states = requested.flatMap(toStates).map((state) => STATES[state]);
     if (requested.length && !states.length) return [];
@@ -128,19 +163,29 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     return jobs.map((job) => this[internal.toJob](job.jobId, job));
   }
 
-  /** Counts the jobs in the given states, or in every state. Up to 5,000 delayed jobs count as waiting once due. */
-  async getJobCounts<State extends JobType = JobState>(...types: State[]): Promise<Record<State, number>> {
-    const requested = (types.length ? types : STATE_NAMES).map((type) => [type, toStates(type)[0]] as const);
+  /**
+   * Counts the jobs in the given states, or in every state. Up to 5,000 delayed jobs count as
+   * waiting once due.
+   */
+  async getJobCounts<State extends JobType = JobState>(
+    ...types: State[]
+  ): Promise<Record<State, number>> {
+    const requested = (types.length ? types : STATE_NAMES).map(
+      (type) => [type, toStates(type)[0]] as const,
+    );
     const counts = (await this[internal.describe]({ countDueAsWaiting: true }))?.counts;
-    const count = (state: JobState) => counts?.[state === "waiting-children" ? "waitingChildren" : state] ?? 0;
-    return Object.fromEntries(requested.map(([type, state]) => [type, state ? count(state) : 0])) as Record<
-      State,
-      number
-    >;
+    const count = (state: JobState) =>
+      counts?.[state === "waiting-children" ? "waitingChildren" : state] ?? 0;
+    return Object.fromEntries(
+      requested.map(([type, state]) => [type, state ? count(state) : 0]),
+    ) as Record<State, number>;
   }
 
   async getJobCountByTypes(...types: JobType[]): Promise<number> {
-    return Object.values(await this.getJobCounts(...types)).reduce((total, count) => total + count, 0);
+    return Object.values(await this.getJobCounts(...types)).reduce(
+      (total, count) => total + count,
+      0,
+    );
   }
 
   /** Returns a job's state, or "unknown" if it is not in this queue. */
@@ -149,20 +194,27 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
   }
 
   /**
-   * Allows `max` job starts per `duration` milliseconds across all workers. A `max` of 0 removes the limit.
+   * Allows `max` job starts per `duration` milliseconds across all workers. A `max` of 0 removes
+   * the limit.
    *
-   * @param options With `strict`, no period of that length has more starts. Otherwise, an idle queue allows a burst.
+   * @param options With `strict`, no period of that length has more starts. Otherwise, an idle
+   *   queue allows a burst.
    */
-  async setGlobalRateLimit(max: number, duration: number, options: { strict?: boolean } = {}): Promise<void> {
+  async setGlobalRateLimit(
+    max: number,
+    duration: number,
+    options: { strict?: boolean } = {},
+  ): Promise<void> {
     shape({ strict: boolean })(options, "options");
     await this[internal.limitRate](max, duration, options.strict ?? false);
   }
 
   /**
-   * Runs the queue's failed jobs again, or its completed ones. It skips those whose deduplication ID is in use.
+   * Runs the queue's failed jobs again, or its completed ones. It skips those whose deduplication
+   * ID is in use.
    *
-   * @param options With `skipCompensated`, it also skips the jobs that ran steps after their failure, which may have
-   *   undone earlier steps, and lists their broker IDs in `compensated`.
+   * @param options With `skipCompensated`, it also skips the jobs that ran steps after their
+   *   failure, which may have undone earlier steps, and lists their broker IDs in `compensated`.
    */
   async retryJobs(
     options: RetryJobsOptions & { skipCompensated?: boolean } = {},
@@ -174,10 +226,11 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
   }
 
   /**
-   * Sends this queue's dead letters back to the queues in which they failed, with their original options.
+   * Sends this queue's dead letters back to the queues in which they failed, with their original
+   * options.
    *
-   * @param options `failedIn` selects the jobs that failed in one queue, and `name` those with one name.
-   *   `skipCompensated` works as in `retryJobs`, and `compensated` lists the failed jobs.
+   * @param options `failedIn` selects the jobs that failed in one queue, and `name` those with one
+   *   name. `skipCompensated` works as in `retryJobs`, and `compensated` lists the failed jobs.
    */
   async redriveJobs(
     options: { failedIn?: string; name?: string; skipCompensated?: boolean } = {},
@@ -186,12 +239,19 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     const { name, skipCompensated = false } = options;
     await this[internal.connection].require(skipCompensated ? "compensated_retries" : "redrive");
     const failedIn = options.failedIn && toBrokerName(options.failedIn, this.opts.prefix);
-    const request = { filter: { queue: this.brokerName, name }, failedIn, skipCompensated, pageToken: "" };
+    const request = {
+      filter: { queue: this.brokerName, name },
+      failedIn,
+      skipCompensated,
+      pageToken: "",
+    };
     const totals = { redriven: 0, skipped: 0 };
     const compensated: string[] = [];
     do {
       // Resending after a lost response could send back a job that has failed again since.
-      const page = await this[internal.connection].callOnce("RedriveJobs", request).catch(ignoreNotFound);
+      const page = await this[internal.connection]
+        .callOnce("RedriveJobs", request)
+        .catch(ignoreNotFound);
       totals.redriven += page?.redrivenCount ?? 0;
       totals.skipped += page?.skippedCount ?? 0;
       compensated.push(...(page?.compensatedJobIds ?? []));
@@ -209,17 +269,27 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     boolean(delayed, "delayed");
     checkDrain(options, "options");
     const { includeStarted } = options;
-    await this[internal.drainJobs]({ includeDelayed: delayed, includeStarted, removeParents: includeStarted });
+    await this[internal.drainJobs]({
+      includeDelayed: delayed,
+      includeStarted,
+      removeParents: includeStarted,
+    });
   }
 
-  /** Removes up to `limit` jobs that are older than `grace` milliseconds, and returns their number. 0 means no limit. */
+  /**
+   * Removes up to `limit` jobs that are older than `grace` milliseconds, and returns their number.
+   * 0 means no limit.
+   */
   async clean(grace: number, limit: number, type: JobType = "completed"): Promise<number> {
     const states = toStates(type).map((state) => STATES[state]);
     const pages = states.length ? await this[internal.cleanJobs](grace, limit, { states }) : [];
     return pages.reduce((total, page) => total + page.removedCount, 0);
   }
 
-  /** Removes the queue's jobs and settings. Active jobs require `force`, and schedulers `removeSchedulers`. */
+  /**
+   * Removes the queue's jobs and settings. Active jobs require `force`, and schedulers
+   * `removeSchedulers`.
+   */
   async obliterate(options: { force?: boolean; removeSchedulers?: boolean } = {}): Promise<void> {
     checkObliterate(options, "options");
     await this[internal.removeEverything](options.force, options.removeSchedulers);
@@ -234,14 +304,19 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     checkTemplate(template, "template");
     const schedule = toSchedule(repeat);
     const job = this.#toRequest(template.name ?? id, template.data, template.opts);
-    if ("job" in job) throw new TypeError("template.opts.parent: a scheduled job cannot have a parent");
+    if ("job" in job)
+      throw new TypeError("template.opts.parent: a scheduled job cannot have a parent");
     const existing = await this[internal.findScheduler](id);
     if (existing && existing.spec?.job?.queue !== this.brokerName) {
       const message = `scheduler '${id}' belongs to another queue or flow. Use an ID that is unique across queues`;
       throw new AnvilError({ code: status.ALREADY_EXISTS, reason: "NAME_CONFLICT", message });
     }
     const concurrencyPolicy = repeat.concurrencyPolicy && POLICIES[repeat.concurrencyPolicy];
-    const { scheduler } = await this[internal.storeScheduler](id, { schedule, job, concurrencyPolicy });
+    const { scheduler } = await this[internal.storeScheduler](id, {
+      schedule,
+      job,
+      concurrencyPolicy,
+    });
     return fromScheduler(scheduler as api.Scheduler);
   }
 
@@ -255,11 +330,17 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
     return (await this[internal.schedulerList]().read(start, end, asc)).map(fromScheduler);
   }
 
-  /** Runs a scheduler now without changing its schedule. Returns undefined if this queue has no such scheduler. */
+  /**
+   * Runs a scheduler now without changing its schedule. Returns undefined if this queue has no such
+   * scheduler.
+   */
   async triggerJobScheduler(id: string): Promise<Job<Data, Result, Name> | undefined> {
     const spec = (await this[internal.findScheduler](id))?.spec?.job;
     if (spec?.queue !== this.brokerName) return undefined;
-    const { jobId } = await this[internal.connection].call("TriggerScheduler", { name: id, runKey: randomUUID() });
+    const { jobId } = await this[internal.connection].call("TriggerScheduler", {
+      name: id,
+      runKey: randomUUID(),
+    });
     return this[internal.toJob](jobId, spec);
   }
 
@@ -287,7 +368,9 @@ export class Queue<Data = Untyped, Result = Untyped, Name extends string = strin
   }
 
   #toRequest(name: string, data: unknown, ownOptions: JobsOptions | undefined): Spec | FlowNode {
-    const options = this.defaultJobOptions ? { ...this.defaultJobOptions, ...ownOptions } : (ownOptions ?? {});
+    const options = this.defaultJobOptions
+      ? { ...this.defaultJobOptions, ...ownOptions }
+      : (ownOptions ?? {});
     const spec = toSpec(this.brokerName, name, data, options);
     if (spec.idempotencyKey) spec.callDigest = jobDigest(spec.data, ownOptions ?? {});
     return options.parent ? withParent(spec, options, "options") : spec;

@@ -17,7 +17,11 @@ async function startBoard(t: TestContext, queue: Queue) {
   const base = `http://127.0.0.1:${(server.address() as AddressInfo).port}/api/queues/${queue.name}/`;
   async function request(method: string, path: string, body?: object) {
     const headers = { "content-type": "application/json" };
-    const response = await fetch(new URL(path, base), { method, headers, body: JSON.stringify(body) });
+    const response = await fetch(new URL(path, base), {
+      method,
+      headers,
+      body: JSON.stringify(body),
+    });
     const text = await response.text();
     assert.ok(response.ok, `${path}: ${response.status} ${text}`);
     return JSON.parse(text || "null");
@@ -57,7 +61,9 @@ test("Bull Board lists a failed job, pauses the queue and retries the job", asyn
 test("Bull Board adds, edits, promotes and removes a job, and retries cancelled jobs", async (t) => {
   const { queue } = setup(t);
   const { request, list } = await startBoard(t, queue);
-  const { id } = (await request("POST", "add", { name: "job", data: {}, options: { delay: 600_000 } })).job;
+  const { id } = (
+    await request("POST", "add", { name: "job", data: {}, options: { delay: 600_000 } })
+  ).job;
   assert.equal((await list("delayed")).jobs[0].delay, 600_000);
   await request("PATCH", `${id}/update-data`, { jobData: { edited: true } });
   await request("PATCH", `${id}/priority`, { priority: 4 });
@@ -67,7 +73,10 @@ test("Bull Board adds, edits, promotes and removes a job, and retries cancelled 
   assert.deepEqual([job?.data, job?.opts.priority], [{ edited: true }, 4]);
   await job?.cancel();
   const [cancelled] = (await list("failed")).jobs;
-  assert.deepEqual([cancelled.processedOn, cancelled.failedReason], [cancelled.finishedOn, "the job was cancelled"]);
+  assert.deepEqual(
+    [cancelled.processedOn, cancelled.failedReason],
+    [cancelled.finishedOn, "the job was cancelled"],
+  );
   assert.equal((await request("PUT", "retry/failed")).retried, 1);
   await request("PUT", `${id}/clean`);
   assert.deepEqual(await queue.getJobs(), []);
@@ -76,7 +85,11 @@ test("Bull Board adds, edits, promotes and removes a job, and retries cancelled 
 test("Bull Board shows the whole flow of a child", async (t) => {
   const { queue, queueName, flows } = setup(t);
   const { request } = await startBoard(t, queue);
-  const tree = await flows.add({ queueName, name: "parent", children: [{ queueName, name: "child" }] });
+  const tree = await flows.add({
+    queueName,
+    name: "parent",
+    children: [{ queueName, name: "child" }],
+  });
   const { flowRoot } = await request("GET", `${tree.children?.[0]?.job.id}/flow`);
   assert.deepEqual(
     [flowRoot.id, flowRoot.state, flowRoot.children[0].name],
@@ -87,7 +100,11 @@ test("Bull Board shows the whole flow of a child", async (t) => {
 test("Bull Board edits a schedule without changing its job, and runs it", async (t) => {
   const { queue } = setup(t);
   const { request } = await startBoard(t, queue);
-  await queue.upsertJobScheduler("yearly", { pattern: "0 0 1 1 *" }, { data: 7, opts: { attempts: 9 } });
+  await queue.upsertJobScheduler(
+    "yearly",
+    { pattern: "0 0 1 1 *" },
+    { data: 7, opts: { attempts: 9 } },
+  );
   await request("PATCH", "job-schedulers/yearly", { pattern: "0 0 2 1 *" });
   await assert.rejects(request("PATCH", "job-schedulers/yearly", { pattern: "never" }), /400/);
   assert.equal((await request("GET", "/api/job-schedulers")).schedulers[0].pattern, "0 0 2 1 *");
@@ -105,11 +122,16 @@ test("Bull Board rejects an invalid job, retries duplicates and empties a queue 
     request("POST", "add", { name: "job", data: {}, options: { attempts: -1 } }),
     /400.*options.attempts/,
   );
-  await assert.rejects(request("POST", "add", { name: "x".repeat(200), data: {}, options: {} }), /400.*name/);
+  await assert.rejects(
+    request("POST", "add", { name: "x".repeat(200), data: {}, options: {} }),
+    /400.*name/,
+  );
   const worker = work(() => Promise.reject(new Error("broken")));
   for (let count = 0; count < 3; count++) {
     await assert.rejects(
-      (await queue.add("job", {}, { attempts: 1, deduplication: { id: "sync" } })).waitUntilFinished(),
+      (
+        await queue.add("job", {}, { attempts: 1, deduplication: { id: "sync" } })
+      ).waitUntilFinished(),
     );
   }
   await worker.close();

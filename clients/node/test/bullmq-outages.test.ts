@@ -18,7 +18,9 @@ test("enableOfflineQueue: false makes producers fail during an outage, and recov
   proxy.refuse();
   await assert.rejects(queue.add("during", {}), { reason: "UNAVAILABLE" });
   await assert.rejects(queue.getJobCounts(), { reason: "UNAVAILABLE" });
-  await assert.rejects(flows.add({ name: "during", queueName: queue.name }), { reason: "UNAVAILABLE" });
+  await assert.rejects(flows.add({ name: "during", queueName: queue.name }), {
+    reason: "UNAVAILABLE",
+  });
 
   proxy.reset();
   await until(() => queue.add("after", {}).catch(() => false));
@@ -27,15 +29,33 @@ test("enableOfflineQueue: false makes producers fail during an outage, and recov
 test("commandTimeout limits a call that gets no response", async (t) => {
   const proxy = await startProxy(t);
   proxy.dropResponses();
-  const queue = closeAfter(t, new Queue(randomUUID(), { connection: { url: proxy.url, commandTimeout: 200 } }));
+  const queue = closeAfter(
+    t,
+    new Queue(randomUUID(), { connection: { url: proxy.url, commandTimeout: 200 } }),
+  );
   const outcome = queue.add("job", {}).catch((error: Error) => error.message);
-  assert.match(String(await Promise.race([outcome, sleep(20_000, "still waiting", { ref: false })])), /timed out/);
+  assert.match(
+    String(await Promise.race([outcome, sleep(20_000, "still waiting", { ref: false })])),
+    /timed out/,
+  );
 });
 
 for (const [subject, seconds, create] of [
-  ["BullMQ's default", 540, (url: string) => new Queue("q", { connection: { url, lazyConnect: true } })],
-  ["maxRetriesPerRequest", 30, (url: string) => new Queue("q", { connection: { url, maxRetriesPerRequest: 3 } })],
-  ["GroupMQ's default", 540, (url: string) => new groupmq.Queue({ namespace: "q", connection: url })],
+  [
+    "BullMQ's default",
+    540,
+    (url: string) => new Queue("q", { connection: { url, lazyConnect: true } }),
+  ],
+  [
+    "maxRetriesPerRequest",
+    30,
+    (url: string) => new Queue("q", { connection: { url, maxRetriesPerRequest: 3 } }),
+  ],
+  [
+    "GroupMQ's default",
+    540,
+    (url: string) => new groupmq.Queue({ namespace: "q", connection: url }),
+  ],
 ] as const) {
   test(`${subject} limits a call to ${seconds} seconds of an outage`, async (t) => {
     const proxy = await startProxy(t);
@@ -48,6 +68,9 @@ for (const [subject, seconds, create] of [
     now += seconds * 1000 - 100;
     assert.equal(await Promise.race([outcome, sleep(400, "waiting")]), "waiting");
     now += 200;
-    assert.equal(await Promise.race([outcome, sleep(20_000, "waiting", { ref: false })]), "rejected");
+    assert.equal(
+      await Promise.race([outcome, sleep(20_000, "waiting", { ref: false })]),
+      "rejected",
+    );
   });
 }

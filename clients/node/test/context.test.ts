@@ -59,5 +59,9 @@ test("types describe reasons and saved values", async (t) => {
     const untyped = await job.step("untyped", () => job.data);
     return [order.times[0]?.slice(0, 4), order.id + (await generic(1)), untyped.name];
   });
-  assert.deepEqual(await (await queue.add("job", { name: "a" })).waitUntilFinished(), ["1970", 8, "a"]);
+  assert.deepEqual(await (await queue.add("job", { name: "a" })).waitUntilFinished(), [
+    "1970",
+    8,
+    "a",
+  ]);
 });

@@ -6,7 +6,10 @@ import { type Job, QueueEvents } from "@anvilmq/client";
 import { HTTP_ERRORS, SECRET } from "./http-errors";
 import { closeAfter, heldReason, rpc, setup, until } from "./support";
 
-/** Runs the first version until it waits for "go", and the second until the job completes or is held. Then runs the last. */
+/**
+ * Runs the first version until it waits for "go", and the second until the job completes or is
+ * held. Then runs the last.
+ */
 async function deploy(
   t: TestContext,
   versions: string[],
@@ -23,12 +26,23 @@ async function deploy(
   await until(async () => ["delayed", "completed", "failed"].includes(await job.getState()));
   const wasHeld = await job.isDelayed();
   version = versions[2] ?? versions[0];
-  return { wasHeld, result: await job.waitUntilFinished(), log: (await queue.getJobLogs(job.id)).logs.join() };
+  return {
+    wasHeld,
+    result: await job.waitUntilFinished(),
+    log: (await queue.getJobLogs(job.id)).logs.join(),
+  };
 }
 
 test("a job keeps its first version or is held", { concurrency: true }, async (t) => {
   const fitting = ["old patched", "patched deprecated", "deprecated patched", "deprecated removed"];
-  const unfit = ["old deprecated", "patched old", "patched removed", "patched plain", "old broken", "old parser"];
+  const unfit = [
+    "old deprecated",
+    "patched old",
+    "patched removed",
+    "patched plain",
+    "old broken",
+    "old parser",
+  ];
   const check = (change: string) =>
     t.test(change, async (t) => {
       const effects: string[] = [];
@@ -37,7 +51,11 @@ test("a job keeps its first version or is held", { concurrency: true }, async (t
         assert.notEqual(version, "broken");
         await job.step("outer", () => job.step("inner", () => job.sendSignal("early")));
         if (version === "deprecated") await job.deprecatePatch("check");
-        if (version === "patched" ? await job.patched("check") : version === "deprecated" || version === "removed") {
+        if (
+          version === "patched"
+            ? await job.patched("check")
+            : version === "deprecated" || version === "removed"
+        ) {
           await job.step("check", () => effects.push("check"));
         }
         await job
@@ -55,7 +73,9 @@ test("a job keeps its first version or is held", { concurrency: true }, async (t
   await Promise.all([...fitting, ...unfit].map(check));
 });
 
-test("a strict job starts nothing while saved work is unreached", { concurrency: true }, async (t) => {
+test("a strict job starts nothing while saved work is unreached", {
+  concurrency: true,
+}, async (t) => {
   const check = (newWork: string) =>
     t.test(newWork, async (t) => {
       const { queue, work } = setup(t);
@@ -73,7 +93,10 @@ test("a strict job starts nothing while saved work is unreached", { concurrency:
       await until(() => job.isDelayed());
       hasApproval = false;
       await job.sendSignal("approved", false);
-      await until(async () => effects.length || (await heldReason(queue, job.id)).includes('not reached "approved"'));
+      await until(
+        async () =>
+          effects.length || (await heldReason(queue, job.id)).includes('not reached "approved"'),
+      );
       hasApproval = true;
       assert.deepEqual([await job.waitUntilFinished(), effects], ["rejected", []]);
     });
@@ -98,7 +121,9 @@ test("an unchanged strict processor is not held by a slow loser or a failed atte
     { strict: true },
   );
   const job = await queue.add("order", {}, { attempts: 2, backoff: 1 });
-  await until(async () => reasons.add(await heldReason(queue, job.id)).size > 1 || job.isCompleted());
+  await until(
+    async () => reasons.add(await heldReason(queue, job.id)).size > 1 || job.isCompleted(),
+  );
   assert.deepEqual([...reasons], [""]);
 });
 
@@ -138,7 +163,10 @@ for (const [client, { fail, read }] of Object.entries(HTTP_ERRORS)) {
         .step("charge", (): unknown => fail())
         .catch(async (error) => {
           await job.waitForSignal("go");
-          return [read(error), `${inspect(error, { depth: 9 })}${JSON.stringify(error)}`.includes(SECRET)];
+          return [
+            read(error),
+            `${inspect(error, { depth: 9 })}${JSON.stringify(error)}`.includes(SECRET),
+          ];
         }),
     );
     assert.deepEqual([result, log], [[await fail().catch(read), false], ""]);
@@ -149,7 +177,8 @@ for (const strict of [false, true]) {
   test(`reading an omitted property ${strict ? "holds a strict job" : "logs a warning"}`, async (t) => {
     const processor = (job: Job, version?: string) =>
       job.step("charge", HTTP_ERRORS.axios.fail).catch(async (error) => {
-        if (version === "reads") await job.log(`${error.response?.headers.get("date")} ${error.config?.url}`);
+        if (version === "reads")
+          await job.log(`${error.response?.headers.get("date")} ${error.config?.url}`);
         await job.waitForSignal("go");
       });
     const { wasHeld, log } = await deploy(t, ["reads", "reads", "fixed"], processor, strict);
@@ -167,7 +196,9 @@ for (const strict of [false, true]) {
       async (job) => {
         await job.compensateOnCancel();
         await Promise.allSettled([job.call("ship", { name: "ship", queueName: shipping.name })]);
-        await job.compensate(() => job.step("refund", async () => stillWaiting.push(await shipping.getWaitingCount())));
+        await job.compensate(() =>
+          job.step("refund", async () => stillWaiting.push(await shipping.getWaitingCount())),
+        );
       },
       { strict },
     );
@@ -176,7 +207,10 @@ for (const strict of [false, true]) {
     await job.cancel();
     await until(async () => (await job.getState()) === "cancelled");
     assert.deepEqual(stillWaiting, [strict ? 0 : 1]);
-    assert.equal((await queue.getJobLogs(job.id)).logs.join().includes("still running: ship"), !strict);
+    assert.equal(
+      (await queue.getJobLogs(job.id)).logs.join().includes("still running: ship"),
+      !strict,
+    );
   });
 }
 
@@ -210,7 +244,9 @@ test("a strict step is retried like a processor, and each run can release what i
 test("a branch whose I/O is aborted by the suspension still reaches its step", async (t) => {
   const { queue, work } = setup(t);
   work((job) => {
-    const request = sleep(100, 0, { signal: job.signal }).then(() => job.step("ask", () => job.sendSignal("reply", 7)));
+    const request = sleep(100, 0, { signal: job.signal }).then(() =>
+      job.step("ask", () => job.sendSignal("reply", 7)),
+    );
     return Promise.all([job.waitForSignal("reply"), request]);
   });
   assert.equal((await (await queue.add("order", {})).waitUntilFinished())[0], 7);

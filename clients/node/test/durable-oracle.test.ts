@@ -1,6 +1,7 @@
-// A durable processor does what it would do if it ran once, in one process that never crashed. Each generated processor
-// runs as plain JavaScript, and again as a job that is suspended and crashed at random points. Every second job also lives
-// through a deployment and a rollback, and some of those are cancelled.
+// A durable processor does what it would do if it ran once, in one process that never crashed. Each
+// generated processor runs as plain JavaScript, and again as a job that is suspended and crashed at
+// random points. Every second job also lives through a deployment and a rollback, and some of those
+// are cancelled.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -92,11 +93,17 @@ function generate(seed: number): { program: Node; signals: string[]; topics: Set
     switch (pick(depth ? 14 + 8 * (seed % 2) : 7)) {
       case 14:
       case 15: {
-        const [{ fail, read }, handler] = [Object.values(HTTP_ERRORS)[pick(3)] ?? HTTP_ERRORS.axios, inner()];
+        const [{ fail, read }, handler] = [
+          Object.values(HTTP_ERRORS)[pick(3)] ?? HTTP_ERRORS.axios,
+          inner(),
+        ];
         return (context, scope) =>
           context.job
             .step(scope + name, (): unknown => fail())
-            .catch(async (error) => [context.world.took(scope + name, read(error)), await handler(context, scope)]);
+            .catch(async (error) => [
+              context.world.took(scope + name, read(error)),
+              await handler(context, scope),
+            ]);
       }
       case 16:
       case 17:
@@ -106,7 +113,8 @@ function generate(seed: number): { program: Node; signals: string[]; topics: Set
         const [changed, old] = [inner(), pick(2) ? inner() : async () => null];
         return async (context, scope) => {
           const isNew =
-            context.version === 2 && context.world.took("patch", `${await context.job.patched("change")}`) === "true";
+            context.version === 2 &&
+            context.world.took("patch", `${await context.job.patched("change")}`) === "true";
           return (isNew ? changed : old)(context, scope);
         };
       }
@@ -114,7 +122,8 @@ function generate(seed: number): { program: Node; signals: string[]; topics: Set
         return ({ job }, scope) => job.sleep(scope + name, 1);
       case 1: {
         const data = pick(3) === 0;
-        return ({ job, queueName }, scope) => job.call(scope + name, { name: "child", queueName, data });
+        return ({ job, queueName }, scope) =>
+          job.call(scope + name, { name: "child", queueName, data });
       }
       case 2:
         signals.push(name);
@@ -131,7 +140,10 @@ function generate(seed: number): { program: Node; signals: string[]; topics: Set
             const values = await body(context, scope);
             return [context.world.took(scope + name, "no error"), values];
           } catch (error) {
-            return [context.world.took(scope + name, describe(error)), await handler(context, scope)];
+            return [
+              context.world.took(scope + name, describe(error)),
+              await handler(context, scope),
+            ];
           } finally {
             await last(context, scope);
           }
@@ -146,10 +158,15 @@ function generate(seed: number): { program: Node; signals: string[]; topics: Set
       }
       case 11: {
         const branches = [inner(`${name}-0`), inner(`${name}-1`)];
-        return (context, scope) => Promise.all(branches.map((run) => run(context, scope).catch(describe)));
+        return (context, scope) =>
+          Promise.all(branches.map((run) => run(context, scope).catch(describe)));
       }
       case 12: {
-        const steps = [step(0, undefined, 5), step([0, 1, 2, 99][pick(4)] as number), step(1, undefined, 5)];
+        const steps = [
+          step(0, undefined, 5),
+          step([0, 1, 2, 99][pick(4)] as number),
+          step(1, undefined, 5),
+        ];
         return (context, scope) => Promise.all(steps.map((run) => run(context, scope)));
       }
       case 13: {
@@ -188,7 +205,8 @@ function plainJob(steps: Promise<unknown>[]): Methods {
     patched: async () => true,
     waitForSignal: async (signal: string) => signal,
     receive: async (_name: string, topic: string) => increment(received, topic),
-    call: async (_name: string, { data }: { data: boolean }) => (data ? Promise.reject(new Error()) : "child"),
+    call: async (_name: string, { data }: { data: boolean }) =>
+      data ? Promise.reject(new Error()) : "child",
   };
   return methods as unknown as Methods;
 }
@@ -201,8 +219,12 @@ test("generated processors agree with plain JavaScript", { concurrency: 8 }, asy
       const world = new World();
       const pick = seeded(seed + 1000);
       let crashes = 0;
-      const versions = seed % 2 ? [...range(pick(3)).map(() => 1), 2, 1 + pick(2), 1, 1, 2, 1 + pick(2)] : [];
-      const join = seed % 4 === 3 ? (["all", "allSettled", "race", "any"] as const)[(seed >> 2) % 4] : undefined;
+      const versions =
+        seed % 2 ? [...range(pick(3)).map(() => 1), 2, 1 + pick(2), 1, 1, 2, 1 + pick(2)] : [];
+      const join =
+        seed % 4 === 3
+          ? (["all", "allSettled", "race", "any"] as const)[(seed >> 2) % 4]
+          : undefined;
       const unfit = new World();
       const afterCancel = new Set<string>();
       let isHeld = false;
@@ -212,7 +234,8 @@ test("generated processors agree with plain JavaScript", { concurrency: 8 }, asy
         let isDead = false;
         const worker: Worker = work(
           async (job) => {
-            if (job.name === "child") return job.data ? Promise.reject(new UnrecoverableError("no")) : "child";
+            if (job.name === "child")
+              return job.data ? Promise.reject(new UnrecoverableError("no")) : "child";
             async function disturb(point: string, canSuspend: boolean): Promise<void> {
               if (!isDead && crashes < 2 && pick(25) === 0) {
                 crashes++;
@@ -221,14 +244,17 @@ test("generated processors agree with plain JavaScript", { concurrency: 8 }, asy
                 worker.close(true).then(startWorker);
               }
               if (isDead) await new Promise(() => {});
-              if (canSuspend && Number(point.replace(/\D/g, "")) % 5 === seed % 5) await job.sleep(point, 1);
+              if (canSuspend && Number(point.replace(/\D/g, "")) % 5 === seed % 5)
+                await job.sleep(point, 1);
             }
             const version = versions.shift() ?? 2;
             // A run that lacks the job's patch can take any path, but must have no side effect.
             isHeld = version === 1 && world.paths.get("patch")?.has("true") === true;
             const own = isHeld ? unfit : world;
             await job.compensateOnCancel();
-            const value = await program({ job, queueName, world: own, version, disturb }, "").catch(describe);
+            const value = await program({ job, queueName, world: own, version, disturb }, "").catch(
+              describe,
+            );
             if (!join) return value;
             try {
               // These runs let the losers of races finish their tries first.
@@ -236,7 +262,10 @@ test("generated processors agree with plain JavaScript", { concurrency: 8 }, asy
               await job.sleep("settle again", 200);
               await job.sleep("settled", 200);
               if (own === world) beforeCancel = value;
-              await Promise[join as "all"]([job.waitForSignal("never"), job.sleep("forever", 3_600_000)]);
+              await Promise[join as "all"]([
+                job.waitForSignal("never"),
+                job.sleep("forever", 3_600_000),
+              ]);
               return await job.step("publish", () => void afterCancel.add("publish"));
             } finally {
               await job.compensate(() => job.step("undo", () => void afterCancel.add("undo")));
@@ -260,7 +289,11 @@ test("generated processors agree with plain JavaScript", { concurrency: 8 }, asy
             .filter((topic) => (sent.get(topic) ?? 0) < 12)
             .map((topic) => job.sendMessage(topic, increment(sent, topic))),
         ];
-        await Promise.allSettled([...sending, isHeld && job.promote(), beforeCancel && job.cancel()]);
+        await Promise.allSettled([
+          ...sending,
+          isHeld && job.promote(),
+          beforeCancel && job.cancel(),
+        ]);
         assert.doesNotMatch(await heldReason(queue, job.id), /has not reached/);
         return (await job.getState()) === (join ? "cancelled" : "completed");
       });
@@ -286,7 +319,10 @@ test("generated processors agree with plain JavaScript", { concurrency: 8 }, asy
       if (decision !== "true") assert.deepEqual(world.paths, expected.paths);
       for (const name of new Set([...world.tries.keys(), ...expected.tries.keys()])) {
         const repeats = (world.tries.get(name) ?? 0) - (expected.tries.get(name) ?? 0);
-        assert.ok(repeats >= 0 && repeats <= (world.interrupted.get(name) ?? 0), `${name} ran ${repeats} more times`);
+        assert.ok(
+          repeats >= 0 && repeats <= (world.interrupted.get(name) ?? 0),
+          `${name} ran ${repeats} more times`,
+        );
       }
     });
   await Promise.all(range(RUNS).map(check));

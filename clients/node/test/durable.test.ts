@@ -68,7 +68,8 @@ test("a suspension waits for the steps of other branches", async (t) => {
   const { queue, work } = setup(t);
   const ran: number[] = [];
   async function branch(job: Job) {
-    for (const index of range(3)) await job.step(`step-${index}`, () => sleep(30).then(() => ran.push(index)));
+    for (const index of range(3))
+      await job.step(`step-${index}`, () => sleep(30).then(() => ran.push(index)));
   }
   work((job) => Promise.all([job.sleep("nap", 1), branch(job)]));
 
@@ -83,7 +84,10 @@ test("signals arrive before or during the wait, and a late one is reported", asy
   assert.deepEqual(await job.sendSignal("early"), { late: false });
   let timedOut = false;
   work(async (job) => {
-    const values = [await job.waitForSignal("early"), await job.waitForSignal("missed", { timeout: 1 })];
+    const values = [
+      await job.waitForSignal("early"),
+      await job.waitForSignal("missed", { timeout: 1 }),
+    ];
     timedOut = true;
     return [...values, await job.waitForSignal("approve", { timeout: HOUR })];
   });
@@ -104,7 +108,8 @@ test("a call returns its child's result or throws its failure, and adds the chil
       if (job.data < 0) throw new Error("negative");
       return job.data * 2;
     }
-    const call = (data: number) => job.call(`call ${data}`, { name: "child", queueName, data, opts: { attempts: 1 } });
+    const call = (data: number) =>
+      job.call(`call ${data}`, { name: "child", queueName, data, opts: { attempts: 1 } });
     const doubled = await Promise.all([call(1), call(2)]);
     return [doubled, await call(-1).catch(({ reason, message }: AnvilError) => [reason, message])];
   });
@@ -120,11 +125,17 @@ test("a call returns its child's result or throws its failure, and adds the chil
 
 const MISTAKES: [(job: Job) => unknown, RegExp][] = [
   [(job) => job.step("", () => 1), /^name: must be printable text of 1 to 128 bytes/],
-  [(job) => job.step("a", Promise.resolve() as never), /second argument of step "a": must be a function/],
+  [
+    (job) => job.step("a", Promise.resolve() as never),
+    /second argument of step "a": must be a function/,
+  ],
   [(job) => job.step("a", () => 1).then(() => job.sleep("a", 1)), /"a" has already been used/],
   [(job) => job.step("a", () => 1n), /result of step "a": must be serializable as JSON/],
   [(job) => job.step("a", () => "x".repeat(300_000)), /Store it elsewhere/],
-  [(job) => Promise.all(range(11).map((index) => job.step(`${index}`, () => "x".repeat(200_000)))), /limit|at most/],
+  [
+    (job) => Promise.all(range(11).map((index) => job.step(`${index}`, () => "x".repeat(200_000)))),
+    /limit|at most/,
+  ],
   [(job) => Promise.all(range(2501).map((index) => job.sleep(`${index}`, 1))), /2,?500/],
   [(job) => job.step("a", () => job.sleep("b", 1)), /"b" cannot suspend the job inside step "a"/],
   [(job) => job.sleep("a", "7d" as never), /^duration: must be/],
@@ -137,7 +148,10 @@ test("a mistake that every attempt would repeat fails the job immediately", asyn
   work((job) => MISTAKES[job.data]?.[0](job));
   for (const [index, [, message]] of MISTAKES.entries()) {
     const job = await queue.add("job", index, { attempts: 5, backoff: HOUR });
-    await assert.rejects(job.waitUntilFinished({ timeout: 20_000 }), { reason: "JOB_FAILED", message });
+    await assert.rejects(job.waitUntilFinished({ timeout: 20_000 }), {
+      reason: "JOB_FAILED",
+      message,
+    });
   }
 });
 
@@ -147,7 +161,10 @@ test("the calls need a processor", async (t) => {
   const claimed = await closeAfter(t, new Worker(queueName, null)).getNextJob("token");
 
   for (const job of [added, claimed as Job]) {
-    await assert.rejects(job.sleep("nap", 1), /job\.sleep is available only inside a worker's processor/);
+    await assert.rejects(
+      job.sleep("nap", 1),
+      /job\.sleep is available only inside a worker's processor/,
+    );
   }
 });
 
@@ -171,7 +188,10 @@ test("every run sees a saved error with its class and its properties", async (t)
   const seen: unknown[] = [];
   work(async (job) => {
     try {
-      await job.step({ name: "charge", attempts: 2, backoff: 0 }, () => seen.push("charge") && decline());
+      await job.step(
+        { name: "charge", attempts: 2, backoff: 0 },
+        () => seen.push("charge") && decline(),
+      );
     } catch (error) {
       const classes = [TypeError, GatewayError, class Other extends Error {}, Declined].map(
         (kind) => error instanceof kind,
@@ -203,7 +223,10 @@ test("a retry or redrive of all failed jobs can skip those that ran a step after
   const job = await queue.add("order", {}, { attempts: 1 });
 
   await assert.rejects(job.waitUntilFinished(), /declined/);
-  assert.deepEqual(await queue.retryJobs({ skipCompensated: true }), { skipped: 1, compensated: [job.id] });
+  assert.deepEqual(await queue.retryJobs({ skipCompensated: true }), {
+    skipped: 1,
+    compensated: [job.id],
+  });
   const redriven = await dead.redriveJobs({ skipCompensated: true });
   assert.deepEqual(redriven, { redriven: 0, skipped: 1, compensated: [job.id] });
   assert.deepEqual(await queue.retryJobs(), { skipped: 0 });
@@ -214,7 +237,10 @@ test("an uncaught failure ends the job after its siblings, and a manual retry re
   const ran: string[] = [];
   work((job) =>
     Promise.all([
-      job.step({ name: "slow", timeout: 5 }, () => ran.push("slow") && ran.length <= 3 && sleep(500)),
+      job.step(
+        { name: "slow", timeout: 5 },
+        () => ran.push("slow") && ran.length <= 3 && sleep(500),
+      ),
       job.step("healthy", () => ran.push("healthy") && sleep(100)),
     ]),
   );
@@ -234,10 +260,12 @@ test("each wait consumes one message, and a value that cannot be parsed is set a
     await job.sendMessage("approval", value, { messageId });
     await job.sendMessage("approval", value, { messageId });
   }
-  const parse = (value: unknown) => (typeof value === "number" ? value : assert.fail("not a number"));
+  const parse = (value: unknown) =>
+    typeof value === "number" ? value : assert.fail("not a number");
   work(async (job) => {
     const values = [];
-    for (const index of range(3)) values.push(await job.receive(`answer-${index}`, "approval", { timeout: 1, parse }));
+    for (const index of range(3))
+      values.push(await job.receive(`answer-${index}`, "approval", { timeout: 1, parse }));
     return [values, await job.waitForAny("decision", ["approve", "reject"])];
   });
 
@@ -250,7 +278,10 @@ test("each wait consumes one message, and a value that cannot be parsed is set a
 test("a branch that is in ordinary I/O when the job suspends still sends its request", async (t) => {
   const { queue, work } = setup(t);
   work((job) =>
-    Promise.all([job.waitForSignal("reply"), sleep(200).then(() => job.step("ask", () => job.sendSignal("reply", 7)))]),
+    Promise.all([
+      job.waitForSignal("reply"),
+      sleep(200).then(() => job.step("ask", () => job.sendSignal("reply", 7))),
+    ]),
   );
 
   assert.equal((await (await queue.add("job", {})).waitUntilFinished())[0], 7);
@@ -285,7 +316,9 @@ test("concurrent calls wake their caller only a few times", async (t) => {
   work((job) => {
     if (job.name === "part") return job.data;
     runs++;
-    return Promise.all(range(200).map((data) => job.call(`${data}`, { name: "part", queueName, data })));
+    return Promise.all(
+      range(200).map((data) => job.call(`${data}`, { name: "part", queueName, data })),
+    );
   });
 
   assert.deepEqual(await (await queue.add("total", {})).waitUntilFinished(), range(200));

@@ -7,7 +7,9 @@ test("each failure option has its effect on the parent", async (t) => {
   const { queueName, flows, work } = setup(t);
   work(async (job) => {
     if (job.name === "bad") throw new UnrecoverableError("broken");
-    return job.name === "good" ? 1 : [await job.getChildrenValues(), await job.getIgnoredChildrenFailures()];
+    return job.name === "good"
+      ? 1
+      : [await job.getChildrenValues(), await job.getIgnoredChildrenFailures()];
   });
   async function addParent(opts: FlowJobOptions, delay = 0) {
     const children = [
@@ -22,7 +24,10 @@ test("each failure option has its effect on the parent", async (t) => {
   const continued = await addParent({ continueParentOnFailure: true }, 600_000);
   assert.deepEqual(await continued.waitUntilFinished(), [{}, { bad: "broken" }]);
   assert.equal(await (await addParent({ failParentOnFailure: true })).getState(), "failed");
-  assert.equal(await (await addParent({ ignoreDependencyOnFailure: false })).getState(), "waiting-children");
+  assert.equal(
+    await (await addParent({ ignoreDependencyOnFailure: false })).getState(),
+    "waiting-children",
+  );
 });
 
 test("addBulk is atomic, but concurrent adds fail independently", async (t) => {
@@ -36,9 +41,19 @@ test("addBulk is atomic, but concurrent adds fail independently", async (t) => {
 
 test("repeating a flow with an idempotency key returns the original", async (t) => {
   const { queue, queueName, flows } = setup(t);
-  const flow = { queueName, name: "parent", opts: { idempotencyKey: "key" }, children: [{ queueName, name: "child" }] };
+  const flow = {
+    queueName,
+    name: "parent",
+    opts: { idempotencyKey: "key" },
+    children: [{ queueName, name: "child" }],
+  };
   const [first, second] = await Promise.all([flows.add(flow), flows.add(flow)]);
-  assert.deepEqual([second.job.id, second.children?.[0]?.job.id], [first.job.id, first.children?.[0]?.job.id]);
-  await assert.rejects(flows.addBulk([flow, { queueName, name: "new" }]), { reason: "IDEMPOTENCY_KEY_REUSED" });
+  assert.deepEqual(
+    [second.job.id, second.children?.[0]?.job.id],
+    [first.job.id, first.children?.[0]?.job.id],
+  );
+  await assert.rejects(flows.addBulk([flow, { queueName, name: "new" }]), {
+    reason: "IDEMPOTENCY_KEY_REUSED",
+  });
   assert.equal((await queue.getJobs()).length, 2);
 });

@@ -2,7 +2,16 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createRequire } from "node:module";
 import { test } from "node:test";
-import { chain, flowOutcome, Graph, item, parallel, param, templateRun, UnrecoverableError } from "@anvilmq/client";
+import {
+  chain,
+  flowOutcome,
+  Graph,
+  item,
+  parallel,
+  param,
+  templateRun,
+  UnrecoverableError,
+} from "@anvilmq/client";
 import { rpc, setup, until } from "./support";
 
 test("a graph passes results, loops, waits for approval and can be retried", async (t) => {
@@ -15,28 +24,47 @@ test("a graph passes results, loops, waits for approval and can be retried", asy
   });
   const graph = new Graph("sales");
   const list = graph.step("list", { queueName, data: { files: ["a", "$(item) $$(x)"] } });
-  const convert = graph.step("convert", { queueName, forEach: list.result.at("files"), parallelism: 1, data: [item] });
+  const convert = graph.step("convert", {
+    queueName,
+    forEach: list.result.at("files"),
+    parallelism: 1,
+    data: [item],
+  });
   const check = graph.step("check", { queueName, data: convert.result });
-  const approve = graph.signal("approve", { timeout: 60_000, when: check.result.at(0, 0).isIn("a") });
-  const publish = graph.step("publish", { queueName, data: { by: approve.result, last: check.result.at(1) } });
+  const approve = graph.signal("approve", {
+    timeout: 60_000,
+    when: check.result.at(0, 0).isIn("a"),
+  });
+  const publish = graph.step("publish", {
+    queueName,
+    data: { by: approve.result, last: check.result.at(1) },
+  });
   graph.step("alert", { queueName, dependsOn: [publish], runIf: "failed" });
 
   const run = await flows.addGraph(graph);
   await assert.rejects(run.waitUntilFinished(), /step 'check' failed.*not yet/);
   await run.retry();
   await run.approve("approve", "ops");
-  assert.deepEqual(await run.waitUntilFinished(), { publish: { by: "ops", last: ["$(item) $$(x)"] } });
+  assert.deepEqual(await run.waitUntilFinished(), {
+    publish: { by: "ops", last: ["$(item) $$(x)"] },
+  });
   assert.deepEqual(ran, ["list", "convert", "convert", "check", "alert", "check", "publish"]);
 });
 
 test("chain and parallel pass results along, however large", async (t) => {
   const { queueName, flows, work } = setup(t);
-  work(async (job) => (job.name === "large" ? "x".repeat(200_000) : job.name === "double" ? 2 * job.data : job.data));
+  work(async (job) =>
+    job.name === "large" ? "x".repeat(200_000) : job.name === "double" ? 2 * job.data : job.data,
+  );
   const double = { queueName, name: "double" };
   const branches = parallel(double, chain(double, double), { ...double, data: 50 });
-  const run = await flows.addGraph(chain({ ...double, data: 1 }, branches, { queueName, name: "echo" }));
+  const run = await flows.addGraph(
+    chain({ ...double, data: 1 }, branches, { queueName, name: "echo" }),
+  );
   assert.deepEqual(await run.waitUntilFinished(), [4, 8, 100]);
-  const large = await flows.addGraph<string[]>(parallel({ queueName, name: "large" }, { queueName, name: "large" }));
+  const large = await flows.addGraph<string[]>(
+    parallel({ queueName, name: "large" }, { queueName, name: "large" }),
+  );
   assert.deepEqual(
     (await large.waitUntilFinished()).map((text) => text.length),
     [200_000, 200_000],
@@ -50,9 +78,15 @@ test("a result that was lost fails its reader with the cause", async (t) => {
   const run = await flows.addGraph(graph);
   const claim = { worker: { workerId: "runner" }, queues: [queueName], maxJobs: 1 };
   const { deliveries } = await rpc<{ deliveries: object[] }>(queue, "ClaimJobs", claim);
-  const lost = { result: Buffer.from("its pod was deleted"), resultContentType: "text/vnd.anvilmq.unavailable" };
+  const lost = {
+    result: Buffer.from("its pod was deleted"),
+    resultContentType: "text/vnd.anvilmq.unavailable",
+  };
   await rpc(queue, "SettleJobs", { settlements: [{ ...deliveries[0], outcome: 1, ...lost }] });
-  await assert.rejects(run.waitUntilFinished(), /the result is not available, because its pod was deleted/);
+  await assert.rejects(
+    run.waitUntilFinished(),
+    /the result is not available, because its pod was deleted/,
+  );
 });
 
 test("a graph with a key is added once, and can be cancelled", async (t) => {
@@ -71,8 +105,14 @@ test("mistakes name the step and the field", async (t) => {
   const first = graph.step("first", { queueName, dependsOn: ["second"] });
   assert.throws(() => `s3://${first.result}`, /has no value until the flow runs/);
   await assert.rejects(queue.add("plain", first.result), /has no value until the flow runs/);
-  assert.throws(() => graph.step("second", { queueName, data: first }), /second\.data.*Pass step\.result/);
-  assert.throws(() => graph.step("second", { queueName, runIf: "always" as never }), /second\.runIf/);
+  assert.throws(
+    () => graph.step("second", { queueName, data: first }),
+    /second\.data.*Pass step\.result/,
+  );
+  assert.throws(
+    () => graph.step("second", { queueName, runIf: "always" as never }),
+    /second\.runIf/,
+  );
   assert.throws(() => graph.step("first", { queueName }), /already has a step named first/);
   graph.step("second", { queueName, data: first.result });
   await assert.rejects(flows.addGraph(graph), /cycle \(first -> second -> first\)/);
@@ -95,7 +135,13 @@ test("an approver lists, inspects and decides approvals", async (t) => {
   const [oldest, ...others] = await flows.getApprovals({ flowId: first.id });
   assert.ok(newest && middle && oldest && !others.length);
   assert.deepEqual(
-    [newest.flowId, oldest.step, { ...oldest.flowLabels }, oldest.inputs, oldest.nextSteps.deploy.version],
+    [
+      newest.flowId,
+      oldest.step,
+      { ...oldest.flowLabels },
+      oldest.inputs,
+      oldest.nextSteps.deploy.version,
+    ],
     [third.id, "approve", { team: "web" }, { plan: { changes: 3 } }, "1.2"],
   );
 
@@ -113,30 +159,60 @@ test("an approver lists, inspects and decides approvals", async (t) => {
 test("a graph is stored, started and scheduled, and its text stays literal", async (t) => {
   const { queue, queueName, flows, work } = setup(t);
   const seen: unknown[] = [];
-  work(async (job) => seen.push(job.data[0]) && [...job.data, job.groupId, job.opts.headers?.price]);
+  work(
+    async (job) => seen.push(job.data[0]) && [...job.data, job.groupId, job.opts.headers?.price],
+  );
   const graph = new Graph("report", { labels: { price: "$(5)" } });
   const opts = { groupId: "$(g)", headers: { price: "$(5)" } };
   graph.step("echo", { queueName, data: [param("day"), param("parts"), "$(x)"], opts });
   const options = { params: { day: String, parts: 2.5 } };
   assert.equal(await flows.storeTemplate(queueName, graph, options), true);
   assert.equal(await flows.storeTemplate(queueName, graph, options), false);
-  assert.equal(await flows.storeTemplate(queueName, graph, { ...options, updatePolicy: "newRuns" }), true);
+  assert.equal(
+    await flows.storeTemplate(queueName, graph, { ...options, updatePolicy: "newRuns" }),
+    true,
+  );
   const concurrency = { limit: 2, key: param("day"), timeout: 60_000 };
-  assert.equal(await flows.storeTemplate(queueName, graph, { ...options, updatePolicy: "newRuns", concurrency }), true);
-  await assert.rejects(flows.storeTemplate(queueName, graph, { concurrency: { limit: 0 } }), /concurrency\.limit/);
-  await assert.rejects(flows.storeTemplate(queueName, graph, { params: { day: Date } }), /options\.params\.day/);
+  assert.equal(
+    await flows.storeTemplate(queueName, graph, {
+      ...options,
+      updatePolicy: "newRuns",
+      concurrency,
+    }),
+    true,
+  );
+  await assert.rejects(
+    flows.storeTemplate(queueName, graph, { concurrency: { limit: 0 } }),
+    /concurrency\.limit/,
+  );
+  await assert.rejects(
+    flows.storeTemplate(queueName, graph, { params: { day: Date } }),
+    /options\.params\.day/,
+  );
 
   const run = await flows.runTemplate(queueName, { day: "$(mon)" }, { runKey: "k" });
-  assert.deepEqual(await run.waitUntilFinished(), { echo: ["$(mon)", 2.5, "$(x)", "$(g)", "$(5)"] });
+  assert.deepEqual(await run.waitUntilFinished(), {
+    echo: ["$(mon)", 2.5, "$(x)", "$(g)", "$(5)"],
+  });
   assert.equal((await flows.runTemplate(queueName, { day: "$(mon)" }, { runKey: "k" })).id, run.id);
   await assert.rejects(flows.runTemplate(queueName), { reason: "PARAMETER_INVALID" });
 
   const scheduled = { template: queueName, params: { day: templateRun.date } };
-  const scheduler = await flows.upsertTemplateScheduler(queueName, { every: 1000, limit: 1 }, scheduled);
+  const scheduler = await flows.upsertTemplateScheduler(
+    queueName,
+    { every: 1000, limit: 1 },
+    scheduled,
+  );
   await until(() => seen.length === 2);
-  assert.deepEqual([scheduler.name, seen[1]], [queueName, new Date(scheduler.next ?? 0).toISOString().slice(0, 10)]);
   assert.deepEqual(
-    [await flows.removeTemplateScheduler(queueName), await flows.removeTemplateScheduler(queueName)],
+    [scheduler.name, seen[1]],
+    [queueName, new Date(scheduler.next ?? 0).toISOString().slice(0, 10)],
+  );
+  assert.deepEqual(
+    [
+      await flows.removeTemplateScheduler(queueName),
+      await flows.removeTemplateScheduler(queueName),
+    ],
     [true, false],
   );
   await queue.upsertJobScheduler(queueName, { pattern: "0 3 1 1 *" });
@@ -173,7 +249,10 @@ test("a loop over a template tolerates a rejected item, and a processor can call
   called.step("echo", { queueName, data: "inner" });
   work(async (job) => {
     if (job.name !== "caller") return job.data;
-    return [await job.call("graph", called), await job.call("template", { template: `${queueName}-plain` })];
+    return [
+      await job.call("graph", called),
+      await job.call("template", { template: `${queueName}-plain` }),
+    ];
   });
   const region = new Graph("region");
   region.step("deploy", { queueName, data: param("name"), dependsOn: [region.signal("approve")] });
@@ -188,7 +267,12 @@ test("a loop over a template tolerates a rejected item, and a processor can call
     params: { name: item.at("name") },
     maxFailures: 1,
   });
-  const data = [each.result, each.items.at(1, "state"), each.error, each.result.at("missing").orNull()];
+  const data = [
+    each.result,
+    each.items.at(1, "state"),
+    each.error,
+    each.result.at("missing").orNull(),
+  ];
   graph.step("summary", { queueName, data });
   graph.step("caller", { queueName });
   const run = await flows.addGraph(graph);
@@ -207,7 +291,9 @@ test("a loop over a template tolerates a rejected item, and a processor can call
 
   const onlyTemplates = new Graph();
   onlyTemplates.template("plain", { template: `${queueName}-plain` });
-  assert.deepEqual(await (await flows.addGraph(onlyTemplates)).waitUntilFinished(), { plain: { echo: "inner" } });
+  assert.deepEqual(await (await flows.addGraph(onlyTemplates)).waitUntilFinished(), {
+    plain: { echo: "inner" },
+  });
   assert.throws(() => each.state.orNull(), /always has a value/);
 });
 
@@ -215,7 +301,10 @@ test("a graph compares numbers, combines conditions and chooses its result", asy
   const { queueName, flows, work } = setup(t);
   work(async (job) => job.data);
   const graph = new Graph();
-  const count = graph.step("count", { queueName, data: { rows: 5, limit: 0, kind: "daily" } }).result;
+  const count = graph.step("count", {
+    queueName,
+    data: { rows: 5, limit: 0, kind: "daily" },
+  }).result;
   const [rows, kind] = [count.at("rows"), count.at("kind")];
   const conditions = [
     rows.greaterThan(4.5),
@@ -229,7 +318,9 @@ test("a graph compares numbers, combines conditions and chooses its result", asy
     { any: [kind.isIn("daily"), kind.lessThan(1)] },
     { any: [rows.lessThan(0), kind.isIn("weekly")] },
   ];
-  graph.setResult(conditions.map((when, index) => graph.step(`step-${index}`, { queueName, when }).state));
+  graph.setResult(
+    conditions.map((when, index) => graph.step(`step-${index}`, { queueName, when }).state),
+  );
   assert.deepEqual(await (await flows.addGraph(graph)).waitUntilFinished(), [
     ...["completed", "skipped", "skipped", "completed"],
     ...["completed", "completed", "skipped", "completed", "skipped"],
@@ -242,7 +333,10 @@ test("a graph compares numbers, combines conditions and chooses its result", asy
   graph.setResult(count.at("missing"));
   await assert.rejects((await flows.addGraph(graph)).waitUntilFinished(), /has no field 'missing'/);
   assert.throws(() => rows.lessThan(Number.NaN), /limit: must be a number or a reference/);
-  assert.throws(() => graph.step("empty", { queueName, when: { all: [] } }), /empty.when: must be a condition/);
+  assert.throws(
+    () => graph.step("empty", { queueName, when: { all: [] } }),
+    /empty.when: must be a condition/,
+  );
 });
 
 test("a failed step can be marked as done", async (t) => {
@@ -265,9 +359,15 @@ test("a property of a reference or a step throws, instead of omitting an option"
   // biome-ignore lint/suspicious/noExplicitAny: JavaScript programs have no type checker.
   const check: any = graph.step("check", { queueName: "q" });
   assert.throws(() => check.result.ok, /steps.check.result has no value .* Use .at\("ok"\)/);
-  assert.throws(() => check.result.at("files")[0], /steps.check.result.files has no value .* Use .at\(0\)/);
+  assert.throws(
+    () => check.result.at("files")[0],
+    /steps.check.result.files has no value .* Use .at\(0\)/,
+  );
   assert.throws(() => check.ok, /step check has no property ok/);
-  assert.throws(() => graph.step("deploy", { queueName: "q", when: check.result }), /deploy.when: must be a condition/);
+  assert.throws(
+    () => graph.step("deploy", { queueName: "q", when: check.result }),
+    /deploy.when: must be a condition/,
+  );
   assert.equal(await Promise.resolve(item), item);
   const warned = once(process, "warning");
   assert.equal(check.result.path, "steps.check.result");
@@ -275,7 +375,8 @@ test("a property of a reference or a step throws, instead of omitting an option"
 });
 
 test("a tool that inspects the package's exports, such as an automatic mock, can probe a reference", () => {
-  for (const name of ["__esModule", "_isMockFunction", "prototype"]) assert.equal(Reflect.get(item, name), undefined);
+  for (const name of ["__esModule", "_isMockFunction", "prototype"])
+    assert.equal(Reflect.get(item, name), undefined);
 });
 
 test("any joins branches if their results are optional", async (t) => {
@@ -295,8 +396,14 @@ test("a template runs for a chosen time and time zone", async (t) => {
   const graph = new Graph("daily");
   graph.step("echo", { queueName, data: [templateRun.time, templateRun.date] });
   await flows.storeTemplate(queueName, graph);
-  const run = await flows.runTemplate(queueName, {}, { at: new Date("2019-12-24T23:30:00Z"), timeZone: "Asia/Tokyo" });
-  assert.deepEqual(await run.waitUntilFinished(), { echo: ["2019-12-24T23:30:00.000Z", "2019-12-25"] });
+  const run = await flows.runTemplate(
+    queueName,
+    {},
+    { at: new Date("2019-12-24T23:30:00Z"), timeZone: "Asia/Tokyo" },
+  );
+  assert.deepEqual(await run.waitUntilFinished(), {
+    echo: ["2019-12-24T23:30:00.000Z", "2019-12-25"],
+  });
   await assert.rejects(flows.runTemplate(queueName, {}, { at: new Date("soon") }), /options\.at/);
 });
 
@@ -318,7 +425,10 @@ test("a retry can be planned, and can mark several steps as done", async (t) => 
   await assert.rejects(run.retry({ done: ["pay.1", ""] }), /options\.done\[1\]/);
   await assert.rejects(run.retry({ results: { "pay.1": 5 }, result: 1 }), /done_results_json/);
   await run.retry({ results: { "pay.1": 5, "pay.2": 6 } });
-  await assert.rejects(run.retry({ results: { "pay.1": 5, "pay.2": 7 } }), /'pay\.2'.*another result/);
+  await assert.rejects(
+    run.retry({ results: { "pay.1": 5, "pay.2": 7 } }),
+    /'pay\.2'.*another result/,
+  );
   await run.retry({ done: ["pay.1", "pay.2"] });
   assert.deepEqual(await run.planRetry(), []);
 });
@@ -329,7 +439,8 @@ test("a limited run passes its slot on once a processor that timed out has stopp
   work(
     async (_job, _token, signal) => {
       events.push("start");
-      if (events.length === 1) await new Promise((resolve) => signal.addEventListener("abort", resolve));
+      if (events.length === 1)
+        await new Promise((resolve) => signal.addEventListener("abort", resolve));
       events.push("end");
     },
     { concurrency: 2 },
@@ -343,12 +454,21 @@ test("a limited run passes its slot on once a processor that timed out has stopp
   await until(() => events.length >= 2);
   const stoppedAt = Date.now();
   await until(() => events.length === 4);
-  assert.ok(Date.now() - stoppedAt < 29_000, "the broker waited as if the worker had sent no report");
+  assert.ok(
+    Date.now() - stoppedAt < 29_000,
+    "the broker waited as if the worker had sent no report",
+  );
   assert.deepEqual(events, ["start", "end", "start", "end"]);
 });
 
 test("a truncated plan is rejected instead of passing for a complete one", async () => {
   const { planRetry } = createRequire(require.resolve("@anvilmq/client"))("./graphs/retries");
-  const connection = { require: async () => {}, call: async () => ({ steps: [{ path: "pay" }], truncated: true }) };
-  await assert.rejects(planRetry(connection, {}), { reason: "OUT_OF_RANGE", message: /more than 1 jobs/ });
+  const connection = {
+    require: async () => {},
+    call: async () => ({ steps: [{ path: "pay" }], truncated: true }),
+  };
+  await assert.rejects(planRetry(connection, {}), {
+    reason: "OUT_OF_RANGE",
+    message: /more than 1 jobs/,
+  });
 });

@@ -1,4 +1,5 @@
-// What the GroupMQ guide lists as different. The scenarios that GroupMQ also passes are in groupmq/.
+// What the GroupMQ guide lists as different. The scenarios that GroupMQ also passes are in
+// groupmq/.
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { test } from "node:test";
@@ -22,9 +23,14 @@ test("values beyond the limits are rejected", async (t) => {
   const { queue } = setup(t);
   await assert.rejects(queue.add({ groupId: "g".repeat(256), data: 0 }), /groupId.*255/);
   await assert.rejects(queue.add({ groupId: "a", data: 0, jobId: "j".repeat(256) }), /jobId.*255/);
-  await assert.rejects(queue.add({ groupId: "a", data: "x".repeat(1 << 20) }), { reason: "PAYLOAD_TOO_LARGE" });
+  await assert.rejects(queue.add({ groupId: "a", data: "x".repeat(1 << 20) }), {
+    reason: "PAYLOAD_TOO_LARGE",
+  });
   await assert.rejects(queue.add({ groupId: "a", data: 0, repeat: { every: 99 } }), /every.*100/);
-  assert.throws(() => new Queue({ namespace: "limits", keepCompleted: 100_001 }), /keepCompleted.*100000/);
+  assert.throws(
+    () => new Queue({ namespace: "limits", keepCompleted: 100_001 }),
+    /keepCompleted.*100000/,
+  );
 });
 
 test("a lease lasts at least a second", async (t) => {
@@ -39,8 +45,14 @@ test("a lease lasts at least a second", async (t) => {
 });
 
 test("unknown options and foreign queues are errors", () => {
-  assert.throws(() => new Queue({ namespace: "typo", keepComplete: 1 } as never), /keepComplete: unsupported/);
-  assert.throws(() => new Worker({ queue: {} as never, handler: async () => {} }), /must be a Queue/);
+  assert.throws(
+    () => new Queue({ namespace: "typo", keepComplete: 1 } as never),
+    /keepComplete: unsupported/,
+  );
+  assert.throws(
+    () => new Worker({ queue: {} as never, handler: async () => {} }),
+    /must be a Queue/,
+  );
 });
 
 test("only the queue that reserved a job can finish it", async (t) => {
@@ -74,7 +86,9 @@ test("an idle worker keeps emitting drained until it closes", async (t) => {
 test("a worker with one slot prefetches jobs on request, and keeps each group in order", async (t) => {
   const { queue } = setup(t);
   const numbers = Array.from({ length: 200 }, (_, n) => n);
-  await Promise.all(numbers.map((n) => queue.add({ groupId: `g${n % 20}`, data: n, orderMs: n + 1 })));
+  await Promise.all(
+    numbers.map((n) => queue.add({ groupId: `g${n % 20}`, data: n, orderMs: n + 1 })),
+  );
   const started: number[] = [];
   let completed = 0;
   let mostHeld = 0;
@@ -121,5 +135,8 @@ test("a job with an oversized result completes without it", async (t) => {
   const { queue, work } = setup(t, { keepCompleted: 1 });
   await queue.add({ groupId: "a", data: 0 });
   work(() => "x".repeat(1 << 20));
-  await eventually(async () => (await queue.getCompleted()).map(({ returnvalue }) => returnvalue ?? null), [null]);
+  await eventually(
+    async () => (await queue.getCompleted()).map(({ returnvalue }) => returnvalue ?? null),
+    [null],
+  );
 });

@@ -14,7 +14,10 @@ const url = once(server.listen(0, "127.0.0.1").unref(), "listening").then(
   () => `http://127.0.0.1:${(server.address() as AddressInfo).port}`,
 );
 
-/** Requests that fail with the real errors of HTTP clients, and what a processor usually reads from each. */
+/**
+ * Requests that fail with the real errors of HTTP clients, and what a processor usually reads from
+ * each.
+ */
 export const HTTP_ERRORS = {
   axios: {
     fail: async () => axios.get(await url, { proxy: false, headers: { authorization: SECRET } }),
@@ -25,7 +28,8 @@ export const HTTP_ERRORS = {
   },
   fetch: {
     fail: async () => fetch(`${await url}/reset`),
-    read: (error: unknown) => `${error instanceof TypeError} ${(error as { cause?: { code: string } }).cause?.code}`,
+    read: (error: unknown) =>
+      `${error instanceof TypeError} ${(error as { cause?: { code: string } }).cause?.code}`,
   },
   response: {
     fail: async () => Promise.reject(new Error("declined", { cause: await fetch(await url) })),

@@ -1,9 +1,18 @@
 import { once } from "node:events";
-import { connect, constants, createServer, type ServerHttp2Session, type ServerHttp2Stream } from "node:http2";
+import {
+  connect,
+  constants,
+  createServer,
+  type ServerHttp2Session,
+  type ServerHttp2Stream,
+} from "node:http2";
 import type { AddressInfo } from "node:net";
 import type { TestContext } from "node:test";
 
-/** Starts a proxy that terminates HTTP/2 in front of the test broker. Its fields select the faults of new calls. */
+/**
+ * Starts a proxy that terminates HTTP/2 in front of the test broker. Its fields select the faults
+ * of new calls.
+ */
 export async function startHttp2Proxy(t: TestContext) {
   const broker = connect(`http://${process.env.ANVILMQ_URL}`);
   const sessions = new Set<ServerHttp2Session>();
@@ -20,7 +29,10 @@ export async function startHttp2Proxy(t: TestContext) {
     /** The method of each call so far. */
     calls: [] as string[],
     maxStreamBytes: Infinity,
-    /** Returns an HTTP status to send instead of forwarding the call. A promise that never resolves silences it. */
+    /**
+     * Returns an HTTP status to send instead of forwarding the call. A promise that never resolves
+     * silences it.
+     */
     intercept: (_method: string): Promise<number | undefined> | number | undefined => undefined,
     resetStreams() {
       for (const stream of streams) reset(stream);

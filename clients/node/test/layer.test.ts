@@ -1,9 +1,16 @@
-// Behaviour of the BullMQ layer that the scenarios in bullmq/ cannot check, because BullMQ does not share it.
+// Behaviour of the BullMQ layer that the scenarios in bullmq/ cannot check, because BullMQ does not
+// share it.
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { type TestContext, test } from "node:test";
-import { type ConnectionOptions, FlowProducer, Queue, QueueEvents, Worker } from "@anvilmq/client/bullmq";
+import {
+  type ConnectionOptions,
+  FlowProducer,
+  Queue,
+  QueueEvents,
+  Worker,
+} from "@anvilmq/client/bullmq";
 import { closeAfter, range, until } from "./support";
 
 const redisClient = new EventEmitter() as unknown as ConnectionOptions;
@@ -23,7 +30,11 @@ test("a flow producer deduplicates jobs without children, and names the limit on
   const [first] = await flows.addBulk([job]);
   assert.equal((await flows.add(job)).job.id, first?.job.id);
   assert.equal(await queue.getWaitingCount(), 1);
-  const tree = { name: "parent", queueName: queue.name, children: [{ name: "child", queueName: queue.name }] };
+  const tree = {
+    name: "parent",
+    queueName: queue.name,
+    children: [{ name: "child", queueName: queue.name }],
+  };
   await assert.rejects(flows.addBulk(range(101).map(() => tree)), /ANVILMQ_MAX_FLOW_BULK/);
 });
 
@@ -70,12 +81,20 @@ test("a job without a lease also reports each value", async (t) => {
 test("IDs can contain colons, also in a flow", async (t) => {
   const queue = newQueue(t);
   const child = { name: "child", queueName: queue.name, opts: { jobId: "retry:order:7:charge" } };
-  const parent = { name: "parent", queueName: queue.name, opts: { jobId: "user:7" }, children: [child] };
+  const parent = {
+    name: "parent",
+    queueName: queue.name,
+    opts: { jobId: "user:7" },
+    children: [child],
+  };
   await closeAfter(t, new FlowProducer()).add(parent);
   const { unprocessed } = (await (await queue.getJob("user:7"))?.getDependencies()) ?? {};
   assert.deepEqual(unprocessed, [`bull:${queue.name}:retry:order:7:charge`]);
   assert.equal((await queue.getJob("retry:order:7:charge"))?.parent?.id, "user:7");
-  await assert.rejects(queue.add("job", {}, { jobId: "repeat:7" }), /jobId: cannot start with "repeat:"/);
+  await assert.rejects(
+    queue.add("job", {}, { jobId: "repeat:7" }),
+    /jobId: cannot start with "repeat:"/,
+  );
 });
 
 test("a Redis client is accepted with one warning if ANVILMQ_URL is set", async (t) => {
@@ -93,12 +112,18 @@ test("a Redis client is accepted with one warning if ANVILMQ_URL is set", async 
   const url = process.env.ANVILMQ_URL;
   t.after(() => Object.assign(process.env, { ANVILMQ_URL: url }));
   delete process.env.ANVILMQ_URL;
-  assert.throws(() => newQueue(t, redisClient), /a Redis client cannot reach the broker.* or set ANVILMQ_URL/);
+  assert.throws(
+    () => newQueue(t, redisClient),
+    /a Redis client cannot reach the broker.* or set ANVILMQ_URL/,
+  );
 });
 
 test("the members that expose Redis name the guide", async (t) => {
   const queue = newQueue(t);
-  await assert.rejects(Reflect.get(queue, "client"), /client: unsupported member.*Migrate from BullMQ/);
+  await assert.rejects(
+    Reflect.get(queue, "client"),
+    /client: unsupported member.*Migrate from BullMQ/,
+  );
   assert.throws(() => Reflect.get(queue, "keys"), /keys: unsupported member.*Migrate from BullMQ/);
 });
 
@@ -130,7 +155,10 @@ test("an unknown key in a flow causes a warning, and a long limiter an error wit
   await closeAfter(t, new FlowProducer()).add(node);
   assert.deepEqual(warnings, ["flow.label: unknown option, which has no effect"]);
   const limiter = { max: 1, duration: 30 * 86_400_000 };
-  assert.throws(() => new Worker(queue.name, null, { limiter }), /limiter.duration: .* 86400000, got 2592000000/);
+  assert.throws(
+    () => new Worker(queue.name, null, { limiter }),
+    /limiter.duration: .* 86400000, got 2592000000/,
+  );
 });
 
 test("a lazy proxy works if it binds the methods", async (t) => {
@@ -146,6 +174,10 @@ test("a lazy proxy works if it binds the methods", async (t) => {
 // BullMQ accepts this form only on Node.js 22 or newer.
 test("a time zone can be an offset of whole hours", async (t) => {
   const queue = newQueue(t);
-  await queue.upsertJobScheduler("early", { pattern: "0 3 * * *", tz: "+02:00", startDate: Date.UTC(2095, 0) });
+  await queue.upsertJobScheduler("early", {
+    pattern: "0 3 * * *",
+    tz: "+02:00",
+    startDate: Date.UTC(2095, 0),
+  });
   assert.equal((await queue.getJobScheduler("early"))?.next, Date.UTC(2095, 0, 1, 1));
 });

@@ -21,7 +21,8 @@ test("logs and schedulers can be read in ranges", async (t) => {
   const job = await queue.add("job", null);
   await job.waitUntilFinished();
   assert.deepEqual(await queue.getJobLogs(job.id, 0, 1, false), { logs: ["c", "b"], count: 3 });
-  for (const name of names) await queue.upsertJobScheduler(queue.name + name, { pattern: "0 0 1 1 *" }, { name });
+  for (const name of names)
+    await queue.upsertJobScheduler(queue.name + name, { pattern: "0 0 1 1 *" }, { name });
   for (const { key } of await queue.getJobSchedulers(1, 1)) await queue.removeJobScheduler(key);
   assert.deepEqual(
     (await queue.getJobSchedulers()).map(({ name }) => name),
@@ -33,7 +34,11 @@ test("unsupported events and arguments are rejected", async (t) => {
   const { queueName, flows } = setup(t);
   const events: EventEmitter = closeAfter(t, new QueueEvents(queueName));
   assert.throws(() => events.once("cleaned", () => {}), /cleaned: unsupported.*queue.clean/);
-  const { job } = await flows.add({ queueName, name: "parent", children: [{ queueName, name: "child" }] });
+  const { job } = await flows.add({
+    queueName,
+    name: "parent",
+    children: [{ queueName, name: "child" }],
+  });
   await assert.rejects(job.remove({ removeChildren: false }), /options.removeChildren/);
   await assert.rejects(job.retry("waiting" as never), /state: must be one of/);
   assert.equal(await job.getState(), "waiting-children");

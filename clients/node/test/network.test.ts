@@ -23,13 +23,19 @@ test("adds are resent after a lost response without creating duplicates", async 
     ...(await jobs).flat(),
     ...(await trees).flat().flatMap(({ job, children }) => [job, children?.[0]?.job]),
   ];
-  assert.deepEqual(returned.map((job) => job?.id).sort(), (await queue.getJobs()).map(({ id }) => id).sort());
+  assert.deepEqual(
+    returned.map((job) => job?.id).sort(),
+    (await queue.getJobs()).map(({ id }) => id).sort(),
+  );
 });
 
 test("an outcome is resent after a lost response, and events resume", async (t) => {
   const { queue, work } = setup(t);
   const proxy = await startProxy(t);
-  const events = closeAfter(t, new QueueEvents(queue.name, { connection: proxy.url })).on("disconnected", () => {});
+  const events = closeAfter(t, new QueueEvents(queue.name, { connection: proxy.url })).on(
+    "disconnected",
+    () => {},
+  );
   await events.waitUntilReady();
   const worker = work(
     (job) => {
@@ -40,7 +46,10 @@ test("an outcome is resent after a lost response, and events resume", async (t) 
   );
   await (await queue.add("job", null)).waitUntilFinished();
   proxy.reset();
-  const [[, result], [event]] = await Promise.all([once(worker, "completed"), once(events, "completed")]);
+  const [[, result], [event]] = await Promise.all([
+    once(worker, "completed"),
+    once(events, "completed"),
+  ]);
   assert.deepEqual([result, event.returnvalue], [1, 1]);
 });
 
@@ -98,5 +107,8 @@ test("a request that a proxy refuses as too large fails with the remedy", async 
   await once(proxy, "listening");
   const connection = `127.0.0.1:${(proxy.address() as AddressInfo).port}`;
   const queue = closeAfter(t, new Queue("refused", { connection }));
-  await assert.rejects(queue.addBulk(numberedJobs(2)), { reason: "INVALID_ARGUMENT", message: /client_max_body_size/ });
+  await assert.rejects(queue.addBulk(numberedJobs(2)), {
+    reason: "INVALID_ARGUMENT",
+    message: /client_max_body_size/,
+  });
 });

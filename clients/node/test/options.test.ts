@@ -1,4 +1,5 @@
-// Options and methods that the client offers beside its released defaults. test/bullmq covers the code that they share.
+// Options and methods that the client offers beside its released defaults. test/bullmq covers the
+// code that they share.
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -57,7 +58,11 @@ test("retry, drain and obliterate keep their released meaning unless an option c
   await assert.rejects(job.retry("failed"), { reason: "JOB_STATE" });
   await job.retry();
   await queue.drain();
-  assert.deepEqual(await queue.getJobCounts("wait", "paused", "prioritized"), { wait: 1, paused: 0, prioritized: 0 });
+  assert.deepEqual(await queue.getJobCounts("wait", "paused", "prioritized"), {
+    wait: 1,
+    paused: 0,
+    prioritized: 0,
+  });
   await queue.drain(false, { includeStarted: true });
   assert.equal(await job.getState(), "unknown");
   await queue.upsertJobScheduler(queue.name, { every: HOUR, concurrencyPolicy: "coalesce" });
@@ -79,7 +84,10 @@ test("a strict rate limit does not refill within its window", async (t) => {
 test("a failed job is followed up in the dead-letter queue", async (t) => {
   const [{ queue, work }, deadLetters] = [setup(t), setup(t)];
   await queue.configure({ deadLetterQueue: deadLetters.queueName, deadLetterJob: "review" });
-  await assert.rejects(queue.configure({ deadLetterQueue: "not a name" }), /deadLetterQueue: must be/);
+  await assert.rejects(
+    queue.configure({ deadLetterQueue: "not a name" }),
+    /deadLetterQueue: must be/,
+  );
   await queue.add("job", { n: 1 }, { attempts: 1 });
   work(() => Promise.reject(new Error("broken")));
   const [job] = await once(
@@ -126,24 +134,28 @@ test("a listener's exception ends the process only if nothing listens for errors
 test("an error that is only named like the client's signals fails the attempt", async (t) => {
   const { queue, work } = setup(t);
   work(() => Promise.reject(Object.assign(new Error("429"), { name: "RateLimitError" })));
-  await assert.rejects((await queue.add("job", null, { attempts: 1 })).waitUntilFinished(), { message: "429" });
+  await assert.rejects((await queue.add("job", null, { attempts: 1 })).waitUntilFinished(), {
+    message: "429",
+  });
 });
 
 test("a missing backoff strategy is reported, and the job is still retried", async (t) => {
   const { queue, work } = setup(t);
   const job = await queue.add("job", null, { backoff: { type: "custom" } });
   const errors: string[] = [];
-  work(({ attemptsMade, failedReason }) => (attemptsMade ? failedReason : Promise.reject(new Error("broken")))).on(
-    "error",
-    ({ message }) => errors.push(message),
-  );
+  work(({ attemptsMade, failedReason }) =>
+    attemptsMade ? failedReason : Promise.reject(new Error("broken")),
+  ).on("error", ({ message }) => errors.push(message));
   assert.equal(await job.waitUntilFinished(), "broken");
   assert.match(errors.join(), /Unknown backoff strategy custom/);
 });
 
 test("a local broker is not reached through an HTTP proxy", async (t) => {
   let connections = 0;
-  const proxy = closeAfter(t, createServer((socket) => socket.destroy(void connections++)).listen(0, "127.0.0.1"));
+  const proxy = closeAfter(
+    t,
+    createServer((socket) => socket.destroy(void connections++)).listen(0, "127.0.0.1"),
+  );
   await once(proxy, "listening");
   const env = {
     https_proxy: `http://127.0.0.1:${(proxy.address() as AddressInfo).port}`,
@@ -166,19 +178,41 @@ test("logging a client or a job shows no token", async (t) => {
     new bullmq.Queue("q", { connection }),
     new bullmq.QueueEvents("q", options),
   ];
-  for (const client of clients) assert.doesNotMatch(inspect(closeAfter(t, client), { depth: 8 }), /secret-token/);
+  for (const client of clients)
+    assert.doesNotMatch(inspect(closeAfter(t, client), { depth: 8 }), /secret-token/);
 });
 
 test("the BullMQ layer rejects what it cannot honour, and names the alternative", async (t) => {
   const create = (options: object) => () => new bullmq.Queue("q", options);
-  assert.throws(create({ connection: { host: "cache", password: "secret" } }), /connection.password: .*Use token/);
-  assert.throws(create({ connection: { host: "localhost", tls: { ca: "x" } } }), /connection.tls: .*anvilmqs/);
-  assert.throws(create({ connection: { url: "redis://cache:6379" } }), /connection.url: must be host:port/);
-  assert.throws(create({ settings: { repeatStrategy() {} } }), /repeatStrategy: .*Use a cron pattern/);
-  const queue = closeAfter(t, create({ connection: { password: "", db: 0, maxRetriesPerRequest: null } })());
-  await assert.rejects(queue.add("job", {}, { group: { id: "a" } } as object), /group: .*Use groupId/);
+  assert.throws(
+    create({ connection: { host: "cache", password: "secret" } }),
+    /connection.password: .*Use token/,
+  );
+  assert.throws(
+    create({ connection: { host: "localhost", tls: { ca: "x" } } }),
+    /connection.tls: .*anvilmqs/,
+  );
+  assert.throws(
+    create({ connection: { url: "redis://cache:6379" } }),
+    /connection.url: must be host:port/,
+  );
+  assert.throws(
+    create({ settings: { repeatStrategy() {} } }),
+    /repeatStrategy: .*Use a cron pattern/,
+  );
+  const queue = closeAfter(
+    t,
+    create({ connection: { password: "", db: 0, maxRetriesPerRequest: null } })(),
+  );
+  await assert.rejects(
+    queue.add("job", {}, { group: { id: "a" } } as object),
+    /group: .*Use groupId/,
+  );
   await assert.rejects(queue.clean(0, -1), /limit: must be/);
-  await assert.rejects(queue.addBulk([{ name: "job", data: {}, opts: { priority: 0.5 } }]), /jobs\[0\].opts.priority/);
+  await assert.rejects(
+    queue.addBulk([{ name: "job", data: {}, opts: { priority: 0.5 } }]),
+    /jobs\[0\].opts.priority/,
+  );
 });
 
 test("options that an older broker would ignore are rejected", async (t) => {
@@ -193,7 +227,9 @@ test("options that an older broker would ignore are rejected", async (t) => {
     "unary",
   );
   const port = await new Promise((resolve) =>
-    server.bindAsync("127.0.0.1:0", ServerCredentials.createInsecure(), (_error, bound) => resolve(bound)),
+    server.bindAsync("127.0.0.1:0", ServerCredentials.createInsecure(), (_error, bound) =>
+      resolve(bound),
+    ),
   );
   t.after(() => server.forceShutdown());
   const queue = closeAfter(t, new Queue("q", { connection: `127.0.0.1:${port}` }));
@@ -216,7 +252,14 @@ test("the BullMQ layer generates long IDs, enforces timeout and warns about unkn
   const job = await queue.add("job", {}, { timeout: 1000, colour: "red" } as object);
   assert.match(job.id ?? "", /^\w{26}$/);
   assert.match(String(warn.mock.calls[0]?.arguments[0]), /colour/);
-  closeAfter(t, new bullmq.Worker(queue.name, (_job, _token, signal) => once(signal as AbortSignal, "abort"), {}));
+  closeAfter(
+    t,
+    new bullmq.Worker(
+      queue.name,
+      (_job, _token, signal) => once(signal as AbortSignal, "abort"),
+      {},
+    ),
+  );
   await until(() => job.isFailed());
   assert.match((await queue.getJob(job.id ?? ""))?.failedReason ?? "", /timeout/);
 });

@@ -21,7 +21,8 @@ function recordWarnings(t: TestContext): string[] {
 describe("behind an HTTP/2 proxy", { concurrency: true }, () => {
   test("an add leaves a silent stream", async (t) => {
     const proxy = await startHttp2Proxy(t);
-    proxy.intercept = (method) => (method === "AddJobStream" && count(proxy.calls, method) === 1 ? NEVER : undefined);
+    proxy.intercept = (method) =>
+      method === "AddJobStream" && count(proxy.calls, method) === 1 ? NEVER : undefined;
     const { queue } = setup(t, { connection: proxy.url });
     await queue.add("job", null);
     assert.equal(await queue.getWaitingCount(), 1);
@@ -29,7 +30,9 @@ describe("behind an HTTP/2 proxy", { concurrency: true }, () => {
 
   test("an add is not resent to a broker that is slow for every call", async (t) => {
     const proxy = await startHttp2Proxy(t);
-    const recovered = until(() => proxy.calls.includes("GetServerInfo")).then(() => sleep(2000, undefined));
+    const recovered = until(() => proxy.calls.includes("GetServerInfo")).then(() =>
+      sleep(2000, undefined),
+    );
     proxy.intercept = () => recovered;
     await setup(t, { connection: proxy.url }).queue.add("job", null);
     assert.deepEqual(proxy.calls, ["AddJobStream", "GetServerInfo"]);
@@ -37,7 +40,8 @@ describe("behind an HTTP/2 proxy", { concurrency: true }, () => {
 
   test("a worker leaves a silent opening", async (t) => {
     const proxy = await startHttp2Proxy(t);
-    proxy.intercept = (method) => (method === "Work" && count(proxy.calls, method) === 1 ? NEVER : undefined);
+    proxy.intercept = (method) =>
+      method === "Work" && count(proxy.calls, method) === 1 ? NEVER : undefined;
     const worker = setup(t).work(() => {}, { connection: proxy.url });
     const [error] = await once(worker, "disconnected");
     assert.match(error.message, /not on this stream/);
@@ -69,7 +73,9 @@ describe("behind an HTTP/2 proxy", { concurrency: true }, () => {
     const { queue, work } = setup(t);
     await queue.add("job", null);
     work(() => "x".repeat(200_000), { connection: { url: proxy.url, timeout: 1000 } });
-    await until(() => warnings.some((warning) => /stored no result.*client_max_body_size 0/.test(warning)));
+    await until(() =>
+      warnings.some((warning) => /stored no result.*client_max_body_size 0/.test(warning)),
+    );
   });
 
   test("HTTP 404 is temporary once a broker has responded, and is logged as a later cause", async (t) => {
@@ -89,7 +95,9 @@ describe("behind an HTTP/2 proxy", { concurrency: true }, () => {
 
   test("a response timeout is not an outage for a wait", async (t) => {
     const proxy = await startHttp2Proxy(t);
-    const { queue, work } = setup(t, { connection: { url: proxy.url, timeout: 10_000, failFast: true } });
+    const { queue, work } = setup(t, {
+      connection: { url: proxy.url, timeout: 10_000, failFast: true },
+    });
     const job = await queue.add("job", null);
     proxy.intercept = (method) => (count(proxy.calls, method) === 1 ? sleep(2100, 504) : undefined);
     work(() => "done");

@@ -2,7 +2,10 @@ import { once } from "node:events";
 import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 
 /** Starts a TCP proxy in front of a test server. */
-export async function startProxy(t: { after(cleanup: () => unknown): void }, address = process.env.ANVILMQ_URL) {
+export async function startProxy(
+  t: { after(cleanup: () => unknown): void },
+  address = process.env.ANVILMQ_URL,
+) {
   const { hostname, port } = new URL(`tcp://${address}`);
   const sockets: Socket[] = [];
   let dropping = false;

@@ -44,7 +44,9 @@ test("an invalid job names its option and does not affect the rest of its batch"
   ];
   await Promise.all([
     queue.add("first", null),
-    ...invalid.map(([options, message]) => assert.rejects(queue.add("job", null, options), message)),
+    ...invalid.map(([options, message]) =>
+      assert.rejects(queue.add("job", null, options), message),
+    ),
     assert.rejects(queue.add("job", 1n), /data: must be serializable/),
     assert.rejects(queue.add("job", "x".repeat(2 << 20)), { reason: "PAYLOAD_TOO_LARGE" }),
     queue.add("last", null),
@@ -53,24 +55,42 @@ test("an invalid job names its option and does not affect the rest of its batch"
 });
 
 test("constructors reject unsupported options and do not expose the token", (t) => {
-  assert.throws(() => new Queue("q", { connection: { port: 1 } as object }), /connection.port: unsupported.*url/);
+  assert.throws(
+    () => new Queue("q", { connection: { port: 1 } as object }),
+    /connection.port: unsupported.*url/,
+  );
   assert.throws(() => new Queue("q", { connection: "not a URL" }), /connection.url: must be/);
   assert.throws(() => new Queue("q", { connection: { caFile: "ca.pem" } }), /require TLS/);
-  assert.throws(() => new Worker("q", () => {}, { limiter: {} } as object), /limiter.max: is required/);
-  assert.doesNotMatch(inspect(closeAfter(t, new Queue("q", { connection: { token: "secret" } }))), /secret/);
+  assert.throws(
+    () => new Worker("q", () => {}, { limiter: {} } as object),
+    /limiter.max: is required/,
+  );
+  assert.doesNotMatch(
+    inspect(closeAfter(t, new Queue("q", { connection: { token: "secret" } }))),
+    /secret/,
+  );
 });
 
 test("a failed bulk add reports exactly the jobs that were stored", async (t) => {
   const { queue } = setup(t);
   const jobs = [...numberedJobs(1005), { name: "bad", data: 0, opts: { lockDuration: 1 } }];
-  await assert.rejects(queue.addBulk(jobs), (error: AnvilError) => error.addedJobIds?.length === 1000);
+  await assert.rejects(
+    queue.addBulk(jobs),
+    (error: AnvilError) => error.addedJobIds?.length === 1000,
+  );
   assert.deepEqual(await queue.getJobCounts("waiting"), { waiting: 1000 });
   assert.deepEqual(await queue.addBulk([]), []);
 });
 
 test("options override the defaults and are stored", async (t) => {
   const { queue } = setup(t, { defaultJobOptions: { attempts: 7, priority: 1 } });
-  const options = { priority: 2, groupId: "g", orderMs: Date.now(), headers: { a: "é" }, labels: { b: "c" } };
+  const options = {
+    priority: 2,
+    groupId: "g",
+    orderMs: Date.now(),
+    headers: { a: "é" },
+    labels: { b: "c" },
+  };
   const { id } = await queue.add("job", { text: "😀" }, options);
   const job = await queue.getJob(id);
   assert.deepEqual([job?.opts, job?.data], [{ attempts: 7, ...options }, { text: "😀" }]);
@@ -115,10 +135,18 @@ test("a queue can be limited, cleaned, drained and obliterated", async (t) => {
 test("a scheduler creates jobs and cannot be changed through another queue", async (t) => {
   const { queue, work } = setup(t);
   await queue.upsertJobScheduler("report", { every: 100, limit: 1 }, { data: 7 });
-  assert.deepEqual(await new Promise((resolve) => work((job) => resolve([job.name, job.data]))), ["report", 7]);
-  await assert.rejects(queue.upsertJobScheduler("report", { pattern: "never" }), /Error: pattern: /);
+  assert.deepEqual(await new Promise((resolve) => work((job) => resolve([job.name, job.data]))), [
+    "report",
+    7,
+  ]);
+  await assert.rejects(
+    queue.upsertJobScheduler("report", { pattern: "never" }),
+    /Error: pattern: /,
+  );
   const other = setup(t).queue;
-  await assert.rejects(other.upsertJobScheduler("report", { every: 100 }), { reason: "NAME_CONFLICT" });
+  await assert.rejects(other.upsertJobScheduler("report", { every: 100 }), {
+    reason: "NAME_CONFLICT",
+  });
   assert.equal(await other.removeJobScheduler("report"), false);
   assert.equal(await queue.removeJobScheduler("report"), true);
   assert.deepEqual(await queue.getJobSchedulers(), []);
@@ -127,7 +155,9 @@ test("a scheduler creates jobs and cannot be changed through another queue", asy
 test("waiting for a job can time out or be aborted", async (t) => {
   const job = await setup(t).queue.add("job", null);
   await assert.rejects(job.waitUntilFinished({ timeout: 20 }), { reason: "WAIT_TIMEOUT" });
-  await assert.rejects(job.waitUntilFinished({ signal: AbortSignal.timeout(20) }), { name: "TimeoutError" });
+  await assert.rejects(job.waitUntilFinished({ signal: AbortSignal.timeout(20) }), {
+    name: "TimeoutError",
+  });
 });
 
 test("dead letters are sent back one at a time or all at once", async (t) => {
@@ -136,7 +166,9 @@ test("dead letters are sent back one at a time or all at once", async (t) => {
   let isBroken = true;
   work(async (job) => (isBroken ? assert.fail("down") : job.data));
   await queue.configure({ deadLetterQueue: dead.name });
-  const jobs = await queue.addBulk(["a", "b", "c"].map((name) => ({ name, data: name, opts: { attempts: 1 } })));
+  const jobs = await queue.addBulk(
+    ["a", "b", "c"].map((name) => ({ name, data: name, opts: { attempts: 1 } })),
+  );
   await until(async () => (await dead.getJobCountByTypes("waiting")) === 3);
   isBroken = false;
   const letter = (await dead.getJobs()).find(({ name }) => name === "a");
@@ -159,15 +191,29 @@ test("a job that has not started expires", async (t) => {
 test("a repeated call returns the first job, whatever the order of keys and the default options", async (t) => {
   const { queue, queueName, flows } = setup(t, { defaultJobOptions: { attempts: 5 } });
   const defaultJobOptions = { attempts: 8 };
-  const layers = [new Queue(queueName, { defaultJobOptions }), new bullmq.Queue(queueName, { defaultJobOptions })];
-  type Add = (data: object, opts: JobsOptions, isFirst: boolean) => Promise<{ id?: string | undefined }>;
+  const layers = [
+    new Queue(queueName, { defaultJobOptions }),
+    new bullmq.Queue(queueName, { defaultJobOptions }),
+  ];
+  type Add = (
+    data: object,
+    opts: JobsOptions,
+    isFirst: boolean,
+  ) => Promise<{ id?: string | undefined }>;
   const calls: Add[] = [
     ...layers.map((layer): Add => {
       const redeployed = closeAfter(t, layer) as Queue;
       return (data, opts, isFirst) => (isFirst ? queue : redeployed).add("job", data, opts);
     }),
     async (data, opts) =>
-      (await flows.add({ name: "root", queueName, opts, children: [{ name: "child", queueName, data }] })).job,
+      (
+        await flows.add({
+          name: "root",
+          queueName,
+          opts,
+          children: [{ name: "child", queueName, data }],
+        })
+      ).job,
     (data, opts) => {
       const graph = new Graph("graph", opts);
       graph.step("only", { queueName, data });

@@ -21,9 +21,11 @@ const EXTENSIONS = {
 };
 /** The internal members that were released. This list never grows. */
 const ALIASES = {
-  Queue: words(`addMany addOne cleanJobs connection describe drainJobs find findScheduler keepsOutcomesForParents
+  Queue:
+    words(`addMany addOne cleanJobs connection describe drainJobs find findScheduler keepsOutcomesForParents
     limitRate queueName removeEverything retryAll schedulerList store storeBulk storeScheduler toJob update`),
-  Worker: words(`abandonsJobs claim connect connection onInterrupted queueName readsSchedulers retriesUnserializable
+  Worker:
+    words(`abandonsJobs claim connect connection onInterrupted queueName readsSchedulers retriesUnserializable
     start toJob`),
   QueueEvents: words("connection detailsOf isRunning namesOf publish"),
   FlowProducer: words("connection"),
@@ -40,7 +42,9 @@ const DECLARATIONS = {
 type ClassName = keyof typeof DECLARATIONS;
 
 function membersOf(object: object | null): string[] {
-  return object ? [...Object.getOwnPropertyNames(object), ...membersOf(Object.getPrototypeOf(object))] : [];
+  return object
+    ? [...Object.getOwnPropertyNames(object), ...membersOf(Object.getPrototypeOf(object))]
+    : [];
 }
 
 function declaredByBullmq(className: ClassName): string[] {
@@ -64,7 +68,11 @@ test("the classes have only BullMQ's members, the documented ones and the aliase
   };
   for (const [name, instance] of Object.entries(instances)) {
     const className = name as ClassName;
-    const known = [...declaredByBullmq(className), ...membersOf(new EventEmitter()), ...ALIASES[className]];
+    const known = [
+      ...declaredByBullmq(className),
+      ...membersOf(new EventEmitter()),
+      ...ALIASES[className],
+    ];
     const others = new Set(membersOf(instance).filter((member) => !known.includes(member)));
     assert.deepEqual([name, ...[...others].sort()], [name, ...EXTENSIONS[className]]);
   }
@@ -72,12 +80,23 @@ test("the classes have only BullMQ's members, the documented ones and the aliase
 
 test("jobs run without any alias being read", async (t) => {
   const reads: string[] = [];
-  for (const [name, { prototype }] of Object.entries({ Queue, Worker, QueueEvents, FlowProducer, Job })) {
+  for (const [name, { prototype }] of Object.entries({
+    Queue,
+    Worker,
+    QueueEvents,
+    FlowProducer,
+    Job,
+  })) {
     for (const alias of ALIASES[name as ClassName]) {
       const original = Object.getOwnPropertyDescriptor(prototype, alias);
-      Object.defineProperty(prototype, alias, { configurable: true, get: () => reads.push(`${name}.${alias}`) });
+      Object.defineProperty(prototype, alias, {
+        configurable: true,
+        get: () => reads.push(`${name}.${alias}`),
+      });
       t.after(() =>
-        original ? Object.defineProperty(prototype, alias, original) : Reflect.deleteProperty(prototype, alias),
+        original
+          ? Object.defineProperty(prototype, alias, original)
+          : Reflect.deleteProperty(prototype, alias),
       );
     }
   }
@@ -89,7 +108,11 @@ test("jobs run without any alias being read", async (t) => {
   };
   closeAfter(t, new Worker(queue.name, processor));
   const child = { name: "child", queueName: queue.name };
-  const flow = await closeAfter(t, new FlowProducer()).add({ ...child, name: "parent", children: [child] });
+  const flow = await closeAfter(t, new FlowProducer()).add({
+    ...child,
+    name: "parent",
+    children: [child],
+  });
   const jobs = [
     flow.job,
     await queue.add("retried", {}, { attempts: 2 }),
@@ -127,7 +150,10 @@ test("a subclass redefines an alias as a method or a field", async (t) => {
   await queue.addMany(["welcome"]);
   const [job, result] = await completed;
   assert.deepEqual([job.queueName, result], [queue.name, "sent"]);
-  assert.deepEqual([queue.connection, worker.claim(), worker.queueName], ["smtp", "mine", "assigned"]);
+  assert.deepEqual(
+    [queue.connection, worker.claim(), worker.queueName],
+    ["smtp", "mine", "assigned"],
+  );
 });
 
 test("an alias still reaches its internal member", async (t) => {

@@ -2,11 +2,19 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import type { TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { FlowProducer, type Processor, Queue, type QueueOptions, Worker, type WorkerOptions } from "@anvilmq/client";
+import {
+  FlowProducer,
+  type Processor,
+  Queue,
+  type QueueOptions,
+  Worker,
+  type WorkerOptions,
+} from "@anvilmq/client";
 
 export { startProxy } from "./proxy";
 
-if (!process.env.ANVILMQ_URL) assert.fail("Run these tests with make e2e-node, which starts a broker.");
+if (!process.env.ANVILMQ_URL)
+  assert.fail("Run these tests with make e2e-node, which starts a broker.");
 
 export function closeAfter<T extends { close(): unknown }>(t: TestContext, resource: T): T {
   t.after(() => resource.close());
@@ -26,7 +34,9 @@ export function setup(t: TestContext, options?: QueueOptions) {
 
 /** Calls the broker directly, for the parts of its API that the client does not expose. */
 export function rpc<Response>(queue: Queue, method: string, request: object): Promise<Response> {
-  const { connection } = queue as unknown as { connection: { call(...args: unknown[]): Promise<Response> } };
+  const { connection } = queue as unknown as {
+    connection: { call(...args: unknown[]): Promise<Response> };
+  };
   return connection.call(method, request);
 }
 

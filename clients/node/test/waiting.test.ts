@@ -6,21 +6,29 @@ import { closeAfter, numberedJobs, range, setup, startProxy } from "./support";
 
 // These are more calls than a gateway with the default memory accepts on one connection.
 const WAITS = 2000;
-// A call that has to queue behind the waits fails with this timeout, because a wait holds its call for 30 seconds.
+// A call that has to queue behind the waits fails with this timeout, because a wait holds its call
+// for 30 seconds.
 const connection = { timeout: 10_000 };
 
 test("other calls are served while 2,000 waits are pending, and every wait gets its outcome", async (t) => {
   const { queue, work } = setup(t, { connection, defaultJobOptions: { attempts: 1 } });
   const jobs = await queue.addBulk(numberedJobs(WAITS));
   const outcomes = Promise.all(
-    jobs.map((job) => job.waitUntilFinished().catch(({ reason, message }) => `${reason} ${message}`)),
+    jobs.map((job) =>
+      job.waitUntilFinished().catch(({ reason, message }) => `${reason} ${message}`),
+    ),
   );
   for (const job of jobs.slice(0, 20)) assert.equal(await job.getState(), "waiting");
-  await assert.rejects((await queue.add("late", 1, { delay: 600_000 })).waitUntilFinished({ timeout: 50 }), {
-    reason: "WAIT_TIMEOUT",
-  });
+  await assert.rejects(
+    (await queue.add("late", 1, { delay: 600_000 })).waitUntilFinished({ timeout: 50 }),
+    {
+      reason: "WAIT_TIMEOUT",
+    },
+  );
   await jobs.at(-1)?.cancel("not needed");
-  work((job) => (job.data % 100 ? job.data : Promise.reject(new Error("broken"))), { concurrency: 50 });
+  work((job) => (job.data % 100 ? job.data : Promise.reject(new Error("broken"))), {
+    concurrency: 50,
+  });
   assert.deepEqual(await outcomes, [
     ...range(WAITS - 1).map((n) => (n % 100 ? n : "JOB_FAILED broken")),
     "JOB_CANCELLED not needed",

@@ -5,7 +5,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { QueueEvents, UnrecoverableError, Worker } from "@anvilmq/client";
 import { closeAfter, numberedJobs, range, setup, until } from "./support";
 
-const blockEventLoop = (ms: number) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+const blockEventLoop = (ms: number) =>
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
 
 for (const concurrency of [3, 1100]) {
   test(`a worker runs each job once and fills exactly ${concurrency} slots`, async (t) => {
@@ -35,7 +36,15 @@ test("a retried job reports its events, progress, logs and result", async (t) =>
   const { queue, work } = setup(t);
   const events = closeAfter(t, new QueueEvents(queue.name));
   const seen: string[] = [];
-  for (const name of ["added", "waiting", "active", "retrying", "delayed", "progress", "completed"] as const) {
+  for (const name of [
+    "added",
+    "waiting",
+    "active",
+    "retrying",
+    "delayed",
+    "progress",
+    "completed",
+  ] as const) {
     events.on(name, () => seen.push(name));
   }
   await events.waitUntilReady();
@@ -49,8 +58,21 @@ test("a retried job reports its events, progress, logs and result", async (t) =>
     await job.updateProgress({ done: true });
     return job.data * 2;
   });
-  assert.deepEqual((await once(events, "completed"))[0], { jobId: id, name: "job", returnvalue: 42 });
-  assert.deepEqual(seen, ["added", "waiting", "active", "retrying", "delayed", "active", "progress", "completed"]);
+  assert.deepEqual((await once(events, "completed"))[0], {
+    jobId: id,
+    name: "job",
+    returnvalue: 42,
+  });
+  assert.deepEqual(seen, [
+    "added",
+    "waiting",
+    "active",
+    "retrying",
+    "delayed",
+    "active",
+    "progress",
+    "completed",
+  ]);
   const job = await queue.getJob(id);
   assert.deepEqual([job?.attemptsMade, job?.progress, job?.returnvalue], [2, { done: true }, 42]);
   assert.match(String(job?.stacktrace), /first attempt\n\s+at /);
@@ -90,7 +112,9 @@ test("cancellation and timeouts abort the signal", async (t) => {
   const reasons: string[] = [];
   const job = await queue.add("job", null);
   await once(
-    work((_job, _token, signal) => once(signal, "abort").then(() => reasons.push(signal.reason.reason))),
+    work((_job, _token, signal) =>
+      once(signal, "abort").then(() => reasons.push(signal.reason.reason)),
+    ),
     "active",
   );
   await job.cancel("not needed");
@@ -131,7 +155,11 @@ test("prefetched jobs are released when a slow job occupies the only slot", asyn
   );
   work(() => {});
   await until(async () => (await queue.getJobCounts()).completed === 99);
-  assert.ok((await queue.getJobs("completed")).some((job) => job.attemptsStarted > 1 && job.attemptsMade === 1));
+  assert.ok(
+    (await queue.getJobs("completed")).some(
+      (job) => job.attemptsStarted > 1 && job.attemptsMade === 1,
+    ),
+  );
 });
 
 test("a worker does not prefetch from a queue with a strict rate limit", async (t) => {
@@ -170,7 +198,10 @@ test("a forced close aborts a hung job and returns it without using an attempt",
 });
 
 test("an invalid queue name stops the worker with an error", async () => {
-  await assert.rejects(new Worker("bad name", () => {}, { autorun: false }).run(), /Error: queue name: /);
+  await assert.rejects(
+    new Worker("bad name", () => {}, { autorun: false }).run(),
+    /Error: queue name: /,
+  );
 });
 
 test("an ordering delay holds back only the jobs with a recent orderMs", async (t) => {
@@ -190,6 +221,9 @@ test("a stack trace includes nested errors but not their properties", async (t) 
   const job = await queue.add("job", null, { attempts: 1 });
   await assert.rejects(job.waitUntilFinished(), { message: "fetch failed" });
   const stack = String((await queue.getJob(job.id))?.stacktrace);
-  assert.deepEqual(stack.match(/(?<=Caused by: ).*/g), ["AggregateError", "Error: connection refused"]);
+  assert.deepEqual(stack.match(/(?<=Caused by: ).*/g), [
+    "AggregateError",
+    "Error: connection refused",
+  ]);
   assert.doesNotMatch(stack, /secret/);
 });

@@ -1,4 +1,6 @@
-"""Previews and runs a scheduler's backfill. The browser requests each step, so closing the dialog starts no more runs."""
+"""Previews and runs a scheduler's backfill. The browser requests each step, so closing the dialog
+starts no more runs.
+"""
 
 from __future__ import annotations
 

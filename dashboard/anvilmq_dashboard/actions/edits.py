@@ -1,4 +1,6 @@
-"""Forms that change a queue's limits or a job's payload, send a signal or a message, or decide or finish a step."""
+"""Forms that change a queue's limits or a job's payload, send a signal or a message, or decide or
+finish a step.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +44,9 @@ async def show_form(context: Context) -> Response:
 
 
 async def _done_form(context: Context) -> Response:
-    """Show the form that marks a step as done, with what would run next and the other failed steps to choose from."""
+    """Show the form that marks a step as done, with what would run next and the other failed steps
+    to choose from.
+    """
     job = (await context.admin.get_job(job_api.GetJobRequest(job_id=context.param("id")))).job
     effect, other_failed = await retries.plan_done(context, job)
     path = await step_path(context, job, {})
@@ -158,7 +162,9 @@ async def _decide(context: Context, form: Mapping[str, str]) -> str:
 
 
 async def _mark_done(context: Context, form: Mapping[str, str]) -> str:
-    """Mark a step as done, together with the other steps that the user has ticked. Return the confirmation."""
+    """Mark a step as done, together with the other steps that the user has ticked. Return the
+    confirmation.
+    """
     if not context.param("id"):
         raise HTTPException(400, "The id of the step is required.")
     result_inputs = {context.param("id"): "result"}

@@ -74,7 +74,9 @@ async def _expired_days(
     request: scheduler_api.RepairSchedulerRequest,
     plan: scheduler_api.RepairSchedulerResponse,
 ) -> list[date]:
-    """Return the whole days of the range that have a problem, but precede the plan's first record."""
+    """Return the whole days of the range that have a problem, but precede the plan's first
+    record.
+    """
     calendar, time_zone = await _load_calendar(context)
     first_record_ms = plan.ticks[0].tick.at_ms if plan.ticks else request.to_at_ms
     day_before = tick_history.local_time(request.from_at_ms - 1, time_zone).date()
@@ -85,7 +87,9 @@ async def _expired_days(
 async def _to_request(
     context: Context, form: Mapping[str, str], planned_at_ms: int
 ) -> scheduler_api.RepairSchedulerRequest:
-    """Convert the form. The range ends by `planned_at_ms`, so it has no tick that the plan lacked."""
+    """Convert the form. The range ends by `planned_at_ms`, so it has no tick that the plan
+    lacked.
+    """
     name = context.param("name")
     response = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=name))
     try:

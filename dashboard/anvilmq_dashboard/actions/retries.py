@@ -1,4 +1,6 @@
-"""Retries a job, a step or a flow, marks steps as done, and describes each of these before the user confirms it."""
+"""Retries a job, a step or a flow, marks steps as done, and describes each of these before the user
+confirms it.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,9 @@ _RETRY_FROM: Final = "retry from"
 async def send_job_retry(
     context: Context, request: job_api.RetryJobRequest
 ) -> job_api.RetryJobResponse:
-    """Retry a job. Raises FailedPrecondition instead if the retry would need files from a deleted workspace."""
+    """Retry a job. Raises FailedPrecondition instead if the retry would need files from a deleted
+    workspace.
+    """
     await lost_files.check(context.admin, request, retry_from=_RETRY_FROM)
     return await context.admin.retry_job(request)
 
@@ -29,7 +33,9 @@ async def send_job_retry(
 async def _send_flow_retry(
     context: Context, request: flow_api.RetryFlowRequest
 ) -> flow_api.RetryFlowResponse:
-    """Retry a flow. Raises FailedPrecondition instead if the retry would need files from a deleted workspace."""
+    """Retry a flow. Raises FailedPrecondition instead if the retry would need files from a deleted
+    workspace.
+    """
     await lost_files.check(context.admin, request, retry_from=_RETRY_FROM)
     return await context.admin.retry_flow(request)
 
@@ -54,7 +60,9 @@ async def retry_job(context: Context, job_id: str) -> str:
 
 
 async def restart_job(context: Context, job_id: str) -> str:
-    """Retry a job without its saved steps and with its attempts reset. Return the confirmation with any warnings."""
+    """Retry a job without its saved steps and with its attempts reset. Return the confirmation with
+    any warnings.
+    """
     response = await send_job_retry(
         context, job_api.RetryJobRequest(job_id=job_id, reset_attempts=True, restart=True)
     )
@@ -72,7 +80,9 @@ async def redrive_job(context: Context, job_id: str) -> str:
 
 
 async def retry_flow(context: Context, flow_id: str) -> str:
-    """Retry a flow's failed and cancelled jobs, and return the confirmation with any warnings from the broker."""
+    """Retry a flow's failed and cancelled jobs, and return the confirmation with any warnings from
+    the broker.
+    """
     response = await _send_flow_retry(context, flow_api.RetryFlowRequest(flow_id=flow_id))
     return f"Retried {formats.plural(response.retried_count, 'job')}.{warnings(response.later_steps, response.warnings)}"
 
@@ -160,7 +170,8 @@ def describe_plan(plan: flow_api.PlanRetryResponse) -> str:
 
 
 def describe_steps(steps: Sequence[flow_api.PlannedStep]) -> str:
-    """Return sentences that name the steps that a retry will run, and point out those that have completed before.
+    """Return sentences that name the steps that a retry will run, and point out those that have
+    completed before.
 
     The text starts with a space, so that it can be appended to another sentence.
     """

@@ -69,7 +69,9 @@ class Field(NamedTuple):
 
 
 async def show_form(context: Context) -> Response:
-    """Show the form with the template's defaults. If the URL names an earlier run, use that run's values and time."""
+    """Show the form with the template's defaults. If the URL names an earlier run, use that run's
+    values and time.
+    """
     fields = await _fields(context)
     earlier = await earlier_runs.load(context)
     values: dict[str, str] = {}
@@ -108,7 +110,9 @@ def _render(
     time_notice: str = "",
     status: int = 200,
 ) -> Response:
-    """Show the form. `form` has the text of each input, and `problems` has its error message, both by input name."""
+    """Show the form. `form` has the text of each input, and `problems` has its error message, both
+    by input name.
+    """
     return context.render(
         "run.html",
         status=status,
@@ -123,7 +127,8 @@ def _render(
 
 
 def _repeat_time(earlier: EarlierRun) -> tuple[dict[str, str], str]:
-    """Return the form inputs that give a new run the same logical time as an earlier one, and a notice about them.
+    """Return the form inputs that give a new run the same logical time as an earlier one, and a
+    notice about them.
 
     That is the time that steps see as `$(run.time)` and `$(run.date)`, and not the time at which
     the run starts.
@@ -187,7 +192,9 @@ def _describe_changes(
 
 
 async def start(context: Context) -> Response:
-    """Start a run from the submitted form and redirect to it, or show the form again with its problems."""
+    """Start a run from the submitted form and redirect to it, or show the form again with its
+    problems.
+    """
     fields = await _fields(context)
     earlier = await earlier_runs.load(context)
     form = dict(await context.form())
@@ -231,7 +238,8 @@ async def start(context: Context) -> Response:
 def _check_old_dates(
     earlier: EarlierRun, values: dict[str, msgspec.Raw], new_time: RunTime, form: dict[str, str]
 ) -> dict[str, str]:
-    """Return a message for each input that still has the earlier run's date, unless the user has seen it.
+    """Return a message for each input that still has the earlier run's date, unless the user has
+    seen it.
 
     `form` records the new date that the messages were shown for, so that submitting it again starts
     the run.

@@ -24,7 +24,9 @@ _PAST: Final = {
 
 
 async def perform(context: Context) -> Response:
-    """Apply the action in the URL to each selected job, and report how many succeeded and the first refusal."""
+    """Apply the action in the URL to each selected job, and report how many succeeded and the first
+    refusal.
+    """
     verb = context.param("verb")
     past_tense = context.choice("verb", _PAST)
     ticked_ids = [value for name, value in await context.form() if name == "job"]

@@ -239,7 +239,9 @@ async def _load_group(context: Context) -> queue_api.Group:
 
 
 class Action(NamedTuple):
-    """`run` returns a message for the user. If `describe` is set, the user must confirm its description first."""
+    """`run` returns a message for the user. If `describe` is set, the user must confirm its
+    description first.
+    """
 
     run: Callable[[Context, str], Awaitable[str]]
     describe: Callable[[Context], Awaitable[str]] | None = None

@@ -30,10 +30,14 @@ from anvilmq_dashboard.web.sessions import Sessions
 MAX_BODY_BYTES: Final = 1 << 20
 BODY_TIMEOUT_S: Final = 10.0
 MAX_OPEN_REQUESTS: Final = 256
-"""The limit for each HTTP method, so that callers who wait for results cannot keep work from starting."""
+"""The limit for each HTTP method, so that callers who wait for results cannot keep work from
+starting.
+"""
 MAX_BUFFERED_BYTES: Final = 16 << 20
 _RECHECK_S: Final = 1.0
-"""Interval between checks that the broker requires tokens. A broker takes longer than this to restart without them."""
+"""Interval between checks that the broker requires tokens. A broker takes longer than this to
+restart without them.
+"""
 _FIELDS: Final = {
     **dict.fromkeys(("job.data", "value", "parameters_json"), "body"),
     **dict.fromkeys(("job.content_type", "content_type"), "Content-Type"),
@@ -100,7 +104,9 @@ class _Server:
         self._checked_until = -math.inf
 
     async def handle(self, operation: Operation, request: Request) -> Response:
-        """Run one operation with the caller's token, and turn any refusal or broker error into an error response."""
+        """Run one operation with the caller's token, and turn any refusal or broker error into an
+        error response.
+        """
         try:
             query = inputs.query(request.scope["query_string"], operation.options)
             with ExitStack() as reservations, acting_as(token=inputs.token(request.headers)):
@@ -145,7 +151,9 @@ class _Server:
         return bytes(body)
 
     async def _check_anonymous_access(self) -> None:
-        """Refuse to serve other machines from a broker without tokens, which accepts any Authorization header."""
+        """Refuse to serve other machines from a broker without tokens, which accepts any
+        Authorization header.
+        """
         if self._sessions.allows_anonymous or (now := time.monotonic()) < self._checked_until:
             return
         try:

@@ -1,4 +1,6 @@
-"""Reads the token, query, key and body of a request. Every function raises Problem for invalid input."""
+"""Reads the token, query, key and body of a request. Every function raises Problem for invalid
+input.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,9 @@ _Parameters = dict[str, msgspec.Raw] | None
 
 
 class Input(NamedTuple):
-    """A request whose body has been read. `token_header` is the header in which a trusted proxy sends tokens."""
+    """A request whose body has been read. `token_header` is the header in which a trusted proxy
+    sends tokens.
+    """
 
     path: Mapping[str, str]
     query: Mapping[str, str]
@@ -148,7 +152,8 @@ class Input(NamedTuple):
             raise invalid(name, "must be UTF-8 text to become a parameter") from None
 
     def _can_store(self, header: str) -> bool:
-        """Return whether a caller may have this header's value stored as an idempotency key or a run's parameter.
+        """Return whether a caller may have this header's value stored as an idempotency key or a
+        run's parameter.
 
         The name must be valid. Headers with credentials are refused, because anyone who can read
         the job would see them.

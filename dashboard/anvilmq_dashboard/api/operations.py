@@ -1,4 +1,6 @@
-"""The operations of the HTTP API. Each is one call of the gRPC API, and `openapi.yaml` describes them."""
+"""The operations of the HTTP API. Each is one call of the gRPC API, and `openapi.yaml` describes
+them.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +61,9 @@ async def _add_job(admin: Admin, request: Input) -> Response:
 
 
 async def _run_template(admin: Admin, request: Input) -> Response:
-    """Start a run of a template. If a parameter was sent as text but needs another type, say how to send JSON."""
+    """Start a run of a template. If a parameter was sent as text but needs another type, say how to
+    send JSON.
+    """
     message = flow_template_service_pb2.RunFlowTemplateRequest(
         template=request.path["name"], parameters_json=request.parameters(), run_key=request.key()
     )
@@ -125,7 +129,9 @@ async def _reject_step(admin: Admin, request: Input) -> Response:
 
 
 async def _get_job(admin: Admin, request: Input) -> Response:
-    """Wait up to `?wait` for a job to finish. Respond with its state, and its outcome or what it is waiting for."""
+    """Wait up to `?wait` for a job to finish. Respond with its state, and its outcome or what it is
+    waiting for.
+    """
     if (wait_ms := request.duration_ms("wait")) > MAX_WAIT_MS:
         raise invalid("wait", "must be at most 60s; repeat the request to wait longer")
     message = job_service_pb2.WaitJobRequest(
@@ -150,7 +156,9 @@ async def _get_job(admin: Admin, request: Input) -> Response:
 
 
 def _name(request: Input) -> str:
-    """Return the name of a job or signal. A name can contain slashes, so a stray one would otherwise be accepted."""
+    """Return the name of a job or signal. A name can contain slashes, so a stray one would
+    otherwise be accepted.
+    """
     if (name := request.path["name"]).endswith("/"):
         raise invalid("name", "the path must not end with a slash; remove it")
     return name

@@ -1,4 +1,6 @@
-"""Says why a job or a run has not finished, using only calls that a token with the produce scope can make."""
+"""Says why a job or a run has not finished, using only calls that a token with the produce scope
+can make.
+"""
 
 from __future__ import annotations
 

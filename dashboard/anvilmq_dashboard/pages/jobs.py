@@ -90,7 +90,9 @@ async def show(context: Context) -> Response:
 
 
 async def download(context: Context) -> Response:
-    """Send a whole payload, result or log. The job's content type is ignored, so a browser never renders the data."""
+    """Send a whole payload, result or log. The job's content type is ignored, so a browser never
+    renders the data.
+    """
     field = context.choice("part", {"payload": "data", "result": "result", "log": ""})
     job = await _load_job(context)
     content = getattr(job, field) if field else "".join(map(_format_line, await _load_log(context)))

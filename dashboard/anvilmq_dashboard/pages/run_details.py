@@ -93,7 +93,9 @@ def _failed_jobs_by_relevance(flow: GetFlowResponse, *, cause_id: str) -> list[t
 async def logs(
     context: Context, jobs: Sequence[types.Job], known: Iterable[types.Job] = ()
 ) -> list[Log]:
-    """Return the logs of the jobs that still exist. `known` has other jobs of the flow that are already loaded."""
+    """Return the logs of the jobs that still exist. `known` has other jobs of the flow that are
+    already loaded.
+    """
     loaded = {job.job_id: job for job in (*known, *jobs)}
     paths = [await step_path(context, job, loaded) for job in jobs]
 

@@ -56,7 +56,9 @@ async def show(context: Context) -> Response:
 
 
 async def _run_times(context: Context, details: Details) -> dict[str, str]:
-    """Describe the time of each recent run, by job ID, in the zone that its flow recorded or else the schedule's."""
+    """Describe the time of each recent run, by job ID, in the zone that its flow recorded or else
+    the schedule's.
+    """
     time_zone = details.scheduler.spec.schedule.time_zone
     times = {
         run.job_id: run_times.describe(RunTime(at_ms=run.tick_at_ms, time_zone=time_zone))

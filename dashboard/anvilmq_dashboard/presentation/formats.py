@@ -71,7 +71,9 @@ def strip_colours(text: str) -> str:
 
 
 def outcome(job: types.Job) -> str:
-    """Summarize why a job failed or was cancelled. A chain of failed children is reduced to the original error."""
+    """Summarize why a job failed or was cancelled. A chain of failed children is reduced to the
+    original error.
+    """
     message = strip_colours(job.finish_message) or label(enum_field(job, "finish_reason"))
     if job.finish_reason == types.FINISH_REASON_CHILD_FAILED:
         message = _FAILED_CHILDREN.sub("A child job failed: ", message)
@@ -105,7 +107,9 @@ def sum_counts(counts: Iterable[types.JobCounts]) -> dict[str, int]:
 
 
 def preview(data: bytes) -> tuple[str, bool]:
-    """Format the start of a payload as indented JSON, text or hexadecimal. Also return whether it was truncated."""
+    """Format the start of a payload as indented JSON, text or hexadecimal. Also return whether it
+    was truncated.
+    """
     try:
         text = data.decode()
     except UnicodeDecodeError:
@@ -124,7 +128,9 @@ def preview(data: bytes) -> tuple[str, bool]:
 
 
 def percent(progress_json: str) -> float | None:
-    """Interpret a progress value as a percentage, if it is a number from 0 to 100. A float up to 1 is a fraction."""
+    """Interpret a progress value as a percentage, if it is a number from 0 to 100. A float up to 1
+    is a fraction.
+    """
     with suppress(ValueError):
         if 0 <= (value := float(progress_json)) <= 100:
             return value * 100 if value <= 1 and "." in progress_json else value
@@ -161,7 +167,9 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
 
 
 def later_steps(names: Sequence[str]) -> str:
-    """Return the warning to append to the confirmation of a retry, or "" if no step ran after the failure."""
+    """Return the warning to append to the confirmation of a retry, or "" if no step ran after the
+    failure.
+    """
     return (
         f" These later steps had already run, and are not undone: {', '.join(names)}."
         if names

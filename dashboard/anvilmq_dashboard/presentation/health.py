@@ -74,7 +74,9 @@ def urgency(queue: Queue) -> tuple[bool, bool, bool]:
 
 
 def group_wait_reason(group: Group, queue: Queue) -> types.WaitReason:
-    """Return why a group's next job is waiting. The broker's reason considers only the group, not its queue."""
+    """Return why a group's next job is waiting. The broker's reason considers only the group, not
+    its queue.
+    """
     if group.head_wait.reason == types.WAIT_REASON_NEXT:
         conditions = health.queue_conditions(queue)
         if "paused" in conditions:

@@ -29,7 +29,9 @@ class Box(NamedTuple):
 
 
 class Drawing(NamedTuple):
-    """The boxes, the SVG path of each arrow, and the position of the line before the clean-up steps, if any."""
+    """The boxes, the SVG path of each arrow, and the position of the line before the clean-up
+    steps, if any.
+    """
 
     boxes: list[Box]
     arrows: list[str]
@@ -71,7 +73,9 @@ def lay_out(steps: list[FlowStep]) -> Drawing | None:
 
 
 def _place(columns: dict[int, dict[Slot, list[Slot]]]) -> tuple[dict[tuple[int, Slot], int], int]:
-    """Return the vertical middle of each slot by column, and the total height. Slots follow the ones before them."""
+    """Return the vertical middle of each slot by column, and the total height. Slots follow the
+    ones before them.
+    """
     heights = {
         stage: sum(_height(slot) + _GAP for slot in slots) for stage, slots in columns.items()
     }

@@ -13,7 +13,9 @@ from anvilmq_proto.v1 import types_pb2 as types
 
 
 class Row(NamedTuple):
-    """One step in each run, or None where a run lacks it. A step that takes longer than `slow_ms` stands out."""
+    """One step in each run, or None where a run lacks it. A step that takes longer than `slow_ms`
+    stands out.
+    """
 
     name: str
     cells: list[FlowStep | None]

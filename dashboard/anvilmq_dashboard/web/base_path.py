@@ -1,4 +1,6 @@
-"""Serves the dashboard under a path prefix. The rest of the code uses paths that start at the root."""
+"""Serves the dashboard under a path prefix. The rest of the code uses paths that start at the
+root.
+"""
 
 from __future__ import annotations
 

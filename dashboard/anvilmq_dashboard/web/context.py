@@ -57,7 +57,9 @@ class Context:
         return choices[value]
 
     def can(self, scope: str, queue: str = "") -> bool:
-        """Return whether to offer an action on a queue, or on any queue. The broker enforces the scope."""
+        """Return whether to offer an action on a queue, or on any queue. The broker enforces the
+        scope.
+        """
         return any(
             not queue or fnmatchcase(queue, pattern)
             for grant in self.info.caller.grants
@@ -77,7 +79,9 @@ class Context:
 def route(
     path: str, handler: Callable[[Context], Awaitable[Response]], method: str = "GET"
 ) -> Route:
-    """Create a route that authenticates each request with the broker, so that revoking a token applies at once."""
+    """Create a route that authenticates each request with the broker, so that revoking a token
+    applies at once.
+    """
 
     async def endpoint(request: Request) -> Response:
         sessions = sign_in.sessions_of(request)

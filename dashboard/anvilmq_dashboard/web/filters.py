@@ -1,4 +1,6 @@
-"""Reads list filters from the URL. A page and its bulk actions share them, so both select the same items."""
+"""Reads list filters from the URL. A page and its bulk actions share them, so both select the same
+items.
+"""
 
 from __future__ import annotations
 

@@ -8,7 +8,9 @@ from starlette.responses import JSONResponse
 
 
 class Problem(Exception):
-    """A refused request. `reason` is a stable identifier, and `detail` gives the cause and a remedy."""
+    """A refused request. `reason` is a stable identifier, and `detail` gives the cause and a
+    remedy.
+    """
 
     def __init__(self, status: int, reason: str, detail: str, retry_after_s: int = 1) -> None:
         self.status, self.reason, self.detail, self.retry_after_s = (
@@ -19,7 +21,9 @@ class Problem(Exception):
         )
 
     def response(self, method: str = "") -> JSONResponse:
-        """Build the error response. `method` is the request's HTTP method, which decides the challenge of a 401."""
+        """Build the error response. `method` is the request's HTTP method, which decides the
+        challenge of a 401.
+        """
         headers = {
             401: {"www-authenticate": "Bearer"},
             # Closing the connection avoids reading the rest of the body.

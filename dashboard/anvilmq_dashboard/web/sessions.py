@@ -91,7 +91,9 @@ class Sessions:
         return await self.find(session_id)
 
     async def authenticate(self, session: Session) -> GetServerInfoResponse:
-        """Ask the broker for the session's current scopes. Raises Unauthenticated if it rejects the token."""
+        """Ask the broker for the session's current scopes. Raises Unauthenticated if it rejects the
+        token.
+        """
         info = await session.admin.get_server_info(GetServerInfoRequest(include_caller=True))
         if not info.HasField("caller"):
             raise HTTPException(502, "The broker is older than the dashboard. Upgrade the broker.")
@@ -125,7 +127,9 @@ class Sessions:
         return session_id
 
     async def _evict(self) -> None:
-        """End the oldest session of the token that has the most, so that one user cannot sign out the others."""
+        """End the oldest session of the token that has the most, so that one user cannot sign out
+        the others.
+        """
         counts = Counter(session.token_name for session in self._sessions.values())
         await self.sign_out(
             max(self._sessions, key=lambda key: counts[self._sessions[key].token_name])

@@ -23,13 +23,17 @@ class ShutdownMiddleware:
         self._is_stopping = False
 
     def stop(self) -> None:
-        """Time out the open requests: reads at once, and writes after a grace period. Later ones are treated alike."""
+        """Time out the open requests: reads at once, and writes after a grace period. Later ones
+        are treated alike.
+        """
         self._is_stopping = True
         for limit, method in self._open.items():
             _set_limit(limit, method)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve a request. If the shutdown interrupts it before its response has begun, respond with 503."""
+        """Serve a request. If the shutdown interrupts it before its response has begun, respond
+        with 503.
+        """
         has_responded = False
 
         async def send_and_note(message: Message) -> None:

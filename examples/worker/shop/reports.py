@@ -7,7 +7,9 @@ from jinja2 import Template
 from anvilmq import Anvil, Job
 
 app = Anvil()
-SUMMARY: Template = Template("{{ report.format | upper }} report for {{ report.tenants | join(', ') }}")
+SUMMARY: Template = Template(
+    "{{ report.format | upper }} report for {{ report.tenants | join(', ') }}"
+)
 
 
 @dataclass

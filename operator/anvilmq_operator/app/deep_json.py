@@ -1,4 +1,6 @@
-"""Lets the process decode any object that the API server accepts, so that one object cannot crash a watch."""
+"""Lets the process decode any object that the API server accepts, so that one object cannot crash a
+watch.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,9 @@ import sys
 from typing import Any, Final
 
 RECURSION_LIMIT: Final = 50_000
-"""The API server accepts JSON nested 10,000 levels deep, and copying it uses two stack frames per level."""
+"""The API server accepts JSON nested 10,000 levels deep, and copying it uses two stack frames per
+level.
+"""
 
 
 class _Decoder(json.JSONDecoder):
@@ -24,6 +28,8 @@ class _Decoder(json.JSONDecoder):
 
 
 def install() -> None:
-    """Raise the recursion limit and replace the decoder behind `json.loads`, which kopf calls directly."""
+    """Raise the recursion limit and replace the decoder behind `json.loads`, which kopf calls
+    directly.
+    """
     sys.setrecursionlimit(RECURSION_LIMIT)
     json._default_decoder = _Decoder()  # type: ignore[attr-defined]  # noqa: SLF001 - there is no public hook

@@ -30,7 +30,9 @@ EXIT_FAILED: Final = 1
 EXIT_SETTINGS: Final = 78
 POLL_S: Final = 2.0
 MAX_DEAD_WATCHES: Final = 2
-"""The process exits after this many periodic checks have found that a Kubernetes watch missed changes."""
+"""The process exits after this many periodic checks have found that a Kubernetes watch missed
+changes.
+"""
 
 
 def run() -> int:
@@ -105,7 +107,9 @@ class Program:
         return EXIT_FAILED if self._failed else 0
 
     def _background(self, name: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start a task that stops the process if it crashes. Otherwise, the operator would still appear healthy."""
+        """Start a task that stops the process if it crashes. Otherwise, the operator would still
+        appear healthy.
+        """
 
         def on_done(task: asyncio.Task[None]) -> None:
             if not task.cancelled() and (error := task.exception()) is not None:
@@ -123,7 +127,9 @@ class Program:
             loop.add_signal_handler(number, self._stop.set)
 
     async def _unless_stopped(self, awaited: Coroutine[Any, Any, None]) -> bool:
-        """Await the coroutine and return True, or cancel it and return False if shutdown is requested."""
+        """Await the coroutine and return True, or cancel it and return False if shutdown is
+        requested.
+        """
         task, stopped = asyncio.create_task(awaited), asyncio.create_task(self._stop.wait())
         try:
             await asyncio.wait([task, stopped], return_when=asyncio.FIRST_COMPLETED)
@@ -139,7 +145,9 @@ class Program:
         return await observe.endpoint(self._kube, namespace, self._settings.broker_address)
 
     async def _wait_for_scope(self) -> None:
-        """Wait for the required CRDs and at least one accessible namespace, then load the existing Brokers."""
+        """Wait for the required CRDs and at least one accessible namespace, then load the existing
+        Brokers.
+        """
         reported = ""
         while True:
             try:

@@ -12,7 +12,9 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.settings import Settings
 
 OPTIONAL_KINDS: Final = frozenset({model.QUEUE, model.WORKER_POOL})
-"""The operator runs without these CRDs, because it can be upgraded before an administrator applies them."""
+"""The operator runs without these CRDs, because it can be upgraded before an administrator applies
+them.
+"""
 
 
 class Gaps(msgspec.Struct, frozen=True):
@@ -21,7 +23,8 @@ class Gaps(msgspec.Struct, frozen=True):
     kinds: frozenset[str] = frozenset()
     namespaces: frozenset[str] = frozenset()
     deployments: bool = False
-    """Whether the operator's Role comes from an older chart, which gives no access to Deployments."""
+    """Whether the operator's Role comes from an older chart, which gives no access to Deployments.
+    """
 
     def narrow(self, settings: Settings) -> Settings | None:
         """Return the settings limited to what the operator can access, or None if it cannot run."""

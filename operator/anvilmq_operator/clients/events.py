@@ -18,7 +18,9 @@ from anvilmq_operator.render.names import MANAGER
 
 BURST: Final = 100
 PER_S: Final = 5.0
-"""Token bucket limits. Without them, applying thousands of resources would wait for thousands of Event writes."""
+"""Token bucket limits. Without them, applying thousands of resources would wait for thousands of
+Event writes.
+"""
 
 
 class Events:

@@ -102,7 +102,9 @@ class Kube:
         field_selector: str | None = None,
         label_selector: str | None = None,
     ) -> AsyncIterator[dict[str, Any]]:
-        """Yield all objects of a kind, following pagination. A namespace of None lists the whole cluster."""
+        """Yield all objects of a kind, following pagination. A namespace of None lists the whole
+        cluster.
+        """
         resource, continuation = self._resources[kind], ""
         headers = {"Accept": _METADATA_ONLY} if metadata_only else {}
         while True:
@@ -158,7 +160,9 @@ class Kube:
     async def apply_status(
         self, resource: model.Resource, status: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Replace the resource's status. Fails with a conflict if the resource was recreated with a new UID."""
+        """Replace the resource's status. Fails with a conflict if the resource was recreated with a
+        new UID.
+        """
         key = resource.key
         body = {
             "apiVersion": model.API_VERSION,
@@ -171,7 +175,9 @@ class Kube:
         )
 
     async def save_notice(self, key: model.Key, uid: str, notice: Mapping[str, Any]) -> None:
-        """Write `status.notice`. It has its own field manager, so that `apply_status` leaves it alone."""
+        """Write `status.notice`. It has its own field manager, so that `apply_status` leaves it
+        alone.
+        """
         await self._call(
             "patch",
             _status_of(self._resources[key.kind], key.name),
@@ -188,7 +194,9 @@ class Kube:
     async def patch(
         self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Apply a merge patch. Fails with a conflict if the patch contains an outdated resourceVersion."""
+        """Apply a merge patch. Fails with a conflict if the patch contains an outdated
+        resourceVersion.
+        """
         return await self._call(
             "patch",
             self._resources[kind],
@@ -202,7 +210,9 @@ class Kube:
     async def delete(
         self, kind: str, namespace: str, name: str, uid: str, *, cascade: str = ""
     ) -> None:
-        """Delete the object if it still has this UID. `cascade` is the propagation policy for its dependents."""
+        """Delete the object if it still has this UID. `cascade` is the propagation policy for its
+        dependents.
+        """
         body: dict[str, Any] = {
             "preconditions": {"uid": uid},
             "apiVersion": "v1",
@@ -324,7 +334,9 @@ def _untyped(function: Any) -> Any:
 
 
 def _as_yaml(manifest: Mapping[str, Any]) -> str:
-    """Encode an object as JSON, except for characters such as emoji, whose surrogate pairs are invalid in YAML."""
+    """Encode an object as JSON, except for characters such as emoji, whose surrogate pairs are
+    invalid in YAML.
+    """
 
     def escape(match: re.Match[str]) -> str:
         code = ord(match[0])

@@ -21,7 +21,9 @@ from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, queue_service_pb
 _MAX_QUEUES: Final = 20
 _JOBS_PER_QUEUE: Final = 100
 _MAX_STUCK: Final = 50
-"""These limit the cost of one search. It takes the oldest jobs, so that each search finds the same ones."""
+"""These limit the cost of one search. It takes the oldest jobs, so that each search finds the same
+ones.
+"""
 
 
 class StuckRun(NamedTuple):
@@ -113,7 +115,9 @@ async def _find_candidate_jobs(
 
 
 async def _troubled_queues(brokers: Brokers, namespace: str) -> list[queue_service_pb2.Queue]:
-    """Return the first few queues that have waiting jobs and no worker, or a job that its worker reports as stuck."""
+    """Return the first few queues that have waiting jobs and no worker, or a job that its worker
+    reports as stuck.
+    """
     request = queue_service_pb2.ListQueuesRequest(page_size=1_000, count_due_as_waiting=True)
     fetch = partial(brokers.call, namespace, "ListQueues", lambda admin: admin.list_queues(request))
     queues = [queue async for page in all_pages(request, fetch) for queue in page.queues]

@@ -121,7 +121,9 @@ def _is_reconciled(resource: model.Resource) -> bool:
 
 
 async def _leftover(kube: Kube, kind: str, namespace: str, name: str) -> Manifest | None:
-    """Read an object of a disabled feature. Ignore it if it is the user's, or if an older Role forbids reading it."""
+    """Read an object of a disabled feature. Ignore it if it is the user's, or if an older Role
+    forbids reading it.
+    """
     try:
         live = await kube.find(kind, namespace, name)
     except KubeError as error:
@@ -138,7 +140,9 @@ async def _replicas(kube: Kube, namespace: str) -> tuple[Manifest, ...]:
 
 
 async def _migration_log(kube: Kube, pod: Manifest | None) -> str:
-    """Return the end of the log while the migration is running. Progress is optional, so errors are ignored."""
+    """Return the end of the log while the migration is running. Progress is optional, so errors are
+    ignored.
+    """
     if pod is not None and pods.pod_is_ready(pod):
         with contextlib.suppress(KubeError):
             return await kube.log_tail(
@@ -152,7 +156,9 @@ async def _pending_warning(kube: Kube, pod: Manifest | None) -> str:
 
 
 async def last_warning(kube: Kube, subject: Mapping[str, Any]) -> str:
-    """Return the message of the object's latest Event if it is a warning. Quota errors appear nowhere else."""
+    """Return the message of the object's latest Event if it is a warning. Quota errors appear
+    nowhere else.
+    """
     meta = subject["metadata"]
     selector = f"involvedObject.uid={meta['uid']},reason!=ExternalProvisioning,reason!=Provisioning"
     try:

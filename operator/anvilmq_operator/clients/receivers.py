@@ -1,4 +1,6 @@
-"""Finds the receiver of a namespace's notices, and posts to it. Its URL is a secret, so no error may contain any part of it."""
+"""Finds the receiver of a namespace's notices, and posts to it. Its URL is a secret, so no error
+may contain any part of it.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +54,8 @@ class Receiver(NamedTuple):
 
 
 async def find(kube: Kube, settings: Settings, namespace: str) -> Receiver | None:
-    """Return the receiver that a namespace's notices go to, or None if there is none. Raises Refused.
+    """Return the receiver that a namespace's notices go to, or None if there is none. Raises
+    Refused.
 
     A namespace can name its own in a Secret, but only if the Helm chart lists the allowed hosts.
     Otherwise, the receiver comes from the chart's Secret, which is mounted in the operator's pod.
@@ -88,12 +91,16 @@ class Sender:
     def __init__(self, clock: Clock, interval_s: float) -> None:
         self._clock = clock
         self._pace_ms = min(PACE_S, interval_s) * 1_000
-        """The gap between two requests to one receiver. It never exceeds the configured interval between notices."""
+        """The gap between two requests to one receiver. It never exceeds the configured interval
+        between notices.
+        """
         self._next_turn_ms: dict[URL, float] = {}
         self._paused_until_ms: dict[URL, float] = {}
 
     async def post(self, receiver: Receiver, body: Mapping[str, Any]) -> None:
-        """Send a notice, or raise Refused. After a response with Retry-After, later calls fail until that time."""
+        """Send a notice, or raise Refused. After a response with Retry-After, later calls fail
+        until that time.
+        """
         await self._await_turn(receiver.url)
         if self._clock.monotonic_ms() < self._paused_until_ms.get(receiver.url, -math.inf):
             raise Refused(
@@ -122,7 +129,9 @@ class Sender:
 
 
 def _pause_s(retry_after: str, now_ms: int) -> float:
-    """Convert a Retry-After header, which is a number of seconds or a date. Return 0 if it is neither."""
+    """Convert a Retry-After header, which is a number of seconds or a date. Return 0 if it is
+    neither.
+    """
     try:
         seconds = float(retry_after)
     except ValueError:
@@ -144,7 +153,9 @@ def _remedy(status: int) -> str:
 
 
 async def _post(receiver: Receiver, body: Mapping[str, Any]) -> tuple[int, str]:
-    """Post the body, and return the response's status and Retry-After header. Raises Refused if there is no response."""
+    """Post the body, and return the response's status and Retry-After header. Raises Refused if
+    there is no response.
+    """
     headers = {"Authorization": receiver.authorization} if receiver.authorization else {}
     try:
         async with (
@@ -165,7 +176,9 @@ async def _post(receiver: Receiver, body: Mapping[str, Any]) -> tuple[int, str]:
 
 
 def _read_mounted_secret(directory: Path) -> dict[str, bytes]:
-    """Return the values of the chart's Secret, which is mounted as one file per key. Raises Refused."""
+    """Return the values of the chart's Secret, which is mounted as one file per key. Raises
+    Refused.
+    """
     try:
         return {
             name: path.read_bytes()
@@ -182,7 +195,9 @@ def _text_of(values: Mapping[str, bytes], key: str) -> str:
 
 
 def _parse(values: Mapping[str, bytes], source: str) -> Receiver:
-    """Build a Receiver from a Secret's values, or raise Refused. `source` names the Secret in errors."""
+    """Build a Receiver from a Secret's values, or raise Refused. `source` names the Secret in
+    errors.
+    """
     try:
         body_format = Format(_text_of(values, "format") or Format.JSON)
     except ValueError:

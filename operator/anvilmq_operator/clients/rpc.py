@@ -1,4 +1,6 @@
-"""gRPC connections to the brokers. Failed calls raise exceptions from `anvilmq.errors` and are not retried."""
+"""gRPC connections to the brokers. Failed calls raise exceptions from `anvilmq.errors` and are not
+retried.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,9 @@ T = TypeVar("T")
 
 
 class Endpoint(msgspec.Struct, frozen=True):
-    """Connection details for a broker. `ca` is the PEM certificate to trust, or empty to use the system roots."""
+    """Connection details for a broker. `ca` is the PEM certificate to trust, or empty to use the
+    system roots.
+    """
 
     address: str
     token: str
@@ -53,7 +57,9 @@ Load = Callable[[str], Awaitable[Endpoint | None]]
 
 
 class Brokers:
-    """Keeps one lazily opened channel per namespace. Reloads the endpoint when its token is rejected."""
+    """Keeps one lazily opened channel per namespace. Reloads the endpoint when its token is
+    rejected.
+    """
 
     def __init__(self, connect: Connect, load: Load, telemetry: Telemetry) -> None:
         self._connect = connect
@@ -63,7 +69,9 @@ class Brokers:
         self._opening: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def call(self, namespace: str, method: str, use: Callable[[Admin], Awaitable[T]]) -> T:
-        """Call `use` with the namespace's client and return the result. `method` is the metric label."""
+        """Call `use` with the namespace's client and return the result. `method` is the metric
+        label.
+        """
         try:
             response = await use(await self._admin(namespace))
         except errors.Unauthenticated:
@@ -88,7 +96,9 @@ class Brokers:
     async def definitions(
         self, namespace: str, **filters: Any
     ) -> list[system_service_pb2.Definition]:
-        """List the owned definitions in the namespace's broker. `filters` are fields of ListDefinitionsRequest."""
+        """List the owned definitions in the namespace's broker. `filters` are fields of
+        ListDefinitionsRequest.
+        """
         request = system_service_pb2.ListDefinitionsRequest(page_size=PAGE, **filters)
         fetch = partial(
             self.call, namespace, "ListDefinitions", lambda admin: admin.list_definitions(request)
@@ -100,7 +110,9 @@ class Brokers:
         ]
 
     async def accepts(self, namespace: str, token: str, replica: str = "") -> bool:
-        """Return whether the namespace's broker accepts the token. `replica` is the address of one pod to ask."""
+        """Return whether the namespace's broker accepts the token. `replica` is the address of one
+        pod to ask.
+        """
         known = await self._load(namespace)
         if known is None:
             return False

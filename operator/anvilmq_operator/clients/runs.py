@@ -40,7 +40,9 @@ async def summaries(
 async def unfinished_flow(
     brokers: Brokers, namespace: str, flow_id: str, max_children: int = 0
 ) -> flow_service_pb2.FlowTree | None:
-    """Return a flow's tree, or None if the flow has finished or no longer exists. Raises AnvilError."""
+    """Return a flow's tree, or None if the flow has finished or no longer exists. Raises
+    AnvilError.
+    """
     request = flow_service_pb2.GetFlowRequest(job_id=flow_id, max_children=max_children)
     try:
         response = await brokers.call(namespace, "GetFlow", lambda admin: admin.get_flow(request))

@@ -20,7 +20,9 @@ _UNDECLARED: Final = re.compile(r"\.status\.(\w+)\S*: field not declared in sche
 
 
 class StatusWriter:
-    """Learns which fields are undeclared from the API server's responses, because the operator cannot read CRDs."""
+    """Learns which fields are undeclared from the API server's responses, because the operator
+    cannot read CRDs.
+    """
 
     def __init__(self, kube: Kube, clock: Clock) -> None:
         self._kube = kube

@@ -40,7 +40,9 @@ from anvilmq_proto.v1 import system_service_pb2
 from anvilmq_proto.v1.scheduler_service_pb2 import Schedule
 
 MAX_PASSES: Final = 3
-"""Maximum number of observe-and-apply passes per reconciliation. Remaining work is left for the next one."""
+"""Maximum number of observe-and-apply passes per reconciliation. Remaining work is left for the
+next one.
+"""
 DELETION_RECHECK_S: Final = 2.0
 """Initial delay before checking whether the garbage collector has removed old objects."""
 MIGRATION_POLL_S: Final = 2.0
@@ -92,7 +94,9 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
 
 
 async def handle_deleted(ctx: Context, namespace: str) -> None:
-    """Clear a deleted Broker's cached state, and schedule a replacement if other resources still need one."""
+    """Clear a deleted Broker's cached state, and schedule a replacement if other resources still
+    need one.
+    """
     ctx.registry.forget_broker(namespace)
     ctx.upgrades.forget(namespace)
     ctx.slow_calls.forget(namespace)
@@ -140,7 +144,9 @@ class _Reconciliation:
         self._new_tokens = t.NewTokens(secrets.token_urlsafe(32), secrets.token_urlsafe(32))
 
     async def run(self) -> None:
-        """Bring the Broker's objects in line with its spec, then report the result in its status."""
+        """Bring the Broker's objects in line with its spec, then report the result in its
+        status.
+        """
         observed = None
         upgrade = None  # The image to use and the state of its upgrade, as the first pass decides.
         acted = False
@@ -331,7 +337,9 @@ class _Reconciliation:
         return "the spec needs a newer broker, so the broker's upgrade comes next"
 
     def _check_dashboard_options(self, version: str) -> None:
-        """Report an option that the dashboard ignores. It runs the broker's image, which gained both in one release."""
+        """Report an option that the dashboard ignores. It runs the broker's image, which gained
+        both in one release.
+        """
         options = self._broker.spec.dashboard
         field = "api" if options.api else "logUrl" if options.enabled and options.log_url else ""
         if version and field and "http_api" not in self._ctx.registry.features[self._namespace]:
@@ -341,7 +349,8 @@ class _Reconciliation:
             )
 
     async def _rejects_backup_settings(self, observed: plan.Observed) -> bool:
-        """Return whether the running broker rejects the schedule or the `restoreHold` of `spec.backup`.
+        """Return whether the running broker rejects the schedule or the `restoreHold` of
+        `spec.backup`.
 
         This is checked before the pod is replaced, because a new pod could not start with them.
         """
@@ -468,7 +477,9 @@ class _Reconciliation:
         return True
 
     async def _tokens(self, observed: plan.Observed) -> t.Tokens:
-        """Compute the desired tokens, completing a rotation once the broker accepts the new ones."""
+        """Compute the desired tokens, completing a rotation once the broker accepts the new
+        ones.
+        """
         admin = observed.objects.get(("Secret", n.ADMIN))
         binding = observed.objects.get(("Secret", n.BINDING))
         rotation = self._resource.annotations.get(model.ROTATE, "")
@@ -500,7 +511,9 @@ class _Reconciliation:
         )
 
     def _detect_stall(self, observed: plan.Observed) -> None:
-        """Detect storage mismatches and startup failures that require the user to edit the Broker."""
+        """Detect storage mismatches and startup failures that require the user to edit the
+        Broker.
+        """
         if self._stalled is not None:
             return
         if migration.is_needed(observed, self._broker):
@@ -518,13 +531,16 @@ class _Reconciliation:
         reason, message = pods.termination_reason(observed.pod)
         backup = self._broker.spec.backup
         if backup is not None and backup.is_auto and "contains no backups" in message:
-            # Only a broker that does not know `auto` fails in this way, and it gives no reason code.
+            # Only a broker that does not know `auto` fails in this way, and it gives no reason
+            # code.
             reason, message = Reason.BROKER_TOO_OLD, pods.AUTO_UNSUPPORTED
         if reason is not None and not pods.is_stuck(observed.pod, observed.stateful_set):
             self._stalled = Verdict(reason, message)
 
     async def _fetch_version(self) -> str:
-        """Record the broker's features and return its version, or an empty string if it does not respond."""
+        """Record the broker's features and return its version, or an empty string if it does not
+        respond.
+        """
         request = system_service_pb2.GetServerInfoRequest()
         try:
             info = await self._ctx.brokers.call(

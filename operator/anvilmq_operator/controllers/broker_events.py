@@ -13,7 +13,9 @@ from anvilmq_operator.reasons import Condition, Reason, Status
 
 
 async def post_changes(events: Events, broker: model.Resource, status: Mapping[str, Any]) -> None:
-    """Compare the new status with the Broker's previous one, and post an Event for each notable change."""
+    """Compare the new status with the Broker's previous one, and post an Event for each notable
+    change.
+    """
     await _post_resize(events, broker, status)
     await _post_unreachable(events, broker, status)
     await _post_new_leader(events, broker, status)
@@ -108,7 +110,8 @@ async def post_restore(events: Events, broker: model.Resource, status: Mapping[s
 async def post_upgrade(
     events: Events, broker: model.Resource, status: Mapping[str, Any], *, has_backups: bool
 ) -> None:
-    """Post an Event if the upgrade has just failed, and one if the backup before an image change has just ended.
+    """Post an Event if the upgrade has just failed, and one if the backup before an image change
+    has just ended.
 
     `status` is the new status, and `broker.status` is the previous one.
     """

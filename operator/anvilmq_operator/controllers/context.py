@@ -42,18 +42,24 @@ REMOVAL: Final = "Removal"
 DEMAND: Final = "Demand"
 HEALTH: Final = "Health"
 HANDLERS: Final = "Handlers"
-"""Values of `Key.kind` for queued tasks that do not reconcile a resource. The values also appear as metric labels."""
+"""Values of `Key.kind` for queued tasks that do not reconcile a resource. The values also appear as
+metric labels.
+"""
 
 BROKER_LOOKUP_INTERVAL_MS: Final = 5_000
 _NOTICE_FEATURES: Final = {
     model.FLOW_TEMPLATE: "template_failures",
     model.JOB_SCHEDULER: "run_times",
 }
-"""The feature of a broker that counts each kind's failed runs. A scheduler's counts arrived together with run_times."""
+"""The feature of a broker that counts each kind's failed runs. A scheduler's counts arrived
+together with run_times.
+"""
 
 
 class Context:
-    """Shared controller state. The Reconciler assigns `queue`, because the queue calls back into it."""
+    """Shared controller state. The Reconciler assigns `queue`, because the queue calls back into
+    it.
+    """
 
     queue: Workqueue
 
@@ -74,7 +80,8 @@ class Context:
         self.statuses = StatusWriter(api, clock)
         self.registry = Registry()
         self.run_line = RunLine(api, self.registry, self._queue_now)
-        """Keeps the FlowRuns that compete for a concurrency slot in order until they are submitted."""
+        """Keeps the FlowRuns that compete for a concurrency slot in order until they are submitted.
+        """
         self.managed_pools = ManagedPools(settings, api, brokers, self.registry, clock, self.events)
         self.notices = Notices(settings, api, brokers, clock, telemetry)
         self.upgrades = Upgrades(settings, brokers, self.registry, clock, self._queue_now)
@@ -131,7 +138,8 @@ class Context:
             self.queue.add(model.Key(RESYNC, namespace, ""))
 
     def misses_failed_runs(self, kind: str, broker: BrokerView) -> bool:
-        """Return whether notices will miss failed runs of this kind, because the broker is too old to count them.
+        """Return whether notices will miss failed runs of this kind, because the broker is too old
+        to count them.
 
         This is False if notices are off, or if the broker is about to be upgraded.
         """
@@ -161,11 +169,14 @@ class Context:
                     self.queue.add(key)
 
     def _queue_now(self, key: model.Key) -> None:
-        """Queue a key. Unlike `self.queue.add`, this can be passed as a callback before `queue` is assigned."""
+        """Queue a key. Unlike `self.queue.add`, this can be passed as a callback before `queue` is
+        assigned.
+        """
         self.queue.add(key)
 
     async def broker(self, namespace: str) -> BrokerView:
-        """Return a view of the namespace's Broker, which also says whether it is being upgraded or is about to be.
+        """Return a view of the namespace's Broker, which also says whether it is being upgraded or
+        is about to be.
 
         A cache miss is confirmed with the API server, at most every 5 seconds.
         """
@@ -173,7 +184,9 @@ class Context:
         return msgspec.structs.replace(known, awaits_upgrade=self.upgrades.is_coming(namespace))
 
     async def _find_broker(self, namespace: str) -> BrokerView:
-        """Return the cached Broker. If there is none, ask the API server, unless it was asked recently."""
+        """Return the cached Broker. If there is none, ask the API server, unless it was asked
+        recently.
+        """
         async with self._lookup_locks[namespace]:
             known = self.registry.brokers.get(namespace)
             if known is not None and known.state is not BrokerState.MISSING:
@@ -216,7 +229,9 @@ class Context:
         )
 
     def needs_broker(self, namespace: str) -> None:
-        """Schedule creation of a default Broker. The delay lets a Broker from the same `kubectl apply` arrive first."""
+        """Schedule creation of a default Broker. The delay lets a Broker from the same
+        `kubectl apply` arrive first.
+        """
         self.queue.add(
             model.Key(CREATE_BROKER, namespace, ""), self.settings.implicit_broker_seconds
         )
@@ -248,7 +263,9 @@ class Context:
         return True
 
     async def _report_runs(self, resource: model.Resource, status: Mapping[str, Any]) -> None:
-        """Post Events for new schedule warnings, and when a scheduler's runs become unhealthy or recover."""
+        """Post Events for new schedule warnings, and when a scheduler's runs become unhealthy or
+        recover.
+        """
         for warning in status.get("warnings", ()):
             if warning not in resource.status.get("warnings", ()):
                 await self.events.post(resource, "ScheduleWarning", warning, warning=True)

@@ -1,4 +1,6 @@
-"""Creates a Broker in a namespace that needs one, unless that would replace a user's configuration."""
+"""Creates a Broker in a namespace that needs one, unless that would replace a user's
+configuration.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,9 @@ _WAS_CONFIGURED: Final = (
 
 
 async def ensure(ctx: Context, namespace: str) -> None:
-    """Create a default Broker if the namespace still needs one, or report why it gets none. Raises KubeError."""
+    """Create a default Broker if the namespace still needs one, or report why it gets none. Raises
+    KubeError.
+    """
     if not ctx.registry.wants_broker(namespace):
         return
     with kube.broker_lane():

@@ -28,7 +28,9 @@ MAX_REMOVAL_ATTEMPTS: Final = 4
 
 
 async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | None) -> None:
-    """Sync a definition to the broker and update its status. If `resource` is None, read it from the API server."""
+    """Sync a definition to the broker and update its status. If `resource` is None, read it from
+    the API server.
+    """
     listed = key in ctx.registry.stored
     stored = ctx.registry.stored.pop(key, None)
     current = resource or await observe.resource(ctx.kube, key)
@@ -140,7 +142,8 @@ async def _send(kind: Kind) -> dict[str, Any] | None:
 
 
 async def _upsert(kind: Kind) -> dict[str, Any] | None:
-    """Validate a definition's pod and HTTP handlers, store it in the broker, and give the handlers to the runner.
+    """Validate a definition's pod and HTTP handlers, store it in the broker, and give the handlers
+    to the runner.
 
     Return the resulting status, whether it reports success or failure, or None to leave the status
     unchanged.
@@ -183,7 +186,9 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
 
 
 async def _publish_handlers(ctx: Context, resource: model.Resource) -> Verdict | None:
-    """Give the resource's handlers to the runner, so that they apply to every run once it is Ready."""
+    """Give the resource's handlers to the runner, so that they apply to every run once it is
+    Ready.
+    """
     namespace = resource.key.namespace
     if resource.key.kind not in OWNER_KINDS or not ctx.managed_pools.is_used(namespace):
         return None
@@ -210,7 +215,9 @@ async def _publish_handlers(ctx: Context, resource: model.Resource) -> Verdict |
 
 
 async def _release_from_other_namespace(ctx: Context, resource: model.Resource) -> None:
-    """Let the resource adopt a definition whose owner is in the namespace that the data was restored from."""
+    """Let the resource adopt a definition whose owner is in the namespace that the data was
+    restored from.
+    """
     key, name = resource.key, definitions.stored_name(resource)
     if "appliedHash" in resource.status:
         return
@@ -221,7 +228,9 @@ async def _release_from_other_namespace(ctx: Context, resource: model.Resource) 
 
 
 def _handle_apply_failure(kind: Kind, verdict: Verdict) -> dict[str, Any] | None:
-    """Handle a definition that could not be stored. Return its new status, or None to leave the status unchanged."""
+    """Handle a definition that could not be stored. Return its new status, or None to leave the
+    status unchanged.
+    """
     ctx = kind.ctx
     resource = kind.resource
     now = ctx.clock.wall_ms()

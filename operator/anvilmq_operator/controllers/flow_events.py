@@ -28,7 +28,8 @@ _KINDS: Final = [f"EVENT_KIND_{kind}" for kind in ("COMPLETED", "FAILED", "CANCE
 
 
 class FlowEvents:
-    """Watches the roots of open and failed flows by ID, so that a busy broker sends nothing about its other jobs.
+    """Watches the roots of open and failed flows by ID, so that a busy broker sends nothing about
+    its other jobs.
 
     There can be too many successful flows to list, so a second stream has every manual retry in the
     namespace.
@@ -42,7 +43,9 @@ class FlowEvents:
         self._has_changes = asyncio.Event()
 
     async def changed_flows(self, deadline: float) -> set[str]:
-        """Wait for flows to change, and return their IDs. Return none once the event loop's time is past `deadline`."""
+        """Wait for flows to change, and return their IDs. Return none once the event loop's time is
+        past `deadline`.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout_at(deadline):
                 await self._has_changes.wait()
@@ -115,7 +118,9 @@ class FlowEvents:
     async def _read(
         self, namespace: str, request: WatchEventsRequest, missed: Callable[[bool], set[str]]
     ) -> None:
-        """Report the flows in a stream's events, and the `missed` ones when it starts and after a gap."""
+        """Report the flows in a stream's events, and the `missed` ones when it starts and after a
+        gap.
+        """
 
         async def read(admin: Admin) -> None:
             is_first = True

@@ -1,4 +1,5 @@
-"""Batched polling of the flows that belong to unfinished FlowRuns, and to finished ones that may be retried.
+"""Batched polling of the flows that belong to unfinished FlowRuns, and to finished ones that may be
+retried.
 
 Successful runs accumulate, so one is checked only when it is first seen, when an event says that
 it was retried, and after a restore.
@@ -32,7 +33,9 @@ RECENT_FLOW_MS: Final = 60_000
 SLOW_POLL_INTERVAL_MS: Final = 30_000
 BATCH: Final = 500
 MAX_INSPECTIONS: Final = 100
-"""Number of a namespace's flows that one poll checks for blockers, which takes a few calls for each."""
+"""Number of a namespace's flows that one poll checks for blockers, which takes a few calls for
+each.
+"""
 
 
 @dataclass
@@ -63,7 +66,9 @@ class FlowPoller:
         self._events = FlowEvents(ctx)
 
     async def run(self) -> None:
-        """Poll periodically, and whenever the broker reports that a flow has ended or been retried, until cancelled."""
+        """Poll periodically, and whenever the broker reports that a flow has ended or been retried,
+        until cancelled.
+        """
         loop = asyncio.get_running_loop()
         async with contextlib.aclosing(self._events):
             while True:
@@ -169,7 +174,9 @@ class FlowPoller:
     def _is_active(
         self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float
     ) -> bool:
-        """Return whether a run is open or has been retried. Otherwise, only note that it has been checked."""
+        """Return whether a run is open or has been retried. Otherwise, only note that it has been
+        checked.
+        """
         if entry.is_open:
             return True
         self._graphs.pop(entry.key, None)
@@ -237,7 +244,9 @@ class FlowPoller:
     async def _blocker(
         self, entry: Entry, summary: flow_service_pb2.FlowSummary | None, now: float
     ) -> str:
-        """Describe what blocks an unfinished flow. It is looked up twice per resync, and when a blocked flow progresses."""
+        """Describe what blocks an unfinished flow. It is looked up twice per resync, and when a
+        blocked flow progresses.
+        """
         if summary is None or run.is_terminal(summary.state):
             self._blockers.pop(entry.key, None)
             return ""
@@ -264,7 +273,9 @@ class FlowPoller:
         return self._blockers[entry.key]
 
     def _last_blocker(self, entry: Entry) -> str:
-        """Return the result of the last lookup. Until there is one, the status keeps its message."""
+        """Return the result of the last lookup. Until there is one, the status keeps its
+        message.
+        """
         return self._blockers.get(
             entry.key, entry.message if entry.reason == Reason.RUNNING else ""
         )

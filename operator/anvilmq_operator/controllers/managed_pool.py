@@ -37,7 +37,9 @@ from anvilmq_operator.settings import Settings
 
 OWNER_KINDS: Final = (model.JOB_SCHEDULER, model.FLOW_TEMPLATE)
 DRY_RUN_EVERY_MS: Final = 600_000
-"""Interval between checks of a pod that the cluster accepts. A refused pod is checked at each resync."""
+"""Interval between checks of a pod that the cluster accepts. A refused pod is checked at each
+resync.
+"""
 _DISABLED: Final = (
     "pod and http are turned off, because the cluster does not check who may use them; "
     "set the chart's inlineHandlers and workerPools to true, or put the handler in a WorkerPool"
@@ -72,7 +74,9 @@ class ManagedPools:
         self._pending: defaultdict[str, Changes] = defaultdict(dict)
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._written: dict[str, tuple[object, set[tuple[str, str]]]] = {}
-        """The version of each namespace's pool after the last write, and the resources that it is known to match."""
+        """The version of each namespace's pool after the last write, and the resources that it is
+        known to match.
+        """
 
     def is_used(self, namespace: str) -> bool:
         """Return whether the namespace has a managed pool or needs one."""
@@ -83,11 +87,14 @@ class ManagedPools:
         )
 
     async def check(self, resource: model.Resource) -> tuple[Verdict | None, str]:
-        """Validate a resource's handlers. Return an error, and a denial that may be temporary. Raises KubeError."""
+        """Validate a resource's handlers. Return an error, and a denial that may be temporary.
+        Raises KubeError.
+        """
         return await self._check(resource.key, _handlers(resource))
 
     async def _check(self, key: model.Key, handlers: list[Manifest]) -> tuple[Verdict | None, str]:
-        """Validate the URLs of HTTP handlers, and create each handler's pod as a dry run. Raises KubeError.
+        """Validate the URLs of HTTP handlers, and create each handler's pod as a dry run. Raises
+        KubeError.
 
         Returns:
             `(verdict, "")` if a handler is invalid, `(None, message)` if an admission policy
@@ -165,7 +172,8 @@ class ManagedPools:
                 pending.pop(written, None)
 
     async def sync(self, namespace: str) -> None:
-        """Restore the handlers of applied resources, remove those of deleted ones, and repeat dry runs.
+        """Restore the handlers of applied resources, remove those of deleted ones, and repeat dry
+        runs.
 
         Raises KubeError.
         """
@@ -180,7 +188,9 @@ class ManagedPools:
         await self._repeat_dry_runs(namespace, handlers)
 
     def _is_current(self, namespace: str, live: Manifest | None) -> bool:
-        """Return whether the pool needs no change, judging by the cache. Any change needs a fresh read."""
+        """Return whether the pool needs no change, judging by the cache. Any change needs a fresh
+        read.
+        """
         handlers, matched = _owned_handlers(live), self._matched(namespace, live)
         owners, entries = (
             {item["owner"]["uid"] for item in handlers},
@@ -200,12 +210,16 @@ class ManagedPools:
         )
 
     def _matched(self, namespace: str, live: Manifest | None) -> set[tuple[str, str]]:
-        """Return the resources that the pool is known to match. There are none if someone else has changed it."""
+        """Return the resources that the pool is known to match. There are none if someone else has
+        changed it.
+        """
         version, matched = self._written.get(namespace, (None, set()))
         return matched if live is not None and _version(live) == version else set()
 
     async def _rebuild(self, namespace: str) -> list[Manifest]:
-        """Compare the pool with every resource, as read from the API server, and return its new handlers."""
+        """Compare the pool with every resource, as read from the API server, and return its new
+        handlers.
+        """
         resources = [
             model.resource(kind, body)
             for kind in OWNER_KINDS
@@ -459,7 +473,9 @@ def _queue_of(handler: Manifest) -> str:
 
 
 def _needs(handler: Manifest) -> str:
-    """Describe what a handler needs from the runner: following pods, or sending requests with a certain Secret."""
+    """Describe what a handler needs from the runner: following pods, or sending requests with a
+    certain Secret.
+    """
     if (http := handler.get("http")) is None:
         return "pod"
     return f"http {http.get('headersFrom')}{http.get('urlFrom', '')}"

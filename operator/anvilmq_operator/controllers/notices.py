@@ -1,4 +1,6 @@
-"""Sends each namespace's notices in batches. This runs outside the work queue, so a slow receiver delays nothing else."""
+"""Sends each namespace's notices in batches. This runs outside the work queue, so a slow receiver
+delays nothing else.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +37,8 @@ _KINDS: Final = (
     model.WORKER_POOL,
 )
 _MAX_BACKOFF: Final = 5
-"""After repeated failures, the interval between requests grows to this multiple of the usual one."""
+"""After repeated failures, the interval between requests grows to this multiple of the usual one.
+"""
 _NO_RECEIVER: Final = "no receiver is configured; set the chart's notices.secretName"
 log: Final = structlog.get_logger("anvilmq.operator")
 
@@ -118,7 +121,9 @@ class Notices:
         self._update_pending(state, followed)
 
     def observe_runs(self, key: model.Key, definition: system_service_pb2.Definition) -> None:
-        """Record the broker's counts of the failed runs of a scheduler or template, and update its pending notices."""
+        """Record the broker's counts of the failed runs of a scheduler or template, and update its
+        pending notices.
+        """
         state = self._namespaces.get(key.namespace)
         followed = state.find(key, definition.owner.uid) if state else None
         if state is None or followed is None:
@@ -139,7 +144,9 @@ class Notices:
             del state.resources[key]
 
     def is_pending(self, key: model.Key) -> bool:
-        """Return whether a notice about this resource's failed run is waiting to be sent, and has a receiver to go to."""
+        """Return whether a notice about this resource's failed run is waiting to be sent, and has a
+        receiver to go to.
+        """
         state = self._namespaces.get(key.namespace)
         return (
             state is not None
@@ -162,7 +169,8 @@ class Notices:
                 }
 
     async def send(self, namespace: str) -> None:
-        """Send one notice with all of a namespace's changes, and save what was reported in the resources' statuses.
+        """Send one notice with all of a namespace's changes, and save what was reported in the
+        resources' statuses.
 
         This does nothing until the interval since the namespace's last attempt has passed.
         """
@@ -191,7 +199,8 @@ class Notices:
                 del state.pending[key, topic]
 
     async def _find_stuck_runs(self, namespace: str, state: _Namespace) -> None:
-        """Ask a healthy broker which templates and FlowRuns have a stuck run, at most once per notice interval.
+        """Ask a healthy broker which templates and FlowRuns have a stuck run, at most once per
+        notice interval.
 
         A run is stuck if one of its jobs has no worker, or its worker reports no progress. The
         result is stored in each resource's `subject`. Schedulers are omitted, because their
@@ -230,7 +239,9 @@ class Notices:
             followed.subject = replace(subject, stuck=stuck, is_stuck_known=True)
 
     def _update_pending(self, state: _Namespace, followed: _Followed) -> None:
-        """Compare a resource with what was last reported about it, and update its unsent change for each topic."""
+        """Compare a resource with what was last reported about it, and update its unsent change for
+        each topic.
+        """
         subject = followed.subject
         broker = state.resources.get(_broker_key(subject.key.namespace))
         situation = plan.Situation(
@@ -300,7 +311,9 @@ class Notices:
     async def _post(
         self, namespace: str, receiver: receivers.Receiver, changes: list[Change]
     ) -> None:
-        """Build the notice, with the details of the runs that it lists, and send it. Raises Refused."""
+        """Build the notice, with the details of the runs that it lists, and send it. Raises
+        Refused.
+        """
         settings = self._settings
         run_ids = [change.run_id for change in changes[: notice_bodies.MAX_LISTED] if change.run_id]
         notice = notice_bodies.Notice(
@@ -315,7 +328,9 @@ class Notices:
         self._telemetry.notices.labels("sent").inc()
 
     def _set_error(self, namespace: str, state: _Namespace, error: str) -> None:
-        """Show a failure to send in the metrics, the log and the Broker's status. An empty `error` clears it."""
+        """Show a failure to send in the metrics, the log and the Broker's status. An empty `error`
+        clears it.
+        """
         state.consecutive_failures = state.consecutive_failures + 1 if error else 0
         # Set the gauge in both cases. Without an error, the series is removed again below, and
         # `remove` can raise KeyError for a series that does not exist.
@@ -330,7 +345,8 @@ class Notices:
             broker.record = replace(broker.record, error=error)
 
     async def _save(self, state: _Namespace) -> None:
-        """Save what has been reported about each resource in its `status.notice`, if that record has changed.
+        """Save what has been reported about each resource in its `status.notice`, if that record
+        has changed.
 
         A temporary API error leaves the remaining records for the next call. A permanent one skips
         that record.

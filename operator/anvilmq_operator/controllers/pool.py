@@ -166,7 +166,9 @@ class PoolController:
         return deployment, problem, waiting_for
 
     async def poll(self, namespace: str, name: str) -> None:
-        """Read a pool's demand, and queue the pool if it has changed. This makes no Kubernetes requests."""
+        """Read a pool's demand, and queue the pool if it has changed. This makes no Kubernetes
+        requests.
+        """
         ctx, key = self._ctx, model.Key(model.WORKER_POOL, namespace, name)
         state = self._states.get(key)
         if state is None:
@@ -207,7 +209,9 @@ class PoolController:
         return state.scaler.replicas(state.spec, state.demand, self._ctx.clock.monotonic_ms())
 
     async def _read_demand(self, state: _State) -> None:
-        """Set `state.reading` to the pool's demand, to a Verdict that says why it is unknown, or to None if unneeded."""
+        """Set `state.reading` to the pool's demand, to a Verdict that says why it is unknown, or to
+        None if unneeded.
+        """
         ctx = self._ctx
         namespace = state.pool.namespace
         broker = ctx.registry.brokers.get(namespace) or await ctx.broker(namespace)
@@ -250,7 +254,9 @@ class PoolController:
     async def _apply(
         self, resource: model.Resource, state: _State, deployment: Manifest | None
     ) -> Manifest | None:
-        """Apply the pool's objects and return its Deployment. Nothing is created before the broker's Secret exists."""
+        """Apply the pool's objects and return its Deployment. Nothing is created before the
+        broker's Secret exists.
+        """
         ctx, pool, settings = self._ctx, state.pool, self._ctx.settings
         state.replicas = self._desired(state)
         binding = await ctx.kube.find("Secret", pool.namespace, n.BINDING)
@@ -323,7 +329,8 @@ class PoolController:
         latest = rendered(target)
         runner = runner_upgrade.read(live, target) if live else None
         if runner and runner.release != target and rendered(runner.release) == latest:
-            # The pool overrides whatever has changed, so it can neither suffer from it nor prove it.
+            # The pool overrides whatever has changed, so it can neither suffer from it nor prove
+            # it.
             self._runners.forget(key)
             decision = runner_upgrade.Decision(runner.release)
         else:
@@ -406,7 +413,8 @@ class PoolController:
                 )
 
     async def _check_templates(self, resource: model.Resource, state: _State) -> Verdict | None:
-        """Dry-run the pod templates that have not passed yet, and return one verdict for all that are invalid.
+        """Dry-run the pod templates that have not passed yet, and return one verdict for all that
+        are invalid.
 
         A handler with an owner is skipped, because it is validated with its JobScheduler or
         FlowTemplate.
@@ -428,7 +436,9 @@ class PoolController:
         return Verdict(Reason.INVALID_TEMPLATE, summary) if invalid else None
 
     async def _template_error(self, resource: model.Resource, pool: Pool, handler: Handler) -> str:
-        """Create a handler's pod as a dry run. Return why its template is invalid, or "" if it is not."""
+        """Create a handler's pod as a dry run. Return why its template is invalid, or "" if it is
+        not.
+        """
         try:
             await self._ctx.kube.create("Pod", attempt.sample_pod(pool, handler), dry_run=True)
         except model.Malformed as error:
@@ -486,7 +496,9 @@ def _is_owned(live: Manifest, pool: Pool) -> bool:
 
 
 def _fingerprints(manifest: Manifest, live: Manifest) -> tuple[str, str]:
-    """Return hashes of the desired manifest and of the live object's version, to detect a change to either."""
+    """Return hashes of the desired manifest and of the live object's version, to detect a change to
+    either.
+    """
     metadata: dict[str, Any] = live["metadata"]
     # Prefer `generation`, because it ignores status updates. Some kinds have only a
     # `resourceVersion`. `generation` also ignores label edits, so the labels are hashed too.

@@ -41,7 +41,9 @@ class Reconciler:
         self._locks: WeakValueDictionary[model.Key, asyncio.Lock] = WeakValueDictionary()
 
     def handle_event(self, kind: str, type: str | None, body: Any) -> None:
-        """Handle a watch event without raising. `type` is None for objects from the initial list."""
+        """Handle a watch event without raising. `type` is None for objects from the initial
+        list.
+        """
         try:
             self._handle_event(kind, type, model.resource(kind, body))
         except Exception:
@@ -128,7 +130,9 @@ class Reconciler:
                 ctx.queue.add(model.Key(context.HANDLERS, key.namespace, ""))
 
     def _may_have_left_flow_running(self, resource: model.Resource) -> bool:
-        """Return whether this FlowRun was deleted without our finalizer, although its flow may be running."""
+        """Return whether this FlowRun was deleted without our finalizer, although its flow may be
+        running.
+        """
         return (
             resource.key.kind == model.FLOW_RUN
             and model.FINALIZER not in resource.finalizers
@@ -185,7 +189,8 @@ class Reconciler:
                 await self._remove(key)
 
     async def _remove(self, key: model.Key) -> None:
-        """Clean up after a deleted resource in the broker: cancel a FlowRun's flow, or remove a definition.
+        """Clean up after a deleted resource in the broker: cancel a FlowRun's flow, or remove a
+        definition.
 
         `key` is the work queue's key for the removal, which differs from the key of the deleted
         resource.

@@ -72,7 +72,9 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 class PollResult(msgspec.Struct, frozen=True):
-    """Result of polling a flow. `summary` is None if the flow does not exist, or if the poll failed with `error`."""
+    """Result of polling a flow. `summary` is None if the flow does not exist, or if the poll failed
+    with `error`.
+    """
 
     id: str
     summary: flow_service_pb2.FlowSummary | None
@@ -116,9 +118,13 @@ class Registry:
         """The workspace and the nested templates of each FlowTemplate, by namespace and name."""
         self.rejected: dict[model.Key, Rejection] = {}
         self.stored: dict[model.Key, Stored | None] = {}
-        """The broker's copy of each resource, as fetched by a resync. None means that the broker has no copy."""
+        """The broker's copy of each resource, as fetched by a resync. None means that the broker
+        has no copy.
+        """
         self.sent: set[model.Key] = set()
-        """The definitions that this process has sent. One is removed if its broker goes down or its template changes."""
+        """The definitions that this process has sent. One is removed if its broker goes down or its
+        template changes.
+        """
         self.flows: dict[model.Key, PollResult] = {}
         self.finished_runs: dict[model.Key, str] = {}
         """The ID of each scheduler's latest run, if it is known to have finished."""
@@ -147,7 +153,9 @@ class Registry:
         return resource.key.kind == model.FLOW_TEMPLATE and self._remember_template(resource)
 
     def record_event(self, resource: model.Resource) -> bool:
-        """Record a watch event and return whether it contains a user's change rather than our own status write."""
+        """Record a watch event and return whether it contains a user's change rather than our own
+        status write.
+        """
         key = resource.key
         if key in self.from_watch or (key.kind != model.BROKER and key not in self.entries):
             # Reuse the event's body only for new resources. For others, it may predate our last
@@ -196,7 +204,9 @@ class Registry:
         return entry.has_references or entry.uses_templates
 
     def dry_run(self, key: model.Key) -> DryRun:
-        """Return the result of the last dry run of a resource's pods, or an empty result if there has been none."""
+        """Return the result of the last dry run of a resource's pods, or an empty result if there
+        has been none.
+        """
         return self.dry_runs.get(key, DryRun())
 
     def forget_broker(self, namespace: str) -> None:
@@ -217,7 +227,9 @@ class Registry:
         return True
 
     def is_rejected(self, entry: Entry) -> bool:
-        """Return whether the current broker version permanently rejected this generation and the status shows it."""
+        """Return whether the current broker version permanently rejected this generation and the
+        status shows it.
+        """
         rejected, broker = self.rejected.get(entry.key), self.brokers.get(entry.key.namespace)
         return (
             entry.is_stalled
@@ -228,7 +240,8 @@ class Registry:
         )
 
     def with_hazard(self, key: model.Key, stored: Stored) -> Stored:
-        """Return `stored` with `hazard` set to a problem that threatens a scheduler's next run, or to None.
+        """Return `stored` with `hazard` set to a problem that threatens a scheduler's next run, or
+        to None.
 
         For other kinds, return it unchanged.
         """
@@ -304,7 +317,9 @@ class Registry:
         return any(not entry.deleting for entry in self.of(namespace))
 
     def dependents_of(self, namespace: str, template: str) -> list[model.Key]:
-        """Return the keys of the template's schedulers, and of its FlowRuns that have yet to start."""
+        """Return the keys of the template's schedulers, and of its FlowRuns that have yet to
+        start.
+        """
         return [
             entry.key
             for entry in self.of(namespace)
@@ -337,7 +352,8 @@ class Registry:
         return names
 
     def slots_of(self, namespace: str, template: str) -> set[tuple[str, str]]:
-        """Return the IDs of the concurrency limits of a template and of the templates that it nests.
+        """Return the IDs of the concurrency limits of a template and of the templates that it
+        nests.
 
         A template's `slots` is the ID of its limit, or None if it has none. Templates that share a
         limit have equal IDs.
@@ -349,7 +365,9 @@ class Registry:
         return {one.slots for one in views if one is not None and one.slots is not None}
 
     def find_applying_nested(self, namespace: str, template: str) -> str:
-        """Return the name of a template that this one nests and that is being applied, or an empty string."""
+        """Return the name of a template that this one nests and that is being applied, or an empty
+        string.
+        """
         _, *nested_names = self.inner_templates(namespace, template)
         return next((name for name in nested_names if self.is_being_applied(namespace, name)), "")
 
@@ -377,7 +395,9 @@ class Registry:
         return True
 
     def lacks_inner_template(self, key: model.Key) -> bool:
-        """Return whether this is a FlowTemplate that nests, at any depth, a template that does not exist."""
+        """Return whether this is a FlowTemplate that nests, at any depth, a template that does not
+        exist.
+        """
         names = (
             self.inner_templates(key.namespace, key.name) if key.kind == model.FLOW_TEMPLATE else []
         )
@@ -455,7 +475,9 @@ def entry_of(resource: model.Resource) -> Entry:
 
 
 def has_drifted(entry: Entry, stored: Stored | None) -> bool:
-    """Return whether an applied definition is missing from the broker or differs from the resource."""
+    """Return whether an applied definition is missing from the broker or differs from the
+    resource.
+    """
     return entry.synced and (
         stored is None or (stored.uid, stored.spec_hash) != (entry.uid, entry.hash)
     )

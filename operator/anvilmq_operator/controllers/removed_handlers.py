@@ -1,4 +1,6 @@
-"""Cancels the jobs of a pod or HTTP handler that has been removed, and fails the flows that needed it."""
+"""Cancels the jobs of a pod or HTTP handler that has been removed, and fails the flows that needed
+it.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,9 @@ _log = structlog.get_logger("anvilmq.operator")
 
 
 class RemovedHandlers:
-    """Cancels the jobs of removed handlers. No runner serves them any more, so they would otherwise wait forever."""
+    """Cancels the jobs of removed handlers. No runner serves them any more, so they would otherwise
+    wait forever.
+    """
 
     def __init__(self, kube: Kube, brokers: Brokers, registry: Registry, events: Events) -> None:
         self._kube = kube
@@ -129,7 +133,9 @@ class RemovedHandlers:
         affected_templates = _with_outer_templates(template, specs)
 
         def needs_handler(node: flow_service_pb2.FlowTree) -> bool:
-            """Return whether a step can never run, because it needs a removed handler or a deleted template."""
+            """Return whether a step can never run, because it needs a removed handler or a deleted
+            template.
+            """
             if node.step.template:
                 # The step runs a nested template, and has no children until it starts. It cannot
                 # start if that template is the deleted one, or nests it.
@@ -203,7 +209,9 @@ class RemovedHandlers:
     async def _warn_of_lost_cleanup(
         self, namespace: str, owner: Mapping[str, str], flow_id: str, step_names: list[str]
     ) -> None:
-        """Post an Event on the template `owner`, saying that these clean-up steps of a flow will not run."""
+        """Post an Event on the template `owner`, saying that these clean-up steps of a flow will
+        not run.
+        """
         key = model.Key(model.FLOW_TEMPLATE, namespace, owner["name"])
         message = f"flow {flow_id} lost its clean-up ({', '.join(step_names)}); clean up after it yourself"
         # The template may be gone, so build a stand-in with only the identity that an Event needs.
@@ -248,7 +256,9 @@ class RemovedHandlers:
         return to_cancel
 
     async def _needs_slot(self, namespace: str, job_id: str) -> bool:
-        """Return whether a step's job belongs to a run with a concurrency limit, which its headers record."""
+        """Return whether a step's job belongs to a run with a concurrency limit, which its headers
+        record.
+        """
         request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_FULL)
         try:
             response = await self._brokers.call(

@@ -217,7 +217,9 @@ class Restorer:
         return restore.enter(Phase.BACKING_UP, now_ms)
 
     def _back_up(self, restore: Restore, now_ms: int) -> Restore:
-        """Make the restored data the newest backup, so that `restoreFrom` cannot undo the restore."""
+        """Make the restored data the newest backup, so that `restoreFrom` cannot undo the
+        restore.
+        """
         request = pb.CreateBackupRequest(label=BACKUP_LABEL)
         result = self._ctx.slow_calls.poll(
             self._namespace,
@@ -236,7 +238,9 @@ class Restorer:
         return restore
 
     def _check_location(self, database: Database) -> Database:
-        """Look for the backups of an earlier database. After a failure, the next call tries again."""
+        """Look for the backups of an earlier database. After a failure, the next call tries
+        again.
+        """
         request = pb.ListBackupsRequest()
         result = self._ctx.slow_calls.poll(
             self._namespace,

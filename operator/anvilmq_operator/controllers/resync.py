@@ -44,7 +44,9 @@ CHECKS_PER_RESYNC: Final = 4
 MAX_STALE_MS: Final = 60_000
 """A watch is considered dead if a cached resource stays out of date for this long."""
 OVERDUE_MS: Final = 120_000
-"""The audit removes a FlowRun's finalizer if it remains this long after the deadline of its deletion."""
+"""The audit removes a FlowRun's finalizer if it remains this long after the deadline of its
+deletion.
+"""
 WRITE_EVERY_S: Final = 0.1
 """Minimum interval between status writes that only update schedule times."""
 KINDS: Final = {number: kind for kind, number in TYPES.items()}
@@ -76,7 +78,9 @@ class Resync:
         self._last_alive_ms[kind] = self._ctx.clock.monotonic_ms()
 
     async def run(self) -> None:
-        """Queue a resync of every namespace at the configured interval, with 20% jitter, and health checks between."""
+        """Queue a resync of every namespace at the configured interval, with 20% jitter, and health
+        checks between.
+        """
         for turn in itertools.count(1):
             await asyncio.sleep(
                 self._ctx.settings.resync_seconds / CHECKS_PER_RESYNC * random.uniform(0.8, 1.2)
@@ -132,7 +136,9 @@ class Resync:
         await self._compare_definitions(namespace)
 
     async def _compare_definitions(self, namespace: str) -> None:
-        """Queue the definitions that differ from the broker's copies, and clean up copies whose resource is gone."""
+        """Queue the definitions that differ from the broker's copies, and clean up copies whose
+        resource is gone.
+        """
         ctx = self._ctx
         before = {entry.key: entry for entry in ctx.registry.of(namespace, *model.DEFINITIONS)}
         try:
@@ -229,7 +235,9 @@ class Resync:
                 self._ctx.queue.add(entry.key)
 
     async def _with_blocker(self, key: model.Key, stored: Stored, pooled: set[str]) -> Stored:
-        """Look up what blocks a scheduler's latest run, unless that run has finished. Raises AnvilError."""
+        """Look up what blocks a scheduler's latest run, unless that run has finished. Raises
+        AnvilError.
+        """
         run_id, finished = (
             stored.last_flow_id or stored.last_job_id,
             self._ctx.registry.finished_runs,
@@ -303,7 +311,9 @@ class Resync:
     async def _sweep(
         self, namespace: str, key: model.Key, stored: system_service_pb2.Definition
     ) -> None:
-        """Clean up the broker's copy of a resource after confirming that the resource no longer exists."""
+        """Clean up the broker's copy of a resource after confirming that the resource no longer
+        exists.
+        """
         ctx = self._ctx
         entry = ctx.registry.entries.get(key)
         if not self.is_listed or (entry is not None and entry.uid == stored.owner.uid):
@@ -361,7 +371,9 @@ class Resync:
         return seen
 
     async def _remove_overdue_finalizer(self, key: model.Key, meta: Mapping[str, Any]) -> None:
-        """Remove an overdue finalizer. kopf stops trying after about 20 seconds of API server downtime."""
+        """Remove an overdue finalizer. kopf stops trying after about 20 seconds of API server
+        downtime.
+        """
         now_ms = self._ctx.clock.wall_ms()
         resource = (
             await observe.resource(self._ctx.kube, key) if "deletionTimestamp" in meta else None
@@ -402,14 +414,18 @@ class Resync:
         self._ctx.queue.add(key)
 
     def _drop_vanished(self, kind: str, seen: dict[model.Key, int]) -> None:
-        """Queue resources whose deletion was missed, so that they are evicted and a resync can clean them up."""
+        """Queue resources whose deletion was missed, so that they are evicted and a resync can
+        clean them up.
+        """
         entries = self._ctx.registry.entries
         vanished = [key for key in entries if key.kind == kind and key not in seen]
         for key in vanished:
             self._ctx.queue.add(key)
 
     def _measure(self) -> None:
-        """Update the gauges from the cache. Clearing a gauge first drops the series of resources that are gone."""
+        """Update the gauges from the cache. Clearing a gauge first drops the series of resources
+        that are gone.
+        """
         telemetry, now = self._ctx.telemetry, self._ctx.clock.monotonic_ms()
         for kind in self._ctx.settings.kinds:
             telemetry.watch_age_seconds.labels(kind).set((now - self._last_alive_ms[kind]) / 1_000)

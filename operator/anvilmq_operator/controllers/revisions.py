@@ -23,7 +23,9 @@ _TEMPLATE_UID: Final = f"{model.GROUP}/template-uid"
 
 
 async def save(ctx: Context, template: model.Resource) -> None:
-    """Store the current handlers. Every template needs this, because a pinned one can run it. Raises KubeError."""
+    """Store the current handlers. Every template needs this, because a pinned one can run it.
+    Raises KubeError.
+    """
     key = template.key
     if not (handlers := list(inline.handlers(key.kind, key.name, template.spec))):
         return
@@ -37,7 +39,8 @@ async def save(ctx: Context, template: model.Resource) -> None:
 
 
 async def adopt(ctx: Context, template: model.Resource, spec_hashes: Collection[str]) -> None:
-    """After a cluster restore, move a template's revisions from its old UID to its new one. Raises KubeError.
+    """After a cluster restore, move a template's revisions from its old UID to its new one. Raises
+    KubeError.
 
     A restore gives the template a new UID and leaves its revisions without an owner. `spec_hashes`
     identify the revisions that runs still need.
@@ -97,7 +100,8 @@ async def delete_if_orphaning(ctx: Context, template: model.Resource) -> None:
 
 
 async def sweep(ctx: Context, template: model.Resource, status: dict[str, Any]) -> dict[str, Any]:
-    """Delete the revisions that no run needs, and return the status with the number of runs on older revisions.
+    """Delete the revisions that no run needs, and return the status with the number of runs on
+    older revisions.
 
     While such runs remain, or after an error, the template is queued for another sweep.
     """

@@ -155,7 +155,9 @@ async def _warn_of_deletion_timeout(
 
 
 async def cancel_deleted(ctx: Context, resource: model.Resource) -> None:
-    """Cancel the flow of a FlowRun that was deleted without a finalizer. Raises AnvilError or KubeError."""
+    """Cancel the flow of a FlowRun that was deleted without a finalizer. Raises AnvilError or
+    KubeError.
+    """
     if await _has_no_flow_or_no_broker(ctx, resource):
         return
     # A flow that the status shows as finished may have been retried since.
@@ -223,7 +225,9 @@ async def _has_no_flow_or_no_broker(ctx: Context, resource: model.Resource) -> b
 
 
 async def _cancel(ctx: Context, resource: model.Resource) -> str | None:
-    """Cancel the flow and return its ID, or None if it does not exist. Raises AnvilError if that may be temporary."""
+    """Cancel the flow and return its ID, or None if it does not exist. Raises AnvilError if that
+    may be temporary.
+    """
     try:
         flow_id = plan.flow_id(resource) or await _run(ctx, resource)
         request = definitions.cancel_request(flow_id, resource.key)
@@ -243,7 +247,9 @@ async def _cancel(ctx: Context, resource: model.Resource) -> str | None:
 async def _follow_cleanup(
     ctx: Context, resource: model.Resource, flow_id: str
 ) -> model.Resource | None:
-    """Report a clean-up that the deletion waits for, and return the updated FlowRun. Return None if there is none."""
+    """Report a clean-up that the deletion waits for, and return the updated FlowRun. Return None if
+    there is none.
+    """
     if resource.spec.get("deletionPolicy") != "CancelAndWait":
         return None
     namespace, now_ms = resource.key.namespace, ctx.clock.wall_ms()
@@ -314,7 +320,9 @@ async def _submit(ctx: Context, resource: model.Resource) -> None:
 
 
 async def _run(ctx: Context, resource: model.Resource) -> str:
-    """Start the flow and return its ID. The UID is the idempotency key, so a retry returns the same flow."""
+    """Start the flow and return its ID. The UID is the idempotency key, so a retry returns the same
+    flow.
+    """
     request = definitions.run_request(resource, str(resource.status.get("templateHash", "")))
     response = await ctx.brokers.call(
         resource.key.namespace, "RunFlowTemplate", lambda admin: admin.run_flow_template(request)
@@ -325,7 +333,9 @@ async def _run(ctx: Context, resource: model.Resource) -> str:
 async def _record_and_expire(
     ctx: Context, resource: model.Resource, expires_ms: int | None
 ) -> None:
-    """Update the annotation that survives a cluster restore, and apply the TTL. Report it if either is denied."""
+    """Update the annotation that survives a cluster restore, and apply the TTL. Report it if either
+    is denied.
+    """
     key = resource.key
     try:
         if expires_ms is not None and await _expire(ctx, resource, expires_ms):

@@ -1,4 +1,6 @@
-"""Keeps the FlowRuns that compete for a slot in order until they are submitted. The broker then keeps that order."""
+"""Keeps the FlowRuns that compete for a slot in order until they are submitted. The broker then
+keeps that order.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +71,9 @@ class RunLine:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     def observe(self, resource: model.Resource) -> None:
-        """Add a FlowRun to the line or update it there. Remove it if it no longer waits to be submitted."""
+        """Add a FlowRun to the line or update it there. Remove it if it no longer waits to be
+        submitted.
+        """
         key = resource.key
         is_submitted_or_finished = bool(run.flow_id(resource)) or run.is_finished(resource)
         if is_submitted_or_finished or resource.deleting or resource.is_paused:
@@ -114,7 +118,8 @@ class RunLine:
     def note_rejection(
         self, key: model.Key, *, is_rejected: bool = False, is_denied: bool = False
     ) -> None:
-        """Record why a run could not be submitted. If that has changed, wake its followers, which may now pass it.
+        """Record why a run could not be submitted. If that has changed, wake its followers, which
+        may now pass it.
 
         Args:
             is_rejected: The broker said that the run's template is not ready.
@@ -134,7 +139,8 @@ class RunLine:
         self._wake_followers(key)
 
     async def complete(self, namespace: str) -> None:
-        """List a namespace's templates and runs if the watch may not have delivered them all yet. Raises KubeError.
+        """List a namespace's templates and runs if the watch may not have delivered them all yet.
+        Raises KubeError.
 
         Otherwise, a run could be submitted ahead of an older one that the operator has not seen.
         """
@@ -147,7 +153,8 @@ class RunLine:
             self._incomplete.discard(namespace)
 
     def find_ahead(self, key: model.Key) -> str | None:
-        """Return the name of the nearest competitor that must be submitted before this run, or None if there is none.
+        """Return the name of the nearest competitor that must be submitted before this run, or None
+        if there is none.
 
         This run becomes that competitor's follower.
         """
@@ -190,7 +197,8 @@ class RunLine:
             self._wake(key)
 
     def _forget_arrivals(self, namespace: str, up_to: float) -> None:
-        """Clear the arrival numbers that are at most `up_to`, so that those runs are ordered by creation time and name.
+        """Clear the arrival numbers that are at most `up_to`, so that those runs are ordered by
+        creation time and name.
 
         That is also the order that they would have after a restart of the operator.
         """
@@ -201,7 +209,9 @@ class RunLine:
                 self._wake_followers(pending.key)  # A follower may now sort before this run.
 
     def _holds_up(self, earlier: _Pending, later: _Pending) -> bool:
-        """Return whether `later` must wait for `earlier`. It need not wait for a run that cannot be submitted."""
+        """Return whether `later` must wait for `earlier`. It need not wait for a run that cannot be
+        submitted.
+        """
         if earlier.is_denied:
             # Kubernetes denies writes to the earlier run's status, so that run cannot be submitted.
             return False
@@ -212,7 +222,9 @@ class RunLine:
         return self._can_start(earlier)
 
     def _can_start(self, pending: _Pending) -> bool:
-        """Return whether a run can be submitted, now or as soon as the operator has applied an edit of its template."""
+        """Return whether a run can be submitted, now or as soon as the operator has applied an edit
+        of its template.
+        """
         if pending.has_begun_submission:
             return True  # Its flow may already exist, so its template no longer matters.
         template = self._registry.templates.get((pending.key.namespace, pending.template))

@@ -56,7 +56,9 @@ class RunnerUpgrades:
     async def decide(
         self, key: model.Key, deployment: Manifest | None
     ) -> tuple[Decision, DesiredCondition | None]:
-        """Return what a pool's runner should have now, and its UpToDate condition. Raises KubeError."""
+        """Return what a pool's runner should have now, and its UpToDate condition. Raises
+        KubeError.
+        """
         ctx, target = self._ctx, self.target
         runner = rules.read(deployment, target) if deployment else None
         await self._load()

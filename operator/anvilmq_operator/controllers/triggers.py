@@ -14,7 +14,9 @@ from anvilmq_operator.plan import definition
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
 
 TIMEOUT_MS: Final = 3_600_000
-"""How long a request stays pending. The broker remembers its run key for longer, so repeating it starts no other run."""
+"""How long a request stays pending. The broker remembers its run key for longer, so repeating it
+starts no other run.
+"""
 _REQUEST_ID: Final = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 
 
@@ -49,7 +51,9 @@ async def start_requested_run(
 
 
 async def _record(ctx: Context, resource: model.Resource, request_id: str) -> dict[str, str]:
-    """Write a new request to the status before it is sent, so that it cannot be repeated after its run key expires."""
+    """Write a new request to the status before it is sent, so that it cannot be repeated after its
+    run key expires.
+    """
     problem = f"the request ID in {model.TRIGGER} must be 1 to 64 letters, digits, dots, dashes or underscores"
     if _REQUEST_ID.fullmatch(request_id):
         request = {"id": request_id, "requestTime": conditions.rfc3339(ctx.clock.wall_ms())}

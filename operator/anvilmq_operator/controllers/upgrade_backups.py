@@ -27,14 +27,18 @@ _FAILURES: Final = ("STORAGE_FULL", "STORAGE_OPERATION_FAILED", "STORE_UNSUPPORT
 
 @dataclass
 class _Backup:
-    """A requested backup. `change` receives its result, and `deadline_ms` uses the monotonic clock."""
+    """A requested backup. `change` receives its result, and `deadline_ms` uses the monotonic
+    clock.
+    """
 
     change: ImageChange
     deadline_ms: float
     is_calling: bool = False
 
     def is_for(self, pending: ImageChange) -> bool:
-        """Return whether this backup was requested for `pending`, ignoring any outcome that it has had since."""
+        """Return whether this backup was requested for `pending`, ignoring any outcome that it has
+        had since.
+        """
         return replace(self.change, backup="", message="") == pending
 
 
@@ -82,7 +86,9 @@ class UpgradeBackups:
             self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
 
     def forget(self, namespace: str) -> None:
-        """Discard the record of a namespace's backup. A call that is in progress is not cancelled."""
+        """Discard the record of a namespace's backup. A call that is in progress is not
+        cancelled.
+        """
         self._backups.pop(namespace, None)
 
     async def run(self, key: model.Key) -> None:
@@ -109,7 +115,8 @@ class UpgradeBackups:
         self._queue(model.Key(model.BROKER, key.namespace, model.BROKER_NAME))
 
     async def _find_earlier(self, namespace: str, change: ImageChange) -> str:
-        """Return the path of a backup that was already made for this change, or "" if there is none.
+        """Return the path of a backup that was already made for this change, or "" if there is
+        none.
 
         There can be one if the response to an earlier CreateBackup call was lost.
         """

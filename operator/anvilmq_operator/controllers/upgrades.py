@@ -1,4 +1,6 @@
-"""Follows every Broker's part in an upgrade, and tells each reconciliation which image and defaults to use."""
+"""Follows every Broker's part in an upgrade, and tells each reconciliation which image and defaults
+to use.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +45,8 @@ class Step(msgspec.Struct, frozen=True):
 
 @dataclass
 class _Followed:
-    """The upgrade state of one Broker. Its turn and changes are read from the status only once, because watches lag.
+    """The upgrade state of one Broker. Its turn and changes are read from the status only once,
+    because watches lag.
 
     Attributes:
         member: The Broker's image, health and turn, as the rules in `plan.upgrade` see them.
@@ -106,7 +109,9 @@ class Upgrades:
         self.backups = UpgradeBackups(settings, brokers, clock, queue)
 
     def load(self, broker: model.Resource) -> None:
-        """Record a Broker's state. Every Broker must be loaded before the first one is reconciled."""
+        """Record a Broker's state. Every Broker must be loaded before the first one is
+        reconciled.
+        """
         namespace = broker.key.namespace
         followed = self._followed.get(namespace)
         if followed is None or followed.uid != broker.uid:
@@ -123,7 +128,9 @@ class Upgrades:
             self._abandon_backup(followed)  # The backup could be stale by the time the pause ends.
 
     def observe(self, broker: model.Resource) -> None:
-        """Record a Broker's state. If it has changed, queue the Brokers whose upgrade that affects."""
+        """Record a Broker's state. If it has changed, queue the Brokers whose upgrade that
+        affects.
+        """
         before = self._followed.get(broker.key.namespace)
         previous_member = before.member if before else None
         self.load(broker)
@@ -160,13 +167,17 @@ class Upgrades:
         return followed is not None and upgrade.is_in_turn(followed.member, self._policy)
 
     def awaits_result(self, namespace: str) -> bool:
-        """Return whether a Broker has a turn that has not succeeded yet. A failed turn counts, because it can recover."""
+        """Return whether a Broker has a turn that has not succeeded yet. A failed turn counts,
+        because it can recover.
+        """
         followed = self._followed.get(namespace)
         turn = followed.member.turn if followed else None
         return turn is not None and turn.phase is not upgrade.Phase.SUCCEEDED
 
     def is_coming(self, namespace: str) -> bool:
-        """Return whether a namespace's broker is being upgraded, or is waiting for an upgrade that has not stopped."""
+        """Return whether a namespace's broker is being upgraded, or is waiting for an upgrade that
+        has not stopped.
+        """
         followed = self._followed.get(namespace)
         if followed is None or followed.member.is_absent:
             return False
@@ -186,7 +197,9 @@ class Upgrades:
         return paced_defaults.with_values(self._defaults, followed.held)
 
     def lacks_schema(self, namespace: str) -> bool:
-        """Return whether a Broker has yet to report the schema version of an image that it will lose."""
+        """Return whether a Broker has yet to report the schema version of an image that it will
+        lose.
+        """
         member = self._followed[namespace].member
         return upgrade.lacks_image(member, self._policy) and member.served_image != member.image
 
@@ -324,7 +337,9 @@ class Upgrades:
         )
 
     def _compare_schemas(self, followed: _Followed) -> None:
-        """Update what is known about a Broker's database, and about the schema of the default image."""
+        """Update what is known about a Broker's database, and about the schema of the default
+        image.
+        """
         for schema in followed.schemas:
             # A tag can move to a newer build, so trust the highest version.
             if schema.image == self._policy.image and schema.version > self._policy.schema:
@@ -340,7 +355,9 @@ class Upgrades:
         )
 
     def _avoid_failed_changes(self, new: _Followed, broker: model.Resource) -> None:
-        """While an unproven upgrade is stopped, treat a new Broker as if it had the previous values."""
+        """While an unproven upgrade is stopped, treat a new Broker as if it had the previous
+        values.
+        """
         state = self._progress()
         if not state.is_stopped or state.is_proven:
             return
@@ -389,7 +406,9 @@ class Upgrades:
         return False
 
     def _abandon_backup(self, followed: _Followed) -> None:
-        """Drop an image change that is waiting for its backup, so that the Broker's next turn makes a fresh backup."""
+        """Drop an image change that is waiting for its backup, so that the Broker's next turn makes
+        a fresh backup.
+        """
         followed.changes = tuple(change for change in followed.changes if not change.is_pending)
         self.backups.forget(followed.member.namespace)
 
@@ -459,7 +478,9 @@ def _from_status(broker: model.Resource) -> _Followed:
 
 
 def _with_spec_and_health(broker: model.Resource, member: Member) -> Member:
-    """Return the member with the pinned image from the Broker's spec, and the health from its conditions."""
+    """Return the member with the pinned image from the Broker's spec, and the health from its
+    conditions.
+    """
     status = broker.status
     # BrokerTooOld does not count as unhealthy, because the upgrade is its remedy.
     is_stalled = conditions.reason_of(status, Condition.STALLED) not in (

@@ -1,4 +1,6 @@
-"""A deduplicating work queue with delays and retries. A key is never processed concurrently with itself."""
+"""A deduplicating work queue with delays and retries. A key is never processed concurrently with
+itself.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,9 @@ import structlog
 from anvilmq_operator.model import Key
 
 MAX_CONCURRENCY: Final = 64
-"""Concurrency limit for each namespace, and for all priority keys together. More would only queue in the API client."""
+"""Concurrency limit for each namespace, and for all priority keys together. More would only queue
+in the API client.
+"""
 FIRST_RETRY_S: Final = 1.0
 MAX_RETRY_S: Final = 60.0
 MAX_BACKOFF_S: Final = 60.0
@@ -87,7 +91,9 @@ class Workqueue:
         self._failures.pop(key, None)
 
     async def stop(self) -> None:
-        """Discard queued keys, cancel running work and wait for it to finish. Safe to call more than once."""
+        """Discard queued keys, cancel running work and wait for it to finish. Safe to call more
+        than once.
+        """
         self._stopped = True
         for handle in self._waiting.values():
             handle.cancel()
@@ -130,7 +136,9 @@ class Workqueue:
             self.retry(key)
 
     def _semaphore(self, key: Key) -> asyncio.Semaphore:
-        """Return the key's semaphore. Each namespace has its own, so that a hung broker cannot block the others."""
+        """Return the key's semaphore. Each namespace has its own, so that a hung broker cannot
+        block the others.
+        """
         group = "" if key.kind in self._priority_kinds else key.namespace
         semaphore = self._semaphores.get(group)
         if semaphore is None:

@@ -1,4 +1,6 @@
-"""Interprets the Kubernetes Job and pods of an attempt, and decides whether the broker still needs them."""
+"""Interprets the Kubernetes Job and pods of an attempt, and decides whether the broker still needs
+them.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +61,9 @@ def is_complete(job: Live) -> bool:
 
 
 def is_under_way(job: Live, job_pods: Sequence[Live]) -> bool:
-    """Return whether the Job and its pods are starting or running, so that there is nothing to decide yet."""
+    """Return whether the Job and its pods are starting or running, so that there is nothing to
+    decide yet.
+    """
     is_ending = (
         pods.is_deleting(job) or finished_condition(job) is not None or exceeded_deadline(job)
     )
@@ -79,7 +83,9 @@ def exceeded_deadline(job: Live) -> bool:
 
 
 def may_be_running(pod: Live, lost_timeout_s: int, now_ms: int) -> bool:
-    """Return whether to wait for a pod. One that outlives its deletion deadline by the timeout has lost its node."""
+    """Return whether to wait for a pod. One that outlives its deletion deadline by the timeout has
+    lost its node.
+    """
     deadline_ms = conditions.parse_ms(pod["metadata"].get("deletionTimestamp"))
     is_lost = bool(
         lost_timeout_s
@@ -184,7 +190,9 @@ def _crashed_sidecar_problem(pod: Live) -> str:
 
 
 def has_succeeded(job: Live, pod: Live, now_ms: int) -> bool:
-    """Return whether the Job is certain to complete. Kubernetes takes about a second longer to say so."""
+    """Return whether the Job is certain to complete. Kubernetes takes about a second longer to say
+    so.
+    """
     marks = (
         item
         for item in (pod.get("status") or {}).get("conditions", ())
@@ -200,13 +208,17 @@ def has_succeeded(job: Live, pod: Live, now_ms: int) -> bool:
 
 
 def failure_record(pod: Live) -> str:
-    """Return the value of the FAILURE annotation for a pod that failed by itself, or an empty string."""
+    """Return the value of the FAILURE annotation for a pod that failed by itself, or an empty
+    string.
+    """
     has_failed = pods.phase(pod) == "Failed" and not disruption({}, [pod])
     return msgspec.json.encode(failure([pod])).decode() if has_failed else ""
 
 
 def recorded_failure(job: Live) -> Failure | None:
-    """Return the pod failure that a runner saved in the Job's annotation, or None if there is no readable one."""
+    """Return the pod failure that a runner saved in the Job's annotation, or None if there is no
+    readable one.
+    """
     try:
         return msgspec.json.decode(_annotation(job, FAILURE), type=Failure)
     except msgspec.DecodeError:
@@ -214,12 +226,16 @@ def recorded_failure(job: Live) -> Failure | None:
 
 
 def verdict_record(error: HandlerFailed) -> dict[str, str]:
-    """Return the Job annotation that saves why a runner failed the attempt, for `recorded_verdict` to read."""
+    """Return the Job annotation that saves why a runner failed the attempt, for `recorded_verdict`
+    to read.
+    """
     return {VERDICT: msgspec.json.encode(_Verdict(error.reason, error.permanent)).decode()}
 
 
 def recorded_verdict(job: Live) -> HandlerFailed | None:
-    """Return the error with which a runner has already failed the Job's attempt, or None if none is saved on it."""
+    """Return the error with which a runner has already failed the Job's attempt, or None if none is
+    saved on it.
+    """
     try:
         verdict = msgspec.json.decode(_annotation(job, VERDICT), type=_Verdict)
     except msgspec.DecodeError:

@@ -1,4 +1,6 @@
-"""Explains why a run cannot progress until someone acts. Ordinary delays and backlogs do not count."""
+"""Explains why a run cannot progress until someone acts. Ordinary delays and backlogs do not
+count.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,8 @@ def suspects(root: flow_service_pb2.FlowTree) -> list[str]:
 
 
 def of(job: types.Job, pooled: Collection[str] = ()) -> Verdict | None:
-    """Return what blocks a job that was fetched with GetJob. Messages contain no times, so the status stays stable.
+    """Return what blocks a job that was fetched with GetJob. Messages contain no times, so the
+    status stays stable.
 
     A queue in `pooled` is not blocked by a lack of workers, because its pool is starting one.
     """

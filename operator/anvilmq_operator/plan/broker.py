@@ -63,7 +63,8 @@ class Observed(msgspec.Struct, frozen=True):
     warning: str = ""
     """The latest warning Event about a missing or pending pod, or an unbound claim."""
     replicas: tuple[Manifest, ...] = ()
-    """The broker pods that have not exited. They are listed only if `spec.storage.postgres` is set."""
+    """The broker pods that have not exited. They are listed only if `spec.storage.postgres` is set.
+    """
     migration_log: str = ""
     common_labels: dict[str, str] = msgspec.field(default_factory=dict)
     orphan: Manifest | None = None
@@ -103,7 +104,9 @@ class Observed(msgspec.Struct, frozen=True):
 
     @property
     def is_rolled_out(self) -> bool:
-        """Whether the broker serves, every replica is ready and up to date, and no terminating pod is still ready."""
+        """Whether the broker serves, every replica is ready and up to date, and no terminating pod
+        is still ready.
+        """
         # Check the pods directly, because a Deployment's status ignores terminating pods, and one
         # of those may still be the leader.
         has_leftover = any(
@@ -272,7 +275,9 @@ def scale_down(observed: Observed) -> list[Action]:
 def on_postgres(
     observed: Observed, broker: EffectiveBroker, tokens: t.Tokens, link: Mapping[str, str]
 ) -> list[Action]:
-    """Return the ordered actions for a Broker that runs on PostgreSQL. `link` holds the replicas' certificates."""
+    """Return the ordered actions for a Broker that runs on PostgreSQL. `link` holds the replicas'
+    certificates.
+    """
     broker = gateways.with_default(broker, observed.objects)
     generation = rollout.image_generation(observed.deployment, broker.image)
     desired = [
@@ -320,7 +325,9 @@ def _update(
 
 
 def _lacks_only_records(manifest: Manifest, live: Manifest, observed: Observed) -> bool:
-    """Return whether an earlier operator wrote the workload, and nothing has asked for a change since."""
+    """Return whether an earlier operator wrote the workload, and nothing has asked for a change
+    since.
+    """
     if n.SPEC_HASH in (live["metadata"].get("annotations") or {}):
         return False
     is_edited = observed.broker.status.get("observedGeneration") != observed.broker.generation
@@ -328,7 +335,9 @@ def _lacks_only_records(manifest: Manifest, live: Manifest, observed: Observed) 
 
 
 def _guarded(manifest: Manifest, observed: Observed) -> Manifest:
-    """Make a write to the admin Secret fail if a user has edited its tokens since they were read."""
+    """Make a write to the admin Secret fail if a user has edited its tokens since they were
+    read.
+    """
     live = observed.objects.get(("Secret", n.ADMIN))
     if live is None or manifest["metadata"]["name"] != n.ADMIN:
         return manifest
@@ -345,7 +354,9 @@ def is_unbound(claim: Manifest) -> bool:
 
 
 def is_empty(claim: Manifest) -> bool:
-    """Return whether the claim holds no data, and is not about to get any from a snapshot or an existing volume."""
+    """Return whether the claim holds no data, and is not about to get any from a snapshot or an
+    existing volume.
+    """
     return is_unbound(claim) and not claim["spec"].keys() & {
         "dataSource",
         "dataSourceRef",
@@ -354,7 +365,9 @@ def is_empty(claim: Manifest) -> bool:
 
 
 def replace_unbound_claim(observed: Observed, broker: EffectiveBroker) -> list[Action]:
-    """Delete an unbound claim and its StatefulSet if the user has corrected the storage class or access mode."""
+    """Delete an unbound claim and its StatefulSet if the user has corrected the storage class or
+    access mode.
+    """
     claim, template = observed.claim, _live_template(observed)
     if claim is None or not is_empty(claim) or not is_managed(claim):
         return []
@@ -378,7 +391,9 @@ def replace_unbound_claim(observed: Observed, broker: EffectiveBroker) -> list[A
 def volume_of(
     observed: Observed, broker: EffectiveBroker, *, expansion_rejected: bool = False
 ) -> Volume:
-    """Compute the claim template. An existing claim keeps its class and access mode, and never shrinks."""
+    """Compute the claim template. An existing claim keeps its class and access mode, and never
+    shrinks.
+    """
     live = _live_template(observed)
     size = broker.size
     if observed.claim is not None:
@@ -400,7 +415,9 @@ def volume_of(
 
 
 def mismatch(observed: Observed, broker: EffectiveBroker) -> str:
-    """Describe a conflict between the spec and the claim's immutable fields, or return an empty string."""
+    """Describe a conflict between the spec and the claim's immutable fields, or return an empty
+    string.
+    """
     if observed.claim is None:
         return ""
     storage, claim = broker.spec.storage, observed.claim["spec"]
@@ -435,7 +452,9 @@ def capacity(claim: Manifest) -> str | None:
 
 
 def expansion_failure_reason(message: str) -> Reason | None:
-    """Classify a 403 response to a volume expansion. Return None if the storage class is not the cause."""
+    """Classify a 403 response to a volume expansion. Return None if the storage class is not the
+    cause.
+    """
     lowered = message.lower()
     return Reason.EXPANSION_REFUSED if "resize" in lowered or "dynamic" in lowered else None
 
@@ -495,7 +514,8 @@ def _uids(owners: list[Manifest]) -> set[str]:
 
 
 def _takes_new_defaults(observed: Observed, broker: EffectiveBroker) -> bool:
-    """Return False for a broker that an earlier operator started, until it restarts for a new image.
+    """Return False for a broker that an earlier operator started, until it restarts for a new
+    image.
 
     Adding a variable would otherwise restart every broker at once, outside the turns of an upgrade.
     """

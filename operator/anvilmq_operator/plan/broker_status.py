@@ -141,7 +141,9 @@ def _update_restore_hold(status: dict[str, Any], outcome: Outcome) -> None:
 
 
 def _update_expiring_certificate(status: dict[str, Any], outcome: Outcome) -> None:
-    """Set or remove `status.expiringCertificate`. Leave it unchanged if the broker did not respond."""
+    """Set or remove `status.expiringCertificate`. Leave it unchanged if the broker did not
+    respond.
+    """
     overdue = [certificate for certificate in outcome.certificates if certificate.renewal_overdue]
     has_broker_responded = bool(outcome.version)
     if overdue:
@@ -185,7 +187,9 @@ def _unchanged(broker: model.Resource) -> tuple[DesiredCondition, ...]:
 
 
 def with_reason(status: dict[str, Any]) -> dict[str, Any]:
-    """Add `status.reason`, which gives `kubectl get` the most important of the conditions' reasons."""
+    """Add `status.reason`, which gives `kubectl get` the most important of the conditions'
+    reasons.
+    """
     by_priority = (
         (Condition.STALLED, Status.TRUE),
         (Condition.REACHABLE, Status.FALSE),
@@ -213,7 +217,9 @@ def with_reason(status: dict[str, Any]) -> dict[str, Any]:
 
 
 def _is_suspended(observed: plan.Observed, broker: EffectiveBroker) -> bool:
-    """Return whether `spec.suspend` has reached the workload. A denied write can leave the broker running."""
+    """Return whether `spec.suspend` has reached the workload. A denied write can leave the broker
+    running.
+    """
     return broker.spec.suspend and not (
         observed.workload and observed.workload["spec"].get("replicas")
     )
@@ -284,12 +290,16 @@ def _ready(
 
 
 def _node_holding_volume(observed: plan.Observed, now_ms: int) -> str:
-    """Return the lost node of a broker on a volume. Kubernetes replaces a replica on PostgreSQL without help."""
+    """Return the lost node of a broker on a volume. Kubernetes replaces a replica on PostgreSQL
+    without help.
+    """
     return pods.lost_node(observed.pod, now_ms) if observed.stateful_set is not None else ""
 
 
 def _placement_warning(observed: plan.Observed) -> str:
-    """Report replicas that share a node, as they can after a drain. Kubernetes never moves them apart again."""
+    """Report replicas that share a node, as they can after a drain. Kubernetes never moves them
+    apart again.
+    """
     nodes = [
         pod.get("spec", {}).get("nodeName")
         for pod in observed.replicas
@@ -389,7 +399,8 @@ def _reconciling(
     ready: DesiredCondition,
     now_ms: int,
 ) -> DesiredCondition:
-    """Build the Reconciling condition from the first thing that is still in progress, or report that all is done.
+    """Build the Reconciling condition from the first thing that is still in progress, or report
+    that all is done.
 
     A broker runs as a Deployment on PostgreSQL, and as a StatefulSet on a volume.
     """

@@ -1,4 +1,6 @@
-"""Notices that a broker serves another database than before, and builds the DataIntact condition."""
+"""Notices that a broker serves another database than before, and builds the DataIntact
+condition.
+"""
 
 from __future__ import annotations
 

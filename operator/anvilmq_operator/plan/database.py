@@ -42,14 +42,18 @@ class ReplicaReport(msgspec.Struct, frozen=True):
 
 
 def leadership(reports: Sequence[ReplicaReport]) -> dict[str, Any]:
-    """Return the status fields for the most recently elected leader, if a connected replica knows one."""
+    """Return the status fields for the most recently elected leader, if a connected replica knows
+    one.
+    """
     informed = [report for report in reports if report.leader and report.database.available]
     latest = max(informed, key=lambda report: report.epoch, default=None)
     return {"leader": latest.leader, "epoch": latest.epoch} if latest else {}
 
 
 def condition(observed: Observed, reports: Sequence[ReplicaReport]) -> DesiredCondition:
-    """Build the DatabaseAvailable condition, which is True if any replica is connected and commits can finish."""
+    """Build the DatabaseAvailable condition, which is True if any replica is connected and commits
+    can finish.
+    """
     # If the operator cannot reach the pods directly, a ready replica still shows that the database
     # works.
     is_connected = (

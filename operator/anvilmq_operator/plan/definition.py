@@ -1,4 +1,6 @@
-"""Decides when to send a JobScheduler, FlowTemplate or Queue to the broker, and computes its status."""
+"""Decides when to send a JobScheduler, FlowTemplate or Queue to the broker, and computes its
+status.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +32,9 @@ SCHEDULE_FIELDS: Final = (
     "lastFlowId",
     *run_health.FIELDS,
 )
-"""Status fields that change with every scheduled run. Writes that change only these fields are rate-limited."""
+"""Status fields that change with every scheduled run. Writes that change only these fields are
+rate-limited.
+"""
 
 
 class Stored(msgspec.Struct, frozen=True):
@@ -66,7 +70,9 @@ def stored_of(
     definition: scheduler_service_pb2.Scheduler | system_service_pb2.Definition,
     pooled: Collection[str] = (),
 ) -> Stored:
-    """Extract the stored state from a broker response. The queues in `pooled` do not count as lacking a worker."""
+    """Extract the stored state from a broker response. The queues in `pooled` do not count as
+    lacking a worker.
+    """
     if definition.health.unserved_queue in pooled:
         definition.health.unserved_queue = ""
     return Stored(
@@ -184,7 +190,8 @@ def rejection(resource: model.Resource, broker: BrokerView) -> Rejection:
 
 
 def uses_templates(resource: model.Resource) -> bool:
-    """Return whether a resource refers to a FlowTemplate, so that an edit of that template can make it invalid.
+    """Return whether a resource refers to a FlowTemplate, so that an edit of that template can make
+    it invalid.
 
     That is true of a JobScheduler that runs a flow, and of a FlowTemplate that has a nested
     template.
@@ -233,7 +240,9 @@ def waiting(resource: model.Resource, reason: Reason, message: str, now_ms: int)
 
 
 def same(status: Mapping[str, Any], before: Mapping[str, Any], *, times: bool) -> bool:
-    """Return whether two statuses are equal. SCHEDULE_FIELDS are compared only if `times` is true."""
+    """Return whether two statuses are equal. SCHEDULE_FIELDS are compared only if `times` is
+    true.
+    """
     ignored = ("kopf",) if times else ("kopf", *SCHEDULE_FIELDS)
     return {k: v for k, v in status.items() if k not in ignored} == {
         k: v for k, v in before.items() if k not in ignored
@@ -241,7 +250,9 @@ def same(status: Mapping[str, Any], before: Mapping[str, Any], *, times: bool) -
 
 
 def _can_complete(spec: Mapping[str, Any]) -> bool:
-    """Return whether having no next run means that the schedule is complete, rather than suspended or manual."""
+    """Return whether having no next run means that the schedule is complete, rather than suspended
+    or manual.
+    """
     if spec.get("suspend") or spec.get("schedule", "").strip().lower() == "@manual":
         return False
     return bool(spec.get("endTime") or spec.get("limit"))
@@ -278,7 +289,9 @@ def _obstacle(
 
 
 def _missing_feature(resource: model.Resource, broker: BrokerView) -> str:
-    """Return a feature that the broker lacks. This lists only the needs that the request's fields do not show."""
+    """Return a feature that the broker lacks. This lists only the needs that the request's fields
+    do not show.
+    """
     needed = [FEATURES[resource.key.kind], *(["templates"] if "flow" in resource.spec else [])]
     if has_handlers(resource):
         needed.append("scheduler_deadlines")
@@ -299,7 +312,9 @@ def _too_old(feature: str, broker: BrokerView) -> verdicts.Verdict:
 def _with_hash(
     resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int
 ) -> dict[str, Any]:
-    """Add the applied hash to a status, and the details of its kind: a template's summary, or a scheduler's runs."""
+    """Add the applied hash to a status, and the details of its kind: a template's summary, or a
+    scheduler's runs.
+    """
     status["appliedHash"] = stored.spec_hash
     if resource.key.kind != model.FLOW_TEMPLATE:
         return with_runs(resource, status, stored, now_ms)
@@ -307,7 +322,8 @@ def _with_hash(
         status = with_run_counts(status, stored.outdated_runs, stored.uncounted_runs)
     status = status | _template_summary(resource)
     if stored.warnings is None:
-        return status  # The broker has not checked the template this time, so any earlier warnings stay.
+        # The broker has not checked the template this time, so any earlier warnings stay.
+        return status
     status.pop("warnings", None)
     # If the template has a `when` condition, write `warnings` even if the list is empty. Without
     # the field, `needs_warnings` would treat the template as unchecked and send it again.
@@ -351,7 +367,9 @@ def during_outage(
 
 
 def needs_warnings(resource: model.Resource, broker: BrokerView) -> bool:
-    """Return whether a template that an earlier release applied must be sent again, to learn of its warnings."""
+    """Return whether a template that an earlier release applied must be sent again, to learn of its
+    warnings.
+    """
     can_check = broker.state is BrokerState.READY and not broker.lacks("graph_composition")
     return can_check and _has_conditions(resource) and "warnings" not in resource.status
 

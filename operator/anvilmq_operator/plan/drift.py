@@ -23,7 +23,9 @@ _FACTORS: Final[Mapping[str | None, Decimal]] = {
 
 
 def differs(desired: Mapping[str, Any], live: Mapping[str, Any]) -> bool:
-    """Return whether a desired field differs, or the live object has a field that we own but no longer set."""
+    """Return whether a desired field differs, or the live object has a field that we own but no
+    longer set.
+    """
     return _mismatches(desired, live) or _has_obsolete_fields(desired, live)
 
 
@@ -54,7 +56,9 @@ def own_annotations(live: Mapping[str, Any]) -> dict[str, str]:
 
 
 def is_unchanged(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
-    """Return whether a write had no effect, which happens when a mutating webhook overrides the same fields again."""
+    """Return whether a write had no effect, which happens when a mutating webhook overrides the
+    same fields again.
+    """
 
     def content(live: Mapping[str, Any]) -> list[Any]:
         metadata = [

@@ -1,4 +1,6 @@
-"""Keeps `status.imageChanges`, which records the backup that precedes each change of a Broker's image."""
+"""Keeps `status.imageChanges`, which records the backup that precedes each change of a Broker's
+image.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +75,9 @@ def is_database_refused(observed: Observed) -> bool:
 
 
 def image_before(changes: Changes, image: str) -> str:
-    """Return the image that the broker had before `image`, or has returned to. It is empty if there is none."""
+    """Return the image that the broker had before `image`, or has returned to. It is empty if there
+    is none.
+    """
     for change in changes:
         if change.image == image:
             return change.previous_image
@@ -128,7 +132,8 @@ def _starts_with_unapplied_change(changes: Changes, previous_image: str, image: 
 
 
 def _drop_one_if_full(changes: Changes) -> Changes:
-    """Drop one change from a full history: the oldest that has no backup, or else the oldest of all.
+    """Drop one change from a full history: the oldest that has no backup, or else the oldest of
+    all.
 
     Changes with a backup are kept longest. After a failed upgrade, each rollback or new attempt
     adds an entry, which could otherwise push out the record of the backup from before the upgrade.
@@ -142,7 +147,9 @@ def _drop_one_if_full(changes: Changes) -> Changes:
 
 
 def has_new_volume(changes: Changes, observed: Observed) -> bool:
-    """Return whether the broker's volume was replaced or restored after the latest change of its image."""
+    """Return whether the broker's volume was replaced or restored after the latest change of its
+    image.
+    """
     if not changes:
         return False
     times = [observed.claim["metadata"]["creationTimestamp"]] if observed.claim else []
@@ -154,14 +161,18 @@ def has_new_volume(changes: Changes, observed: Observed) -> bool:
 
 
 def with_applied(changes: Changes, current: str) -> Changes:
-    """Mark the newest change as applied if the workload's `current` image is its image and it awaits no backup."""
+    """Mark the newest change as applied if the workload's `current` image is its image and it
+    awaits no backup.
+    """
     if not changes or changes[0].image != current or changes[0].is_pending:
         return changes
     return (msgspec.structs.replace(changes[0], applied=True), *changes[1:])
 
 
 def is_restarting(observed: Observed, spec: model.BrokerSpec, now_ms: int) -> bool:
-    """Return whether the broker is down but expected back soon, as after a drain, so that a backup can wait for it."""
+    """Return whether the broker is down but expected back soon, as after a drain, so that a backup
+    can wait for it.
+    """
     status = observed.broker.status
     if observed.serves or _lasting_obstacle(observed, spec):
         return False
@@ -202,7 +213,9 @@ def can_back_up(observed: Observed, spec: model.BrokerSpec) -> bool:
 
 
 def _lasting_obstacle(observed: Observed, spec: model.BrokerSpec) -> str:
-    """Return why the operator cannot back up this Broker however long it waits, or an empty string."""
+    """Return why the operator cannot back up this Broker however long it waits, or an empty
+    string.
+    """
     if observed.deployment is not None:
         return "the data is in PostgreSQL"  # Only such a broker runs as a Deployment.
     if spec.backup is None:
@@ -215,7 +228,9 @@ def _lasting_obstacle(observed: Observed, spec: model.BrokerSpec) -> str:
 
 
 def _outage(observed: Observed) -> str:
-    """Return the reason for skipping a backup if the broker is down or unreachable, or else an empty string."""
+    """Return the reason for skipping a backup if the broker is down or unreachable, or else an
+    empty string.
+    """
     is_unreachable = (
         conditions.reason_of(observed.broker.status, Condition.REACHABLE) == Reason.UNREACHABLE
     )

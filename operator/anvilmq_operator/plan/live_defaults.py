@@ -28,7 +28,9 @@ _OTHER_ANNOTATIONS: Final = (broker_pod.ACCOUNT_HASH, "kubectl.kubernetes.io/res
 
 
 def read(observed: Observed, defaults: model.BrokerDefaults) -> Values | None:
-    """Return the workload's defaults, or None if there is no workload. `defaults` are the latest."""
+    """Return the workload's defaults, or None if there is no workload. `defaults` are the
+    latest.
+    """
     workload = observed.workload
     if workload is None:
         return None
@@ -37,7 +39,9 @@ def read(observed: Observed, defaults: model.BrokerDefaults) -> Values | None:
 
 
 def _deduce(observed: Observed, workload: Manifest, defaults: model.BrokerDefaults) -> Values:
-    """Return the latest defaults, with the live value of each field in which the pod differs from them."""
+    """Return the latest defaults, with the live value of each field in which the pod differs from
+    them.
+    """
     broker = paced_defaults.effective(observed.broker, rollout.requested_image(workload), defaults)
     if observed.deployment is not None and broker.uses_postgres:
         template = deployment.template(observed.names, broker, generation=1)

@@ -85,20 +85,26 @@ def by_priority(changes: Iterable[Change]) -> list[Change]:
 
 
 def _rank(change: Change) -> int:
-    """Return a sort key: 0 for any change of the Broker, 1 for another resource's problem, and 2 for a recovery."""
+    """Return a sort key: 0 for any change of the Broker, 1 for another resource's problem, and 2
+    for a recovery.
+    """
     if change.subject.key.kind == model.BROKER:
         return 0
     return 1 if change.is_problem else 2
 
 
 def describe_flow(flow: flow_service_pb2.GetFlowResponse) -> Run:
-    """Describe a run that is a flow: the dotted path of its failed step and, if a scheduler started it, its date."""
+    """Describe a run that is a flow: the dotted path of its failed step and, if a scheduler started
+    it, its date.
+    """
     date = flow.run_time.date if flow.root.job.scheduler else ""
     return Run(step=".".join(_failed_path(flow.root))[:_MAX_STEP], date=date)
 
 
 def describe_job(job: types_pb2.Job) -> Run:
-    """Describe a scheduler's run that is a single job. A job has no time zone, so this gives its time in UTC."""
+    """Describe a scheduler's run that is a single job. A job has no time zone, so this gives its
+    time in UTC.
+    """
     return Run(is_flow=False, date=conditions.rfc3339(job.tick_at_ms) if job.tick_at_ms else "")
 
 
@@ -187,7 +193,9 @@ def _more(namespace: str, count: int) -> str:
 
 
 def _line(notice: Notice, change: Change, format: Format) -> str:
-    """Describe one change. A problem ends with a link to its run, or else with a command that shows it."""
+    """Describe one change. A problem ends with a link to its run, or else with a command that shows
+    it.
+    """
     if change.reason == TEST:
         return "This is a test notice."
     key = change.subject.key
@@ -228,7 +236,9 @@ def _predicate(change: Change) -> str:
 
 
 def _run_sentence(change: Change, run: Run) -> str:
-    """Return the sentence that says that the change's run has failed, and at which step, or else that it is stuck."""
+    """Return the sentence that says that the change's run has failed, and at which step, or else
+    that it is stuck.
+    """
     date = f" for {run.date}" if run.date else ""
     if not _has_failed(change):
         return f"The run `{change.run_id}`{date} cannot progress."
@@ -266,7 +276,9 @@ def _command(notice: Notice, change: Change) -> str:
 
 
 def _url(notice: Notice, change: Change) -> str:
-    """Return the dashboard's link to a change's run, or an empty string if there is no dashboard or no run."""
+    """Return the dashboard's link to a change's run, or an empty string if there is no dashboard or
+    no run.
+    """
     if not (notice.dashboard_url and change.run_id):
         return ""
     base = notice.dashboard_url.replace("{namespace}", notice.namespace).rstrip("/")
@@ -278,7 +290,9 @@ def _url(notice: Notice, change: Change) -> str:
 
 
 def _entry(notice: Notice, change: Change) -> dict[str, Any]:
-    """Build the JSON object for one change. Optional fields are left out if they are empty, zero or false."""
+    """Build the JSON object for one change. Optional fields are left out if they are empty, zero or
+    false.
+    """
     key = change.subject.key
     entry: dict[str, Any] = {
         "kind": key.kind,

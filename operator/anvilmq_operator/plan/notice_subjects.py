@@ -1,4 +1,5 @@
-"""Summarizes a resource's lasting problems and failed runs, for the rules that decide when to send a notice (an alert).
+"""Summarizes a resource's lasting problems and failed runs, for the rules that decide when to send
+a notice (an alert).
 
 Each failure has a unique string, its *mark*, by which those rules recognize a failure that they
 have already reported. A problem that *must settle* is often brief, so it is reported only once it
@@ -185,7 +186,9 @@ def _stopped_repair(repair: types_pb2.Repair) -> Failure | None:
 
 
 def _counted(reason: str, runs: types_pb2.FailedRuns) -> Failure | None:
-    """Return the latest of the failed runs that the broker has counted, or None if there are none."""
+    """Return the latest of the failed runs that the broker has counted, or None if there are
+    none.
+    """
     if not runs.count:
         return None
     mark = f"{runs.job_id} {runs.count}"  # The count tells two failures of the same run apart.
@@ -251,7 +254,9 @@ def _failed_upgrade(status: Mapping[str, Any]) -> Failure | None:
 
 
 def _read_pool(resource: model.Resource) -> Reading:
-    """Summarize a WorkerPool. Only a failed upgrade is news, because blocked runs report the rest."""
+    """Summarize a WorkerPool. Only a failed upgrade is news, because blocked runs report the
+    rest.
+    """
     condition = conditions.find(resource.status, Condition.UP_TO_DATE)
     if condition.get("reason") != Reason.UPGRADE_FAILED:
         return Reading()
@@ -267,7 +272,9 @@ def _read_template(resource: model.Resource) -> Reading:
 
 
 def _read_scheduler(resource: model.Resource) -> Reading:
-    """Summarize a JobScheduler. It is unhealthy if it is not ready, its runs have a problem, or it is overdue."""
+    """Summarize a JobScheduler. It is unhealthy if it is not ready, its runs have a problem, or it
+    is overdue.
+    """
     status = resource.status
     runs = conditions.find(status, Condition.RUNS_HEALTHY)
     overdue = conditions.find(status, Condition.OVERDUE)
@@ -292,7 +299,9 @@ def _read_scheduler(resource: model.Resource) -> Reading:
 
 
 def _read_run(resource: model.Resource) -> Reading:
-    """Summarize a FlowRun from its Succeeded condition. A failed run has a `failure`, and its health is UNKNOWN."""
+    """Summarize a FlowRun from its Succeeded condition. A failed run has a `failure`, and its
+    health is UNKNOWN.
+    """
     outcome = conditions.find(resource.status, Condition.SUCCEEDED)
     reason = outcome.get("reason", "")
     reading = Reading(
@@ -318,7 +327,9 @@ def _read_run(resource: model.Resource) -> Reading:
 
 
 def _readiness(resource: model.Resource) -> Reading:
-    """Summarize a resource by its Ready condition alone. Unreadiness is often brief, so it must last to be reported."""
+    """Summarize a resource by its Ready condition alone. Unreadiness is often brief, so it must
+    last to be reported.
+    """
     ready = conditions.find(resource.status, Condition.READY)
     if ready.get("status") == Status.FALSE:
         return Reading(Health.UNHEALTHY, _changed_ms(ready), (_problem(ready, must_settle=True),))

@@ -123,7 +123,9 @@ _Rule = Callable[[Subject, Record, Situation], Change | None]
 def change_of(
     topic: Topic, subject: Subject, record: Record, situation: Situation
 ) -> Change | None:
-    """Return what a notice should report about a resource under one topic, or None if nothing is new."""
+    """Return what a notice should report about a resource under one topic, or None if nothing is
+    new.
+    """
     return _RULES[topic](subject, record, situation)
 
 
@@ -204,7 +206,9 @@ def _is_news(failure: Failure, reported_mark: str, situation: Situation) -> bool
 
 
 def _health(subject: Subject, record: Record, situation: Situation) -> Change | None:
-    """Return the first of these that applies: a new problem, a reminder of a lasting one, or a recovery."""
+    """Return the first of these that applies: a new problem, a reminder of a lasting one, or a
+    recovery.
+    """
     problems = [
         problem
         for problem in _problems(subject, record, situation)
@@ -246,7 +250,9 @@ def _problems(subject: Subject, record: Record, situation: Situation) -> list[Pr
 
 
 def _is_due(subject: Subject, problem: Problem, situation: Situation) -> bool:
-    """Return whether a problem should be reported now, rather than being too new or explained by a broker outage."""
+    """Return whether a problem should be reported now, rather than being too new or explained by a
+    broker outage.
+    """
     if problem.must_settle and not situation.has_settled(problem.since_ms):
         return False
     if subject.key.kind == model.BROKER or problem.reason == Reason.RUN_FAILED:
@@ -260,7 +266,9 @@ def _is_due(subject: Subject, problem: Problem, situation: Situation) -> bool:
 
 
 def _is_repeat_due(record: Record, situation: Situation) -> bool:
-    """Return whether reminders are turned on, and their interval has passed since the last report."""
+    """Return whether reminders are turned on, and their interval has passed since the last
+    report.
+    """
     reported_ms = conditions.parse_ms(record.time) or 0
     return 0 < situation.repeat_ms <= situation.now_ms - reported_ms
 
@@ -284,7 +292,9 @@ def _report(subject: Subject, problem: Problem, record: Record, situation: Situa
 
 
 def _has_recovered(subject: Subject, record: Record, situation: Situation) -> bool:
-    """Return whether the reported problems are over. A scheduler must also have stayed healthy for `settle_ms`."""
+    """Return whether the reported problems are over. A scheduler must also have stayed healthy for
+    `settle_ms`.
+    """
     if subject.reading.health is not Health.HEALTHY or subject.stuck is not None:
         return False
     if subject.key.kind != model.JOB_SCHEDULER:

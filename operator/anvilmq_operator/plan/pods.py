@@ -183,7 +183,9 @@ def last_exit(pod: Live, container_name: str) -> dict[str, Any]:
 
 
 def with_spec_fields(message: str) -> str:
-    """Replace the PostgreSQL settings in a broker's message with the Broker fields that control them."""
+    """Replace the PostgreSQL settings in a broker's message with the Broker fields that control
+    them.
+    """
     for setting, field in (("URL", "secretRef"), ("CA_FILE", "caSecretRef"), ("SCHEMA", "schema")):
         message = message.replace(f"ANVILMQ_POSTGRES_{setting}", f"spec.storage.postgres.{field}")
     return message
@@ -224,7 +226,9 @@ def waiting_reason(pod: Live | None) -> str:
 
 
 def sample_warning(subject: str, denial: str) -> str:
-    """Return the warning for a dry run that was refused while sample values stood in for `$(...)` references."""
+    """Return the warning for a dry run that was refused while sample values stood in for `$(...)`
+    references.
+    """
     return (
         f"{subject}: a dry run with sample values for its references was refused, so real pods may be refused too: "
         f"{without_subject(denial)}"
@@ -232,7 +236,9 @@ def sample_warning(subject: str, denial: str) -> str:
 
 
 def without_subject(message: str) -> str:
-    """Remove the generated name of a pod or Job from an API error, so that the message is the same each time."""
+    """Remove the generated name of a pod or Job from an API error, so that the message is the same
+    each time.
+    """
     return re.sub(
         r'^(Error creating: )?(Pod|pods|jobs\.batch) "[^"]*" is (invalid|forbidden): ', "", message
     )

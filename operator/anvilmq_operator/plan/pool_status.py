@@ -15,7 +15,9 @@ from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
 
 MAX_START_MS: Final = 300_000
 _RECENT_CRASH_MS: Final = 60_000
-"""A container without probes is ready between crashes, so it counts as failing for this long after each one."""
+"""A container without probes is ready between crashes, so it counts as failing for this long after
+each one.
+"""
 _NORMAL_WAITS: Final = ("ContainerCreating", "PodInitializing")
 
 
@@ -53,7 +55,9 @@ def with_upgrade(
 
 
 def overdue(deployment: Live, workers: Sequence[Live], cause: str, now_ms: int) -> Verdict | None:
-    """Report a pool that has had no ready worker for too long, because its schedulers do not report it."""
+    """Report a pool that has had no ready worker for too long, because its schedulers do not report
+    it.
+    """
     created_ms = [
         conditions.parse_ms(worker["metadata"]["creationTimestamp"]) or now_ms for worker in workers
     ]

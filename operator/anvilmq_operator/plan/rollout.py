@@ -42,7 +42,8 @@ def _repository(image: str) -> str:
 
 
 def image_generation(deployment: Live | None, image: str) -> int:
-    """Return the value of the GENERATION environment variable for a Deployment that is to run `image`.
+    """Return the value of the GENERATION environment variable for a Deployment that is to run
+    `image`.
 
     The value starts at 1, and each change of image adds 1, even a rollback. Replicas with
     incompatible builds compare their values to learn which replica was deployed later.
@@ -61,7 +62,9 @@ def image_generation(deployment: Live | None, image: str) -> int:
 
 
 def unready_pod(deployment: Live, replicas: Sequence[dict[str, Any]]) -> dict[str, Any] | None:
-    """Return the oldest unready pod of the newest revision. Failures of earlier revisions are obsolete."""
+    """Return the oldest unready pod of the newest revision. Failures of earlier revisions are
+    obsolete.
+    """
     active = [pod for pod in replicas if not pods.is_deleting(pod)]
     if not active or not _current_status(deployment).get("updatedReplicas"):
         return None

@@ -16,7 +16,9 @@ from anvilmq_operator.reasons import UNSUCCESSFUL, WAITING, Condition, Reason, S
 from anvilmq_proto.v1 import flow_service_pb2, types_pb2
 
 RECEIPT_MS: Final = 24 * 3_600_000
-"""How long the broker remembers a finished flow's idempotency key. A later retry could start a duplicate flow."""
+"""How long the broker remembers a finished flow's idempotency key. A later retry could start a
+duplicate flow.
+"""
 PROGRESS_EVERY_MS: Final = 10_000
 VERSION_TIMEOUT_S: Final = 600
 FINALIZE_TIMEOUT_MS: Final = 600_000
@@ -46,7 +48,9 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Record(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
-    """Contents of the RUN_RECORD annotation. It includes the FlowRun's name, so that a renamed copy runs again."""
+    """Contents of the RUN_RECORD annotation. It includes the FlowRun's name, so that a renamed copy
+    runs again.
+    """
 
     name: str
     flow_id: Annotated[str, msgspec.Meta(max_length=128)] = ""
@@ -137,7 +141,9 @@ def _await_version(resource: model.Resource, template: TemplateView, now_ms: int
 
 
 def may_run_previous_release(resource: model.Resource, template: TemplateView) -> bool:
-    """Return whether a FlowRun without a version is created before its release has updated the template."""
+    """Return whether a FlowRun without a version is created before its release has updated the
+    template.
+    """
     return view.is_early_hook(resource) and not (
         template.is_early_hook or "version" in resource.spec["templateRef"]
     )
@@ -152,7 +158,9 @@ def is_finished(resource: model.Resource) -> bool:
 
 
 def can_be_retried(resource: model.Resource) -> bool:
-    """Return whether the FlowRun has finished, but `flow retry` or a restore can run its flow again."""
+    """Return whether the FlowRun has finished, but `flow retry` or a restore can run its flow
+    again.
+    """
     reason = conditions.reason_of(resource.status, Condition.SUCCEEDED)
     return bool(flow_id(resource)) and reason in (
         *_TERMINAL_REASONS.values(),
@@ -200,7 +208,9 @@ def deletion_deadline_ms(resource: model.Resource, now_ms: int) -> int:
 
 
 def recreated_by(resource: model.Resource) -> str:
-    """Return the name of the tool that would recreate the FlowRun after its deletion, or an empty string."""
+    """Return the name of the tool that would recreate the FlowRun after its deletion, or an empty
+    string.
+    """
     if resource.annotations.keys() & {"argocd.argoproj.io/hook", "helm.sh/hook"}:
         return ""  # A hook is meant to run again.
     # Argo CD can also track resources by a label that other tools set too, so check its field
@@ -216,13 +226,17 @@ def recreated_by(resource: model.Resource) -> str:
 
 
 def submitting(resource: model.Resource, template_hash: str, now_ms: int) -> dict[str, Any]:
-    """Build the status to write before submission. After a crash, it shows that a flow may exist."""
+    """Build the status to write before submission. After a crash, it shows that a flow may
+    exist.
+    """
     status = _open(resource, Reason.PENDING, "the flow is being started", now_ms)
     return status | {"submitTime": conditions.rfc3339(now_ms), "templateHash": template_hash}
 
 
 def behind(resource: model.Resource, earlier: str, now_ms: int) -> dict[str, Any]:
-    """Build the Pending status of a FlowRun that waits for the FlowRun named `earlier` to be submitted first."""
+    """Build the Pending status of a FlowRun that waits for the FlowRun named `earlier` to be
+    submitted first.
+    """
     return _open(
         resource,
         Reason.PENDING,
@@ -270,7 +284,9 @@ def cleaning_up(
 
 
 def stopping(resource: model.Resource, pods: list[dict[str, Any]], now_ms: int) -> dict[str, Any]:
-    """Build the status of a deleted FlowRun whose flow has finished, but still has an active job or these pods."""
+    """Build the status of a deleted FlowRun whose flow has finished, but still has an active job or
+    these pods.
+    """
     subject = f"pod {pods[0]['metadata']['name']}" if pods else "the flow's active jobs"
     # The timestamp is the end of the grace period.
     latest = max((pod["metadata"].get("deletionTimestamp", "") for pod in pods), default="")
@@ -280,7 +296,9 @@ def stopping(resource: model.Resource, pods: list[dict[str, Any]], now_ms: int) 
 
 
 def _time_limit_ms(node: flow_service_pb2.FlowTree) -> int:
-    """Return the latest time limit among the unfinished graphs at and below a node, or 0 if they have none."""
+    """Return the latest time limit among the unfinished graphs at and below a node, or 0 if they
+    have none.
+    """
     if node.job.finished_at_ms:
         return 0
     return max(
@@ -292,7 +310,9 @@ def _time_limit_ms(node: flow_service_pb2.FlowTree) -> int:
 
 
 def denied(resource: model.Resource, message: str, now_ms: int) -> dict[str, Any]:
-    """Build the status of a finished FlowRun that the operator is not allowed to annotate or delete."""
+    """Build the status of a finished FlowRun that the operator is not allowed to annotate or
+    delete.
+    """
     note = conditions.reconciling(active=False, reason=Reason.REQUEST_DENIED, message=message)
     return view.with_conditions(resource, (note,), now_ms)
 

@@ -1,4 +1,6 @@
-"""Reports the results of a JobScheduler's runs. They never affect Ready, so a failed job cannot block a deployment."""
+"""Reports the results of a JobScheduler's runs. They never affect Ready, so a failed job cannot
+block a deployment.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +25,9 @@ _RESULTS: Final = {
 
 
 def last_run(run: types_pb2.LastRun) -> dict[str, str] | None:
-    """Return a template's `lastRun`. It is not a condition, because a failed run does not make the template unhealthy."""
+    """Return a template's `lastRun`. It is not a condition, because a failed run does not make the
+    template unhealthy.
+    """
     result = _RESULTS.get(run.state)
     return (
         {"result": result, "completionTime": conditions.rfc3339(run.finished_at_ms)}
@@ -56,7 +60,9 @@ def with_problem(status: dict[str, Any]) -> dict[str, Any]:
 
 
 def outage(lost_node: str, *, is_shown: bool) -> DesiredCondition | None:
-    """Build RunsHealthy for a broker that is down. A lost node is always shown, because it needs an administrator."""
+    """Build RunsHealthy for a broker that is down. A lost node is always shown, because it needs an
+    administrator.
+    """
     if not (lost_node or is_shown):
         return None
     message = (
@@ -83,7 +89,9 @@ def condition(
     hazard: Verdict | None = None,
     slot_wait: str = "",
 ) -> DesiredCondition:
-    """Build the RunsHealthy condition. A `hazard` threatens the next run, and is shown unless a run is in trouble."""
+    """Build the RunsHealthy condition. A `hazard` threatens the next run, and is shown unless a run
+    is in trouble.
+    """
     detail = f": {health.last_message}" if health.last_message else ""
     also_waiting = f"; {slot_wait}" if slot_wait else ""
     if health.blocked.reason:

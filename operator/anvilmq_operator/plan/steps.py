@@ -32,7 +32,9 @@ def statuses(root: flow_service_pb2.FlowTree) -> Statuses:
 
 
 def awaited_signal(steps: Statuses, flow_id: str) -> str:
-    """Tell the user how to continue a flow that is waiting for a signal, or return an empty string."""
+    """Tell the user how to continue a flow that is waiting for a signal, or return an empty
+    string.
+    """
     name = next((step["name"] for step in steps if step["state"] == _STATES["awaiting_signal"]), "")
     return (
         name
@@ -43,7 +45,8 @@ def awaited_signal(steps: Statuses, flow_id: str) -> str:
 def awaited_slot(
     root: flow_service_pb2.FlowTree, name_holder: Callable[[str], str] | None = None
 ) -> str:
-    """Describe the wait of a run, or else of one of its steps, for a concurrency slot. Return "" if none is waiting.
+    """Describe the wait of a run, or else of one of its steps, for a concurrency slot. Return "" if
+    none is waiting.
 
     `name_holder` turns the ID of the run that holds the slot into a name to show, or into "" if it
     has none.

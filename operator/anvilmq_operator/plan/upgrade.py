@@ -270,14 +270,18 @@ def _has_edit_selected_default(member: Member, policy: Policy) -> bool:
 
 
 def after_backup(turn: Turn | None, now_ms: int) -> Turn | None:
-    """Move a turn from BackingUp to Restarting, which starts its time limit. Return any other turn unchanged."""
+    """Move a turn from BackingUp to Restarting, which starts its time limit. Return any other turn
+    unchanged.
+    """
     if turn is not None and turn.phase is Phase.BACKING_UP:
         return _enter(turn, Phase.RESTARTING, now_ms)
     return turn
 
 
 def set_aside(member: Member) -> Member:
-    """Mark a Broker as unable to restart now. A turn that is still backing up has changed nothing, and is dropped."""
+    """Mark a Broker as unable to restart now. A turn that is still backing up has changed nothing,
+    and is dropped.
+    """
     is_untouched = member.turn is not None and member.turn.phase is Phase.BACKING_UP
     return msgspec.structs.replace(
         member, is_absent=True, turn=None if is_untouched else member.turn
@@ -409,7 +413,9 @@ def _fixed_image(member: Member, policy: Policy) -> str:
 
 
 def _image_for_newer_database(member: Member, policy: Policy) -> str:
-    """Return the image for an unpinned Broker whose database the default image cannot open, if it is one."""
+    """Return the image for an unpinned Broker whose database the default image cannot open, if it
+    is one.
+    """
     if member.pinned_image:
         return ""
     if member.fallback_image:
@@ -431,7 +437,9 @@ def _has_left_turn(member: Member, policy: Policy) -> bool:
 
 
 def _is_outdated(member: Member, policy: Policy) -> bool:
-    """Return whether a Broker runs an image other than the default. A new Broker, which has none, is not outdated."""
+    """Return whether a Broker runs an image other than the default. A new Broker, which has none,
+    is not outdated.
+    """
     return member.image not in ("", policy.image)
 
 
@@ -483,7 +491,8 @@ def _advance_turn(
 def _turn_after_pinning(
     member: Member, state: Progress, policy: Policy, now_ms: int
 ) -> Turn | None:
-    """Return the turn to keep for a Broker that its user has pinned to an image other than the default.
+    """Return the turn to keep for a Broker that its user has pinned to an image other than the
+    default.
 
     A success is kept, because it proves the default image. A failure is kept while the others are
     waiting for that proof, so that the next Broker does not get an image that may be bad. None

@@ -1,4 +1,6 @@
-"""Summaries of the Broker and FlowTemplate that a resource depends on, and shared status helpers."""
+"""Summaries of the Broker and FlowTemplate that a resource depends on, and shared status
+helpers.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +48,9 @@ class BrokerView(msgspec.Struct, frozen=True):
 
 
 class TemplateView(msgspec.Struct, frozen=True):
-    """Summary of a FlowTemplate. `hash` identifies the applied spec, and is empty if the template is not ready."""
+    """Summary of a FlowTemplate. `hash` identifies the applied spec, and is empty if the template
+    is not ready.
+    """
 
     name: str
     exists: bool = False
@@ -66,7 +70,9 @@ class TemplateView(msgspec.Struct, frozen=True):
 
     @property
     def is_undecided(self) -> bool:
-        """Whether its spec has yet to be accepted or rejected, which happens as soon as the broker is available."""
+        """Whether its spec has yet to be accepted or rejected, which happens as soon as the broker
+        is available.
+        """
         return self.exists and not (self.hash or self.is_stuck or self.needs_newer_broker)
 
     @property
@@ -102,7 +108,9 @@ def broker_view(broker: model.Resource, features: frozenset[str] | None) -> Brok
 
 
 def lost_node_remedy(node: str) -> str:
-    """Explain how to release the broker's volume. Only a person can confirm that the node no longer writes to it."""
+    """Explain how to release the broker's volume. Only a person can confirm that the node no longer
+    writes to it.
+    """
     return (
         f"the broker's node {node} is not responding; confirm that its machine is powered off, or data can be "
         f"corrupted, then run `kubectl taint node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute`"
@@ -157,7 +165,9 @@ def _concurrency_limit_key(template: model.Resource) -> tuple[str, str] | None:
 
 
 def is_early_hook(resource: model.Resource) -> bool:
-    """Return whether Argo CD or Helm applies the resource before the ordinary resources of its release."""
+    """Return whether Argo CD or Helm applies the resource before the ordinary resources of its
+    release.
+    """
     hooks = ",".join(
         resource.annotations.get(name, "") for name in ("argocd.argoproj.io/hook", "helm.sh/hook")
     )
@@ -213,7 +223,9 @@ def template_obstacle(view: TemplateView) -> tuple[Reason, str] | None:
 
 
 def suspended(resource: model.Resource) -> DesiredCondition:
-    """Build the Suspended condition of a resource whose spec is in effect. A Queue uses spec.paused."""
+    """Build the Suspended condition of a resource whose spec is in effect. A Queue uses
+    spec.paused.
+    """
     is_suspended = resource.spec.get("suspend") or resource.spec.get("paused")
     return conditions.suspended(Reason.SPEC_SUSPENDED if is_suspended else Reason.ACTIVE)
 
@@ -245,7 +257,9 @@ def with_conditions(
     *,
     seen: bool = True,
 ) -> dict[str, Any]:
-    """Return a copy of the status with the conditions merged in. If `seen` is true, update observedGeneration."""
+    """Return a copy of the status with the conditions merged in. If `seen` is true, update
+    observedGeneration.
+    """
     status = {name: value for name, value in resource.status.items() if name != "kopf"}
     previous = status.get("conditions") or []
     status["conditions"] = conditions.merge(previous, desired, resource.generation, now_ms)

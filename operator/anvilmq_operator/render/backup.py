@@ -20,7 +20,9 @@ _SOURCE_PATH: Final = "/restore"
 
 
 def settings(backup: Backup | None) -> dict[str, str]:
-    """Return the environment variables that configure backups and restores. Empty ones are left out."""
+    """Return the environment variables that configure backups and restores. Empty ones are left
+    out.
+    """
     if backup is None:
         return {}
     location = backup.s3.url.rstrip("/") if backup.s3 else _PATH
@@ -53,7 +55,9 @@ def settings(backup: Backup | None) -> dict[str, str]:
 
 
 def credentials(backup: Backup | None) -> list[dict[str, Any]]:
-    """Return references to the S3 keys. They are optional, so that a missing Secret cannot stop the broker."""
+    """Return references to the S3 keys. They are optional, so that a missing Secret cannot stop the
+    broker.
+    """
     if backup is None or backup.s3 is None:
         return []
     return [
@@ -63,7 +67,9 @@ def credentials(backup: Backup | None) -> list[dict[str, Any]]:
 
 
 def secret_volumes(backup: Backup | None) -> list[dict[str, Any]]:
-    """Return the volume for the S3 server's CA certificate, if there is one. It is optional, like the keys."""
+    """Return the volume for the S3 server's CA certificate, if there is one. It is optional, like
+    the keys.
+    """
     if backup is None or backup.s3 is None or backup.s3.ca_secret_ref is None:
         return []
     volume = pod.secret_volume(CA_VOLUME, backup.s3.ca_secret_ref.name, "ca.crt")

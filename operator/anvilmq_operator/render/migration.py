@@ -15,7 +15,9 @@ from anvilmq_operator.render import broker_pod, pod, postgres
 from anvilmq_operator.render import names as n
 
 REVISION: Final = f"{model.GROUP}/revision"
-"""Annotation that holds a hash of the pod's spec. The spec is immutable, so a change replaces the pod."""
+"""Annotation that holds a hash of the pod's spec. The spec is immutable, so a change replaces the
+pod.
+"""
 CONTAINER: Final = "migrate"
 
 

@@ -29,11 +29,17 @@ COMPONENT: Final = "app.kubernetes.io/component"
 MANAGED_BY: Final = "app.kubernetes.io/managed-by"
 MANAGER: Final = "anvilmq-operator"
 DEFAULT_GATEWAYS: Final = f"{model.GROUP}/default-gateways"
-"""Annotation on the headless Service of a Broker that has one gateway while its resources are the defaults."""
+"""Annotation on the headless Service of a Broker that has one gateway while its resources are the
+defaults.
+"""
 IMAGE: Final = f"{model.GROUP}/image"
-"""Annotation on a broker's workload that records the requested image, which a webhook may rewrite in the pod template."""
+"""Annotation on a broker's workload that records the requested image, which a webhook may rewrite
+in the pod template.
+"""
 DEFAULTS: Final = f"{model.GROUP}/defaults"
-"""Annotation on a broker's workload that records the `brokerDefaults` which its pod was rendered from."""
+"""Annotation on a broker's workload that records the `brokerDefaults` which its pod was rendered
+from.
+"""
 SPEC_HASH: Final = f"{model.GROUP}/spec-hash"
 """Annotation that identifies the spec which the operator last applied to an object."""
 
@@ -42,7 +48,9 @@ SELECTOR: Final = {
     COMPONENT: "broker",
     "anvilmq.io/broker": model.BROKER_NAME,
 }
-"""Labels that select the broker pod. Never change them, because a StatefulSet's selector is immutable."""
+"""Labels that select the broker pod. Never change them, because a StatefulSet's selector is
+immutable.
+"""
 LABELS: Final = {**SELECTOR, "app.kubernetes.io/part-of": "anvilmq", MANAGED_BY: MANAGER}
 
 
@@ -70,7 +78,9 @@ class Names(msgspec.Struct, frozen=True):
     def metadata(
         self, name: str, labels: Mapping[str, str] = LABELS, **more: Any
     ) -> dict[str, Any]:
-        """Build the metadata for an object that the Broker owns. The Broker's own labels are not copied."""
+        """Build the metadata for an object that the Broker owns. The Broker's own labels are not
+        copied.
+        """
         return {
             "name": name,
             "namespace": self.namespace,

@@ -21,7 +21,9 @@ def account(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
 
 
 def service(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
-    """Render the client Service. Clients reconnect faster through a ClusterIP than through a headless Service."""
+    """Render the client Service. Clients reconnect faster through a ClusterIP than through a
+    headless Service.
+    """
     return {
         "apiVersion": "v1",
         "kind": "Service",
@@ -63,7 +65,9 @@ def _grpc_port(broker: EffectiveBroker) -> dict[str, Any]:
 
 
 def policy(names: n.Names, broker: EffectiveBroker) -> dict[str, Any]:
-    """Render a NetworkPolicy that allows the namespace's pods, the operator and the peers in the spec."""
+    """Render a NetworkPolicy that allows the namespace's pods, the operator and the peers in the
+    spec.
+    """
     desired = broker.spec.network_policy
     operator = {
         # Both selectors must be in one peer, because a pod in any namespace could use the

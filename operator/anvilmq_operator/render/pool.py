@@ -1,4 +1,6 @@
-"""Renders a WorkerPool's Deployment, and the ServiceAccount and RoleBinding of a runner that creates pods."""
+"""Renders a WorkerPool's Deployment, and the ServiceAccount and RoleBinding of a runner that
+creates pods.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,9 @@ CONFIG_FILE: Final = f"{pod.secret_path('runner')}/config"
 HTTP_PORT: Final = 8081
 MEMORY_LIMIT: Final = "RUNNER_MEMORY_LIMIT_MIB"
 HANDOVER_S: Final = 120
-"""How long a runner that is stopping waits for the broker, in order to release the jobs of its pods."""
+"""How long a runner that is stopping waits for the broker, in order to release the jobs of its
+pods.
+"""
 
 _CONFIG: Final = f"{model.GROUP}/runner-config"
 _CA_HASH: Final = f"{model.GROUP}/ca-hash"
@@ -66,7 +70,9 @@ class RunnerRelease(msgspec.Struct, frozen=True, omit_defaults=True):
         defaults: model.BrokerDefaults,
         runner: model.RunnerDefaults,
     ) -> RunnerRelease:
-        """Build a release from the operator's settings, without those that a runner's pod ignores."""
+        """Build a release from the operator's settings, without those that a runner's pod
+        ignores.
+        """
         used = model.BrokerDefaults(
             image_pull_secrets=defaults.image_pull_secrets,
             common_labels=defaults.common_labels,
@@ -102,7 +108,9 @@ def object_name(pool: str) -> str:
 
 
 def selector(pool: str) -> dict[str, str]:
-    """Return the labels that select the pool's workers. Never change them, because a selector is immutable."""
+    """Return the labels that select the pool's workers. Never change them, because a selector is
+    immutable.
+    """
     return {"app.kubernetes.io/name": "anvilmq", n.COMPONENT: "worker", POOL_LABEL: pool}
 
 
@@ -376,7 +384,9 @@ def _runner_config(pool: Pool, spec: PoolSpec) -> str:
 
 
 def _runner_volumes(spec: PoolSpec) -> list[dict[str, Any]]:
-    """Return the volumes for the runner's configuration, and for each Secret that its HTTP handlers use."""
+    """Return the volumes for the runner's configuration, and for each Secret that its HTTP handlers
+    use.
+    """
     secrets = {name for item in spec.handlers if item.http for name in item.http.secrets}
     # Handlers that have an `owner` come from JobSchedulers and FlowTemplates, which all share one
     # runner. Make their Secrets optional, so that one missing Secret does not keep that runner from
@@ -392,7 +402,9 @@ def _runner_volumes(spec: PoolSpec) -> list[dict[str, Any]]:
 
 
 def _headers_volume(secret: str) -> str:
-    """Return the name of a Secret's volume. It uses a hash, because a Secret's name may not be a valid volume name."""
+    """Return the name of a Secret's volume. It uses a hash, because a Secret's name may not be a
+    valid volume name.
+    """
     return f"headers-{parts.fingerprint(secret)}"
 
 

@@ -27,9 +27,11 @@ class Volume(msgspec.Struct, frozen=True):
 def stateful_set(
     names: n.Names, broker: EffectiveBroker, volume: Volume, *, with_new_defaults: bool = True
 ) -> dict[str, Any]:
-    """Render the StatefulSet. Parallel pod management stops an unready pod from blocking its replacement.
+    """Render the StatefulSet. Parallel pod management stops an unready pod from blocking its
+    replacement.
 
-    Without `with_new_defaults`, an unset restart grace period is left out, as earlier operators did.
+    Without `with_new_defaults`, an unset restart grace period is left out, as earlier operators
+    did.
     """
     template = broker_pod.template(names, broker)
     restart_grace_s = broker.spec.restart_grace_seconds

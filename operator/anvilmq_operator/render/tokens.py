@@ -132,7 +132,9 @@ def decide(
 
 
 def admin(names: n.Names, broker: EffectiveBroker, tokens: Tokens) -> dict[str, Any]:
-    """Render the Secret that contains the admin token and the broker's token file. It is kept as long as the data."""
+    """Render the Secret that contains the admin token and the broker's token file. It is kept as
+    long as the data.
+    """
     rotated = {model.ROTATED: tokens.rotated} if tokens.rotated else {}
     metadata = names.metadata(
         n.ADMIN, annotations={model.CONFIGURED: str(tokens.configured).lower(), **rotated}
@@ -206,7 +208,9 @@ def encoded(values: Mapping[str, str]) -> dict[str, str]:
 
 
 def _viewer_token(admin_token: str) -> str:
-    """Derive the read-only token, so that it is rotated and published together with the admin token."""
+    """Derive the read-only token, so that it is rotated and published together with the admin
+    token.
+    """
     return hmac.new(admin_token.encode(), _VIEWER.encode(), "sha256").hexdigest()
 
 
@@ -257,7 +261,9 @@ def _read(admin_secret: Mapping[str, Any] | None) -> list[Entry]:
 
 
 def _managed(entries: list[Entry]) -> dict[str, Entry]:
-    """Return the operator's entries by name. Later entries with the same name belong to the user."""
+    """Return the operator's entries by name. Later entries with the same name belong to the
+    user.
+    """
     names = {name + suffix for name in _SCOPES for suffix in ("", _PREVIOUS)}
     return {entry.name: entry for entry in reversed(entries) if entry.name in names and entry.token}
 

@@ -11,14 +11,20 @@ from anvilmq.pods.workspace import SCOPE, name
 from anvilmq_operator import model
 
 CLAIM_UID: Final = f"{model.GROUP}/workspace-uid"
-"""Label of the Jobs that mount the claim. On the owner, it means that no completed step has used another claim."""
+"""Label of the Jobs that mount the claim. On the owner, it means that no completed step has used
+another claim.
+"""
 KEEP_FAILED: Final = f"{model.GROUP}/keep-failed-seconds"
 MISSING_SINCE: Final = f"{model.GROUP}/missing-since"
-"""Label of the owner with the time, in Unix milliseconds, since when the broker has had other data without the flow."""
+"""Label of the owner with the time, in Unix milliseconds, since when the broker has had other data
+without the flow.
+"""
 KEPT: Final = f"{model.GROUP}/kept"
 """Label of the owner, which is "true" while only keepFailedSeconds keeps the claim."""
 FIRST_USER: Final = f"{model.GROUP}/first-user"
-"""Label of the owner with the job ID of the outermost node that asked for the claim, until another one shares it."""
+"""Label of the owner with the job ID of the outermost node that asked for the claim, until another
+one shares it.
+"""
 
 _NOT_COPIED: Final = (f"{model.GROUP}/", "kueue.x-k8s.io/")
 

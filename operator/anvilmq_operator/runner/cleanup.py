@@ -27,9 +27,13 @@ from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, system_serv
 
 SWEEP_S: Final = 10.0
 _SETTLE_S: Final = 0.5
-"""Time for the broker to record an outcome before a sweep looks at it. A sweep that is too early has no effect."""
+"""Time for the broker to record an outcome before a sweep looks at it. A sweep that is too early
+has no effect.
+"""
 COMPLETION_S: Final = 600.0
-"""How long the Job of a successful pod is left to `retire`. A busy Job controller can take minutes to complete it."""
+"""How long the Job of a successful pod is left to `retire`. A busy Job controller can take minutes
+to complete it.
+"""
 _UNREPORTED: Final = f"!{render.REPORTED}"
 _OVERLAPPING: Final = (
     scheduler_service_pb2.CONCURRENCY_POLICY_ALLOW,
@@ -62,7 +66,9 @@ class Cleaner:
         self._sweep_requested.set()
 
     def retire_soon(self, name: str) -> None:
-        """Have `retire` clean up a Job whose pod has succeeded. This takes fewer requests than a sweep."""
+        """Have `retire` clean up a Job whose pod has succeeded. This takes fewer requests than a
+        sweep.
+        """
         self._succeeded[name] = self._cluster.now()
         self._retire_requested.set()
 
@@ -109,7 +115,9 @@ class Cleaner:
             self._retire_requested.set()  # Its Job will probably complete soon.
 
     async def run(self) -> None:
-        """Sweep periodically, or sooner after `sweep_soon`, until cancelled. A busy runner sweeps less often."""
+        """Sweep periodically, or sooner after `sweep_soon`, until cancelled. A busy runner sweeps
+        less often.
+        """
         while True:
             try:
                 await self._sweep_all(
@@ -122,7 +130,9 @@ class Cleaner:
             await self._cluster.clock.sleep(_SETTLE_S)
 
     async def _sweep_all(self, jobs: Sequence[Mapping[str, Any]]) -> None:
-        """Among the Jobs whose attempts have ended, stop the unfinished ones and retire the finished ones."""
+        """Among the Jobs whose attempts have ended, stop the unfinished ones and retire the
+        finished ones.
+        """
         finished: list[tuple[Live, str]] = []  # `_sweep` appends each finished Job and its outcome.
         try:
             await self._apply_to_each(lambda metadata: self._sweep(metadata, finished), jobs)
@@ -158,7 +168,8 @@ class Cleaner:
     async def _apply_to_each(
         self, action: Callable[[Live], Awaitable[object]], jobs: Iterable[Live]
     ) -> list[Live]:
-        """Run an action on each Job's metadata concurrently, and return the Jobs for which its result is true.
+        """Run an action on each Job's metadata concurrently, and return the Jobs for which its
+        result is true.
 
         A KubeError is logged and skips that Job. An AnvilError cancels the other actions and is
         raised.
@@ -166,7 +177,9 @@ class Cleaner:
         selected: list[Live] = []
 
         async def apply(metadata: Live) -> None:
-            """Run the action on one Job, within the concurrency limit. Add the Job to `selected` on a true result."""
+            """Run the action on one Job, within the concurrency limit. Add the Job to `selected` on
+            a true result.
+            """
             async with self._cluster.cleanup_turns:
                 try:
                     if await action(metadata):
@@ -250,7 +263,9 @@ class Cleaner:
         return (await self._app.client.call(job_service_pb2.GetJobResponse, request)).job
 
     async def store_labels(self) -> dict[str, str]:
-        """Return the label that identifies the broker's data. A broker before 0.4 has none. Raises AnvilError."""
+        """Return the label that identifies the broker's data. A broker before 0.4 has none. Raises
+        AnvilError.
+        """
         request = system_service_pb2.GetServerInfoRequest()
         info = await self._app.client.call(system_service_pb2.GetServerInfoResponse, request)
         return {render.STORE_ID: info.store_id} if info.store_id else {}
@@ -304,7 +319,9 @@ class Cleaner:
         return None if is_cleaned_up else job
 
     async def _stop(self, job: Live, *, is_replaced: bool = False) -> bool:
-        """Delete an obsolete Job that has not finished, unless it may finish. Return whether it was deleted."""
+        """Delete an obsolete Job that has not finished, unless it may finish. Return whether it was
+        deleted.
+        """
         name = job["metadata"]["name"]
         labels = job["metadata"]["labels"]
         if any(
@@ -320,7 +337,9 @@ class Cleaner:
         return True
 
     async def _spare(self, metadata: Mapping[str, Any]) -> bool:
-        """Return whether a Job that the broker does not need may finish, because no stop was requested."""
+        """Return whether a Job that the broker does not need may finish, because no stop was
+        requested.
+        """
         name = metadata["name"]
         labels = metadata["labels"]
         owners = metadata.get("ownerReferences", ())
@@ -351,7 +370,9 @@ class Cleaner:
         return True
 
     async def _retire(self, finished: Iterable[tuple[Live, str]]) -> None:
-        """Mark finished Jobs as reported, and delete the Jobs that exceed their handlers' histories."""
+        """Mark finished Jobs as reported, and delete the Jobs that exceed their handlers'
+        histories.
+        """
         histories = defaultdict[tuple[str | None, str, str], list[Live]](list)
         for metadata, outcome in finished:
             succeeded, _, failed = metadata["labels"].get(render.KEEP, "").partition("-")
@@ -364,7 +385,8 @@ class Cleaner:
     async def _add_to_history(
         self, jobs: list[Live], handler: str | None, outcome: str, limit: str
     ) -> None:
-        """Label newly finished Jobs as reported, and delete the handler's oldest Jobs beyond its history limit.
+        """Label newly finished Jobs as reported, and delete the handler's oldest Jobs beyond its
+        history limit.
 
         Args:
             jobs: The metadata of Jobs that have the same handler and outcome.
@@ -375,7 +397,9 @@ class Cleaner:
         """
 
         async def report(metadata: Live) -> None:
-            """Label a Job as reported. Its TTL is set only now, so that it cannot expire with an unread outcome."""
+            """Label a Job as reported. Its TTL is set only now, so that it cannot expire with an
+            unread outcome.
+            """
             ttl = metadata["labels"].get(render.TTL, "")
             fields: dict[str, Any] = (
                 {"spec": {"ttlSecondsAfterFinished": int(ttl)}} if ttl.isdecimal() else {}

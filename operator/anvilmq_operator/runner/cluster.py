@@ -29,14 +29,18 @@ T = TypeVar("T")
 
 RETRY_S: Final = 2.0
 POOL_INTERVAL_S: Final = 0.25
-"""The shortest time between two reads of the managed pool. Attempts that wait for one share their next reads too."""
+"""The shortest time between two reads of the managed pool. Attempts that wait for one share their
+next reads too.
+"""
 _JOBS_PER_LOAD_STEP: Final = 120
 _WATCH_S: Final = 300
 _MAX_WARNING_AGE_S: Final = 60.0
 _START_WARNINGS: Final = (
     "type=Warning,reason!=BackoffLimitExceeded,reason!=PodFailurePolicy,reason!=DeadlineExceeded"
 )
-"""Omits the Event that each failed Job leaves. It explains no slow start, and their number grows with a loop."""
+"""Omits the Event that each failed Job leaves. It explains no slow start, and their number grows
+with a loop.
+"""
 _METADATA_ONLY: Final = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
 _WATCHED: Final = {
     "Job": ("/apis/batch/v1", "jobs", "application/json"),
@@ -93,7 +97,9 @@ class Cluster:
 
     @property
     def load_factor(self) -> int:
-        """The factor by which a busy runner lengthens its intervals, so that it works in larger batches."""
+        """The factor by which a busy runner lengthens its intervals, so that it works in larger
+        batches.
+        """
         return 1 + len(self.followed_jobs) // _JOBS_PER_LOAD_STEP
 
     def now(self) -> float:
@@ -111,7 +117,8 @@ class Cluster:
     async def retry_until_available(
         self, call: Callable[[], Awaitable[T]], on_error: Callable[[str, str], None]
     ) -> T:
-        """Repeat a request until the API server or the broker responds. `on_error` receives a reason and a message.
+        """Repeat a request until the API server or the broker responds. `on_error` receives a
+        reason and a message.
 
         Every Kubernetes error is retried, even a 403, because an API server that is starting
         responds with 403 until it has loaded its RBAC rules.
@@ -127,7 +134,9 @@ class Cluster:
 
     @contextlib.contextmanager
     def following(self, job_name: str) -> Iterator[None]:
-        """Keep a Job in `followed_jobs` during the block, so that sweeps leave it to its attempt."""
+        """Keep a Job in `followed_jobs` during the block, so that sweeps leave it to its
+        attempt.
+        """
         self.followed_jobs.append(job_name)
         try:
             yield
@@ -142,7 +151,9 @@ class Cluster:
     async def find_shared(
         self, kind: str, name: str, since: float | None = None
     ) -> dict[str, Any] | None:
-        """Return an object that many attempts need, or None if it does not exist. Raises KubeError."""
+        """Return an object that many attempts need, or None if it does not exist. Raises
+        KubeError.
+        """
         return await self.shared.read(
             (kind, name), lambda: self.kube.find(kind, self.pool.namespace, name), since=since
         )
@@ -152,7 +163,9 @@ class Cluster:
         return await self.kube.find("Job", self.pool.namespace, name)
 
     async def create_job(self, job: Mapping[str, Any]) -> dict[str, Any]:
-        """Create a Job. A cancellation waits for the request, so that the Job cannot appear later. Raises KubeError."""
+        """Create a Job. A cancellation waits for the request, so that the Job cannot appear later.
+        Raises KubeError.
+        """
         request = asyncio.ensure_future(self.kube.create("Job", job))
         try:
             return await asyncio.shield(request)
@@ -183,7 +196,9 @@ class Cluster:
                 raise
 
     async def jobs(self, *selectors: str) -> list[dict[str, Any]]:
-        """Return the metadata of the attempts' Jobs that match all label selectors. Raises KubeError."""
+        """Return the metadata of the attempts' Jobs that match all label selectors. Raises
+        KubeError.
+        """
         selector = ",".join((attempt.ATTEMPT, *selectors))
         listing = self.kube.list(
             "Job", self.pool.namespace, metadata_only=True, label_selector=selector
@@ -191,7 +206,9 @@ class Cluster:
         return [_summary(job) async for job in listing]
 
     async def completed_jobs(self) -> list[dict[str, Any]]:
-        """Return the metadata of the pool's Jobs that are complete but not reported. Raises KubeError."""
+        """Return the metadata of the pool's Jobs that are complete but not reported. Raises
+        KubeError.
+        """
         selector = f"{self.own_selector},{attempt.ATTEMPT},!{attempt.REPORTED}"
         listing = self.kube.list(
             "Job",
@@ -202,7 +219,9 @@ class Cluster:
         return [_summary(job) async for job in listing if attempts.is_complete(job)]
 
     async def find_pod(self, name: str) -> dict[str, Any] | None:
-        """Return a pod, or None. Unlike a list by label, this reads one key from etcd. Raises KubeError."""
+        """Return a pod, or None. Unlike a list by label, this reads one key from etcd. Raises
+        KubeError.
+        """
         # The runner's role permits listing pods, but not getting them.
         listing = self.kube.list("Pod", self.pool.namespace, field_selector=f"metadata.name={name}")
         return next(iter([pod async for pod in listing]), None)
@@ -222,14 +241,17 @@ class Cluster:
         )
 
     async def last_warning(self, subject: Live, since: float) -> str:
-        """Return the message of the object's latest Event if that is a warning, or else an empty string.
+        """Return the message of the object's latest Event if that is a warning, or else an empty
+        string.
 
         One shared list shows which objects have warnings, so that only their Events need a request
         of their own.
         """
 
         async def read() -> None:
-            """Refresh the UIDs of the objects that have warnings, unless that was done too recently."""
+            """Refresh the UIDs of the objects that have warnings, unless that was done too
+            recently.
+            """
             # Listing Events can be slow, so it is rate-limited. Kubernetes has no index or cache
             # for them, and a flow with a long loop creates tens of thousands.
             started_at = self.now()
@@ -268,7 +290,9 @@ class Cluster:
     async def live_owner(
         self, owner: HandlerOwner, since: float | None = None
     ) -> HandlerOwner | None:
-        """Return the resource with the owner's name, if it exists and the pool knows its UID. Raises KubeError."""
+        """Return the resource with the owner's name, if it exists and the pool knows its UID.
+        Raises KubeError.
+        """
         live = await self.find_shared(owner.kind, owner.name, since)
         if live is None or "deletionTimestamp" in live["metadata"]:
             return None
@@ -289,7 +313,9 @@ class Cluster:
     def watch(
         self, kind: str, selectors: Mapping[str, str]
     ) -> contextlib.AbstractAsyncContextManager[Any]:
-        """Open a watch, which starts with an event for each object. Raises aiohttp.ClientError or TimeoutError."""
+        """Open a watch, which starts with an event for each object. Raises aiohttp.ClientError or
+        TimeoutError.
+        """
         prefix, plural, accept = _WATCHED[kind]
         # Version 0 accepts the API server's cache as it is. On an old etcd, a quiet kind's cache
         # never counts as fresh.

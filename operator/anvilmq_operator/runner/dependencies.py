@@ -73,7 +73,9 @@ def _is_plain_job(path: list[FlowTree]) -> bool:
 
 
 async def _read_dependencies(app: Anvil, step: FlowTree, graph_id: str) -> set[str] | None:
-    """Return the IDs of the jobs in a step's dependencies whose pods may still run, or None if some are unknown."""
+    """Return the IDs of the jobs in a step's dependencies whose pods may still run, or None if some
+    are unknown.
+    """
     siblings = predecessors.dependencies(step, await _read(app, graph_id, depth=2))
     if siblings is None:
         return None
@@ -87,7 +89,9 @@ async def _read_dependencies(app: Anvil, step: FlowTree, graph_id: str) -> set[s
 
 
 async def _read(app: Anvil, job_id: str, depth: int = 0) -> FlowTree:
-    """Fetch the tree that starts at a job. A `depth` of 0 selects the broker's default number of levels."""
+    """Fetch the tree that starts at a job. A `depth` of 0 selects the broker's default number of
+    levels.
+    """
     request = GetFlowRequest(
         job_id=job_id, depth=depth, max_children=_MAX_CHILDREN, subtree_only=True
     )
@@ -95,7 +99,9 @@ async def _read(app: Anvil, job_id: str, depth: int = 0) -> FlowTree:
 
 
 def _union(results: list[set[str] | None]) -> set[str] | None:
-    """Merge sets of job IDs. None stands for an unknown set, which makes the whole result unknown."""
+    """Merge sets of job IDs. None stands for an unknown set, which makes the whole result
+    unknown.
+    """
     job_ids = set[str]()
     for result in results:
         if result is None:

@@ -1,4 +1,6 @@
-"""Records the failure of a pod on its Job. The pod's deletion would otherwise look like a disruption."""
+"""Records the failure of a pod on its Job. The pod's deletion would otherwise look like a
+disruption.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,9 @@ _log = structlog.get_logger("anvilmq.runner")
 
 
 class Failures:
-    """Takes note of every failed pod that the runner sees, whether or not an attempt is following it."""
+    """Takes note of every failed pod that the runner sees, whether or not an attempt is following
+    it.
+    """
 
     def __init__(self, kubernetes: Cluster) -> None:
         self._cluster = kubernetes
@@ -27,7 +31,9 @@ class Failures:
         self._has_news = asyncio.Event()
 
     def note(self, pod: Live) -> None:
-        """Remember the first failure of a Job's pod, for `run` to save. An eviction or a deletion is not a failure."""
+        """Remember the first failure of a Job's pod, for `run` to save. An eviction or a deletion
+        is not a failure.
+        """
         job_name = pod["metadata"].get("labels", {}).get(attempt.JOB_NAME)
         if job_name and job_name not in self._records and (record := attempts.failure_record(pod)):
             self._records[job_name] = record
@@ -35,7 +41,9 @@ class Failures:
             self._has_news.set()
 
     def include_in(self, job: Live) -> Live:
-        """Return the Job with the FAILURE annotation that was noted for it, in case it was read before the save."""
+        """Return the Job with the FAILURE annotation that was noted for it, in case it was read
+        before the save.
+        """
         metadata = job["metadata"]
         if (record := self._records.get(metadata["name"])) is None:
             return job
@@ -43,7 +51,9 @@ class Failures:
         return {**job, "metadata": {**metadata, "annotations": annotations}}
 
     async def run(self) -> None:
-        """Write the noted failures to their Jobs until cancelled, and repeat the writes that fail."""
+        """Write the noted failures to their Jobs until cancelled, and repeat the writes that
+        fail.
+        """
         while True:
             await self._has_news.wait()
             self._has_news.clear()
@@ -61,7 +71,9 @@ class Failures:
             }
 
     async def _save_all(self) -> None:
-        """Annotate each Job that has an unsaved failure. A denied or invalid patch is logged and not repeated."""
+        """Annotate each Job that has an unsaved failure. A denied or invalid patch is logged and
+        not repeated.
+        """
         names = set(self._unsaved)
         are_all_followed_by_attempts = names.issubset(self._cluster.followed_jobs)
         if not are_all_followed_by_attempts:

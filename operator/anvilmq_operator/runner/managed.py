@@ -1,4 +1,6 @@
-"""Runs the handlers inside a namespace's JobSchedulers and FlowTemplates, and follows their changes."""
+"""Runs the handlers inside a namespace's JobSchedulers and FlowTemplates, and follows their
+changes.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,9 @@ _log = structlog.get_logger("anvilmq.runner")
 
 
 class ManagedRunner:
-    """Keeps the worker's queues equal to the pool's, and loads a handler only when one of its jobs arrives."""
+    """Keeps the worker's queues equal to the pool's, and loads a handler only when one of its jobs
+    arrives.
+    """
 
     def __init__(self, app: Anvil, worker: SharedWorker, pods: PodRunner) -> None:
         self._worker = worker
@@ -73,7 +77,8 @@ class ManagedRunner:
             return await sender.run(job, payload)
 
     async def _handler_for(self, job: Job) -> Handler:
-        """Return the version of the handler that runs this job. Raises Malformed, or Release to requeue the job.
+        """Return the version of the handler that runs this job. Raises Malformed, or Release to
+        requeue the job.
 
         During an outage, each read is retried, and the job is shown as blocked until the read
         succeeds.

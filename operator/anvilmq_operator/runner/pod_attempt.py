@@ -1,4 +1,6 @@
-"""Runs one attempt of a pod handler as a Kubernetes Job. Trouble in the cluster delays it rather than failing it."""
+"""Runs one attempt of a pod handler as a Kubernetes Job. Trouble in the cluster delays it rather
+than failing it.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +49,8 @@ class _Disrupted(Exception):
 
 
 class PodAttempt:
-    """Creates or adopts the attempt's Job, follows it until it finishes, and replaces it if its pod is disrupted.
+    """Creates or adopts the attempt's Job, follows it until it finishes, and replaces it if its pod
+    is disrupted.
 
     A Job is the Kubernetes object, and `live` is its state in the API server. A job is the broker's
     unit of work, and `stored` is its state in the broker. A pod is disrupted if it is evicted,
@@ -98,7 +101,9 @@ class PodAttempt:
         """The attempt's Job, for as long as it may have a running pod or start one."""
 
     async def run(self, payload: bytes) -> object:
-        """Run the attempt, wait for its pods to stop, and return the pod's result. Raises HandlerFailed."""
+        """Run the attempt, wait for its pods to stop, and return the pod's result. Raises
+        HandlerFailed.
+        """
         try:
             result = await self._run_until_deadline(await self._read_job(), payload)
         except errors.PermissionDenied as error:
@@ -113,7 +118,9 @@ class PodAttempt:
         return result
 
     async def stop(self) -> None:
-        """Delete the Job of a cancelled attempt, and wait until its pod has terminated or is given up as lost."""
+        """Delete the Job of a cancelled attempt, and wait until its pod has terminated or is given
+        up as lost.
+        """
         # A cached read from before the cancellation could miss the Job.
         self._waiter.require_fresh_reads()
         await self._stopping.wait_for((predecessors.of_job(self._job.id),))
@@ -158,7 +165,8 @@ class PodAttempt:
                 await self._stopping.end(self._unstopped_job, error)
 
     async def _check_template_exists(self, error: HandlerFailed) -> None:
-        """Raise HandlerRemoved in place of `error` if the step's FlowTemplate has been deleted or recreated.
+        """Raise HandlerRemoved in place of `error` if the step's FlowTemplate has been deleted or
+        recreated.
 
         Deleting a template also deletes its Jobs, which fails their attempts. After an ordinary
         failure of an optional step, the flow would continue. HandlerRemoved fails the flow even
@@ -176,7 +184,8 @@ class PodAttempt:
             ) from None
 
     async def _run_until_deadline(self, stored: types_pb2.Job, payload: bytes) -> object:
-        """Run the attempt within the handler's activeDeadlineSeconds, a limit that spans the job's attempts.
+        """Run the attempt within the handler's activeDeadlineSeconds, a limit that spans the job's
+        attempts.
 
         A retryable failure is made permanent if the next attempt could not start before that
         deadline.
@@ -201,14 +210,17 @@ class PodAttempt:
             raise self._deadline.final_error(error, full.policy.backoff) from None
 
     def _apply_deadline(self, limit: TimeLimit) -> None:
-        """Make `limit` interrupt the attempt shortly after its deadline. Do nothing if no deadline is running yet."""
+        """Make `limit` interrupt the attempt shortly after its deadline. Do nothing if no deadline
+        is running yet.
+        """
         if self._deadline.at_s is not None:
             # The pod may have finished in time while the runner was down. The margin leaves time to
             # collect its result, even if the deadline has already passed.
             limit.expire_in(max(self._deadline.at_s - self._now_s(), 0) + _DEADLINE_MARGIN_S)
 
     async def _run_jobs(self, stored: types_pb2.Job, payload: bytes, limit: TimeLimit) -> object:
-        """Create or adopt a Job and return its result. After each disruption, start again with a new Job.
+        """Create or adopt a Job and return its result. After each disruption, start again with a
+        new Job.
 
         The Jobs of an attempt are numbered by `replacement`, which is 0 for the first. A Job is
         adopted if an earlier runner created it for the same attempt. `limit` is set to the job's
@@ -251,7 +263,9 @@ class PodAttempt:
                 self._waiter.require_fresh_reads()
 
     async def _find_adoptable(self, attempt: render.AttemptId) -> int | None:
-        """Return the replacement number of the attempt's latest Job. Its payload and template may be outdated."""
+        """Return the replacement number of the attempt's latest Job. Its payload and template may
+        be outdated.
+        """
         if self._job.starts == 1:
             return None
         numbers = [
@@ -265,7 +279,8 @@ class PodAttempt:
         return await self._waiter.request(lambda: self._cluster.jobs(*selectors))
 
     async def _delete_disrupted(self, attempt: render.AttemptId, successor: str) -> None:
-        """Delete the attempt's earlier Jobs, whose pods were disrupted, and keep only the Job named `successor`.
+        """Delete the attempt's earlier Jobs, whose pods were disrupted, and keep only the Job named
+        `successor`.
 
         Deleting them does not lose the count of disruptions, because `successor` records the count
         in a label.
@@ -278,7 +293,8 @@ class PodAttempt:
                 )
 
     async def _refresh_owner(self) -> bool:
-        """Update the UID of the handler's owner. If the owner is missing, report the job as blocked and return False.
+        """Update the UID of the handler's owner. If the owner is missing, report the job as blocked
+        and return False.
 
         The owner is the JobScheduler or FlowTemplate that defines the handler, if any, and it owns
         the Job too. Kubernetes would delete a Job whose owner's UID is gone, and restoring a
@@ -357,7 +373,9 @@ class PodAttempt:
                 )
 
     def _render(self, attempt: render.AttemptId, replacement: int, payload: bytes) -> Live:
-        """Build the manifest of the attempt's Job. `replacement` is the number of disrupted Jobs before it."""
+        """Build the manifest of the attempt's Job. `replacement` is the number of disrupted Jobs
+        before it.
+        """
         return delivery.render(
             self._cluster.pool,
             self._handler,
@@ -419,7 +437,8 @@ class PodAttempt:
                 await self._waiter.pause(RECHECK_S, view.changed)
 
     async def _check_job(self, name: str, live: Live | None, job_pods: Sequence[Live]) -> Live:
-        """Raise HandlerFailed if the Job was deleted, ran out of time, or records that a runner failed the attempt.
+        """Raise HandlerFailed if the Job was deleted, ran out of time, or records that a runner
+        failed the attempt.
 
         Otherwise, label the Job with the ID of the broker's database, keep copying its log, and
         return it. A pod's failure is saved in the background as an annotation on the Job. The
@@ -454,7 +473,8 @@ class PodAttempt:
     async def _wait_for_disrupted(
         self, view: JobView, job_pods: Sequence[Live], disruption: str
     ) -> None:
-        """Raise _Disrupted once the disrupted pod has stopped or is considered lost, after copying the rest of its log.
+        """Raise _Disrupted once the disrupted pod has stopped or is considered lost, after copying
+        the rest of its log.
 
         While the pod may still be running, pause briefly and return, so that the caller checks
         again.
@@ -472,9 +492,9 @@ class PodAttempt:
     ) -> tuple[Live | None, Sequence[Live]]:
         """Return the Job, or None if it is gone, and its pods, oldest first.
 
-        The watches can lag, so their view is trusted only while the Job is starting or running.
-        If it shows that the Job's only pod has succeeded, just that pod is read to confirm it. In
-        any other case, or if `bypass_watch` is set, the Job and its pods are read from the API server.
+        The watches can lag, so their view is trusted only while the Job is starting or running. If
+        it shows that the Job's only pod has succeeded, just that pod is read to confirm it. In any
+        other case, or if `bypass_watch` is set, the Job and its pods are read from the API server.
         """
         view.changed.clear()
         live = view.job
@@ -535,7 +555,9 @@ class PodAttempt:
             task.cancel()
 
     def _check_running(self, live: Live, pod: Live) -> None:
-        """Reset the start timer of a running pod, and report or clear a problem that may keep it from succeeding."""
+        """Reset the start timer of a running pod, and report or clear a problem that may keep it
+        from succeeding.
+        """
         self._start_reports.reset()
         first_container = pod_status.main_containers(live["spec"]["template"])[0]
         if problem := attempts.running_problem(pod, first_container):
@@ -546,7 +568,8 @@ class PodAttempt:
     async def _succeed(
         self, live: Live, job_pods: Sequence[Live], candidates: Sequence[Live]
     ) -> object:
-        """Record the Job's success, and return the result of the pod among `candidates` that has succeeded.
+        """Record the Job's success, and return the result of the pod among `candidates` that has
+        succeeded.
 
         `candidates` is the subset of `job_pods` that may supply the result. The caller can leave
         out disrupted pods, which may exit with 0 without having finished their work.

@@ -77,7 +77,8 @@ class PodLog:
             self.writer.flush()
 
     async def _follow(self, container: str, *, restarts: bool = False) -> None:
-        """Copy one container's output until it has ended. `restarts` means that it can run again after it exits.
+        """Copy one container's output until it has ended. `restarts` means that it can run again
+        after it exits.
 
         A failed read is repeated. Once the container has ended, `_FINAL_TRIES` failures in a row
         end the copying.

@@ -1,4 +1,6 @@
-"""Reads the result of a pod that has succeeded. A result that may be damaged is reported as unavailable."""
+"""Reads the result of a pod that has succeeded. A result that may be damaged is reported as
+unavailable.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +38,8 @@ async def read(
     *,
     max_wait_s: float,
 ) -> object:
-    """Return the result of a Job that has succeeded, from its pod's termination message or the last line of its log.
+    """Return the result of a Job that has succeeded, from its pod's termination message or the last
+    line of its log.
 
     A result that cannot be read is returned as a marker of an unavailable result. `max_wait_s`
     limits the wait for an outage of the log API.

@@ -26,7 +26,9 @@ from anvilmq_operator.telemetry import Telemetry
 
 @contextlib.asynccontextmanager
 async def started(pool: Pool, access: Access, app: Anvil, clock: Clock) -> AsyncIterator[PodRunner]:
-    """Provide a PodRunner, and run its watches and sweeps. A crash in one of them is raised in the block."""
+    """Provide a PodRunner, and run its watches and sweeps. A crash in one of them is raised in the
+    block.
+    """
     cluster = Cluster(pool, access, Kube(access, Telemetry()), clock)
     failures = Failures(cluster)
     cleaner = Cleaner(cluster, app, failures)

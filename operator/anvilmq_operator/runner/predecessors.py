@@ -1,4 +1,5 @@
-"""Builds the label selectors, called predecessors, for the earlier pods that a new pod may have to wait for.
+"""Builds the label selectors, called predecessors, for the earlier pods that a new pod may have to
+wait for.
 
 A pod can keep running after its attempt has ended in the broker. A related pod must not start until
 it has stopped.
@@ -18,7 +19,9 @@ from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_FOR_EACH, FlowTree
 
 WIDE_LOOP: Final = 10
-"""In a loop that runs this many items at a time, an item does not wait for the other items of its run."""
+"""In a loop that runs this many items at a time, an item does not wait for the other items of its
+run.
+"""
 _MAX_LISTED_JOBS: Final = 50
 
 
@@ -33,7 +36,9 @@ class Kind(enum.Enum):
     DEPENDENCY = enum.auto()
     CLEANUP = enum.auto()
     RETRIED_RUN = enum.auto()
-    """A retry can restart a step while the pod of a later one, such as its rollback, is terminating."""
+    """A retry can restart a step while the pod of a later one, such as its rollback, is
+    terminating.
+    """
 
 
 class Predecessor(NamedTuple):
@@ -51,7 +56,8 @@ def of_job(job_id: str) -> Predecessor:
 def find(
     job: Job, nodes: Lineage, unsettled: Collection[str] | None, *, is_first_pod: bool
 ) -> tuple[Predecessor, ...]:
-    """Return selectors for the pods that a job's next pod must wait for if their attempts have ended.
+    """Return selectors for the pods that a job's next pod must wait for if their attempts have
+    ended.
 
     Args:
         job: The job that needs a pod.
@@ -99,7 +105,9 @@ def find(
 
 
 def dependencies(step: FlowTree, graph: FlowTree) -> list[FlowTree] | None:
-    """Return the siblings that a step depends on, directly or not, or None if one of them is missing."""
+    """Return the siblings that a step depends on, directly or not, or None if one of them is
+    missing.
+    """
     siblings = {child.job.node_key: child for child in graph.children}
     names = list(step.step.depends_on)
     # The list grows during the loop, which therefore reaches the indirect dependencies too.
@@ -111,7 +119,9 @@ def dependencies(step: FlowTree, graph: FlowTree) -> list[FlowTree] | None:
 
 
 def unsettled_jobs(tree: FlowTree) -> set[str] | None:
-    """Return the IDs of the jobs in a subtree that may still have a pod, or None if the tree is truncated."""
+    """Return the IDs of the jobs in a subtree that may still have a pod, or None if the tree is
+    truncated.
+    """
     nodes = list(_walk(tree))
     if any(node.truncated for node in nodes):
         return None
@@ -119,7 +129,8 @@ def unsettled_jobs(tree: FlowTree) -> set[str] | None:
 
 
 def _is_unsettled(job: types_pb2.Job) -> bool:
-    """Return whether a job may still have a pod, because it has started and no worker has completed it.
+    """Return whether a job may still have a pod, because it has started and no worker has completed
+    it.
 
     A jobless node, such as a loop, never has a pod of its own.
     """
@@ -136,7 +147,9 @@ def _walk(tree: FlowTree) -> Iterator[FlowTree]:
 
 
 def _width(nodes: Lineage) -> int:
-    """Estimate how many items the loops around a step can run at a time. `nodes` is its path from the flow's root."""
+    """Estimate how many items the loops around a step can run at a time. `nodes` is its path from
+    the flow's root.
+    """
     width = 1
     for loop, item in itertools.pairwise(nodes):
         if loop.root.step.kind != STEP_KIND_FOR_EACH:

@@ -28,7 +28,9 @@ if TYPE_CHECKING:
 
 _BASE_MIB: Final = 128
 _RUN_MIB: Final = 1
-"""The memory that is set aside for the process itself, and for each run's payload, pod and log streams."""
+"""The memory that is set aside for the process itself, and for each run's payload, pod and log
+streams.
+"""
 
 
 def main() -> int:
@@ -171,7 +173,9 @@ def _worker_pools(config: RunnerConfig, *, detached: bool) -> list[Pool]:
 async def _shut_down(
     worker: Worker | SharedWorker, pods: PodRunner | None, stopping: asyncio.Event, clock: Clock
 ) -> None:
-    """Once `stopping` is set, stop taking jobs, and release those with pods for the next runner to adopt."""
+    """Once `stopping` is set, stop taking jobs, and release those with pods for the next runner to
+    adopt.
+    """
     await stopping.wait()
     # Upgrading the chart replaces the broker and the runner together. If a job's release cannot
     # reach the broker, its lease expires, which counts against the job as a stall. So wait for the

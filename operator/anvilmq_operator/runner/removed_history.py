@@ -19,7 +19,9 @@ from anvilmq_operator.runner.cluster import Cluster
 
 INTERVAL_S: Final = 3_600.0
 _MIN_AGE_S: Final = 86_400
-"""A run that is pinned to an earlier revision can still run a removed step, whose pod may be needed."""
+"""A run that is pinned to an earlier revision can still run a removed step, whose pod may be
+needed.
+"""
 
 _log = structlog.get_logger("anvilmq.runner")
 
@@ -52,7 +54,9 @@ async def _trim_once(cluster: Cluster) -> None:
 
 
 async def _belongs_to_template(cluster: Cluster, job_name: str) -> bool:
-    """Return whether a FlowTemplate owns a Job. `kubectl delete --cascade=orphan` leaves it no owner."""
+    """Return whether a FlowTemplate owns a Job. `kubectl delete --cascade=orphan` leaves it no
+    owner.
+    """
     job = await cluster.find_job(job_name)
     owners = job["metadata"].get("ownerReferences", ()) if job else ()
     return any(owner["kind"] == model.FLOW_TEMPLATE for owner in owners)

@@ -15,7 +15,9 @@ from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, GetJobResponse
 
 
 def template_of(cluster: Cluster, queue: str, name: str) -> dict[str, str] | None:
-    """Return the FlowTemplate that has or had a step with this job name, if the pool still serves it."""
+    """Return the FlowTemplate that has or had a step with this job name, if the pool still serves
+    it.
+    """
     template, _, step = name.partition("/")
     if inline.step_target(template, step) != (queue, name):
         return None
@@ -27,7 +29,8 @@ def template_of(cluster: Cluster, queue: str, name: str) -> dict[str, str] | Non
 async def find_handler(
     app: Anvil, cluster: Cluster, job: Job, owner: dict[str, str]
 ) -> dict[str, Any]:
-    """Return a step's handler from the revision that its run is pinned to, or the current one if it is not pinned.
+    """Return a step's handler from the revision that its run is pinned to, or the current one if it
+    is not pinned.
 
     A pinned run keeps the version of the FlowTemplate that it started with, whose handlers the
     operator saves in a ControllerRevision. `owner` has the template's name and UID. Raises Release,

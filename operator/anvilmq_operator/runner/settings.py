@@ -23,5 +23,7 @@ def read_access() -> settings.Access:
 
 
 def read_memory_limit_mib() -> int:
-    """Return the container's memory limit. Kubernetes reports the node's memory for a container without one."""
+    """Return the container's memory limit. Kubernetes reports the node's memory for a container
+    without one.
+    """
     return int(os.environ.get(pool.MEMORY_LIMIT, sys.maxsize))

@@ -44,7 +44,8 @@ class SharedReads:
         since: float | None = None,
         interval_s: float = 0.0,
     ) -> T:
-        """Return the result of the key's latest call if it started after `since`, and otherwise make a new call.
+        """Return the result of the key's latest call if it started after `since`, and otherwise
+        make a new call.
 
         A KubeError or AnvilError is raised to every caller that was already waiting when the call
         started.

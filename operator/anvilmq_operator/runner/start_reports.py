@@ -22,7 +22,9 @@ SLOW_START_S: Final = 30.0
 
 
 class StartReports:
-    """Measures how long a pod has been waiting to start, and reports the cause as the job's blocking reason."""
+    """Measures how long a pod has been waiting to start, and reports the cause as the job's
+    blocking reason.
+    """
 
     def __init__(
         self,
@@ -90,7 +92,8 @@ class StartReports:
     async def report(
         self, job: Live, job_pods: Sequence[Live], view: JobView, *, is_overdue: bool
     ) -> None:
-        """Report what delays the Job's pod, unless `view`, which a watch keeps current, shows that it has started.
+        """Report what delays the Job's pod, unless `view`, which a watch keeps current, shows that
+        it has started.
 
         `is_overdue` means that the start timeout had passed before `job_pods` were read. Only then
         is HandlerFailed raised, so that an outdated read cannot fail a pod that started in time.
@@ -107,7 +110,8 @@ class StartReports:
             self.check_timeout(cause)
 
     async def _find_cause(self, job: Live, pod: Live | None) -> str:
-        """Return why a Job's pod has not started, or an empty string. `pod` is None if there is none yet.
+        """Return why a Job's pod has not started, or an empty string. `pod` is None if there is
+        none yet.
 
         The pod's status is checked first. The workspace's claim and the Events cost requests, so
         they are read only after a few seconds of waiting. The claim is also read as soon as the

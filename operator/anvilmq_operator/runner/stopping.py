@@ -1,4 +1,6 @@
-"""Makes an attempt wait for earlier pods to stop before it starts, and for its own before it reports its outcome."""
+"""Makes an attempt wait for earlier pods to stop before it starts, and for its own before it
+reports its outcome.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,9 @@ from anvilmq_operator.runner.waiter import Waiter
 from anvilmq_operator.runner.watches import Watches
 
 REPORT_AFTER_S: Final = 60.0
-"""An attempt reports its outcome this long after its pod's grace period, even if the pod has not terminated."""
+"""An attempt reports its outcome this long after its pod's grace period, even if the pod has not
+terminated.
+"""
 _DEFAULT_GRACE_S: Final = 30
 _TIMEOUT_MARGIN_S: Final = 2.0
 
@@ -61,14 +65,18 @@ class Stopping:
         self._waiter = waiter
 
     async def wait_for_predecessors(self, nodes: Lineage, *, is_first_pod: bool) -> None:
-        """Find the predecessors of the job's next pod, and wait until the pods of their ended attempts have stopped."""
+        """Find the predecessors of the job's next pod, and wait until the pods of their ended
+        attempts have stopped.
+        """
         unsettled = await self._waiter.request(partial(self._find_unsettled, nodes))
         await self.wait_for(
             predecessors.find(self._job, nodes, unsettled, is_first_pod=is_first_pod)
         )
 
     async def wait_for(self, earlier: tuple[Predecessor, ...]) -> None:
-        """Delete the matching Jobs that outlived their attempts, and wait until their pods terminate or are lost."""
+        """Delete the matching Jobs that outlived their attempts, and wait until their pods
+        terminate or are lost.
+        """
         if not earlier:
             return
         # Only a flow's clean-up (`finally`) step has predecessors of this kind.
@@ -83,7 +91,8 @@ class Stopping:
             await self._waiter.pause(cluster.RETRY_S)
 
     async def halt(self, job_name: str, annotations: Mapping[str, str]) -> bool:
-        """Make Kubernetes stop a Job's pods and start no others, and add annotations that record why.
+        """Make Kubernetes stop a Job's pods and start no others, and add annotations that record
+        why.
 
         Returns False if the API server refuses the change.
         """
@@ -115,7 +124,8 @@ class Stopping:
                     await self._waiter.pause(cluster.RETRY_S)
 
     def must_wait_for(self, stopping: Sequence[Live], *, is_cleanup: bool = False) -> bool:
-        """Return whether one of the pods may still be running, and if so, report that it blocks the attempt.
+        """Return whether one of the pods may still be running, and if so, report that it blocks the
+        attempt.
 
         A lost pod only causes a warning. `is_cleanup` means that the waiting job is a flow's
         clean-up step. Such a step reports CleanupDeferred, which restarts the flow's time limit for
@@ -138,7 +148,9 @@ class Stopping:
         return False
 
     def _max_wait_s(self) -> float:
-        """Return how long to wait for the pod to terminate before reporting: its grace period plus a margin."""
+        """Return how long to wait for the pod to terminate before reporting: its grace period plus
+        a margin.
+        """
         grace_s = (self._handler.pod or {}).get("spec", {}).get("terminationGracePeriodSeconds")
         wait_s = REPORT_AFTER_S + (grace_s if isinstance(grace_s, int) else _DEFAULT_GRACE_S)
         if self._job.deadline is None:
@@ -172,7 +184,9 @@ class Stopping:
         return unsettled
 
     async def _is_removed(self, job_id: str) -> bool:
-        """Return whether the broker says that a job does not exist. One that cannot be looked up may still exist."""
+        """Return whether the broker says that a job does not exist. One that cannot be looked up
+        may still exist.
+        """
         try:
             await self._cleaner.fetch(job_id)
         except errors.NotFound:
@@ -194,7 +208,9 @@ def _is_wait_bounded(pod: Live, lost_timeout_s: int, now_ms: int) -> bool:
 
 
 def _orphan_remedy(pod: Live) -> str:
-    """Return the end of a message about a pod whose Job was deleted with `--cascade=orphan`, or an empty string."""
+    """Return the end of a message about a pod whose Job was deleted with `--cascade=orphan`, or an
+    empty string.
+    """
     metadata = pod["metadata"]
     if metadata.get("ownerReferences") or pods.is_deleting(pod):
         return ""

@@ -14,7 +14,8 @@ T = TypeVar("T")
 
 
 class Waiter:
-    """Retries an attempt's requests to the API server and the broker, and decides how fresh their results must be.
+    """Retries an attempt's requests to the API server and the broker, and decides how fresh their
+    results must be.
 
     Each request takes a turn, which is a place in the semaphore that limits the pending requests of
     its queue. A shared read is a request whose result is cached briefly for other attempts.
@@ -31,7 +32,9 @@ class Waiter:
         self._notes = notes
 
     def turn(self) -> asyncio.Semaphore:
-        """Return the queue's semaphore. Code that holds it must not call `request`, which takes another turn."""
+        """Return the queue's semaphore. Code that holds it must not call `request`, which takes
+        another turn.
+        """
         return self._cluster.turns[self._queue]
 
     def require_fresh_reads(self) -> None:
@@ -50,7 +53,9 @@ class Waiter:
             await self._cluster.clock.sleep(seconds)
 
     async def request(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Make a call under the queue's semaphore, and repeat it until the API server or the broker responds."""
+        """Make a call under the queue's semaphore, and repeat it until the API server or the broker
+        responds.
+        """
 
         async def in_turn() -> T:
             async with self.turn():
@@ -59,7 +64,9 @@ class Waiter:
         return await self._cluster.retry_until_available(in_turn, self._on_error)
 
     async def shared_read(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
-        """Like `request`, but accept the result of another attempt's call if it is recent enough."""
+        """Like `request`, but accept the result of another attempt's call if it is recent
+        enough.
+        """
         return await self.request(lambda: self._cluster.shared.read(key, call, since=self.since))
 
     async def unless_refused(self, change: Callable[[], Awaitable[None]]) -> bool:

@@ -58,7 +58,9 @@ class JobView:
         )
 
     def start(self, created: Live | None) -> None:
-        """Record the response to the Job's creation. None means that it existed, so the view has missed its past."""
+        """Record the response to the Job's creation. None means that it existed, so the view has
+        missed its past.
+        """
         if created is None:
             self.is_doubtful = True
         else:
@@ -66,7 +68,9 @@ class JobView:
             self._objects["Job"].setdefault(created["metadata"]["name"], created)
 
     def replace(self, job: Live | None, pods: Sequence[Live]) -> None:
-        """Replace the state with a fresh read. The caller must clear `changed` before it starts that read."""
+        """Replace the state with a fresh read. The caller must clear `changed` before it starts
+        that read.
+        """
         self._objects["Job"] = {job["metadata"]["name"]: job} if job else {}
         self._objects["Pod"] = {pod["metadata"]["name"]: pod for pod in pods}
         # If a watch event arrived during the read, the lines above may have overwritten newer
@@ -125,7 +129,9 @@ class Watches:
                 del self._views[job_name]
 
     def unfollowed_jobs(self, flow_id: str) -> set[str]:
-        """Return the IDs of a flow's jobs that have an unfinished pod, but no attempt in this runner."""
+        """Return the IDs of a flow's jobs that have an unfinished pod, but no attempt in this
+        runner.
+        """
         unfinished = self._unfinished.get(flow_id, {}).values()
         return {job_id for job_name, job_id in unfinished if job_name not in self._views}
 
@@ -142,7 +148,9 @@ class Watches:
                 )
 
     async def _follow(self, kind: str, selector: str) -> None:
-        """Watch the Jobs or pods that match a selector, and restart the watch if a periodic check finds it behind."""
+        """Watch the Jobs or pods that match a selector, and restart the watch if a periodic check
+        finds it behind.
+        """
         on_event = partial(self._apply, kind)
         reconnected = asyncio.Event()
         while True:
@@ -177,7 +185,8 @@ class Watches:
                 view.update(kind, event["object"])
 
     def _index(self, pod: Live, *, is_gone: bool) -> None:
-        """Add a flow's pod to the index of unfinished pods, or remove it once it has finished or is gone.
+        """Add a flow's pod to the index of unfinished pods, or remove it once it has finished or is
+        gone.
 
         The index maps a flow ID and a pod name to the Kubernetes Job's name and the broker job's
         ID.
@@ -231,7 +240,9 @@ class Watches:
         return is_current
 
     async def _list_versions(self, kind: str, selector: str) -> defaultdict[str, set[str]]:
-        """Return the resource versions of the Jobs or their unfinished pods, by Job name. Raises KubeError."""
+        """Return the resource versions of the Jobs or their unfinished pods, by Job name. Raises
+        KubeError.
+        """
         namespace = self._cluster.pool.namespace
         fields = _UNFINISHED if kind == "Pod" else None
         while True:
@@ -261,7 +272,9 @@ class Watches:
         on_event: Callable[[dict[str, Any]], None],
         on_reconnect: Callable[[], None] = lambda: None,
     ) -> None:
-        """Pass each event of a watch to `on_event`, and reconnect whenever the stream ends, until cancelled."""
+        """Pass each event of a watch to `on_event`, and reconnect whenever the stream ends, until
+        cancelled.
+        """
         for earlier_tries in itertools.count():
             try:
                 async with self._cluster.watch(kind, query) as content:
@@ -287,7 +300,9 @@ def _job_name(live: Live) -> str:
 
 
 async def _lines(content: aiohttp.StreamReader) -> AsyncIterator[bytes]:
-    """Yield lines of any length. An event with a payload annotation can exceed the limit of `readline`."""
+    """Yield lines of any length. An event with a payload annotation can exceed the limit of
+    `readline`.
+    """
     rest = b""
     async for chunk in content.iter_any():
         *lines, rest = (rest + chunk).split(b"\n")

@@ -50,7 +50,9 @@ _CLAIM: Final = "PersistentVolumeClaim"
 _LOCKS: Final = weakref.WeakValueDictionary[str, asyncio.Lock]()
 """Makes the steps of a scope that start together wait for the first one to create the claim."""
 _CREATION_LOCK: Final = "any scope"
-"""The key in `_LOCKS` that lets only one scope create its owner and claim at a time. It is not a valid ID."""
+"""The key in `_LOCKS` that lets only one scope create its owner and claim at a time. It is not a
+valid ID.
+"""
 
 _log = structlog.get_logger("anvilmq.runner")
 
@@ -148,7 +150,9 @@ class StepWorkspace:
         return f"claim {self._name} is not bound: {warning}" if warning else ""
 
     async def quota_remedy(self, error: KubeError) -> str:
-        """Return a clause that names the leftovers of finished runs, if they count toward a quota that denied a request."""
+        """Return a clause that names the leftovers of finished runs, if they count toward a quota
+        that denied a request.
+        """
         names: list[str] = []
         if error.is_over_quota and self._flow_id:
             with contextlib.suppress(KubeError):
@@ -168,7 +172,9 @@ class StepWorkspace:
         )
 
     def _mount(self, job: Live, path: str, access_modes: Sequence[str]) -> None:
-        """Add the claim to a Job's pod template. A template that cannot take it fails the job permanently."""
+        """Add the claim to a Job's pod template. A template that cannot take it fails the job
+        permanently.
+        """
         try:
             pod_workspace.mount(
                 job["spec"]["template"],
@@ -190,7 +196,9 @@ class StepWorkspace:
             _log.warning("workspace_not_recorded", flow_id=self._flow_id, error=str(error))
 
     async def _record_in_step(self, uid: str, step_id: str) -> None:
-        """Save the claim's UID as the step's progress, so that later steps can detect a replaced claim."""
+        """Save the claim's UID as the step's progress, so that later steps can detect a replaced
+        claim.
+        """
         progress = self._notes.progress
         is_private = self._scope_id != self._flow_id
         progress.workspace = uid
@@ -245,7 +253,8 @@ class StepWorkspace:
         owner: Live | None,
         claim: Live | None,
     ) -> tuple[Live, Live]:
-        """Check that no step's files are on a lost claim, and return the scope's owner Job and claim.
+        """Check that no step's files are on a lost claim, and return the scope's owner Job and
+        claim.
 
         `owner` and `claim` are None if they do not exist, and a missing claim is created. The owner
         is labelled with the claim's UID to show that the check has passed. `job` is the manifest of
@@ -297,7 +306,8 @@ class StepWorkspace:
             await self._cluster.patch_job(self._name, {render.FIRST_USER: ""})
 
     async def _require_no_files_elsewhere(self, uid: str) -> None:
-        """Fail the job permanently if a completed step of this scope used a claim other than the one with this UID.
+        """Fail the job permanently if a completed step of this scope used a claim other than the
+        one with this UID.
 
         That step's files are lost. `uid` is empty if there is no usable claim. A step's progress
         records the UID of its claim in `workspace`, and its scope in `scope` unless that is the
@@ -404,7 +414,8 @@ class StepWorkspace:
         )
 
     async def _retry_until_available(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Repeat a call until the API server or the broker responds, and report the wait as blocking the attempt.
+        """Repeat a call until the API server or the broker responds, and report the wait as
+        blocking the attempt.
 
         Unlike `Waiter.request`, this does not acquire the queue's semaphore, which the caller of
         `attach` holds.

@@ -80,7 +80,8 @@ class AppConnection:
         return self._open() if client is None or client.inherited else client
 
     def use_client(self, client: Client | None) -> Client | None:
-        """Replace the internal client. `anvilmq.testing` uses this to connect the app to its broker.
+        """Replace the internal client. `anvilmq.testing` uses this to connect the app to its
+        broker.
 
         Args:
             client: The new client, or None to create one on next use.
@@ -149,7 +150,9 @@ class AppConnection:
 
 
 def _read_settings(arguments: dict[str, Any]) -> Settings:
-    """Read the settings. An error names the argument instead of the variable, if the value came from there."""
+    """Read the settings. An error names the argument instead of the variable, if the value came
+    from there.
+    """
     try:
         return read_settings(**arguments)
     except errors.SettingInvalid as error:

@@ -1,4 +1,6 @@
-"""Gives trees, graphs and pipelines one form, so that they can be added, stored and scheduled in the same way."""
+"""Gives trees, graphs and pipelines one form, so that they can be added, stored and scheduled in
+the same way.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,9 @@ class Plan(NamedTuple):
     handle: Callable[[FindRef, str, bool], FlowHandle[Any]]
 
     def put_new(self, root: types_pb2.FlowNode, specs: Sequence[Spec[Any]]) -> None:
-        """Like `put`, for a flow that is being added. One that has an idempotency key also gets a call digest."""
+        """Like `put`, for a flow that is being added. One that has an idempotency key also gets a
+        call digest.
+        """
         self.put(root, specs)
         if root.job.idempotency_key or root.graph.idempotency_key:
             payloads: list[bytes] = []
@@ -51,7 +55,9 @@ class Plan(NamedTuple):
 
 
 def _outline(spec: Spec[Any], payloads: list[bytes]) -> Spec[Any]:
-    """Replace each job of a tree with the digest of its own options, and collect the digests of the payloads."""
+    """Replace each job of a tree with the digest of its own options, and collect the digests of the
+    payloads.
+    """
     ref, job = spec.ref, spec.wire
     try:
         # Only the declared type shows which arrays are sets.
@@ -72,7 +78,9 @@ def _outline(spec: Spec[Any], payloads: list[bytes]) -> Spec[Any]:
 
 
 def plan(flow: Flow) -> Plan:
-    """Prepare a flow. A value of the wrong type is reported when its specs go through the middleware."""
+    """Prepare a flow. A value of the wrong type is reported when its specs go through the
+    middleware.
+    """
     if not isinstance(flow, Graph | Pipeline):
         if isinstance(flow, Spec):
             flow_calls.warn_about_repeats(flow)

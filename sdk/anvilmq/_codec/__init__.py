@@ -25,21 +25,29 @@ BINARY: Final = "application/octet-stream"
 
 
 class UnavailableResult(bytes):
-    """The reason that a result was lost or truncated. It is stored in place of the result, and fails every reader."""
+    """The reason that a result was lost or truncated. It is stored in place of the result, and
+    fails every reader.
+    """
 
 
 class Codec(Protocol):
-    """Transforms serialized payloads, for example to encrypt or compress them. It must be thread-safe."""
+    """Transforms serialized payloads, for example to encrypt or compress them. It must be
+    thread-safe.
+    """
 
     def encode(self, data: bytes, content_type: str) -> tuple[bytes, str]:
         """Return the transformed bytes and a content type of up to 128 bytes."""
 
     def decode(self, data: bytes, content_type: str) -> tuple[bytes, str]:
-        """Reverse `encode`. Return data from other sources unchanged, and raise ValueError if it is corrupt."""
+        """Reverse `encode`. Return data from other sources unchanged, and raise ValueError if it is
+        corrupt.
+        """
 
 
 def encode(value: object) -> tuple[bytes, str]:
-    """Return the serialized value and its content type, or raise PayloadInvalid. See also `checked.CheckedEncoder`."""
+    """Return the serialized value and its content type, or raise PayloadInvalid. See also
+    `checked.CheckedEncoder`.
+    """
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value), UNAVAILABLE if isinstance(value, UnavailableResult) else BINARY
     try:

@@ -63,7 +63,9 @@ def union_members(annotation: Any) -> tuple[Any, ...]:
 
 
 def field_types(annotation: Any) -> dict[str, Any]:
-    """Return the annotations of a class's fields, or an empty dict if the annotation is not a class with fields."""
+    """Return the annotations of a class's fields, or an empty dict if the annotation is not a class
+    with fields.
+    """
     cls: Any = typing.get_origin(annotation) or annotation
     if not isinstance(cls, type):
         return {}

@@ -44,7 +44,9 @@ def is_equal(sent: object, received: object) -> bool:
 
 
 def find(sent: Any, received: Any, path: str = "$") -> Iterator[Difference]:
-    """Yield the differences, outermost first. Instances are compared by their fields, so they need no `__eq__`."""
+    """Yield the differences, outermost first. Instances are compared by their fields, so they need
+    no `__eq__`.
+    """
     if is_equal(sent, received) or isinstance(sent, msgspec.Raw) or sent is msgspec.UNSET:
         return
     if (

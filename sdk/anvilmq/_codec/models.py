@@ -1,4 +1,6 @@
-"""JSON encoding and decoding of pydantic models. Pydantic is optional, so it is imported only when a model is used."""
+"""JSON encoding and decoding of pydantic models. Pydantic is optional, so it is imported only when
+a model is used.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Validators for option values. They raise TypeError or ValueError, and `option_error` adds the option's name."""
+"""Validators for option values. They raise TypeError or ValueError, and `option_error` adds the
+option's name.
+"""
 
 from __future__ import annotations
 
@@ -93,7 +95,9 @@ def option_error(option: str, error: TypeError | ValueError) -> TypeError | Valu
 
 
 def storable_text(value: str, max_bytes: int) -> str:
-    """Truncate text, and replace NUL characters and lone surrogates, which the broker cannot store."""
+    """Truncate text, and replace NUL characters and lone surrogates, which the broker cannot
+    store.
+    """
     return (
         str.replace(value, "\0", "\ufffd")
         .encode(errors="replace")[:max_bytes]

@@ -21,7 +21,8 @@ def signature(fn: Callable[..., Any]) -> inspect.Signature:
 
 
 def resolve(fn: Callable[..., Any], name: str, owner: str) -> Any:
-    """Resolve the annotation of one parameter, or of "return". The others may be imported only for type checking.
+    """Resolve the annotation of one parameter, or of "return". The others may be imported only for
+    type checking.
 
     Raises:
         TypeError: The annotation cannot be resolved. `owner` names the function in the message.

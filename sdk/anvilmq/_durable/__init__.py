@@ -1,1 +1,3 @@
-"""Durable execution: the saved steps, waits and calls of a handler. DESIGN.md lists the invariants."""
+"""Durable execution: the saved steps, waits and calls of a handler. DESIGN.md lists the
+invariants.
+"""

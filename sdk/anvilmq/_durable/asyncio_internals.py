@@ -18,7 +18,9 @@ from typing import Any, Final
 _log: Final = logging.getLogger("anvilmq.worker")
 
 problem: str | None = None
-"""Why branches cannot be tracked in this process. It is empty if they can, and None until `verify` has run."""
+"""Why branches cannot be tracked in this process. It is empty if they can, and None until `verify`
+has run.
+"""
 
 
 def waiter_of(task: object) -> asyncio.Future[Any] | None:
@@ -48,14 +50,18 @@ def is_armed(timeout: asyncio.Timeout) -> bool:
 
 
 def raise_unwrapped(group: asyncio.TaskGroup, kind: type[BaseException]) -> None:
-    """Make a task group raise errors of this class as they are, instead of in an exception group."""
+    """Make a task group raise errors of this class as they are, instead of in an exception
+    group.
+    """
     vars(group)["_is_base_error"] = lambda error: isinstance(
         error, kind | SystemExit | KeyboardInterrupt
     )
 
 
 async def verify() -> None:
-    """Try the functions above on real asyncio objects, once per process. If any fails, set and log `problem`."""
+    """Try the functions above on real asyncio objects, once per process. If any fails, set and log
+    `problem`.
+    """
     global problem  # noqa: PLW0603
     if problem is not None:
         return

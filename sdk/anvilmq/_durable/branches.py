@@ -29,9 +29,12 @@ from anvilmq._producer.running_job import RUNNING_JOB
 AWAITED_S: Final = 60.0
 """How long a run waits for a branch that is outside any step, such as in a network read."""
 BACKGROUND_S: Final = 2.0
-"""The same for a task that the handler is not awaiting and that has never used a step or wait, such as a heartbeat."""
+"""The same for a task that the handler is not awaiting and that has never used a step or wait, such
+as a heartbeat.
+"""
 LOCKED_S: Final = 0.25
-"""The same for a branch that waits for a lock, event or queue. A suspended branch usually holds it."""
+"""The same for a branch that waits for a lock, event or queue. A suspended branch usually holds it.
+"""
 
 IN_STEP: Final[ContextVar[Any]] = ContextVar("anvilmq_step", default=None)
 """Describes the step whose function is running. The tasks that it creates are not branches."""
@@ -44,7 +47,9 @@ Task = asyncio.Task[Any]
 
 
 class Busy(NamedTuple):
-    """A task that is waiting for something outside the handler, and how long the run should wait for it."""
+    """A task that is waiting for something outside the handler, and how long the run should wait
+    for it.
+    """
 
     task: Task
     limit_s: float
@@ -87,7 +92,9 @@ class Branches:
 
 
 def track_tasks(loop: asyncio.AbstractEventLoop) -> None:
-    """Record the tasks that handlers create on this loop. Any existing task factory still creates them."""
+    """Record the tasks that handlers create on this loop. Any existing task factory still creates
+    them.
+    """
     if not isinstance(factory := loop.get_task_factory(), _TaskFactory):
         loop.set_task_factory(_TaskFactory(factory))
 
@@ -170,7 +177,9 @@ def survey(
 
 
 def interrupt_race(task: Task, error: BaseException) -> None:
-    """Make `asyncio.wait` raise the error, instead of returning as though one of its tasks had won."""
+    """Make `asyncio.wait` raise the error, instead of returning as though one of its tasks had
+    won.
+    """
     if (waiter := waiter_of(task)) is not None and not waiter.done():
         waiter.set_exception(error)
 
@@ -178,7 +187,9 @@ def interrupt_race(task: Task, error: BaseException) -> None:
 def raise_at_joins(
     joining: dict[Task, list[Task]], tasks: set[Task], kind: type[BaseException]
 ) -> None:
-    """Make each task raise this exception when its wait for other branches ends, instead of receiving their results."""
+    """Make each task raise this exception when its wait for other branches ends, instead of
+    receiving their results.
+    """
     for task, members in joining.items():
         _raise_on_wakeup(task, kind, members)
     owners = (
@@ -290,7 +301,9 @@ def _timer_name(frame: FrameType) -> str:
 
 
 def _timeout_block(awaiting: Any) -> str:
-    """Return "asyncio.timeout" if a coroutine is in such a block. Its frame then refers to the context manager."""
+    """Return "asyncio.timeout" if a coroutine is in such a block. Its frame then refers to the
+    context manager.
+    """
     while getattr(awaiting, "cr_frame", None) is not None:
         for value in gc.get_referents(awaiting):
             # Before Python 3.14, the frame holds a bound method. A variable can refer to a block

@@ -171,7 +171,9 @@ def _requests(run: Run) -> _Requests:
 
 
 class _Requests:
-    """Lets the concurrent calls of one run share their requests. The coroutines run on the I/O loop."""
+    """Lets the concurrent calls of one run share their requests. The coroutines run on the I/O
+    loop.
+    """
 
     def __init__(self, client: Client, job_id: str) -> None:
         self.client = client
@@ -191,7 +193,9 @@ class _Requests:
                 }
 
     async def add(self, request: flows.AddFlowMergeRequest) -> str:
-        """Add one call, together with those that are waiting for their turn. Return the ID of its job."""
+        """Add one call, together with those that are waiting for their turn. Return the ID of its
+        job.
+        """
         key = request.children[0].key
         self._unsent[key] = request
         try:

@@ -1,4 +1,5 @@
-"""Saves the attributes of an exception that are not plain JSON, and reports reads of those that were omitted.
+"""Saves the attributes of an exception that are not plain JSON, and reports reads of those that
+were omitted.
 
 Nested objects keep only numbers, flags, enums and error codes, because their free text may contain
 credentials.
@@ -39,7 +40,9 @@ OnRead = Callable[[str], None]
 
 
 class Part(msgspec.Struct, omit_defaults=True):
-    """A scalar, the value of an enum with its module and class, or an object. An omitted member is None."""
+    """A scalar, the value of an enum with its module and class, or an object. An omitted member is
+    None.
+    """
 
     value: Any = None
     enum: tuple[str, str] | None = None
@@ -98,7 +101,9 @@ def _members(value: Any) -> Iterator[tuple[str, Any]]:
 
 
 def restore(part: Part | None, path: str, on_read: OnRead) -> Any:
-    """Rebuild an attribute. Raise LookupError if it was omitted, or if its enum no longer has it."""
+    """Rebuild an attribute. Raise LookupError if it was omitted, or if its enum no longer has
+    it.
+    """
     if part is None:
         raise LookupError(path)
     if part.enum is None:
@@ -171,14 +176,18 @@ def _report(on_read: OnRead, path: str) -> None:
 
 
 class _Watched(dict[str, OnRead]):
-    """The omitted attributes of one copy. Pickling the exception drops them, because they refer to the run."""
+    """The omitted attributes of one copy. Pickling the exception drops them, because they refer to
+    the run.
+    """
 
     def __reduce__(self) -> tuple[Any, ...]:
         return dict, ()
 
 
 class _OmittedAttribute:
-    """Watches an attribute without changing the copy's class, or the behaviour of any other instance."""
+    """Watches an attribute without changing the copy's class, or the behaviour of any other
+    instance.
+    """
 
     def __init__(self, name: str, default: Any) -> None:
         self._name, self._default = name, default
@@ -192,7 +201,9 @@ class _OmittedAttribute:
 
 
 class _Blank(str):
-    """An omitted member. Code that checks for `error.response` before it logs `response.json()` must not fail."""
+    """An omitted member. Code that checks for `error.response` before it logs `response.json()`
+    must not fail.
+    """
 
     __slots__ = ()
 

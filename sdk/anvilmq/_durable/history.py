@@ -62,7 +62,9 @@ class History:
         return unreached[::-1]
 
     def is_overdue(self, seen: int) -> bool:
-        """Return whether an earlier run had begun something by this turn that the current run has not reached."""
+        """Return whether an earlier run had begun something by this turn that the current run has
+        not reached.
+        """
         # An unfinished call does not record when it began.
         return any(
             old.after_turn <= seen and (old.turn or old.kind != types.CHECKPOINT_KIND_CALL)
@@ -78,7 +80,9 @@ class History:
         )
 
     def missing_work(self, seen: int) -> str:
-        """Return the reason to hold the job if the run has not reached what a strict run had begun by this turn."""
+        """Return the reason to hold the job if the run has not reached what a strict run had begun
+        by this turn.
+        """
         required = self._required
         while required and required[-1].name in self._reached:
             required.pop()

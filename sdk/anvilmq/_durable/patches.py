@@ -42,7 +42,9 @@ def patched(run: Run, name: str, *, deprecated: bool = False) -> Routine[bool]:
 
 
 def abandon_after(run: Run, error: BaseException | None) -> Routine[None]:
-    """Release the patches that were taken while handling the run's error, if the next run will not see that error."""
+    """Release the patches that were taken while handling the run's error, if the next run will not
+    see that error.
+    """
     if isinstance(error, Exception) and not run.replay.failures.caused(error):
         with contextlib.suppress(Suspended):
             for name, handled in tuple(run.saved_patches.items()):

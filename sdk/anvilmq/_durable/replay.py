@@ -64,7 +64,8 @@ class _Start(NamedTuple):
 
 
 class Replay:
-    """The state that a run's steps and waits share. Branches in threads are not ordered, but can use it safely.
+    """The state that a run's steps and waits share. Branches in threads are not ordered, but can
+    use it safely.
 
     Attributes:
         inbox: The job's signals and messages by sequence number, oldest first.
@@ -152,7 +153,9 @@ class Replay:
 
     @property
     def is_deciding(self) -> bool:
-        """Whether a branch is waiting for this object, which lets it continue after a limited real time."""
+        """Whether a branch is waiting for this object, which lets it continue after a limited real
+        time.
+        """
         return bool(
             self._by_turn or self._starting or self._parked or self._catching_up or self._finishing
         )
@@ -165,7 +168,9 @@ class Replay:
 
     @property
     def is_ordered(self) -> bool:
-        """Whether the caller is a task of an async handler or the thread of a sync one, and so replays in order."""
+        """Whether the caller is a task of an async handler or the thread of a sync one, and so
+        replays in order.
+        """
         if self._host.thread_id:
             return threading.get_ident() == self._host.thread_id and threads.running_loop() is None
         return self._current_task() is not None
@@ -198,7 +203,9 @@ class Replay:
     # Routines for steps and waits
 
     def receive_turn(self, turn: int) -> Routine[None]:
-        """Wait until the handler may see the outcome with this turn, or at once if the turn is 0."""
+        """Wait until the handler may see the outcome with this turn, or at once if the turn is
+        0.
+        """
         try:
             if turn and not self.suspended and self._enter() and self._branches.tasks:
                 yield from self._block(self._by_turn, turn)
@@ -229,7 +236,9 @@ class Replay:
             yield from self._block(self._catching_up, None)
 
     def park(self, wait: wire.Wait | None) -> Routine[None]:
-        """Raise Suspended once no branch can continue. Return only if the branch must receive the job's cancellation."""
+        """Raise Suspended once no branch can continue. Return only if the branch must receive the
+        job's cancellation.
+        """
         if self._uncancelled and self.owes_cancellation():
             self._uncancelled.discard(self._current_task())
         elif self._enter():
@@ -245,7 +254,9 @@ class Replay:
 
     @contextlib.contextmanager
     def new_turn(self) -> Iterator[int]:
-        """Reserve the next turn. Later ones wait until the block has passed it to `receive_turn`, or has ended."""
+        """Reserve the next turn. Later ones wait until the block has passed it to `receive_turn`,
+        or has ended.
+        """
         with self._lock:
             self._new_turns[turn := next(self._turn_numbers)] = None
         try:
@@ -255,7 +266,9 @@ class Replay:
 
     @contextlib.contextmanager
     def running(self, *, is_work: bool = True) -> Iterator[None]:
-        """Hold back suspension during the block. If it `is_work`, other branches can replay in the meantime."""
+        """Hold back suspension during the block. If it `is_work`, other branches can replay in the
+        meantime.
+        """
         with self._lock:
             if self.suspended:
                 raise Suspended
@@ -275,7 +288,9 @@ class Replay:
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
-        """Give no branch an outcome during the block, which takes no time in later runs and must not decide a race."""
+        """Give no branch an outcome during the block, which takes no time in later runs and must
+        not decide a race.
+        """
         with self.running():
             self._pauses.append(None)
             try:
@@ -289,7 +304,9 @@ class Replay:
         self.stop()
 
     def abort(self, error: Exception, *, permanent: bool) -> NoReturn:
-        """End the run with an error that the handler must not catch, because a later run would not see it."""
+        """End the run with an error that the handler must not catch, because a later run would not
+        see it.
+        """
         self.abort_error = self.abort_error or error
         if permanent and self.abort_error is error:
             self._host.codec_error = error
@@ -302,7 +319,9 @@ class Replay:
         raise Suspended from self.abort_error
 
     def finish(self, *, failed: bool) -> Routine[None]:
-        """After the handler has ended, wait until each of its other branches has ended or is in a durable wait."""
+        """After the handler has ended, wait until each of its other branches has ended or is in a
+        durable wait.
+        """
         self._waits_for_background = failed
         try:
             if self._host.cause is not None:
@@ -340,7 +359,9 @@ class Replay:
         return asyncio.current_task(loop) if loop is not None and loop is self._loop else None
 
     def _enter(self, *, is_ending: bool = False) -> bool:
-        """Note that the calling task has reached a step or wait. Return False if the caller is not such a task."""
+        """Note that the calling task has reached a step or wait. Return False if the caller is not
+        such a task.
+        """
         if self.suspended and not is_ending:
             raise Suspended
         if (task := self._current_task()) is None:
@@ -410,7 +431,8 @@ class Replay:
         self._durable_tasks.discard(task)
         self._busy_since.pop(task, None)
         if (self.suspended or self.compensation) and not task.cancelled():
-            task.exception()  # Otherwise asyncio logs that Suspended or CancelRequested was never retrieved.
+            # Otherwise asyncio logs that Suspended or CancelRequested was never retrieved.
+            task.exception()
         self._poke()
 
     def _poke(self) -> None:
@@ -490,7 +512,9 @@ class Replay:
         return True
 
     def _continue_in_order(self) -> bool:
-        """Wake the branch whose turn it is, or those that can start. Return whether the run is making progress."""
+        """Wake the branch whose turn it is, or those that can start. Return whether the run is
+        making progress.
+        """
         with self._lock:
             heads = [next(iter(turns), 0) for turns in (self._saved_turns, self._new_turns)]
         if self._missing_work:

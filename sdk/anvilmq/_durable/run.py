@@ -107,7 +107,9 @@ class Run:
         return delivery.attempt >= delivery.max_attempts
 
     def asks_for_retry(self, error: BaseException) -> bool:
-        """Return whether the error requests another run. In a strict handler, a step's last try cannot."""
+        """Return whether the error requests another run. In a strict handler, a step's last try
+        cannot.
+        """
         is_exhausted = self.attempt.definition.strict and error in self.replay.failures
         return isinstance(error, Retry | Release | HandlerFailed) and not is_exhausted
 
@@ -133,11 +135,15 @@ class Run:
         return error
 
     def leave_history(self) -> None:
-        """Note that the handler sees something that is not saved, so its runs may differ from here on (rule 10.13)."""
+        """Note that the handler sees something that is not saved, so its runs may differ from here
+        on (rule 10.13).
+        """
         self.replay.history.is_strict = False
 
     def checked(self, check: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Call a function that checks how a method was used. A mistake fails the job without further attempts."""
+        """Call a function that checks how a method was used. A mistake fails the job without
+        further attempts.
+        """
         try:
             return check(*args, **kwargs)
         except (TypeError, ValueError, RuntimeError) as error:
@@ -162,7 +168,9 @@ class Run:
             raise self.permanent(ValueError(message))
 
     def reserve(self, method: str, name: str) -> int:
-        """Record that the run uses this name, and return the latest turn that the handler has seen."""
+        """Record that the run uses this name, and return the latest turn that the handler has
+        seen.
+        """
         self.require(f"job.{method}", "durable_handlers")
         self.check_name(name)
         with self.lock:
@@ -207,7 +215,9 @@ class Run:
     def decode_result(
         self, subject: str, data: bytes, content_type: str, value_type: Any, *, is_first: bool
     ) -> Routine[Any]:
-        """Decode the result of a step or call. If the first run to see it could not, later runs raise that error too."""
+        """Decode the result of a step or call. If the first run to see it could not, later runs
+        raise that error too.
+        """
         try:
             return self.decode(subject, data, content_type, value_type)
         except Exception:
@@ -233,7 +243,9 @@ class Run:
         )
 
     def report_difference(self, text: str) -> None:
-        """Hold a strict job whose replay differs from its first run. Any other job gets a warning."""
+        """Hold a strict job whose replay differs from its first run. Any other job gets a
+        warning.
+        """
         if self.attempt.definition.strict and not self.replay.has_ended:
             self.replay.hold(text)
         self.warn(text)
@@ -313,7 +325,9 @@ class Run:
         return [call.name for call in calls if call.status == types.CHECKPOINT_STATUS_PENDING]
 
     def _stop_calls(self, compensation: types.Checkpoint) -> None:
-        """Suspend a strict job until its calls have been cancelled. Otherwise, name those that are still running."""
+        """Suspend a strict job until its calls have been cancelled. Otherwise, name those that are
+        still running.
+        """
         if not (names := self._unfinished_calls):
             return
         definition, began_ms = self.attempt.definition, compensation.created_at_ms

@@ -51,7 +51,9 @@ class _Saved(msgspec.Struct, omit_defaults=True):
 def encode(
     step: str, error: Exception, described: types.JobError, on_read: Callable[[str, str], None]
 ) -> tuple[bytes, Exception]:
-    """Return the saved form of an exception, and the exception that this run must raise to match later runs."""
+    """Return the saved form of an exception, and the exception that this run must raise to match
+    later runs.
+    """
     encoded = msgspec.json.encode(_Saved(text=described.message))
     with contextlib.suppress(Exception):  # The exception's own methods can raise anything.
         saved = _describe(error, described.message)
@@ -68,7 +70,9 @@ def encode(
 
 
 def decode(step: str, failure: types.Checkpoint, on_read: Callable[[str, str], None]) -> Exception:
-    """Rebuild a saved exception. `on_read` receives the step and the name of each omitted attribute that is read."""
+    """Rebuild a saved exception. `on_read` receives the step and the name of each omitted attribute
+    that is read.
+    """
     error = _rebuild(step, failure.value, failure.error, on_read)
     error.__notes__ = [f"Saved by step {step!r} in an earlier run:\n{failure.error.stack}"]
     return error
@@ -157,7 +161,9 @@ def _slot_values(error: Any, bases: list[type[Exception]]) -> dict[str, Any]:
 def _rebuild(
     step: str, encoded: bytes, described: types.JobError, on_read: Callable[[str, str], None]
 ) -> Exception:
-    """If the exception's class is not loaded, no handler can name it, so its nearest base will do."""
+    """If the exception's class is not loaded, no handler can name it, so its nearest base will
+    do.
+    """
     saved, report = _Saved(text=described.message), functools.partial(on_read, step)
     with contextlib.suppress(Exception):
         saved = msgspec.json.decode(encoded, type=_Saved)
@@ -214,7 +220,9 @@ def _size(value: object) -> int | None:
 
 
 def _instantiate(kind: type[Exception], saved: _Saved) -> Exception:
-    """Create the exception without calling a constructor of the application, whose parameters are unknown."""
+    """Create the exception without calling a constructor of the application, whose parameters are
+    unknown.
+    """
 
     def create(kind: type[Exception]) -> Exception:
         error = kind.__new__(kind, *saved.args)

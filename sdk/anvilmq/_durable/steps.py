@@ -70,7 +70,9 @@ class Step:
         self._owns_failures = run.saves_outcomes and not self._is_nested
 
     def result(self) -> Routine[Any]:
-        """Return the saved result, or raise the saved failure. Run the step first if it has neither."""
+        """Return the saved result, or raise the saved failure. Run the step first if it has
+        neither.
+        """
         run, replay, name = self._run, self._replay, self._name
         failure = replay.find(types.CHECKPOINT_KIND_STEP_FAILURE, self._failure_name)
         if failure is not None and failure.status == types.CHECKPOINT_STATUS_FAILED:
@@ -259,7 +261,9 @@ class Step:
     def _final_error(
         self, record: wire.StepResult, error: BaseException | None
     ) -> BaseException | None:
-        """If the step has failed permanently, add the exception to the record, and return the one to raise."""
+        """If the step has failed permanently, add the exception to the record, and return the one
+        to raise.
+        """
         if error is None or record.status != types.CHECKPOINT_STATUS_FAILED:
             return None
         if isinstance(error, Exception):
@@ -373,7 +377,9 @@ class _Pause(NamedTuple):
 
 
 def _failure_name(name: str, earlier_failures: int) -> str:
-    """Return a distinct name for each time that a handler uses a step's name again after a failure."""
+    """Return a distinct name for each time that a handler uses a step's name again after a
+    failure.
+    """
     if not earlier_failures:
         return name
     encoded = name.encode()

@@ -94,7 +94,9 @@ def receive(
     value_types: Mapping[str, Any],
     timeout: Duration | None,
 ) -> Routine[Received | None]:
-    """Return the first signal or message with one of the names in `value_types`, or None after the timeout."""
+    """Return the first signal or message with one of the names in `value_types`, or None after the
+    timeout.
+    """
     run.forbid_in_step(name)
     replay, after_turn = run.replay, run.reserve(_METHODS[kind], name)
     if kind != types.CHECKPOINT_KIND_SIGNAL_WAIT:
@@ -155,7 +157,9 @@ def receive(
 def _first_available(
     run: Run, kind: types.CheckpointKind, names: Mapping[str, Any], stored: types.Checkpoint | None
 ) -> int | None:
-    """Return the sequence number of the oldest signal or message that arrived in time for a wait."""
+    """Return the sequence number of the oldest signal or message that arrived in time for a
+    wait.
+    """
     if kind == types.CHECKPOINT_KIND_SIGNAL_WAIT:
         # The broker decides whether a signal was in time, because workers of version 0.2 rely on
         # that.

@@ -1,4 +1,6 @@
-"""The state of one job attempt, shared by the worker and the `Job` object that its handler receives."""
+"""The state of one job attempt, shared by the worker and the `Job` object that its handler
+receives.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +38,9 @@ class Cause(enum.StrEnum):
 
 
 class Reports(Protocol):
-    """Receives progress updates, log lines and step results. Methods are thread-safe and never block."""
+    """Receives progress updates, log lines and step results. Methods are thread-safe and never
+    block.
+    """
 
     @property
     def features(self) -> Collection[str]:
@@ -107,7 +111,9 @@ class Attempt(msgspec.Struct, eq=False):
         return self.cause is Cause.CHILD_FAILED or (self.cause is Cause.ATTEMPT_TIMEOUT and is_last)
 
     async def outlast_restart(self, send: Callable[[], Awaitable[T]]) -> T:
-        """Make an idempotent call, and repeat it if it times out during a planned restart of the broker."""
+        """Make an idempotent call, and repeat it if it times out during a planned restart of the
+        broker.
+        """
         clock = self.definition.app.client.clock
         while True:
             began_at = clock.monotonic()
@@ -118,12 +124,16 @@ class Attempt(msgspec.Struct, eq=False):
                     raise
 
     def cancel_task(self) -> None:
-        """Cancel a suspended async handler. An attempt that has not started checks for an interrupt when it does."""
+        """Cancel a suspended async handler. An attempt that has not started checks for an interrupt
+        when it does.
+        """
         if self.task is not None and not self.task.done():
             self.task.cancel(self.cause_text or self.cause)
 
     def interrupt(self, cause: Cause, text: str) -> bool:
-        """Record the cause and return whether it changed. Only the loss of the lease overrides an earlier cause."""
+        """Record the cause and return whether it changed. Only the loss of the lease overrides an
+        earlier cause.
+        """
         if self.cause is not None and (self.cause.lease_is_dead or not cause.lease_is_dead):
             return False
         self.cause, self.cause_text = cause, text

@@ -65,7 +65,9 @@ def of_options(overrides: Mapping[str, Any]) -> bytes:
 
 
 def of_changes(spec: bytes, defaults: bytes) -> bytes:
-    """Hash the fields in which an encoded job differs from its definition, for a job whose call is no longer known."""
+    """Hash the fields in which an encoded job differs from its definition, for a job whose call is
+    no longer known.
+    """
     fields, usual = _flatten(spec), _flatten(defaults)
     differing = {name for name in {*fields, *usual} if fields.get(name) != usual.get(name)}
     changed = differing - _KEY_OPTIONS
@@ -81,7 +83,9 @@ def _flatten(encoded: bytes) -> dict[str, Any]:
 
 
 def sort_sets(parsed: Any, value: Any) -> Any:
-    """Sort the arrays in parsed JSON that were sets in `value`. The JSON alone determines the contents."""
+    """Sort the arrays in parsed JSON that were sets in `value`. The JSON alone determines the
+    contents.
+    """
     if getattr(value, "__pydantic_root_model__", False):
         value = value.root
     if (

@@ -147,7 +147,9 @@ def put_tree(root: types_pb2.FlowNode, spec: Spec[Any]) -> None:
 
 
 def warn_about_repeats(root: Spec[Any]) -> None:
-    """Log a warning if one spec object appears twice in a tree, because its author may expect it to run once."""
+    """Log a warning if one spec object appears twice in a tree, because its author may expect it to
+    run once.
+    """
     seen, level = set[int](), [root]
     while level := [child for spec in level for child in spec.children.values()]:
         for spec in level:

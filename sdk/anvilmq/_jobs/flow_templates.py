@@ -51,7 +51,9 @@ def build(
     update_policy: str = "all_runs",
     concurrency: Concurrency | None = None,
 ) -> pb.FlowTemplate:
-    """Return a template whose jobs arrive exactly as they would from `add_flow`, apart from their references."""
+    """Return a template whose jobs arrive exactly as they would from `add_flow`, apart from their
+    references.
+    """
     declared = [_parameter(key, value) for key, value in parameters.items()]
     template = pb.FlowTemplate(name=name, description=description, parameters=declared, root=root)
     if update_policy == "new_runs":
@@ -92,7 +94,9 @@ async def store(client: Client, template: pb.FlowTemplate, *, dry_run: bool = Fa
 
 
 async def find_queue(client: Client, root: types_pb2.FlowNode) -> str:
-    """Return the queue of a flow's root. A graph without jobs of its own has the queue of its first template."""
+    """Return the queue of a flow's root. A graph without jobs of its own has the queue of its first
+    template.
+    """
     if not root.HasField("graph"):
         return root.job.queue
     steps = (*root.graph.steps, *root.graph.finally_steps)

@@ -1,4 +1,6 @@
-"""`Reference`, which `anvilmq.graphs` exports, and the encoding of values that contain references."""
+"""`Reference`, which `anvilmq.graphs` exports, and the encoding of values that contain
+references.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,8 @@ Scalar = str | int | float | bool | None
 
 
 def _warn_of_boolean_use() -> bool:
-    """Warn that a condition was used as a Python boolean, and return True, as any non-empty tuple would.
+    """Warn that a condition was used as a Python boolean, and return True, as any non-empty tuple
+    would.
 
     Raising would break working programs that write `if condition:` to mean
     `if condition is not None:`.
@@ -45,7 +48,9 @@ class Condition(NamedTuple):
 
 
 class Bound(NamedTuple):
-    """A condition on a number. Create one with `Reference.greater_than` or `Reference.less_than`."""
+    """A condition on a number. Create one with `Reference.greater_than` or
+    `Reference.less_than`.
+    """
 
     value: Reference
     limit: float | Reference
@@ -104,7 +109,8 @@ class Reference:
         return Condition(self, options, negated=True)
 
     def greater_than(self, limit: float | Reference) -> Bound:
-        """Return a condition that runs a step only if the value exceeds a limit. Any value but a number fails the step.
+        """Return a condition that runs a step only if the value exceeds a limit. Any value but a
+        number fails the step.
 
         Args:
             limit: A number, or a reference to one.
@@ -121,7 +127,9 @@ class Reference:
 
 
 def encode(value: Any) -> tuple[bytes, bool]:
-    """Return a value as JSON in the syntax of steps, and whether it contains references. Raises PayloadInvalid."""
+    """Return a value as JSON in the syntax of steps, and whether it contains references. Raises
+    PayloadInvalid.
+    """
 
     def mark(custom: object) -> object:
         if isinstance(custom, Reference):

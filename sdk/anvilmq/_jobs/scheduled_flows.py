@@ -33,7 +33,9 @@ async def store(client: Client, scheduler: str, root: types_pb2.FlowNode, *, dry
 
 
 async def delete(client: Client, scheduler: str) -> None:
-    """Delete a scheduler's template, if it has one that the token may delete and no other scheduler uses."""
+    """Delete a scheduler's template, if it has one that the token may delete and no other scheduler
+    uses.
+    """
     request = pb.DeleteFlowTemplateRequest(name=template_name(scheduler), allow_missing=True)
     with contextlib.suppress(errors.PermissionDenied, errors.FailedPrecondition):
         await client.call(pb.DeleteFlowTemplateResponse, request)

@@ -74,7 +74,9 @@ def read(fn: Callable[..., Any]) -> Signature:
 
 
 def _is_job(fn: Callable[..., Any], parameter: inspect.Parameter) -> bool:
-    """Decide by the annotation, or by the name if there is none. An application can have its own class named Job."""
+    """Decide by the annotation, or by the name if there is none. An application can have its own
+    class named Job.
+    """
     if parameter.annotation is parameter.empty:
         return parameter.name.lstrip("_") == "job"
     try:

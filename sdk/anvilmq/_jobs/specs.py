@@ -1,4 +1,6 @@
-"""`JobRef` and `Spec`, which `anvilmq.jobs` exports. They are separate because `anvilmq.context` depends on them."""
+"""`JobRef` and `Spec`, which `anvilmq.jobs` exports. They are separate because `anvilmq.context`
+depends on them.
+"""
 
 from __future__ import annotations
 
@@ -104,7 +106,9 @@ def require_children(value: Mapping[str, Spec[Any]]) -> None:
 def enqueuing(
     middleware: Sequence[EnqueueMiddleware], operation: Operation, specs: Sequence[Spec[Any]]
 ) -> Iterator[tuple[Enqueue, Sequence[Spec[Any]]]]:
-    """Run the block inside the middleware. Yield the call, and the specs with the middleware's headers added."""
+    """Run the block inside the middleware. Yield the call, and the specs with the middleware's
+    headers added.
+    """
     for spec in specs:
         if not isinstance(spec, Spec):
             raise not_a_spec_error(spec, f"{operation} requires a Spec")
@@ -329,7 +333,9 @@ class JobRef(Generic[A, R]):
         )
 
     def _spec_with_references(self, data: bytes, overrides: Mapping[str, Any]) -> Spec[R]:
-        """Return a spec for a step whose payload the broker completes. Only the worker can check its type."""
+        """Return a spec for a step whose payload the broker completes. Only the worker can check
+        its type.
+        """
         if self.app.codec is not None:
             raise TypeError(
                 "the broker cannot fill in references in an app with a codec. Pass plain values instead."
@@ -346,7 +352,8 @@ class JobRef(Generic[A, R]):
         return Handle(self, job_id)
 
     async def jobs(self, **options: Unpack[ListOptions]) -> list[JobInfo[A, R]]:
-        """List the jobs of this type in its queue. By default, this returns the 100 that were added last, newest first.
+        """List the jobs of this type in its queue. By default, this returns the 100 that were added
+        last, newest first.
 
         Args:
             **options: The conditions, the limit and the order. See `ListOptions`.

@@ -104,7 +104,9 @@ def _inbox(
 
 
 class _StubApp:
-    """A fake app, client and I/O loop that lets a handler read and add child jobs without a broker."""
+    """A fake app, client and I/O loop that lets a handler read and add child jobs without a
+    broker.
+    """
 
     codec = None
     middleware = ()

@@ -43,7 +43,8 @@ from anvilmq_proto.v1 import job_service_pb2
 _log = logging.getLogger("anvilmq.adds")
 
 REPLAY_WINDOW_S: Final = 540.0
-"""The broker remembers a frame for 10 minutes. Resending an older frame could add its jobs twice."""
+"""The broker remembers a frame for 10 minutes. Resending an older frame could add its jobs twice.
+"""
 
 
 class _StreamState(msgspec.Struct):
@@ -55,7 +56,8 @@ class _StreamState(msgspec.Struct):
 
 
 class AddBatcher:
-    """Queues jobs from any thread and sends them from the I/O loop, unless `DirectAdds` can send them sooner.
+    """Queues jobs from any thread and sends them from the I/O loop, unless `DirectAdds` can send
+    them sooner.
 
     Deadlines are in monotonic seconds.
     """
@@ -108,7 +110,9 @@ class AddBatcher:
         await future
 
     def wait_for_capacity_sync(self, deadline: float) -> None:
-        """Blocking version of `wait_for_capacity`, for code that is not running in an event loop."""
+        """Blocking version of `wait_for_capacity`, for code that is not running in an event
+        loop.
+        """
         ticket = Entry(None, 0, deadline, threads.new_future())
         self._queue(ticket, None)
         ticket.future.result()
@@ -136,7 +140,9 @@ class AddBatcher:
             self._wake(loop)
 
     def _wake(self, loop: asyncio.AbstractEventLoop | None) -> None:
-        """Start to send. Async callers defer this so that all adds from one loop iteration share a frame."""
+        """Start to send. Async callers defer this so that all adds from one loop iteration share a
+        frame.
+        """
         if loop is None:
             self._dispatch()
         elif self._waking is not loop:
@@ -146,7 +152,9 @@ class AddBatcher:
             loop.call_soon(self._dispatch)
 
     def _dispatch(self) -> None:
-        """Send the next frame directly or wake the I/O loop, which also keeps the timer for the earliest deadline."""
+        """Send the next frame directly or wake the I/O loop, which also keeps the timer for the
+        earliest deadline.
+        """
         self._waking = None
         if not self._direct.send():
             self._backlog.mark_notified()
@@ -379,7 +387,9 @@ class AddBatcher:
         self._wakeup.set()
 
     def _rebuild_frame(self, frame: Frame, entries: list[Entry]) -> None:
-        """Keep only `entries` in a frame that the broker has not stored, reusing its sequence number."""
+        """Keep only `entries` in a frame that the broker has not stored, reusing its sequence
+        number.
+        """
         if len(entries) == len(frame.entries):
             return
         kept = set(entries)
@@ -419,7 +429,9 @@ class AddBatcher:
         return oldest is None or oldest > newest
 
     def _schedule_timer(self) -> None:
-        """Keep one timer for the earliest deadline. A timer per job would cost more than the add itself."""
+        """Keep one timer for the earliest deadline. A timer per job would cost more than the add
+        itself.
+        """
         first = self._backlog.next_deadline
         if self._timer_at <= first or self._closed:
             return

@@ -51,7 +51,9 @@ class Backlog:
 
     @property
     def full(self) -> bool:
-        """Whether a new caller must wait for capacity. Callers that are already waiting go first."""
+        """Whether a new caller must wait for capacity. Callers that are already waiting go
+        first.
+        """
         return self._jobs >= MAX_JOBS or self._bytes >= MAX_BYTES or bool(self._tickets)
 
     @property
@@ -87,7 +89,9 @@ class Backlog:
         self._notified = True
 
     def lend(self) -> Frame | None:
-        """Remove and return the next frame, unless another is out. Pass it to `repay` or `reclaim` later."""
+        """Remove and return the next frame, unless another is out. Pass it to `repay` or `reclaim`
+        later.
+        """
         with self._lock:
             if self._closed or self._jobs > len(self._waiting):
                 return None
@@ -95,7 +99,9 @@ class Backlog:
             return self._lent
 
     def repay(self, frame: Frame) -> bool:
-        """Free the capacity of a lent frame that has succeeded. Return False if it is no longer lent."""
+        """Free the capacity of a lent frame that has succeeded. Return False if it is no longer
+        lent.
+        """
         with self._lock:
             if self._lent is not frame:
                 return False
@@ -123,7 +129,9 @@ class Backlog:
             return None if self._lent is not None else self._next_frame()
 
     def reclaim(self, frame: Frame | None = None) -> Frame | None:
-        """Make the I/O loop responsible for the lent frame, provided that it is `frame` if that is given."""
+        """Make the I/O loop responsible for the lent frame, provided that it is `frame` if that is
+        given.
+        """
         with self._lock:
             if frame is not None and self._lent is not frame:
                 return None
@@ -145,7 +153,9 @@ class Backlog:
             self._release(entries)
 
     def admit(self) -> list[Entry]:
-        """Remove and return the waiting callers that now have capacity. Call this whenever capacity is freed."""
+        """Remove and return the waiting callers that now have capacity. Call this whenever capacity
+        is freed.
+        """
         if not self._tickets:
             return []
         with self._lock:

@@ -14,7 +14,9 @@ from anvilmq_proto.v1.job_service_pb2 import AddJobStreamRequest, AddJobStreamRe
 
 
 class BulkStream:
-    """A stream that carries one batch at a time, so that a slow batch delays no other. It never retries."""
+    """A stream that carries one batch at a time, so that a slow batch delays no other. It never
+    retries.
+    """
 
     def __init__(self, transport: Callable[[], Transport], clock: Clock) -> None:
         self._transport = transport
@@ -27,7 +29,9 @@ class BulkStream:
     async def send(
         self, request: AddJobStreamRequest, timeout_s: float
     ) -> AddJobStreamResponse | None:
-        """Return the broker's response, or None if the stream ends first. A timeout or cancellation ends it."""
+        """Return the broker's response, or None if the stream ends first. A timeout or cancellation
+        ends it.
+        """
         reader = self._reader
         if reader is None or reader.done() or reader.cancelling():
             reader = self._reader = self._open()

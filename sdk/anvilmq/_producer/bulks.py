@@ -50,7 +50,9 @@ class Lane:
 
 
 class Lanes:
-    """A thread-safe pool of producer IDs. Each bulk add uses its own ID, which keeps its batches in order."""
+    """A thread-safe pool of producer IDs. Each bulk add uses its own ID, which keeps its batches in
+    order.
+    """
 
     def __init__(
         self, clock: Clock, transport: Callable[[], Transport], *, rng: Callable[[], float]

@@ -77,7 +77,9 @@ class Client:
 
     @property
     def inherited(self) -> bool:
-        """Whether this is a parent process's gRPC client, which the child must replace with its own."""
+        """Whether this is a parent process's gRPC client, which the child must replace with its
+        own.
+        """
         return os.getpid() != self._pid and self in self.io.clients
 
     def transport(self) -> Transport:
@@ -98,7 +100,9 @@ class Client:
     def call(
         self, response_type: type[Resp], request: Message, *, timeout_s: float = CALL_S
     ) -> Reply[Resp]:
-        """Call the idempotent RPC that returns `response_type`, retrying transient errors until the timeout."""
+        """Call the idempotent RPC that returns `response_type`, retrying transient errors until the
+        timeout.
+        """
 
         async def send_if_supported() -> Resp:
             if needed := features.of_message(request):
@@ -108,14 +112,18 @@ class Client:
         return self.io.run(send_if_supported)
 
     async def send(self, response_type: type[Resp], request: Message, timeout_s: float) -> Resp:
-        """A cheaper form of `call` for coroutines on the I/O loop, which does not check the broker's features."""
+        """A cheaper form of `call` for coroutines on the I/O loop, which does not check the
+        broker's features.
+        """
         method, deadline = method_returning(response_type), self.clock.monotonic() + timeout_s
         return await retry.call_until(
             deadline, self.transport, self.clock, self.rng, method, request, try_s=timeout_s
         )
 
     def unconfirmed(self, specs: Iterable[bytes]) -> dict[str, str]:
-        """Return the fields of encoded jobs that need a feature that the broker is not yet known to have."""
+        """Return the fields of encoded jobs that need a feature that the broker is not yet known to
+        have.
+        """
         if self._features >= features.OF_JOBS:
             return {}
         return {
@@ -123,7 +131,9 @@ class Client:
         }
 
     async def require(self, needed: Mapping[str, str], timeout_s: float) -> None:
-        """Raise Unimplemented if the broker would ignore one of these fields. Call this only on the I/O loop."""
+        """Raise Unimplemented if the broker would ignore one of these fields. Call this only on the
+        I/O loop.
+        """
         if not self._features.issuperset(needed.values()):
             try:
                 info = await self.send(GetServerInfoResponse, GetServerInfoRequest(), timeout_s)

@@ -1,4 +1,5 @@
-"""Sends a busy producer's frames from the calling thread, which saves four thread switches per frame.
+"""Sends a busy producer's frames from the calling thread, which saves four thread switches per
+frame.
 
 This path handles only success. After any other outcome, the I/O loop takes over the frame and
 resends it with the same sequence number. Responses arrive on the stream's own thread, so a caller's
@@ -22,7 +23,9 @@ _log = logging.getLogger("anvilmq.adds")
 
 REVIEW_INTERVAL_S: Final = 1.0
 BUSY_FRAMES: Final = 10
-"""The stream has its own connection, so it stays open only while each interval has this many acknowledged frames."""
+"""The stream has its own connection, so it stays open only while each interval has this many
+acknowledged frames.
+"""
 
 
 class DirectAdds:
@@ -48,10 +51,13 @@ class DirectAdds:
         self._review: Timer | None = None
         self._is_supported = True
         self.acknowledged = 0
-        """The number of frames that the broker has acknowledged in this interval, on either path."""
+        """The number of frames that the broker has acknowledged in this interval, on either path.
+        """
 
     def send(self) -> bool:
-        """Send the next frame from this thread, unless another is in flight. Return whether one was sent."""
+        """Send the next frame from this thread, unless another is in flight. Return whether one was
+        sent.
+        """
         stream = self._stream
         if stream is None or not stream.is_ready or (frame := self._backlog.lend()) is None:
             return False

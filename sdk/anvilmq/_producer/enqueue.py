@@ -35,7 +35,9 @@ class Enqueue(msgspec.Struct, eq=False):
     job_ids: Sequence[str] = ()
 
     def add_baggage(self, baggage: str) -> None:
-        """Merge comma-separated `key=value` members into the `baggage` header, keeping those of other middleware."""
+        """Merge comma-separated `key=value` members into the `baggage` header, keeping those of
+        other middleware.
+        """
         members = filter(None, f"{self.headers.get('baggage', '')},{baggage}".split(","))
         if merged := {member.partition("=")[0]: member for member in members}:
             self.headers["baggage"] = ",".join(merged.values())
@@ -49,7 +51,9 @@ class EnqueueMiddleware(Protocol):
 
 @contextlib.contextmanager
 def intercept(middleware: Sequence[EnqueueMiddleware], call: Enqueue) -> Iterator[None]:
-    """Run the block inside each middleware. Errors cannot be suppressed, because that would hide a lost job."""
+    """Run the block inside each middleware. Errors cannot be suppressed, because that would hide a
+    lost job.
+    """
     if not middleware:
         yield
         return

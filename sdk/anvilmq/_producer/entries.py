@@ -58,7 +58,8 @@ def put_jobs(
 
 
 class Entry(msgspec.Struct, eq=False):
-    """A job that is waiting to be sent, or a placeholder (ticket) for a caller that is waiting for buffer space.
+    """A job that is waiting to be sent, or a placeholder (ticket) for a caller that is waiting for
+    buffer space.
 
     Attributes:
         job: The job to send, or None for a ticket.

@@ -1,4 +1,6 @@
-"""Structural types that let lower layers refer to an app or a job definition without importing it."""
+"""Structural types that let lower layers refer to an app or a job definition without importing
+it.
+"""
 
 from __future__ import annotations
 

@@ -14,7 +14,9 @@ POLL_S: Final = 0.05
 
 
 class ClaimGate:
-    """Lets the worker request jobs from the queues with sync handlers only while the gate is open."""
+    """Lets the worker request jobs from the queues with sync handlers only while the gate is
+    open.
+    """
 
     def __init__(self, handlers: Sequence[JobDef[Any, Any]]) -> None:
         self.queues = tuple(dict.fromkeys(job.queue for job in handlers if not job.is_async))
@@ -42,7 +44,9 @@ class ClaimGate:
         is_waiting: Callable[[JobDef[Any, Any]], Awaitable[bool]],
         settle: Callable[[], Awaitable[None]],
     ) -> None:
-        """Open the gate briefly whenever an async handler that shares a queue with sync handlers has a job."""
+        """Open the gate briefly whenever an async handler that shares a queue with sync handlers
+        has a job.
+        """
         while self.async_handlers:
             await asyncio.sleep(POLL_S)
             if not self._holders and any([await is_waiting(job) for job in self.async_handlers]):

@@ -1,4 +1,6 @@
-"""Decides which running handlers the test clock waits for, so that real I/O takes no simulated time."""
+"""Decides which running handlers the test clock waits for, so that real I/O takes no simulated
+time.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,9 @@ HANDLER_WAIT_S: Final = 5.0
 
 
 class HandlerWaits:
-    """Tracks the attempts that one call of `advance` or `run_until_idle` has stopped waiting for."""
+    """Tracks the attempts that one call of `advance` or `run_until_idle` has stopped waiting
+    for.
+    """
 
     def __init__(self) -> None:
         # An interrupt changes the cause, which gives the handler time to clean up.

@@ -33,7 +33,9 @@ class EnvIo(InlineIo):
         self._loop_thread = threading.get_ident()
 
     def check(self) -> None:
-        """Raise if another thread needs the loop while the test is blocking it, which would hang forever."""
+        """Raise if another thread needs the loop while the test is blocking it, which would hang
+        forever.
+        """
         super().check()
         if threading.get_ident() != self._loop_thread and RUNNING_JOB.get(None) is None:
             responded = threading.Event()
@@ -53,7 +55,9 @@ class EnvIo(InlineIo):
 
 
 class _Call:
-    """A blocking call from the test's thread. That thread runs handlers while `waiting_for_jobs` is positive."""
+    """A blocking call from the test's thread. That thread runs handlers while `waiting_for_jobs` is
+    positive.
+    """
 
     waiting_for_jobs = 0
 
@@ -167,7 +171,9 @@ class _RealTimeLoop(asyncio.SelectorEventLoop):
 
 @contextlib.contextmanager
 def background_loop() -> Iterator[asyncio.AbstractEventLoop]:
-    """Run a standard event loop in a new thread. The test environment can tell exactly when such a loop is idle."""
+    """Run a standard event loop in a new thread. The test environment can tell exactly when such a
+    loop is idle.
+    """
     started: futures.Future[asyncio.Event] = futures.Future()
     runner = asyncio.Runner(loop_factory=_RealTimeLoop)
     loop = runner.get_loop()

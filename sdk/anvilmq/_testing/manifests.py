@@ -62,7 +62,9 @@ class StubbedManifests(Listener):
                 job["leaseSeconds"] = 3_600
 
     async def apply(self, admin: Admin) -> None:
-        """Store the queues, the templates and the schedulers. Raises ValueError if the broker rejects one."""
+        """Store the queues, the templates and the schedulers. Raises ValueError if the broker
+        rejects one.
+        """
         await applying.apply_definitions(admin, self._bundle)
         for scheduler in self._bundle.of(JOB_SCHEDULER):
             await applying.apply_scheduler(admin, scheduler, is_suspended=False)
@@ -116,7 +118,9 @@ class StubbedManifests(Listener):
             warnings.warn(warning, stacklevel=3)
 
     def cannot_run(self, error: Exception) -> None:
-        """Record a mistake in the test, such as a step without a stub, for `raise_mistake` to raise later."""
+        """Record a mistake in the test, such as a step without a stub, for `raise_mistake` to raise
+        later.
+        """
         self._test_mistakes.append(error)
 
     def raise_mistake(self) -> None:

@@ -101,7 +101,9 @@ class DirectStream(Protocol[Sent_contra, Received_co]):
     """Whether the stream ended with an error that a new stream would repeat."""
 
     def send(self, request: Sent_contra, on_response: Callable[[Received_co | None], None]) -> None:
-        """Send a request, after the previous response. The callback receives None if the stream ends first."""
+        """Send a request, after the previous response. The callback receives None if the stream
+        ends first.
+        """
 
     def close(self) -> None:
         """End the stream, and wait for any pending callback. Do not call this from a callback."""

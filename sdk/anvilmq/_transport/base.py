@@ -25,7 +25,8 @@ _identity: Final = ContextVar("identity", default=("", ""))
 
 @contextlib.contextmanager
 def acting_as(*, token: str = "", user: str = "") -> Iterator[None]:
-    """Make the calls in this block on behalf of someone else, so that many callers can share one connection.
+    """Make the calls in this block on behalf of someone else, so that many callers can share one
+    connection.
 
     Args:
         token: The token to send instead of the connection's own.
@@ -39,7 +40,9 @@ def acting_as(*, token: str = "", user: str = "") -> Iterator[None]:
 
 
 class BaseChannel(abc.ABC):
-    """Sends the bearer token with each call, and reloads the token file when the broker rejects the token."""
+    """Sends the bearer token with each call, and reloads the token file when the broker rejects the
+    token.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings

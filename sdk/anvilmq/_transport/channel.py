@@ -50,7 +50,9 @@ _live_objects: weakref.WeakSet[object] = weakref.WeakSet()
 
 
 def _leak_inherited_objects() -> None:
-    """Keep a forked child from finalizing channels and streams, even closed ones, because grpcio would abort."""
+    """Keep a forked child from finalizing channels and streams, even closed ones, because grpcio
+    would abort.
+    """
     for inherited in _live_objects:
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
 
@@ -60,7 +62,9 @@ if hasattr(os, "register_at_fork"):
 
 
 class Channel(base.BaseChannel):
-    """A gRPC `Transport` that connects on first use. Create it on the event loop that will use it."""
+    """A gRPC `Transport` that connects on first use. Create it on the event loop that will use
+    it.
+    """
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings)
@@ -242,7 +246,9 @@ def _new_channel(api: ModuleType, settings: Settings) -> Any:
 
 
 def is_local(host: str) -> bool:
-    """Return whether a host is this machine or a Kubernetes Service, which an HTTP proxy cannot reach."""
+    """Return whether a host is this machine or a Kubernetes Service, which an HTTP proxy cannot
+    reach.
+    """
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
@@ -266,7 +272,9 @@ async def _write(call: Any, requests: AsyncIterator[Message]) -> None:
 
 
 def _release_call(error: BaseException) -> None:
-    """Drop an error's references to its call, because a closed channel keeps reconnecting while any call exists."""
+    """Drop an error's references to its call, because a closed channel keeps reconnecting while any
+    call exists.
+    """
     error.__traceback__ = error.__context__ = None
 
 

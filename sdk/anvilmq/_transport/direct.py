@@ -21,7 +21,8 @@ from anvilmq._transport import Method, Req, Resp
 _log = logging.getLogger("anvilmq.adds")
 
 TESTED_VERSIONS: Final = ((1, 62), (1, 86))
-"""The first and last minor versions of grpcio whose call object this module is known to work with."""
+"""The first and last minor versions of grpcio whose call object this module is known to work with.
+"""
 _CONNECTED: Final = "connected"
 _HEADERS: Final = "headers"
 _RESPONSE: Final = "response"

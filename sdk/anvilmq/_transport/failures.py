@@ -72,7 +72,9 @@ def to_error(
 
 
 def _describe_tls_error(details: str, cause: str) -> str:
-    """Translate a TLS error into a message with a remedy. Return an empty string for other errors."""
+    """Translate a TLS error into a message with a remedy. Return an empty string for other
+    errors.
+    """
     if any(phrase in details for phrase in _HOST_MISMATCH):
         return "the certificate does not match the host name. Connect with a name listed in the certificate"
     if "certificate has expired" in details:

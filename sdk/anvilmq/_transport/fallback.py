@@ -222,7 +222,9 @@ class FallbackChannel(base.BaseChannel):
 
 
 class _ResolvingChannel(Channel):
-    """Looks up the host in its own thread. Starting uvloop's thread pool would make forked children crash on exit."""
+    """Looks up the host in its own thread. Starting uvloop's thread pool would make forked children
+    crash on exit.
+    """
 
     async def _create_connection(self) -> H2Protocol:
         # gevent replaces socket.getaddrinfo, but leaves _socket alone.
@@ -272,7 +274,9 @@ async def _read(stream: Stream[Req, Resp], responses: asyncio.Queue[Resp | None]
 
 
 async def _write(stream: Stream[Req, Resp], requests: AsyncIterator[Req]) -> bool:
-    """Send all requests and half-close the call. Return False if the call ended first, which the reader reports."""
+    """Send all requests and half-close the call. Return False if the call ended first, which the
+    reader reports.
+    """
     try:
         async for request in requests:
             await stream.send_message(request)
@@ -283,7 +287,9 @@ async def _write(stream: Stream[Req, Resp], requests: AsyncIterator[Req]) -> boo
 
 
 async def _close_when_dead(channel: Channel, connection: Connection) -> None:
-    """Fail pending calls after an unanswered ping. grpclib would first wait for the dead peer to accept unsent data."""
+    """Fail pending calls after an unanswered ping. grpclib would first wait for the dead peer to
+    accept unsent data.
+    """
     while not connection.is_closing():  # noqa: ASYNC110 - grpclib has no event for this
         await asyncio.sleep(_POLL_INTERVAL_S)
     channel.close()
@@ -304,7 +310,9 @@ def _describe(error: OSError) -> str:
 
 
 def _release_inherited_sockets() -> None:
-    """Let the broker notice when the parent dies. Each descriptor stays taken, because its owner may still close it."""
+    """Let the broker notice when the parent dies. Each descriptor stays taken, because its owner
+    may still close it.
+    """
     for descriptor, identity in list(_sockets.values()):
         with contextlib.suppress(OSError), open(os.devnull, "rb") as null:  # noqa: PTH123
             if os.path.samestat(os.fstat(descriptor), identity):

@@ -76,7 +76,9 @@ FEATURE_OF_FIELD: Final = {
     for feature, fields in _FIELDS_OF_FEATURE.items()
     for field in fields.split()
 }
-"""The feature that each newer request field needs. A test compares this table with the API of each release."""
+"""The feature that each newer request field needs. A test compares this table with the API of each
+release.
+"""
 _DESCRIPTIONS: Final = {
     "graph": "a flow with steps",
     **dict.fromkeys(("done_step", "done_result_json"), "marking a step as done"),
@@ -154,7 +156,9 @@ def of_message(message: Message) -> dict[str, str]:
 
 
 def _of_parameter_fields(template: FlowTemplate) -> dict[str, str]:
-    """Find the references to a part of a parameter, which an older broker would reject as unknown placeholders."""
+    """Find the references to a part of a parameter, which an older broker would reject as unknown
+    placeholders.
+    """
     types = (PARAMETER_TYPE_OBJECT, PARAMETER_TYPE_ARRAY)
     if not (
         names := "|".join(re.escape(one.name) for one in template.parameters if one.type in types)
@@ -167,5 +171,7 @@ def _of_parameter_fields(template: FlowTemplate) -> dict[str, str]:
 
 
 def of_encoded(encoded: bytes, message_type: type[Message] = JobSpec) -> dict[str, str]:
-    """Like `of_message` for the options of jobs, but much cheaper for the usual job that has no newer ones."""
+    """Like `of_message` for the options of jobs, but much cheaper for the usual job that has no
+    newer ones.
+    """
     return of_message(message_type.FromString(encoded)) if _find_job_tag(encoded) else {}

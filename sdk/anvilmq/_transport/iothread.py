@@ -106,7 +106,9 @@ class Io:
             return
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Reply[T]:
-        """Run `work()` on the I/O loop. It fails with Closed if the loop stops before it finishes."""
+        """Run `work()` on the I/O loop. It fails with Closed if the loop stops before it
+        finishes.
+        """
         self.check()
         future: futures.Future[T] = threads.new_future()
         try:
@@ -116,12 +118,16 @@ class Io:
         return Reply(future)
 
     def stop(self) -> None:
-        """Stop the I/O thread, if there is one, and wait for it to exit. This method is idempotent."""
+        """Stop the I/O thread, if there is one, and wait for it to exit. This method is
+        idempotent.
+        """
 
     def _start_work(
         self, work: Callable[[], Coroutine[Any, Any, T]], future: futures.Future[T]
     ) -> None:
-        """Link a new task to `future`. `asyncio.run_coroutine_threadsafe` cannot use a future that supports gevent."""
+        """Link a new task to `future`. `asyncio.run_coroutine_threadsafe` cannot use a future that
+        supports gevent.
+        """
 
         async def run() -> T:
             return await work()
@@ -236,7 +242,9 @@ SHARED = SharedIo()
 
 
 def forbid_on_loop(name: str) -> None:
-    """Raise RuntimeError if the blocking version of the method `name` is called inside an event loop."""
+    """Raise RuntimeError if the blocking version of the method `name` is called inside an event
+    loop.
+    """
     try:
         asyncio.get_running_loop()
     except RuntimeError:

@@ -15,7 +15,9 @@ from anvilmq._version import __version__
 
 
 class InprocBroker(Protocol):
-    """The interface of the in-process broker. Its errors have a `status` attribute of type `google.rpc.Status`."""
+    """The interface of the in-process broker. Its errors have a `status` attribute of type
+    `google.rpc.Status`.
+    """
 
     async def unary(
         self,
@@ -44,7 +46,9 @@ class Loopback:
         self._responses_to_drop: list[str] = []
 
     def lose_answer(self, method: str) -> None:
-        """Drop the next response of an RPC, such as "AddJob", after the broker has processed the request."""
+        """Drop the next response of an RPC, such as "AddJob", after the broker has processed the
+        request.
+        """
         self._responses_to_drop.append(method)
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
@@ -84,6 +88,8 @@ class Loopback:
 
 
 def _translate_error(error: Exception) -> Exception:
-    """Convert a broker rejection to an SDK error. Any other exception is a bug and is returned unchanged."""
+    """Convert a broker rejection to an SDK error. Any other exception is a bug and is returned
+    unchanged.
+    """
     status = getattr(error, "status", None)
     return error if status is None else errors.from_status(status)

@@ -67,7 +67,9 @@ async def call_until(
     *,
     try_s: float,
 ) -> Resp:
-    """Retry an idempotent call until `deadline`, then raise the last error. `try_s` limits each request."""
+    """Retry an idempotent call until `deadline`, then raise the last error. `try_s` limits each
+    request.
+    """
     began_at = clock.monotonic()
     while True:
         remaining_s = deadline - clock.monotonic()

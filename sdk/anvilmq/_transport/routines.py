@@ -1,4 +1,5 @@
-"""Lets the async and blocking versions of a method share one implementation that runs in the caller's thread.
+"""Lets the async and blocking versions of a method share one implementation that runs in the
+caller's thread.
 
 The implementation is a generator. It yields each pending reply and receives its result or
 exception.

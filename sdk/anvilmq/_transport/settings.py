@@ -119,7 +119,9 @@ def read_settings(
 
 
 def proxy_variable(host: str) -> str:
-    """Return the name of the variable that makes gRPC use a proxy for a remote host, or an empty string."""
+    """Return the name of the variable that makes gRPC use a proxy for a remote host, or an empty
+    string.
+    """
     exemptions = os.environ.get("no_grpc_proxy", os.environ.get("no_proxy", ""))  # noqa: SIM112 - gRPC uses lowercase
     if any(f".{host}".endswith(f".{entry.strip(' .')}") for entry in exemptions.split(",")):
         return ""

@@ -40,7 +40,9 @@ def native_lock() -> threading.Lock:
 
 
 def process_lock() -> threading.RLock:
-    """Return this process's native lock. A forked child gets a new one, because it may inherit a lock that is held."""
+    """Return this process's native lock. A forked child gets a new one, because it may inherit a
+    lock that is held.
+    """
     return _process_locks.setdefault(os.getpid(), _unpatched("RLock")())
 
 

@@ -27,7 +27,9 @@ class Credentials(NamedTuple):
 
 
 def load(settings: Settings) -> Credentials:
-    """Read and validate the files. grpcio accepts invalid ones, and then fails to connect without an explanation."""
+    """Read and validate the files. grpcio accepts invalid ones, and then fails to connect without
+    an explanation.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_alpn_protocols(["h2"])
     bundle = (

@@ -35,9 +35,13 @@ _log = logging.getLogger("anvilmq.worker")
 
 CHECK_EVERY_S: Final = 1.0
 UNKNOWN_DELAY_MS: Final = 5_000
-"""Delay before a job without a handler is redelivered. During a rollout, another worker may have the handler."""
+"""Delay before a job without a handler is redelivered. During a rollout, another worker may have
+the handler.
+"""
 MAX_PREFETCH_WAIT_S: Final = 1.0
-"""A prefetched job is released after waiting this long, because another worker may have a free slot."""
+"""A prefetched job is released after waiting this long, because another worker may have a free
+slot.
+"""
 CLEANUP_S: Final = 5.0
 CLEANUP_FRACTION: Final = 1 / 5
 """Cancelled handlers get this fraction of the grace period to clean up, capped at CLEANUP_S."""
@@ -60,11 +64,14 @@ class Dispatcher:
         max_hung: int,
     ) -> None:
         self.finished: futures.Future[None] = futures.Future()
-        self.finished.set_running_or_notify_cancel()  # Cancelling a waiter must not cancel the future.
+        # Cancelling a waiter must not cancel the future.
+        self.finished.set_running_or_notify_cancel()
         self.watchdog: Watchdog
         self.hung: HungHandlers
         self.awaits_broker = False
-        """Whether a shutdown waits for the broker until the grace period ends, if outcomes remain to be reported."""
+        """Whether a shutdown waits for the broker until the grace period ends, if outcomes remain
+        to be reported.
+        """
         self._io = io
         self._clock = io.clock
         self._find = find
@@ -299,7 +306,8 @@ class Dispatcher:
             )
 
     def _check(self) -> None:
-        """Check for hung handlers, prefetched jobs that have waited too long, and `max_jobs` or `max_memory`.
+        """Check for hung handlers, prefetched jobs that have waited too long, and `max_jobs` or
+        `max_memory`.
 
         This runs periodically while jobs are active.
         """

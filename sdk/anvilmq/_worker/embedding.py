@@ -1,4 +1,6 @@
-"""Operations for an integration whose async handler passes its jobs to another framework's worker."""
+"""Operations for an integration whose async handler passes its jobs to another framework's
+worker.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,9 @@ def interrupt_reason(job: Job) -> str:
 
 
 def keep_lease(job: Job, keeper: LeaseKeeper | None) -> None:
-    """Let only the broker end the job's lease, so that the worker resumes it after an outage of any length."""
+    """Let only the broker end the job's lease, so that the worker resumes it after an outage of any
+    length.
+    """
     leases = cast("Session", _attempt(job).reports).leases
     if lease := leases.find(lease_token(job)):
         lease.expires_at = math.inf
@@ -38,13 +42,17 @@ def keep_lease(job: Job, keeper: LeaseKeeper | None) -> None:
 
 
 def waive_restart_grace(job: Job) -> None:
-    """Ask for no restart grace period, because the job's work continues outside the worker and can be adopted."""
+    """Ask for no restart grace period, because the job's work continues outside the worker and can
+    be adopted.
+    """
     attempt = _attempt(job)
     cast("Session", attempt.reports).waive_restart_grace(attempt)
 
 
 async def replace_payload(job: Job, payload: object) -> None:
-    """Replace a JSON payload, on the worker's stream if possible. This waits out an outage for as long as the job runs."""
+    """Replace a JSON payload, on the worker's stream if possible. This waits out an outage for as
+    long as the job runs.
+    """
     attempt, data = _attempt(job), msgspec.json.encode(payload)
     if "streamed_payloads" in attempt.reports.features and len(data) <= _MAX_STREAMED_BYTES:
         step = StepResult(

@@ -13,7 +13,9 @@ _RUN_CALLBACK: Final = asyncio.Handle._run.__code__  # noqa: SLF001
 
 
 def run_until_done(future: asyncio.Future[Any]) -> None:
-    """Run the future's loop until it is done, even if a handler's task calls `sys.exit` or `loop.stop`."""
+    """Run the future's loop until it is done, even if a handler's task calls `sys.exit` or
+    `loop.stop`.
+    """
     loop = future.get_loop()
     done = False
 

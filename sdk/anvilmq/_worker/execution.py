@@ -1,4 +1,6 @@
-"""Runs one attempt and converts the handler's return value or exception into an outcome for the broker."""
+"""Runs one attempt and converts the handler's return value or exception into an outcome for the
+broker.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,9 @@ from anvilmq_proto.v1 import worker_service_pb2 as wire
 _log = logging.getLogger("anvilmq.worker")
 
 MAX_SENDABLE_BYTES: Final = 3 << 20
-"""The broker rejects oversized results itself, but a result that does not fit in a frame would end the session."""
+"""The broker rejects oversized results itself, but a result that does not fit in a frame would end
+the session.
+"""
 
 RunElsewhere = Callable[[Attempt, Callable[[AttemptResult], None]], None]
 """Runs an attempt outside this process and passes its outcome to the callback."""
@@ -58,7 +62,9 @@ class AttemptExecutor:
         run_task: Callable[[Coroutine[Any, Any, None]], object] = asyncio.run,
         is_child: bool = False,
     ) -> None:
-        """`run_task` runs a coroutine on the loop for async handlers, in the calling thread's context."""
+        """`run_task` runs a coroutine on the loop for async handlers, in the calling thread's
+        context.
+        """
         self._run_task = run_task
         self._is_child = is_child
         self._middleware = middleware
@@ -119,7 +125,9 @@ class AttemptExecutor:
     def run_isolated(
         self, attempt: Attempt, run: RunElsewhere, flush: Callable[[], None]
     ) -> Attempt | None:
-        """Run a handler in a child process and return the attempt that takes over its slot, if any."""
+        """Run a handler in a child process and return the attempt that takes over its slot, if
+        any.
+        """
         if self._begin(attempt) is None:
             return self._end(attempt, interrupted(attempt))
 
@@ -166,11 +174,15 @@ class AttemptExecutor:
         return ending  # noqa: RET504
 
     def call_sync(self, attempt: Attempt, job: Job) -> object:
-        """Call a sync handler. A child process interrupts a handler only while this method is on the stack."""
+        """Call a sync handler. A child process interrupts a handler only while this method is on
+        the stack.
+        """
         return attempt.definition.fn(job, self._decode(attempt, job))
 
     def _awaited(self, attempt: Attempt, value: object) -> object:
-        """Return a sync handler's value. If it is awaitable, as from a decorated async function, wait for it."""
+        """Return a sync handler's value. If it is awaitable, as from a decorated async function,
+        wait for it.
+        """
         if value is None or not inspect.isawaitable(value):
             return value
         outcome: futures.Future[object] = futures.Future()
@@ -178,7 +190,9 @@ class AttemptExecutor:
         return outcome.result()
 
     def _begin(self, attempt: Attempt) -> Job | None:
-        """Record the start time and set the current job. Return None if the attempt is already interrupted."""
+        """Record the start time and set the current job. Return None if the attempt is already
+        interrupted.
+        """
         if attempt.cause is not None:
             return None
         attempt.started_at = self._monotonic()
@@ -303,7 +317,9 @@ def _is_being_destroyed(attempt: Attempt) -> bool:
 
 
 def _exit_forked_process(error: BaseException | None) -> NoReturn:
-    """End a process that a handler forked, which would otherwise continue as a copy of the worker."""
+    """End a process that a handler forked, which would otherwise continue as a copy of the
+    worker.
+    """
     code = error.code if isinstance(error, SystemExit) else error
     try:
         if error is not None and not isinstance(error, SystemExit):

@@ -1,4 +1,6 @@
-"""Calls a handler's `on_final_failure` before the failure is reported, so that a crash in between repeats the job."""
+"""Calls a handler's `on_final_failure` before the failure is reported, so that a crash in between
+repeats the job.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +47,9 @@ async def call(attempt: Attempt, error: BaseException) -> None:
 def call_sync(
     attempt: Attempt, error: BaseException, run_task: Callable[[Coroutine[Any, Any, None]], object]
 ) -> None:
-    """Call the callback on this thread. `run_task` runs an async one on the loop for async handlers."""
+    """Call the callback on this thread. `run_task` runs an async one on the loop for async
+    handlers.
+    """
     finished: futures.Future[None] = futures.Future()
 
     async def finish(value: Any) -> None:

@@ -41,11 +41,15 @@ _ENTRY_BYTES: Final = 192
 
 _COMPLETE: Final = wire.SETTLE_OUTCOME_COMPLETE
 Renewing = tuple[int, Sequence[Lease[Attempt]]]
-"""The sequence number and leases of a frame's renewal. The list is empty if the frame renews nothing."""
+"""The sequence number and leases of a frame's renewal. The list is empty if the frame renews
+nothing.
+"""
 
 
 class PendingSettlement(msgspec.Struct, eq=False):
-    """A job outcome that the broker has not acknowledged yet. `size` is an upper bound on its payload size in bytes."""
+    """A job outcome that the broker has not acknowledged yet. `size` is an upper bound on its
+    payload size in bytes.
+    """
 
     lease: Lease[Attempt]
     settlement: wire.Settlement
@@ -71,7 +75,9 @@ class _Report(msgspec.Struct, eq=False):
 
 
 class FrameBuffer:
-    """Messages that are waiting to be sent. The session sets `frame_bytes` to the broker's frame size limit."""
+    """Messages that are waiting to be sent. The session sets `frame_bytes` to the broker's frame
+    size limit.
+    """
 
     def __init__(self) -> None:
         self.frame_bytes = 4 << 20
@@ -113,7 +119,9 @@ class FrameBuffer:
             report.lines_bytes -= report.lines.popleft().ByteSize() + 4
 
     def forget(self, token: str) -> None:
-        """Discard a job's unsent progress and log lines, which the broker rejects once the lease is lost."""
+        """Discard a job's unsent progress and log lines, which the broker rejects once the lease is
+        lost.
+        """
         self._reports.pop(token, None)
         self._unreported.pop(token, None)
 
@@ -125,7 +133,9 @@ class FrameBuffer:
         self._ping_at_ms = at_ms
 
     def next_report_at(self) -> float | None:
-        """Return the earliest time at which buffered progress or log lines can be sent, if there are any."""
+        """Return the earliest time at which buffered progress or log lines can be sent, if there
+        are any.
+        """
         if not self._unreported:
             return None
         return min(report.next_at for report in self._unreported.values())
@@ -164,7 +174,9 @@ class FrameBuffer:
             yield frame, renewing
 
     def acknowledge(self, seq: int) -> tuple[float, list[PendingSettlement]] | None:
-        """Remove settlement batch `seq` and return its send time and contents, or None if it is unknown."""
+        """Remove settlement batch `seq` and return its send time and contents, or None if it is
+        unknown.
+        """
         self._record_stored()
         return self._unacknowledged.pop(seq, None)
 
@@ -203,7 +215,9 @@ class FrameBuffer:
         )
 
     def disconnected(self) -> None:
-        """Requeue unacknowledged settlements in their original order, and discard renewals and pings."""
+        """Requeue unacknowledged settlements in their original order, and discard renewals and
+        pings.
+        """
         self.pacing.disconnected(sum(self._sizes_in_flight) + sum(self.steps.sizes_in_flight))
         for seq in sorted(self._unacknowledged, reverse=True):
             self._settlements.extendleft(reversed(self._unacknowledged[seq][1]))
@@ -265,7 +279,9 @@ class FrameBuffer:
         return self._put_settlements(frame, now, free_bytes)
 
     def _put_settlements(self, frame: wire.WorkRequest, now: float, free_bytes: int) -> int:
-        """Move settlements into the frame and return the remaining bytes. The first is included regardless of size."""
+        """Move settlements into the frame and return the remaining bytes. The first is included
+        regardless of size.
+        """
         waiting = self._settlements
         if not waiting:
             return free_bytes

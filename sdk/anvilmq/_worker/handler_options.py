@@ -1,4 +1,6 @@
-"""Applies a handler's limits to jobs from other clients, and warns about `@app.job` options that do not apply."""
+"""Applies a handler's limits to jobs from other clients, and warns about `@app.job` options that do
+not apply.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +58,9 @@ def declare_limits(
 
 
 class OptionCheck:
-    """Compares the first scheduled job of each handler with the handler's options, and warns about differences."""
+    """Compares the first scheduled job of each handler with the handler's options, and warns about
+    differences.
+    """
 
     def __init__(self, client: Client, registry: Registry) -> None:
         self.unchecked = {(job.queue, job.name): job for job in registry if job.options}

@@ -28,7 +28,8 @@ from anvilmq._worker.isolation.routing import IsolatedJob
 
 
 class Handlers:
-    """Starts and interrupts attempts from any thread. Create it on the loop that runs async handlers.
+    """Starts and interrupts attempts from any thread. Create it on the loop that runs async
+    handlers.
 
     `notify_finished` is called once for all attempts that finish in the same loop iteration. Waking
     the I/O thread for each one would cause constant contention for the GIL.
@@ -159,7 +160,9 @@ class Handlers:
                     self._flush()
 
     def _on_finished(self, successor: Attempt | None) -> None:
-        """Arrange to report a finished attempt, and queue the attempt that runs next in its slot."""
+        """Arrange to report a finished attempt, and queue the attempt that runs next in its
+        slot.
+        """
         if successor is not None:
             self._next_attempts.append(successor)
         if not self._flush_scheduled:
@@ -217,7 +220,9 @@ def _resume(
 
 
 class Threads:
-    """A thread pool that grows on demand. It uses daemon threads so that a stuck handler cannot block exit."""
+    """A thread pool that grows on demand. It uses daemon threads so that a stuck handler cannot
+    block exit.
+    """
 
     def __init__(self, run: Callable[[Attempt], Attempt | None]) -> None:
         self._run = run

@@ -56,7 +56,9 @@ class Lifespan:
         self._started = True
 
     async def stop(self) -> None:
-        """Run the shutdown hooks if startup succeeded, and then leave the lifespans, all in reverse order."""
+        """Run the shutdown hooks if startup succeeded, and then leave the lifespans, all in reverse
+        order.
+        """
         exits = [*self._exits, *(self._shutdown if self._started else ())]
         self._exits, self._started = [], False
         for hook in reversed(exits):

@@ -1,4 +1,6 @@
-"""Detects handlers that keep running after a timeout or a lost lease, and lets other jobs run in their place."""
+"""Detects handlers that keep running after a timeout or a lost lease, and lets other jobs run in
+their place.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Renews leases from a separate process, for a worker whose tasks can hold the GIL for longer than a lease.
+"""Renews leases from a separate process, for a worker whose tasks can hold the GIL for longer than
+a lease.
 
 The worker writes one line to that process, the keeper, for each lease that it must keep, and
 another when that lease has ended. The keeper waits for a third of the lease before it first renews,
@@ -65,7 +66,9 @@ main()
 
 
 class LeaseKeeper:
-    """The worker's side. Call `keep` on an event loop, and `ensure_running` and `stop` on another thread."""
+    """The worker's side. Call `keep` on an event loop, and `ensure_running` and `stop` on another
+    thread.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self._settings = msgspec.structs.replace(settings, transport="grpclib")
@@ -113,12 +116,16 @@ class LeaseKeeper:
 
     @property
     def was_paused(self) -> bool:
-        """Whether the worker has recently been frozen, so that a job it has just read may belong to another worker."""
+        """Whether the worker has recently been frozen, so that a job it has just read may belong to
+        another worker.
+        """
         now = time.monotonic()
         return now - self._ticked_at > _PAUSE_S or now - self._paused_at < _DOUBT_S
 
     def keep(self, leases: LeaseTable[Any], lease: Lease[Any]) -> None:
-        """Renew a lease until it leaves the table, which it does once the broker has acknowledged the job's outcome."""
+        """Renew a lease until it leaves the table, which it does once the broker has acknowledged
+        the job's outcome.
+        """
         if self._ticked_at == math.inf:
             self._tick()
         self._kept[lease.token] = leases, lease

@@ -45,7 +45,9 @@ class Lease(msgspec.Struct, Generic[Owner], eq=False):
 
 
 class Due(msgspec.Struct, Generic[Owner], frozen=True):
-    """Leases that need action. Expired and timed-out leases have already been removed from the table."""
+    """Leases that need action. Expired and timed-out leases have already been removed from the
+    table.
+    """
 
     renew: list[Lease[Owner]]
     expired: list[Lease[Owner]]
@@ -86,7 +88,9 @@ class LeaseTable(Generic[Owner]):
         return self._leases.get(token)
 
     def settle(self, token: str) -> Lease[Owner] | None:
-        """Mark that the job's outcome is being reported. Return None if the lease is unknown or already marked."""
+        """Mark that the job's outcome is being reported. Return None if the lease is unknown or
+        already marked.
+        """
         lease = self._leases.get(token)
         if lease is None or lease.settling:
             return None
@@ -97,7 +101,9 @@ class LeaseTable(Generic[Owner]):
         return self._leases.pop(token, None)
 
     def held(self) -> list[Lease[Owner]]:
-        """Return all leases, even those of finished attempts. The broker reclaims any that a new session omits."""
+        """Return all leases, even those of finished attempts. The broker reclaims any that a new
+        session omits.
+        """
         return list(self._leases.values())
 
     def due(self, now: float, *, connected: bool) -> Due[Owner]:

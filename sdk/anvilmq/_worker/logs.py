@@ -14,7 +14,9 @@ _log = logging.getLogger("anvilmq.worker")
 
 
 class JobFields(logging.Filter):
-    """A logging filter that adds `job_id`, `job_name`, `queue` and `attempt` to records logged by a job handler."""
+    """A logging filter that adds `job_id`, `job_name`, `queue` and `attempt` to records logged by a
+    job handler.
+    """
 
     def filter(self, record: logging.LogRecord) -> bool:
         try:
@@ -42,7 +44,9 @@ def handler_key(handler: logging.Handler) -> str:
 
 
 def runs_application_code(handler: logging.Handler) -> bool:
-    """Return whether a logging handler may need the original record, or the context in which it was logged."""
+    """Return whether a logging handler may need the original record, or the context in which it was
+    logged.
+    """
     parts = filter(None, (handler, handler.formatter, *handler.filters))
     return any(
         type(part).__module__.partition(".")[0] not in ("logging", "anvilmq") for part in parts

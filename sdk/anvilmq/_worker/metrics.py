@@ -112,7 +112,9 @@ class Metrics:
 
 
 class RelayMetrics:
-    """A Prometheus collector for an app's outbox relays. The gauges exist only if there is a relay."""
+    """A Prometheus collector for an app's outbox relays. The gauges exist only if there is a
+    relay.
+    """
 
     def __init__(self, relays: Sequence[Relay], now_ms: Callable[[], int]) -> None:
         self._relays = relays

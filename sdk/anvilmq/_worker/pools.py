@@ -29,14 +29,18 @@ _WEIGHT: Final = 1 / 16
 
 
 def prefetch(slots: int, round_trip_s: float, mean_run_s: float) -> int:
-    """Return how many extra jobs are needed to keep all slots busy for one round trip to the broker."""
+    """Return how many extra jobs are needed to keep all slots busy for one round trip to the
+    broker.
+    """
     limit = min(MAX_PREFETCH_PER_SLOT * slots, MAX_PREFETCH)
     needed = slots * round_trip_s
     return limit if mean_run_s * limit < needed else int(needed / mean_run_s) if mean_run_s else 0
 
 
 class Slots:
-    """The running and prefetched attempts of one pool. `prefetch` optionally caps the adaptive prefetch count."""
+    """The running and prefetched attempts of one pool. `prefetch` optionally caps the adaptive
+    prefetch count.
+    """
 
     def __init__(
         self,
@@ -52,7 +56,9 @@ class Slots:
         self.queues = tuple(queues)
         self.slots = slots
         self.open_credit = 0
-        """Number of jobs requested from the broker but not yet delivered. Only the I/O thread uses this."""
+        """Number of jobs requested from the broker but not yet delivered. Only the I/O thread uses
+        this.
+        """
         self.is_paused = False
         """Whether the pool requests no further jobs."""
         self._prefetch_limit = prefetch
@@ -86,7 +92,9 @@ class Slots:
             return attempts
 
     def free(self, attempt: Attempt, run_s: float | None) -> Attempt | None:
-        """Free a slot and return the attempt that takes it over. `run_s` is None if the handler never ran."""
+        """Free a slot and return the attempt that takes it over. `run_s` is None if the handler
+        never ran.
+        """
         with self._lock:
             self._running.discard(attempt)
             if run_s is not None:
@@ -119,7 +127,9 @@ class Slots:
             return waiting
 
     def withdraw_older(self, received_before: float) -> list[Attempt]:
-        """Remove and return attempts queued before the given time. Pause prefetching if there are any."""
+        """Remove and return attempts queued before the given time. Pause prefetching if there are
+        any.
+        """
         with self._lock:
             old = []
             while self._waiting and self._waiting[0].received_at < received_before:
@@ -142,7 +152,9 @@ class Slots:
         return max(0, min(missing, MAX_OPEN_CREDIT - self.open_credit))
 
     def grant(self, jobs: int) -> Credit | None:
-        """Request more jobs. Return None if there are none, and the broker's count of free slots is still right."""
+        """Request more jobs. Return None if there are none, and the broker's count of free slots is
+        still right.
+        """
         self.open_credit += jobs
         with self._lock:
             excess = max(0, len(self._running) + len(self._waiting) + self.open_credit - self.slots)
@@ -152,7 +164,9 @@ class Slots:
         return Credit(pool=self.pool_id, jobs=jobs, prefetch=excess)
 
     def has_ample_credit(self, round_trip_s: float) -> bool:
-        """Return whether the broker can still deliver more than half of the jobs that this pool can hold."""
+        """Return whether the broker can still deliver more than half of the jobs that this pool can
+        hold.
+        """
         return self.open_credit * 2 > self.slots + self._prefetch(round_trip_s)
 
     def _prefetch(self, round_trip_s: float) -> int:

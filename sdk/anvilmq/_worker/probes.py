@@ -1,4 +1,6 @@
-"""Serves a worker's `/healthz`, `/readyz` and `/metrics` from the I/O loop, so probes fail if that loop hangs."""
+"""Serves a worker's `/healthz`, `/readyz` and `/metrics` from the I/O loop, so probes fail if that
+loop hangs.
+"""
 
 from __future__ import annotations
 

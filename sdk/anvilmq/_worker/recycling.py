@@ -1,4 +1,6 @@
-"""The job and memory limits after which a worker exits, so that its supervisor can start a fresh one."""
+"""The job and memory limits after which a worker exits, so that its supervisor can start a fresh
+one.
+"""
 
 from __future__ import annotations
 

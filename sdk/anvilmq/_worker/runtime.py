@@ -101,11 +101,15 @@ class WorkerRuntime:
         await self._io.run(lambda: self._shut_down(self._grace_s if grace_s is None else grace_s))
 
     def drain(self) -> None:
-        """Start a graceful shutdown, or force one that is in progress. This is safe in any thread or signal handler."""
+        """Start a graceful shutdown, or force one that is in progress. This is safe in any thread
+        or signal handler.
+        """
         self._io.call_soon(self._drain)
 
     def ensure_draining(self) -> None:
-        """Start a graceful shutdown, but do not force one that is in progress. This is safe in any thread."""
+        """Start a graceful shutdown, but do not force one that is in progress. This is safe in any
+        thread.
+        """
         self._io.call_soon(lambda: None if self.dispatcher.is_shutting_down else self._drain())
 
     def set_pools(self, pools: Sequence[Slots]) -> None:

@@ -56,7 +56,9 @@ class Listener(Protocol):
         """Accept new jobs. Each lease must be added to `Session.leases` before this returns."""
 
     def on_interrupt(self, attempt: Attempt, cause: Cause, text: str) -> None:
-        """Stop an attempt. Its outcome must still be reported unless `cause.lease_is_dead` is true."""
+        """Stop an attempt. Its outcome must still be reported unless `cause.lease_is_dead` is
+        true.
+        """
 
     def on_settlement_rejected(
         self, pending: PendingSettlement, error: types.ItemError
@@ -118,7 +120,9 @@ class Session:
         self.leases_lost = 0
         self.leases: LeaseTable[Attempt] = LeaseTable()
         self.round_trip_s = 0.0
-        """Moving average of the time that the broker takes to acknowledge a job outcome. It starts at 0."""
+        """Moving average of the time that the broker takes to acknowledge a job outcome. It starts
+        at 0.
+        """
         self._io = io
         self._clock = io.clock
         self._connect = connect
@@ -139,11 +143,14 @@ class Session:
         self._has_urgent_outcome = False
         self.features = frozenset[str]()
         self._restart_grace_until = 0.0
-        """When the period that a restarting broker announced ends, or 0 once a session has opened."""
+        """When the period that a restarting broker announced ends, or 0 once a session has opened.
+        """
         self._stops_at = math.inf
         self._to_renew: list[Lease[Attempt]] = []
         self._timed_out_leases: dict[str, Lease[Attempt]] = {}
-        """The leases of steps that have timed out, until the broker knows that their handlers have stopped."""
+        """The leases of steps that have timed out, until the broker knows that their handlers have
+        stopped.
+        """
         self._postponed: set[Timer] = set()
         self._timer: Timer | None = None
         self._timer_at = 0.0
@@ -170,7 +177,9 @@ class Session:
             self._has_urgent_outcome = True
 
     def flush_outcomes(self) -> None:
-        """Send the queued outcomes, or leave them until the broker has acknowledged the previous ones."""
+        """Send the queued outcomes, or leave them until the broker has acknowledged the previous
+        ones.
+        """
         if self._has_urgent_outcome or not self._batching:
             self.schedule_flush()
 
@@ -235,7 +244,9 @@ class Session:
             self.wake()
 
     def announce_stop(self, stops_at: float) -> None:
-        """Drain, and ask for no restart grace period. The worker gives up its jobs at `stops_at`."""
+        """Drain, and ask for no restart grace period. The worker gives up its jobs at
+        `stops_at`.
+        """
         self._stops_at = stops_at
         self._buffer.is_stopping = True
         self._buffer.drain()
@@ -340,7 +351,9 @@ class Session:
             self._schedule_timer()
 
     def _open_frame(self) -> wire.WorkRequest:
-        """Build the first frame of a new stream, which declares the worker's pools and the leases that it resumes."""
+        """Build the first frame of a new stream, which declares the worker's pools and the leases
+        that it resumes.
+        """
         self._drain_inbox()
         frame = wire.WorkRequest()
         frame.open.worker.CopyFrom(self._identity)
@@ -483,7 +496,9 @@ class Session:
             self._all_settled.set()
 
     def _on_rejected(self, pending: PendingSettlement, error: types.ItemError) -> None:
-        """Handle the broker's rejection of a job's outcome: resend it later, send another, or give up the lease."""
+        """Handle the broker's rejection of a job's outcome: resend it later, send another, or give
+        up the lease.
+        """
         if error.retry_after_ms:
             self._settle_later(pending, error.retry_after_ms / 1000)
             return
@@ -697,7 +712,9 @@ class Session:
         self._schedule_timer(for_reports=False)
 
     def _sweep(self, stream: _StreamState | None, now: float) -> None:
-        """Interrupt attempts whose lease or timeout has expired, and queue the renewals that are due."""
+        """Interrupt attempts whose lease or timeout has expired, and queue the renewals that are
+        due.
+        """
         if now < self.leases.next_at:
             return
         due = self.leases.due(now, connected=stream is not None and stream.opened)

@@ -103,7 +103,9 @@ def conclude(attempt: Attempt, replay: Replay, ending: AttemptResult) -> Routine
 
 
 def _is_temporary(error: Exception | None) -> bool:
-    """Return whether the broker refused a request for a reason that has nothing to do with the job."""
+    """Return whether the broker refused a request for a reason that has nothing to do with the
+    job.
+    """
     is_full = isinstance(error, errors.StorageFull | errors.QueueFull)
     return is_full or (isinstance(error, errors.CallError) and is_transient(error))
 
@@ -148,7 +150,9 @@ def _hold(attempt: Attempt, reason: str) -> AttemptResult:
 def _with_saved_failures(
     attempt: Attempt, replay: Replay, ending: AttemptResult, error: BaseException
 ) -> AttemptResult:
-    """End the job if a saved failure left the handler, and name the failures that a retry must not replay."""
+    """End the job if a saved failure left the handler, and name the failures that a retry must not
+    replay.
+    """
     asks_for_retry = attempt.run.asks_for_retry(error)
     if not ending.is_final and not asks_for_retry and replay.failures.caused(error):
         ending = fail(attempt, error, non_retryable=True)
@@ -165,7 +169,9 @@ def _with_saved_failures(
 
 
 def interrupted(attempt: Attempt, error: BaseException | None = None) -> AttemptResult:
-    """Release an interrupted job if its lease is still valid. The broker keeps a cancelled job cancelled."""
+    """Release an interrupted job if its lease is still valid. The broker keeps a cancelled job
+    cancelled.
+    """
     if attempt.cause is None or attempt.cause.lease_is_dead:
         return AttemptResult(None, error=error)
     return release(attempt, attempt.cause_text or str(attempt.cause), error=error)

@@ -1,4 +1,6 @@
-"""Delivers SIGTERM and SIGINT to the worker, and keeps processes that handlers fork from inheriting that setup."""
+"""Delivers SIGTERM and SIGINT to the worker, and keeps processes that handlers fork from inheriting
+that setup.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Sends the results of steps on a worker's stream, and keeps each one until the broker has acknowledged it."""
+"""Sends the results of steps on a worker's stream, and keeps each one until the broker has
+acknowledged it.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,9 @@ class PendingStep(NamedTuple):
 
 
 class StepSaves:
-    """The unacknowledged step results of one session. Results that are ready at the same time share a frame."""
+    """The unacknowledged step results of one session. Results that are ready at the same time share
+    a frame.
+    """
 
     def __init__(self) -> None:
         self.unsent: deque[PendingStep] = deque()
@@ -67,7 +71,9 @@ class StepSaves:
         )
 
     def disconnected(self) -> None:
-        """Send the unacknowledged results again after reconnecting. The broker ignores those that it already has."""
+        """Send the unacknowledged results again after reconnecting. The broker ignores those that
+        it already has.
+        """
         for seq in sorted(self._sent, reverse=True):
             self.unsent.extendleft(reversed(self._sent[seq]))
         self._sent.clear()

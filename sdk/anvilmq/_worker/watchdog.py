@@ -52,7 +52,9 @@ class Watchdog:
 
 
 class Pauses:
-    """Remembers the latest period in which the I/O thread could not run, to explain the leases lost during it."""
+    """Remembers the latest period in which the I/O thread could not run, to explain the leases lost
+    during it.
+    """
 
     def __init__(self) -> None:
         self._duration_s = 0.0

@@ -1,4 +1,6 @@
-"""A backend for Django's tasks framework, which is `django.tasks` since Django 6.0 and `django-tasks` before that."""
+"""A backend for Django's tasks framework, which is `django.tasks` since Django 6.0 and
+`django-tasks` before that.
+"""
 
 from __future__ import annotations
 
@@ -106,7 +108,9 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
             self._register(queue, ANY_NAME)
 
     def validate_task(self, task: Any) -> None:
-        """Check a task and register its handler. Django calls this whenever a task is defined or modified."""
+        """Check a task and register its handler. Django calls this whenever a task is defined or
+        modified.
+        """
         super().validate_task(task)
         for queue in sorted({task.queue_name, *self.queues}):
             self._register(queue, task.module_path, task)
@@ -132,7 +136,9 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         return result
 
     def get_result(self, result_id: str) -> Any:
-        """Return the `TaskResult` for an ID. Raise `TaskResultDoesNotExist` if the job is unknown or is not a task."""
+        """Return the `TaskResult` for an ID. Raise `TaskResultDoesNotExist` if the job is unknown
+        or is not a task.
+        """
         # A relay adds the job before it deletes the row, so looking in this order cannot miss both.
         if (
             self._database
@@ -217,7 +223,9 @@ class AnvilBackend(_backends.BaseTaskBackend):  # type: ignore[misc, name-define
         return definition
 
     def _load(self, queue: str, name: str) -> Any:
-        """Return the task with an import path, or None. A job's name can import only modules of installed apps."""
+        """Return the task with an import path, or None. A job's name can import only modules of
+        installed apps.
+        """
         task = getattr(getattr(self._app.registry.get(queue, name), "fn", None), "task", None)
         if task is None and _is_in_installed_app(name):
             module, _, attribute = name.rpartition(".")

@@ -20,14 +20,16 @@ if TYPE_CHECKING:
 __all__ = ["SentryMiddleware"]
 
 _TRACE_MEMBER: Final = "anvilmq-sentry-trace="
-"""The trace travels in `baggage`, because that header may differ when an idempotency key is reused."""
+"""The trace travels in `baggage`, because that header may differ when an idempotency key is reused.
+"""
 _MAX_BAGGAGE_CHARS: Final = 2 << 10
 _OPERATION: Final = "queue.process"
 _UNSAMPLED: Final = {"sentry-trace": f"{'1' * 32}-{'1' * 16}-0"}
 
 
 class SentryMiddleware(Middleware):
-    """Gives each attempt its own Sentry scope and a span in the producer's trace, and reports exceptions, timeouts and crashes.
+    """Gives each attempt its own Sentry scope and a span in the producer's trace, and reports
+    exceptions, timeouts and crashes.
 
     Add it before other middleware, so that it also sees their exceptions.
 
@@ -81,7 +83,9 @@ class SentryMiddleware(Middleware):
         sentry_sdk.flush()
 
     def _report(self, job: Job, error: BaseException | None) -> bool:
-        """Capture the attempt's failure if it should be reported, and return whether there was one."""
+        """Capture the attempt's failure if it should be reported, and return whether there was
+        one.
+        """
         if job.cause is Cause.ATTEMPT_TIMEOUT:
             timeout = TimeoutError(f"{job.queue}/{job.name} took longer than its attempt_timeout")
             error, is_final = (
@@ -133,7 +137,9 @@ def _trace_headers(job: Job) -> dict[str, str]:
 
 @contextlib.contextmanager
 def _trace(headers: Mapping[str, str], name: str, attributes: Mapping[str, str]) -> Iterator[None]:
-    """Open a root span that continues the trace in the headers, or starts a new trace if there is none."""
+    """Open a root span that continues the trace in the headers, or starts a new trace if there is
+    none.
+    """
     sdk: Any = sentry_sdk
     sdk.get_isolation_scope().set_new_propagation_context()
     if hasattr(sdk, "start_transaction"):  # Version 3 replaced transactions with spans.
@@ -160,5 +166,7 @@ def _mark_failed(span: Any) -> None:
 
 
 def _drop_duplicate_log(event: Event, hint: Hint) -> Event | None:
-    """Keep Sentry's logging integration from reporting a failure that the middleware reports with its scope."""
+    """Keep Sentry's logging integration from reporting a failure that the middleware reports with
+    its scope.
+    """
     return None if getattr(hint.get("log_record"), "_seen_by_middleware", False) else event

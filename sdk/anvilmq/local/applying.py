@@ -109,6 +109,8 @@ def blamed_on(resource: Resource) -> Iterator[None]:
 
 
 def _without_field(field: str, text: str) -> str:
-    """Remove a leading "name: " from an error's text if it only repeats the end of the field's path."""
+    """Remove a leading "name: " from an error's text if it only repeats the end of the field's
+    path.
+    """
     head, _, problem = text.partition(": ")
     return problem if problem and field.endswith(head) else text

@@ -81,7 +81,9 @@ class Bundle:
         return [resource for resource in self._resources.values() if resource.kind in kinds]
 
     def template(self, name: str, referrer: Resource, field: str) -> Resource:
-        """Return the FlowTemplate with this name, or raise a ManifestError that blames `field` of `referrer`."""
+        """Return the FlowTemplate with this name, or raise a ManifestError that blames `field` of
+        `referrer`.
+        """
         template = self.find(FLOW_TEMPLATE, name)
         if template is None:
             raise referrer.error(
@@ -90,7 +92,9 @@ class Bundle:
         return template
 
     def jobs(self) -> Iterator[dict[str, Any]]:
-        """Yield the mapping that defines each job in the templates and schedulers. Editing it edits the resource."""
+        """Yield the mapping that defines each job in the templates and schedulers. Editing it edits
+        the resource.
+        """
         for resource in self.of(FLOW_TEMPLATE, JOB_SCHEDULER):
             for _, job in pod_checks.jobs(resource.kind, resource.spec):
                 yield job
@@ -106,7 +110,9 @@ def load(paths: Iterable[str | Path]) -> Bundle:
 
 
 def files_in(path: Path) -> Iterator[Path]:
-    """Yield the path itself, or the manifests directly in it if it is a directory, as `kubectl apply -f` does."""
+    """Yield the path itself, or the manifests directly in it if it is a directory, as
+    `kubectl apply -f` does.
+    """
     if not path.is_dir():
         yield path
         return
@@ -142,7 +148,9 @@ def _kind_remedy(document: Any) -> str:
 
 
 def _is_used(document: Mapping[str, Any]) -> bool:
-    """Return whether a local run reads a document: a Secret, a ConfigMap or any AnvilMQ resource but a Broker."""
+    """Return whether a local run reads a document: a Secret, a ConfigMap or any AnvilMQ resource
+    but a Broker.
+    """
     kind = document["kind"]
     group = str(document.get("apiVersion", "")).partition("/")[0]
     if kind in (SECRET, CONFIG_MAP):
@@ -155,7 +163,9 @@ def _is_used(document: Mapping[str, Any]) -> bool:
 
 
 def _read(document: Mapping[str, Any], source: str) -> Resource:
-    """Validate a document from the file `source`, and return it as a Resource. Raises ManifestError."""
+    """Validate a document from the file `source`, and return it as a Resource. Raises
+    ManifestError.
+    """
     kind = document["kind"]
     metadata = document.get("metadata")
     if not isinstance(metadata, dict):
@@ -210,7 +220,9 @@ def _data(document: Mapping[str, Any]) -> dict[str, bytes]:
 
 
 def _from_base64(data: bytes, path: str, text_field: str) -> bytes:
-    """Decode the field at `path`, ignoring line breaks. The error suggests `text_field`, which takes plain text."""
+    """Decode the field at `path`, ignoring line breaks. The error suggests `text_field`, which
+    takes plain text.
+    """
     try:
         return base64.b64decode(re.sub(rb"[\r\n]", b"", data), validate=True)
     except binascii.Error:

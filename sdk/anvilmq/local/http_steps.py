@@ -14,7 +14,9 @@ from anvilmq.runner import request_parts
 
 
 def secret_url(request: Http, bundle: Bundle) -> str | None:
-    """Return the URL from the request's Secret, or None if it does not use one. Raises Unresolved."""
+    """Return the URL from the request's Secret, or None if it does not use one. Raises
+    Unresolved.
+    """
     if request.url_from is None:
         return None
     name = request.url_from.secret_name

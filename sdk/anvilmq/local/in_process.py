@@ -60,7 +60,9 @@ class AppWorker(Worker):
     """Ignores process isolation and outboxes, which could not reach a broker in this process."""
 
     def _start_relays(self) -> None:
-        """Override the worker's start-up step, so that no jobs are forwarded from the app's database outboxes."""
+        """Override the worker's start-up step, so that no jobs are forwarded from the app's
+        database outboxes.
+        """
 
     def _create_processes(self, count: int) -> None:
         return None

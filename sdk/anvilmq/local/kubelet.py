@@ -19,7 +19,9 @@ Fields = Mapping[str, Any]
 
 
 class Unresolved(Exception):
-    """A pod needs something that the manifests lack. The message has a remedy, and never a Secret's value."""
+    """A pod needs something that the manifests lack. The message has a remedy, and never a Secret's
+    value.
+    """
 
 
 class MissingData(Unresolved):
@@ -117,7 +119,8 @@ def _key_ref_variable(name: str, kind: str, key_ref: Fields, bundle: Bundle) -> 
 
 
 def files(volume: Fields, pod: Fields, bundle: Bundle) -> dict[str, File] | None:
-    """Return the files of a Secret, ConfigMap or downward API volume by their paths. Raises Unresolved.
+    """Return the files of a Secret, ConfigMap or downward API volume by their paths. Raises
+    Unresolved.
 
     Return None for any other type of volume, such as an emptyDir.
     """
@@ -165,7 +168,9 @@ def data_of(
 def entry_of(
     bundle: Bundle, kind: str, name: str, key: str, *, is_optional: bool = False
 ) -> bytes | None:
-    """Return one value of a Secret or a ConfigMap. If it is missing, raise Unresolved unless it is optional."""
+    """Return one value of a Secret or a ConfigMap. If it is missing, raise Unresolved unless it is
+    optional.
+    """
     value = data_of(bundle, kind, name, is_optional=is_optional).get(key)
     if value is None and not is_optional:
         raise MissingData(f"{kind} {name} has no key {key!r}; add it, or stub the step")
@@ -173,7 +178,9 @@ def entry_of(
 
 
 def _as_text(value: bytes, name: str) -> str:
-    """Decode the value of the variable `name`. Raises Unresolved if it has a NUL byte or is not UTF-8."""
+    """Decode the value of the variable `name`. Raises Unresolved if it has a NUL byte or is not
+    UTF-8.
+    """
     try:
         if b"\0" not in value:
             return value.decode()
@@ -197,7 +204,9 @@ def _downward_files(source: Fields, pod: Fields) -> dict[str, File]:
 
 
 def _downward_value(source: Fields, pod: Fields, container: Fields) -> str:
-    """Return the value that a fieldRef or a resourceFieldRef of the downward API selects. Raises Unresolved."""
+    """Return the value that a fieldRef or a resourceFieldRef of the downward API selects. Raises
+    Unresolved.
+    """
     if "resourceFieldRef" in source:
         return _resource_value(source["resourceFieldRef"], pod, container)
     path = source.get("fieldRef", {}).get("fieldPath", "")
@@ -221,7 +230,9 @@ def _downward_value(source: Fields, pod: Fields, container: Fields) -> str:
 
 
 def _quoted(value: str) -> str:
-    """Escape and quote the value of a label or an annotation for a `key="value"` line of a downward API file."""
+    """Escape and quote the value of a label or an annotation for a `key="value"` line of a downward
+    API file.
+    """
     escaped = (
         value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n").replace("\t", "\\t")
     )
@@ -229,7 +240,8 @@ def _quoted(value: str) -> str:
 
 
 def _resource_value(reference: Fields, pod: Fields, container: Fields) -> str:
-    """Return the limit or request that a resourceFieldRef such as `limits.memory` selects, in units of its divisor.
+    """Return the limit or request that a resourceFieldRef such as `limits.memory` selects, in units
+    of its divisor.
 
     It reads the container that the reference names, or else `container`. Raises Unresolved for an
     unset limit.

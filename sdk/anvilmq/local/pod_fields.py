@@ -25,7 +25,9 @@ APPLIED: Final[Mapping[str, str]] = {
     "container.startupProbe": "exec tcpSocket initialDelaySeconds periodSeconds timeoutSeconds failureThreshold",
     "container.startupProbe.tcpSocket": "port",
 }
-"""For each object, the fields that work as they do in Kubernetes. An object that has no entry is applied whole."""
+"""For each object, the fields that work as they do in Kubernetes. An object that has no entry is
+applied whole.
+"""
 IGNORED: Final[Mapping[str, str]] = {
     "spec": """affinity nodeName nodeSelector tolerations topologySpreadConstraints priority priorityClassName
         preemptionPolicy schedulerName os runtimeClassName imagePullSecrets serviceAccountName serviceAccount
@@ -101,7 +103,8 @@ def _is_applied(schema_path: str, field: str) -> bool:
 
 
 def _is_harmless(schema_path: str, field: str, value: Any) -> bool:
-    """Return whether an unsupported field has a value that has no effect, such as `privileged: false`.
+    """Return whether an unsupported field has a value that has no effect, such as
+    `privileged: false`.
 
     `schema_path` locates the object that has the field, such as `spec.volumes[]` for any volume.
     """

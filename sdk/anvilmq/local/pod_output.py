@@ -1,4 +1,6 @@
-"""Collects what a pod leaves behind, in the form in which the rules for results and failures read it."""
+"""Collects what a pod leaves behind, in the form in which the rules for results and failures read
+it.
+"""
 
 from __future__ import annotations
 
@@ -57,11 +59,15 @@ class ContainerLog:
 
     @property
     def tail(self) -> bytes:
-        """The end of the output, which can replace the termination message of a failed container."""
+        """The end of the output, which can replace the termination message of a failed
+        container.
+        """
         return b"".join(line + b"\n" for line in self._tail)[-_FALLBACK_BYTES:]
 
     def _add(self, lines: list[bytes]) -> None:
-        """Write complete lines to the job's log, and remember the latest for the result and the termination message."""
+        """Write complete lines to the job's log, and remember the latest for the result and the
+        termination message.
+        """
         if not lines:
             return
         self.last_line = lines[-1]
@@ -159,7 +165,8 @@ class PodOutput:
         return results.from_last_line(self.notes, pod, line, log.longest_earlier, result_from)
 
     def simulate_success(self, result: object) -> None:
-        """Record that the main container wrote a stub's result in the step's resultFrom format, and exited with 0.
+        """Record that the main container wrote a stub's result in the step's resultFrom format, and
+        exited with 0.
 
         Raises TypeError if the result does not fit that format.
         """
@@ -191,7 +198,9 @@ class PodOutput:
 
 
 def _as_fields(result: object) -> bytes:
-    """Encode an object for `resultFrom: Fields`, as lines of `name=text` for printable strings or `name:=JSON`."""
+    """Encode an object for `resultFrom: Fields`, as lines of `name=text` for printable strings or
+    `name:=JSON`.
+    """
     # The round trip turns a dataclass or a struct into a dict.
     fields = msgspec.json.decode(msgspec.json.encode(result))
     if not isinstance(fields, dict):

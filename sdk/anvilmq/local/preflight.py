@@ -18,7 +18,9 @@ Fields = Mapping[str, Any]
 
 
 def check_renders(defined: DefinedHandler) -> None:
-    """Render a handler's pod with sample values, and raise ManifestError if that fails, as for a bad reference."""
+    """Render a handler's pod with sample values, and raise ManifestError if that fails, as for a
+    bad reference.
+    """
     try:
         if defined.handler.pod is not None:
             # The rendered pod is discarded, so its pool needs no real namespace or UID.
@@ -127,7 +129,9 @@ def pod_problems(
 
 
 def _container_problems(path: str, container: Fields, pod: Fields, bundle: Bundle) -> Iterator[str]:
-    """Yield the unsupported settings of the container at `path`, and the variables that cannot be resolved."""
+    """Yield the unsupported settings of the container at `path`, and the variables that cannot be
+    resolved.
+    """
     is_sidecar = (
         path.startswith("spec.initContainers") and container.get("restartPolicy") == "Always"
     )
@@ -150,7 +154,9 @@ def _container_problems(path: str, container: Fields, pod: Fields, bundle: Bundl
 
 
 def _depends_on_run_time_values(value: Fields) -> bool:
-    """Return whether any string in a value has a `$(...)` reference, which cannot be checked before run time."""
+    """Return whether any string in a value has a `$(...)` reference, which cannot be checked before
+    run time.
+    """
     return any("$(" in text for _, text in strings.with_fields(value))
 
 

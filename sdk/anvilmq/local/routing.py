@@ -17,7 +17,8 @@ from anvilmq.runner import catch_all
 from anvilmq.worker import MAX_QUEUES, Pool
 
 CONCURRENCY: Final = 100
-"""The number of jobs that run at once, which is the default of a cluster's runner for each queue."""
+"""The number of jobs that run at once, which is the default of a cluster's runner for each queue.
+"""
 
 
 def define_handlers(
@@ -38,7 +39,9 @@ def define_handlers(
 
 
 def pools(app: Anvil, concurrency: int) -> list[Pool]:
-    """Return worker pools that together serve all the app's queues, with at most MAX_QUEUES in each."""
+    """Return worker pools that together serve all the app's queues, with at most MAX_QUEUES in
+    each.
+    """
     queues = tuple(dict.fromkeys(job.queue for job in app.registry))
     return [
         Pool(queues[first : first + MAX_QUEUES], concurrency)
@@ -85,7 +88,8 @@ def check_shared_handlers(app: Anvil, steps: Sequence[Step], stubs: Stubs) -> No
 
 
 def with_stubs(app: Anvil, runner: Runner, steps: Sequence[Step], stubs: Stubs) -> Anvil:
-    """Return a view of the user's app, in which the runner takes the steps that are stubbed or have no handler.
+    """Return a view of the user's app, in which the runner takes the steps that are stubbed or have
+    no handler.
 
     The view keeps the app's current connection, so connect the app first.
     """
@@ -95,7 +99,9 @@ def with_stubs(app: Anvil, runner: Runner, steps: Sequence[Step], stubs: Stubs) 
 
 
 class _StubbedRegistry(Registry):
-    """Delegates to the registry of the user's app, except that `find` gives some steps to the runner's stubs."""
+    """Delegates to the registry of the user's app, except that `find` gives some steps to the
+    runner's stubs.
+    """
 
     def __init__(self, app: Anvil, runner: Runner, steps: Sequence[Step], stubs: Stubs) -> None:
         super().__init__()
@@ -114,7 +120,8 @@ class _StubbedRegistry(Registry):
         return self._app.registry.get(queue, name)
 
     def find(self, queue: str, name: str) -> JobDef[Any, Any] | None:
-        """Return the definition that runs the jobs with this queue and name, which is normally the app's own.
+        """Return the definition that runs the jobs with this queue and name, which is normally the
+        app's own.
 
         For a step of the manifests, return a definition that runs a stub instead if the step has a
         stub, or if the app has no handler for it. That definition looks up the stub when the job
@@ -132,7 +139,9 @@ class _StubbedRegistry(Registry):
 
 
 def _handler(runner: Runner, defined: DefinedHandler | None) -> catch_all.Handler:
-    """Return a job handler that has the runner run the `defined` pod or request, or a stub if that is None."""
+    """Return a job handler that has the runner run the `defined` pod or request, or a stub if that
+    is None.
+    """
 
     async def run(job: Job, payload: bytes) -> object:
         return await runner.run(defined, job, payload)

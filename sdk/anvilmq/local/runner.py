@@ -60,7 +60,8 @@ class Containers(Protocol):
     async def run(
         self, output: PodOutput, workspace: Workspace | None, timeout_s: int | None
     ) -> None:
-        """Run the pod manifest `output.pod` to its end, and record its containers' logs and exits in `output`.
+        """Run the pod manifest `output.pod` to its end, and record its containers' logs and exits
+        in `output`.
 
         Raises Unresolved if it cannot run locally, HandlerFailed if the attempt fails, or
         TimeoutError.
@@ -73,7 +74,9 @@ class _EchoingJob(Job):
     __slots__ = ("_echo",)
 
     def __init__(self, job: Job, echo: Callable[[str, str], None]) -> None:
-        """Act on the same attempt as `job`, and call `echo` with the text and the level of each log line."""
+        """Act on the same attempt as `job`, and call `echo` with the text and the level of each log
+        line.
+        """
         super().__init__(job._attempt)  # noqa: SLF001
         self._echo = echo
 
@@ -83,7 +86,8 @@ class _EchoingJob(Job):
 
 
 class Runner:
-    """Runs attempts of jobs as local pods, HTTP requests or stubs. A stub is a fake that replaces a step.
+    """Runs attempts of jobs as local pods, HTTP requests or stubs. A stub is a fake that replaces a
+    step.
 
     Args:
         app: An app that is connected to the broker.
@@ -222,7 +226,9 @@ class Runner:
     async def _attach_workspace(
         self, attempt: Attempt, handler: Handler, pod: dict[str, Any]
     ) -> Workspace | None:
-        """Add the run's workspace to the pod's spec in place and return it, or return None if the handler uses none."""
+        """Add the run's workspace to the pod's spec in place and return it, or return None if the
+        handler uses none.
+        """
         if handler.workspace is None:
             return None
         if not attempt.job.flow_id:
@@ -249,7 +255,9 @@ class Runner:
         )
 
     async def _find_template(self, name: str) -> dict[str, Any] | None:
-        """Return a FlowTemplate from the manifests in the shape of a Kubernetes object, or None if it is missing."""
+        """Return a FlowTemplate from the manifests in the shape of a Kubernetes object, or None if
+        it is missing.
+        """
         template = self._bundle.find(FLOW_TEMPLATE, name)
         return None if template is None else {"metadata": {"name": name}, "spec": template.spec}
 
@@ -261,7 +269,9 @@ def _render(
     notes: Notes,
     timeout_s: int | None,
 ) -> dict[str, Any]:
-    """Render the attempt's Kubernetes Job, and return the pod that the Job controller would create from it."""
+    """Render the attempt's Kubernetes Job, and return the pod that the Job controller would create
+    from it.
+    """
     # As in a cluster, a handler that a template or a scheduler owns runs in the operator's managed
     # pool. Any other handler was defined by a WorkerPool, and runs in that pool.
     pool_name = MANAGED_POOL if defined.handler.owner else defined.resource.name

@@ -24,7 +24,9 @@ _SPECS: Final[dict[type, type[msgspec.Struct]]] = {
 
 
 def template(message: flow_template_service_pb2.FlowTemplate) -> tuple[dict[str, Any], list[str]]:
-    """Return a template's spec, and the names of the options that it sets although a manifest has no field for them."""
+    """Return a template's spec, and the names of the options that it sets although a manifest has
+    no field for them.
+    """
     omitted: set[str] = set()
     spec: dict[str, Any] = {"params": [_fields(item, omitted) for item in message.parameters]}
     if message.update_policy == flow_template_service_pb2.UPDATE_POLICY_NEW_RUNS:

@@ -30,7 +30,9 @@ _RENAMES: Final = (
 
 
 def translate(message: str, document: dict[str, Any]) -> str:
-    """Rewrite paths such as `scheduler.spec.schedule.time_zone` to `timeZone`, following the document's format."""
+    """Rewrite paths such as `scheduler.spec.schedule.time_zone` to `timeZone`, following the
+    document's format.
+    """
     message = _SCHEDULE_HINT.sub(
         lambda match: f"{match[1]} {_translate_path(match[2], document)}", message
     )

@@ -11,12 +11,16 @@ _KEYS: Final = {
     "imagePullSecrets": "name",
     "volumeMounts": "mountPath",
 }
-"""The lists in which a step's item replaces the default item with the same key. Other lists are replaced whole."""
+"""The lists in which a step's item replaces the default item with the same key. Other lists are
+replaced whole.
+"""
 _VARIABLE: Final = re.compile(r"\$\$|\$\(([^()$]+)\)")
 
 
 def merge(own: Any, default: Any, field: str = "") -> Any:
-    """Return a pod template, or one of its fields, with the defaults filled in. Neither argument is modified."""
+    """Return a pod template, or one of its fields, with the defaults filled in. Neither argument is
+    modified.
+    """
     if isinstance(own, dict) and isinstance(default, dict):
         return default | {
             name: merge(value, default.get(name), name) for name, value in own.items()
@@ -52,7 +56,9 @@ def without_mounts(value: Any, volume: str, field: str = "") -> Any:
 
 
 def _in_default_order(own: list[Any], default: list[Any]) -> list[Any]:
-    """Merge init containers. A new one goes after the default ones that the step lists before it, or else first."""
+    """Merge init containers. A new one goes after the default ones that the step lists before it,
+    or else first.
+    """
     positions = {str(item.get("name")): position for position, item in enumerate(default)}
     groups, last = [[], *([item] for item in default)], 0
     for item in own:
@@ -64,7 +70,9 @@ def _in_default_order(own: list[Any], default: list[Any]) -> list[Any]:
 
 
 def _take_in_order(names: list[str], variables: dict[str, Any]) -> list[Any]:
-    """Remove and return these variables, each after those that it refers to, as Kubernetes requires."""
+    """Remove and return these variables, each after those that it refers to, as Kubernetes
+    requires.
+    """
     ordered = []
     for name in names:
         if (variable := variables.pop(name, None)) is not None:

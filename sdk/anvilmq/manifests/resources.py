@@ -25,7 +25,9 @@ T = TypeVar("T")
 
 
 class Malformed(ValueError):
-    """The spec is invalid in a way that the CRD schema should have caught. The message names the field."""
+    """The spec is invalid in a way that the CRD schema should have caught. The message names the
+    field.
+    """
 
 
 def parse(spec: Mapping[str, Any], type: type[T]) -> T:

@@ -22,7 +22,9 @@ BackoffSeconds = Annotated[int, Meta(ge=0, le=604_800)]
 
 
 class ManifestError(ValueError):
-    """A manifest is invalid. The message starts with the path of the offending field, if there is one."""
+    """A manifest is invalid. The message starts with the path of the offending field, if there is
+    one.
+    """
 
 
 class _Spec(msgspec.Struct, frozen=True, rename="camel"):
@@ -64,7 +66,9 @@ class History(_Spec, frozen=True):
 
 
 class JobTemplate(JobPolicy, frozen=True):
-    """The job that a schedule or flow node creates. Unset policy fields use the queue's defaults."""
+    """The job that a schedule or flow node creates. Unset policy fields use the queue's
+    defaults.
+    """
 
     queue: str = ""
     name: str = ""
@@ -152,7 +156,9 @@ class Node(_Spec, frozen=True):
 
 
 class When(_Spec, frozen=True):
-    """A condition that compares a value with a list or with bounds, or a list of such conditions."""
+    """A condition that compares a value with a list or with bounds, or a list of such
+    conditions.
+    """
 
     value: Any = UNSET
     is_in: list[Any] = msgspec.field(default_factory=list, name="in")
@@ -222,7 +228,9 @@ NameList = Literal[
 
 
 class TemplateSpec(_Spec, frozen=True):
-    """The spec of a FlowTemplate, which has either steps or nodes. Parent nodes are listed before their children."""
+    """The spec of a FlowTemplate, which has either steps or nodes. Parent nodes are listed before
+    their children.
+    """
 
     nodes: list[Node] = msgspec.field(default_factory=list)
     params: list[Param] = msgspec.field(default_factory=list)

@@ -29,7 +29,9 @@ class Outline(NamedTuple):
 
 
 def outline(spec: Mapping[str, Any]) -> Outline:
-    """Extract the workspace, the nested templates and the concurrency settings from a valid FlowTemplate spec."""
+    """Extract the workspace, the nested templates and the concurrency settings from a valid
+    FlowTemplate spec.
+    """
     steps = [*(spec.get("steps") or ()), *(spec.get("finally") or ())]
     template_steps = [step for step in steps if step.get("template")]
     concurrency = spec.get("concurrency") or {}
@@ -50,7 +52,9 @@ def outline(spec: Mapping[str, Any]) -> Outline:
 
 
 def sharing_warnings(outer: Outline, templates: Mapping[str, Outline]) -> list[str]:
-    """Warn if nested runs that each ask for a volume would get the same one, without the outer template saying so."""
+    """Warn if nested runs that each ask for a volume would get the same one, without the outer
+    template saying so.
+    """
     if outer.workspace is not None:
         return []
     # Only a template without a workspace passes the question on to the templates inside it.
@@ -81,7 +85,9 @@ def describe_sharing(templates: str) -> str:
 
 
 def replacement_warnings(name: str, templates: Mapping[str, Outline]) -> list[str]:
-    """Warn a scheduler that replaces the runs of a template, if each of them leaves a volume for the default time."""
+    """Warn a scheduler that replaces the runs of a template, if each of them leaves a volume for
+    the default time.
+    """
     keepers = [
         one
         for one, workspace in _sized(name, templates, set())

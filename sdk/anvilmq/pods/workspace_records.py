@@ -1,4 +1,5 @@
-"""Records the use of a workspace on the run that owns it, and on the loops and runs between that and a step.
+"""Records the use of a workspace on the run that owns it, and on the loops and runs between that
+and a step.
 
 These records outlive the step's own job. The broker reads them to refuse a retry that would lack
 the workspace's files.
@@ -37,7 +38,9 @@ class Recording(NamedTuple):
     handlers: dict[str, list[str]]
 
     def requests(self, volume: str, keep_failed_s: int) -> list[ReportProgressRequest]:
-        """Return the requests that store the record of a volume, which is identified by any text."""
+        """Return the requests that store the record of a volume, which is identified by any
+        text.
+        """
         use = WorkspaceUse(volume, self.scope, keep_failed_s, self.handlers)
         text = msgspec.json.encode(use).decode()
         return [
@@ -47,17 +50,22 @@ class Recording(NamedTuple):
 
 
 def for_step(scope: Scope, nodes: Lineage) -> Recording:
-    """Return the records that a step must store. `nodes` is the path from the flow's root down to the step."""
+    """Return the records that a step must store. `nodes` is the path from the flow's root down to
+    the step.
+    """
     ancestors = [node.root.job for node in nodes[:-1]]
     is_private = scope.id != nodes[0].root.job.job_id
-    # The nodes above the owner do not use its workspace. A node with a handler has its own progress.
+    # The nodes above the owner do not use its workspace. A node with a handler has its own
+    # progress.
     within_scope = itertools.dropwhile(lambda job: job.job_id != scope.id, ancestors)
     job_ids = [job.job_id for job in within_scope if job.jobless]
     return Recording(job_ids, scope.id if is_private else "", _mounting_handlers(scope))
 
 
 def _mounting_handlers(scope: Scope) -> dict[str, list[str]]:
-    """Return the handlers of the templates around a step that mount the workspace, or none if they are too many."""
+    """Return the handlers of the templates around a step that mount the workspace, or none if they
+    are too many.
+    """
     names = defaultdict[str, list[str]](list)
     for _, _, template in scope.declarations:
         for handler in inline.handlers(

@@ -7,5 +7,7 @@ from anvilmq.context import Job
 
 
 def mark_adoptable(job: Job) -> None:
-    """Give the job no restart grace period, which would only delay its adoption if this worker died."""
+    """Give the job no restart grace period, which would only delay its adoption if this worker
+    died.
+    """
     embedding.waive_restart_grace(job)

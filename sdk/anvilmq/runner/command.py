@@ -17,12 +17,16 @@ from anvilmq.runner.output import LineSplitter, LogWriter, ResultBuffer, with_de
 KILL_AFTER_S: Final = 3.0
 """Time between SIGTERM and SIGKILL for an interrupted command."""
 _DRAIN_S: Final = 2.0
-"""Time for output to arrive after the command exits. A process that it left behind can keep the pipes open forever."""
+"""Time for output to arrive after the command exits. A process that it left behind can keep the
+pipes open forever.
+"""
 _STDOUT: Final = 1
 
 
 class _Output(asyncio.SubprocessProtocol):
-    """Collects a process's output. Unlike `asyncio.subprocess.Process`, it reports the exit before the pipes close."""
+    """Collects a process's output. Unlike `asyncio.subprocess.Process`, it reports the exit before
+    the pipes close.
+    """
 
     def __init__(self, job: Job) -> None:
         self.stdout = ResultBuffer()
@@ -49,7 +53,8 @@ class _Output(asyncio.SubprocessProtocol):
 
 
 class CommandHandler:
-    """Passes the payload on standard input. Standard output is the result, and standard error is the job's log.
+    """Passes the payload on standard input. Standard output is the result, and standard error is
+    the job's log.
 
     Args:
         command: The program and its arguments. No shell is involved.

@@ -17,12 +17,16 @@ STORE_ELSEWHERE: Final = "store the data elsewhere and return a reference"
 FIRST_LINES: Final = 100
 """The broker keeps this many lines from the start of a log, so they are always sent."""
 MAX_LINES: Final = 800
-"""Older lines in a burst are not sent. One burst and the first lines fit into the worker's buffer together."""
+"""Older lines in a burst are not sent. One burst and the first lines fit into the worker's buffer
+together.
+"""
 _FLUSH_S: Final = 0.25
 
 
 class LineSplitter:
-    """Splits a stream into lines, and keeps only the start of a line that is too long for the log."""
+    """Splits a stream into lines, and keeps only the start of a line that is too long for the
+    log.
+    """
 
     def __init__(self, max_bytes: int = MAX_LINE_BYTES) -> None:
         self._max_bytes = max_bytes
@@ -41,7 +45,8 @@ class LineSplitter:
 
 
 class LogWriter:
-    """Appends lines to a job's log in batches, so that a flood of output cannot overwhelm the worker.
+    """Appends lines to a job's log in batches, so that a flood of output cannot overwhelm the
+    worker.
 
     Attributes:
         last_line: The last line that was not blank, which often explains a failure.
@@ -103,7 +108,9 @@ class ResultBuffer:
         self.is_truncated |= len(chunk) > free
 
     def result(self, job: Job) -> msgspec.Raw | str | UnavailableResult | None:
-        """Return the output unchanged if it is JSON, as text if it is not, or None if it is empty."""
+        """Return the output unchanged if it is JSON, as text if it is not, or None if it is
+        empty.
+        """
         if not self.data.strip():
             return None
         if not self.is_truncated:

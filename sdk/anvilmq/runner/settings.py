@@ -14,7 +14,9 @@ _CREDENTIALS: Final = (
 
 
 def inherited_environment() -> dict[str, str]:
-    """Return the worker's variables, without its broker credentials or the details of a job that started it."""
+    """Return the worker's variables, without its broker credentials or the details of a job that
+    started it.
+    """
     return {
         name: value
         for name, value in os.environ.items()

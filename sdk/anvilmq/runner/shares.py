@@ -13,7 +13,9 @@ from anvilmq.app import Anvil
 from anvilmq.worker import MAX_POOLS, Worker
 
 _CREDIT: Final = 4
-"""A queue requests few jobs at a time, so that a burst in several queues cannot overshoot the total by much."""
+"""A queue requests few jobs at a time, so that a burst in several queues cannot overshoot the total
+by much.
+"""
 
 
 class _Share(Slots):
@@ -74,7 +76,9 @@ class SharedWorker:
         self._draining = asyncio.Event()
 
     async def serve(self, queues: Mapping[str, bool]) -> None:
-        """Serve exactly these queues. Each value is the queue's `Pool.detached`. Running jobs are not affected."""
+        """Serve exactly these queues. Each value is the queue's `Pool.detached`. Running jobs are
+        not affected.
+        """
         known = {share.queues[0] for worker in self._workers for share in worker.shares}
         added = [queue for queue in queues if queue not in known]
         for worker in self._workers:

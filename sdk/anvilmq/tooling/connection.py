@@ -1,4 +1,6 @@
-"""The part of the transport that the CLI, dashboard and operator use, because they connect without an `Anvil` app."""
+"""The part of the transport that the CLI, dashboard and operator use, because they connect without
+an `Anvil` app.
+"""
 
 from anvilmq._transport import Transport, features, retry
 from anvilmq._transport.base import acting_as

@@ -1,4 +1,6 @@
-"""Decides what is wrong with a queue or a scheduler. The CLI and the dashboard only choose the words."""
+"""Decides what is wrong with a queue or a scheduler. The CLI and the dashboard only choose the
+words.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,9 @@ _MIN_FAILED_ATTEMPTS: Final = 5
 
 
 def queue_conditions(queue: Queue) -> list[QueueCondition]:
-    """Return the conditions that apply to a queue. Request the queue with `count_due_as_waiting`."""
+    """Return the conditions that apply to a queue. Request the queue with
+    `count_due_as_waiting`.
+    """
     recent = queue.recent
     # A queue is failing if at least half of its recent attempts failed, or its jobs are retrying
     # and none completes.
@@ -67,7 +71,9 @@ def queue_conditions(queue: Queue) -> list[QueueCondition]:
 
 
 def scheduler_conditions(scheduler: Scheduler) -> list[SchedulerCondition]:
-    """Return the conditions that apply to a scheduler, starting with the one that explains the others best."""
+    """Return the conditions that apply to a scheduler, starting with the one that explains the
+    others best.
+    """
     health = scheduler.health
     conditions: dict[SchedulerCondition, bool] = {
         "cannot_run": bool(scheduler.problem_reason),

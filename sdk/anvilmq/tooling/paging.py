@@ -18,7 +18,9 @@ P = TypeVar("P", bound=_Page)
 
 
 async def all_pages(request: _Request, fetch: Callable[[], Awaitable[P]]) -> AsyncIterator[P]:
-    """Yield every page. `fetch` sends `request`, whose page token this advances, and clears after the last page."""
+    """Yield every page. `fetch` sends `request`, whose page token this advances, and clears after
+    the last page.
+    """
     while True:
         page = await fetch()
         yield page

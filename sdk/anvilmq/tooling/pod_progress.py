@@ -1,4 +1,6 @@
-"""Finds the pod that ran a job, and its workspace. A WorkerPool's runner records them in the job's progress."""
+"""Finds the pod that ran a job, and its workspace. A WorkerPool's runner records them in the job's
+progress.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,9 @@ class _Progress(msgspec.Struct):
 
 
 def workspace_owner(progress_json: str, flow_id: str) -> str:
-    """Return the ID of the flow or nested run whose workspace the job has used, or an empty string."""
+    """Return the ID of the flow or nested run whose workspace the job has used, or an empty
+    string.
+    """
     use = parse_use(progress_json)
     if use is None:
         return ""

@@ -1,4 +1,6 @@
-"""The annotation with which the kubectl plugin asks the operator for a restore, and its progress."""
+"""The annotation with which the kubectl plugin asks the operator for a restore, and its
+progress.
+"""
 
 from __future__ import annotations
 

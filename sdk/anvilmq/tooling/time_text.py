@@ -47,7 +47,9 @@ def age(at_ms: int, now: int) -> str:
 
 
 def relative(at_ms: int, now: int) -> str:
-    """Format a timestamp with its offset from now, such as "2030-01-31T09:30:00.000Z (in 4m10s)"."""
+    """Format a timestamp with its offset from now, such as "2030-01-31T09:30:00.000Z (in
+    4m10s)".
+    """
     if not at_ms:
         return ""
     return f"{iso(at_ms)} ({'in ' + short(at_ms - now) if at_ms > now else short(now - at_ms) + ' ago'})"

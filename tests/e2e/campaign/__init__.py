@@ -1,15 +1,16 @@
-"""Random histories of the operator, the runner and the broker, on a real API server and Job controller.
+"""Random histories of the operator, the runner and the broker, on a real API server and Job
+controller.
 
 | Module | Responsibility |
 |---|---|
 | `manifests` | Generates a history's templates and schedulers. |
 | `events` | Does what users and the cluster do to them, in random order. |
-| `installation`, `launcher` | Run the product's processes for one namespace, and kill or freeze them. |
+| `installation`, `launcher` | Run, kill and freeze the processes of one namespace. |
 | `record` | Plays the kubelet and the receiver of notices, and records what an outsider can see. |
 | `checks` | States the properties. |
 | `allowed` | Lists their documented exceptions. |
 | `history` | Runs histories, and tells the story of one that fails. |
 
-A seed determines the manifests, the kinds of event and the behaviour of each pod. It does not determine the timing, so a
-failure may need several runs to appear again.
+A seed determines the manifests, the kinds of event and the behaviour of each pod. It does not
+determine the timing, so a failure may need several runs to appear again.
 """

@@ -14,7 +14,9 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--first", type=int, default=0, help="First seed.")
     parser.add_argument("--seeds", type=int, default=60, help="Number of seeds.")
-    parser.add_argument("--parallel", type=int, default=5, help="Number of histories that run at a time.")
+    parser.add_argument(
+        "--parallel", type=int, default=5, help="Number of histories that run at a time."
+    )
     parser.add_argument(
         "--idle-timeout",
         type=float,
@@ -22,7 +24,8 @@ def main():
         help="Seconds without progress before a history fails.",
     )
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # This lets the histories stop their processes.
+    # This lets the histories stop their processes.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     directory = Path(tempfile.mkdtemp(prefix="anvilmq-campaign-"))
     outcomes = []
 
@@ -32,7 +35,8 @@ def main():
             print(outcome.report())
         verdict = "failed" if outcome.problems else "passed"
         print(
-            f"Seed {outcome.seed} {verdict} with {outcome.pods} pods ({len(outcomes)} of {options.seeds})", flush=True
+            f"Seed {outcome.seed} {verdict} with {outcome.pods} pods ({len(outcomes)} of {options.seeds})",
+            flush=True,
         )
 
     seeds = range(options.first, options.first + options.seeds)

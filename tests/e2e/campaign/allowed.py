@@ -1,4 +1,6 @@
-"""The documented exceptions to the properties in `checks`. Each function names the rules that allow its cases."""
+"""The documented exceptions to the properties in `checks`. Each function names the rules that allow
+its cases.
+"""
 
 import math
 
@@ -10,22 +12,31 @@ _REACTION_S = 5.0
 
 
 def overlap(record, earlier, later):
-    # pods.md, "Pod failures": Kubernetes itself starts a second pod if a Job is resumed before the runner stops it.
-    if earlier.kubernetes_job == later.kubernetes_job and not record.has_action("delete", earlier.kubernetes_job):
+    # pods.md, "Pod failures": Kubernetes itself starts a second pod if a Job is resumed before the
+    # runner stops it.
+    if earlier.kubernetes_job == later.kubernetes_job and not record.has_action(
+        "delete", earlier.kubernetes_job
+    ):
         return True
     if _repeats_a_success(record, earlier):
         return True
     # schedule-jobs.md: a run that a user triggers starts whatever the concurrency policy is.
     subjects = (earlier.run, later.run, later.scheduler)
-    if earlier.run != later.run and any(record.has_action("trigger", subject) for subject in subjects):
+    if earlier.run != later.run and any(
+        record.has_action("trigger", subject) for subject in subjects
+    ):
         return True
-    # runner/DESIGN.md: a runner that freezes for longer than its lease can create a Job that was already on its way.
+    # runner/DESIGN.md: a runner that freezes for longer than its lease can create a Job that was
+    # already on its way.
     is_simultaneous = later.started_at - earlier.started_at < _REACTION_S
-    return is_simultaneous and record.was_down("runner", earlier.started_at - _REACTION_S, earlier.started_at)
+    return is_simultaneous and record.was_down(
+        "runner", earlier.started_at - _REACTION_S, earlier.started_at
+    )
 
 
 def _repeats_a_success(record, pod):
-    # pods.md, "Pod failures": Kubernetes can overlook a success just as it suspends a Job, and resume it at once.
+    # pods.md, "Pod failures": Kubernetes can overlook a success just as it suspends a Job, and
+    # resume it at once.
     return any(
         first.kubernetes_job == pod.kubernetes_job
         and first.started_at < pod.started_at
@@ -41,24 +52,32 @@ def repetition(record, earlier, later):
     # Rules 9.9 and 9.15: a user asked for it.
     if record.has_action("retry", earlier.run, end=later.started_at):
         return True
-    # pods.md, "Pod failures": deleting a Job, or the template that owns it, deletes the record of its outcome.
+    # pods.md, "Pod failures": deleting a Job, or the template that owns it, deletes the record of
+    # its outcome.
     owner = earlier.position.split("/")[-2:][0]
-    if record.has_action("delete", earlier.kubernetes_job) or record.has_action("delete", owner, earlier.started_at):
+    if record.has_action("delete", earlier.kubernetes_job) or record.has_action(
+        "delete", owner, earlier.started_at
+    ):
         return True
-    # retries.md: the broker ends an attempt at its timeout, even if its pod has finished and no runner has said so yet.
+    # retries.md: the broker ends an attempt at its timeout, even if its pod has finished and no
+    # runner has said so yet.
     if earlier.time_limit == "attemptTimeoutSeconds" and later.attempt > earlier.attempt:
         return True
-    # pods.md, "Pod failures": a pod that is deleted in the second in which it exits counts as disrupted.
+    # pods.md, "Pod failures": a pod that is deleted in the second in which it exits counts as
+    # disrupted.
     if earlier.deleted_at - earlier.ended_at < 1.1:
         return True
     # pods.md, "Pod failures": a failure counts only if a runner saw it before the pod was deleted.
     was_deleted = earlier.deleted_at < later.started_at
-    return was_deleted and record.was_down("runner", earlier.ended_at - _REACTION_S, earlier.deleted_at + _REACTION_S)
+    return was_deleted and record.was_down(
+        "runner", earlier.ended_at - _REACTION_S, earlier.deleted_at + _REACTION_S
+    )
 
 
 def overtaking(record, definitions, earlier, later):
     """Return whether a FlowRun may start before one that was created earlier."""
-    # operator.md, "Reconciliation": within one second, the order depends on whether the operator was keeping up.
+    # operator.md, "Reconciliation": within one second, the order depends on whether the operator
+    # was keeping up.
     first, second = earlier["metadata"], later["metadata"]
     if first["creationTimestamp"] == second["creationTimestamp"] and first["name"] > second["name"]:
         return True
@@ -67,11 +86,18 @@ def overtaking(record, definitions, earlier, later):
     if template == later["spec"]["templateRef"]["name"]:
         return False
     created_at = record.versions[first["name"]][0][0]
-    submitted_at = next(at for at, run in record.versions[second["name"]] if run and "flowId" in run.get("status", {}))
+    submitted_at = next(
+        at
+        for at, run in record.versions[second["name"]]
+        if run and "flowId" in run.get("status", {})
+    )
     names = [template]
     if nested := definitions[template].nested:
         names.append(nested.name)
-    return any(_was_unusable(record, name, created_at - _REACTION_S, submitted_at + _REACTION_S) for name in names)
+    return any(
+        _was_unusable(record, name, created_at - _REACTION_S, submitted_at + _REACTION_S)
+        for name in names
+    )
 
 
 def _was_unusable(record, template, start, end):
@@ -79,7 +105,10 @@ def _was_unusable(record, template, start, end):
     versions = record.versions[template]
     at_start = [version for at, version in versions if at < start][-1:] or [None]
     during = [version for at, version in versions if start <= at <= end]
-    return any(one is None or condition(one, "Ready").get("reason") in _REJECTIONS for one in at_start + during)
+    return any(
+        one is None or condition(one, "Ready").get("reason") in _REJECTIONS
+        for one in at_start + during
+    )
 
 
 def waiting_run(record, run):
@@ -90,7 +119,9 @@ def waiting_run(record, run):
 
 
 def endless_retry(definitions, applied, pod):
-    """Return whether a retry of a pod's run could wait forever. The campaign does not make such a retry."""
+    """Return whether a retry of a pod's run could wait forever. The campaign does not make such a
+    retry.
+    """
     # pods.md, "Pod failures": a retried job waits until its resource exists again.
     outermost = definitions[pod.position.partition("/")[0]]
     needed = [outermost, getattr(outermost, "nested", None)]
@@ -98,7 +129,8 @@ def endless_retry(definitions, applied, pod):
 
 
 def longer_history(record):
-    # pods.md: after a crash of the runner, podHistory can keep an extra Job until the next run with that outcome.
+    # pods.md: after a crash of the runner, podHistory can keep an extra Job until the next run with
+    # that outcome.
     return record.was_down("runner", 0, math.inf)
 
 
@@ -108,11 +140,16 @@ def other_conditions(record, definition):
     if used is None:
         return False
     if live := record.live["flowtemplates"].get(used.name):
-        # operator.md, "Reconciliation": if the broker rejects a template, the version that it has stored keeps running.
+        # operator.md, "Reconciliation": if the broker rejects a template, the version that it has
+        # stored keeps running.
         return not is_ready(live) and record.has_had_reason(used.name, "Applied")
-    # operator.md, "Deletion": the broker keeps a deleted template for as long as a scheduler uses it.
+    # operator.md, "Deletion": the broker keeps a deleted template for as long as a scheduler uses
+    # it.
     schedulers = record.live["jobschedulers"].values()
-    return any(one["spec"].get("flow", {}).get("templateRef", {}).get("name") == used.name for one in schedulers)
+    return any(
+        one["spec"].get("flow", {}).get("templateRef", {}).get("name") == used.name
+        for one in schedulers
+    )
 
 
 def silence(record, name):

@@ -61,16 +61,25 @@ def _relation(record, definitions, earlier, later):
     if earlier.job_id == later.job_id:
         return "which belongs to the same job"
     if earlier.run != later.run:
-        scheduler = definitions.get(later.scheduler) if earlier.scheduler == later.scheduler else None
+        scheduler = (
+            definitions.get(later.scheduler) if earlier.scheduler == later.scheduler else None
+        )
         is_automatic = not any(record.has_action("retry", pod.run) for pod in (earlier, later))
-        if scheduler and scheduler.forbids_overlap and is_automatic and not record.has_action("delete", scheduler.name):
+        if (
+            scheduler
+            and scheduler.forbids_overlap
+            and is_automatic
+            and not record.has_action("delete", scheduler.name)
+        ):
             return "which belongs to another run of its scheduler"
         return None
     first, second = earlier.position.split("/"), later.position.split("/")
     for index in range(1, min(len(first), len(second)), 2):
         if first[index] != second[index]:
             template = definitions[first[index - 1]]
-            earlier_step, later_step = (template.step(parts[index].partition(".")[0]) for parts in (first, second))
+            earlier_step, later_step = (
+                template.step(parts[index].partition(".")[0]) for parts in (first, second)
+            )
             return "which it depends on" if template.follows(later_step, earlier_step) else None
     return "which ran the same step before a retry"
 
@@ -80,7 +89,9 @@ def _exceeded_limits(record, definitions):
         for slot, holder in _slots(definitions, pod):
             holders = {holder}
             for other in record.pods:
-                if other.started_at < pod.started_at and _holds_slot_at(record, other, pod.started_at):
+                if other.started_at < pod.started_at and _holds_slot_at(
+                    record, other, pod.started_at
+                ):
                     holders.update(one for name, one in _slots(definitions, other) if name == slot)
             runs = {run for run, _ in holders}
             since = min(other.started_at for other in record.pods if other.run in runs)
@@ -105,13 +116,18 @@ def _holds_slot_at(record, pod, at):
     if record.has_action("retry", pod.run):
         return False
     graph = pod.position.rpartition("/")[0]
-    return any(one.run == pod.run and one.position.startswith(graph) and one.started_at > at for one in record.pods)
+    return any(
+        one.run == pod.run and one.position.startswith(graph) and one.started_at > at
+        for one in record.pods
+    )
 
 
 def _highest_limit(record, definitions, slot, since, until):
-    """Return the highest limit under which runs whose pods started in this period can have taken their slots."""
-    # A run can hold a slot for a long time before its first pod, so every limit up to the end of the period counts,
-    # unless it had been replaced while the slots were all free.
+    """Return the highest limit under which runs whose pods started in this period can have taken
+    their slots.
+    """
+    # A run can hold a slot for a long time before its first pod, so every limit up to the end of
+    # the period counts, unless it had been replaced while the slots were all free.
     quiet_at = max((at for at in _idle_times(record) if at < since), default=0)
     limits = []
     for template in definitions.values():
@@ -139,8 +155,12 @@ def _repetitions(record):
             exit_code = earlier.container.exit_code
             if exit_code is None or later.started_at < earlier.ended_at:
                 continue
-            is_final = exit_code in (0, PERMANENT_EXIT_CODE) or earlier.attempt >= earlier.max_attempts
-            if (is_final or later.attempt == earlier.attempt) and not allowed.repetition(record, earlier, later):
+            is_final = (
+                exit_code in (0, PERMANENT_EXIT_CODE) or earlier.attempt >= earlier.max_attempts
+            )
+            if (is_final or later.attempt == earlier.attempt) and not allowed.repetition(
+                record, earlier, later
+            ):
                 outcome = f"failed with {exit_code}" if exit_code else "succeeded"
                 yield f"repetition: {earlier} {outcome}, and ran again as {later.name}"
 
@@ -182,13 +202,17 @@ def _unfinished_runs(record, snapshot):
 def _different_conditions(record, definitions, snapshot):
     for name, clean in snapshot.clean.items():
         live = record.live[f"{clean['kind'].lower()}s"].get(name, {})
-        if _readiness(live) != _readiness(clean) and not allowed.other_conditions(record, definitions[name]):
+        if _readiness(live) != _readiness(clean) and not allowed.other_conditions(
+            record, definitions[name]
+        ):
             message = condition(live, "Ready").get("message")
             yield f"convergence: {name} is {_readiness(live)}, but a clean apply gives {_readiness(clean)}: {message}"
 
 
 def _readiness(definition):
-    return condition(definition, "Ready").get("reason"), condition(definition, "Stalled").get("status")
+    return condition(definition, "Ready").get("reason"), condition(definition, "Stalled").get(
+        "status"
+    )
 
 
 def _failed_resources(record, snapshot):
@@ -219,7 +243,11 @@ def _missing_notices(record, snapshot):
         for name, resource in resources.items():
             state = condition(resource, "Succeeded") or condition(resource, "Ready")
             is_stuck = state.get("status") == "False" or state.get("reason") == "TemplateNotReady"
-            if is_stuck and state["reason"] != "Cancelled" and (name, state["reason"]) not in reported:
+            if (
+                is_stuck
+                and state["reason"] != "Cancelled"
+                and (name, state["reason"]) not in reported
+            ):
                 yield f"notice: {name} is {state['reason']}, but no notice says so"
 
 
@@ -267,5 +295,7 @@ def _leftovers(record, snapshot):
             yield f"leftover: {pod} is running"
     for name, run in record.live["flowruns"].items():
         is_finished = condition(run, "Succeeded").get("status") in ("True", "False")
-        if run["metadata"].get("finalizers") and (is_finished or "deletionTimestamp" in run["metadata"]):
+        if run["metadata"].get("finalizers") and (
+            is_finished or "deletionTimestamp" in run["metadata"]
+        ):
             yield f"leftover: the finalizer of {name}"

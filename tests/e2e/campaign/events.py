@@ -28,7 +28,8 @@ def path_of(namespace, manifest):
 
 
 class Events:
-    """Each event is a method that takes its own random generator, so that its timing cannot change later events.
+    """Each event is a method that takes its own random generator, so that its timing cannot change
+    later events.
 
     Attributes:
         definitions: The templates and schedulers by name, including those that are deleted.
@@ -42,14 +43,18 @@ class Events:
         self._record = record
         self._namespace = installation.namespace
         self._prefix = f"h{seed}"
-        self._run_names = [f"run-{number}" for number in self._random.sample(range(100, 1_000), 200)]
+        self._run_names = [
+            f"run-{number}" for number in self._random.sample(range(100, 1_000), 200)
+        ]
         self._editing = asyncio.Lock()
         self.definitions = manifests.generate(self._random, self._prefix, self._namespace)
         *self._templates, self._hourly, self._ticker = self.definitions.values()
         self.applied = {}
 
     async def play(self, count):
-        """Apply the definitions in random order, start events about once a second, and wait until all have ended."""
+        """Apply the definitions in random order, start events about once a second, and wait until
+        all have ended.
+        """
         await self._apply(self._ticker)
         await self._installation.start("runner")
         for definition in self._random.sample([*self._templates, self._hourly], 4):
@@ -74,18 +79,27 @@ class Events:
                 await self._apply(scheduler)
 
     async def approve_all(self):
-        """Approve every run, except for those that hold or await a slot although their template is deleted."""
+        """Approve every run, except for those that hold or await a slot although their template is
+        deleted.
+        """
         admin = self._installation.admin
         with contextlib.suppress(errors.AnvilError):
             for approval in (await admin.list_approvals(flows.ListApprovalsRequest())).approvals:
-                request = flows.GetFlowRequest(job_id=approval.flow_id, include_source=True, depth=1)
+                request = flows.GetFlowRequest(
+                    job_id=approval.flow_id, include_source=True, depth=1
+                )
                 name = (await admin.get_flow(request)).template
                 if name in self.applied or not self.definitions[name].slot:
-                    await admin.decide_approval(flows.DecideApprovalRequest(job_id=approval.job_id, approve_json="1"))
+                    await admin.decide_approval(
+                        flows.DecideApprovalRequest(job_id=approval.job_id, approve_json="1")
+                    )
 
     async def create_run(self, template):
         name = self._run_names.pop()
-        spec = {"templateRef": {"name": template.name}, "params": dict.fromkeys(template.parameters, "x")}
+        spec = {
+            "templateRef": {"name": template.name},
+            "params": dict.fromkeys(template.parameters, "x"),
+        }
         if name.endswith(("0", "1", "2")):
             spec["deletionPolicy"] = "CancelAndWait"
         self._record.tell(f"create {name} of {template.name}")
@@ -93,7 +107,9 @@ class Events:
         self._record.act("create", name)
 
     async def _let_operator_catch_up(self):
-        """On a busy machine, the events would otherwise be over before the first pods have started."""
+        """On a busy machine, the events would otherwise be over before the first pods have
+        started.
+        """
         for _ in range(10):
             if not self._record.is_operator_behind():
                 return
@@ -107,7 +123,9 @@ class Events:
         await self._api.apply(path_of(self._namespace, manifest), manifest)
 
     async def _call(self, description, call):
-        """Make a call that the broker may reject, or that may get no response. Return the response or None."""
+        """Make a call that the broker may reject, or that may get no response. Return the response
+        or None.
+        """
         self._record.tell(description)
         try:
             return await call
@@ -132,13 +150,19 @@ class Events:
     async def _run_directly(self, random):
         template = random.choice(self._templates)
         parameters = json.dumps(dict.fromkeys(template.parameters, "x"))
-        request = templates.RunFlowTemplateRequest(template=template.name, parameters_json=parameters)
-        await self._call(f"run {template.name}", self._installation.admin.run_flow_template(request))
+        request = templates.RunFlowTemplateRequest(
+            template=template.name, parameters_json=parameters
+        )
+        await self._call(
+            f"run {template.name}", self._installation.admin.run_flow_template(request)
+        )
 
     async def _trigger(self, random):
         name = random.choice([self._hourly, self._ticker]).name
         request = schedulers.TriggerSchedulerRequest(name=name)
-        response = await self._call(f"trigger {name}", self._installation.admin.trigger_scheduler(request))
+        response = await self._call(
+            f"trigger {name}", self._installation.admin.trigger_scheduler(request)
+        )
         if response is None:
             self._record.act("trigger", name)  # Any of the scheduler's runs could be this one.
         else:
@@ -166,7 +190,9 @@ class Events:
                 await self._apply(template)
 
     async def _edit_parameters(self, random):
-        """Add or remove a parameter of a template, and update its users in any order. One may be forgotten."""
+        """Add or remove a parameter of a template, and update its users in any order. One may be
+        forgotten.
+        """
         template = random.choice([self._templates[0], self._hourly.template])
         users = [outer for outer in self._templates if outer.nested is template]
         if self._hourly.template is template:
@@ -198,7 +224,11 @@ class Events:
 
     async def _delete_run(self, random):
         runs = self._record.live["flowruns"]
-        names = [name for name, run in runs.items() if condition(run, "Succeeded").get("status") != "True"]
+        names = [
+            name
+            for name, run in runs.items()
+            if condition(run, "Succeeded").get("status") != "True"
+        ]
         if names:
             name = random.choice(names)
             self._record.act("delete", name)
@@ -211,16 +241,28 @@ class Events:
         admin = self._installation.admin
         way = random.choice(["flow", "job", "removal"])
         if way == "flow":
-            await self._call(f"cancel flow {pod.run}", admin.cancel_flow(flows.CancelFlowRequest(flow_id=pod.run)))
+            await self._call(
+                f"cancel flow {pod.run}",
+                admin.cancel_flow(flows.CancelFlowRequest(flow_id=pod.run)),
+            )
         elif way == "job":
-            await self._call(f"cancel job {pod.job_id}", admin.cancel_job(jobs.CancelJobRequest(job_id=pod.job_id)))
+            await self._call(
+                f"cancel job {pod.job_id}",
+                admin.cancel_job(jobs.CancelJobRequest(job_id=pod.job_id)),
+            )
         else:
             request = jobs.DeleteJobRequest(job_id=pod.job_id, force=True)
             await self._call(f"delete job {pod.job_id} by force", admin.delete_job(request))
 
     async def _retry(self, random):
-        """Retry a job or a flow whose pod has recently failed or been stopped, or mark that step as done."""
-        pods = [pod for pod in self._record.pods if pod.container.exit_code or pod.deleted_at < pod.ended_at]
+        """Retry a job or a flow whose pod has recently failed or been stopped, or mark that step as
+        done.
+        """
+        pods = [
+            pod
+            for pod in self._record.pods
+            if pod.container.exit_code or pod.deleted_at < pod.ended_at
+        ]
         if not pods:
             return
         pod = random.choice(pods[-3:])
@@ -232,10 +274,17 @@ class Events:
                 return
             self._record.act("retry", pod.run)
             if way == "job" or pod.run == pod.job_id:
-                await self._call(f"retry job {pod.job_id}", admin.retry_job(jobs.RetryJobRequest(job_id=pod.job_id)))
+                await self._call(
+                    f"retry job {pod.job_id}",
+                    admin.retry_job(jobs.RetryJobRequest(job_id=pod.job_id)),
+                )
             else:
-                request = flows.RetryFlowRequest(flow_id=pod.run, done_step=pod.job_id if way == "done" else "")
-                await self._call(f"retry flow {pod.run}, done: {request.done_step}", admin.retry_flow(request))
+                request = flows.RetryFlowRequest(
+                    flow_id=pod.run, done_step=pod.job_id if way == "done" else ""
+                )
+                await self._call(
+                    f"retry flow {pod.run}, done: {request.done_step}", admin.retry_flow(request)
+                )
             # A frozen broker executes the call when it continues.
             self._record.act("retry", pod.run)
             await asyncio.sleep(1)
@@ -255,7 +304,11 @@ class Events:
     async def _evict_pod(self, random):
         if pod := await self._running_pod(random):
             self._record.tell(f"evict pod {pod.name}")
-            eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod.name}}
+            eviction = {
+                "apiVersion": "policy/v1",
+                "kind": "Eviction",
+                "metadata": {"name": pod.name},
+            }
             await self._api.create(path(self._namespace, "pods", f"{pod.name}/eviction"), eviction)
 
     async def _delete_job(self, random):

@@ -20,7 +20,8 @@ from tests.e2e.campaign.upgrades import UpgradeHistory
 
 EVENTS = 20
 IDLE_TIMEOUT_S = 90
-"""A history fails to converge if something is still wrong after nothing has changed for this long."""
+"""A history fails to converge if something is still wrong after nothing has changed for this long.
+"""
 _MAX_SETTLING_S = 900
 _REFERENCE = "reference"
 _CHART = Path(__file__).parents[3] / "charts" / "anvilmq"
@@ -36,11 +37,15 @@ class Outcome(NamedTuple):
     pods: int
 
     def report(self):
-        return "\n".join([f"The story of seed {self.seed}:", *self.story, "Its problems:", *self.problems])
+        return "\n".join(
+            [f"The story of seed {self.seed}:", *self.story, "Its problems:", *self.problems]
+        )
 
 
 def run(directory, seeds, parallel, on_outcome, *, idle_timeout_s=IDLE_TIMEOUT_S):
-    """Run a history for each seed, and pass each outcome to a function. Every tenth history is about upgrades."""
+    """Run a history for each seed, and pass each outcome to a function. Every tenth history is
+    about upgrades.
+    """
 
     async def run_all(plane):
         turns = asyncio.Semaphore(parallel)
@@ -82,7 +87,11 @@ class _History:
         self._namespace = f"history-{seed}"
         self._record = Record(plane, api, self._namespace, seed)
         self._installation = Installation(
-            plane, api, self._namespace, receiver_url=self._record.receiver_url, has_finalizers=seed % 4 > 0
+            plane,
+            api,
+            self._namespace,
+            receiver_url=self._record.receiver_url,
+            has_finalizers=seed % 4 > 0,
         )
         self._events = Events(api, self._installation, self._record, seed)
         self._clean = {}
@@ -117,11 +126,21 @@ class _History:
                 if events.definitions[name].slot and allowed.is_ready(template):
                     await events.create_run(events.definitions[name])
             problems, snapshot = await self._settle()
-        return [*checks.safety(record, events.definitions, snapshot), *problems, *self._installation.crashes()]
+        return [
+            *checks.safety(record, events.definitions, snapshot),
+            *problems,
+            *self._installation.crashes(),
+        ]
 
     async def _apply_cleanly(self):
-        """Apply the final manifests to the reference namespace, each after those that it uses have settled."""
-        final = [self._events.applied[name] for name in self._events.definitions if name in self._events.applied]
+        """Apply the final manifests to the reference namespace, each after those that it uses have
+        settled.
+        """
+        final = [
+            self._events.applied[name]
+            for name in self._events.definitions
+            if name in self._events.applied
+        ]
         for manifest in final:
             target = path_of(_REFERENCE, manifest)
 
@@ -130,12 +149,16 @@ class _History:
                 return condition(live, "Ready").get("reason") not in _BROKER_PROBLEMS and live
 
             await self._api.apply(target, manifest)
-            self._clean[manifest["metadata"]["name"]] = await until(settled, f"{target} has settled")
+            self._clean[manifest["metadata"]["name"]] = await until(
+                settled, f"{target} has settled"
+            )
         for manifest in reversed(final):
             await self._api.delete(path_of(_REFERENCE, manifest))
 
     async def _settle(self):
-        """Wait until the namespace has converged or stopped changing. Return its problems and its state."""
+        """Wait until the namespace has converged or stopped changing. Return its problems and its
+        state.
+        """
         record = self._record
         began_at = record.changed_at = time.monotonic()
         while True:
@@ -144,7 +167,11 @@ class _History:
             snapshot = await until(self._snapshot, "the broker responds")
             problems = list(checks.convergence(record, self._events.definitions, snapshot))
             now = time.monotonic()
-            if not problems or now - record.changed_at > self._idle_timeout_s or now - began_at > _MAX_SETTLING_S:
+            if (
+                not problems
+                or now - record.changed_at > self._idle_timeout_s
+                or now - began_at > _MAX_SETTLING_S
+            ):
                 return problems, snapshot
 
     async def _snapshot(self):
@@ -152,9 +179,15 @@ class _History:
         ticker = list(self._events.definitions)[-1]
         try:
             roots = (await admin.list_flows(flows.ListFlowsRequest(page_size=500))).roots
-            request = flows.BatchGetFlowsRequest(flow_ids=[root.job_id for root in roots], include_source=True)
+            request = flows.BatchGetFlowsRequest(
+                flow_ids=[root.job_id for root in roots], include_source=True
+            )
             summaries = (await admin.batch_get_flows(request)).flows if roots else []
-            ticks = (await admin.list_jobs(jobs.ListJobsRequest(filter={"scheduler": ticker}, page_size=500))).jobs
+            ticks = (
+                await admin.list_jobs(
+                    jobs.ListJobsRequest(filter={"scheduler": ticker}, page_size=500)
+                )
+            ).jobs
         except (errors.Unavailable, errors.DeadlineExceeded):
             return None
         return checks.Snapshot(

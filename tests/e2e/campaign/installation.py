@@ -42,7 +42,9 @@ class Installation:
         broker_defaults: Its `brokerDefaults`.
     """
 
-    def __init__(self, plane, api, namespace, *, neighbours=(), receiver_url=None, has_finalizers=True):
+    def __init__(
+        self, plane, api, namespace, *, neighbours=(), receiver_url=None, has_finalizers=True
+    ):
         self.namespace = namespace
         self.broker_image = "campaign.local/broker:1"
         self.broker_defaults = {}
@@ -87,7 +89,9 @@ class Installation:
 
     async def wait_until_ready(self, part):
         # A runner is ready only while it has a broker.
-        address = self._broker.http_address if part == "broker" else f"127.0.0.1:{self._ports[part]}"
+        address = (
+            self._broker.http_address if part == "broker" else f"127.0.0.1:{self._ports[part]}"
+        )
 
         async def is_ready():
             assert not self._has_exited(part), f"the {part} exited; see {self.directory}"
@@ -115,11 +119,17 @@ class Installation:
         del self._processes[part]
 
     def crashes(self):
-        """Describe the processes that have exited by themselves, and the bugs that they have logged."""
-        problems = [f"the {part} exited by itself" for part in self._processes if self._has_exited(part)]
+        """Describe the processes that have exited by themselves, and the bugs that they have
+        logged.
+        """
+        problems = [
+            f"the {part} exited by itself" for part in self._processes if self._has_exited(part)
+        ]
         for part in self._processes:
             lines = (self.directory / f"{part}.log").read_text(errors="replace").splitlines()
-            problems += [f"the {part} logged {line[:2_000]}" for line in lines if '_crashed"' in line][:1]
+            problems += [
+                f"the {part} logged {line[:2_000]}" for line in lines if '_crashed"' in line
+            ][:1]
         return problems
 
     def _has_exited(self, part):
@@ -156,10 +166,14 @@ class Installation:
     async def _start_runner(self):
         """Start a runner with the settings and the account that the operator gave its pod."""
         deployment_path = path(self.namespace, "deployments", ACCOUNT)
-        deployment = await until(lambda: self._api.get(deployment_path), f"{deployment_path} exists")
+        deployment = await until(
+            lambda: self._api.get(deployment_path), f"{deployment_path} exists"
+        )
         template = deployment["spec"]["template"]
         account = await self._write_account(self.namespace, ACCOUNT)
-        (account / "config").write_text(template["metadata"]["annotations"]["anvilmq.io/runner-config"])
+        (account / "config").write_text(
+            template["metadata"]["annotations"]["anvilmq.io/runner-config"]
+        )
         variables = template["spec"]["containers"][0]["env"]
         environment = {item["name"]: item["value"] for item in variables if "value" in item}
         del environment["ANVILMQ_TOKEN_FILE"]
@@ -167,14 +181,21 @@ class Installation:
         return await self._launch(launcher.runner, environment, account, self._ports["runner"])
 
     async def _launch(self, program, environment, *arguments):
-        api_server = {"KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": str(self._plane.port)}
+        api_server = {
+            "KUBERNETES_SERVICE_HOST": HOST,
+            "KUBERNETES_SERVICE_PORT": str(self._plane.port),
+        }
         log = self.directory / f"{program.__name__}.log"
-        return await asyncio.to_thread(launcher.start, program, log, environment | api_server, *arguments)
+        return await asyncio.to_thread(
+            launcher.start, program, log, environment | api_server, *arguments
+        )
 
     async def _write_account(self, namespace, name):
         token_path = path(namespace, "serviceaccounts", f"{name}/token")
         request = {"spec": {"expirationSeconds": 86_400}}
-        response = await until(lambda: self._api.create(token_path, request), f"the account {name} exists")
+        response = await until(
+            lambda: self._api.create(token_path, request), f"the account {name} exists"
+        )
         directory = self.directory / name
         directory.mkdir(exist_ok=True)
         (directory / "token").write_text(response["status"]["token"])

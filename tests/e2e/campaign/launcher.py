@@ -1,6 +1,7 @@
 """Starts the operator and the runner with short timers.
 
-The processes are forked from a server that has imported their modules, which saves seconds of CPU time at each start.
+The processes are forked from a server that has imported their modules, which saves seconds of CPU
+time at each start.
 """
 
 import importlib
@@ -13,7 +14,11 @@ _TIMERS = {
     "anvilmq_operator.clients.rpc": {"DEADLINE_S": 3.0},
     "anvilmq_operator.controllers.flow_poller": {"SLOW_POLL_INTERVAL_MS": 4_000},
     "anvilmq_operator.controllers.run": {"FIRST_WAIT_S": 1.0, "MAX_WAIT_S": 4.0},
-    "anvilmq_operator.controllers.workqueue": {"FIRST_RETRY_S": 0.5, "MAX_RETRY_S": 4.0, "MAX_BACKOFF_S": 4.0},
+    "anvilmq_operator.controllers.workqueue": {
+        "FIRST_RETRY_S": 0.5,
+        "MAX_RETRY_S": 4.0,
+        "MAX_BACKOFF_S": 4.0,
+    },
     "anvilmq_operator.runner.cleanup": {"SWEEP_S": 4.0, "COMPLETION_S": 15.0},
     "anvilmq_operator.runner.cluster": {"RETRY_S": 1.0},
     "anvilmq_operator.runner.watches": {"CHECK_S": 15.0},
@@ -30,7 +35,9 @@ def start(program, log, environment, *arguments):
     """Run `operator` or `runner` in a new process, and return that process."""
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload([__name__, *_PROGRAMS])
-    process = context.Process(target=_main, args=(program, log, environment, arguments), daemon=True)
+    process = context.Process(
+        target=_main, args=(program, log, environment, arguments), daemon=True
+    )
     process.start()
     return process
 
@@ -41,7 +48,8 @@ def operator(flags, has_finalizers):
     from anvilmq_operator.app import handlers, program
     from anvilmq_operator.settings import Settings
 
-    # Each history needs its own operator. That one watches a single namespace, but has the chart's ClusterRoles.
+    # Each history needs its own operator. That one watches a single namespace, but has the chart's
+    # ClusterRoles.
     Settings.is_clusterwide = True
     watch, register = kopf.operator, handlers.register
     kopf.operator = lambda **options: watch(**options | {"clusterwide": False})

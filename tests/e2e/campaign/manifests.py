@@ -1,7 +1,8 @@
 """Generates the templates and schedulers of a history.
 
-Every pod has the variable POSITION, which names the steps and items that lead to it, such as `outer/s1.0/inner/s0`.
-An edit never changes the steps of a template, so the checks can tell from two positions whether one follows the other.
+Every pod has the variable POSITION, which names the steps and items that lead to it, such as
+`outer/s1.0/inner/s0`. An edit never changes the steps of a template, so the checks can tell from
+two positions whether one follows the other.
 """
 
 from dataclasses import dataclass, field
@@ -17,7 +18,12 @@ _POLICY = {
     "spec": {
         "matchConstraints": {
             "resourceRules": [
-                {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}
+                {
+                    "apiGroups": [""],
+                    "apiVersions": ["v1"],
+                    "operations": ["CREATE"],
+                    "resources": ["pods"],
+                }
             ]
         },
         "validations": [{"expression": "object.spec.containers.all(c, c.image.contains(':'))"}],
@@ -81,13 +87,18 @@ class Template:
         return any(step is earlier or self.follows(step, earlier) for step in dependencies)
 
     def manifest(self):
-        parameters = [{"name": "position", "default": self.name}, *({"name": name} for name in self.parameters)]
+        parameters = [
+            {"name": "position", "default": self.name},
+            *({"name": name} for name in self.parameters),
+        ]
         spec = self.fields | {"params": parameters}
         if self.has_image_parameter:
             parameters.append({"name": "image", "default": f"{_REPOSITORY}/step:{self.release}"})
             spec["allowedNames"] = {"images": [f"{_REPOSITORY}/*"]}
         for step in self.steps:
-            spec.setdefault("finally" if step.is_cleanup else "steps", []).append(self._step_manifest(step))
+            spec.setdefault("finally" if step.is_cleanup else "steps", []).append(
+                self._step_manifest(step)
+            )
         return resource("FlowTemplate", self.name, spec)
 
     def _step_manifest(self, step):
@@ -96,10 +107,16 @@ class Template:
             position += ".$(item)"
         manifest = {"name": step.name, **step.fields}
         if step.nested:
-            arguments = {"position": f"{position}/{step.nested.name}"} | dict.fromkeys(self.arguments, "x")
+            arguments = {"position": f"{position}/{step.nested.name}"} | dict.fromkeys(
+                self.arguments, "x"
+            )
             manifest["template"] = {"name": step.nested.name, "params": arguments}
         elif step.job:
-            image = "$(params.image)" if self.has_image_parameter else f"{_REPOSITORY}/step:{self.release}"
+            image = (
+                "$(params.image)"
+                if self.has_image_parameter
+                else f"{_REPOSITORY}/step:{self.release}"
+            )
             manifest["job"] = step.job | {"pod": _pod(self.node, image, position, step.job)}
         else:
             manifest["signal"] = {}
@@ -127,16 +144,22 @@ class Scheduler:
             flow = {"templateRef": {"name": self.template.name}, "params": arguments}
             return resource("JobScheduler", self.name, self.fields | {"flow": flow})
         pod = _pod(self.node, f"{_REPOSITORY}/tick:1", self.name, self.job)
-        return resource("JobScheduler", self.name, self.fields | {"jobTemplate": self.job | {"pod": pod}})
+        return resource(
+            "JobScheduler", self.name, self.fields | {"jobTemplate": self.job | {"pod": pod}}
+        )
 
 
 def generate(random, prefix, node):
-    """Return templates and schedulers by name, each after those that it uses. The last one has its own pod."""
+    """Return templates and schedulers by name, each after those that it uses. The last one has its
+    own pod.
+    """
     inner = _template(random, f"{prefix}-inner", node, None)
     templates = [inner]
     for name in ("deploy", "report"):
         templates.append(_template(random, f"{prefix}-{name}", node, inner))
-    hourly = Scheduler(f"{prefix}-hourly", node, _schedule(random, 14), template=random.choice(templates))
+    hourly = Scheduler(
+        f"{prefix}-hourly", node, _schedule(random, 14), template=random.choice(templates)
+    )
     ticker = Scheduler(f"{prefix}-ticker", node, _schedule(random, 7), job=_job(random))
     return {definition.name: definition for definition in (*templates, hourly, ticker)}
 
@@ -157,7 +180,8 @@ def _template(random, name, node, inner):
         template.steps.append(Step("approve", {}))
         first = ["approve"]
     count = random.randint(2, 3) if inner else random.randint(1, 2)
-    # The last step has a pod, so no run that is waiting for an approval can finish without its template.
+    # The last step has a pod, so no run that is waiting for an approval can finish without its
+    # template.
     nested_index = random.randrange(count - 1) if inner and random.random() < 0.6 else None
     for index in range(count):
         step = _step(random, f"s{index}", inner if index == nested_index else None)
@@ -203,6 +227,10 @@ def _schedule(random, seconds):
 
 
 def _pod(node, image, position, job):
-    time_limit = next((name for name in ("activeDeadlineSeconds", "attemptTimeoutSeconds") if name in job), "none")
+    time_limit = next(
+        (name for name in ("activeDeadlineSeconds", "attemptTimeoutSeconds") if name in job), "none"
+    )
     env = [{"name": "POSITION", "value": position}, {"name": "TIME_LIMIT", "value": time_limit}]
-    return {"spec": {"nodeName": node, "containers": [{"name": "main", "image": image, "env": env}]}}
+    return {
+        "spec": {"nodeName": node, "containers": [{"name": "main", "image": image, "env": env}]}
+    }

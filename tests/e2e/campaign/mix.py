@@ -1,7 +1,8 @@
 """Chooses which kinds of trouble a history has.
 
-If every history had every kind, each would be rare, and the events would hide each other's effects. For example, a
-restart repairs what an earlier edit has broken. A history therefore has only a few kinds, and has them often.
+If every history had every kind, each would be rare, and the events would hide each other's effects.
+For example, a restart repairs what an earlier edit has broken. A history therefore has only a few
+kinds, and has them often.
 """
 
 from dataclasses import dataclass

@@ -1,4 +1,6 @@
-"""Plays the kubelet and the receiver of notices, and records what an outsider can see of a namespace."""
+"""Plays the kubelet and the receiver of notices, and records what an outsider can see of a
+namespace.
+"""
 
 import asyncio
 import math
@@ -20,15 +22,22 @@ RESOURCES = ("flowruns", "flowtemplates", "jobschedulers", "brokers")
 
 
 def condition(resource, kind):
-    """Return a condition of a resource, or an empty one if it is missing or describes an earlier generation."""
+    """Return a condition of a resource, or an empty one if it is missing or describes an earlier
+    generation.
+    """
     for item in resource.get("status", {}).get("conditions", ()):
-        if item["type"] == kind and item["observedGeneration"] == resource["metadata"]["generation"]:
+        if (
+            item["type"] == kind
+            and item["observedGeneration"] == resource["metadata"]["generation"]
+        ):
             return item
     return {}
 
 
 class Pod:
-    """The kubelet's record of a pod. `run` is the ID of its flow, or of its job if it has no flow."""
+    """The kubelet's record of a pod. `run` is the ID of its flow, or of its job if it has no
+    flow.
+    """
 
     def __init__(self, container: Container):
         environment = variables(container.pod)
@@ -79,7 +88,8 @@ class Record(Node):
     Attributes:
         is_calm: Whether new pods succeed at once.
         live: The resources that exist, by plural and name.
-        versions: The time and the content of each version of a resource, by its name. None stands for its deletion.
+        versions: The time and the content of each version of a resource, by its name. None stands
+            for its deletion.
         notices: The changes that were reported to the receiver.
         changed_at: When a pod or a resource's readiness or outcome last changed.
     """
@@ -109,15 +119,23 @@ class Record(Node):
         self.actions.append(Action(time.monotonic(), kind, subject))
 
     def was_down(self, part, start, end):
-        return any(one.part == part and one.began_at <= end and one.ended_at >= start for one in self.outages)
+        return any(
+            one.part == part and one.began_at <= end and one.ended_at >= start
+            for one in self.outages
+        )
 
     def is_operator_behind(self):
-        """Return whether a new or edited resource has been waiting for a status, although every process is up."""
+        """Return whether a new or edited resource has been waiting for a status, although every
+        process is up.
+        """
         if any(outage.ended_at == math.inf for outage in self.outages):
             return False
         for resources in self.live.values():
             for name, resource in resources.items():
-                is_seen = resource.get("status", {}).get("observedGeneration") == resource["metadata"]["generation"]
+                is_seen = (
+                    resource.get("status", {}).get("observedGeneration")
+                    == resource["metadata"]["generation"]
+                )
                 changed_at, _ = self.versions[name][-1]
                 if not is_seen and time.monotonic() - changed_at > 1:
                     return True
@@ -125,10 +143,17 @@ class Record(Node):
 
     def has_had_reason(self, name, reason):
         versions = (version for _, version in self.versions[name] if version)
-        return any(item["reason"] == reason for one in versions for item in one.get("status", {}).get("conditions", ()))
+        return any(
+            item["reason"] == reason
+            for one in versions
+            for item in one.get("status", {}).get("conditions", ())
+        )
 
     def has_action(self, kind, subject, start=0, end=math.inf):
-        return any((one.kind, one.subject) == (kind, subject) and start <= one.at <= end for one in self.actions)
+        return any(
+            (one.kind, one.subject) == (kind, subject) and start <= one.at <= end
+            for one in self.actions
+        )
 
     async def observe(self):
         """Simulate the node, follow the resources and receive notices until cancelled."""
@@ -171,10 +196,16 @@ class Record(Node):
     async def on_exit(self, container):
         name = container.pod["metadata"]["name"]
         self.changed_at = time.monotonic()
-        ending = "has stopped" if container.exit_code is None else f"exits with {container.exit_code}"
+        ending = (
+            "has stopped" if container.exit_code is None else f"exits with {container.exit_code}"
+        )
         self.tell(f"  pod {name} {ending}")
         # An autoscaler removes a node soon after its last pod has finished.
-        if container.exit_code is not None and not self.is_calm and Random(name).random() < self.mix.removal_chance:
+        if (
+            container.exit_code is not None
+            and not self.is_calm
+            and Random(name).random() < self.mix.removal_chance
+        ):
             await asyncio.sleep(1.2)
             self.tell(f"  pod {name} is deleted with its node")
             await self._api.delete(path(self._namespace, "pods", name))

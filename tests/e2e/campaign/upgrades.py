@@ -1,4 +1,5 @@
-"""A history in which one operator gives several namespaces a series of default images and node selectors.
+"""A history in which one operator gives several namespaces a series of default images and node
+selectors.
 
 A broker never starts with some of them, and some releases are reverts.
 """
@@ -46,11 +47,16 @@ class _Team(Node):
         self._on_change = on_change
 
     async def generation(self):
-        # Pods cannot be counted instead. Kubernetes can recreate one at its old revision before it updates it.
-        return (await self._api.get(path(self.namespace, "statefulsets", "anvilmq")))["metadata"]["generation"]
+        # Pods cannot be counted instead. Kubernetes can recreate one at its old revision before it
+        # updates it.
+        return (await self._api.get(path(self.namespace, "statefulsets", "anvilmq")))["metadata"][
+            "generation"
+        ]
 
     async def run_service(self, pod):
-        release = _Release(pod["spec"]["containers"][0]["image"], pod["spec"]["nodeSelector"].get("pool", ""))
+        release = _Release(
+            pod["spec"]["containers"][0]["image"], pod["spec"]["nodeSelector"].get("pool", "")
+        )
         self.releases.append(release)
         self.is_serving = False
         self._on_change(f"  the broker of {self.namespace} starts with {release}")
@@ -67,7 +73,8 @@ class _Team(Node):
 class UpgradeHistory:
     """Each release is installed while users edit some Brokers and the operator is killed.
 
-    The *witnesses* of a release are the Brokers that follow the default image, were serving, and are not edited.
+    The *witnesses* of a release are the Brokers that follow the default image, were serving, and
+    are not edited.
     """
 
     def __init__(self, plane, api, seed):
@@ -136,7 +143,9 @@ class UpgradeHistory:
         for team, before in generations.items():
             changes = await team.generation() - before
             if changes != team.releases[pod_counts[team] :].count(release):
-                self._problems.append(f"restarts: for {release}, {team.namespace}'s pod changed {changes} times")
+                self._problems.append(
+                    f"restarts: for {release}, {team.namespace}'s pod changed {changes} times"
+                )
 
     async def _restart_operator(self, number):
         self._tell(f"send {number.name} to the operator, and start it with {self._current}")
@@ -154,11 +163,15 @@ class UpgradeHistory:
 
     def _check_outages(self, line):
         self._tell(line)
-        is_proven = all(any(value in team.served for team in self._teams) for value in self._current)
+        is_proven = all(
+            any(value in team.served for team in self._teams) for value in self._current
+        )
         limit = MAX_CONCURRENT_UPGRADES if is_proven else 1
         stopped = [team.namespace for team in self._witnesses if not team.is_serving]
         if len(stopped) > limit:
-            self._problems.append(f"pace: {self._current} has stopped {stopped} at once, but {limit} may be stopped")
+            self._problems.append(
+                f"pace: {self._current} has stopped {stopped} at once, but {limit} may be stopped"
+            )
 
     async def _settle(self, teams):
         differences = []
@@ -174,7 +187,9 @@ class UpgradeHistory:
         self._problems += differences
 
     async def _resume_interrupted_turns(self):
-        """Undo a pin or a suspension that has made a turn fail, because that rightly stops the upgrade."""
+        """Undo a pin or a suspension that has made a turn fail, because that rightly stops the
+        upgrade.
+        """
         for team in self._teams:
             if any(self._specs[team].values()):
                 progress = condition(await self._api.get(team.broker_path), "UpToDate")
@@ -196,6 +211,16 @@ class UpgradeHistory:
         elif release == self._current:
             is_settled = not is_ready and progress.get("reason") == "UpgradeFailed"
         else:
-            awaited = "nodeSelector" if release.image == self._current.image else self._current.image
-            is_settled = is_ready and progress.get("reason") == "UpgradeStopped" and awaited in progress["message"]
-        return None if is_settled else f"convergence: {team.namespace} has {release}, ready: {is_ready}, and {progress}"
+            awaited = (
+                "nodeSelector" if release.image == self._current.image else self._current.image
+            )
+            is_settled = (
+                is_ready
+                and progress.get("reason") == "UpgradeStopped"
+                and awaited in progress["message"]
+            )
+        return (
+            None
+            if is_settled
+            else f"convergence: {team.namespace} has {release}, ready: {is_ready}, and {progress}"
+        )

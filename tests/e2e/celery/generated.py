@@ -1,6 +1,8 @@
-"""An application with generated entries, task options and `apply_async` methods. It records what happens to each call.
+"""An application with generated entries, task options and `apply_async` methods. It records what
+happens to each call.
 
-SHOP_GENERATED holds the arguments of `generate`, the app's version and the directory for the records.
+SHOP_GENERATED holds the arguments of `generate`, the app's version and the directory for the
+records.
 """
 
 import json
@@ -82,7 +84,9 @@ class Entry:
 
 
 def generate(seed, count, version):
-    """Return one version of the entries. Version 2 changes some of them, and replaces one in ten."""
+    """Return one version of the entries. Version 2 changes some of them, and replaces one in
+    ten.
+    """
     rng, entries = random.Random(seed), []
 
     def pick(**choices):
@@ -93,12 +97,25 @@ def generate(seed, count, version):
         # The first entries cover each class with and without an expiry time.
         if expires := (None, SHORT_S, LONG_S)[number // len(BASES) % 3]:
             task_options["expires"] = expires
-        options = pick(queue=QUEUES, priority=[3, 9], headers=[{"tenant": "north"}], countdown=[1, 0.5])
+        options = pick(
+            queue=QUEUES, priority=[3, 9], headers=[{"tenant": "north"}], countdown=[1, 0.5]
+        )
         if number >= 2 * len(BASES):
             options |= pick(expires=[SHORT_S, float(LONG_S), FAR, None])
         interval_s = rng.randint(1, 2) if count < 50 else rng.randint(3, 8)
-        args, kwargs = rng.choice([[], [number], ["$(run.time)", [1.5, None]]]), pick(shop=["oslo", {"id": 7}])
-        entry = Entry(f"entry-{number}", BASES[number % len(BASES)], task_options, options, args, kwargs, interval_s)
+        args, kwargs = (
+            rng.choice([[], [number], ["$(run.time)", [1.5, None]]]),
+            pick(shop=["oslo", {"id": 7}]),
+        )
+        entry = Entry(
+            f"entry-{number}",
+            BASES[number % len(BASES)],
+            task_options,
+            options,
+            args,
+            kwargs,
+            interval_s,
+        )
         if version == 2:
             entry.name += "-new" * (number % 10 == 9)
             entry.interval_s *= 2 if number % 3 == 0 else 1
@@ -129,13 +146,27 @@ def observe_beat(sender, **_):
 
 def on_published(sender, headers, body, routing_key, properties, **_):
     call = {name: headers.get(name) for name in ("tenant", "label", "timelimit", "ignore_result")}
-    call |= {"args": body[0], "kwargs": body[1], "queue": routing_key, "priority": properties.get("priority") or 0}
-    times = {name: headers[name] and datetime.fromisoformat(headers[name]).timestamp() for name in ("eta", "expires")}
-    record("published", name=sender, id=headers["id"], call=call, stamp=headers.get("stamp"), **times)
+    call |= {
+        "args": body[0],
+        "kwargs": body[1],
+        "queue": routing_key,
+        "priority": properties.get("priority") or 0,
+    }
+    times = {
+        name: headers[name] and datetime.fromisoformat(headers[name]).timestamp()
+        for name in ("eta", "expires")
+    }
+    record(
+        "published", name=sender, id=headers["id"], call=call, stamp=headers.get("stamp"), **times
+    )
 
 
 def on_received(request, **_):
-    record("received", name=request.name, route=[request.delivery_info["routing_key"], request.content_type])
+    record(
+        "received",
+        name=request.name,
+        route=[request.delivery_info["routing_key"], request.content_type],
+    )
 
 
 def on_finished(sender, task_id=None, request=None, **_):
@@ -152,13 +183,19 @@ def run(*_args, **_kwargs):
 
 if SETUP:
     app.conf.update(task_ignore_result=True, result_expires=None, timezone="Asia/Kolkata")
-    # As in any rollout, both versions have the tasks of the entries that only one of them schedules.
+    # As in any rollout, both versions have the tasks of the entries that only one of them
+    # schedules.
     for version in (SETUP["version"], 3 - SETUP["version"]):
         for entry in generate(SETUP["seed"], SETUP["count"], version):
             app.task(run, name=entry.name, base=entry.base, shared=False, **entry.task_options)
     for number, entry in enumerate(generate(SETUP["seed"], SETUP["count"], SETUP["version"])):
         interval = timedelta(seconds=entry.interval_s) if number % 2 else entry.interval_s
-        call = {"task": entry.name, "args": entry.args, "kwargs": entry.kwargs, "options": entry.options}
+        call = {
+            "task": entry.name,
+            "args": entry.args,
+            "kwargs": entry.kwargs,
+            "options": entry.options,
+        }
         app.conf.beat_schedule[entry.name] = {"schedule": interval, **call}
     signals.beat_init.connect(observe_beat)
     signals.before_task_publish.connect(on_published)

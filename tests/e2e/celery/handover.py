@@ -1,4 +1,6 @@
-"""Sends SIGTERM to the worker while it passes its first task to the pool. SHOP_MOMENT is `queued` or `written`."""
+"""Sends SIGTERM to the worker while it passes its first task to the pool. SHOP_MOMENT is `queued`
+or `written`.
+"""
 
 import os
 import signal
@@ -17,7 +19,9 @@ def stop_at_first_task(sender, **_):
     def on_apply(*args, **options):
         if os.environ["SHOP_MOMENT"] == "queued":
             signal.raise_signal(signal.SIGTERM)
-        else:  # The next iteration of the loop writes the task to a pipe, and the one after that would read the reply.
+        # The next iteration of the loop writes the task to a pipe, and the one after that would
+        # read the reply.
+        else:
             sender.hub.call_soon(signal.raise_signal, signal.SIGTERM)
         return apply(*args, **options)
 

@@ -1,4 +1,6 @@
-"""Receivers for Celery's worker and beat signals, and other extensions. Each notes its call in the file SHOP_SIGNALS."""
+"""Receivers for Celery's worker and beat signals, and other extensions. Each notes its call in the
+file SHOP_SIGNALS.
+"""
 
 import logging
 import os
@@ -9,7 +11,9 @@ from celery.worker.control import inspect_command
 from tests.e2e.celery.tasks import app, note
 
 NAMES = {
-    name for name in signals.__all__ if name.startswith(("worker_", "celeryd_", "beat_", "heartbeat_", "after_setup"))
+    name
+    for name in signals.__all__
+    if name.startswith(("worker_", "celeryd_", "beat_", "heartbeat_", "after_setup"))
 }
 NAMES |= {"import_modules", "task_received"}
 USES = {
@@ -23,7 +27,10 @@ USES = {
 
 
 def receive(signal, **details):
-    note(os.environ["SHOP_SIGNALS"], [signal.name, USES.get(signal.name, lambda **_: None)(**details)])
+    note(
+        os.environ["SHOP_SIGNALS"],
+        [signal.name, USES.get(signal.name, lambda **_: None)(**details)],
+    )
 
 
 class Probe(bootsteps.StartStopStep):

@@ -1,4 +1,6 @@
-"""Renames the private name SHOP_RENAMED, as a later version of Celery might. Celery's own uses of it keep working."""
+"""Renames the private name SHOP_RENAMED, as a later version of Celery might. Celery's own uses of
+it keep working.
+"""
 
 import os
 import sys
@@ -21,4 +23,6 @@ def read(pool):
 if hasattr(asynpool, NAME):
     delattr(asynpool, NAME)
 else:
-    setattr(asynpool.AsynPool, NAME, property(read, lambda pool, value: setattr(pool, "renamed", value)))
+    setattr(
+        asynpool.AsynPool, NAME, property(read, lambda pool, value: setattr(pool, "renamed", value))
+    )

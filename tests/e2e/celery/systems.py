@@ -1,4 +1,6 @@
-"""Starts Celery on Redis, or the same application on AnvilMQ with a database as its result backend."""
+"""Starts Celery on Redis, or the same application on AnvilMQ with a database as its result
+backend.
+"""
 
 import contextlib
 import json
@@ -22,7 +24,13 @@ from tests.support.waiting import wait_until
 ROOT = Path(__file__).parents[3]
 BIN = Path(sys.executable).parent
 APP = "tests.e2e.celery.tasks"
-RELEASES = {"0.3.0": "a7a97acc", "0.4.0": "0bd1a236", "0.5.0": "63bc88ad", "0.6.0": "69ed2db9", "0.7.0": "3b696691"}
+RELEASES = {
+    "0.3.0": "a7a97acc",
+    "0.4.0": "0bd1a236",
+    "0.5.0": "63bc88ad",
+    "0.6.0": "69ed2db9",
+    "0.7.0": "3b696691",
+}
 PACKAGES = ("broker", "common", "proto", "sdk")
 WAIT_S = 120
 
@@ -35,7 +43,9 @@ def get(result):
 
 def fetch(url, data=None):
     try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, data, timeout=60) as response:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
+            url, data, timeout=60
+        ) as response:
             return response.read().decode()
     except OSError:
         return None
@@ -67,7 +77,10 @@ class System(contextlib.ExitStack):
             self.broker = self.enter_context(BrokerProcess(directory, settings=broker_settings))
             self.anvil = self.enter_context(Anvil(self.broker.url))
             backend = f"db+sqlite:///{directory}/results.db?timeout=60"
-            self.settings = {"broker_url": f"anvilmq://{self.broker.url}", "result_backend": backend}
+            self.settings = {
+                "broker_url": f"anvilmq://{self.broker.url}",
+                "result_backend": backend,
+            }
         self.settings |= settings
         self.app = self.enter_context(tasks.create_app(self.settings))
         if self.settings["result_backend"].startswith("db+"):
@@ -75,22 +88,40 @@ class System(contextlib.ExitStack):
             self.app.backend.ResultSession(SessionManager()).close()
 
     def _environment(self, settings):
-        return os.environ | {"SHOP_SETTINGS": json.dumps(self.settings | settings)} | self.environment
+        return (
+            os.environ | {"SHOP_SETTINGS": json.dumps(self.settings | settings)} | self.environment
+        )
 
     def run(self, program, *arguments, **settings):
         command, environment = [BIN / program, *arguments], self._environment(settings)
-        return subprocess.run(command, cwd=self.cwd, env=environment, capture_output=True, text=True, check=False)
+        return subprocess.run(
+            command, cwd=self.cwd, env=environment, capture_output=True, text=True, check=False
+        )
 
     def start(self, program, *arguments, stdout=None, **settings):
         with (self.directory / "programs.log").open("a") as log:
-            options = {"cwd": self.cwd, "env": self._environment(settings), "stdout": stdout or log, "stderr": log}
-            process = subprocess.Popen([BIN / program, *arguments], start_new_session=True, **options)
+            options = {
+                "cwd": self.cwd,
+                "env": self._environment(settings),
+                "stdout": stdout or log,
+                "stderr": log,
+            }
+            process = subprocess.Popen(
+                [BIN / program, *arguments], start_new_session=True, **options
+            )
         self.callback(kill, process)
         return process
 
     def start_worker(self, *flags, **settings):
         return self.start(
-            "celery", "-A", self.module, "worker", "--without-mingle", "--without-gossip", *flags, **settings
+            "celery",
+            "-A",
+            self.module,
+            "worker",
+            "--without-mingle",
+            "--without-gossip",
+            *flags,
+            **settings,
         )
 
     def launch_worker(self, *flags, **settings):

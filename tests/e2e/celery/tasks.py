@@ -1,4 +1,6 @@
-"""An ordinary Celery application. It does not import AnvilMQ, and reads its settings from the environment."""
+"""An ordinary Celery application. It does not import AnvilMQ, and reads its settings from the
+environment.
+"""
 
 import fcntl
 import json
@@ -53,7 +55,11 @@ def note(journal, value):
 
 
 def notes(journal):
-    return [json.loads(line) for line in Path(journal).read_text().splitlines()] if Path(journal).exists() else []
+    return (
+        [json.loads(line) for line in Path(journal).read_text().splitlines()]
+        if Path(journal).exists()
+        else []
+    )
 
 
 @shared_task(name="add")
@@ -101,7 +107,11 @@ def hold_late(journal):
 def describe(self):
     request = self.request
     fields = ("id", "root_id", "parent_id", "retries", "hostname", "is_eager", "called_directly")
-    details = {"key": request.delivery_info["routing_key"], "tenant": request.get("tenant"), "ready": is_initialized}
+    details = {
+        "key": request.delivery_info["routing_key"],
+        "tenant": request.get("tenant"),
+        "ready": is_initialized,
+    }
     return {name: request.get(name) for name in fields} | details
 
 
@@ -124,7 +134,11 @@ def errback(request, error, _traceback, journal):
 def flaky(self, journal, failures, countdown=0.1, queue=None):
     note(journal, time.time())
     if self.request.retries < failures:
-        raise self.retry(exc=ConnectionError("refused"), countdown=countdown, **({"queue": queue} if queue else {}))
+        raise self.retry(
+            exc=ConnectionError("refused"),
+            countdown=countdown,
+            **({"queue": queue} if queue else {}),
+        )
     return self.request.retries
 
 
@@ -276,8 +290,8 @@ retry_locks = []
 def wait_for_earlier_tries(sender, **_):
     """Run one try at a time.
 
-    Celery publishes a retry before it stores the RETRY state. If the next try finishes in between, that state replaces
-    its result, and the task never becomes ready.
+    Celery publishes a retry before it stores the RETRY state. If the next try finishes in between,
+    that state replaces its result, and the task never becomes ready.
     """
     if sender.name in ("flaky", "countdown", "automatic", "audited"):
         retry_locks.append(os.open(__file__, os.O_RDONLY))

@@ -1,7 +1,8 @@
 """Compares schedulers with real beat on Redis, through an outage of the workers and a rollout.
 
-Beat and the broker tick at different moments, so the comparison uses facts that do not depend on those moments or on the
-machine's speed. `ANVILMQ_TEST_ENTRIES=200` runs 200 entries with the production timers.
+Beat and the broker tick at different moments, so the comparison uses facts that do not depend on
+those moments or on the machine's speed. `ANVILMQ_TEST_ENTRIES=200` runs 200 entries with the
+production timers.
 """
 
 import json
@@ -11,7 +12,10 @@ from collections import Counter, defaultdict
 
 import pytest
 
-from anvilmq_proto.v1.scheduler_service_pb2 import SetSchedulerSuspendedRequest, SetSchedulerSuspendedResponse
+from anvilmq_proto.v1.scheduler_service_pb2 import (
+    SetSchedulerSuspendedRequest,
+    SetSchedulerSuspendedResponse,
+)
 from tests.e2e.celery import generated
 from tests.e2e.celery.generated import FAR, LONG_S, QUEUES, SHORT_S, generate
 from tests.e2e.celery.systems import WAIT_S, System
@@ -54,7 +58,9 @@ class Deployment(System):
     def worker(self, version):
         self.select(version)
         process = self.start_worker("-P", "threads", "-c", "16", "-Q", ",".join(QUEUES))
-        wait_until(lambda: process.pid in [event["pid"] for event in self.events("ready")], interval=0.2)
+        wait_until(
+            lambda: process.pid in [event["pid"] for event in self.events("ready")], interval=0.2
+        )
         return process
 
     def events(self, *kinds):
@@ -64,7 +70,9 @@ class Deployment(System):
     def ticks(self):
         if self.has_beat:
             return Counter(event["name"] for event in self.events("tick"))
-        return Counter({item.name.partition(":")[2]: item.run_count for item in self.anvil.schedules_sync()})
+        return Counter(
+            {item.name.partition(":")[2]: item.run_count for item in self.anvil.schedules_sync()}
+        )
 
     def pause(self):
         if self.has_beat:
@@ -76,15 +84,24 @@ class Deployment(System):
 
     def jobs(self, *states, limit=100_000):
         queues = QUEUES if self.name == "anvilmq" else ()
-        return [job for queue in queues for job in self.anvil.queue(queue).jobs_sync(states=states, limit=limit)]
+        return [
+            job
+            for queue in queues
+            for job in self.anvil.queue(queue).jobs_sync(states=states, limit=limit)
+        ]
 
     def wait_until_drained(self, skip=0):
         def unfinished():
             finished = {event["id"] for event in self.events("ran", "expired")}
-            return [event for event in self.events("published")[skip:] if event["id"] not in finished]
+            return [
+                event for event in self.events("published")[skip:] if event["id"] not in finished
+            ]
 
         wait_until(
-            lambda: self.jobs("waiting", "delayed", "active", limit=1) + unfinished(), [], timeout=900, interval=0.5
+            lambda: self.jobs("waiting", "delayed", "active", limit=1) + unfinished(),
+            [],
+            timeout=900,
+            interval=0.5,
         )
 
 
@@ -94,7 +111,9 @@ def stop(process):
 
 
 def describe(message, returned_at):
-    """Return a message's call, and whether each of its times was counted from before the workers returned."""
+    """Return a message's call, and whether each of its times was counted from before the workers
+    returned.
+    """
 
     def moment(value):
         if value is None or value == FAR.timestamp():
@@ -115,7 +134,9 @@ def summarize(messages, returned_at=0):
 
 
 def run_outage(name, directory):
-    """Let at least three ticks of every entry pass without a worker, and return what became of them."""
+    """Let at least three ticks of every entry pass without a worker, and return what became of
+    them.
+    """
     with Deployment(name, directory) as system:
         system.beat(1)
         wait_until(system.ticks, lambda ticks: all(ticks[name] >= 3 for name in OLD), interval=0.5)
@@ -151,14 +172,17 @@ def test_an_outage_of_the_workers_has_the_same_effect_as_with_beat(tmp_path):
     assert differences(expected, run_outage("kept", tmp_path)) == {}
 
     different = differences(expected, run_outage("schedulers", tmp_path))
-    # The guide lists this difference: the app's own code reads the clock when a worker receives the tick.
+    # The guide lists this difference: the app's own code reads the clock when a worker receives the
+    # tick.
     listed = {(name, "stamp") for name, entry in OLD.items() if entry.base is generated.Stamped}
     assert {key: values for key, values in different.items() if key not in listed} == {}
     assert different.keys() == listed
 
 
 def roll_out(system):
-    """Replace version 1 with version 2, while an old worker restarts late. Return the calls that are made afterwards."""
+    """Replace version 1 with version 2, while an old worker restarts late. Return the calls that
+    are made afterwards.
+    """
     beat, old = system.beat(1), system.worker(1)
     wait_until(system.ticks, lambda ticks: all(ticks[name] for name in OLD), interval=0.5)
     system.worker(2)
@@ -169,7 +193,9 @@ def roll_out(system):
     if not system.has_beat:
         intervals = {f"celery.shop:{name}": entry.interval_s for name, entry in NEW.items()}
         wait_until(
-            lambda: {item.name: item.every.total_seconds() for item in system.anvil.schedules_sync()},
+            lambda: {
+                item.name: item.every.total_seconds() for item in system.anvil.schedules_sync()
+            },
             lambda stored: stored.items() >= intervals.items(),
             timeout=60 if IS_FULL else WAIT_S,
             interval=0.5,
@@ -178,13 +204,21 @@ def roll_out(system):
     earlier, before = len(system.events("published")), system.ticks()
     for lock in system.directory.glob("*.lock"):  # A call that expires never releases its lock.
         lock.unlink(missing_ok=True)
-    wait_until(system.ticks, lambda ticks: all(ticks[name] >= before[name] + 2 for name in NEW), interval=0.5)
+    wait_until(
+        system.ticks,
+        lambda ticks: all(ticks[name] >= before[name] + 2 for name in NEW),
+        interval=0.5,
+    )
     system.pause()
-    # On Redis, an earlier message may never arrive if beat or a worker was stopped while it held that message.
+    # On Redis, an earlier message may never arrive if beat or a worker was stopped while it held
+    # that message.
     system.wait_until_drained(skip=earlier)
-    # A removed entry's earlier ticks can still be queued, so compare its ticks instead of its calls.
+    # A removed entry's earlier ticks can still be queued, so compare its ticks instead of its
+    # calls.
     assert (system.ticks() - before).keys() == NEW.keys()
-    return summarize(message for message in system.events("published")[earlier:] if message["name"] in NEW)
+    return summarize(
+        message for message in system.events("published")[earlier:] if message["name"] in NEW
+    )
 
 
 def test_a_rollout_ends_with_the_same_calls_as_with_beat_and_keeps_every_tick(tmp_path):

@@ -45,7 +45,10 @@ def application(environ, start_response):
 def system(tmp_path_factory):
     with System("anvilmq", tmp_path_factory.mktemp("bridge")) as system:
         system.launch_worker(
-            "-c", "2", worker_send_task_events=True, broker_transport_options={"visibility_timeout": 9}
+            "-c",
+            "2",
+            worker_send_task_events=True,
+            broker_transport_options={"visibility_timeout": 9},
         )
         yield system
 
@@ -57,24 +60,41 @@ def app(system):
 
 
 def job_of(system, result, *states, queue="celery"):
-    (job,) = wait_until(lambda: system.anvil.queue(queue).jobs_sync(custom_id=result.id, states=states))
+    (job,) = wait_until(
+        lambda: system.anvil.queue(queue).jobs_sync(custom_id=result.id, states=states)
+    )
     return job
 
 
 def test_dashboard_finds_a_task_by_id_and_shows_its_attempts(system, journal):
     job = job_of(system, result := tasks.flaky.delay(journal, 9), "failed")
-    assert (job.name, job.payload["args"], job.error.type) == ("flaky", [journal, 9], "ConnectionError")
-    assert [attempt.error.message for attempt in job.attempts] == ["ConnectionError: refused"] * 2 + ["refused"]
+    assert (job.name, job.payload["args"], job.error.type) == (
+        "flaky",
+        [journal, 9],
+        "ConnectionError",
+    )
+    assert [attempt.error.message for attempt in job.attempts] == [
+        "ConnectionError: refused"
+    ] * 2 + ["refused"]
 
     system.start("anvilmq", "dashboard", "--port", "0", "--url", system.broker.url)
-    url = wait_until(lambda: [word for word in system.log.split() if word.startswith("http://")])[0].rstrip(";")
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor())
+    url = wait_until(lambda: [word for word in system.log.split() if word.startswith("http://")])[
+        0
+    ].rstrip(";")
+    opener = urllib.request.build_opener(
+        urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor()
+    )
     base = "/".join(url.split("/")[:3])
     opener.open(url).close()
     assert job.id in opener.open(f"{base}/jobs?search={result.id}").read().decode()
     page = opener.open(f"{base}/jobs/{job.id}").read().decode()
     assert all(text in page for text in ("flaky", journal, "ConnectionError", "refused", result.id))
-    assert job.id in system.run("anvilmq", "job", "list", "--search", result.id, "--url", system.broker.url).stdout
+    assert (
+        job.id
+        in system.run(
+            "anvilmq", "job", "list", "--search", result.id, "--url", system.broker.url
+        ).stdout
+    )
 
 
 def test_a_failed_task_can_be_retried_manually(system, journal):
@@ -92,14 +112,25 @@ def test_a_copy_of_a_failed_job_runs_its_task(system, journal):
 
 @pytest.mark.parametrize("loss", ["stall", "release"])
 def test_a_failed_task_is_not_repeated_if_its_worker_cannot_report_it(system, journal, loss):
-    failed, queue = job_of(system, tasks.flaky.apply_async((journal, 9), retries=2), "failed"), f"abandoned-{loss}"
-    handle = system.anvil.ref(queue, "flaky").add_sync(None, lease="1s" if loss == "stall" else "1m")
+    failed, queue = (
+        job_of(system, tasks.flaky.apply_async((journal, 9), retries=2), "failed"),
+        f"abandoned-{loss}",
+    )
+    handle = system.anvil.ref(queue, "flaky").add_sync(
+        None, lease="1s" if loss == "stall" else "1m"
+    )
     handle.update_sync(payload=json.loads(json.dumps(failed.payload).replace(failed.id, handle.id)))
     claim = ClaimJobsRequest(worker={"worker_id": "doomed"}, queues=[queue], max_jobs=1)
     (delivery,) = system.anvil.client.call(ClaimJobsResponse, claim).result().deliveries
     if loss == "release":
-        release = {"job_id": handle.id, "lease_token": delivery.lease_token, "outcome": "SETTLE_OUTCOME_RELEASE"}
-        system.anvil.client.call(SettleJobsResponse, SettleJobsRequest(settlements=[release])).result()
+        release = {
+            "job_id": handle.id,
+            "lease_token": delivery.lease_token,
+            "outcome": "SETTLE_OUTCOME_RELEASE",
+        }
+        system.anvil.client.call(
+            SettleJobsResponse, SettleJobsRequest(settlements=[release])
+        ).result()
     system.start_worker("-Q", queue, "-P", "solo")
     with pytest.raises(errors.JobFailed, match="the worker stopped"):
         handle.result_sync(timeout="2m")
@@ -123,7 +154,9 @@ def test_cancelling_a_job_revokes_its_task_and_fails_its_chord(system):
 
 
 def test_a_job_that_the_broker_fails_reaches_the_backend_and_its_callback(system, journal):
-    result = tasks.reject_once.apply_async([journal], queue="parked", link_error=tasks.errback.s(f"{journal}.errors"))
+    result = tasks.reject_once.apply_async(
+        [journal], queue="parked", link_error=tasks.errback.s(f"{journal}.errors")
+    )
     payload = job_of(system, result, "waiting", queue="parked").payload
     system.anvil.ref("celery", "reject_once").add_sync(payload, max_starts=1, max_attempts=1)
     assert isinstance(get(result), exceptions.WorkerLostError)
@@ -146,19 +179,37 @@ def test_other_clients_can_add_a_task(system):
 def test_higher_priorities_run_first_on_a_queue_that_was_declared_for_rabbitmq(system):
     with Celery(broker=f"anvilmq://{system.broker.url}") as app:
         app.conf.task_queues = [Queue("ranked", queue_arguments={"x-max-priority": 10})]
-        results = [app.send_task("add", queue="ranked", priority=number) for number in (None, 4, 10, 99)]
-    assert [job_of(system, result, "waiting", queue="ranked").priority for result in results] == [10, 6, 0, 0]
+        results = [
+            app.send_task("add", queue="ranked", priority=number) for number in (None, 4, 10, 99)
+        ]
+    assert [job_of(system, result, "waiting", queue="ranked").priority for result in results] == [
+        10,
+        6,
+        0,
+        0,
+    ]
 
 
 def test_a_forking_web_server_can_call_tasks(system, app):
     (system.directory / "web.py").write_text(WEB_APP)
     (port,) = free_ports(1)
-    system.start("gunicorn", "--preload", f"--bind=127.0.0.1:{port}", f"--pythonpath={system.directory}", "web")
+    system.start(
+        "gunicorn",
+        "--preload",
+        f"--bind=127.0.0.1:{port}",
+        f"--pythonpath={system.directory}",
+        "web",
+    )
     assert get(app.AsyncResult(wait_until(lambda: fetch(f"http://127.0.0.1:{port}")))) == 42
 
 
 def test_a_topic_exchange_routes_by_pattern(system):
-    job_of(system, add.apply_async((1, 2), exchange="media", routing_key="media.video"), "completed", queue="media")
+    job_of(
+        system,
+        add.apply_async((1, 2), exchange="media", routing_key="media.video"),
+        "completed",
+        queue="media",
+    )
 
 
 def test_unsupported_calls_raise_instead_of_being_dropped(app):
@@ -167,7 +218,9 @@ def test_unsupported_calls_raise_instead_of_being_dropped(app):
 
 
 def test_an_unreachable_broker_raises_the_usual_error():
-    with Celery(broker=f"anvilmq://127.0.0.1:{free_ports(1)[0]}", broker_connection_timeout=0.1) as app:
+    with Celery(
+        broker=f"anvilmq://127.0.0.1:{free_ports(1)[0]}", broker_connection_timeout=0.1
+    ) as app:
         with pytest.raises(OperationalError):
             app.connection().ensure_connection(max_retries=0)
         with pytest.raises(OperationalError):
@@ -181,7 +234,15 @@ def test_settings_without_an_effect_are_reported(system):
 
 def test_settings_that_would_lose_work_stop_the_worker(system):
     worker = system.run(
-        "anvilmq", "worker", "celery", "-A", APP, "-P", "gevent", result_backend="rpc://", task_protocol=1
+        "anvilmq",
+        "worker",
+        "celery",
+        "-A",
+        APP,
+        "-P",
+        "gevent",
+        result_backend="rpc://",
+        task_protocol=1,
     )
     assert worker.returncode == 2
     assert [line.removeprefix("error: ").split(":")[0] for line in worker.stderr.splitlines()] == [
@@ -202,7 +263,9 @@ def test_a_change_in_celery_is_reported(app, monkeypatch):
 def test_a_worker_takes_no_task_if_celery_has_renamed_a_private_name(system, monkeypatch, name):
     monkeypatch.setitem(system.environment, "SHOP_RENAMED", name)
     result = add.apply_async((1, 2), queue=name.strip("_"))
-    worker = system.start("celery", "-A", "tests.e2e.celery.renamed", "worker", "-c", "1", "-Q", name.strip("_"))
+    worker = system.start(
+        "celery", "-A", "tests.e2e.celery.renamed", "worker", "-c", "1", "-Q", name.strip("_")
+    )
     wait_until(lambda: worker.poll() is not None or result.ready())
     assert (worker.poll(), result.state) == (1, "PENDING")
     assert f"{name}. Install Celery 5.3 to 5.7." in system.log
@@ -217,9 +280,16 @@ def test_a_pool_that_has_stopped_has_no_processes(app):
 def test_a_worker_checks_that_the_senders_scopes_allow_its_command(app):
     def is_allowed(method, scope, serializer="json"):
         content_type, encoding, body = serialization.dumps({"method": method}, serializer)
-        return _control.is_authorized(app, Message(body, content_type=content_type, content_encoding=encoding), [scope])
+        return _control.is_authorized(
+            app, Message(body, content_type=content_type, content_encoding=encoding), [scope]
+        )
 
-    allowed = [(m, s) for m in ("ping", "revoke", "shutdown") for s in ("read", "produce") if is_allowed(m, s)]
+    allowed = [
+        (m, s)
+        for m in ("ping", "revoke", "shutdown")
+        for s in ("read", "produce")
+        if is_allowed(m, s)
+    ]
     assert allowed == [("ping", "read"), ("revoke", "produce")]
     with pytest.raises(ContentDisallowed):
         is_allowed("ping", "read", "binary")
@@ -231,7 +301,9 @@ def test_cancelling_a_running_job_terminates_its_task_once_and_it_can_be_retried
     handle = system.anvil.ref("celery", "hold").handle(job_of(system, result, "active").id)
     handle.cancel_sync()
     job_of(system, result, "cancelled")
-    assert wait_until(lambda: notes(f"{journal}.revoked")) == [{"terminated": True, "expired": False}]
+    assert wait_until(lambda: notes(f"{journal}.revoked")) == [
+        {"terminated": True, "expired": False}
+    ]
     handle.retry_sync()
     assert job_of(system, result, "completed").result == "'finished'"
 
@@ -250,13 +322,18 @@ def test_a_forked_process_does_not_keep_a_dead_workers_connection_open(system):
 
 
 def test_a_large_task_is_marked_as_started(system, journal):
-    assert job_of(system, tasks.record.delay(journal, "x" * 500_000), "completed").payload["started"]
+    assert job_of(system, tasks.record.delay(journal, "x" * 500_000), "completed").payload[
+        "started"
+    ]
 
 
 def test_eventlet_and_broadcast_queues_are_refused():
     app = Celery(broker="anvilmq://", set_as_current=False)
     app.conf.task_queues = [Broadcast("everyone")]
-    assert [problem.split(":")[0] for problem in _checks.errors(app, "eventlet")] == ["worker_pool", "task_queues"]
+    assert [problem.split(":")[0] for problem in _checks.errors(app, "eventlet")] == [
+        "worker_pool",
+        "task_queues",
+    ]
 
 
 @pytest.mark.parametrize("name", ["{celery}", "mail/high", "celery@host"])
@@ -275,7 +352,10 @@ def test_a_message_over_one_mebibyte_is_rejected():
 
 def test_revoke_cancels_a_task_whose_queue_has_no_worker(system):
     (result := add.apply_async((1, 2), queue="unserved")).revoke()
-    assert (job_of(system, result, "cancelled", queue="unserved").attempt, result.state) == (0, "REVOKED")
+    assert (job_of(system, result, "cancelled", queue="unserved").attempt, result.state) == (
+        0,
+        "REVOKED",
+    )
 
 
 def test_tasks_behind_a_long_one_run_on_an_idle_worker(system, journal):

@@ -24,7 +24,10 @@ def test_tokens_and_tls_come_from_the_usual_variables(tmp_path, monkeypatch):
     for name, content in files.items():
         (tmp_path / name).write_bytes(content)
     settings = {"ANVILMQ_AUTH": "token", "ANVILMQ_TOKENS_FILE": str(tmp_path / "tokens")}
-    settings |= {"ANVILMQ_TLS_CERT_FILE": str(tmp_path / "cert"), "ANVILMQ_TLS_KEY_FILE": str(tmp_path / "key")}
+    settings |= {
+        "ANVILMQ_TLS_CERT_FILE": str(tmp_path / "cert"),
+        "ANVILMQ_TLS_KEY_FILE": str(tmp_path / "key"),
+    }
     with System("anvilmq", tmp_path, settings) as system:
         system.app.conf.broker_url = system.settings["broker_url"] = (
             "anvilmqs://localhost:" + system.broker.url.split(":")[1]
@@ -62,7 +65,9 @@ def test_an_old_worker_drains_its_broker_into_the_new_one(tmp_path, journal, old
         source, target = (redis, anvilmq) if old == "redis" else (anvilmq, redis)
         source.app.set_current()
         result = (tasks.flaky.s(journal, 1) | add.s(10))()
-        old_worker = source.start_worker("-P", "solo", broker_write_url=target.settings["broker_url"])
+        old_worker = source.start_worker(
+            "-P", "solo", broker_write_url=target.settings["broker_url"]
+        )
         wait_until(lambda: result.parent.state == "RETRY")
         kill(old_worker)
         assert not result.ready()
@@ -77,7 +82,9 @@ def test_an_invalid_url_is_reported_as_celerys_setting():
         app.send_task("add", (1, 2))
     command = [BIN / "anvilmq", "worker", "celery", "-A", APP]
     environment = os.environ | {"SHOP_SETTINGS": json.dumps(settings)}
-    worker = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+    worker = subprocess.run(
+        command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False
+    )
     assert worker.returncode == 2, worker.stderr
     assert f"error: {message}" in worker.stderr, worker.stderr
 
@@ -87,6 +94,8 @@ def test_a_url_can_keep_the_default_database_of_redis_but_no_other(tmp_path):
         with tasks.create_app({"broker_url": f"anvilmq://{system.broker.url}/0"}) as app:
             app.send_task("add", (1, 2))
         assert len(system.anvil.queue("celery").jobs_sync()) == 1
-        app = system.enter_context(tasks.create_app({"broker_url": f"anvilmq://{system.broker.url}/1"}))
+        app = system.enter_context(
+            tasks.create_app({"broker_url": f"anvilmq://{system.broker.url}/1"})
+        )
         with pytest.raises(errors.SettingInvalid, match="broker_url: must end with the port"):
             app.send_task("add", (1, 2))

@@ -25,7 +25,10 @@ def test_django_project_runs_with_only_its_broker_url_changed(tmp_path):
             return {json.loads(result) for (result,) in database.execute(query)}
 
     with System("anvilmq", tmp_path) as system:
-        system.cwd, system.environment = tmp_path, {"SHOP_DATA": str(tmp_path), "ANVILMQ_URL": system.broker.url}
+        system.cwd, system.environment = (
+            tmp_path,
+            {"SHOP_DATA": str(tmp_path), "ANVILMQ_URL": system.broker.url},
+        )
         system.environment |= {"PYTHONSAFEPATH": ""}
         system.start("anvilmq", "worker", "celery", "-A", "shop", "-c", "2")
         wait_until(system.worker_names)
@@ -36,7 +39,9 @@ def test_django_project_runs_with_only_its_broker_url_changed(tmp_path):
         wait_until(lambda: reminders() == {"settings", "database"})
 
         assert (outcomes["total"], outcomes["error"]) == (350, "ValueError('card declined')")
-        assert [[name.removeprefix("shop.tasks."), status] for name, status in outcomes["stored"]] == [
+        assert [
+            [name.removeprefix("shop.tasks."), status] for name, status in outcomes["stored"]
+        ] == [
             ["charge", "FAILURE"],
             ["price", "SUCCESS"],
             ["price", "SUCCESS"],

@@ -1,4 +1,6 @@
-"""No accepted task is lost, repeated without `acks_late` or left pending when the worker and the broker are killed."""
+"""No accepted task is lost, repeated without `acks_late` or left pending when the worker and the
+broker are killed.
+"""
 
 import os
 import random
@@ -84,5 +86,8 @@ def test_a_stopped_worker_repeats_only_tasks_with_late_acknowledgement(tmp_path,
 
         assert isinstance(get(early), WorkerLostError)
         assert isinstance(get(body), ChordError)
-        assert (notes(journal), wait_until(lambda: notes(errors))) == (["started"], ["WorkerLostError"])
+        assert (notes(journal), wait_until(lambda: notes(errors))) == (
+            ["started"],
+            ["WorkerLostError"],
+        )
         assert (get(late), notes(late_journal)) == ("finished", ["started", "started"])

@@ -39,7 +39,11 @@ def test_the_options_take_effect(system, journal):
     assert all(fetch(f"http://{address}/{path}") for path in ("healthz", "readyz", "metrics"))
     inspect = system.app.control.inspect(["own@test"], timeout=60)
     pool = inspect.stats()["own@test"]["pool"]
-    assert (pool["max-concurrency"], pool["max-tasks-per-child"], pool["timeouts"]) == (1, 1, [80, 90])
+    assert (pool["max-concurrency"], pool["max-tasks-per-child"], pool["timeouts"]) == (
+        1,
+        1,
+        [80, 90],
+    )
     assert [queue["name"] for queue in inspect.active_queues()["own@test"]] == ["celery"]
     get(tasks.fail.delay())
 
@@ -90,11 +94,20 @@ print(kombu.transport.TRANSPORT_ALIASES["anvilmq"])
 
 
 def test_a_worker_pools_variables_set_the_queues_concurrency_and_grace_period(system, journal):
-    system.environment = {"ANVILMQ_QUEUES": "pooled", "ANVILMQ_CONCURRENCY": "3", "ANVILMQ_GRACE": "200ms"}
+    system.environment = {
+        "ANVILMQ_QUEUES": "pooled",
+        "ANVILMQ_CONCURRENCY": "3",
+        "ANVILMQ_GRACE": "200ms",
+    }
     worker = system.launch_worker("-P", "threads", "-n", "own@test")
     tasks.hold.apply_async([journal], queue="pooled")
     wait_until(lambda: notes(journal))
-    assert system.app.control.inspect(["own@test"], timeout=60).stats()["own@test"]["pool"]["max-concurrency"] == 3
+    assert (
+        system.app.control.inspect(["own@test"], timeout=60).stats()["own@test"]["pool"][
+            "max-concurrency"
+        ]
+        == 3
+    )
     worker.terminate()
     worker.wait()
     assert "task_killed" in system.log

@@ -24,12 +24,18 @@ def test_a_task_that_ends_during_a_broker_outage_completes_its_job(tmp_path, jou
             time.sleep(6)
             note(journal, "open")
             assert get(result) == "finished"
-        wait_until(lambda: system.anvil.queue("celery").jobs_sync(custom_id=result.id, states=["completed"]))
+        wait_until(
+            lambda: system.anvil.queue("celery").jobs_sync(
+                custom_id=result.id, states=["completed"]
+            )
+        )
         assert notes(journal) == ["started", "open"]
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
-def test_a_task_does_not_stay_pending_after_an_outage_of_the_result_backend(tmp_path, journal, pool):
+def test_a_task_does_not_stay_pending_after_an_outage_of_the_result_backend(
+    tmp_path, journal, pool
+):
     backend = f"db+sqlite:///{tmp_path}/results.db?timeout=0.1"
     with System("anvilmq", tmp_path) as system:
         system.start_worker("-c", "1", "-P", pool, result_backend=backend)

@@ -21,7 +21,10 @@ def test_every_restart_by_sighup_succeeds(tmp_path):
             if restarts:
                 worker.send_signal(signal.SIGHUP)
             wait_until(
-                lambda n=restarts: notes(tmp_path / "signals").count("worker_ready") > n or worker.poll() is not None
+                lambda n=restarts: (
+                    notes(tmp_path / "signals").count("worker_ready") > n
+                    or worker.poll() is not None
+                )
             )
             assert worker.poll() is None, f"restart {restarts} failed"
             assert get(add.delay(restarts, 1)) == restarts + 1

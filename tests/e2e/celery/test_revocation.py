@@ -1,4 +1,6 @@
-"""`revoke` sends a list of tasks in a few requests, and leaves the state of a task that runs elsewhere."""
+"""`revoke` sends a list of tasks in a few requests, and leaves the state of a task that runs
+elsewhere.
+"""
 
 import uuid
 from unittest import mock
@@ -17,9 +19,15 @@ def test_a_list_of_tasks_is_revoked_in_a_few_requests_if_the_broker_allows_it(tm
     settings = {"PYTHONPATH": released_path(tmp_path, "0.4.0")} if broker == "released" else None
     with System("anvilmq", tmp_path, settings, result_backend="cache+memory://") as system:
         kept = tasks.add.delay(1, 1)
-        results = [tasks.add.apply_async((1, 1), queue=queue) for queue in ("celery", "mail") for _ in range(40)]
+        results = [
+            tasks.add.apply_async((1, 1), queue=queue)
+            for queue in ("celery", "mail")
+            for _ in range(40)
+        ]
         results.append(tasks.add.apply_async((1, 1), countdown=3_600))
-        foreign = system.anvil.ref("mail", "send").add_sync("not a task", custom_id=str(uuid.uuid4()))
+        foreign = system.anvil.ref("mail", "send").add_sync(
+            "not a task", custom_id=str(uuid.uuid4())
+        )
         ids = [*(result.id for result in results), foreign.info_sync().custom_id]
         with mock.patch.object(Client, "call", autospec=True, side_effect=Client.call) as call:
             system.app.control.revoke(ids)
@@ -33,4 +41,7 @@ def test_revoke_keeps_the_state_of_a_started_task_that_has_no_job(tmp_path):
     with System("anvilmq", tmp_path) as system:
         system.app.backend.store_result("elsewhere", None, "STARTED")
         system.app.control.revoke(["elsewhere", "unsent"])
-        assert [system.app.AsyncResult(name).state for name in ("elsewhere", "unsent")] == ["STARTED", "REVOKED"]
+        assert [system.app.AsyncResult(name).state for name in ("elsewhere", "unsent")] == [
+            "STARTED",
+            "REVOKED",
+        ]

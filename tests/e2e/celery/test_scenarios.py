@@ -17,7 +17,10 @@ NODES = ["main@test", "single@test"]
 
 
 @pytest.fixture(
-    scope="module", params=[pytest.param(name, marks=pytest.mark.xdist_group(name)) for name in ("redis", "anvilmq")]
+    scope="module",
+    params=[
+        pytest.param(name, marks=pytest.mark.xdist_group(name)) for name in ("redis", "anvilmq")
+    ],
 )
 def system(request, tmp_path_factory):
     with System(request.param, tmp_path_factory.mktemp(request.param)) as system:
@@ -34,9 +37,19 @@ def app(system):
     return system.app
 
 
-@pytest.mark.parametrize("options", [{}, {"serializer": "binary"}, {"compression": "zlib"}], ids=str)
+@pytest.mark.parametrize(
+    "options", [{}, {"serializer": "binary"}, {"compression": "zlib"}], ids=str
+)
 def test_arguments_keep_their_types(options):
-    args = (datetime(2030, 1, 2, tzinfo=UTC), uuid.UUID(int=7), Decimal("1.10"), b"\xff", 2**70, 0.1, "é\0")
+    args = (
+        datetime(2030, 1, 2, tzinfo=UTC),
+        uuid.UUID(int=7),
+        Decimal("1.10"),
+        b"\xff",
+        2**70,
+        0.1,
+        "é\0",
+    )
     values = get(tasks.show.apply_async(args, {"nested": {"a": [None]}}, **options))
     assert values == ascii((args, {"nested": {"a": [None]}}))
 
@@ -47,8 +60,20 @@ def test_values_that_are_not_valid_json_arrive():
 
 def test_request_describes_the_call():
     result = tasks.describe.apply_async(headers={"tenant": "acme"})
-    identity = {"id": result.id, "root_id": result.id, "parent_id": None, "retries": 0, "hostname": NODES[0]}
-    details = {"is_eager": False, "called_directly": False, "key": "celery", "tenant": "acme", "ready": True}
+    identity = {
+        "id": result.id,
+        "root_id": result.id,
+        "parent_id": None,
+        "retries": 0,
+        "hostname": NODES[0],
+    }
+    details = {
+        "is_eager": False,
+        "called_directly": False,
+        "key": "celery",
+        "tenant": "acme",
+        "ready": True,
+    }
     assert get(result) == identity | details
 
 
@@ -73,7 +98,10 @@ def test_lower_priorities_run_first(journal):
     tasks.hold.apply_async([gate := f"{journal}.gate"], queue="single")
     wait_until(lambda: notes(gate))
     add.apply_async((0, 0), queue="single")  # Celery reserves one task while another runs.
-    results = [record.apply_async((journal, number), queue="single", priority=number) for number in (9, 0, 6, 3)]
+    results = [
+        record.apply_async((journal, number), queue="single", priority=number)
+        for number in (9, 0, 6, 3)
+    ]
     note(gate, "open")
     assert [get(result) for result in results] == [9, 0, 6, 3]
     assert [entry["value"] for entry in notes(journal)] == [0, 3, 6, 9]
@@ -95,7 +123,9 @@ def test_eta_delays_the_task(journal):
 def test_an_expired_task_is_revoked(journal):
     result = record.apply_async([journal], countdown=0.4, expires=0.1)
     assert isinstance(get(result), exceptions.TaskRevokedError)
-    assert wait_until(lambda: notes(f"{journal}.revoked")) == [{"terminated": False, "expired": True}]
+    assert wait_until(lambda: notes(f"{journal}.revoked")) == [
+        {"terminated": False, "expired": True}
+    ]
     assert notes(journal) == []
 
 
@@ -106,7 +136,9 @@ def test_retries_wait_and_then_succeed(journal):
 
 
 def test_exhausted_retries_fail_with_the_real_error(journal):
-    result = tasks.flaky.apply_async((journal, 9), link_error=errback.s(errors := f"{journal}.errors"))
+    result = tasks.flaky.apply_async(
+        (journal, 9), link_error=errback.s(errors := f"{journal}.errors")
+    )
     assert repr(get(result)) == "ConnectionError('refused')"
     assert (len(notes(journal)), wait_until(lambda: notes(errors))) == (3, ["ConnectionError"])
 
@@ -130,11 +162,16 @@ def test_a_rate_limit_covers_all_processes_of_a_worker(journal):
 
 def test_a_soft_time_limit_lets_the_task_clean_up(journal):
     assert get(tasks.tidy.delay()) == "cleaned up"
-    assert isinstance(get(record.apply_async((journal, 1, 60), soft_time_limit=0.2)), exceptions.SoftTimeLimitExceeded)
+    assert isinstance(
+        get(record.apply_async((journal, 1, 60), soft_time_limit=0.2)),
+        exceptions.SoftTimeLimitExceeded,
+    )
 
 
 def test_a_hard_time_limit_kills_the_task(journal):
-    result = tasks.stuck.apply_async([journal], time_limit=1, link_error=errback.s(errors := f"{journal}.errors"))
+    result = tasks.stuck.apply_async(
+        [journal], time_limit=1, link_error=errback.s(errors := f"{journal}.errors")
+    )
     assert isinstance(get(result), exceptions.TimeLimitExceeded)
     assert wait_until(lambda: notes(errors))[0] == "TimeLimitExceeded"
     assert notes(journal) == ["started"]
@@ -198,13 +235,17 @@ def test_a_failure_stops_a_chain_and_a_chord(journal):
 
 
 def test_a_crashed_member_fails_its_chord(journal):
-    assert isinstance(get(chord([add.s(1, 1), tasks.crash.s(journal)])(total.s())), exceptions.ChordError)
+    assert isinstance(
+        get(chord([add.s(1, 1), tasks.crash.s(journal)])(total.s())), exceptions.ChordError
+    )
 
 
 def test_revoke_stops_a_waiting_task(journal):
     result = record.apply_async([journal], countdown=3)
     result.revoke()
-    assert wait_until(lambda: notes(f"{journal}.revoked")) == [{"terminated": False, "expired": False}]
+    assert wait_until(lambda: notes(f"{journal}.revoked")) == [
+        {"terminated": False, "expired": False}
+    ]
     assert (result.state, notes(journal)) == ("REVOKED", [])
 
 
@@ -240,7 +281,10 @@ def test_terminate_kills_a_running_task(journal):
     result = tasks.hold.delay(journal)
     wait_until(lambda: notes(journal))
     result.revoke(terminate=True)
-    assert wait_until(lambda: notes(f"{journal}.revoked"))[0] == {"terminated": True, "expired": False}
+    assert wait_until(lambda: notes(f"{journal}.revoked"))[0] == {
+        "terminated": True,
+        "expired": False,
+    }
     assert (result.state, notes(journal)) == ("REVOKED", ["started"])
 
 
@@ -252,10 +296,16 @@ def test_inspect_describes_the_workers(app, journal):
     (active,) = wait_until(lambda: inspect.active()[NODES[0]])
     assert (active["id"], active["name"], active["args"]) == (running.id, "hold", [journal])
     assert inspect.query_task(running.id)[NODES[0]][running.id][0] == "active"
-    wait_until(lambda: later.id in [entry["request"]["id"] for entry in inspect.scheduled()[NODES[0]]])
+    wait_until(
+        lambda: later.id in [entry["request"]["id"] for entry in inspect.scheduled()[NODES[0]]]
+    )
     assert running.id not in [request["id"] for request in inspect.reserved()[NODES[0]]]
     assert {"add", "hold"} <= set(inspect.registered()[NODES[0]])
-    assert sorted(queue["name"] for queue in inspect.active_queues()[NODES[0]]) == ["celery", "mail", "media"]
+    assert sorted(queue["name"] for queue in inspect.active_queues()[NODES[0]]) == [
+        "celery",
+        "mail",
+        "media",
+    ]
     assert inspect.stats()[NODES[0]]["pool"]["max-concurrency"] == 2
     note(journal, "open")
     assert get(running) == "finished"

@@ -38,7 +38,9 @@ def celery_times(fields, app, count):
     moment = START
     for _ in range(count):
         local = moment.astimezone(app.timezone)
-        last, delta, _ = crontab(**fields, app=app, nowfun=lambda local=local: local).remaining_delta(local)
+        last, delta, _ = crontab(
+            **fields, app=app, nowfun=lambda local=local: local
+        ).remaining_delta(local)
         yield (moment := (last + delta).astimezone(UTC))
 
 
@@ -53,11 +55,15 @@ def test_generated_crontabs_fire_at_the_same_times(system, seed, monkeypatch):
         "day_of_week": rng.choice(["*", "sat", "mon-fri", "sun,wed"]),
         "month_of_year": rng.choice(["*", "*", "*/3", "3,10-11"]),
     }
-    app.conf.beat_schedule = {"entry": {"task": "remote", "schedule": (schedule := crontab(**fields, app=app))}}
+    app.conf.beat_schedule = {
+        "entry": {"task": "remote", "schedule": (schedule := crontab(**fields, app=app))}
+    }
     calls, fired, after = [], [], START
     monkeypatch.setattr(app, "send_task", lambda *_, **__: calls.append(None))
     while len(fired) < 8:
-        for after in system.anvil.preview_sync(**_timing.timing(schedule), after=after, count=50).ticks:  # noqa: B020
+        for after in system.anvil.preview_sync(  # noqa: B020
+            **_timing.timing(schedule), after=after, count=50
+        ).ticks:
             calls.clear()
             _schedules.call(app, Job.stub(tick_at_ms=int(after.timestamp() * 1_000)), "entry")
             fired += [after] * len(calls)
@@ -66,7 +72,9 @@ def test_generated_crontabs_fire_at_the_same_times(system, seed, monkeypatch):
 
 
 def test_the_first_saturday_needs_no_check_in_the_worker():
-    schedule = crontab(minute=0, hour=22, day_of_month="1-7", day_of_week="sat", app=Celery(set_as_current=False))
+    schedule = crontab(
+        minute=0, hour=22, day_of_month="1-7", day_of_week="sat", app=Celery(set_as_current=False)
+    )
     assert _timing.timing(schedule) == {"cron": "0 22 * * 6#1", "time_zone": "UTC"}
 
 
@@ -76,7 +84,9 @@ def test_beat_stores_the_schedulers_and_workers_run_them_without_deleting_any(sy
         "every moment": entry | {"options": {"queue": "mail", "expires": 600}},
         "old": entry | {"schedule": 9e6},
     }
-    beat = system.run("celery", "--quiet", "-A", APP, "beat", "-s", f"{journal}.beat", beat_schedule=schedule)
+    beat = system.run(
+        "celery", "--quiet", "-A", APP, "beat", "-s", f"{journal}.beat", beat_schedule=schedule
+    )
     assert (beat.returncode, beat.stdout.splitlines()[-1]) == (
         0,
         "AnvilMQ runs the 3 schedules, so `celery beat` can exit.",
@@ -97,7 +107,9 @@ def test_beat_stores_the_schedulers_and_workers_run_them_without_deleting_any(sy
 def app_with(main, **entries):
     app = Celery(main, broker="anvilmq://", set_as_current=False)
     app.conf.result_expires = None
-    app.conf.beat_schedule = {name: {"task": "remote", "schedule": 9e6} | entry for name, entry in entries.items()}
+    app.conf.beat_schedule = {
+        name: {"task": "remote", "schedule": 9e6} | entry for name, entry in entries.items()
+    }
     app.send_task = mock.Mock()
     return app
 
@@ -110,16 +122,22 @@ def payloads(system, main):
 
 def test_workers_of_two_deployments_keep_each_others_entries(system):
     for names in ("ab", "ac", "ab", ""):
-        _schedules.declare(system.anvil, app_with("rolling", **{name: {} for name in names}), ["celery"])
+        _schedules.declare(
+            system.anvil, app_with("rolling", **{name: {} for name in names}), ["celery"]
+        )
     keeps_beat = app_with("rolling", a={})
     keeps_beat.conf.broker_transport_options = {"schedulers": False}
     _schedules.declare(system.anvil, keeps_beat, ["celery"])
     assert list(payloads(system, "rolling")) == ["a", "b", "c"]
 
 
-def test_only_a_standalone_beat_with_a_schedule_deletes_and_the_others_stop_its_old_calls(system, caplog):
+def test_only_a_standalone_beat_with_a_schedule_deletes_and_the_others_stop_its_old_calls(
+    system, caplog
+):
     def hand_over(names, may_delete=True):
-        _schedules.hand_over(system.anvil, app_with("pruned", **{name: {} for name in names}), may_delete=may_delete)
+        _schedules.hand_over(
+            system.anvil, app_with("pruned", **{name: {} for name in names}), may_delete=may_delete
+        )
         return {name: "call" in payload for name, payload in payloads(system, "pruned").items()}
 
     assert hand_over("ab") == {"a": True, "b": True}
@@ -131,7 +149,10 @@ def test_only_a_standalone_beat_with_a_schedule_deletes_and_the_others_stop_its_
 
 def test_a_stored_call_keeps_its_arguments_route_and_weekdays(system):
     arguments = {"args": (Decimal("1.10"),), "kwargs": {"at": START}, "options": {"countdown": 5}}
-    beat = app_with("stored", entry={"schedule": crontab(0, 0, day_of_month="13", day_of_week="fri"), **arguments})
+    beat = app_with(
+        "stored",
+        entry={"schedule": crontab(0, 0, day_of_month="13", day_of_week="fri"), **arguments},
+    )
     beat.conf.task_routes = {"remote": {"queue": "mail", "priority": 4}}
     _schedules.hand_over(system.anvil, beat, may_delete=True)
     worker, stored = app_with("stored"), payloads(system, "stored")["entry"]["call"]
@@ -146,7 +167,10 @@ def test_a_stored_call_keeps_its_arguments_route_and_weekdays(system):
 
 def test_beat_leaves_an_entry_that_it_cannot_store_to_workers_that_have_it(system):
     app = app_with("lazy", entry={"args": [BeatLazyFunc(dict)]})
-    assert (_schedules.hand_over(system.anvil, app, may_delete=True), payloads(system, "lazy")) == (([], ["entry"]), {})
+    assert (_schedules.hand_over(system.anvil, app, may_delete=True), payloads(system, "lazy")) == (
+        ([], ["entry"]),
+        {},
+    )
     _schedules.declare(system.anvil, app, ["celery"])
     assert _schedules.hand_over(system.anvil, app, may_delete=True) == (["entry"], [])
 
@@ -156,7 +180,9 @@ def test_a_job_waits_for_a_worker_that_has_its_entry_and_then_fails_in_the_log(s
         _schedules.call(app_with("old"), Job.stub(starts=29), "new")
     with pytest.raises(Fail, match="anvilmq schedule rm"):
         _schedules.call(app_with("old"), Job.stub(starts=30), "new")
-    system.start_worker("-P", "solo", "-Q", "disabled", broker_transport_options={"schedulers": False})
+    system.start_worker(
+        "-P", "solo", "-Q", "disabled", broker_transport_options={"schedulers": False}
+    )
     system.anvil.ref("disabled", "record").add_sync({"beat_schedule": "new"})
     wait_until(lambda: "task_not_called: record" in system.log, timeout=60)
 
@@ -165,10 +191,13 @@ def test_a_worker_of_the_previous_release_runs_the_stored_jobs(tmp_path, journal
     with System("anvilmq", tmp_path) as system:
         schedule = {"often": {"task": "record", "schedule": 0.3, "args": [journal, 7]}}
         _schedules.hand_over(
-            system.anvil, tasks.create_app(system.settings | {"beat_schedule": schedule}), may_delete=True
+            system.anvil,
+            tasks.create_app(system.settings | {"beat_schedule": schedule}),
+            may_delete=True,
         )
         assert "call" in payloads(system, "shop")["often"]
-        job = system.anvil.trigger_sync("celery.shop:often")  # It keeps this payload when the worker stores its own.
+        # It keeps this payload when the worker stores its own.
+        job = system.anvil.trigger_sync("celery.shop:often")
         system.environment["PYTHONPATH"] = released_path(tmp_path, "0.4.0")
         system.start_worker("-P", "solo", beat_schedule=schedule)
         assert job.result_sync(timeout="2m") == "7"
@@ -192,14 +221,18 @@ def test_a_crontab_fires_in_the_time_zone_that_celery_takes_from_its_nowfun(syst
     ],
 )
 def test_an_option_that_is_not_translated_is_reported(system, caplog, option, entry):
-    assert _schedules.declare(system.anvil, app_with("reported", entry=entry)) == ["celery.reported:entry"]
+    assert _schedules.declare(system.anvil, app_with("reported", entry=entry)) == [
+        "celery.reported:entry"
+    ]
     assert f"schedule_option_ignored: {option} of 'entry'" in caplog.text
 
 
 def test_a_run_passes_through_the_method_that_sentry_wraps_and_keeps_its_error():
     app = Celery(broker="anvilmq://", set_as_current=False)
     app.conf.beat_schedule = {"entry": {"task": "add", "schedule": 60, "args": [1]}}
-    wrapped = mock.patch.object(Scheduler, "apply_entry", autospec=True, side_effect=Scheduler.apply_entry)
+    wrapped = mock.patch.object(
+        Scheduler, "apply_entry", autospec=True, side_effect=Scheduler.apply_entry
+    )
     with wrapped as apply_entry, pytest.raises(Fail, match="missing 1 required"):
         _schedules.call(app, Job.stub(), "entry")
     apply_entry.assert_called_once()
@@ -223,9 +256,13 @@ def test_beat_stays_if_an_entry_has_its_own_rules():
         ({"broker_write_url": "memory://"}, "celery", 0),
     ],
 )
-def test_workers_store_one_scheduler_unless_the_entry_runs_elsewhere(system, settings, queue, count):
+def test_workers_store_one_scheduler_unless_the_entry_runs_elsewhere(
+    system, settings, queue, count
+):
     app = Celery("shared", broker="anvilmq://", set_as_current=False)
-    app.conf.update(settings, result_expires=None, beat_schedule={"entry": {"task": "add", "schedule": 9e6}})
+    app.conf.update(
+        settings, result_expires=None, beat_schedule={"entry": {"task": "add", "schedule": 9e6}}
+    )
     for _ in range(2):
         _schedules.declare(system.anvil, app, [queue])
     assert len(system.anvil.prune_schedules_sync(prefix="celery.shared:", keep=[])) == count
@@ -283,7 +320,10 @@ def test_beat_runs_a_class_for_tenants_and_exits_with_one_that_changes_nothing(t
     with System("anvilmq", tmp_path, beat_schedule=schedule) as system:
         system.environment["PYTHONPATH"] = "."
         beat = ("celery", "-A", APP, "beat", "-s", f"{journal}.beat")
-        assert system.start(*beat, beat_scheduler=f"{__name__}:ProbedPersistentScheduler").wait(WAIT_S) == 0
+        assert (
+            system.start(*beat, beat_scheduler=f"{__name__}:ProbedPersistentScheduler").wait(WAIT_S)
+            == 0
+        )
         assert "bill" in payloads(system, "shop")
         system.settings["beat_scheduler"] = f"{__name__}:TenantPersistentScheduler"
         system.start(*beat)
@@ -294,7 +334,9 @@ def test_beat_runs_a_class_for_tenants_and_exits_with_one_that_changes_nothing(t
 
 def test_a_worker_restores_only_the_entries_of_a_worker_that_has_gone(system):
     def store(name, worker):
-        _schedules.declare(system.anvil, app_with("restored", **{name: {"schedule": 8e6}}), worker=worker)
+        _schedules.declare(
+            system.anvil, app_with("restored", **{name: {"schedule": 8e6}}), worker=worker
+        )
 
     def check(times):
         stopped = mock.Mock(wait=mock.Mock(side_effect=[False] * times + [True]))
@@ -303,13 +345,20 @@ def test_a_worker_restores_only_the_entries_of_a_worker_that_has_gone(system):
         return {item.name.partition(":")[2]: item.every.total_seconds() for item in schedulers}
 
     app = app_with("restored", beat={}, connected={}, deleted={}, embedded={}, gone={}, released={})
-    _schedules.hand_over(system.anvil, app_with("restored", embedded={"schedule": 8e6}), may_delete=False)
+    _schedules.hand_over(
+        system.anvil, app_with("restored", embedded={"schedule": 8e6}), may_delete=False
+    )
     stored_by_beat = app_with("restored", beat={"schedule": 8e6})
     with mock.patch.object(_schedules, "_retire"):
         _schedules.hand_over(system.anvil, stored_by_beat, may_delete=True)
     system.start_worker("-P", "solo", "-n", "connected@test", beat_schedule={})
     wait_until(lambda: "connected@test" in system.worker_names())
-    for name, worker in {"connected": "connected@test", "gone": "old", "released": "", "foreign": "old"}.items():
+    for name, worker in {
+        "connected": "connected@test",
+        "gone": "old",
+        "released": "",
+        "foreign": "old",
+    }.items():
         store(name, worker)
 
     unchanged = dict.fromkeys(["beat", "connected", "embedded", "foreign", "gone", "released"], 8e6)
@@ -317,10 +366,16 @@ def test_a_worker_restores_only_the_entries_of_a_worker_that_has_gone(system):
     assert check(2) == unchanged | {"embedded": 9e6, "gone": 9e6, "released": 9e6}
 
 
-def test_a_released_deployment_without_beat_upgrades_with_no_missed_or_repeated_tick(tmp_path, journal):
+def test_a_released_deployment_without_beat_upgrades_with_no_missed_or_repeated_tick(
+    tmp_path, journal
+):
     def ticks(seconds):
         jobs = system.anvil.queue("celery").jobs_sync(states=["completed"], limit=10_000)
-        return sorted(job._job.tick_at_ms // 1_000 for job in jobs if job.scheduler == f"celery.shop:every-{seconds}")
+        return sorted(
+            job._job.tick_at_ms // 1_000
+            for job in jobs
+            if job.scheduler == f"celery.shop:every-{seconds}"
+        )
 
     def wait_for_ticks():
         count = len(notes(journal))
@@ -328,7 +383,9 @@ def test_a_released_deployment_without_beat_upgrades_with_no_missed_or_repeated_
 
     version = os.environ.get("ANVILMQ_TEST_UPGRADE_FROM", "0.7.0")
     released = {"PYTHONPATH": released_path(tmp_path, version)}
-    schedule = {f"every-{n}": {"task": "record", "schedule": n, "args": [journal, n]} for n in (1, 5)}
+    schedule = {
+        f"every-{n}": {"task": "record", "schedule": n, "args": [journal, n]} for n in (1, 5)
+    }
     with System("anvilmq", tmp_path, released, beat_schedule=schedule) as system:
         with mock.patch.dict(system.environment, released):
             old = system.start_worker("-c", "1", "-n", "old@test")
@@ -350,10 +407,19 @@ def test_a_released_deployment_without_beat_upgrades_with_no_missed_or_repeated_
         replaced_at = time.time()
         wait_until(lambda: ticks(5)[-1] > replaced_at)
         system.anvil.prune_schedules_sync(prefix="celery.shop:", keep=[])
-        wait_until(lambda: system.anvil.queue("celery").jobs_sync(states=["waiting", "active", "failed"]), [])
+        wait_until(
+            lambda: system.anvil.queue("celery").jobs_sync(states=["waiting", "active", "failed"]),
+            [],
+        )
         for seconds in (1, 5):
             fired = ticks(seconds)
             missed = set(range(fired[0], fired[-1], seconds)) - set(fired)
             # Like beat, the broker makes one call for all of the ticks that pass while it restarts.
-            assert [tick for tick in missed if not stopped_at - 1 < tick < started_at - seconds + 1] == []
-            assert len(fired) == len(set(fired)) == [run["value"] for run in notes(journal)].count(seconds)
+            assert [
+                tick for tick in missed if not stopped_at - 1 < tick < started_at - seconds + 1
+            ] == []
+            assert (
+                len(fired)
+                == len(set(fired))
+                == [run["value"] for run in notes(journal)].count(seconds)
+            )

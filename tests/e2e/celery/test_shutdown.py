@@ -35,7 +35,9 @@ def test_a_task_on_its_way_into_the_pool_runs_once(tmp_path, journal, name, mome
             system.module = APP
             system.start_worker("-P", "solo")
         else:
-            assert system.anvil.queue("celery").jobs_sync(custom_id=result.id)[0].state == "completed"
+            assert (
+                system.anvil.queue("celery").jobs_sync(custom_id=result.id)[0].state == "completed"
+            )
         assert (get(result), len(notes(journal))) == ("x" * size, 1)
         assert "task_killed" not in system.log
 

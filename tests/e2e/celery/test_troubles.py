@@ -1,4 +1,6 @@
-"""Workers that start slowly, freeze or lose their broker, and backlogs that wait. Each runs on Redis and on AnvilMQ."""
+"""Workers that start slowly, freeze or lose their broker, and backlogs that wait. Each runs on
+Redis and on AnvilMQ.
+"""
 
 import os
 import signal
@@ -21,8 +23,13 @@ only_anvilmq = pytest.mark.parametrize("system", ["anvilmq"], indirect=True)
 
 @pytest.fixture(params=["redis", "anvilmq"])
 def system(request, tmp_path):
-    settings = {"result_backend": f"db+sqlite:///{tmp_path}/results.db?timeout=60", "worker_proc_alive_timeout": 600}
-    with System(request.param, tmp_path, broker_transport_options={"lease": f"{LEASE_S}s"}, **settings) as system:
+    settings = {
+        "result_backend": f"db+sqlite:///{tmp_path}/results.db?timeout=60",
+        "worker_proc_alive_timeout": 600,
+    }
+    with System(
+        request.param, tmp_path, broker_transport_options={"lease": f"{LEASE_S}s"}, **settings
+    ) as system:
         system.module, system.environment = troubles.__name__, {"SHOP_DIRECTORY": str(tmp_path)}
         yield system
 
@@ -36,7 +43,9 @@ def jobs(system, *states):
 
 
 def keepers(worker):
-    """Return the processes that renew leases for a worker. Their standard input is one of its pipes."""
+    """Return the processes that renew leases for a worker. Their standard input is one of its
+    pipes.
+    """
     pipes = {link(path) for path in Path(f"/proc/{worker.pid}/fd").iterdir() if int(path.name) > 2}
     pipes = {target for target in pipes if target.startswith("pipe:")}
     return [int(path.name) for path in Path("/proc").glob("[0-9]*") if link(path / "fd/0") in pipes]
@@ -74,12 +83,16 @@ def test_a_task_that_holds_the_gil_for_longer_than_its_lease_runs_once(system, j
     assert [get(result) for result in results] == ["finished"] * 2
     assert [notes(path) for path in journals.values()] == [["started"]] * 2
     for pool in journals if system.name == "anvilmq" else ():
-        (job,) = wait_until(lambda pool=pool: system.anvil.queue(pool).jobs_sync(states=["completed", "failed"]))
+        (job,) = wait_until(
+            lambda pool=pool: system.anvil.queue(pool).jobs_sync(states=["completed", "failed"])
+        )
         assert (job.state, job.attempts) == ("completed", [])
 
 
 @only_anvilmq
-def test_a_stopped_worker_loses_its_leases_and_does_not_start_the_jobs_that_it_reads_late(system, journal):
+def test_a_stopped_worker_loses_its_leases_and_does_not_start_the_jobs_that_it_reads_late(
+    system, journal
+):
     stopped = system.start_worker("-P", "threads", "-c", "2", "-n", "stopped@test")
     tasks.hold_late.delay(held := f"{journal}.held")
     wait_until(lambda: notes(held))
@@ -101,7 +114,8 @@ def test_the_process_that_renews_leases_is_replaced_and_ends_with_its_worker(sys
     (first,) = keepers(worker)
     os.kill(first, signal.SIGKILL)
     wait_until(lambda: "lease_keeper_restarted" in system.log)
-    system.callback(os.kill, get(tasks.fork.delay()), signal.SIGKILL)  # It inherits the pipe to that process.
+    # It inherits the pipe to that process.
+    system.callback(os.kill, get(tasks.fork.delay()), signal.SIGKILL)
     (second,) = keepers(worker)
     worker.kill()
     wait_until(lambda: not is_running(second))
@@ -114,7 +128,11 @@ def test_a_cancelled_job_ends_even_if_its_worker_is_frozen(system, journal):
     wait_until(lambda: notes(journal))
     (job,) = jobs(system, "active")
     system.anvil.ref("celery", job.name).handle(job.id).cancel_sync()
-    wait_until(lambda: [cancelled.id for cancelled in jobs(system, "cancelled")], [job.id], timeout=60 + 2 * LEASE_S)
+    wait_until(
+        lambda: [cancelled.id for cancelled in jobs(system, "cancelled")],
+        [job.id],
+        timeout=60 + 2 * LEASE_S,
+    )
 
 
 @only_anvilmq
@@ -142,7 +160,10 @@ def test_job_why_says_when_the_worker_has_no_session(system, journal):
     assert why.startswith("active on worker")
     assert "no session" not in why
     kill(worker)
-    wait_until(lambda: system.run("anvilmq", "job", "why", job.id).stdout, lambda why: "has no session" in why)
+    wait_until(
+        lambda: system.run("anvilmq", "job", "why", job.id).stdout,
+        lambda why: "has no session" in why,
+    )
 
 
 def test_a_task_can_wait_for_all_of_its_children(system):
@@ -170,7 +191,9 @@ def test_sighup_restarts_a_worker_that_is_slow_to_replace_itself(system):
 
 
 @pytest.mark.parametrize(
-    ("system", "is_replacement"), [("redis", False), ("anvilmq", False), ("anvilmq", True)], indirect=["system"]
+    ("system", "is_replacement"),
+    [("redis", False), ("anvilmq", False), ("anvilmq", True)],
+    indirect=["system"],
 )
 def test_a_worker_that_dies_while_its_process_starts_fails_no_task(system, journal, is_replacement):
     loading, flags = system.directory / "loading", ("-c", "1", "--max-tasks-per-child", "1")
@@ -192,8 +215,11 @@ def test_a_worker_that_dies_while_its_process_starts_fails_no_task(system, journ
     loading.unlink()
     system.start_worker("-P", "solo")
     if system.name == "redis":
-        with system.app.connection_for_write(transport_options={"visibility_timeout": 0.1}) as connection:
-            connection.default_channel.client.delete("unacked_mutex")  # The dead worker holds it for five minutes.
+        with system.app.connection_for_write(
+            transport_options={"visibility_timeout": 0.1}
+        ) as connection:
+            # The dead worker holds it for five minutes.
+            connection.default_channel.client.delete("unacked_mutex")
             connection.default_channel.qos.restore_visible(interval=1)
     assert (get(result), len(notes(journal))) == ("ran", 1)
 
@@ -202,14 +228,22 @@ def test_a_warm_shutdown_during_an_outage_fails_no_task(system, journal):
     system.environment["SHOP_GATE"] = gate = f"{journal}.gate"
     worker, errors = system.start_worker("-c", "2"), f"{journal}.errors"
     # Without a stored result, only the broker can know that this task has finished.
-    tasks.hold.apply_async([held := f"{journal}.held"], ignore_result=True, link_error=tasks.errback.s(errors))
+    tasks.hold.apply_async(
+        [held := f"{journal}.held"], ignore_result=True, link_error=tasks.errback.s(errors)
+    )
     wait_until(lambda: notes(held))
     unstarted = tasks.record.apply_async((journal, "ran"), link_error=tasks.errback.s(errors))
     wait_until(lambda: notes(gate))
     with system.outage():
         note(gate, "open")
         note(held, "open")
-        wait_until(lambda: worker.poll() is not None or "waiting_for_broker" in system.log or system.name == "redis")
+        wait_until(
+            lambda: (
+                worker.poll() is not None
+                or "waiting_for_broker" in system.log
+                or system.name == "redis"
+            )
+        )
     wait_until(worker.poll, lambda code: code is not None)
     del system.environment["SHOP_GATE"]
     system.start_worker("-P", "solo")
@@ -229,7 +263,11 @@ def test_a_worker_is_ready_only_once_it_has_reached_its_broker(system):
         impatient = system.start_worker("-P", "solo", **settings)
         system.start_worker("-P", "solo")
         signals = system.directory / "signals"
-        wait_until(lambda: notes(signals) or (impatient.poll() is not None and "Trying again" in system.log))
+        wait_until(
+            lambda: (
+                notes(signals) or (impatient.poll() is not None and "Trying again" in system.log)
+            )
+        )
         assert notes(signals) == []
     wait_until(lambda: count(system, "worker_ready"), 1)
     assert get(add.delay(1, 1)) == 2
@@ -256,7 +294,9 @@ def test_purge_removes_tasks_that_wait_for_a_retry(system, journal):
 
 def test_purge_keeps_retries_and_tasks_with_an_eta_while_a_worker_runs(system, journal):
     def scheduled():
-        return sum(map(len, (system.app.control.inspect(timeout=60, limit=1).scheduled() or {}).values()))
+        return sum(
+            map(len, (system.app.control.inspect(timeout=60, limit=1).scheduled() or {}).values())
+        )
 
     system.start_worker("-c", "1")
     add.apply_async((1, 1), countdown=3_600)
@@ -273,14 +313,16 @@ def test_a_rate_limited_backlog_is_counted_and_purged(system, journal):
     wait_until(lambda: notes(journal))
     if system.name == "anvilmq":
         wait_until(lambda: len(jobs(system, "delayed")), 11)
-        add.apply_async((1, 1), countdown=3_600)  # A worker on Redis would hold this task, so it does not count.
+        # A worker on Redis would hold this task, so it does not count.
+        add.apply_async((1, 1), countdown=3_600)
         (scheduled,) = system.app.control.inspect(timeout=60, limit=1).scheduled().values()
         assert [entry["request"]["name"] for entry in scheduled] == ["add"]
     # On Redis, the worker holds one task.
     wait_until(lambda: length(system), {"redis": 10, "anvilmq": 11}[system.name], timeout=30)
     purged = []
     wait_until(
-        lambda: purged.append(system.app.control.purge()) or sum(purged), {"redis": 10, "anvilmq": 11}[system.name]
+        lambda: purged.append(system.app.control.purge()) or sum(purged),
+        {"redis": 10, "anvilmq": 11}[system.name],
     )
 
 
@@ -292,11 +334,12 @@ def test_a_task_that_is_often_postponed_keeps_its_starts_and_can_be_revoked(syst
     job = system.anvil.ref("celery", "throttled").add_sync(
         parked.payload, custom_id=result.id, max_starts=1, max_attempts=1
     )
-    worker = (
-        "from anvilmq.contrib.celery import _deliveries; _deliveries._COUNTED_STARTS = 0; import celery.__main__ as m"
-    )
+    worker = "from anvilmq.contrib.celery import _deliveries; _deliveries._COUNTED_STARTS = 0; import celery.__main__ as m"
     system.start("python", "-c", f"{worker}; m.main()", "-A", system.module, "worker", "-c", "1")
-    assert wait_until(lambda: job.info_sync().state, lambda state: state in ("delayed", "failed")) == "delayed"
+    assert (
+        wait_until(lambda: job.info_sync().state, lambda state: state in ("delayed", "failed"))
+        == "delayed"
+    )
     result.revoke()
     wait_until(lambda: job.info_sync().state, "cancelled")
     assert (result.state, length(system)) == ("REVOKED", 0)
@@ -309,8 +352,11 @@ def test_a_raised_rate_limit_applies_to_the_backlog(system, journal):
     wait_until(lambda: notes(journal))
     if system.name == "anvilmq":
         wait_until(lambda: len(jobs(system, "delayed")), 11)
-    assert system.app.control.rate_limit("throttled", "50/s", destination=["main@test"], reply=True, timeout=60)
-    if system.name == "redis":  # Four tasks fill the worker and keep their old limit, so it needs room for the others.
+    assert system.app.control.rate_limit(
+        "throttled", "50/s", destination=["main@test"], reply=True, timeout=60
+    )
+    # Four tasks fill the worker and keep their old limit, so it needs room for the others.
+    if system.name == "redis":
         system.app.control.pool_grow(1, destination=["main@test"])
     wait_until(lambda: len(notes(journal)) >= {"redis": 8, "anvilmq": 12}[system.name], timeout=60)
 
@@ -328,8 +374,21 @@ def test_inspect_reports_a_scheduled_task_as_celery_does(system):
 
 def test_a_schedule_that_only_beat_loads_runs(system, journal):
     system.start_worker("-P", "solo")
-    entry = {"task": "record", "schedule": 0.3, "args": [journal], "kwargs": {"value": "$(run.time)"}}
-    system.start("celery", "-A", system.module, "beat", "-s", f"{journal}.beat", beat_schedule={"often": entry})
+    entry = {
+        "task": "record",
+        "schedule": 0.3,
+        "args": [journal],
+        "kwargs": {"value": "$(run.time)"},
+    }
+    system.start(
+        "celery",
+        "-A",
+        system.module,
+        "beat",
+        "-s",
+        f"{journal}.beat",
+        beat_schedule={"often": entry},
+    )
     wait_until(lambda: notes(journal) or (system.name == "anvilmq" and jobs(system, "failed")))
     assert [run["value"] for run in notes(journal)[:1]] == ["$(run.time)"]
 

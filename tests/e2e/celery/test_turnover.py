@@ -9,7 +9,8 @@ from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.xdist_group("outages"), pytest.mark.thorough]
 
-# Forking saves 200 imports of Celery. Each worker dies without cleaning up, once it has replied to a command.
+# Forking saves 200 imports of Celery. Each worker dies without cleaning up, once it has replied to
+# a command.
 WORKERS = f"""
 import os, threading
 import anvilmq._transport.fallback, anvilmq.contrib.celery._bootstep, celery.apps.worker, celery.worker.consumer
@@ -34,4 +35,8 @@ def test_no_queue_or_metric_label_remains_after_200_workers(tmp_path):
         assert system.start("python", "-c", WORKERS, result_backend=None).wait() == 0, system.log
         wait_until(lambda: not system.worker_names())
         labels = set(re.findall(r'queue="([^"]+)"', system.broker.get("/metrics")))
-        assert labels | {queue.name for queue in system.anvil.queues_sync()} <= {"celery", "mail", "media"}
+        assert labels | {queue.name for queue in system.anvil.queues_sync()} <= {
+            "celery",
+            "mail",
+            "media",
+        }

@@ -1,4 +1,6 @@
-"""Celery's worker, beat and Flower behave the same on Redis and on AnvilMQ. Only `broker_url` differs."""
+"""Celery's worker, beat and Flower behave the same on Redis and on AnvilMQ. Only `broker_url`
+differs.
+"""
 
 import json
 import signal
@@ -20,11 +22,23 @@ NODE = "main@test"
 LEASE_S = 6
 
 
-@pytest.fixture(params=[pytest.param(name, marks=pytest.mark.xdist_group(name)) for name in ("redis", "anvilmq")])
+@pytest.fixture(
+    params=[
+        pytest.param(name, marks=pytest.mark.xdist_group(name)) for name in ("redis", "anvilmq")
+    ]
+)
 def system(request, tmp_path):
-    settings = {"result_backend": f"db+sqlite:///{tmp_path}/results.db?timeout=60", "worker_pool_restarts": True}
-    with System(request.param, tmp_path, broker_transport_options={"lease": f"{LEASE_S}s"}, **settings) as system:
-        system.module, system.environment = hooks.__name__, {"SHOP_SIGNALS": str(tmp_path / "signals")}
+    settings = {
+        "result_backend": f"db+sqlite:///{tmp_path}/results.db?timeout=60",
+        "worker_pool_restarts": True,
+    }
+    with System(
+        request.param, tmp_path, broker_transport_options={"lease": f"{LEASE_S}s"}, **settings
+    ) as system:
+        system.module, system.environment = (
+            hooks.__name__,
+            {"SHOP_SIGNALS": str(tmp_path / "signals")},
+        )
         yield system
 
 
@@ -34,20 +48,31 @@ def received(system):
 
 def lease_deadlines(system):
     request = ListJobsRequest(filter={"queue": "celery", "states": ["JOB_STATE_ACTIVE"]})
-    return [job.lease_expires_at_ms for job in system.anvil.client.call(ListJobsResponse, request).result().jobs]
+    return [
+        job.lease_expires_at_ms
+        for job in system.anvil.client.call(ListJobsResponse, request).result().jobs
+    ]
 
 
 def start(system, *flags):
-    """Start a worker, and wait for the task that its `worker_ready` receiver sends to a queue that a receiver added."""
+    """Start a worker, and wait for the task that its `worker_ready` receiver sends to a queue that
+    a receiver added.
+    """
     worker = system.start_worker("-n", NODE, *flags)
-    assert get(system.app.AsyncResult(wait_until(lambda: received(system).get("worker_ready")))) == 3
+    assert (
+        get(system.app.AsyncResult(wait_until(lambda: received(system).get("worker_ready")))) == 3
+    )
     return worker
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
 def test_a_pool_runs_tasks_sends_signals_and_shuts_down_warmly(system, journal, pool):
     worker = start(system, "-P", pool, "-c", "2", "-O", "fair", "-E", "--prefetch-multiplier", "2")
-    results = [tasks.fail.delay(), tasks.flaky.delay(f"{journal}.tries", 1, 1), (add.s(1, 2) | add.s(3))()]
+    results = [
+        tasks.fail.delay(),
+        tasks.flaky.delay(f"{journal}.tries", 1, 1),
+        (add.s(1, 2) | add.s(3))(),
+    ]
     assert [repr(get(result)) for result in results] == ["ValueError('out of stock')", "1", "6"]
     assert system.app.control.ping([NODE], timeout=60) == [{NODE: {"ok": "pong"}}]
     running = tasks.hold.delay(journal)
@@ -59,9 +84,17 @@ def test_a_pool_runs_tasks_sends_signals_and_shuts_down_warmly(system, journal, 
     assert (worker.wait(), get(running)) == (0, "finished")
 
     calls = received(system)
-    absent = {name for name in hooks.NAMES if name.startswith("beat_") or (pool != "prefork" and "process" in name)}
+    absent = {
+        name
+        for name in hooks.NAMES
+        if name.startswith("beat_") or (pool != "prefork" and "process" in name)
+    }
     assert calls.keys() == hooks.NAMES - absent | {"bootstep", "consumer_stopped"}
-    assert [calls[name] for name in ("heartbeat_sent", "bootstep", "celeryd_init")] == [NODE, NODE, [NODE, "celery"]]
+    assert [calls[name] for name in ("heartbeat_sent", "bootstep", "celeryd_init")] == [
+        NODE,
+        NODE,
+        [NODE, "celery"],
+    ]
     if system.name == "anvilmq":
         assert system.anvil.queue("celery").jobs_sync(custom_id=running.id)[0].state == "completed"
 
@@ -75,7 +108,8 @@ def test_a_cold_shutdown_repeats_only_tasks_with_late_acknowledgement(system, jo
     worker.send_signal(signal.SIGQUIT)
     worker.wait()
     system.start_worker("-P", "solo")
-    if system.name == "anvilmq" or celery.VERSION >= (5, 7):  # On Redis, older versions may not return the task.
+    # On Redis, older versions may not return the task.
+    if system.name == "anvilmq" or celery.VERSION >= (5, 7):
         wait_until(lambda: len(notes(late)) == 2)
     assert (get(add.delay(1, 1)), notes(journal)) == (2, ["started"])
 
@@ -93,14 +127,23 @@ def test_running_tasks_survive_an_outage_that_outlasts_their_lease(system, journ
     assert get(add.apply_async((1, 1), queue="spare")) == 2
     if system.name == "anvilmq":  # A lease that was not renewed would pass to the second worker.
         restored = lease_deadlines(system)
-        wait_until(lambda: lease_deadlines(system), lambda now: len(now) == 2 and min(now) > max(restored) + 1_000)
+        wait_until(
+            lambda: lease_deadlines(system),
+            lambda now: len(now) == 2 and min(now) > max(restored) + 1_000,
+        )
     assert [result.state for result in results] == ["PENDING"] * 2
     for path in journals:
         note(path, "open")
     assert [get(result) for result in results] == ["finished"] * 2
     assert [notes(path) for path in journals] == [["started", "open"]] * 2
-    if system.name == "anvilmq":  # On Redis, a worker does not always reply to commands after an outage.
-        wait_until(lambda: "pong" in system.run("celery", "-A", APP, "inspect", "ping", "-d", NODE, "-t", "5").stdout)
+    # On Redis, a worker does not always reply to commands after an outage.
+    if system.name == "anvilmq":
+        wait_until(
+            lambda: (
+                "pong"
+                in system.run("celery", "-A", APP, "inspect", "ping", "-d", NODE, "-t", "5").stdout
+            )
+        )
 
 
 def test_the_autoscaler_adds_processes_for_waiting_tasks(system, journal):
@@ -137,7 +180,14 @@ def test_every_inspect_and_control_command(system, journal):
 
     assert (call("ping"), call("stock", item="tea")) == ({"ok": "pong"}, {"tea": 3})
     assert (call("stats")["total"], call("conf")["worker_lost_wait"]) == ({"add": 1}, 1)
-    assert min(call("stats")["uptime"], call("clock")["clock"], call("hello", from_node="other")["clock"]) >= 0
+    assert (
+        min(
+            call("stats")["uptime"],
+            call("clock")["clock"],
+            call("hello", from_node="other")["clock"],
+        )
+        >= 0
+    )
     assert "software" in call("report")["ok"]
     assert "add" in call("registered")
     assert (call("reserved"), call("scheduled"), call("heartbeat")) == ([], [], None)
@@ -182,9 +232,16 @@ def test_every_inspect_and_control_command(system, journal):
 
 
 def test_embedded_beat_sends_its_signals_and_the_schedule_runs(system, journal):
-    system.settings["beat_schedule"] = {"often": {"task": "record", "schedule": 0.5, "args": [journal]}}
+    system.settings["beat_schedule"] = {
+        "often": {"task": "record", "schedule": 0.5, "args": [journal]}
+    }
     start(system, "-c", "1", "--beat", "-s", f"{journal}.beat")
-    wait_until(lambda: notes(journal) and {name for name in hooks.NAMES if "beat_" in name} <= received(system).keys())
+    wait_until(
+        lambda: (
+            notes(journal)
+            and {name for name in hooks.NAMES if "beat_" in name} <= received(system).keys()
+        )
+    )
 
 
 def test_flower_lists_workers_and_tasks_and_revokes_one(system, journal):
@@ -198,15 +255,34 @@ def test_flower_lists_workers_and_tasks_and_revokes_one(system, journal):
         return json.loads(fetch(f"http://127.0.0.1:{port}/api/{path}", data) or "{}")
 
     wait_until(lambda: api("workers?status=1").get(NODE))
-    assert wait_until(lambda: api("workers?refresh=1").get(NODE, {}).get("stats"))["pool"]["max-concurrency"] == 1
+    assert (
+        wait_until(lambda: api("workers?refresh=1").get(NODE, {}).get("stats"))["pool"][
+            "max-concurrency"
+        ]
+        == 1
+    )
     finished, running = add.delay(20, 22), tasks.hold.delay(journal)
     wait_until(lambda: api("tasks").get(finished.id, {}).get("result") == "42" and notes(journal))
     api(f"task/revoke/{running.id}?terminate=true", b"")
     wait_until(lambda: api(f"task/info/{running.id}").get("state") == running.state == "REVOKED")
     if system.name == "anvilmq":
-        wait_until(lambda: system.anvil.queue("celery").jobs_sync(custom_id=running.id, states=["cancelled"]))
-        assert {queue.name for queue in system.anvil.queues_sync()} <= {"added", "celery", "mail", "media"}
+        wait_until(
+            lambda: system.anvil.queue("celery").jobs_sync(
+                custom_id=running.id, states=["cancelled"]
+            )
+        )
+        assert {queue.name for queue in system.anvil.queues_sync()} <= {
+            "added",
+            "celery",
+            "mail",
+            "media",
+        }
         assert system.worker_names() == [NODE]
         wait_until(
-            lambda: not any(queue.counts["waiting"] + queue.counts["active"] for queue in system.anvil.queues_sync())
+            lambda: (
+                not any(
+                    queue.counts["waiting"] + queue.counts["active"]
+                    for queue in system.anvil.queues_sync()
+                )
+            )
         )

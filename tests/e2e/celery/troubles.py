@@ -64,7 +64,9 @@ def on_signal(signal, **_):
 
 @signals.worker_ready.connect
 def stop_at_handover(sender, **_):
-    """With SHOP_GATE, wait while a `record` task enters the pool, and then begin a warm shutdown."""
+    """With SHOP_GATE, wait while a `record` task enters the pool, and then begin a warm
+    shutdown.
+    """
     apply = sender.pool.on_apply
 
     def on_apply(trace, args, *others, **options):
@@ -77,15 +79,25 @@ def stop_at_handover(sender, **_):
         sender.pool.on_apply = on_apply
 
 
-if "SHOP_SLOW_RESTART" in os.environ:  # A busy machine can pause the process after Celery has closed its descriptors.
+# A busy machine can pause the process after Celery has closed its descriptors.
+if "SHOP_SLOW_RESTART" in os.environ:
     execv = os.execv
     os.execv = lambda *arguments: time.sleep(1.5) or execv(*arguments)
 
-if "SHOP_WINDOWS" in os.environ:  # Python 3.11 on Windows can neither poll a pipe nor make it non-blocking.
+# Python 3.11 on Windows can neither poll a pipe nor make it non-blocking.
+if "SHOP_WINDOWS" in os.environ:
     from anvilmq._worker import lease_keeper
 
-    lease_keeper.os = SimpleNamespace(**{name: value for name, value in vars(os).items() if name != "set_blocking"})
-    select.select = mock.Mock(side_effect=OSError("An operation was attempted on something that is not a socket"))
+    lease_keeper.os = SimpleNamespace(
+        **{name: value for name, value in vars(os).items() if name != "set_blocking"}
+    )
+    select.select = mock.Mock(
+        side_effect=OSError("An operation was attempted on something that is not a socket")
+    )
 
 if journal := os.environ.get("SHOP_LAZY_ENTRY"):
-    app.conf.beat_schedule["lazy"] = {"task": "record", "schedule": 0.3, "args": [journal, BeatLazyFunc(os.getpid)]}
+    app.conf.beat_schedule["lazy"] = {
+        "task": "record",
+        "schedule": 0.3,
+        "args": [journal, BeatLazyFunc(os.getpid)],
+    }

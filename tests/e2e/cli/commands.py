@@ -57,7 +57,9 @@ class Commands:
     def __init__(self, url: str, directory: Path) -> None:
         (directory / "shop.py").write_text(APP)
         self.directory = directory
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
+        }
         self.environment = inherited | {"ANVILMQ_URL": url}
 
     def run(self, *arguments: str, stdin: str = "") -> Result:
@@ -89,13 +91,18 @@ class Running:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
     ) -> None:
         if self.process.poll() is None:
             self.process.kill()
         output = self.process.communicate()
         if error:
-            error.add_note(f"The running command exited with code {self.process.returncode} and printed: {output}")
+            error.add_note(
+                f"The running command exited with code {self.process.returncode} and printed: {output}"
+            )
 
     def read_line(self, stream: str) -> str:
         """Read the next line from "stdout" or "stderr"."""

@@ -1,4 +1,6 @@
-"""A replacement for kubectl that serves cluster.json and points port forwarding at a local broker."""
+"""A replacement for kubectl that serves cluster.json and points port forwarding at a local
+broker.
+"""
 
 import base64
 import json
@@ -26,4 +28,8 @@ elif isinstance(value, list):
 elif value and "status" in value:
     print(json.dumps(value))
 elif value:
-    print(json.dumps({"data": {key: base64.b64encode(text.encode()).decode() for key, text in value.items()}}))
+    print(
+        json.dumps(
+            {"data": {key: base64.b64encode(text.encode()).decode() for key, text in value.items()}}
+        )
+    )

@@ -19,10 +19,21 @@ def add(commands: Commands, *arguments: str) -> str:
 
 
 def test_add_list_get_and_why(commands: Commands) -> None:
-    job_id = add(commands, "plain", "send", "-d", '{"to": "a"}', "--label", "tenant=42", "--priority", "7")
-    (listed,) = commands.run("job", "list", "--queue", "plain", "--label", "tenant=42", "-o", "json").json["items"]
-    assert (listed["jobId"], listed["state"], listed["priority"]) == (job_id, "JOB_STATE_WAITING", 7)
-    assert commands.run("job", "list", "--queue", "plain", "--label", "tenant=43", "-o", "name").out == ""
+    job_id = add(
+        commands, "plain", "send", "-d", '{"to": "a"}', "--label", "tenant=42", "--priority", "7"
+    )
+    (listed,) = commands.run(
+        "job", "list", "--queue", "plain", "--label", "tenant=42", "-o", "json"
+    ).json["items"]
+    assert (listed["jobId"], listed["state"], listed["priority"]) == (
+        job_id,
+        "JOB_STATE_WAITING",
+        7,
+    )
+    assert (
+        commands.run("job", "list", "--queue", "plain", "--label", "tenant=43", "-o", "name").out
+        == ""
+    )
     output = commands.run("job", "get", job_id).out
     assert '{"to": "a"}' in output
     assert "tenant=42" in output
@@ -31,7 +42,9 @@ def test_add_list_get_and_why(commands: Commands) -> None:
 
 @rule("1.8")
 def test_worker_runs_jobs_and_exits_on_sigterm(commands: Commands) -> None:
-    with commands.start("worker", "run", "shop:app", "--queues", "demo", "--name", "blue") as worker:
+    with commands.start(
+        "worker", "run", "shop:app", "--queues", "demo", "--name", "blue"
+    ) as worker:
         assert worker.read_line("stderr").startswith("worker ")
         result = commands.run("add", "demo", "double", "-d", '{"n": 21}', "--wait", "--log")
         assert (result.code, result.out) == (0, "42\n"), result
@@ -78,8 +91,13 @@ def test_cancel_affects_only_matching_jobs(commands: Commands) -> None:
         add(commands, "many", "drop", "--delay", f"{number + 1}h")
     result = commands.run("job", "cancel", "--queue", "many", "--name", "drop", "--yes")
     assert (result.code, result.out) == (0, "3 cancelled\n")
-    assert commands.run("job", "list", "--queue", "many", "--state", "waiting", "-o", "name").out.split() == [kept]
-    assert commands.run("job", "cancel", "--queue", "many", "--name", "drop", "--yes").err == "no jobs match\n"
+    assert commands.run(
+        "job", "list", "--queue", "many", "--state", "waiting", "-o", "name"
+    ).out.split() == [kept]
+    assert (
+        commands.run("job", "cancel", "--queue", "many", "--name", "drop", "--yes").err
+        == "no jobs match\n"
+    )
 
 
 @rule("1.5")
@@ -106,11 +124,18 @@ def test_idempotency_key_lifecycle(commands: Commands) -> None:
     again = commands.run("add", *arguments)
     assert (again.code, again.out.strip()) == (0, first)
     assert commands.run("add", *arguments, "-d", "1").code == 4
-    assert commands.run("receipt", "list", "keyed", "--prefix", "order-", "-o", "name").out == "order-7\n"
+    assert (
+        commands.run("receipt", "list", "keyed", "--prefix", "order-", "-o", "name").out
+        == "order-7\n"
+    )
     assert first in commands.run("receipt", "get", "keyed", "send", "order-7").out
     other = add(commands, "keyed", "send")
-    assert commands.run("receipt", "release", "keyed", "send", "order-7", "--job-id", other).code == 4
-    assert commands.run("receipt", "release", "keyed", "send", "order-7", "--job-id", first).code == 0
+    assert (
+        commands.run("receipt", "release", "keyed", "send", "order-7", "--job-id", other).code == 4
+    )
+    assert (
+        commands.run("receipt", "release", "keyed", "send", "order-7", "--job-id", first).code == 0
+    )
     assert commands.run("receipt", "get", "keyed", "send", "order-7").code == 3
     second = add(commands, *arguments, "-d", "1")
     assert second in commands.run("receipt", "rm", "keyed", "send", "order-7").err
@@ -122,11 +147,16 @@ def test_loading_a_file_twice_adds_no_duplicates(commands: Commands) -> None:
     lines[1_200] = '{"name": "n", "priority": -1}'
     (commands.directory / "jobs.jsonl").write_text("\n".join(lines))
     first = commands.run("load", "loaded", "jobs.jsonl", "-o", "json")
-    assert (first.code, first.json) == (1, {"lines": 2_500, "added": 2_499, "existing": 0, "refused": 1}), first
+    assert (first.code, first.json) == (
+        1,
+        {"lines": 2_500, "added": 2_499, "existing": 0, "refused": 1},
+    ), first
     assert '"line": 1201' in (commands.directory / "jobs.jsonl.rejected").read_text()
     second = commands.run("load", "loaded", "-", "-o", "json", stdin="\n".join(lines))
     assert second.json == {"lines": 2_500, "added": 0, "existing": 2_499, "refused": 1}
-    listed = commands.run("job", "list", "--queue", "loaded", "--all", "--oldest-first", "--full", "-o", "jsonl")
+    listed = commands.run(
+        "job", "list", "--queue", "loaded", "--all", "--oldest-first", "--full", "-o", "jsonl"
+    )
     assert len(listed.out.splitlines()) == 2_499
 
 
@@ -155,7 +185,9 @@ def test_client_and_broker_versions_match(commands: Commands) -> None:
         ("worker drain unknown", 3),
     ],
 )
-def test_broker_error_sets_the_exit_code_and_prints_one_line(commands: Commands, arguments: str, code: int) -> None:
+def test_broker_error_sets_the_exit_code_and_prints_one_line(
+    commands: Commands, arguments: str, code: int
+) -> None:
     result = commands.run(*arguments.split())
     assert (result.code, result.out, result.err.count("\n")) == (code, "", 1), result
     assert result.err.startswith("error: ")
@@ -178,7 +210,9 @@ def test_timeout_waits_for_a_starting_broker(tmp_path: Path) -> None:
 
 def test_token_and_scopes_are_enforced(tmp_path: Path) -> None:
     tokens = tmp_path / "tokens.yaml"
-    tokens.write_text("- {name: ci, token: secret-of-ci, scopes: [{scope: produce, queues: ['ci-*']}]}\n")
+    tokens.write_text(
+        "- {name: ci, token: secret-of-ci, scopes: [{scope: produce, queues: ['ci-*']}]}\n"
+    )
     (tmp_path / "token").write_text("secret-of-ci\n")
     settings = {"ANVILMQ_AUTH": "token", "ANVILMQ_TOKENS_FILE": str(tokens)}
     with BrokerProcess(tmp_path, settings=settings) as broker:

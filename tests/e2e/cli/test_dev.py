@@ -102,13 +102,22 @@ def test_broker_startup_failure_is_reported(tmp_path: Path) -> None:
 def test_restart_without_schedules_leaves_no_missed_tick_to_run(tmp_path):
     def scheduler(name, target):
         spec = {"everySeconds": 1, "concurrencyPolicy": "Allow", **target}
-        return {"apiVersion": "anvilmq.io/v1alpha1", "kind": "JobScheduler", "metadata": {"name": name}, "spec": spec}
+        return {
+            "apiVersion": "anvilmq.io/v1alpha1",
+            "kind": "JobScheduler",
+            "metadata": {"name": name},
+            "spec": spec,
+        }
 
     job = {"queue": "demo", "name": "hello"}
     kept = scheduler("kept", {"flow": {"templateRef": {"name": "nightly"}}})
     removed = scheduler("removed", {"jobTemplate": job})
     steps = [{"name": "greet", "job": job}]
-    template = kept | {"kind": "FlowTemplate", "metadata": {"name": "nightly"}, "spec": {"steps": steps}}
+    template = kept | {
+        "kind": "FlowTemplate",
+        "metadata": {"name": "nightly"},
+        "spec": {"steps": steps},
+    }
     manifest = tmp_path / "nightly.yaml"
     commands = Commands("", tmp_path)
     flags = ("-f", str(manifest), "--data", str(tmp_path / "data"))
@@ -132,4 +141,6 @@ def test_restart_without_schedules_leaves_no_missed_tick_to_run(tmp_path):
 
 async def jobs_created_after(address, time_ms):
     async with open_admin(Connection(url=address)) as admin:
-        return (await admin.list_jobs(ListJobsRequest(filter={"created_after_at_ms": time_ms}))).jobs
+        return (
+            await admin.list_jobs(ListJobsRequest(filter={"created_after_at_ms": time_ms}))
+        ).jobs

@@ -10,7 +10,9 @@ from tests.support.rules import rule
 @rule("2.1")
 def test_interrupted_load_can_be_resumed(commands: Commands) -> None:
     count = 20_000
-    (commands.directory / "jobs.jsonl").write_text("".join(f"{number}\n" for number in range(count)))
+    (commands.directory / "jobs.jsonl").write_text(
+        "".join(f"{number}\n" for number in range(count))
+    )
     arguments = ("load", "cut", "jobs.jsonl", "--name", "n", "-o")
     with commands.start(*arguments, "name") as loading:
         loading.read_line("stdout")

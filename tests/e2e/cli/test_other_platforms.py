@@ -1,4 +1,6 @@
-"""The first commands that a user runs make no Linux-only calls, and name WSL where Windows is not supported."""
+"""The first commands that a user runs make no Linux-only calls, and name WSL where Windows is not
+supported.
+"""
 
 import signal
 import subprocess
@@ -15,7 +17,10 @@ WSL = "does not run on Windows; run it in WSL, which `wsl --install` sets up\n"
 
 
 def simulate(commands, platform):
-    commands.environment |= {"PYTHONPATH": str(ROOT / "tests/support/other_platform"), "SIMULATED_PLATFORM": platform}
+    commands.environment |= {
+        "PYTHONPATH": str(ROOT / "tests/support/other_platform"),
+        "SIMULATED_PLATFORM": platform,
+    }
     return commands
 
 
@@ -25,7 +30,12 @@ def test_dev_and_an_isolated_worker_run_without_linux_calls(tmp_path):
     temporary.mkdir()
     commands.environment |= {"TMPDIR": str(temporary), "XDG_RUNTIME_DIR": ""}
     dev, banner = start_dev(commands)
-    with dev, commands.start("worker", "run", "shop:app", "--isolation=process", "--max-memory=1Gi") as worker:
+    with (
+        dev,
+        commands.start(
+            "worker", "run", "shop:app", "--isolation=process", "--max-memory=1Gi"
+        ) as worker,
+    ):
         result = commands.run("add", "demo", "double", "-d", '{"n": 4}', "--wait")
         assert (result.code, result.out) == (0, "8\n"), result
         assert "double" in httpx.get(f"{banner['dashboard']}jobs", trust_env=False, timeout=60).text
@@ -53,10 +63,16 @@ def test_make_run_needs_no_linux_calls(tmp_path):
 
 def test_clients_need_no_posix_calls(commands):
     simulate(commands, "win32")
-    with commands.start("worker", "run", "shop:app"), commands.start("dashboard", "--port=0") as dashboard:
+    with (
+        commands.start("worker", "run", "shop:app"),
+        commands.start("dashboard", "--port=0") as dashboard,
+    ):
         result = commands.run("add", "demo", "double", "-d", '{"n": 4}', "--wait")
         assert (result.code, result.out) == (0, "8\n"), result
-        assert "double" in httpx.get(f"{dashboard.read_line('stdout')}jobs", trust_env=False, timeout=60).text
+        assert (
+            "double"
+            in httpx.get(f"{dashboard.read_line('stdout')}jobs", trust_env=False, timeout=60).text
+        )
         assert "Traceback" not in dashboard.stop(signal.SIGINT).err
 
 
@@ -71,7 +87,9 @@ def test_testing_environment_needs_no_posix_calls(tmp_path):
         "asyncio.run(main())"
     )
     environment = simulate(Commands("", tmp_path), "win32").environment | {"PYTHONSAFEPATH": ""}
-    output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=environment, timeout=60)
+    output = subprocess.check_output(
+        [sys.executable, "-c", program], cwd=tmp_path, env=environment, timeout=60
+    )
     assert output.splitlines()[-1] == b"8"
 
 

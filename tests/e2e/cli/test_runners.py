@@ -1,4 +1,6 @@
-"""`anvilmq worker exec` and `anvilmq worker http`, with a real broker, real commands and a real HTTP server."""
+"""`anvilmq worker exec` and `anvilmq worker http`, with a real broker, real commands and a real
+HTTP server.
+"""
 
 import json
 import os
@@ -63,14 +65,32 @@ def app(broker, tmp_path_factory):
     (commands.directory / "netrc").write_text("machine 127.0.0.1 login user password secret\n")
     commands.environment["NETRC"] = str(commands.directory / "netrc")
     commands.environment |= {"ANVILMQ_TOKEN": "secret-token", "no_proxy": "127.0.0.1"}
-    (commands.directory / "headers.txt").write_bytes(b"\xef\xbb\xbfAuthorization: Bearer a:b\r\n\r\n")
+    (commands.directory / "headers.txt").write_bytes(
+        b"\xef\xbb\xbfAuthorization: Bearer a:b\r\n\r\n"
+    )
     with ThreadingHTTPServer(("127.0.0.1", 0), Server) as server:
         threading.Thread(target=server.serve_forever).start()
         url = f"http://127.0.0.1:{server.server_port}/tasks?key=secret"
         try:
             with (
-                commands.start("worker", "exec", "--queues=exec", "--permanent-exit-code=64", "--", "sh", "-c", SCRIPT),
-                commands.start("worker", "http", "--queues=http", "--header=@headers.txt", "--retry-status=422", url),
+                commands.start(
+                    "worker",
+                    "exec",
+                    "--queues=exec",
+                    "--permanent-exit-code=64",
+                    "--",
+                    "sh",
+                    "-c",
+                    SCRIPT,
+                ),
+                commands.start(
+                    "worker",
+                    "http",
+                    "--queues=http",
+                    "--header=@headers.txt",
+                    "--retry-status=422",
+                    url,
+                ),
                 Anvil(broker.url) as connection,
             ):
                 yield connection
@@ -85,7 +105,10 @@ def stored(app, handle):
 
 def log(app, handle):
     request = job_service_pb2.ListJobLogsRequest(job_id=handle.id, page_size=1000)
-    return [line.line for line in app.client.call(job_service_pb2.ListJobLogsResponse, request).result().lines]
+    return [
+        line.line
+        for line in app.client.call(job_service_pb2.ListJobLogsResponse, request).result().lines
+    ]
 
 
 def failed(app, handle):
@@ -136,7 +159,11 @@ def test_exit_code_fails_the_attempt_with_the_last_line_of_stderr(app, code, att
 
 def test_truncated_output_of_a_step_fails_its_reader(app):
     graph = Graph("download")
-    graph.step("read", app.ref("http", "echo"), graph.step("fetch", app.ref("http", "endless"), None).result)
+    graph.step(
+        "read",
+        app.ref("http", "echo"),
+        graph.step("fetch", app.ref("http", "endless"), None).result,
+    )
     with pytest.raises(JobFailed, match="not available, because the output exceeds 256 KiB"):
         app.add_flow_sync(graph).result_sync(timeout=WAIT)
 
@@ -179,10 +206,15 @@ def test_request_has_the_job_details_and_only_the_configured_headers(app):
 
 
 @pytest.mark.parametrize(
-    ("status", "attempts"), [(302, 1), (400, 1), (404, 1), (403, 2), (408, 2), (425, 2), (422, 2), (503, 2)]
+    ("status", "attempts"),
+    [(302, 1), (400, 1), (404, 1), (403, 2), (408, 2), (425, 2), (422, 2), (503, 2)],
 )
 def test_only_transient_statuses_are_retried(app, status, attempts):
-    reply = {"status": status, "headers": {"Retry-After": "0", "Location": "/other"}, "body": "no\nluck"}
+    reply = {
+        "status": status,
+        "headers": {"Retry-After": "0", "Location": "/other"},
+        "body": "no\nluck",
+    }
     job = failed(app, app.ref("http", "reply").add_sync(reply, max_attempts=2))
     assert job.attempt == attempts
     assert f"/tasks returned {status} " in job.finish_message
@@ -206,7 +238,9 @@ def test_job_without_a_payload_sends_valid_json_and_large_headers_are_accepted(a
     job_id = app.client.call(job_service_pb2.AddJobResponse, request).result().job_id
     assert app.ref("http", "echo").handle(job_id).result_sync(timeout=WAIT) == {}
     reply = {"headers": {"Link": "x" * 20_000}, "body": "fine"}
-    assert app.ref("http", "reply").add_sync(reply, max_attempts=1).result_sync(timeout=WAIT) == "fine"
+    assert (
+        app.ref("http", "reply").add_sync(reply, max_attempts=1).result_sync(timeout=WAIT) == "fine"
+    )
 
 
 def test_rate_limited_endpoint_receives_every_job_without_using_attempts(app, commands):
@@ -226,13 +260,17 @@ def test_rate_limited_endpoint_receives_every_job_without_using_attempts(app, co
             self.end_headers()
 
     count = int(os.environ.get("ANVILMQ_TEST_HTTP_JOBS", "15"))
-    handles = [app.ref("limited", "notify").add_sync(number, max_attempts=1) for number in range(count)]
+    handles = [
+        app.ref("limited", "notify").add_sync(number, max_attempts=1) for number in range(count)
+    ]
     commands.environment["no_proxy"] = "127.0.0.1"
     with ThreadingHTTPServer(("127.0.0.1", 0), Limited) as server:
         threading.Thread(target=server.serve_forever).start()
         url = f"http://127.0.0.1:{server.server_port}/"
         try:
-            with commands.start("worker", "http", "--queues=limited", "--method=PUT", "--request-timeout=1m", url):
+            with commands.start(
+                "worker", "http", "--queues=limited", "--method=PUT", "--request-timeout=1m", url
+            ):
                 for handle in handles:
                     handle.result_sync(timeout="100s")
         finally:
@@ -248,8 +286,13 @@ def test_unreachable_url_fails_with_its_cause_and_other_names_are_released(app, 
     ) as worker:
         other = app.ref("closed", "other").add_sync(None)
         job = failed(app, app.ref("closed", "known").add_sync(None, max_attempts=1))
-        assert job.finish_message == f"HandlerFailed: POST http://{address}/ failed: connection refused"
-        wait_until(lambda: any("no handler" in item.error.message for item in stored(app, other).attempts))
+        assert (
+            job.finish_message
+            == f"HandlerFailed: POST http://{address}/ failed: connection refused"
+        )
+        wait_until(
+            lambda: any("no handler" in item.error.message for item in stored(app, other).attempts)
+        )
         result = worker.stop(signal.SIGTERM)
     assert result.code == 0
     assert "password" not in result.err
@@ -259,12 +302,21 @@ def test_unreachable_url_fails_with_its_cause_and_other_names_are_released(app, 
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (["exec", "--queues=q", "--", "./missing.sh"], "COMMAND: './missing.sh' is not an executable file"),
+        (
+            ["exec", "--queues=q", "--", "./missing.sh"],
+            "COMMAND: './missing.sh' is not an executable file",
+        ),
         (["exec", "--queues=a b", "--", sys.executable], "--queues: 'a b' is not a valid name"),
         (["http", "--queues=q", "localhost:8000"], "URL: expected a URL such as"),
         (["http", "--queues=q", "-H", "@-", "http://localhost"], "--header: stdin is empty"),
-        (["http", "--queues=q", "-H", "secret", "http://localhost"], "--header: a header has no colon"),
-        (["http", "--queues=q", "-H", "A: b\nC: d", "http://localhost"], "--header: the value of header A contains"),
+        (
+            ["http", "--queues=q", "-H", "secret", "http://localhost"],
+            "--header: a header has no colon",
+        ),
+        (
+            ["http", "--queues=q", "-H", "A: b\nC: d", "http://localhost"],
+            "--header: the value of header A contains",
+        ),
     ],
 )
 def test_invalid_arguments_are_rejected_before_the_worker_starts(commands, arguments, text):

@@ -39,7 +39,9 @@ def test_schedule_lifecycle(commands: Commands) -> None:
 
     job_id = commands.run("schedule", "run", "cli-nightly", "--run-key", "k").out.strip()
     assert commands.run("schedule", "run", "cli-nightly", "--run-key", "k").out.strip() == job_id
-    assert commands.run("job", "list", "--scheduler", "cli-nightly", "-o", "name").out.split() == [job_id]
+    assert commands.run("job", "list", "--scheduler", "cli-nightly", "-o", "name").out.split() == [
+        job_id
+    ]
     assert "cli-nightly" in commands.run("job", "get", job_id).out
 
     assert commands.run("schedule", "suspend", "cli-nightly").code == 0
@@ -53,7 +55,14 @@ def test_schedule_lifecycle(commands: Commands) -> None:
 @rule("6.8")
 def test_preview_accepts_valid_and_rejects_invalid_expressions(commands: Commands) -> None:
     output = commands.run(
-        "schedule", "preview", "--cron", "0 2 * * *", "--after", "2027-01-01T00:00:00Z", "--count", "1"
+        "schedule",
+        "preview",
+        "--cron",
+        "0 2 * * *",
+        "--after",
+        "2027-01-01T00:00:00Z",
+        "--count",
+        "1",
     )
     assert "2027-01-01T02:00:00+00:00" in output.out
     wrong = commands.run("schedule", "preview", "--cron", "0 2 * *")

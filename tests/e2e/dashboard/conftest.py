@@ -24,7 +24,9 @@ async def site():
 
 @pytest_asyncio.fixture(loop_scope="session")
 async def page(browser, site):
-    """Open a page, and fail the test if a script crashes or the page violates its content security policy."""
+    """Open a page, and fail the test if a script crashes or the page violates its content security
+    policy.
+    """
     crashes, console = [], []
     async with await browser.new_context(base_url=site.url) as context:
         context.set_default_timeout(TIMEOUT_MS)

@@ -1,4 +1,5 @@
-"""Simulates an hour of work, and a year of schedules, then saves each page to build/screenshots and three to docs/images.
+"""Simulates an hour of work, and a year of schedules, then saves each page to build/screenshots and
+three to docs/images.
 
 Run it with `make screenshots`. Page names in ARGS, such as "overview", select those pages only.
 """
@@ -43,7 +44,10 @@ async def simulate_hour(shop, engine):
         await shop.work("mail", failures, "SMTPDataError: 451 too many messages, try again later")
         await shop.work("mail", orders - failures)
         if minute and minute % 5 == 0:
-            await shop.work("stock", error="TimeoutError: the warehouse API did not respond" if minute >= 50 else "")
+            await shop.work(
+                "stock",
+                error="TimeoutError: the warehouse API did not respond" if minute >= 50 else "",
+            )
         if minute == 41:
             await shop.add("thumbnails", "resize", 224)
         if minute < 59:
@@ -57,9 +61,15 @@ async def simulate_reports(shop, engine):
         await shop.run_template("sales-report", day=f"2030-01-{day:02}")
         while jobs := await shop.claim("reports"):
             [job] = jobs
-            await engine.advance(24_000 if job.name == "extract" and day > 7 else rng.randrange(3_000, 6_000))
+            await engine.advance(
+                24_000 if job.name == "extract" and day > 7 else rng.randrange(3_000, 6_000)
+            )
             outcome = "FAIL" if (job.name, day) == ("publish", 4) else "COMPLETE"
-            settlement = {"job_id": job.job_id, "lease_token": job.lease_token, "outcome": f"SETTLE_OUTCOME_{outcome}"}
+            settlement = {
+                "job_id": job.job_id,
+                "lease_token": job.lease_token,
+                "outcome": f"SETTLE_OUTCOME_{outcome}",
+            }
             await shop.admin.settle_jobs(SettleJobsRequest(settlements=[settlement]))
         await engine.advance(1_800_000)
 
@@ -97,9 +107,17 @@ async def capture_hour(names):
 
 
 async def capture_pages(broker, paths):
-    buttons = {"confirmation": "Delete all…", "review": "Review…", "run": "Run…", "repair": "Repair…"}
+    buttons = {
+        "confirmation": "Delete all…",
+        "review": "Review…",
+        "run": "Run…",
+        "repair": "Repair…",
+    }
     sessions = Sessions(lambda _: Loopback(broker), allow_anonymous=True)
-    async with server.serve_sessions(server.listen(port=0), sessions) as url, chromium.launch() as browser:
+    async with (
+        server.serve_sessions(server.listen(port=0), sessions) as url,
+        chromium.launch() as browser,
+    ):
         page = await browser.new_page(base_url=url)
         page.set_default_timeout(120_000)
         for name, path in paths.items():
@@ -116,9 +134,13 @@ async def capture(page, name):
         await page.set_viewport_size({"width": width, "height": 860})
         for theme in ("dark", "light"):
             await page.emulate_media(color_scheme=theme)
-            await page.screenshot(path=f"build/screenshots/{name}-{device}-{theme}.png", full_page=True)
+            await page.screenshot(
+                path=f"build/screenshots/{name}-{device}-{theme}.png", full_page=True
+            )
     if name == "overview":
-        await page.set_viewport_size({"width": 1280, "height": await page.evaluate("document.body.scrollHeight")})
+        await page.set_viewport_size(
+            {"width": 1280, "height": await page.evaluate("document.body.scrollHeight")}
+        )
         await page.screenshot(path="docs/images/dashboard.png")
     if name == "calendar":
         await page.screenshot(path="docs/images/calendar.png")

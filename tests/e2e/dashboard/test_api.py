@@ -35,11 +35,14 @@ async def test_page_cannot_add_a_job(browser, site):
                 page, statuses = await context.new_page(), []
                 network = await context.new_cdp_session(page)
                 network.on(
-                    "Network.responseReceivedExtraInfo", lambda event, to=statuses: to.append(event["statusCode"])
+                    "Network.responseReceivedExtraInfo",
+                    lambda event, to=statuses: to.append(event["statusCode"]),
                 )
                 await network.send("Network.enable")
                 await page.goto(f"{origin}healthz")
-                await page.evaluate(f"async url => {{ try {{ await ({attempt})(url) }} catch {{}} }}", target)
+                await page.evaluate(
+                    f"async url => {{ try {{ await ({attempt})(url) }} catch {{}} }}", target
+                )
                 await until(lambda statuses=statuses: 403 in statuses)
         await api.post("queues/q/jobs/from-program")
         listing = await call(channel, "JobService/ListJobs", ListJobsRequest())

@@ -130,7 +130,9 @@ async def test_markup_in_user_fields_stays_text(site, page):
     await site.halt_group("billing", markup, error)
     root = types.FlowNode(job=spec("flow", markup), children=[{"job": spec("flow", markup)}] * 40)
     flow_id = (await site.admin.add_flow(flow_api.AddFlowRequest(root=root))).flow_id
-    (active,) = await site.claim("flow", worker_id=markup, name=markup, pod=markup, node=markup, sdk=markup)
+    (active,) = await site.claim(
+        "flow", worker_id=markup, name=markup, pod=markup, node=markup, sdk=markup
+    )
     await site.admin.report_progress(
         worker_api.ReportProgressRequest(
             job_id=active.job_id, lease_token=active.lease_token, progress_json=json.dumps(markup)

@@ -15,7 +15,10 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 async def graph(site, page):
     """Open a run with a chain of 12 steps, and provide the element that scrolls its graph."""
     job = {"queue": "etl"}
-    steps = [graphs.step(f"s{index}", *([f"s{index - 1}"] if index else []), job=job) for index in range(12)]
+    steps = [
+        graphs.step(f"s{index}", *([f"s{index - 1}"] if index else []), job=job)
+        for index in range(12)
+    ]
     flow = await site.admin.add_flow(AddFlowRequest(root=graphs.root(*steps)))
     await page.set_viewport_size({"width": 1_440, "height": 900})
     await sign_in(page, f"/flows/{flow.flow_id}")
@@ -90,7 +93,9 @@ async def test_first_zoom_shows_the_failed_step(site, page, graph):
 
 async def test_fingers_pinch_and_swipe(page, graph):
     devtools = await page.context.new_cdp_session(page)
-    await devtools.send("Emulation.setTouchEmulationEnabled", {"enabled": True, "maxTouchPoints": 2})
+    await devtools.send(
+        "Emulation.setTouchEmulationEnabled", {"enabled": True, "maxTouchPoints": 2}
+    )
     fitted = await scale_of(graph)
     x, y = await centre_of(graph, 6)
 

@@ -19,14 +19,20 @@ async def test_only_the_jobs_that_an_outage_broke_are_retried(site, page, tmp_pa
     page.on("response", lambda response: response.status >= 400 and failures.append(response.url))
     trusted = TrustedProxy([ipaddress.ip_network("127.0.0.1")])
     async with (
-        server.serve(server.listen(port=0), Settings(site.settings.address), proxy=trusted) as upstream,
+        server.serve(
+            server.listen(port=0), Settings(site.settings.address), proxy=trusted
+        ) as upstream,
         nginx.proxy(tmp_path, upstream, "/tools/anvil", "admin-token") as url,
     ):
         await site.add("mail", count=125)
         await page.goto(url)
         await shows(page, "#account", "admin")
-        await site.work("mail", 5, "ConnectionError: mx1 refused the connection", retry_after_ms=3_600_000)
-        await expect(page.locator("#problems")).to_contain_text("mx1 refused the connection", timeout=10_000)
+        await site.work(
+            "mail", 5, "ConnectionError: mx1 refused the connection", retry_after_ms=3_600_000
+        )
+        await expect(page.locator("#problems")).to_contain_text(
+            "mx1 refused the connection", timeout=10_000
+        )
 
         for host in range(8):
             await site.work("mail", 10, f"ConnectionError: mx{host} refused the connection")
@@ -34,7 +40,11 @@ async def test_only_the_jobs_that_an_outage_broke_are_retried(site, page, tmp_pa
         await site.work("mail", 15, "SMTPError: mailbox is full")
         await follow(page, "mail is failing")
         await expect(page.locator("tbody tr")).to_have_count(3)
-        await page.locator("tbody tr", has_text="ConnectionError").get_by_role("button", name="Retry…").click()
+        await (
+            page.locator("tbody tr", has_text="ConnectionError")
+            .get_by_role("button", name="Retry…")
+            .click()
+        )
         await press(page, "Retry 80 jobs")
         await shows(page, "dialog", "Retried 80 jobs")
         counts = (await site.queue("mail")).counts
@@ -66,6 +76,7 @@ async def test_selection_and_payload_editing(site, page):
 async def test_page_reloads_when_a_proxy_asks_the_user_to_sign_in_again(site, page, status):
     await sign_in(page, "/queues")
     await page.route(
-        "**/queues", lambda route: route.fulfill(status=status, content_type="text/html", body="<h1>SSO</h1>")
+        "**/queues",
+        lambda route: route.fulfill(status=status, content_type="text/html", body="<h1>SSO</h1>"),
     )
     await expect(page.locator("h1")).to_have_text("SSO", timeout=30_000)

@@ -18,7 +18,11 @@ MEASURE = """() => ({
 
 @pytest.fixture
 def manual(tmp_path):
-    subprocess.run([sys.executable, "-m", "mkdocs", "build", "--quiet", "--site-dir", tmp_path], cwd=ROOT, check=True)
+    subprocess.run(
+        [sys.executable, "-m", "mkdocs", "build", "--quiet", "--site-dir", tmp_path],
+        cwd=ROOT,
+        check=True,
+    )
     return tmp_path
 
 

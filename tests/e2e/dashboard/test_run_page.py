@@ -59,14 +59,23 @@ async def test_run_without_recorded_defaults_claims_none(site, page, monkeypatch
     await shows(page, "#run", "did not record its template's defaults or version")
     await expect(page.locator("#parameters")).to_have_count(0)
     await press(page, "Run again…")
-    await shows(page, "#notice", "did not record these parameters, so any defaults are the current ones: schema")
+    await shows(
+        page,
+        "#notice",
+        "did not record these parameters, so any defaults are the current ones: schema",
+    )
 
 
 async def test_failed_nightly_run_is_understood_and_repaired_from_its_page(site, page):
     await store_load(site)
-    scheduler = {"name": "nightly", "spec": {"schedule": {"cron": "0 2 1 1 *"}, "flow": {"template": "load"}}}
+    scheduler = {
+        "name": "nightly",
+        "spec": {"schedule": {"cron": "0 2 1 1 *"}, "flow": {"template": "load"}},
+    }
     await site.admin.upsert_scheduler(scheduler_api.UpsertSchedulerRequest(scheduler=scheduler))
-    flow_id = (await site.admin.trigger_scheduler(scheduler_api.TriggerSchedulerRequest(name="nightly"))).flow_id
+    flow_id = (
+        await site.admin.trigger_scheduler(scheduler_api.TriggerSchedulerRequest(name="nightly"))
+    ).flow_id
     await site.work("etl", error=f"Error: {MARKUP}")
     await store_load(site, "production", "1.5")
 
@@ -89,7 +98,9 @@ async def test_failed_nightly_run_is_understood_and_repaired_from_its_page(site,
 
     await follow(page, "nightly")
     await expect(page.locator("dt:text-is('Last success') + dd time")).to_be_visible()
-    health = (await site.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name="nightly"))).scheduler.health
+    health = (
+        await site.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name="nightly"))
+    ).scheduler.health
     assert health.last_success_at_ms == (await site.job(flow_id)).finished_at_ms
 
 
@@ -115,10 +126,17 @@ async def test_backfill_is_previewed_stopped_and_resumed(site, page):
         await page.get_by_label("Until").fill("2023-01-01T00:00")
         await press(page, "Preview")
         await shows(page, "dialog", "2022-01-01T02:00:00+01:00")
-        await shows(page, "dialog", "If you close it, the runs that have started continue, and no more are started.")
+        await shows(
+            page,
+            "dialog",
+            "If you close it, the runs that have started continue, and no more are started.",
+        )
 
     async def states():
-        return [job.state for job in (await site.admin.list_jobs(job_api.ListJobsRequest(filter=JOB))).jobs]
+        return [
+            job.state
+            for job in (await site.admin.list_jobs(job_api.ListJobsRequest(filter=JOB))).jobs
+        ]
 
     await site.schedule("yearly", "etl")
     await sign_in(page, "/scheduler?name=yearly")
@@ -157,7 +175,9 @@ async def test_selected_runs_are_previewed_and_retried(site, page):
 @pytest.mark.parametrize("shape", ["wide", "tall"])
 async def test_cause_graph_and_log_of_a_failed_run_fit_a_laptop(site, page, shape):
     after = [[f"s{index - 1}"] if index and shape == "wide" else [] for index in range(9)]
-    flow_id = await add_flow(site, *(graphs.step(f"s{index}", *after[index], job=JOB) for index in range(9)))
+    flow_id = await add_flow(
+        site, *(graphs.step(f"s{index}", *after[index], job=JOB) for index in range(9))
+    )
     await site.work("etl", error="Error: " + "no space " * 100)
     if shape == "tall":
         await site.work("etl", 8)

@@ -27,7 +27,9 @@ async def test_day_is_opened_with_the_keyboard(page):
     await page.locator("#calendar a[tabindex='0']").focus()
     for key in ("ArrowUp", "ArrowRight", "ArrowRight", "ArrowRight"):
         await page.keyboard.press(key)
-    await expect(page.get_by_role("link", name="Friday, 20 December 2030: 1 failed")).to_be_focused()
+    await expect(
+        page.get_by_role("link", name="Friday, 20 December 2030: 1 failed")
+    ).to_be_focused()
     await page.keyboard.press("Enter")
     await shows(page, "#ticks h2", "Friday, 20 December 2030")
     await shows(page, "#ticks", "refused the connection")

@@ -58,11 +58,14 @@ async def test_template_is_started_with_the_keyboard_and_run_again_after_a_failu
 async def test_markup_in_a_template_stays_text(site, page):
     values = {"line": MARKUP, "lines": f"\n{MARKUP}\n", "choice": MARKUP}
     parameters = [
-        {"name": name, "description": MARKUP, "default_json": json.dumps(text)} for name, text in values.items()
+        {"name": name, "description": MARKUP, "default_json": json.dumps(text)}
+        for name, text in values.items()
     ]
     parameters[-1]["enum_json"] = [json.dumps(MARKUP)]
     job = graphs.step(
-        "echo", data={name: f"$(params.{name})" for name in values}, job={"queue": "q", "name": MARKUP}
+        "echo",
+        data={name: f"$(params.{name})" for name in values},
+        job={"queue": "q", "name": MARKUP},
     ).job
     await site.store_template("markup", {"job": job}, parameters=parameters, description=MARKUP)
     await sign_in(page, "/template?name=markup")
@@ -90,7 +93,11 @@ async def test_no_page_has_a_serious_accessibility_violation(site, page):
     for name, path in (paths | {"not-found": "/queue?name=missing"}).items():
         await page.goto(path)
         await check(name)
-    for name, button in {"nested-graph": "Review…", "failed-job": "Delete", "template": "Run…"}.items():
+    for name, button in {
+        "nested-graph": "Review…",
+        "failed-job": "Delete",
+        "template": "Run…",
+    }.items():
         await page.goto(paths[name])
         await press(page, button)
         await page.wait_for_selector("dialog[open]")

@@ -1,4 +1,6 @@
-"""The dashboard works from a wheel that is installed outside the checkout, with only its own extra."""
+"""The dashboard works from a wheel that is installed outside the checkout, with only its own
+extra.
+"""
 
 import asyncio
 import subprocess
@@ -14,10 +16,22 @@ from tests.unit.repository.tree import ROOT
 @pytest.fixture
 def executable(tmp_path):
     uv = [Path(sys.executable).with_name("uv"), "--quiet"]
-    subprocess.run([sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path], cwd=ROOT, check=True)
+    subprocess.run(
+        [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path],
+        cwd=ROOT,
+        check=True,
+    )
     (wheel,) = tmp_path.glob("*.whl")
     subprocess.run([*uv, "venv", "--python", sys.executable, "env"], cwd=tmp_path, check=True)
-    install = ["pip", "install", "--python", "env", "--constraint", ROOT / "requirements.lock", f"{wheel}[dashboard]"]
+    install = [
+        "pip",
+        "install",
+        "--python",
+        "env",
+        "--constraint",
+        ROOT / "requirements.lock",
+        f"{wheel}[dashboard]",
+    ]
     subprocess.run([*uv, *install], cwd=tmp_path, check=True)
     return tmp_path / "env/bin/anvilmq"
 

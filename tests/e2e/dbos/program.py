@@ -1,4 +1,5 @@
-"""Runs three workflows on one system, and prints their results. Each workflow kills the process once.
+"""Runs three workflows on one system, and prints their results. Each workflow kills the process
+once.
 
 Usage: python -m tests.e2e.dbos.program dbos|anvilmq URL DIRECTORY
 """
@@ -56,7 +57,11 @@ class Workflows:
     async def approvals(self, run):
         answers = []
         for action in ("read", "delete", "pay", "publish"):
-            answers.append(await run.receive(f"approve-{action}", "approval", 1 if action == "publish" else 120))
+            answers.append(
+                await run.receive(
+                    f"approve-{action}", "approval", 1 if action == "publish" else 120
+                )
+            )
             if action == "delete":
                 self.kill_once("approvals")
             if answers[-1]:
@@ -65,7 +70,8 @@ class Workflows:
 
     async def fan_out(self, run):
         payments = (
-            run.step(f"pay-{name}", self.effect(f"pay-{name}", failures=name == "a"), tries=3) for name in "abc"
+            run.step(f"pay-{name}", self.effect(f"pay-{name}", failures=name == "a"), tries=3)
+            for name in "abc"
         )
         paid = await asyncio.gather(*payments)
         self.kill_once("fan_out")
@@ -95,7 +101,10 @@ async def on_anvilmq(url, workflows):
 
         def call_all(self, payments):
             return asyncio.gather(
-                *(self.job.call(f"receipt-{name}", workflow.spec(["receipt", name])) for name in payments)
+                *(
+                    self.job.call(f"receipt-{name}", workflow.spec(["receipt", name]))
+                    for name in payments
+                )
             )
 
     @app.job(queue="workflows", lease="2s")
@@ -117,7 +126,12 @@ async def on_dbos(url, workflows):
 
     class Run:
         def step(self, name, fn, tries=1):
-            options = {"name": name, "retries_allowed": tries > 1, "max_attempts": tries, "interval_seconds": 0.05}
+            options = {
+                "name": name,
+                "retries_allowed": tries > 1,
+                "max_attempts": tries,
+                "interval_seconds": 0.05,
+            }
             return dbos.run_step_async(options, fn)
 
         def receive(self, name, topic, seconds):
@@ -127,7 +141,9 @@ async def on_dbos(url, workflows):
             return dbos.sleep_async(seconds)
 
         async def call_all(self, payments):
-            handles = [await dbos.start_workflow_async(workflow, ["receipt", name]) for name in payments]
+            handles = [
+                await dbos.start_workflow_async(workflow, ["receipt", name]) for name in payments
+            ]
             return [await handle.get_result() for handle in handles]
 
     @dbos.workflow()

@@ -1,4 +1,6 @@
-"""A saga, an approval loop and a fan-out give the same results on DBOS and on AnvilMQ, across a killed worker."""
+"""A saga, an approval loop and a fan-out give the same results on DBOS and on AnvilMQ, across a
+killed worker.
+"""
 
 import json
 import os
@@ -34,14 +36,18 @@ def test_workflows_have_the_same_results_and_side_effects(system, tmp_path):
     command = [sys.executable, "-m", "tests.e2e.dbos.program", name, url, tmp_path]
     environment = os.environ | {"PYTHONPATH": import_path}
     runs = [
-        subprocess.run(command, env=environment, stdout=subprocess.PIPE, timeout=400, check=False) for _ in range(4)
+        subprocess.run(command, env=environment, stdout=subprocess.PIPE, timeout=400, check=False)
+        for _ in range(4)
     ]
 
     assert [run.returncode for run in runs] == [-signal.SIGKILL] * 3 + [0]
     assert json.loads(runs[-1].stdout.splitlines()[-1]) == {
         "saga": "undone after charge",
         "approvals": [True, False, True, None],
-        "fan_out": [["pay-a", "pay-b", "pay-c"], ["receipt-pay-a", "receipt-pay-b", "receipt-pay-c"]],
+        "fan_out": [
+            ["pay-a", "pay-b", "pay-c"],
+            ["receipt-pay-a", "receipt-pay-b", "receipt-pay-c"],
+        ],
     }
     effects = (tmp_path / "journal").read_text().splitlines()
     assert effects[:7] == ["reserve", "reserve", "charge", "release", "apologise", "read", "pay"]

@@ -1,7 +1,7 @@
 """Replays the log from shim.c, and reconstructs what a disk could contain after losing power.
 
-File contents are durable once the file is flushed. A file's name is durable once its directory is flushed. The creation
-of a directory is not modelled.
+File contents are durable once the file is flushed. A file's name is durable once its directory is
+flushed. The creation of a directory is not modelled.
 """
 
 import struct
@@ -30,7 +30,11 @@ def read_log(log):
         if end > len(content):
             return
         yield Operation(
-            position, chr(kind), Path(content[start - path_size : start].decode()), offset, content[start:end]
+            position,
+            chr(kind),
+            Path(content[start - path_size : start].decode()),
+            offset,
+            content[start:end],
         )
         position = end
 
@@ -82,11 +86,17 @@ class Disk:
         elif kind == "s" and path in self._files:
             self._files[path].flush()
         elif kind == "s":
-            self._durable_files = {name: file for name, file in self._durable_files.items() if name.parent != path}
-            self._durable_files |= {name: file for name, file in self._files.items() if name.parent == path}
+            self._durable_files = {
+                name: file for name, file in self._durable_files.items() if name.parent != path
+            }
+            self._durable_files |= {
+                name: file for name, file in self._files.items() if name.parent == path
+            }
 
     def cut_power(self, target, rng):
-        """Write a disk image in which unflushed changes are all lost, partly lost, torn or all kept."""
+        """Write a disk image in which unflushed changes are all lost, partly lost, torn or all
+        kept.
+        """
         probability, torn = rng.choice([(0, False), (0.5, False), (0.95, True), (1, False)])
 
         def survives():

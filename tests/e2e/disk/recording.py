@@ -1,4 +1,6 @@
-"""Runs a workload on a broker whose file operations are recorded, and checks disk images against its responses."""
+"""Runs a workload on a broker whose file operations are recorded, and checks disk images against
+its responses.
+"""
 
 import hashlib
 import json
@@ -32,16 +34,27 @@ def connect(broker):
 
 
 def job(name, **fields):
-    return {"queue": QUEUE, "name": name, "data": encode("x" * 3000), "policy": {"lease_ms": 3_600_000}, **fields}
+    return {
+        "queue": QUEUE,
+        "name": name,
+        "data": encode("x" * 3000),
+        "policy": {"lease_ms": 3_600_000},
+        **fields,
+    }
 
 
 class Recording:
-    """The broker starts on a schema 1 directory after a crash, so the log includes recovery and every migration."""
+    """The broker starts on a schema 1 directory after a crash, so the log includes recovery and
+    every migration.
+    """
 
     def __init__(self, directory, durability="full"):
         self.durability = durability
         shim = directory / "shim.so"
-        subprocess.run(["cc", "-shared", "-fPIC", "-Wall", "-o", shim, Path(__file__).with_name("shim.c")], check=True)
+        subprocess.run(
+            ["cc", "-shared", "-fPIC", "-Wall", "-o", shim, Path(__file__).with_name("shim.c")],
+            check=True,
+        )
         subprocess.run(["tar", "-xzf", BASELINE / "schema-1.tar.gz", "-C", directory], check=True)
         self.disk = Disk(directory / "data")
         self.log, self.fault = directory / "operations", directory / "fault"
@@ -52,10 +65,14 @@ class Recording:
             "SHIM_LOG": self.log,
             "SHIM_FAULT": self.fault,
         }
-        settings = {name: str(path) for name, path in paths.items()} | {"ANVILMQ_DURABILITY": durability}
+        settings = {name: str(path) for name, path in paths.items()} | {
+            "ANVILMQ_DURABILITY": durability
+        }
         self.broker = BrokerProcess(directory, settings=settings)
         self.acknowledged = []
-        """Tuples of (log position, jobs written in one transaction, the states that they can have from then on)."""
+        """Tuples of (log position, jobs written in one transaction, the states that they can have
+        from then on).
+        """
         self.backups = []
         self.ticks = 0
 
@@ -64,7 +81,9 @@ class Recording:
         return self.log.stat().st_size
 
     def acknowledge(self, job_ids, states=frozenset(State)):
-        self.acknowledged.append((self.position, [ids.decode(job_id)[1] for job_id in job_ids], states))
+        self.acknowledged.append(
+            (self.position, [ids.decode(job_id)[1] for job_id in job_ids], states)
+        )
 
     def work(self, client, rounds):
         spec = {"schedule": {"every_ms": 100, "limit": 40}, "job": job("tick")}
@@ -74,10 +93,14 @@ class Recording:
             grouped = [job("grouped", group_id=f"g{index % 2}") for index in range(4)]
             self.acknowledge(client.call("Job/AddJobBulk", jobs=grouped)["job_ids"])
             children = [{"job": job("child"), "key": key} for key in "ab"]
-            root = client.call("Flow/AddFlow", root={"job": job("parent"), "children": children})["root"]
+            root = client.call("Flow/AddFlow", root={"job": job("parent"), "children": children})[
+                "root"
+            ]
             self.acknowledge([node["job_id"] for node in (root, *root["children"])])
             deliveries = client.claim(QUEUE, max_jobs=7)
-            self.acknowledge([delivery["job_id"] for delivery in deliveries], {State.ACTIVE, State.COMPLETED})
+            self.acknowledge(
+                [delivery["job_id"] for delivery in deliveries], {State.ACTIVE, State.COMPLETED}
+            )
             for delivery in deliveries:
                 client.settle(delivery)
                 self.acknowledge([delivery["job_id"]], {State.COMPLETED})
@@ -90,7 +113,9 @@ class Recording:
     def check(self, image, position):
         """Open an image of the disk at a log position, and return the leases of its active jobs."""
         if self.durability == "full":
-            assert damaged_log.count_ignored_commits(image) < damaged_log.MIN_LOST, "a power cut looks like damage"
+            assert damaged_log.count_ignored_commits(image) < damaged_log.MIN_LOST, (
+                "a power cut looks like damage"
+            )
         store = file_store(image, rng=SeededRandom(0), durability="relaxed")
         store.start()
         try:
@@ -107,9 +132,14 @@ class Recording:
             written = [stored.get(number) in states for number in numbers]
             if acknowledged_at <= position and not all(written):
                 raise LostWrite(f"jobs {numbers} at position {position}")
-            assert all(written) or not any(written), f"the transaction for jobs {numbers} is incomplete"
+            assert all(written) or not any(written), (
+                f"the transaction for jobs {numbers} is incomplete"
+            )
         self._check_backups(image / "backups", position)
-        return [{"job_id": ids.encode(created, number), "lease_token": token} for created, number, token in active]
+        return [
+            {"job_id": ids.encode(created, number), "lease_token": token}
+            for created, number, token in active
+        ]
 
     def _check_backups(self, directory, position):
         for manifest in directory.glob("*.json"):

@@ -16,7 +16,9 @@ RETRYABLE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.RESOURCE_EXHAUSTED)
 
 def try_add(client):
     try:
-        return client.call("Job/AddJob", job=job("retried", queue="faults", idempotency_key="once"))["job_id"]
+        return client.call(
+            "Job/AddJob", job=job("retried", queue="faults", idempotency_key="once")
+        )["job_id"]
     except grpc.RpcError as error:
         if error.code() not in RETRYABLE:
             raise
@@ -36,7 +38,9 @@ def test_broker_recovers_from_io_errors_without_losing_writes(tmp_path, operatio
         job_id = wait_until(lambda: try_add(client), interval=0.1)
         recording.acknowledge([job_id])
         recording.work(client, rounds=2)
-        assert [stored["job_id"] for stored in client.jobs() if stored["queue"] == "faults"] == [job_id]
+        assert [stored["job_id"] for stored in client.jobs() if stored["queue"] == "faults"] == [
+            job_id
+        ]
         recording.broker.kill_all()
 
     operations = list(read_log(recording.log))

@@ -16,10 +16,14 @@ CUTS = int(os.environ.get("POWER_CUTS", "50"))
 
 
 def record_and_cut(directory, durability):
-    """Yield an image directory for each power cut, and a function that checks it and returns its active leases."""
+    """Yield an image directory for each power cut, and a function that checks it and returns its
+    active leases.
+    """
     recording, rng = Recording(directory, durability), random.Random(1)
     with recording.broker, connect(recording.broker) as client:
-        assert client.call("System/GetServerInfo")["durability"] == f"DURABILITY_{durability.upper()}"
+        assert (
+            client.call("System/GetServerInfo")["durability"] == f"DURABILITY_{durability.upper()}"
+        )
         migrated = recording.position
         recording.work(client, rounds=15)
         recording.back_up(client)
@@ -32,7 +36,8 @@ def record_and_cut(directory, durability):
     assert recording.ticks
     operations = list(read_log(recording.log))
 
-    # Most operations append to the write-ahead log, so each of the rarer phases gets its own share of the cuts.
+    # Most operations append to the write-ahead log, so each of the rarer phases gets its own share
+    # of the cuts.
     cuts = set()
     for phase in (
         lambda operation: operation.position < migrated,
@@ -43,7 +48,11 @@ def record_and_cut(directory, durability):
         positions = [operation.position for operation in operations if phase(operation)]
         assert positions
         cuts.update(rng.sample(positions, min(len(positions), CUTS // 6)))
-    cuts.update(rng.sample(sorted({operation.position for operation in operations} - cuts), CUTS - len(cuts)))
+    cuts.update(
+        rng.sample(
+            sorted({operation.position for operation in operations} - cuts), CUTS - len(cuts)
+        )
+    )
 
     image = directory / "image"
     for operation in operations:
@@ -59,7 +68,11 @@ def finish_work(image, leases):
         client.call("Scheduler/DeleteScheduler", name="fast", allow_missing=True)
         while leases := leases or client.claim(QUEUE, max_jobs=50):
             client.settle(leases.pop())
-        assert [job for job in client.jobs() if job["queue"] == QUEUE and job["state"] != "JOB_STATE_COMPLETED"] == []
+        assert [
+            job
+            for job in client.jobs()
+            if job["queue"] == QUEUE and job["state"] != "JOB_STATE_COMPLETED"
+        ] == []
 
 
 @rule("8")

@@ -24,10 +24,18 @@ def output_of(command):
 
 
 def start_run(directory, url, token):
-    """Start the pipeline with the HTTP guide's curl command on the server at this URL, and return the run's ID."""
-    (line,) = (block.text for block in snippets.read("docs/howto/http.md") if "templates/import/runs" in block.text)
+    """Start the pipeline with the HTTP guide's curl command on the server at this URL, and return
+    the run's ID.
+    """
+    (line,) = (
+        block.text
+        for block in snippets.read("docs/howto/http.md")
+        if "templates/import/runs" in block.text
+    )
     line = line.strip().replace("https://jobs.example.com", url)
-    line = line.replace("templates/import", "templates/count").replace('{"day": "2030-01-31"}', "{}")
+    line = line.replace("templates/import", "templates/count").replace(
+        '{"day": "2030-01-31"}', "{}"
+    )
     with snippets.Shell(directory, {"TOKEN": token}) as shell:
         shell.type(snippets.Command(f"{line} | tee run.json", '{"id":"…","existing":false}'))
     return json.loads((directory / "run.json").read_text())["id"]

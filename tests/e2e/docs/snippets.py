@@ -1,7 +1,8 @@
 """Reads the code blocks of a Markdown page and runs its commands.
 
-A block with `title="shop.py"` is a file. In a `console` block, a line that starts with `$ ` is a command and the lines
-after it are the expected output, in which `…` matches any text. A `console` block with a title runs in the background.
+A block with `title="shop.py"` is a file. In a `console` block, a line that starts with `$ ` is a
+command and the lines after it are the expected output, in which `…` matches any text. A `console`
+block with a title runs in the background.
 """
 
 from __future__ import annotations
@@ -16,7 +17,9 @@ from types import TracebackType
 from typing import Final, NamedTuple, Self
 
 ROOT: Final = Path(__file__).resolve().parents[3]
-_FENCE: Final = re.compile(r"^```(\w+)(?: title=\"([^\n]*)\")?\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+_FENCE: Final = re.compile(
+    r"^```(\w+)(?: title=\"([^\n]*)\")?\n(.*?)^```$", re.MULTILINE | re.DOTALL
+)
 _TIMEOUT_S: Final = 60
 
 
@@ -32,7 +35,9 @@ class Command(NamedTuple):
 
 
 def read(document: str, start: str = "", end: str | None = None) -> list[Snippet]:
-    """Return the code blocks of a page, given its path relative to the repository root and optionally two headings."""
+    """Return the code blocks of a page, given its path relative to the repository root and
+    optionally two headings.
+    """
     text = (ROOT / document).read_text(encoding="utf-8")
     text = text[text.index(start) : end and text.index(end)]
     return [Snippet(language, title, body) for language, title, body in _FENCE.findall(text)]
@@ -45,7 +50,9 @@ def commands(snippet: Snippet) -> list[Command]:
 
 
 def matches(expected: str, output: str) -> bool:
-    """Compare output with a page. The widths of columns may differ, because times depend on the machine."""
+    """Compare output with a page. The widths of columns may differ, because times depend on the
+    machine.
+    """
     pattern = ".*".join(re.escape(part) for part in expected.split("…"))
     pattern = re.sub(r"(\\ ){2,}", " {2,}", pattern)
     return re.fullmatch(pattern, output, re.DOTALL) is not None
@@ -62,11 +69,19 @@ def with_ports(snippet: Snippet, grpc: str, http: str, api: str) -> Snippet:
 class Shell:
     """Runs commands in a directory, and stops the background commands on exit."""
 
-    def __init__(self, directory: Path, settings: dict[str, str], timeout_s: float = _TIMEOUT_S) -> None:
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
+    def __init__(
+        self, directory: Path, settings: dict[str, str], timeout_s: float = _TIMEOUT_S
+    ) -> None:
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
+        }
         inherited.pop("PYTHONSAFEPATH", None)
         path = f"{Path(sys.executable).parent}{os.pathsep}{inherited['PATH']}"
-        self._environment = inherited | {"PATH": path, "COLUMNS": "200", "no_proxy": "127.0.0.1,localhost"} | settings
+        self._environment = (
+            inherited
+            | {"PATH": path, "COLUMNS": "200", "no_proxy": "127.0.0.1,localhost"}
+            | settings
+        )
         self._directory = directory
         self._timeout_s = timeout_s
         self._running: list[subprocess.Popen[bytes]] = []
@@ -75,14 +90,21 @@ class Shell:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
     ) -> None:
         for process in reversed(self._running):
             os.killpg(process.pid, signal.SIGTERM)
-            assert process.wait(_TIMEOUT_S) == 0, f"{process.args!r} exited with {process.returncode}"
+            assert process.wait(_TIMEOUT_S) == 0, (
+                f"{process.args!r} exited with {process.returncode}"
+            )
 
     def follow(self, snippet: Snippet) -> None:
-        """Save a file block or run a console block. `sh` blocks are illustrations and are not run."""
+        """Save a file block or run a console block. `sh` blocks are illustrations and are not
+        run.
+        """
         if snippet.language in {"python", "yaml"} and snippet.title:
             self.write(snippet)
         elif snippet.language == "console":
@@ -109,7 +131,9 @@ class Shell:
         )
         transcript = f"$ {command.line}\n{result.stdout}{result.stderr}"
         assert result.returncode == int(is_try and "  failed" in command.output), transcript
-        assert matches(command.output, result.stdout.strip()), f"{transcript}\nexpected: {command.output}"
+        assert matches(command.output, result.stdout.strip()), (
+            f"{transcript}\nexpected: {command.output}"
+        )
 
     def leave_running(self, line: str) -> None:
         with (self._directory / f"running-{len(self._running)}.log").open("wb") as log:

@@ -18,7 +18,8 @@ from tests.support.broker_process import BrokerProcess, free_ports
 _START_S = 30
 # tests/e2e/kubernetes follows the tutorials that need a cluster.
 _TUTORIALS = sorted(
-    {path.name for path in (snippets.ROOT / "docs/tutorial").glob("*.md")} - {"kubernetes.md", "pipeline.md"}
+    {path.name for path in (snippets.ROOT / "docs/tutorial").glob("*.md")}
+    - {"kubernetes.md", "pipeline.md"}
 )
 
 
@@ -83,7 +84,9 @@ def broker_help(tmp_path_factory) -> str:
     return (directory / "help.txt").read_text()
 
 
-@pytest.mark.parametrize("document", sorted(path.name for path in (snippets.ROOT / "docs/howto").glob("*.md")))
+@pytest.mark.parametrize(
+    "document", sorted(path.name for path in (snippets.ROOT / "docs/howto").glob("*.md"))
+)
 def test_broker_flags_in_guides_exist(document: str, broker_help: str) -> None:
     known = set(broker_help.replace("=", " ").replace(",", " ").split())
     lines = [
@@ -116,7 +119,9 @@ def _wait_ready(http: str, probe: str = "readyz") -> None:
 
 
 @contextmanager
-def _broker(directory: Path, settings: dict[str, str] | None = None, **clients: str) -> Iterator[Shell]:
+def _broker(
+    directory: Path, settings: dict[str, str] | None = None, **clients: str
+) -> Iterator[Shell]:
     with (
         BrokerProcess(directory, settings=settings) as broker,
         Shell(directory, {"ANVILMQ_URL": broker.url} | clients) as shell,

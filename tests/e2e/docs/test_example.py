@@ -29,12 +29,19 @@ def hello(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
 
 @contextmanager
 def _start(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
+    inherited = {
+        name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
+    }
     for name in ("PYTHONSAFEPATH", "PYTHONUNBUFFERED"):
         inherited.pop(name, None)
     environment = inherited | {"TMPDIR": str(tmp_path)}
     process = subprocess.Popen(
-        _COMMAND, cwd=ROOT, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        _COMMAND,
+        cwd=ROOT,
+        env=environment,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
     )
     try:
         yield process
@@ -57,7 +64,9 @@ def _read_until(process: subprocess.Popen[str], pattern: str) -> str:
 
 
 @pytest.mark.parametrize("sig", [signal.SIGINT, signal.SIGTERM])
-def test_example_runs_jobs_and_cleans_up(hello: subprocess.Popen[str], sig: signal.Signals, tmp_path: Path) -> None:
+def test_example_runs_jobs_and_cleans_up(
+    hello: subprocess.Popen[str], sig: signal.Signals, tmp_path: Path
+) -> None:
     first = _read_until(hello, r"shipment 6: box-600, box-601 shipped")
     if "customer-1: invoiced" not in first:
         first += _read_until(hello, "customer-1: invoiced")
@@ -89,7 +98,9 @@ def test_two_examples_that_start_together_get_their_own_brokers(tmp_path: Path) 
     assert len({re.search(r"Broker: +(\S+)", output)[1] for output in outputs}) == 2
 
 
-def test_example_reaches_its_broker_without_the_proxy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_example_reaches_its_broker_without_the_proxy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with socket.socket() as refusing_proxy:
         refusing_proxy.bind(("127.0.0.1", 0))
         monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{refusing_proxy.getsockname()[1]}")
@@ -98,7 +109,9 @@ def test_example_reaches_its_broker_without_the_proxy(tmp_path: Path, monkeypatc
             assert "Dashboard: " in _read_until(process, "order 1: packed")
 
 
-def test_example_cleans_up_when_stopped_during_startup(hello: subprocess.Popen[str], tmp_path: Path) -> None:
+def test_example_cleans_up_when_stopped_during_startup(
+    hello: subprocess.Popen[str], tmp_path: Path
+) -> None:
     children = wait_until(lambda: _children(hello.pid), interval=0.01)
     hello.send_signal(signal.SIGTERM)
     assert hello.stdout is not None
@@ -123,7 +136,9 @@ def test_example_reports_a_killed_broker(hello: subprocess.Popen[str], tmp_path:
 
 def _parents() -> dict[int, int]:
     """Return the parent of each process. macOS has no /proc."""
-    lines = subprocess.check_output(["ps", "-A", "-o", "pid=", "-o", "ppid="], text=True).splitlines()
+    lines = subprocess.check_output(
+        ["ps", "-A", "-o", "pid=", "-o", "ppid="], text=True
+    ).splitlines()
     return {int(pid): int(parent) for pid, parent in map(str.split, lines)}
 
 

@@ -1,4 +1,6 @@
-"""The HTTP guide's curl command starts the README's pipeline. tests/e2e/release also runs the pods."""
+"""The HTTP guide's curl command starts the README's pipeline. tests/e2e/release also runs the
+pods.
+"""
 
 import asyncio
 
@@ -18,7 +20,11 @@ async def test_curl_starts_a_run_with_a_token_that_can_only_produce(tmp_path):
     template = convert.template(manifest["metadata"]["name"], spec, compact_json)
     async with running_site() as site:
         await site.admin.upsert_flow_template(UpsertFlowTemplateRequest(template=template))
-        run_id = await asyncio.to_thread(readme.start_run, tmp_path, str(site.http.base_url), "producer-token")
+        run_id = await asyncio.to_thread(
+            readme.start_run, tmp_path, str(site.http.base_url), "producer-token"
+        )
         run = await site.admin.get_flow(GetFlowRequest(job_id=run_id, include_source=True))
-    is_ready = {step.job.node_key: step.job.state == JOB_STATE_WAITING for step in run.root.children}
+    is_ready = {
+        step.job.node_key: step.job.state == JOB_STATE_WAITING for step in run.root.children
+    }
     assert (run.template, is_ready) == ("count", {"write": True, "check": False})

@@ -47,20 +47,34 @@ print("direct" if count == 100 else "run test_direct_adds.py on this grpcio, and
 
 
 def uv(*arguments):
-    subprocess.run([Path(sys.executable).with_name("uv"), "--quiet", *arguments], cwd=ROOT, check=True)
+    subprocess.run(
+        [Path(sys.executable).with_name("uv"), "--quiet", *arguments], cwd=ROOT, check=True
+    )
 
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory):
     directory = tmp_path_factory.mktemp("wheel")
-    uv("build", "--wheel", "--no-build-isolation", "--python", sys.executable, "--out-dir", directory)
+    uv(
+        "build",
+        "--wheel",
+        "--no-build-isolation",
+        "--python",
+        sys.executable,
+        "--out-dir",
+        directory,
+    )
     return next(directory.glob("*.whl"))
 
 
 def install(wheel, directory, extra, resolution):
     python, pins = directory / "bin/python", directory / "pins.txt"
     uv("venv", "--python", sys.executable, directory)
-    options = ["--python", python, "--only-binary=grpcio,msgspec,pyyaml,uvloop,watchfiles,aiohttp,psycopg-binary"]
+    options = [
+        "--python",
+        python,
+        "--only-binary=grpcio,msgspec,pyyaml,uvloop,watchfiles,aiohttp,psycopg-binary",
+    ]
     selection = ["--resolution", resolution, *([] if extra == "sdk" else ["--extra", extra])]
     uv("pip", "compile", "pyproject.toml", *options, *selection, "--output-file", pins)
     uv("pip", "install", *options, wheel, "--requirement", pins, *COMPANIONS.get(extra, ()))
@@ -70,7 +84,9 @@ def install(wheel, directory, extra, resolution):
 @pytest.mark.parametrize("age", ["oldest", "newest"])
 @pytest.mark.parametrize("extra", ["sdk", *EXTRAS])
 def test_extra_runs_its_example(wheel, tmp_path, extra, age):
-    python = install(wheel, tmp_path / "venv", extra, "lowest-direct" if age == "oldest" else "highest")
+    python = install(
+        wheel, tmp_path / "venv", extra, "lowest-direct" if age == "oldest" else "highest"
+    )
     broker = BrokerProcess(tmp_path)
     if extra in ("broker", "postgres", "s3"):
         broker.python = str(python)
@@ -121,7 +137,9 @@ def check_operator(shell, broker):
     """The operator needs a cluster, on which `make e2e-cluster` tests it."""
     modules = "import importlib, pkgutil, anvilmq_operator as o; [importlib.import_module(m.name) for m in pkgutil.walk_packages(o.__path__, o.__name__ + '.') if '__main__' not in m.name]"
     with shell:
-        shell.type(Command(f'python -c "{modules}" && anvilmq-operator --help', "…anvilmq-operator…"))
+        shell.type(
+            Command(f'python -c "{modules}" && anvilmq-operator --help', "…anvilmq-operator…")
+        )
 
 
 def check_postgres(shell, broker):
@@ -133,7 +151,9 @@ def check_postgres(shell, broker):
 
 def check_s3(shell, broker):
     port, tls_port = free_ports(2)
-    broker.settings |= seaweedfs.environment(port) | {"ANVILMQ_BACKUP_LOCATION": f"s3://{seaweedfs.BUCKET}/shop"}
+    broker.settings |= seaweedfs.environment(port) | {
+        "ANVILMQ_BACKUP_LOCATION": f"s3://{seaweedfs.BUCKET}/shop"
+    }
     (directory := broker.directory / "s3").mkdir()
     with seaweedfs.serve(directory, port, tls_port), broker, shell:
         shell.type(Command("anvilmq admin backup", "s3://…"))

@@ -7,7 +7,9 @@ from tests.support import postgres
 
 
 class DatabaseProxy:
-    """If `lose_commit_of` is set, the next transaction that contains those bytes commits without a response."""
+    """If `lose_commit_of` is set, the next transaction that contains those bytes commits without a
+    response.
+    """
 
     def __init__(self, latency_s):
         self.url = ""
@@ -43,7 +45,11 @@ class DatabaseProxy:
 async def database_proxy(url, latency_s=0.0):
     proxy = DatabaseProxy(latency_s)
     async with asyncio.TaskGroup() as relays:
-        server = await asyncio.start_server(lambda *streams: relays.create_task(proxy.relay(*streams)), "127.0.0.1")
+        server = await asyncio.start_server(
+            lambda *streams: relays.create_task(proxy.relay(*streams)), "127.0.0.1"
+        )
         with closing(server):
-            proxy.url = url.replace(f":{postgres.server().port}/", f":{server.sockets[0].getsockname()[1]}/")
+            proxy.url = url.replace(
+                f":{postgres.server().port}/", f":{server.sockets[0].getsockname()[1]}/"
+            )
             yield proxy

@@ -1,4 +1,6 @@
-"""Replicas survive a database that is down, slow, replaced by its standby, or cut off during a commit."""
+"""Replicas survive a database that is down, slow, replaced by its standby, or cut off during a
+commit.
+"""
 
 import asyncio
 
@@ -25,9 +27,14 @@ async def test_single_broker_waits_for_the_database_at_first_start(url, tmp_path
     try:
         try:
             await until(
-                lambda: broker.status().get("database", {}).get("reason") == "DatabaseUnreachable", in_thread=True
+                lambda: broker.status().get("database", {}).get("reason") == "DatabaseUnreachable",
+                in_thread=True,
             )
-            assert (broker.get("/livez"), broker.get("/startupz"), broker.ready()) == ("alive\n", "started\n", False)
+            assert (broker.get("/livez"), broker.get("/startupz"), broker.ready()) == (
+                "alive\n",
+                "started\n",
+                False,
+            )
             assert "anvilmq_database_available 0.0" in broker.get("/metrics")
             assert postgres.PASSWORD not in broker.get("/statusz") + broker.log.read_text()
             assert "/statusz" in Commands(broker.url, tmp_path).run("doctor").out
@@ -36,7 +43,9 @@ async def test_single_broker_waits_for_the_database_at_first_start(url, tmp_path
         await until(lambda: broker.ready() and broker.status()["epoch"] == 1, in_thread=True)
         # Six restarts within a minute would exceed the crash limit if they counted as crashes.
         for epoch in range(2, 8):
-            postgres.server().execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'broker'")
+            postgres.server().execute(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'broker'"
+            )
             await until(lambda epoch=epoch: broker.status()["epoch"] == epoch, in_thread=True)
     finally:
         assert broker.stop() == 0
@@ -47,7 +56,9 @@ async def test_promoting_a_synchronous_standby_breaks_no_guarantee(tmp_path):
     primary.execute("GRANT CREATE ON SCHEMA public TO broker")
     standby = postgres.Server(primary=primary)
     hosts = f"127.0.0.1:{primary.port},127.0.0.1:{standby.port}"
-    url = f"postgresql://broker:{postgres.PASSWORD}@{hosts}/postgres?target_session_attrs=read-write"
+    url = (
+        f"postgresql://broker:{postgres.PASSWORD}@{hosts}/postgres?target_session_attrs=read-write"
+    )
     with replica_set(tmp_path, url, ["127.0.0.1"] * 3) as replicas:
         await start_all(replicas)
         async with checked_workload(replicas) as workload:
@@ -68,7 +79,9 @@ async def test_missing_synchronous_standby_is_reported_until_it_returns(tmp_path
     standby = postgres.Server(primary=primary)
     with primary.schema() as url, replica_set(tmp_path, url, TWO_HOSTS[:count]) as replicas:
         if count == 1:
-            replicas[0].settings = {key: value for key, value in replicas[0].settings.items() if "_LINK_" not in key}
+            replicas[0].settings = {
+                key: value for key, value in replicas[0].settings.items() if "_LINK_" not in key
+            }
         await start_all(replicas)
         standby.crash()
         try:
@@ -90,10 +103,16 @@ async def test_lock_that_blocks_the_leader_is_reported_until_it_is_released(url,
                 blocker.execute("LOCK TABLE jobs")
                 adding = asyncio.create_task(load.note.add("blocked", timeout="2m"))
                 await until(
-                    lambda: all(r.status()["database"]["reason"] == "DatabaseLocked" for r in replicas), in_thread=True
+                    lambda: all(
+                        r.status()["database"]["reason"] == "DatabaseLocked" for r in replicas
+                    ),
+                    in_thread=True,
                 )
                 for replica in replicas:
-                    assert f"process {blocker.info.backend_pid}" in replica.status()["database"]["message"]
+                    assert (
+                        f"process {blocker.info.backend_pid}"
+                        in replica.status()["database"]["message"]
+                    )
                     assert "lock on jobs" in replica.log.read_text()
             await wait_for_leader(replicas)
             await adding
@@ -108,7 +127,8 @@ async def test_engine_that_starts_without_a_synchronous_standby_suggests_the_cau
             for replica in replicas:
                 replica.start(wait=False)
             await until(
-                lambda: all("synchronous standby" in str(replica.status()) for replica in replicas), in_thread=True
+                lambda: all("synchronous standby" in str(replica.status()) for replica in replicas),
+                in_thread=True,
             )
         finally:
             standby.start()
@@ -144,13 +164,21 @@ async def test_largest_commands_cause_no_election_at_2_ms_latency(url, tmp_path)
             (standby,) = set(replicas) - {leader}
             load = Load(standby.url)
             note = load.note
-            tree = note.spec("root", children={f"c{n}": note.spec("leaf", group_id=f"g{n}") for n in range(999)})
+            tree = note.spec(
+                "root", children={f"c{n}": note.spec("leaf", group_id=f"g{n}") for n in range(999)}
+            )
             async with load.app, admin(standby.url) as api:
                 await load.app.add_bulk([note.spec("x" * 8_000)] * 1_000, atomic=True, timeout="2m")
                 flow, *_ = await load.app.add_flow_bulk([tree] * 100, timeout="4m")
-                cancelled = await api.cancel_flow(flow_pb.CancelFlowRequest(flow_id=flow.id), timeout_s=60)
-                retried = await api.retry_flow(flow_pb.RetryFlowRequest(flow_id=flow.id), timeout_s=60)
-                page = await api.list_jobs(ListJobsRequest(view="JOB_VIEW_FULL", page_size=1_000), timeout_s=60)
+                cancelled = await api.cancel_flow(
+                    flow_pb.CancelFlowRequest(flow_id=flow.id), timeout_s=60
+                )
+                retried = await api.retry_flow(
+                    flow_pb.RetryFlowRequest(flow_id=flow.id), timeout_s=60
+                )
+                page = await api.list_jobs(
+                    ListJobsRequest(view="JOB_VIEW_FULL", page_size=1_000), timeout_s=60
+                )
             assert len(page.jobs) == cancelled.cancelled_count == retried.retried_count == 1_000
             assert (await wait_for_leader(replicas)).status()["epoch"] == 1
             await stop_all(replicas)
@@ -158,4 +186,6 @@ async def test_largest_commands_cause_no_election_at_2_ms_latency(url, tmp_path)
 
 async def stop_all(replicas):
     """Stop the replicas without blocking the event loop, on which their database proxy runs."""
-    assert set(await asyncio.gather(*(asyncio.to_thread(replica.stop) for replica in replicas))) == {0}
+    assert set(
+        await asyncio.gather(*(asyncio.to_thread(replica.stop) for replica in replicas))
+    ) == {0}

@@ -1,4 +1,6 @@
-"""Three replicas keep every guarantee while their leader fails. ANVILMQ_TEST_FAILOVERS sets the number of faults."""
+"""Three replicas keep every guarantee while their leader fails. ANVILMQ_TEST_FAILOVERS sets the
+number of faults.
+"""
 
 import asyncio
 import os
@@ -20,7 +22,9 @@ def nodes(tmp_path):
     with (
         network(3) as nodes,
         postgres.Server(host=BRIDGE_HOST).schema() as url,
-        replica_set(tmp_path, url, [node.host for node in nodes], ANVILMQ_FAILOVER_TIMEOUT="1s") as replicas,
+        replica_set(
+            tmp_path, url, [node.host for node in nodes], ANVILMQ_FAILOVER_TIMEOUT="1s"
+        ) as replicas,
     ):
         placement = dict(zip(replicas, nodes, strict=True))
         for replica, node in placement.items():
@@ -36,7 +40,8 @@ async def test_killing_freezing_or_isolating_the_leader_breaks_no_guarantee(node
         for number in range(FAILOVERS):
             fault = (leader.killed, leader.frozen, nodes[leader].isolated)[number % 3]
             survivors = [replica for replica in replicas if replica is not leader]
-            # The handler returns during the fault, and its timeout passes before a frozen leader is replaced.
+            # The handler returns during the fault, and its timeout passes before a frozen leader is
+            # replaced.
             await workload.clients[survivors[0]].start_timed_job()
             await asyncio.sleep(TIMEOUT_S - 1.2)
             await workload.burst()
@@ -44,5 +49,7 @@ async def test_killing_freezing_or_isolating_the_leader_breaks_no_guarantee(node
                 await workload.clients[survivors[0]].finish_timed_job()
                 successor = await wait_for_leader(survivors)
                 await workload.progress(survivors)
-            print(f"{number + 1}/{FAILOVERS}: {leader.name} was {fault.__name__}, and {successor.name} took over")
+            print(
+                f"{number + 1}/{FAILOVERS}: {leader.name} was {fault.__name__}, and {successor.name} took over"
+            )
             leader = await wait_for_leader(replicas)

@@ -1,4 +1,6 @@
-"""Clients behind nginx, whose default limit on the size of a request applies to a whole gRPC stream."""
+"""Clients behind nginx, whose default limit on the size of a request applies to a whole gRPC
+stream.
+"""
 
 import re
 
@@ -20,14 +22,18 @@ def broker(tmp_path_factory):
 
 
 @pytest.mark.parametrize("transport", ["grpcio", "grpclib"])
-async def test_large_bulk_add_fails_at_once_with_the_remedy(broker, tmp_path, monkeypatch, transport):
+async def test_large_bulk_add_fails_at_once_with_the_remedy(
+    broker, tmp_path, monkeypatch, transport
+):
     monkeypatch.setenv("ANVILMQ_TRANSPORT", transport)
     async with nginx.grpc_proxy(tmp_path, broker.url) as address, Anvil(address) as app:
         with pytest.raises(errors.BulkStopped, match="client_max_body_size 0"):
             await app.add_bulk([app.ref("refused", "echo").spec(PAYLOAD)] * COUNT, timeout="10m")
 
 
-async def test_stream_that_the_proxy_resets_logs_the_remedy_and_loses_nothing(broker, tmp_path, caplog):
+async def test_stream_that_the_proxy_resets_logs_the_remedy_and_loses_nothing(
+    broker, tmp_path, caplog
+):
     async with nginx.grpc_proxy(tmp_path, broker.url) as address, Anvil(address) as app:
         for _ in range(COUNT):
             await app.ref("reset", "echo").add(PAYLOAD)
@@ -36,7 +42,9 @@ async def test_stream_that_the_proxy_resets_logs_the_remedy_and_loses_nothing(br
 
 
 async def test_no_stream_breaks_with_the_guides_setting(broker, tmp_path, caplog):
-    (directive,) = re.findall("`(client_max_body_size.*?)`", (ROOT / "docs/howto/run-the-broker.md").read_text())
+    (directive,) = re.findall(
+        "`(client_max_body_size.*?)`", (ROOT / "docs/howto/run-the-broker.md").read_text()
+    )
     async with nginx.grpc_proxy(tmp_path, broker.url, directive) as address, Anvil(address) as app:
 
         @app.job(queue="large")
@@ -51,7 +59,9 @@ async def test_no_stream_breaks_with_the_guides_setting(broker, tmp_path, caplog
 
 
 @pytest.mark.parametrize("transport", ["grpcio", "grpclib"])
-async def test_404_is_temporary_once_a_broker_has_responded(broker, tmp_path, monkeypatch, transport):
+async def test_404_is_temporary_once_a_broker_has_responded(
+    broker, tmp_path, monkeypatch, transport
+):
     monkeypatch.setenv("ANVILMQ_TRANSPORT", transport)
     no_route = tmp_path / "no-route"
     directive = f"if (-f {no_route}) {{ return 404; }}"
@@ -65,7 +75,8 @@ async def test_404_is_temporary_once_a_broker_has_responded(broker, tmp_path, mo
                     await app.ref("routed", "echo").add("", timeout="2s")
                 return "no route" in str(raised.value)
 
-            # nginx resets the stream right after its response, and gRPC reports whichever it handles first.
+            # nginx resets the stream right after its response, and gRPC reports whichever it
+            # handles first.
             await until(names_the_missing_route)
         async with Anvil(address) as app:
             with pytest.raises(errors.Unimplemented, match="not an AnvilMQ broker"):

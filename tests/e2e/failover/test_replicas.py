@@ -35,7 +35,9 @@ async def test_standby_serves_the_leaders_data_and_takes_over_on_shutdown(url, t
         for replica in replicas:
             metrics = replica.get("/metrics")
             assert f"anvilmq_leader {float(replica is leader)}" in metrics
-            assert {"anvilmq_replica_ready 1.0", "anvilmq_database_available 1.0"} <= set(metrics.splitlines())
+            assert {"anvilmq_replica_ready 1.0", "anvilmq_database_available 1.0"} <= set(
+                metrics.splitlines()
+            )
             assert ('queue="load"' in metrics) == (replica is leader)
             assert json.loads(replica.get("/demand?queue=load"))["demand"] == 2
         assert f"leader: {leader.name} (epoch 1)" in cli.run("version").out
@@ -55,8 +57,12 @@ async def test_standby_serves_the_leaders_data_and_takes_over_on_shutdown(url, t
 async def test_replica_restarts_its_stuck_engine_and_stays_alive(url, tmp_path):
     with replica_set(tmp_path, url, ["127.0.0.1"] * 2, ANVILMQ_FAILOVER_TIMEOUT="2s") as replicas:
         stuck = await start_all(replicas)
-        os.kill(next(pid for pid, role in stuck.children().items() if role == "engine"), signal.SIGSTOP)
-        await until(lambda: stuck.status()["database"]["reason"] == "DatabaseNotResponding", in_thread=True)
+        os.kill(
+            next(pid for pid, role in stuck.children().items() if role == "engine"), signal.SIGSTOP
+        )
+        await until(
+            lambda: stuck.status()["database"]["reason"] == "DatabaseNotResponding", in_thread=True
+        )
         assert "anvilmq_leader 0.0" in stuck.get("/metrics")
         await until(lambda: stuck.get("/livez") and stuck.ready(), in_thread=True)
         assert await wait_for_leader(replicas) is not stuck
@@ -67,7 +73,9 @@ async def test_replica_with_another_ca_explains_why_it_is_unready(url, tmp_path)
     pem.write_bytes(b"".join(self_signed("other", REPLICA_DNS_NAME)))
     with replica_set(tmp_path, url, ["127.0.0.1"] * 2) as (leader, standby):
         await start_all([leader])
-        standby.settings |= {f"ANVILMQ_LINK_{part}_FILE": str(pem) for part in ("CERT", "KEY", "CA")}
+        standby.settings |= {
+            f"ANVILMQ_LINK_{part}_FILE": str(pem) for part in ("CERT", "KEY", "CA")
+        }
         standby.start(wait=False)
         error = await until(lambda: standby.status().get("linkError"), in_thread=True)
         assert "CERTIFICATE_VERIFY_FAILED" in error
@@ -79,8 +87,12 @@ async def test_replica_with_another_ca_explains_why_it_is_unready(url, tmp_path)
 
 @pytest.fixture
 def next_release(tmp_path):
-    """Settings that run a copy of the broker with a different message format and one more migration."""
-    package = shutil.copytree(Path(anvilmq_broker.__file__).parent, tmp_path / "next/anvilmq_broker")
+    """Settings that run a copy of the broker with a different message format and one more
+    migration.
+    """
+    package = shutil.copytree(
+        Path(anvilmq_broker.__file__).parent, tmp_path / "next/anvilmq_broker"
+    )
     link = package / "ipc/link.py"
     link.write_text(link.read_text().replace("tag=90)", "tag=9000)"))
     migration = package / f"store/db/postgres/migrations/{NEXT_SCHEMA_VERSION:04}_next.sql"
@@ -102,13 +114,20 @@ async def test_incompatible_rolling_update_completes_under_load(url, tmp_path, n
             await workload.progress([first])
             assert "leader_handing_over" in old_leader.log.read_text()
             await upgrade(second)
-            await until(lambda: old_leader.status()["database"]["reason"] == "SchemaTooNew", in_thread=True)
+            await until(
+                lambda: old_leader.status()["database"]["reason"] == "SchemaTooNew", in_thread=True
+            )
             assert not old_leader.ready()
             # A gateway that cannot reach the leader restarts, which disconnects its clients.
             await until(
-                lambda: 'anvilmq_restarts_total{process="gateway-0"} 1' in old_leader.get("/metrics"), in_thread=True
+                lambda: (
+                    'anvilmq_restarts_total{process="gateway-0"} 1' in old_leader.get("/metrics")
+                ),
+                in_thread=True,
             )
             assert "clients_disconnected" in old_leader.log.read_text()
             await upgrade(old_leader)
         async with admin(old_leader.url) as api:
-            assert (await api.get_server_info(GetServerInfoRequest())).schema_version == NEXT_SCHEMA_VERSION
+            assert (
+                await api.get_server_info(GetServerInfoRequest())
+            ).schema_version == NEXT_SCHEMA_VERSION

@@ -29,7 +29,9 @@ _GROUP_BATCH = 3
 
 
 class Client(Load):
-    """A producer and a worker. The producer pauses between adds unless `busy` is set, which keeps long runs cheap."""
+    """A producer and a worker. The producer pauses between adds unless `busy` is set, which keeps
+    long runs cheap.
+    """
 
     def __init__(self, replica, history, busy):
         super().__init__(replica.url, QUEUE)
@@ -45,7 +47,9 @@ class Client(Load):
             started_s = time.monotonic()
             with self.running(job, args):
                 await asyncio.sleep(0.01)
-            history.leases.append(Lease(job.group_id, int(args.split()[1]), started_s, started_s, time.monotonic()))
+            history.leases.append(
+                Lease(job.group_id, int(args.split()[1]), started_s, started_s, time.monotonic())
+            )
 
         @self.app.job(queue=QUEUE, name=TICK)
         async def tick(job: Job, args: str) -> None:
@@ -59,7 +63,9 @@ class Client(Load):
         while not self.stopping:
             payload = f"{self._name} {self.added}"
             with suppress(errors.Unavailable):
-                handle = await self._ordered.add(payload, group_id=self._name, idempotency_key=payload)
+                handle = await self._ordered.add(
+                    payload, group_id=self._name, idempotency_key=payload
+                )
                 self.history.adds.append(Add(payload, AddOutcome.ACKNOWLEDGED, handle.id))
                 self.added += 1
             if self.added % _GROUP_BATCH == 0:
@@ -86,7 +92,9 @@ class Workload:
         self.clients = {replica: Client(replica, self.history, self._busy) for replica in replicas}
 
     async def burst(self):
-        """Produce at full speed for a moment, so that a fault that follows interrupts work in progress."""
+        """Produce at full speed for a moment, so that a fault that follows interrupts work in
+        progress.
+        """
         self._busy.set()
         await asyncio.sleep(self._rng.uniform(0.05, 0.25))
         self._busy.clear()
@@ -94,19 +102,26 @@ class Workload:
     async def progress(self, replicas):
         """Wait until each of the replicas has acknowledged an add that started after this call."""
         before = {self.clients[replica]: self.clients[replica].added for replica in replicas}
-        await until(lambda: all(client.added > added + 1 for client, added in before.items()), in_thread=True)
+        await until(
+            lambda: all(client.added > added + 1 for client, added in before.items()),
+            in_thread=True,
+        )
 
 
 @asynccontextmanager
 async def checked_workload(replicas):
-    """Run the workload during the block. Then wait for its jobs to finish, and assert that every guarantee held."""
+    """Run the workload during the block. Then wait for its jobs to finish, and assert that every
+    guarantee held.
+    """
     workload = Workload(replicas)
     clients, history = list(workload.clients.values()), workload.history
     async with AsyncExitStack() as stack:
         await configure(replicas[0].url)
         for client in clients:
             await stack.enter_async_context(client.app)
-            await stack.enter_async_context(client.app.worker(queues=[QUEUE, client.timed_queue], concurrency=SLOTS))
+            await stack.enter_async_context(
+                client.app.worker(queues=[QUEUE, client.timed_queue], concurrency=SLOTS)
+            )
         async with asyncio.TaskGroup() as producers:
             for client in clients:
                 producers.create_task(client.produce_group())
@@ -124,11 +139,14 @@ async def checked_workload(replicas):
     # All scheduled jobs have the same payload, so the history identifies them by ID.
     history.adds += [Add(job.job_id, AddOutcome.ACKNOWLEDGED, job.job_id) for job in runs]
     history.finals = [
-        dataclasses.replace(final, payload=final.job_id) if final.payload == TICK else final for final in history.finals
+        dataclasses.replace(final, payload=final.job_id) if final.payload == TICK else final
+        for final in history.finals
     ]
     ticks = sorted(job.tick_at_ms for job in runs)
     stalls = sum(final.stalled_count for final in history.finals)
-    print(f"{len(history.finals)} jobs, {len(history.leases)} in groups, {len(ticks)} ticks, {stalls} expired leases")
+    print(
+        f"{len(history.finals)} jobs, {len(history.leases)} in groups, {len(ticks)} ticks, {stalls} expired leases"
+    )
     assert history.violations() == []
     assert ticks == list(range(ticks[0], scheduler.last_tick_at_ms + TICK_MS, TICK_MS))
     assert len(ticks) == scheduler.run_count
@@ -142,8 +160,12 @@ async def configure(url):
         max_catch_up_runs=1_000,
     )
     async with admin(url) as api:
-        await api.update_queue(queue_pb.UpdateQueueRequest(queue=QUEUE, config=queue_pb.QueueConfig(max_completed=0)))
-        await api.upsert_scheduler(scheduler_pb.UpsertSchedulerRequest(scheduler={"name": TICK, "spec": spec}))
+        await api.update_queue(
+            queue_pb.UpdateQueueRequest(queue=QUEUE, config=queue_pb.QueueConfig(max_completed=0))
+        )
+        await api.upsert_scheduler(
+            scheduler_pb.UpsertSchedulerRequest(scheduler={"name": TICK, "spec": spec})
+        )
 
 
 async def scheduled_runs(api):

@@ -1,4 +1,6 @@
-"""Generates random requests from the protobuf descriptors, mixing valid, boundary and invalid values."""
+"""Generates random requests from the protobuf descriptors, mixing valid, boundary and invalid
+values.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +27,22 @@ STRINGS: Final = (
     "0" * 26,
     "Z" * 26,
 )
-INTEGERS: Final = (0, 1, -1, 2, 5, 99, 1_000, 1_001, 2**31 - 1, -(2**31), 2**53 - 1, 2**53, 2**63 - 1, -(2**63))
+INTEGERS: Final = (
+    0,
+    1,
+    -1,
+    2,
+    5,
+    99,
+    1_000,
+    1_001,
+    2**31 - 1,
+    -(2**31),
+    2**53 - 1,
+    2**53,
+    2**63 - 1,
+    -(2**63),
+)
 DOUBLES: Final = (0.0, 1.0, 0.5, -1.0, float("nan"), float("inf"))
 VALID_STRINGS: Final = {
     "queue": "q",
@@ -44,7 +61,9 @@ _MAX_DEPTH: Final = 4
 
 
 class Requests:
-    """A seeded request generator. It reuses IDs from earlier responses so that some requests refer to real jobs."""
+    """A seeded request generator. It reuses IDs from earlier responses so that some requests refer
+    to real jobs.
+    """
 
     def __init__(self, seed: int) -> None:
         self._random = Random(seed)
@@ -65,7 +84,10 @@ class Requests:
 
     def learn(self, response: Any) -> None:
         """Remember the job IDs and lease tokens in a response."""
-        self._job_ids += [*getattr(response, "job_ids", ()), *filter(None, [getattr(response, "job_id", "")])]
+        self._job_ids += [
+            *getattr(response, "job_ids", ()),
+            *filter(None, [getattr(response, "job_id", "")]),
+        ]
         for delivery in getattr(response, "deliveries", ()):
             self._job_ids.append(delivery.job_id)
             self._tokens.append(delivery.lease_token)
@@ -82,11 +104,15 @@ class Requests:
 
     def _put_scalar(self, message: Any, field: FieldDescriptor) -> None:
         if field.is_repeated:
-            getattr(message, field.name).extend(self._value(field) for _ in range(self._random.choice((1, 1, 3))))
+            getattr(message, field.name).extend(
+                self._value(field) for _ in range(self._random.choice((1, 1, 3)))
+            )
         else:
             setattr(message, field.name, self._value(field))
 
-    def _put_message(self, message: Any, field: FieldDescriptor, depth: int, density: float) -> None:
+    def _put_message(
+        self, message: Any, field: FieldDescriptor, depth: int, density: float
+    ) -> None:
         current = getattr(message, field.name)
         if not field.is_repeated:
             current.SetInParent()
@@ -121,7 +147,11 @@ class Requests:
                 return choose(INTEGERS)
 
     def _text(self, name: str) -> str:
-        known = {"job_id": self._job_ids, "expected_job_id": self._job_ids, "lease_token": self._tokens}.get(name)
+        known = {
+            "job_id": self._job_ids,
+            "expected_job_id": self._job_ids,
+            "lease_token": self._tokens,
+        }.get(name)
         if known and self._random.random() < 0.7:
             return self._random.choice(known)
         if name in VALID_STRINGS and self._random.random() < 0.7:

@@ -36,23 +36,37 @@ class Fuzzed:
     def __init__(self, seed: int) -> None:
         self.requests = Requests(seed)
         self._store = MemoryStore(rng=SeededRandom(seed))
-        # A manual clock keeps timers, such as retention, from writing while a request is being checked.
+        # A manual clock keeps timers, such as retention, from writing while a request is being
+        # checked.
         clock = FakeClock()
         self._engine = InprocEngine(self._store, clock, held=True)
         self.broker = Inproc(self._engine, clock=clock)
 
     async def define(self) -> None:
-        """Create the scheduler that generated requests refer to, because random upserts are rarely valid."""
-        schedule, job = scheduler_pb.Schedule(cron="@yearly"), types_pb2.JobSpec(queue="q", name="n")
+        """Create the scheduler that generated requests refer to, because random upserts are rarely
+        valid.
+        """
+        schedule, job = (
+            scheduler_pb.Schedule(cron="@yearly"),
+            types_pb2.JobSpec(queue="q", name="n"),
+        )
         spec = scheduler_pb.SchedulerSpec(schedule=schedule, job=job)
-        request = scheduler_pb.UpsertSchedulerRequest(scheduler=scheduler_pb.Scheduler(name="n", spec=spec))
-        await self.broker.unary("/anvilmq.v1.SchedulerService/UpsertScheduler", request, timeout_s=20)
+        request = scheduler_pb.UpsertSchedulerRequest(
+            scheduler=scheduler_pb.Scheduler(name="n", spec=spec)
+        )
+        await self.broker.unary(
+            "/anvilmq.v1.SchedulerService/UpsertScheduler", request, timeout_s=20
+        )
 
     async def code(self, method: Method) -> int:
-        """Make a random call and return its status code. Assert that a rejected unary call wrote nothing."""
+        """Make a random call and return its status code. Assert that a rejected unary call wrote
+        nothing.
+        """
         await self._engine.advance(5)
         before = self._written()
-        call = asyncio.create_task(code_of(self._stream(method) if method.streams else self._unary(method)))
+        call = asyncio.create_task(
+            code_of(self._stream(method) if method.streams else self._unary(method))
+        )
         while not (await asyncio.wait([call], timeout=0.05))[0]:
             await self._engine.advance(1_000)  # Let a long poll time out.
             before = self._written()
@@ -68,7 +82,9 @@ class Fuzzed:
         return {table: rows for table, rows in self._store.export().items() if table != "engine"}
 
     async def _unary(self, method: Method) -> None:
-        self.requests.learn(await self.broker.unary(method.path, self.requests.make(method.request), timeout_s=20))
+        self.requests.learn(
+            await self.broker.unary(method.path, self.requests.make(method.request), timeout_s=20)
+        )
 
     async def _stream(self, method: Method) -> None:
         async with aclosing(self.broker.stream(method.path, self._frames(method))) as responses:
@@ -80,7 +96,9 @@ class Fuzzed:
     async def _frames(self, method: Method) -> AsyncIterator[Message]:
         if method.request is pb.WorkRequest:
             pools = [pb.Pool(id=1, queues=["q"])]
-            yield pb.WorkRequest(open=pb.WorkRequest.Open(worker=pb.WorkerIdentity(worker_id="w"), pools=pools))
+            yield pb.WorkRequest(
+                open=pb.WorkRequest.Open(worker=pb.WorkerIdentity(worker_id="w"), pools=pools)
+            )
             yield pb.WorkRequest(credits=[pb.Credit(pool=1, jobs=3)])
         for _ in range(3):
             frame: Any = self.requests.make(method.request)

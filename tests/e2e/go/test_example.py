@@ -1,4 +1,6 @@
-"""The Go example works as its guide says, renews its leases, survives a restart and shuts down cleanly."""
+"""The Go example works as its guide says, renews its leases, survives a restart and shuts down
+cleanly.
+"""
 
 import json
 import os
@@ -37,12 +39,21 @@ def example(tmp_path_factory):
 
 
 def environment(**settings):
-    return os.environ | {"PATH": f"{BIN}:{os.environ['PATH']}", "no_proxy": "localhost,127.0.0.1"} | settings
+    return (
+        os.environ
+        | {"PATH": f"{BIN}:{os.environ['PATH']}", "no_proxy": "localhost,127.0.0.1"}
+        | settings
+    )
 
 
 class Programs:
     def __init__(self, directory, **settings):
-        self.options = {"cwd": directory, "env": environment(**settings), "shell": True, "text": True}
+        self.options = {
+            "cwd": directory,
+            "env": environment(**settings),
+            "shell": True,
+            "text": True,
+        }
 
     def run(self, command):
         return subprocess.check_output(command, timeout=90, **self.options).strip()
@@ -79,9 +90,21 @@ def programs(example, broker):
 def secured(example, tmp_path):
     """Yield a broker that requires TLS and a token, and the programs with those credentials."""
     pair = self_signed("server", "localhost")
-    entry = {"name": "go", "token": "t" * 32, "scopes": [{"scope": scope} for scope in ("produce", "work", "read")]}
-    admin = {"name": "admin", "token": "a" * 32, "scopes": [{"scope": scope} for scope in ("admin", "read")]}
-    files = {"TLS_CERT": pair.certificate, "TLS_KEY": pair.key, "TOKENS": json.dumps([entry, admin]).encode()}
+    entry = {
+        "name": "go",
+        "token": "t" * 32,
+        "scopes": [{"scope": scope} for scope in ("produce", "work", "read")],
+    }
+    admin = {
+        "name": "admin",
+        "token": "a" * 32,
+        "scopes": [{"scope": scope} for scope in ("admin", "read")],
+    }
+    files = {
+        "TLS_CERT": pair.certificate,
+        "TLS_KEY": pair.key,
+        "TOKENS": json.dumps([entry, admin]).encode(),
+    }
     for name, content in (files | {"token": b"t" * 32 + b"\n"}).items():
         (tmp_path / name).write_bytes(content)
     settings = {f"ANVILMQ_{name}_FILE": str(tmp_path / name) for name in files}

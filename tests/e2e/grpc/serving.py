@@ -32,7 +32,8 @@ class Serving:
 
     def channel(self, credentials: grpc.ChannelCredentials | None = None) -> grpc.aio.Channel:
         """Open a new channel. Use it as an async context manager."""
-        # A local subchannel pool prevents connections from being shared between tests or certificates.
+        # A local subchannel pool prevents connections from being shared between tests or
+        # certificates.
         options = [("grpc.use_local_subchannel_pool", 1)]
         if credentials is None:
             return grpc.aio.insecure_channel(self.address, options=options)
@@ -41,10 +42,17 @@ class Serving:
 
 @asynccontextmanager
 async def serving(
-    files: TlsFiles | None = None, *, reflection: bool = True, keepalive_ms=10_000, engine=None, **options: Any
+    files: TlsFiles | None = None,
+    *,
+    reflection: bool = True,
+    keepalive_ms=10_000,
+    engine=None,
+    **options: Any,
 ) -> AsyncIterator[Serving]:
     """Run a broker with an in-memory store on a free port."""
-    broker = Inproc(engine or InprocEngine(MemoryStore(rng=SystemRandomSource()), SystemClock()), **options)
+    broker = Inproc(
+        engine or InprocEngine(MemoryStore(rng=SystemRandomSource()), SystemClock()), **options
+    )
     await broker.start()
     server = Server(broker.gateway, Binding("127.0.0.1", 0, files, reflection, keepalive_ms))
     try:
@@ -56,7 +64,9 @@ async def serving(
         await broker.stop()
 
 
-async def call(channel: grpc.aio.Channel, name: str, request: Message | bytes, **options: Any) -> Any:
+async def call(
+    channel: grpc.aio.Channel, name: str, request: Message | bytes, **options: Any
+) -> Any:
     """Make a unary call such as "JobService/AddJob". A bytes request is sent unchanged."""
     path = f"/anvilmq.v1.{name}"
     data = request if isinstance(request, bytes) else request.SerializeToString()

@@ -12,7 +12,13 @@ from tests.e2e.grpc.serving import call, reason_of, stream
 from tests.support.broker_process import BrokerProcess
 
 WORKER = {"worker_id": "worker-1"}
-ENTRIES = {"a": ("a", "a"), "a-new": ("a", "a"), "a-old": ("a-previous", "a"), "a-narrow": ("a", "c"), "b": ("b", "b")}
+ENTRIES = {
+    "a": ("a", "a"),
+    "a-new": ("a", "a"),
+    "a-old": ("a-previous", "a"),
+    "a-narrow": ("a", "c"),
+    "b": ("b", "b"),
+}
 """Entry name and authorized queue, by token."""
 
 
@@ -25,11 +31,18 @@ class Client:
         self.queue = ENTRIES[token][1]
 
     async def call(self, name, **fields):
-        return await call(self.channel, name, METHODS[f"/anvilmq.v1.{name}"].request(**fields), metadata=self.metadata)
+        return await call(
+            self.channel,
+            name,
+            METHODS[f"/anvilmq.v1.{name}"].request(**fields),
+            metadata=self.metadata,
+        )
 
     async def add(self, seq):
         jobs = [{"queue": self.queue, "name": "n"}]
-        return (await self.call("JobService/AddJobBulk", jobs=jobs, producer_id="p", seq=seq)).job_ids[0]
+        return (
+            await self.call("JobService/AddJobBulk", jobs=jobs, producer_id="p", seq=seq)
+        ).job_ids[0]
 
     async def claim(self):
         fields = {"worker": WORKER, "queues": [self.queue], "claim_id": "1", "max_jobs": 1}
@@ -41,7 +54,9 @@ class Client:
 
     async def open_session(self):
         session = stream(self.channel, "WorkerService/Work", metadata=self.metadata)
-        await session.write(pb.WorkRequest(open={"worker": WORKER, "pools": [{"id": 1, "queues": [self.queue]}]}))
+        await session.write(
+            pb.WorkRequest(open={"worker": WORKER, "pools": [{"id": 1, "queues": [self.queue]}]})
+        )
         assert (await session.read()).HasField("opened")
         await session.write(pb.WorkRequest(credits=[{"pool": 1, "jobs": 1}]))
         return session
@@ -50,12 +65,18 @@ class Client:
 @asynccontextmanager
 async def clients(directory, *, authenticated=True):
     entries = [
-        {"name": name, "token": token, "scopes": [{"scope": scope, "queues": [queue]} for scope in ("produce", "work")]}
+        {
+            "name": name,
+            "token": token,
+            "scopes": [{"scope": scope, "queues": [queue]} for scope in ("produce", "work")],
+        }
         for token, (name, queue) in ENTRIES.items()
     ]
     tokens_file = directory / "tokens.json"
     tokens_file.write_text(json.dumps(entries))
-    settings = {"ANVILMQ_AUTH": "token", "ANVILMQ_TOKENS_FILE": str(tokens_file)} if authenticated else {}
+    settings = (
+        {"ANVILMQ_AUTH": "token", "ANVILMQ_TOKENS_FILE": str(tokens_file)} if authenticated else {}
+    )
     with BrokerProcess(directory, settings=settings) as broker:
         async with grpc.aio.insecure_channel(broker.url) as channel:
             yield {token: Client(channel, token) for token in ENTRIES}
@@ -109,7 +130,8 @@ async def test_sessions_of_two_identities_can_share_a_worker_id(tmp_path):
 
 
 async def test_ids_stored_without_an_identity_are_still_replayed(tmp_path):
-    # A broker without authentication stores IDs in the same form as releases that did not scope them.
+    # A broker without authentication stores IDs in the same form as releases that did not scope
+    # them.
     async with clients(tmp_path, authenticated=False) as client:
         await client["a"].add(1)
         leases = await client["a"].claim()

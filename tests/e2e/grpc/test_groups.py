@@ -41,12 +41,19 @@ async def test_halted_group_names_the_failed_job_and_can_be_resumed(app):
         return job.order_key
 
     await app.queue("q").update(on_group_failure="halt")
-    second, first = await step.add(False, group_id="g", order_key=2), await step.add(True, group_id="g", order_key=1)
+    second, first = (
+        await step.add(False, group_id="g", order_key=2),
+        await step.add(True, group_id="g", order_key=1),
+    )
     async with app.worker():
         with pytest.raises(errors.JobFailed):
             await first.result(timeout="60s")
         (info,) = await app.queue("q").groups(blocked=True)
-        assert (info.halted_by_job_id, info.head_job_id, info.blocked_reason) == (first.id, second.id, "group_paused")
+        assert (info.halted_by_job_id, info.head_job_id, info.blocked_reason) == (
+            first.id,
+            second.id,
+            "group_paused",
+        )
         await app.queue("q").group("g").resume()
         assert await second.result(timeout="60s") == 2
 

@@ -42,7 +42,10 @@ async def test_slow_senders_neither_block_others_nor_fail():
 async def test_queries_share_the_response_slots():
     async with serving() as server, server.channel() as channel:
         job_id = (await call(channel, "JobService/AddJob", REQUEST)).job_id
-        calls = [call(channel, "JobService/GetJob", pb.GetJobRequest(job_id=name)) for name in [job_id, "none"] * 20]
+        calls = [
+            call(channel, "JobService/GetJob", pb.GetJobRequest(job_id=name))
+            for name in [job_id, "none"] * 20
+        ]
         results = await asyncio.gather(*calls, return_exceptions=True)
         assert {result.job.job_id for result in results[::2]} == {job_id}
         assert {reason_of(error) for error in results[1::2]} == {"JOB_NOT_FOUND"}
@@ -84,8 +87,12 @@ async def test_long_polls_are_limited_and_leave_capacity_for_other_calls(usage):
         assert {response.finished for response in await asyncio.gather(*waiting)} == {True}
 
 
-@pytest.mark.parametrize("rpc", ["JobService/WaitJob", "WorkerService/ClaimJobs", "EventService/WatchEvents"])
-async def test_unread_responses_are_limited_and_their_client_is_disconnected(usage, monkeypatch, rpc):
+@pytest.mark.parametrize(
+    "rpc", ["JobService/WaitJob", "WorkerService/ClaimJobs", "EventService/WatchEvents"]
+)
+async def test_unread_responses_are_limited_and_their_client_is_disconnected(
+    usage, monkeypatch, rpc
+):
     usage.max_unread_bytes = 100 * KIB
     monkeypatch.setattr(usages, "STALLED_S", 0)
     data = b'"%s"' % (b"x" * 200 * KIB)
@@ -104,21 +111,36 @@ async def test_unread_responses_are_limited_and_their_client_is_disconnected(usa
         if rpc.endswith("WatchEvents"):
             await unread.write(WatchEventsRequest(include_payload=True))
             await unread.read()
-            done = {"job_id": job.job_id, "lease_token": job.lease_token, "outcome": 1, "result": data}
+            done = {
+                "job_id": job.job_id,
+                "lease_token": job.lease_token,
+                "outcome": 1,
+                "result": data,
+            }
             await call(channel, "WorkerService/SettleJobs", SettleJobsRequest(settlements=[done]))
         else:
-            await unread.write(claim if rpc.endswith("ClaimJobs") else pb.WaitJobRequest(job_id=job_ids[0]))
+            await unread.write(
+                claim if rpc.endswith("ClaimJobs") else pb.WaitJobRequest(job_id=job_ids[0])
+            )
         await until(lambda: usage.unread)
         with pytest.raises(grpc.aio.AioRpcError, match="low on memory"):
             await call(channel, "WorkerService/ClaimJobs", claim)
         await until(lambda: not usage.unread)
         (retried,) = (await call(channel, "WorkerService/ClaimJobs", claim)).deliveries
-        assert (retried.job_id, retried.attempt) == (job_ids[2 if rpc.endswith("ClaimJobs") else 1], 1)
+        assert (retried.job_id, retried.attempt) == (
+            job_ids[2 if rpc.endswith("ClaimJobs") else 1],
+            1,
+        )
 
 
 async def test_watchdog_closes_only_connections_with_unparsed_data(usage, monkeypatch):
     monkeypatch.setattr(watchdog, "KEPT_BYTES", 64 * KIB)
-    job = {"queue": "q", "name": "n", "data": bytes(MIB), "content_type": "application/octet-stream"}
+    job = {
+        "queue": "q",
+        "name": "n",
+        "data": bytes(MIB),
+        "content_type": "application/octet-stream",
+    }
     async with serving() as server, server.channel() as busy, server.channel() as flooding:
         adds = stream(busy, "JobService/AddJobStream")
         await adds.write(pb.AddJobStreamRequest(jobs=[job]))

@@ -64,7 +64,8 @@ class RecordingReporter:
 
 
 def config(directory: Path, port: int = 0, tokens_file: Path | None = None) -> Config:
-    # The gateway runs inside pytest, which it would terminate for exceeding the default memory limit.
+    # The gateway runs inside pytest, which it would terminate for exceeding the default memory
+    # limit.
     return Config(
         0,
         directory / "engine",

@@ -12,7 +12,9 @@ from tests.e2e.grpc.serving import serving
 
 async def reflect(server, data, version="v1"):
     async with server.channel() as channel:
-        call = channel.stream_stream(f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo")(iter(data))
+        call = channel.stream_stream(
+            f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
+        )(iter(data))
         return [ServerReflectionResponse.FromString(response) async for response in call]
 
 
@@ -23,9 +25,16 @@ async def test_services_are_listed_and_described(version):
         ServerReflectionRequest(file_containing_symbol="anvilmq.v1.JobService"),
     ]
     async with serving() as server:
-        listed, described = await reflect(server, [request.SerializeToString() for request in requests], version)
-    assert {service.name for service in listed.list_services_response.service} == {*SERVICES, "grpc.health.v1.Health"}
-    file = FileDescriptorProto.FromString(described.file_descriptor_response.file_descriptor_proto[0])
+        listed, described = await reflect(
+            server, [request.SerializeToString() for request in requests], version
+        )
+    assert {service.name for service in listed.list_services_response.service} == {
+        *SERVICES,
+        "grpc.health.v1.Health",
+    }
+    file = FileDescriptorProto.FromString(
+        described.file_descriptor_response.file_descriptor_proto[0]
+    )
     assert "AddJob" in [method.name for method in file.service[0].method]
 
 

@@ -33,14 +33,22 @@ def without_cycle_collector():
         ("FlowService/AddFlowBulk", "secret", {"roots": [{"job": LARGE_JOB}]}, "SCOPE_MISSING"),
         ("ReceiptService/GetReceipt", "secret", {"queue": "x" * SIZE}, "SCOPE_MISSING"),
         ("EventService/WatchEvents", "wrong", {"queues": ["x" * SIZE]}, "TOKEN_INVALID"),
-        ("WorkerService/Work", "secret", {"open": {"worker": {"worker_id": "x" * SIZE}}}, "INVALID_FIELD"),
+        (
+            "WorkerService/Work",
+            "secret",
+            {"open": {"worker": {"worker_id": "x" * SIZE}}},
+            "INVALID_FIELD",
+        ),
         ("JobService/AddJobStream", "secret", None, "MALFORMED_MESSAGE"),
     ],
 )
 async def test_rejected_requests_are_freed_without_garbage_collection(name, token, fields, reason):
     method = METHODS[f"/anvilmq.v1.{name}"]
     data = b"\xff" * SIZE if fields is None else method.request(**fields).SerializeToString()
-    async with serving(authenticator=Tokens(parse_tokens(TOKENS))) as broker, broker.channel() as channel:
+    async with (
+        serving(authenticator=Tokens(parse_tokens(TOKENS))) as broker,
+        broker.channel() as channel,
+    ):
         tracemalloc.start()
         for _ in range(8):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
@@ -57,7 +65,9 @@ async def test_rejected_requests_are_freed_without_garbage_collection(name, toke
 
 @pytest.mark.parametrize("letter", ["X", "Ü"])
 async def test_long_error_is_shortened_and_keeps_its_reason_and_remedy(letter):
-    request = job_service_pb2.AddJobRequest(job={"queue": "q", "name": "n", "headers": {letter * 20_000: ""}})
+    request = job_service_pb2.AddJobRequest(
+        job={"queue": "q", "name": "n", "headers": {letter * 20_000: ""}}
+    )
     async with serving() as broker, broker.channel() as channel:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await call(channel, "JobService/AddJob", request)

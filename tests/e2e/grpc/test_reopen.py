@@ -36,6 +36,8 @@ io.stop()
 
 
 def test_grpc_operation_that_outlives_its_loop_logs_no_error():
-    process = subprocess.run([sys.executable, "-c", _PROGRAM], capture_output=True, text=True, timeout=60)
+    process = subprocess.run(
+        [sys.executable, "-c", _PROGRAM], capture_output=True, text=True, timeout=60
+    )
     assert process.returncode == 0, process.stderr
     assert "Traceback" not in process.stderr, process.stderr

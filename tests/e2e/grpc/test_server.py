@@ -23,12 +23,16 @@ from tests.support.rules import rule
 MIB = 1 << 20
 SPEC = types_pb2.JobSpec(queue="q", name="n")
 ADD = job_service_pb2.AddJobRequest(job=SPEC)
-NO_SUCH_CALL = msgspec.structs.replace(METHODS["/anvilmq.v1.JobService/AddJob"], path="/anvilmq.v1.JobService/None")
+NO_SUCH_CALL = msgspec.structs.replace(
+    METHODS["/anvilmq.v1.JobService/AddJob"], path="/anvilmq.v1.JobService/None"
+)
 
 
 def opening(worker_id: str = "w") -> pb.WorkRequest:
     pools = [pb.Pool(id=1, queues=["q"])]
-    return pb.WorkRequest(open=pb.WorkRequest.Open(worker=pb.WorkerIdentity(worker_id=worker_id), pools=pools))
+    return pb.WorkRequest(
+        open=pb.WorkRequest.Open(worker=pb.WorkerIdentity(worker_id=worker_id), pools=pools)
+    )
 
 
 @rule("7")
@@ -72,7 +76,9 @@ async def test_unknown_method_is_unimplemented() -> None:
 
 async def test_error_message_preserves_unicode_and_newlines() -> None:
     async with serving() as broker, broker.channel() as channel:
-        request = job_service_pb2.AddJobRequest(job=types_pb2.JobSpec(queue="q", name="n", headers={"Ü\n": ""}))
+        request = job_service_pb2.AddJobRequest(
+            job=types_pb2.JobSpec(queue="q", name="n", headers={"Ü\n": ""})
+        )
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await call(channel, "JobService/AddJob", request)
         assert reason_of(caught.value) == "INVALID_FIELD"
@@ -99,26 +105,39 @@ async def test_health_service_reports_liveness_and_readiness() -> None:
 
         for ready in (True, False):
             await broker.server.serving(ready)
-            expected = health_pb2.HealthCheckResponse.SERVING if ready else health_pb2.HealthCheckResponse.NOT_SERVING
+            expected = (
+                health_pb2.HealthCheckResponse.SERVING
+                if ready
+                else health_pb2.HealthCheckResponse.NOT_SERVING
+            )
             assert {await check(service) for service in SERVICES} == {expected}
             assert await check("") == health_pb2.HealthCheckResponse.SERVING
 
 
 async def test_jobs_are_added_and_completed_over_streams() -> None:
     async with serving() as broker, broker.channel() as channel:
-        adds, work = stream(channel, "JobService/AddJobStream"), stream(channel, "WorkerService/Work")
+        adds, work = (
+            stream(channel, "JobService/AddJobStream"),
+            stream(channel, "WorkerService/Work"),
+        )
         await work.write(opening())
         assert (await work.read()).HasField("opened")
         await work.write(pb.WorkRequest(credits=[pb.Credit(pool=1, jobs=5)]))
-        await adds.write(job_service_pb2.AddJobStreamRequest(jobs=[SPEC, SPEC], producer_id="p", seq=1))
+        await adds.write(
+            job_service_pb2.AddJobStreamRequest(jobs=[SPEC, SPEC], producer_id="p", seq=1)
+        )
         job_ids = list((await adds.read()).job_ids)
         deliveries = list((await work.read()).deliveries)
         assert [item.job_id for item in deliveries] == job_ids
         settlements = [
-            pb.Settlement(job_id=item.job_id, lease_token=item.lease_token, outcome="SETTLE_OUTCOME_COMPLETE")
+            pb.Settlement(
+                job_id=item.job_id, lease_token=item.lease_token, outcome="SETTLE_OUTCOME_COMPLETE"
+            )
             for item in deliveries
         ]
-        await work.write(pb.WorkRequest(settle=pb.SettleJobsRequest(seq=9, settlements=settlements)))
+        await work.write(
+            pb.WorkRequest(settle=pb.SettleJobsRequest(seq=9, settlements=settlements))
+        )
         (settled,) = (await work.read()).settled
         assert (settled.seq, list(settled.states)) == (9, [types_pb2.JOB_STATE_COMPLETED] * 2)
         for item in (adds, work):
@@ -143,7 +162,9 @@ async def test_worker_resumes_lease_after_reconnecting() -> None:
         await again.write(resuming)
         assert list((await again.read()).opened.interrupts) == []
         settlement = pb.Settlement(
-            job_id=delivery.job_id, lease_token=delivery.lease_token, outcome="SETTLE_OUTCOME_COMPLETE"
+            job_id=delivery.job_id,
+            lease_token=delivery.lease_token,
+            outcome="SETTLE_OUTCOME_COMPLETE",
         )
         await again.write(pb.WorkRequest(settle=pb.SettleJobsRequest(settlements=[settlement])))
         assert list((await again.read()).settled[0].errors) == []
@@ -165,12 +186,17 @@ async def test_new_session_replaces_previous_session_of_same_worker() -> None:
 
 async def test_shutdown_ends_streams_and_long_polls_and_closes_port() -> None:
     async with serving() as broker, broker.channel() as channel:
-        work, adds = stream(channel, "WorkerService/Work"), stream(channel, "JobService/AddJobStream")
+        work, adds = (
+            stream(channel, "WorkerService/Work"),
+            stream(channel, "JobService/AddJobStream"),
+        )
         await work.write(opening())
         await work.read()
         await adds.write(job_service_pb2.AddJobStreamRequest(jobs=[SPEC]))
         await adds.read()
-        claim = pb.ClaimJobsRequest(worker=pb.WorkerIdentity(worker_id="c"), queues=["other"], max_jobs=1)
+        claim = pb.ClaimJobsRequest(
+            worker=pb.WorkerIdentity(worker_id="c"), queues=["other"], max_jobs=1
+        )
         claim.wait_ms = 15_000
         claiming = asyncio.ensure_future(call(channel, "WorkerService/ClaimJobs", claim))
         await _until_claimed(channel)
@@ -187,10 +213,14 @@ async def test_shutdown_ends_streams_and_long_polls_and_closes_port() -> None:
 
 
 async def _until_claimed(channel: grpc.aio.Channel) -> None:
-    """Wait until the polling worker is listed, which shows that its claim has reached the engine."""
+    """Wait until the polling worker is listed, which shows that its claim has reached the
+    engine.
+    """
     workers = 1
     while workers < 2:
-        workers = len((await call(channel, "WorkerService/ListWorkers", pb.ListWorkersRequest())).workers)
+        workers = len(
+            (await call(channel, "WorkerService/ListWorkers", pb.ListWorkersRequest())).workers
+        )
 
 
 async def test_two_servers_share_a_port() -> None:
@@ -216,8 +246,11 @@ def test_ipv6_host_is_bracketed() -> None:
 
 
 async def test_thousands_of_concurrent_calls_all_get_responses(monkeypatch) -> None:
-    # gRPC cancels calls that have been queued for 30 seconds, which can happen on a heavily loaded machine.
-    monkeypatch.setattr(server, "OPTIONS", (*server.OPTIONS, ("grpc.server_max_unrequested_time_in_server", 600)))
+    # gRPC cancels calls that have been queued for 30 seconds, which can happen on a heavily loaded
+    # machine.
+    monkeypatch.setattr(
+        server, "OPTIONS", (*server.OPTIONS, ("grpc.server_max_unrequested_time_in_server", 600))
+    )
     request = job_service_pb2.GetJobRequest(job_id="01MCC5RM000000000000000001")
     async with serving() as served, served.channel() as channel:
         calls = [call(channel, "JobService/GetJob", request, timeout=None) for _ in range(4_000)]
@@ -228,11 +261,17 @@ async def test_thousands_of_concurrent_calls_all_get_responses(monkeypatch) -> N
 
 
 async def test_connection_is_closed_when_client_stops_answering_pings() -> None:
-    preface, settings, settings_ack = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"\0\0\0\4\0\0\0\0\0", b"\0\0\0\4\1\0\0\0\0"
+    preface, settings, settings_ack = (
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n",
+        b"\0\0\0\4\0\0\0\0\0",
+        b"\0\0\0\4\1\0\0\0\0",
+    )
     ping_header = b"\0\0\x08\6\0\0\0\0\0"
     # gRPC's default ping timeout of one minute would exceed this deadline.
     async with serving(keepalive_ms=500) as broker, asyncio.timeout(30):
-        reader, writer = await asyncio.open_connection("127.0.0.1", broker.address.rpartition(":")[2])
+        reader, writer = await asyncio.open_connection(
+            "127.0.0.1", broker.address.rpartition(":")[2]
+        )
         with closing(writer):
             writer.write(preface + settings)
             await reader.readexactly(1)

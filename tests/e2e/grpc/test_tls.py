@@ -18,7 +18,10 @@ INFO = system_service_pb2.GetServerInfoRequest()
 def make_certificate(directory: Path, name: str) -> certificates.Pair:
     """Write a self-signed certificate for localhost and its key to NAME.crt and NAME.key."""
     pair = certificates.self_signed(name, "localhost")
-    for path, data in ((directory / f"{name}.key", pair.key), (directory / f"{name}.crt", pair.certificate)):
+    for path, data in (
+        (directory / f"{name}.key", pair.key),
+        (directory / f"{name}.crt", pair.certificate),
+    ):
         fresh = path.with_suffix(".new")
         fresh.write_bytes(data)
         fresh.replace(path)
@@ -35,19 +38,25 @@ async def test_new_connections_use_renewed_certificate(tmp_path: Path) -> None:
         async with broker.channel(grpc.ssl_channel_credentials(old)) as channel:
             assert (await call(channel, "SystemService/GetServerInfo", INFO)).version
             _, new = make_certificate(tmp_path, "broker")
-            assert (await call(channel, "SystemService/GetServerInfo", INFO)).version, "open connections keep working"
+            assert (await call(channel, "SystemService/GetServerInfo", INFO)).version, (
+                "open connections keep working"
+            )
         async with broker.channel(grpc.ssl_channel_credentials(new)) as channel:
             assert (await call(channel, "SystemService/GetServerInfo", INFO)).version
         (tmp_path / "broker.key").unlink()
         async with broker.channel(grpc.ssl_channel_credentials(new)) as channel:
-            assert (await call(channel, "SystemService/GetServerInfo", INFO)).version, "in the middle of a renewal"
+            assert (await call(channel, "SystemService/GetServerInfo", INFO)).version, (
+                "in the middle of a renewal"
+            )
 
 
 async def test_client_ca_requires_client_certificate(tmp_path: Path) -> None:
     _, certificate = make_certificate(tmp_path, "broker")
     client_key, client_certificate = make_certificate(tmp_path, "client")
     async with serving(files(tmp_path, tmp_path / "client.crt")) as broker:
-        client_credentials = grpc.ssl_channel_credentials(certificate, client_key, client_certificate)
+        client_credentials = grpc.ssl_channel_credentials(
+            certificate, client_key, client_certificate
+        )
         async with broker.channel(client_credentials) as channel:
             assert (await call(channel, "SystemService/GetServerInfo", INFO)).version
         async with broker.channel(grpc.ssl_channel_credentials(certificate)) as channel:

@@ -43,7 +43,9 @@ def serve(directory):
     with (
         (directory / "registry.log").open("w") as log,
         subprocess.Popen([find_binary(), "serve", directory / "config.yml"], stderr=log) as server,
-        httpx.Client(base_url=f"http://{address}/v2/", headers=headers, transport=transport, timeout=60) as client,
+        httpx.Client(
+            base_url=f"http://{address}/v2/", headers=headers, transport=transport, timeout=60
+        ) as client,
     ):
         try:
             client.get("").raise_for_status()

@@ -29,7 +29,10 @@ def environment(engine, host, tmp_path):
     """Let Podman use the registry without TLS, and remove the images' local tags afterwards."""
     config = tmp_path / "registries.conf"
     config.write_text(f'[[registry]]\nlocation = "{host}"\ninsecure = true\n')
-    yield engine.environment() | {"ENGINE": engine.program, "CONTAINERS_REGISTRIES_CONF": str(config)}
+    yield engine.environment() | {
+        "ENGINE": engine.program,
+        "CONTAINERS_REGISTRIES_CONF": str(config),
+    }
     for tag in engine("images", "--format={{.Repository}}:{{.Tag}}").split():
         if tag.startswith(host) and "<none>" not in tag:
             engine("rmi", "--no-prune", tag)
@@ -39,7 +42,8 @@ def environment(engine, host, tmp_path):
 def base(engine, host, environment, tmp_path):
     """Provide a base image for both architectures.
 
-    The foreign image contains native programs and differs only in its metadata, so the test needs no emulator.
+    The foreign image contains native programs and differs only in its metadata, so the test needs
+    no emulator.
     """
     name, index, foreign = f"{host}/python", "localhost/python-index", f"{host}/foreign"
     container = engine("create", "--network=none", engine.base_image(), "true").strip()
@@ -53,7 +57,13 @@ def base(engine, host, environment, tmp_path):
         engine("buildx", "imagetools", "create", "--tag", name, native, foreign)
         return name
     engine("import", f"--arch={FOREIGN}", tmp_path / "base.tar", foreign)
-    engine("manifest", "create", index, f"containers-storage:{engine.base_image()}", f"containers-storage:{foreign}")
+    engine(
+        "manifest",
+        "create",
+        index,
+        f"containers-storage:{engine.base_image()}",
+        f"containers-storage:{foreign}",
+    )
     try:
         run("podman", "manifest", "push", "--all", index, f"docker://{name}", env=environment)
     finally:
@@ -73,10 +83,20 @@ def entrypoints(api, image):
 
 
 @pytest.mark.thorough
-def test_one_command_pushes_every_image_for_the_selected_architectures(engine, api, host, environment, base):
-    command = ("images/push.sh", f"{host}/team", "v1", f"--build-arg=BASE={base}", *engine.build_flags())
+def test_one_command_pushes_every_image_for_the_selected_architectures(
+    engine, api, host, environment, base
+):
+    command = (
+        "images/push.sh",
+        f"{host}/team",
+        "v1",
+        f"--build-arg=BASE={base}",
+        *engine.build_flags(),
+    )
     output = run(*command, env=environment | {"ARCHITECTURES": NATIVE})
-    assert output.splitlines() == [f"Pushed {host}/team/anvilmq-{name}:v1" for name in SEPARATE_IMAGES]
+    assert output.splitlines() == [
+        f"Pushed {host}/team/anvilmq-{name}:v1" for name in SEPARATE_IMAGES
+    ]
     run(*command, env=environment | {"ARCHITECTURES": "amd64 arm64", "IMAGES": "worker"})
     run(*command, env=environment | {"ARCHITECTURES": NATIVE, "IMAGES": "anvilmq"})
     assert entrypoints(api, "anvilmq") == {NATIVE: ["anvilmq-broker"]}
@@ -86,8 +106,17 @@ def test_one_command_pushes_every_image_for_the_selected_architectures(engine, a
 
 
 def test_every_locked_dependency_has_an_arm64_wheel(tmp_path):
-    flags = ["--requirements=pyproject.toml", "--all-extras", "--constraints=requirements.lock", "--require-hashes"]
-    flags += ["--only-binary=:all:", "--python-version=3.13", "--python-platform=aarch64-manylinux_2_34"]
+    flags = [
+        "--requirements=pyproject.toml",
+        "--all-extras",
+        "--constraints=requirements.lock",
+        "--require-hashes",
+    ]
+    flags += [
+        "--only-binary=:all:",
+        "--python-version=3.13",
+        "--python-platform=aarch64-manylinux_2_34",
+    ]
     run(Path(sys.executable).with_name("uv"), "pip", "install", "--target", tmp_path, *flags)
     assert list(tmp_path.glob("grpc/**/*.cpython-313-aarch64-linux-gnu.so"))
 

@@ -27,12 +27,15 @@ def container(engine, *args):
 @contextmanager
 def broker(engine, *flags):
     with container(engine, "--network=none", *NO_AUTH, *flags, images.IMAGE) as name:
-        engine("exec", name, "anvilmq", "queue", "list", "--timeout=2m")  # The CLI retries until the broker is ready.
+        # The CLI retries until the broker is ready.
+        engine("exec", name, "anvilmq", "queue", "list", "--timeout=2m")
         yield name
 
 
 def run_python(engine, program):
-    return engine("run", "--rm", "--network=none", "--entrypoint=python", images.IMAGE, "-c", program).strip()
+    return engine(
+        "run", "--rm", "--network=none", "--entrypoint=python", images.IMAGE, "-c", program
+    ).strip()
 
 
 @pytest.fixture
@@ -51,14 +54,21 @@ def driver(engine, name):
     return engine("exec", name, "python", "-c", program).strip()
 
 
-def test_jobs_outlive_the_container_in_a_new_named_volume_and_open_without_the_library(engine, volume):
+def test_jobs_outlive_the_container_in_a_new_named_volume_and_open_without_the_library(
+    engine, volume
+):
     with broker(engine, f"--volume={volume}:/data") as name:
         job = engine("exec", name, "anvilmq", "add", "mail", "send").strip()
         backup = engine("exec", name, "anvilmq", "admin", "backup", "--quiet").strip()
     with broker(engine, f"--volume={volume}:/data", "--env=ANVILMQ_LIBSQL_LIBRARY=") as name:
         assert driver(engine, name) in ("libsql", "sqlite3")
-        assert "is intact (jobs: 1)" in engine("exec", name, "anvilmq", "admin", "verify", backup, "--quiet")
-        assert json.loads(engine("exec", name, "anvilmq", "job", "get", job, "--output=json"))["name"] == "send"
+        assert "is intact (jobs: 1)" in engine(
+            "exec", name, "anvilmq", "admin", "verify", backup, "--quiet"
+        )
+        assert (
+            json.loads(engine("exec", name, "anvilmq", "job", "get", job, "--output=json"))["name"]
+            == "send"
+        )
 
 
 def test_only_the_engine_loads_the_libsql_library(engine):
@@ -67,12 +77,19 @@ def test_only_the_engine_loads_the_libsql_library(engine):
         script = 'for map in $(grep -l libsql/libsqlite3 /proc/[0-9]*/maps); do cat "${map%maps}cmdline"; echo; done'
         (process,) = engine("exec", name, "sh", "-c", script).splitlines()
         assert "anvilmq_broker.app.engine" in process
-    assert run_python(engine, "from anvilmq_broker.store.db.sqlite.stdlib import *; print(is_libsql())") == "False"
+    assert (
+        run_python(
+            engine, "from anvilmq_broker.store.db.sqlite.stdlib import *; print(is_libsql())"
+        )
+        == "False"
+    )
 
 
 def test_libsql_library_comes_with_its_licence(engine):
     path = "pathlib.Path(os.environ['ANVILMQ_LIBSQL_LIBRARY']).with_name('LICENSE')"
-    holder, terms = run_python(engine, f"import os, pathlib; print({path}.read_text())").split("\n\n", 1)
+    holder, terms = run_python(engine, f"import os, pathlib; print({path}.read_text())").split(
+        "\n\n", 1
+    )
     assert holder.startswith("Copyright")
     assert holder.endswith("the libSQL authors")
     assert terms.startswith("Permission is hereby granted")
@@ -96,7 +113,9 @@ def test_broker_runs_as_an_arbitrary_user_without_a_volume(engine):
 def test_unwritable_host_directory_is_reported_with_the_user_id(engine, tmp_path):
     tmp_path.chmod(0o555)
     with pytest.raises(CommandError, match="/data is not writable by user 65532"):
-        engine("run", "--rm", "--network=none", f"--volume={tmp_path}:/data", *NO_AUTH, images.IMAGE)
+        engine(
+            "run", "--rm", "--network=none", f"--volume={tmp_path}:/data", *NO_AUTH, images.IMAGE
+        )
 
 
 def test_image_has_its_optional_packages(engine):
@@ -109,7 +128,16 @@ def test_example_worker_completes_a_job_with_its_own_dependency(engine):
     engine.build("--tag", example, "examples/worker", base=images.IMAGE)
     with broker(engine) as name, container(engine, f"--network=container:{name}", example):
         data = json.dumps({"format": "pdf", "tenants": ["acme", "globex"]})
-        command = ("anvilmq", "add", "reports", "nightly-report", "--data", data, "--wait", "--timeout=2m")
+        command = (
+            "anvilmq",
+            "add",
+            "reports",
+            "nightly-report",
+            "--data",
+            data,
+            "--wait",
+            "--timeout=2m",
+        )
         assert json.loads(engine("exec", name, *command)) == "PDF report for acme, globex"
 
 

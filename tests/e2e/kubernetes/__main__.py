@@ -15,12 +15,16 @@ from tests.e2e.kubernetes.argocd import servers
 from tools.cluster import chart, laptop, lifecycle
 from tools.cluster.commands import CommandError, progress
 
-# These tests spend most of their time waiting, so four processes help even on two cores.
-# Exclusive tests run first, so that they do not see the namespaces that the other stages are still deleting.
+# These tests spend most of their time waiting, so four processes help even on two cores. Exclusive
+# tests run first, so that they do not see the namespaces that the other stages are still deleting.
 STAGES = {
     "not deployed and exclusive": [],
     "deployed and exclusive": [],
-    "deployed and not exclusive and not argocd": ["--numprocesses=4", "--dist=loadfile", "--no-loadscope-reorder"],
+    "deployed and not exclusive and not argocd": [
+        "--numprocesses=4",
+        "--dist=loadfile",
+        "--no-loadscope-reorder",
+    ],
     "argocd": [],
     "not deployed and not exclusive": ["--numprocesses=4", "--dist=worksteal"],
 }
@@ -49,7 +53,11 @@ def main(args):
         for markers, flags in STAGES.items():
             codes[markers] = run_stage(markers, [*flags, *args])
         chart.start_operator()
-    if failed := [stage for stage, code in codes.items() if code not in (ExitCode.OK, ExitCode.NO_TESTS_COLLECTED)]:
+    if failed := [
+        stage
+        for stage, code in codes.items()
+        if code not in (ExitCode.OK, ExitCode.NO_TESTS_COLLECTED)
+    ]:
         raise CommandError(f"these stages failed: {', '.join(failed)}")
     if ExitCode.OK not in codes.values():
         raise CommandError("no tests were selected")

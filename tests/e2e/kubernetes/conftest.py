@@ -17,8 +17,12 @@ def pytest_configure(config):
     config.addinivalue_line(
         "markers", "deployed: the module runs with the chart's operator, which is otherwise stopped"
     )
-    config.addinivalue_line("markers", "exclusive: the test affects the whole cluster and must run alone")
-    config.addinivalue_line("markers", "argocd: the test shares one instance of Argo CD with the others")
+    config.addinivalue_line(
+        "markers", "exclusive: the test affects the whole cluster and must run alone"
+    )
+    config.addinivalue_line(
+        "markers", "argocd: the test shares one instance of Argo CD with the others"
+    )
 
 
 def pytest_collection_modifyitems(items):
@@ -26,7 +30,9 @@ def pytest_collection_modifyitems(items):
     items.sort(key=lambda item: item.path.name not in ("test_twins.py", "test_tutorial.py"))
     for item in items:
         # A marker on the test would override a longer timeout on its module.
-        if item.path.is_relative_to(Path(__file__).parent) and not item.get_closest_marker("timeout"):
+        if item.path.is_relative_to(Path(__file__).parent) and not item.get_closest_marker(
+            "timeout"
+        ):
             item.add_marker(pytest.mark.timeout(900))
 
 
@@ -85,9 +91,11 @@ def temporary_namespace(config):
 
 @pytest.fixture(scope="session")
 def checkout(tmp_path_factory):
-    """Extract the release, and build its images in case the tests are run without `make e2e-cluster`.
+    """Extract the release, and build its images in case the tests are run without
+    `make e2e-cluster`.
 
-    If no other module runs first, a session fixture is set up before pytest enters the cluster's network.
+    If no other module runs first, a session fixture is set up before pytest enters the cluster's
+    network.
     """
     directory = tmp_path_factory.mktemp("release")
     release.extract(directory)

@@ -10,7 +10,12 @@ _PAIR = certificates.self_signed(HOST, HOST)
 
 
 def _secret(name, key, value):
-    return {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": {key: value}}
+    return {
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": name},
+        "stringData": {key: value},
+    }
 
 
 CA_SECRET = _secret("anvilmq-postgres-ca", "ca.crt", _PAIR.certificate.decode())
@@ -21,10 +26,17 @@ def url_secret(password=postgres.PASSWORD):
 
 
 def expose(kubectl):
-    """Create the Service, and return a value for `spec.storage.postgres` with a schema for this namespace."""
+    """Create the Service, and return a value for `spec.storage.postgres` with a schema for this
+    namespace.
+    """
     server = _server()
     kubectl.apply(
-        {"apiVersion": "v1", "kind": "Service", "metadata": {"name": HOST}, "spec": {"ports": [{"port": 5432}]}},
+        {
+            "apiVersion": "v1",
+            "kind": "Service",
+            "metadata": {"name": HOST},
+            "spec": {"ports": [{"port": 5432}]},
+        },
         {
             "apiVersion": "discovery.k8s.io/v1",
             "kind": "EndpointSlice",
@@ -35,7 +47,11 @@ def expose(kubectl):
         },
     )
     schema = kubectl.namespace.replace("-", "_")
-    return {"secretRef": url_secret()["metadata"], "caSecretRef": CA_SECRET["metadata"], "schema": schema}
+    return {
+        "secretRef": url_secret()["metadata"],
+        "caSecretRef": CA_SECRET["metadata"],
+        "schema": schema,
+    }
 
 
 @functools.cache

@@ -1,4 +1,6 @@
-"""Observe and block runs of the example FlowTemplate on a worker that uses pods/logging_handlers.py."""
+"""Observe and block runs of the example FlowTemplate on a worker that uses
+pods/logging_handlers.py.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -15,7 +17,11 @@ BLOCK_FILE: Final = "/tmp/held"
 def completed_jobs(kubectl: Kubectl, text: str) -> list[str]:
     """Return the worker's log entries for completed jobs that contain the text, sorted."""
     log = kubectl("logs", examples.WORKER, "--tail=-1").splitlines()
-    return sorted(line.removeprefix("completed ") for line in log if line.startswith("completed ") and text in line)
+    return sorted(
+        line.removeprefix("completed ")
+        for line in log
+        if line.startswith("completed ") and text in line
+    )
 
 
 def wait_for_progress(kubectl: Kubectl, run: str, progress: str) -> None:

@@ -19,7 +19,9 @@ def templates(keep_failed_s=0):
 
 
 def run(name, files):
-    return resource("FlowRun", name, {"templateRef": {"name": "files"}, "params": {"files": files, "batch": 2}})
+    return resource(
+        "FlowRun", name, {"templateRef": {"name": "files"}, "params": {"files": files, "batch": 2}}
+    )
 
 
 def flow_id(kubectl, name):
@@ -32,4 +34,6 @@ def wait_until_nothing_remains(kubectl):
         return kubectl("get", "jobs,pods,pvc", "--selector=anvilmq.io/workspace", "--output=name")
 
     wait_until(lambda: not remaining(), "the workspaces, their owners and their Jobs are gone", 240)
-    assert kubectl("get", "jobs,pvc", "--output=name").split() == ["persistentvolumeclaim/data-anvilmq-0"]
+    assert kubectl("get", "jobs,pvc", "--output=name").split() == [
+        "persistentvolumeclaim/data-anvilmq-0"
+    ]

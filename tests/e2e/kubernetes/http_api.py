@@ -8,6 +8,8 @@ DASHBOARD = "anvilmq-dashboard"
 @contextmanager
 def forwarded_api(kubectl, port):
     kubectl.wait_for_rollout(f"deployment/{DASHBOARD}")
-    with kubectl.popen("port-forward", "--address=127.0.0.1", f"service/{DASHBOARD}", f"{port}:8080") as tunnel:
+    with kubectl.popen(
+        "port-forward", "--address=127.0.0.1", f"service/{DASHBOARD}", f"{port}:8080"
+    ) as tunnel:
         assert tunnel.stdout.readline()
         yield

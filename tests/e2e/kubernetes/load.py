@@ -22,7 +22,9 @@ _TIMEOUT_S: Final = 60
 
 
 class Load:
-    """Tracks the producers in pods/load.py. `longest_s` is the duration of the slowest add so far."""
+    """Tracks the producers in pods/load.py. `longest_s` is the duration of the slowest add so
+    far.
+    """
 
     def __init__(self, kubectl: Kubectl, label: str, producers: subprocess.Popen[str]) -> None:
         self._kubectl = kubectl
@@ -75,7 +77,13 @@ class Load:
 
     def _record_add(self, event: str, payload: str, seconds: str, *job: str) -> None:
         with self._changed:
-            self._adds.append(Add(payload, AddOutcome.ACKNOWLEDGED if event == "added" else AddOutcome.UNKNOWN, *job))
+            self._adds.append(
+                Add(
+                    payload,
+                    AddOutcome.ACKNOWLEDGED if event == "added" else AddOutcome.UNKNOWN,
+                    *job,
+                )
+            )
             self._acknowledged += event == "added"
             self.longest_s = max(self.longest_s, float(seconds))
             self._changed.notify_all()
@@ -92,8 +100,12 @@ def fast_worker(**pod_spec):
 
 @contextmanager
 def running(kubectl: Kubectl, label: str) -> Iterator[Load]:
-    """Run producers in the worker's pod. The label distinguishes their jobs from those of other tests."""
-    with kubectl.popen("exec", "-i", examples.WORKER, "--", *_PROGRAM, "produce", label) as producers:
+    """Run producers in the worker's pod. The label distinguishes their jobs from those of other
+    tests.
+    """
+    with kubectl.popen(
+        "exec", "-i", examples.WORKER, "--", *_PROGRAM, "produce", label
+    ) as producers:
         load = Load(kubectl, label, producers)
         try:
             yield load
@@ -112,7 +124,9 @@ def under_load(kubectl: Kubectl, label: str) -> Iterator[Load]:
     print(f"{label}: {len(history.adds)} adds, the slowest took {traffic.longest_s:.1f} s")
     violations = history.violations()
     assert not violations, violations
-    assert all(add.outcome is AddOutcome.ACKNOWLEDGED for add in history.adds), "the outage exceeded the add timeout"
+    assert all(add.outcome is AddOutcome.ACKNOWLEDGED for add in history.adds), (
+        "the outage exceeded the add timeout"
+    )
 
 
 def final_states(kubectl: Kubectl, label: str) -> list[FinalState]:

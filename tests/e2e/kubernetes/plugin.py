@@ -12,9 +12,17 @@ from tools.cluster import settings
 def start(kubectl, arguments, cwd=None):
     env = settings.environment()
     env["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{env['PATH']}"
-    command = ["kubectl", "anvilmq", f"--context=kind-{settings.CLUSTER_NAME}", "-n", kubectl.namespace]
+    command = [
+        "kubectl",
+        "anvilmq",
+        f"--context=kind-{settings.CLUSTER_NAME}",
+        "-n",
+        kubectl.namespace,
+    ]
     pipe = subprocess.PIPE
-    return subprocess.Popen([*command, *arguments.split()], env=env, cwd=cwd, stdout=pipe, stderr=pipe, text=True)
+    return subprocess.Popen(
+        [*command, *arguments.split()], env=env, cwd=cwd, stdout=pipe, stderr=pipe, text=True
+    )
 
 
 def run(kubectl, arguments, code=0):
@@ -25,7 +33,9 @@ def run(kubectl, arguments, code=0):
 
 
 def anvilmq(kubectl, arguments):
-    """Run a command that retries its connection, because a forwarded port is slow to open on a busy machine."""
+    """Run a command that retries its connection, because a forwarded port is slow to open on a busy
+    machine.
+    """
     return run(kubectl, f"{arguments} --timeout 60s")
 
 

@@ -28,12 +28,23 @@ def pool(name: str, **spec: object) -> Object:
 def container(script: str, name: str = "main", **fields: object) -> Object:
     """Return a container that runs a shell script in the stock image."""
     resources = {"requests": {"cpu": "5m"}}
-    base: Object = {"name": name, "image": images.STOCK, "securityContext": RESTRICTED, "resources": resources}
+    base: Object = {
+        "name": name,
+        "image": images.STOCK,
+        "securityContext": RESTRICTED,
+        "resources": resources,
+    }
     return base | {"command": ["sh", "-c", script], **fields}
 
 
-def pod_handler(name: str, *containers: Object, spec: Object | None = None, **options: object) -> Object:
-    return {"name": name, "pod": {"spec": {"containers": list(containers), **(spec or {})}}, **options}
+def pod_handler(
+    name: str, *containers: Object, spec: Object | None = None, **options: object
+) -> Object:
+    return {
+        "name": name,
+        "pod": {"spec": {"containers": list(containers), **(spec or {})}},
+        **options,
+    }
 
 
 def workers(kubectl: Kubectl, name: str) -> Sequence[Object]:
@@ -42,12 +53,20 @@ def workers(kubectl: Kubectl, name: str) -> Sequence[Object]:
 
 
 def unfinished_pods(kubectl: Kubectl, selector: str) -> Sequence[Object]:
-    """Return the pods that may be running. A deleted pod's object remains for a while after its containers end."""
-    return [pod for pod in kubectl.list("pods", selector) if pod["status"]["phase"] not in ("Succeeded", "Failed")]
+    """Return the pods that may be running. A deleted pod's object remains for a while after its
+    containers end.
+    """
+    return [
+        pod
+        for pod in kubectl.list("pods", selector)
+        if pod["status"]["phase"] not in ("Succeeded", "Failed")
+    ]
 
 
 def only_pod(kubectl: Kubectl, selector: str) -> Object:
-    """Return a Deployment's single pod, once the pod that it replaced is gone. A rollout does not wait for that."""
+    """Return a Deployment's single pod, once the pod that it replaced is gone. A rollout does not
+    wait for that.
+    """
     wait_until(lambda: len(kubectl.list("pods", selector)) == 1, "the replaced pod is gone", 240)
     (pod,) = kubectl.list("pods", selector)
     return pod
@@ -60,7 +79,9 @@ def allow_any_pod(kubectl: Kubectl) -> None:
 
 @contextmanager
 def connected(kubectl: Kubectl, target: str = POD, token: str = "") -> Iterator[Anvil]:
-    """Provide an app, by default with the admin token. Its forwarded port is reopened if the broker restarts."""
+    """Provide an app, by default with the admin token. Its forwarded port is reopened if the broker
+    restarts.
+    """
     kubectl.wait("--for=create", BROKER)
     kubectl.wait("--for=condition=Ready", BROKER)
     token = token or base64.b64decode(kubectl.get(ADMIN)["data"]["token"]).decode()
@@ -68,7 +89,9 @@ def connected(kubectl: Kubectl, target: str = POD, token: str = "") -> Iterator[
 
     def forward() -> None:
         while not stop.is_set():
-            with kubectl.popen("port-forward", target, f"{port}:50051", "--address=127.0.0.1") as process:
+            with kubectl.popen(
+                "port-forward", target, f"{port}:50051", "--address=127.0.0.1"
+            ) as process:
                 if process.stdout and process.stdout.readline():
                     opened.set()
                 while not stop.wait(0.2) and process.poll() is None:

@@ -19,7 +19,8 @@ class Request(NamedTuple):
 class Receiver:
     """Records every request. While it is stopped, it refuses connections.
 
-    While `is_unavailable` is set, it responds with status 503, and records the requests in `refused` instead.
+    While `is_unavailable` is set, it responds with status 503, and records the requests in
+    `refused` instead.
     """
 
     def __init__(self):
@@ -73,7 +74,12 @@ class Receiver:
         """Give the receiver a host name, by creating a Service. Return that name."""
         ports = [{"port": self.port}]
         kubectl.apply(
-            {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": {"ports": ports}},
+            {
+                "apiVersion": "v1",
+                "kind": "Service",
+                "metadata": {"name": name},
+                "spec": {"ports": ports},
+            },
             {
                 "apiVersion": "discovery.k8s.io/v1",
                 "kind": "EndpointSlice",

@@ -61,14 +61,18 @@ def extract(directory):
 
 
 def build_images(engine):
-    """Build the images unless the engine still has them. This downloads packages, so it fails in an offline cluster."""
+    """Build the images unless the engine still has them. This downloads packages, so it fails in an
+    offline cluster.
+    """
     _build_released_images(engine)
     if HAS_PIPELINES and not engine("images", "--quiet", CELERY_IMAGE):
         _build_celery_image(engine)
 
 
 def _build_celery_image(engine):
-    pins = re.findall(r"^(\w.*) \\$", run("git", "show", f"{COMMIT}:requirements.lock"), re.MULTILINE)
+    pins = re.findall(
+        r"^(\w.*) \\$", run("git", "show", f"{COMMIT}:requirements.lock"), re.MULTILINE
+    )
     with tempfile.TemporaryDirectory() as directory:
         Path(directory, "constraints.txt").write_text("\n".join(pins))
         Path(directory, "Dockerfile").write_text(CELERY_DOCKERFILE)
@@ -76,7 +80,9 @@ def _build_celery_image(engine):
 
 
 def _build_released_images(engine):
-    missing = {reference(name): name for name in NAMES if not engine("images", "--quiet", reference(name))}
+    missing = {
+        reference(name): name for name in NAMES if not engine("images", "--quiet", reference(name))
+    }
     if not missing:
         return
     progress(f"Building the images of release {COMMIT}")
@@ -89,4 +95,6 @@ def _build_released_images(engine):
             context = checkout / "build" / "images" / name if COMMIT == FIRST else checkout
             dockerfile = checkout / "images" / ("" if HAS_POOLS else name) / "Dockerfile"
             # Compiling libSQL takes minutes, and the libsql package writes the same files.
-            engine.build("--build-arg=LIBSQL_LIBRARY=", "--tag", image, "--file", dockerfile, context)
+            engine.build(
+                "--build-arg=LIBSQL_LIBRARY=", "--tag", image, "--file", dockerfile, context
+            )

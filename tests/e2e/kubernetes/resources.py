@@ -14,7 +14,12 @@ JOB = {"queue": "reports", "name": "build"}
 
 
 def resource(kind: str, name: str, spec: Object) -> Object:
-    return {"apiVersion": "anvilmq.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": copy.deepcopy(spec)}
+    return {
+        "apiVersion": "anvilmq.io/v1alpha1",
+        "kind": kind,
+        "metadata": {"name": name},
+        "spec": copy.deepcopy(spec),
+    }
 
 
 def reference(manifest: Object) -> str:
@@ -29,7 +34,9 @@ def broker(name: str = "default", **spec: object) -> Object:
 def scheduler(name: str = "example", **spec: object) -> Object:
     """Return a JobScheduler that rarely fires. Fields set to None are omitted."""
     spec = {"schedule": "0 2 29 2 *", "jobTemplate": JOB, **spec}
-    return resource("JobScheduler", name, {key: value for key, value in spec.items() if value is not None})
+    return resource(
+        "JobScheduler", name, {key: value for key, value in spec.items() if value is not None}
+    )
 
 
 def job(**fields: object) -> Object:
@@ -38,7 +45,9 @@ def job(**fields: object) -> Object:
 
 
 def template(*nodes: Object, name: str = "example", **spec: object) -> Object:
-    return resource("FlowTemplate", name, {"nodes": [{"job": JOB, **node} for node in nodes], **spec})
+    return resource(
+        "FlowTemplate", name, {"nodes": [{"job": JOB, **node} for node in nodes], **spec}
+    )
 
 
 def queue(name: str = "example", **spec: object) -> Object:

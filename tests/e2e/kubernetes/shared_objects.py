@@ -9,4 +9,8 @@ def cluster_objects(kubectl, *manifests):
         kubectl.apply(*manifests)
         yield
     finally:
-        kubectl("delete", "--ignore-not-found", *(f"{item['kind']}/{item['metadata']['name']}" for item in manifests))
+        kubectl(
+            "delete",
+            "--ignore-not-found",
+            *(f"{item['kind']}/{item['metadata']['name']}" for item in manifests),
+        )

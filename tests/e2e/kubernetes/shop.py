@@ -1,4 +1,6 @@
-"""Adapts the recipes in examples/releases to the test cluster, with a database that records who used it."""
+"""Adapts the recipes in examples/releases to the test cluster, with a database that records who
+used it.
+"""
 
 import json
 import os
@@ -11,9 +13,11 @@ from tools.cluster import images
 from tools.cluster.settings import ROOT
 
 RECIPES = ROOT / "examples/releases"
-VERSIONS = [f"1.{14 + number}.0" for number in range(1 + int(os.environ.get("ANVILMQ_TEST_UPGRADES", "10")))]
-# A command succeeds if the database has a file with its name. It then waits for as long as there is a file hold-COMMAND.
-# If there is a file slow-COMMAND, it takes ten seconds to stop.
+VERSIONS = [
+    f"1.{14 + number}.0" for number in range(1 + int(os.environ.get("ANVILMQ_TEST_UPGRADES", "10")))
+]
+# A command succeeds if the database has a file with its name. It then waits for as long as there is
+# a file hold-COMMAND. If there is a file slow-COMMAND, it takes ten seconds to stop.
 PROGRAM = """
 import signal, sys, time, urllib.error, urllib.request
 url, version, command = sys.argv[1:]
@@ -40,21 +44,31 @@ class Database:
     def __init__(self, kubectl):
         self._kubectl = kubectl
         pools.allow_any_pod(kubectl)
-        container = pools.container("cd /tmp && touch migrate unlock serve && exec python3 -m http.server 8000")
+        container = pools.container(
+            "cd /tmp && touch migrate unlock serve && exec python3 -m http.server 8000"
+        )
         container["readinessProbe"] = {"tcpSocket": {"port": 8000}, "periodSeconds": 1}
         spec = {"containers": [container], "terminationGracePeriodSeconds": 0}
-        kubectl.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "database"}, "spec": spec})
+        kubectl.apply(
+            {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "database"}, "spec": spec}
+        )
         kubectl.wait("--for=condition=Ready", "pod/database")
         self._url = f"http://{kubectl.get('pod/database')['status']['podIP']}:8000"
 
     def copy_recipe(self, name, destination, version="1.14.0"):
-        """Copy a directory of the recipes at this version, and replace the application's image with PROGRAM."""
+        """Copy a directory of the recipes at this version, and replace the application's image with
+        PROGRAM.
+        """
         shutil.copytree(RECIPES / name, destination, dirs_exist_ok=True)
         command = f'image: "{images.STOCK}", command: [python3, -c, {json.dumps(PROGRAM)}, "{self._url}", '
         for path in destination.rglob("*.yaml"):
             text = path.read_text().replace("1.14.0", version)
             path.write_text(
-                re.sub(r'image: "registry.example.com/shop:(.*?)"', lambda tag: f'{command}"{tag[1]}"]', text)
+                re.sub(
+                    r'image: "registry.example.com/shop:(.*?)"',
+                    lambda tag: f'{command}"{tag[1]}"]',
+                    text,
+                )
             )
 
     def run(self, command):
@@ -65,7 +79,9 @@ class Database:
         """Return entries such as "migrate finished 1.14.0", in order."""
         return [
             " ".join(match)
-            for match in re.findall(r'GET /(\w+)\?(\w+)=(\S+) HTTP/1.1" 200', self._kubectl("logs", "database"))
+            for match in re.findall(
+                r'GET /(\w+)\?(\w+)=(\S+) HTTP/1.1" 200', self._kubectl("logs", "database")
+            )
         ]
 
     def wait_for(self, entry, after=0):
@@ -75,7 +91,11 @@ class Database:
 
 
 def migration(version):
-    return [f"{command} {stage} {version}" for command in ("migrate", "unlock") for stage in ("started", "finished")]
+    return [
+        f"{command} {stage} {version}"
+        for command in ("migrate", "unlock")
+        for stage in ("started", "finished")
+    ]
 
 
 def release(version):
@@ -85,7 +105,8 @@ def release(version):
 def interrupted(version):
     """Return the history of a migration that was cancelled, and was slow to stop."""
     return [
-        f"{entry} {version}" for entry in ("migrate started", "migrate stopped", "unlock started", "unlock finished")
+        f"{entry} {version}"
+        for entry in ("migrate started", "migrate stopped", "unlock started", "unlock finished")
     ]
 
 
@@ -95,6 +116,8 @@ def without_serving(history):
 
 def wait_until_in_line(kubectl, flow_run):
     def is_in_line():
-        return kubectl.exists(flow_run) and "waiting for a concurrency slot" in str(kubectl.get(flow_run).get("status"))
+        return kubectl.exists(flow_run) and "waiting for a concurrency slot" in str(
+            kubectl.get(flow_run).get("status")
+        )
 
     wait_until(is_in_line, f"{flow_run} is waiting for its slot", 240)

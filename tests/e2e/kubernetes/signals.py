@@ -18,7 +18,16 @@ def signal_engine(kubectl, name):
 
 
 def kill_container(kubectl, pod=POD):
-    """Kill the container from the kind node, because PID 1 ignores a SIGKILL from its own namespace."""
+    """Kill the container from the kind node, because PID 1 ignores a SIGKILL from its own
+    namespace.
+    """
     (status,) = kubectl.get(pod)["status"]["containerStatuses"]
-    kill = ("ctr", "--namespace=k8s.io", "tasks", "kill", "--signal=SIGKILL", status["containerID"].rpartition("/")[2])
+    kill = (
+        "ctr",
+        "--namespace=k8s.io",
+        "tasks",
+        "kill",
+        "--signal=SIGKILL",
+        status["containerID"].rpartition("/")[2],
+    )
     lifecycle.select_engine()("exec", f"{settings.CLUSTER_NAME}-control-plane", *kill)

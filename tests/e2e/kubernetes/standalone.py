@@ -61,7 +61,10 @@ def broker(size: str = "1Gi") -> list[Object]:
         "name": "broker",
         "image": images.IMAGE,
         "env": [{"name": name, "value": value} for name, value in environment.items()],
-        "ports": [{"name": "grpc", "containerPort": 50051}, {"name": "http", "containerPort": 9090}],
+        "ports": [
+            {"name": "grpc", "containerPort": 50051},
+            {"name": "http", "containerPort": 9090},
+        ],
         "startupProbe": {**_probe("/startupz"), "periodSeconds": 1, "failureThreshold": 120},
         "readinessProbe": {**_probe("/readyz"), "periodSeconds": 5, "failureThreshold": 2},
         "livenessProbe": {**_probe("/livez"), "periodSeconds": 10, "failureThreshold": 12},
@@ -82,7 +85,11 @@ def broker(size: str = "1Gi") -> list[Object]:
         },
     }
     spec = {
-        **_workload("anvilmq", container, volumes=[{"name": "run", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}]),
+        **_workload(
+            "anvilmq",
+            container,
+            volumes=[{"name": "run", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}],
+        ),
         "replicas": 1,
         "serviceName": "anvilmq",
         "volumeClaimTemplates": [claim],
@@ -91,14 +98,30 @@ def broker(size: str = "1Gi") -> list[Object]:
         "apiVersion": "v1",
         "kind": "Service",
         "metadata": {"name": "anvilmq"},
-        "spec": {"selector": {"app": "anvilmq"}, "ports": [{"name": "grpc", "port": 50051, "targetPort": "grpc"}]},
+        "spec": {
+            "selector": {"app": "anvilmq"},
+            "ports": [{"name": "grpc", "port": 50051, "targetPort": "grpc"}],
+        },
     }
-    return [service, {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "anvilmq"}, "spec": spec}]
+    return [
+        service,
+        {
+            "apiVersion": "apps/v1",
+            "kind": "StatefulSet",
+            "metadata": {"name": "anvilmq"},
+            "spec": spec,
+        },
+    ]
 
 
 def worker() -> list[Object]:
     """Return a worker Deployment and a ConfigMap with its handlers."""
-    code = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "shop"}, "data": {"shop.py": APP}}
+    code = {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "shop"},
+        "data": {"shop.py": APP},
+    }
     container = {
         **_CONTAINER,
         "name": "worker",
@@ -107,11 +130,22 @@ def worker() -> list[Object]:
         "env": [{"name": "ANVILMQ_URL", "value": "anvilmq:50051"}],
         "ports": [{"name": "health", "containerPort": 8081}],
         "readinessProbe": {"httpGet": {"path": "/readyz", "port": "health"}, "periodSeconds": 1},
-        "volumeMounts": [{"name": "code", "mountPath": "/app"}, {"name": "tmp", "mountPath": "/tmp"}],
+        "volumeMounts": [
+            {"name": "code", "mountPath": "/app"},
+            {"name": "tmp", "mountPath": "/tmp"},
+        ],
     }
     volumes = [{"name": "code", "configMap": {"name": "shop"}}, {"name": "tmp", "emptyDir": {}}]
     spec = {**_workload("worker", container, volumes=volumes), "replicas": 1}
-    return [code, {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "worker"}, "spec": spec}]
+    return [
+        code,
+        {
+            "apiVersion": "apps/v1",
+            "kind": "Deployment",
+            "metadata": {"name": "worker"},
+            "spec": spec,
+        },
+    ]
 
 
 def run_python(kubectl: Kubectl, name: str, image: str, program: str) -> str:
@@ -127,8 +161,15 @@ def _probe(path: str) -> dict[str, Any]:
     return {"httpGet": {"path": path, "port": "http"}, "timeoutSeconds": 3}
 
 
-def _workload(name: str, container: dict[str, Any], volumes: list[dict[str, Any]]) -> dict[str, Any]:
-    pod = {**_POD, "terminationGracePeriodSeconds": 30, "containers": [container], "volumes": volumes}
+def _workload(
+    name: str, container: dict[str, Any], volumes: list[dict[str, Any]]
+) -> dict[str, Any]:
+    pod = {
+        **_POD,
+        "terminationGracePeriodSeconds": 30,
+        "containers": [container],
+        "volumes": volumes,
+    }
     return {
         "selector": {"matchLabels": {"app": name}},
         "template": {"metadata": {"labels": {"app": name}}, "spec": pod},

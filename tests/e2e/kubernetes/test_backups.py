@@ -1,4 +1,6 @@
-"""Back up a broker under load, lose it together with its volume, and finish the work from the backup."""
+"""Back up a broker under load, lose it together with its volume, and finish the work from the
+backup.
+"""
 
 import json
 import time
@@ -22,14 +24,20 @@ def run(kubectl, *command):
 
 
 def status(kubectl):
-    """Return the Broker's status, and trigger a reconciliation instead of waiting for the next resync."""
+    """Return the Broker's status, and trigger a reconciliation instead of waiting for the next
+    resync.
+    """
     kubectl("annotate", BROKER, "--overwrite", f"anvilmq.io/polled={int(time.monotonic() / 2)}")
     return kubectl.get(BROKER).get("status", {})
 
 
 def test_work_finishes_after_the_volume_is_lost(kubectl):
     worker = load.fast_worker()
-    kubectl.apply(BACKUP_CLAIM, broker(auth=OPEN, backup=LOCATION | {"schedule": "@every 5s", "keep": 5}), *worker)
+    kubectl.apply(
+        BACKUP_CLAIM,
+        broker(auth=OPEN, backup=LOCATION | {"schedule": "@every 5s", "keep": 5}),
+        *worker,
+    )
     kubectl.wait("--for=condition=Ready", BROKER)
     kubectl.wait_for_rollout(examples.WORKER)
     with load.running(kubectl, "backup") as traffic:
@@ -39,23 +47,37 @@ def test_work_finishes_after_the_volume_is_lost(kubectl):
         traffic.wait_for_adds(60)
         acknowledged = traffic.acknowledged_payloads()
         now = run(kubectl, "date", "-u", "+%FT%TZ")
-        wait_until(lambda: status(kubectl).get("backup", {}).get("lastSuccessTime", "") > now, "a backup succeeds")
+        wait_until(
+            lambda: status(kubectl).get("backup", {}).get("lastSuccessTime", "") > now,
+            "a backup succeeds",
+        )
     stem = status(kubectl)["backup"]["lastBackup"].removesuffix(".db")
-    run(kubectl, "sh", "-ec", f"cd /backups; head -c 8192 {stem}.db > truncated.db; cp {stem}.json truncated.json")
+    run(
+        kubectl,
+        "sh",
+        "-ec",
+        f"cd /backups; head -c 8192 {stem}.db > truncated.db; cp {stem}.json truncated.json",
+    )
     kubectl("delete", examples.WORKER, "--cascade=foreground")
     overwrite = kubectl.exec(POD, "anvilmq", "admin", "restore", "/backups", "--data-dir", "/data")
     assert overwrite.returncode == 4, overwrite.stderr
 
     old_volume = kubectl.get(CLAIM)["spec"]["volumeName"]
     kubectl("delete", BROKER)
-    wait_until(lambda: not any(map(kubectl.exists, (STATEFULSET, POD, BINDING))), "the broker is gone")
+    wait_until(
+        lambda: not any(map(kubectl.exists, (STATEFULSET, POD, BINDING))), "the broker is gone"
+    )
     kubectl("delete", CLAIM)
 
     kubectl.apply(broker(auth=OPEN, backup=LOCATION | {"restoreFrom": "truncated.db"}))
     wait_until(lambda: "is truncated" in json.dumps(status(kubectl)), "the restore is rejected")
     # This restore would be skipped if the rejected one had left a database behind.
     new_claim = BACKUP_CLAIM | {"metadata": {"name": "anvilmq-backups-new"}}
-    backup = {"claimName": "anvilmq-backups-new", "restoreFrom": "latest", "restoreSource": LOCATION}
+    backup = {
+        "claimName": "anvilmq-backups-new",
+        "restoreFrom": "latest",
+        "restoreSource": LOCATION,
+    }
     kubectl.apply(new_claim, broker(auth=OPEN, backup=backup), *worker)
     kubectl.wait("--for=condition=Ready", BROKER)
     assert kubectl.get(CLAIM)["spec"]["volumeName"] != old_volume

@@ -17,8 +17,14 @@ HOST = "jobs.example.com"
 
 def test_dashboard_shows_queues_after_sign_in_and_is_removed_when_disabled(kubectl):
     enabled = {"enabled": True}
-    proxy = {"basePath": "/q", "trustedProxies": ["127.0.0.0/8", "::1/128"], "tokenHeader": "X-Token"}
-    manifest = broker(tls=enabled, networkPolicy=enabled, dashboard=enabled | proxy | {"allowedHosts": [HOST]})
+    proxy = {
+        "basePath": "/q",
+        "trustedProxies": ["127.0.0.0/8", "::1/128"],
+        "tokenHeader": "X-Token",
+    }
+    manifest = broker(
+        tls=enabled, networkPolicy=enabled, dashboard=enabled | proxy | {"allowedHosts": [HOST]}
+    )
     kubectl.apply(tls_secret(kubectl.namespace), manifest)
     kubectl.wait("--for=condition=Ready", BROKER)
     kubectl.wait("--for=jsonpath={.status.dashboard.ready}=true", BROKER)
@@ -26,9 +32,13 @@ def test_dashboard_shows_queues_after_sign_in_and_is_removed_when_disabled(kubec
     anvilmq(kubectl, "add invoices send")
     token = base64.b64decode(kubectl.get(BINDING)["data"]["token"]).decode()
 
-    with kubectl.popen("port-forward", "--address=127.0.0.1", "service/anvilmq-dashboard", ":8080") as tunnel:
+    with kubectl.popen(
+        "port-forward", "--address=127.0.0.1", "service/anvilmq-dashboard", ":8080"
+    ) as tunnel:
         url = "http://" + re.search(r"127\.0\.0\.1:\d+", tunnel.stdout.readline())[0]
-        with httpx.Client(base_url=f"{url}/q", headers={"Origin": url}, trust_env=False, timeout=60) as browser:
+        with httpx.Client(
+            base_url=f"{url}/q", headers={"Origin": url}, trust_env=False, timeout=60
+        ) as browser:
             assert browser.get("/").headers["location"].startswith("/q/login")
             assert "invoices" in browser.get("/", headers={"X-Token": token}).text
             browser.cookies.clear()
@@ -39,4 +49,7 @@ def test_dashboard_shows_queues_after_sign_in_and_is_removed_when_disabled(kubec
             assert "invoices" in browser.get("/").text
 
     kubectl.patch(BROKER, {"spec": {"dashboard": None}})
-    kubectl.wait("--for=delete", *(f"{kind}/anvilmq-dashboard" for kind in ("deployment", "service", "networkpolicy")))
+    kubectl.wait(
+        "--for=delete",
+        *(f"{kind}/anvilmq-dashboard" for kind in ("deployment", "service", "networkpolicy")),
+    )

@@ -1,4 +1,6 @@
-"""Kill, evict and upgrade a broker under load. Every acknowledged job must finish, and no attempt may start twice."""
+"""Kill, evict and upgrade a broker under load. Every acknowledged job must finish, and no attempt
+may start twice.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,9 @@ def kubectl(shared: Kubectl) -> Kubectl:
 
 @contextmanager
 def watched(kubectl: Kubectl, field: str) -> Iterator[set[tuple[str, ...]]]:
-    """Collect each (uid, field value) of the broker's pod. The set is complete when the block exits."""
+    """Collect each (uid, field value) of the broker's pod. The set is complete when the block
+    exits.
+    """
     seen: set[tuple[str, ...]] = set()
     output = f"jsonpath={{.metadata.uid}} {{{field}}}{{'\\n'}}"
     with kubectl.popen("get", POD, "--watch", "-o", output) as watch:
@@ -68,7 +72,8 @@ def test_broker_exits_cleanly_on_drain_and_returns_after_uncordon(kubectl: Kubec
     exit_code = ".status.containerStatuses[*].state.terminated.exitCode"
     with under_load(kubectl, "drain"), watched(kubectl, exit_code) as seen:
         try:
-            # Evict only the operator and the broker, because the history is read from the worker's log.
+            # Evict only the operator and the broker, because the history is read from the worker's
+            # log.
             selector = "--pod-selector=app.kubernetes.io/part-of=anvilmq"
             kubectl("drain", node, "--ignore-daemonsets", "--delete-emptydir-data", selector)
             kubectl.wait("--for=create", POD)

@@ -31,9 +31,13 @@ def kubectl(shared: Kubectl) -> Kubectl:
     sync(shared, plaintext)
     shared.wait("--for=condition=Ready", BROKER)
     sync(shared, manifest, *DEFINITIONS)
-    wait_until(lambda: "anvilmq-tls" in shared.condition(BROKER)["message"], "the missing Secret is reported")
+    wait_until(
+        lambda: "anvilmq-tls" in shared.condition(BROKER)["message"],
+        "the missing Secret is reported",
+    )
     shared.apply(
-        tls_secret(shared.namespace), *examples.worker(CODE.read_text(encoding="utf-8"), "catalogue,files,images")
+        tls_secret(shared.namespace),
+        *examples.worker(CODE.read_text(encoding="utf-8"), "catalogue,files,images"),
     )
     shared.wait("--for=condition=Ready", BROKER)
     shared.wait_for_rollout(examples.WORKER)
@@ -47,7 +51,17 @@ def sync(kubectl: Kubectl, *objects: Object) -> None:
 
 def run_job(kubectl: Kubectl, *environment: str):
     """Add a job from the worker's pod and wait for its result."""
-    args = ("anvilmq", "add", "images", "thumbnails", "--data", '{"day": "today"}', "--wait", "--timeout", "10s")
+    args = (
+        "anvilmq",
+        "add",
+        "images",
+        "thumbnails",
+        "--data",
+        '{"day": "today"}',
+        "--wait",
+        "--timeout",
+        "10s",
+    )
     return kubectl.exec(examples.WORKER, "env", *environment, *args)
 
 
@@ -69,10 +83,15 @@ def test_producer_and_worker_connect_over_tls(kubectl: Kubectl) -> None:
 
 @pytest.mark.parametrize(
     ("variable", "remedy"),
-    [("ANVILMQ_URL=anvilmq://anvilmq:50051", "anvilmqs://"), ("ANVILMQ_CA_FILE=", "ANVILMQ_CA_FILE")],
+    [
+        ("ANVILMQ_URL=anvilmq://anvilmq:50051", "anvilmqs://"),
+        ("ANVILMQ_CA_FILE=", "ANVILMQ_CA_FILE"),
+    ],
     ids=["without TLS", "untrusted CA"],
 )
-def test_tls_misconfiguration_is_reported_with_a_remedy(kubectl: Kubectl, variable: str, remedy: str) -> None:
+def test_tls_misconfiguration_is_reported_with_a_remedy(
+    kubectl: Kubectl, variable: str, remedy: str
+) -> None:
     result = run_job(kubectl, variable)
     assert (result.returncode, result.stdout) == (5, ""), result
     assert remedy in result.stderr
@@ -82,7 +101,10 @@ def test_operator_connects_over_tls(kubectl: Kubectl) -> None:
     definitions = [name for name in MANIFESTS if not name.startswith(("broker/", "flowrun/"))]
     kubectl.wait("--for=condition=Ready", *definitions)
     kubectl.wait("--for=condition=Succeeded", RUN)
-    wait_until(lambda: "Succeeded" in str(kubectl.get(RUN)["metadata"].get("annotations")), "the outcome is recorded")
+    wait_until(
+        lambda: "Succeeded" in str(kubectl.get(RUN)["metadata"].get("annotations")),
+        "the outcome is recorded",
+    )
 
 
 @pytest.mark.parametrize("resource", MANIFESTS)
@@ -91,7 +113,16 @@ def test_sync_changes_nothing_after_convergence(kubectl: Kubectl, resource: str)
     manifest = MANIFESTS[resource]
     live = kubectl.get(resource)
     dry_run = json.loads(
-        kubectl("apply", *ARGO_FLAGS, "--dry-run=server", "-o", "json", "-f", "-", stdin=json.dumps(manifest))
+        kubectl(
+            "apply",
+            *ARGO_FLAGS,
+            "--dry-run=server",
+            "-o",
+            "json",
+            "-f",
+            "-",
+            stdin=json.dumps(manifest),
+        )
     )
     assert _comparable(dry_run) == _comparable(live)
 
@@ -105,7 +136,8 @@ def test_certificate_and_token_rotate_without_a_restart(kubectl: Kubectl) -> Non
         current = kubectl.get(BINDING)["data"]
         return all(current[key] != before[key] for key in ("ca.crt", "token"))
 
-    # The operator publishes the token only after it has connected with the new token and certificate.
+    # The operator publishes the token only after it has connected with the new token and
+    # certificate.
     wait_until(is_published, "the binding has the new credentials")
     wait_until(lambda: run_job(kubectl).returncode == 0, "the worker's pod has the new credentials")
     assert kubectl.get(POD)["status"]["containerStatuses"][0]["restartCount"] == 0
@@ -113,7 +145,9 @@ def test_certificate_and_token_rotate_without_a_restart(kubectl: Kubectl) -> Non
 
 def _comparable(manifest: Object) -> dict[str, Any]:
     metadata = {
-        key: value for key, value in manifest["metadata"].items() if key not in ("managedFields", "resourceVersion")
+        key: value
+        for key, value in manifest["metadata"].items()
+        if key not in ("managedFields", "resourceVersion")
     }
     # The status changes whenever a schedule fires.
     return {**manifest, "metadata": metadata, "status": None}

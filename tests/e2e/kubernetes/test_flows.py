@@ -10,7 +10,12 @@ from typing import Any, Final
 import pytest
 
 from tests.e2e.kubernetes import signals
-from tests.e2e.kubernetes.example_flow import CODE, blocked_thumbnails, completed_jobs, wait_for_progress
+from tests.e2e.kubernetes.example_flow import (
+    CODE,
+    blocked_thumbnails,
+    completed_jobs,
+    wait_for_progress,
+)
 from tests.e2e.kubernetes.resources import BROKER
 from tests.e2e.kubernetes.waiting import wait_until
 from tests.support.rules import rule
@@ -70,7 +75,9 @@ def test_worker_pod_completes_each_run_of_the_applied_template_once(kubectl: Kub
     for run in (first, second):
         status = wait_for_state(kubectl, run, "Succeeded")
         assert (status["progress"], bool(status["completionTime"])) == ("5/5", True)
-    wait_until(lambda: "Succeeded" in kubectl("get", TEMPLATE), "the template shows its last run", 180)
+    wait_until(
+        lambda: "Succeeded" in kubectl("get", TEMPLATE), "the template shows its last run", 180
+    )
     jobs_per_run = [
         "load s3://supplier-drop/2026-11-30/prices",
         "load s3://supplier-drop/2026-11-30/products",
@@ -91,7 +98,9 @@ def test_scheduler_starts_the_flow_without_creating_a_flowrun(kubectl: Kubectl) 
     wait_until(lambda: completed_jobs(kubectl, "into 4"), "the schedule has fired")
     kubectl("delete", SCHEDULE)
     day = completed_jobs(kubectl, "into 4")[0].split("/")[3]
-    wait_until(lambda: f"publish {day}" in completed_jobs(kubectl, "publish"), "the root job has completed")
+    wait_until(
+        lambda: f"publish {day}" in completed_jobs(kubectl, "publish"), "the root job has completed"
+    )
     assert len(kubectl.list("flowruns")) == before
 
 
@@ -104,7 +113,10 @@ def test_failed_branch_fails_the_run_while_its_siblings_continue(kubectl: Kubect
     assert condition["status"] == "False"
     assert "load-products" in condition["message"]
     wait_until(lambda: len(completed_jobs(kubectl, "broken")) == 2, "both siblings are done")
-    assert completed_jobs(kubectl, "broken") == ["load s3://missing/broken/prices", "thumbnails broken"]
+    assert completed_jobs(kubectl, "broken") == [
+        "load s3://missing/broken/prices",
+        "thumbnails broken",
+    ]
 
 
 @rule("5.3")
@@ -124,7 +136,11 @@ def test_deleting_a_run_cancels_its_jobs(kubectl: Kubectl) -> None:
         kubectl("delete", run, "--timeout=30s")
         result = kubectl.exec(examples.WORKER, "anvilmq", "flow", "get", flow_id, "-o", "json")
         assert json.loads(result.stdout)["state"] == "JOB_STATE_CANCELLED", result
-    assert not [line for line in completed_jobs(kubectl, "deleted") if line.startswith(("publish", "thumbnails"))]
+    assert not [
+        line
+        for line in completed_jobs(kubectl, "deleted")
+        if line.startswith(("publish", "thumbnails"))
+    ]
 
 
 @pytest.mark.thorough
@@ -153,7 +169,9 @@ def test_template_edit_affects_only_new_runs(kubectl: Kubectl) -> None:
 def single_job_template(name: str, **job: Any) -> str:
     nodes = [{"name": "measure", "job": {"queue": "images", "name": "measure", **job}}]
     spec = {"params": [{"name": "day"}], "nodes": nodes}
-    return json.dumps({"apiVersion": API, "kind": "FlowTemplate", "metadata": {"name": name}, "spec": spec})
+    return json.dumps(
+        {"apiVersion": API, "kind": "FlowTemplate", "metadata": {"name": name}, "spec": spec}
+    )
 
 
 @pytest.mark.thorough
@@ -168,7 +186,11 @@ def test_large_payload_reaches_the_worker_intact(kubectl: Kubectl) -> None:
 @pytest.mark.thorough
 def test_oversized_payload_is_reported_with_the_node_and_the_setting(kubectl: Kubectl) -> None:
     kubectl(
-        "apply", "--server-side", "-f", "-", stdin=single_job_template("huge", data={"bulk": "b" * OVERSIZED_BYTES})
+        "apply",
+        "--server-side",
+        "-f",
+        "-",
+        stdin=single_job_template("huge", data={"bulk": "b" * OVERSIZED_BYTES}),
     )
     kubectl.wait("--for=condition=Stalled", "flowtemplate/huge")
     condition = kubectl.condition("flowtemplate/huge", "Ready")

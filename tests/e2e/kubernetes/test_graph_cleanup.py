@@ -27,7 +27,10 @@ OUTCOMES = {
 
 def step(name, script, state="", **fields):
     container = pools.container(script) | {
-        "env": [{"name": "RUN", "value": "$(data.run)"}, {"name": "STATE", "value": "$(data.state)"}],
+        "env": [
+            {"name": "RUN", "value": "$(data.run)"},
+            {"name": "STATE", "value": "$(data.state)"},
+        ],
         "volumeMounts": [{"name": "work", "mountPath": "/work"}],
     }
     volumes = [{"name": "work", "persistentVolumeClaim": {"claimName": "environments"}}]
@@ -56,7 +59,9 @@ def manifests():
 
 
 def start(kubectl, name):
-    kubectl.apply(resource("FlowRun", name, {"templateRef": {"name": "suite"}, "params": {"run": name}}))
+    kubectl.apply(
+        resource("FlowRun", name, {"templateRef": {"name": "suite"}, "params": {"run": name}})
+    )
     kubectl.wait("--for=jsonpath={.status.flowId}", f"flowrun/{name}")
     return kubectl.get(f"flowrun/{name}")["status"]["flowId"]
 
@@ -66,18 +71,28 @@ def test_environment_is_removed_after_a_failure_a_timeout_a_cancellation_and_a_d
     with pools.connected(kubectl) as app:
         flows = {name: start(kubectl, name) for name in ("failure", "cancel", "deletion")}
         for flow_id in flows.values():
-            wait_until(lambda flow_id=flow_id: jobs_of(app, flow_id)["test"].started_at_ms, "the tests start", 300)
+            wait_until(
+                lambda flow_id=flow_id: jobs_of(app, flow_id)["test"].started_at_ms,
+                "the tests start",
+                300,
+            )
         # Only the last run gets a deadline, so that a slow start cannot change how the others end.
         kubectl.patch("flowtemplate/suite", {"spec": {"timeoutSeconds": 15}})
         flows["timeout"] = start(kubectl, "timeout")
         anvilmq(kubectl, f"flow cancel {flows['cancel']}")
         kubectl("delete", "flowrun/deletion")
         for name, flow_id in flows.items():
-            wait_until(lambda flow_id=flow_id: jobs_of(app, flow_id)[""].finished_at_ms, f"run {name} finishes", 300)
+            wait_until(
+                lambda flow_id=flow_id: jobs_of(app, flow_id)[""].finished_at_ms,
+                f"run {name} finishes",
+                300,
+            )
             jobs, (state, reason) = jobs_of(app, flow_id), OUTCOMES[name]
             assert types_pb2.FinishReason.Name(jobs[""].finish_reason) == f"FINISH_REASON_{reason}"
             seen, removed = json.loads(anvilmq(kubectl, f"job wait {jobs['destroy'].job_id}"))
             assert (seen, jobs["destroy"].attempt) == (state, 1)
             # On a busy machine, the deadline can pass before the environment exists.
             assert removed or jobs["create"].state != types_pb2.JOB_STATE_COMPLETED
-    kubectl.wait("--for=condition=Succeeded=False", "flowrun/failure", "flowrun/cancel", "flowrun/timeout")
+    kubectl.wait(
+        "--for=condition=Succeeded=False", "flowrun/failure", "flowrun/cancel", "flowrun/timeout"
+    )

@@ -35,7 +35,11 @@ def manifests():
 def approve_first_run(kubectl, published):
     wait_until(lambda: anvilmq(kubectl, "flow list -o name"), "the scheduler starts a flow")
     flow_id = anvilmq(kubectl, "flow list -o name")
-    wait_until(lambda: "awaiting_signal" in anvilmq(kubectl, f"flow steps {flow_id}"), "the flow awaits approval", 240)
+    wait_until(
+        lambda: "awaiting_signal" in anvilmq(kubectl, f"flow steps {flow_id}"),
+        "the flow awaits approval",
+        240,
+    )
     assert published == []
     assert anvilmq(kubectl, f"flow approve {flow_id}") == "approve approved"
     assert json.loads(run(kubectl, f"job wait {flow_id} --timeout 120s")) == {"publish": None}
@@ -43,13 +47,25 @@ def approve_first_run(kubectl, published):
 
 def backfill(kubectl, scheduler):
     kubectl.apply(scheduler)
-    wait_until(lambda: "30 2 * * *" in anvilmq(kubectl, "schedule get nightly-sales"), "the schedule changes")
-    run(kubectl, "schedule backfill nightly-sales --from 2025-10-23 --to 2025-10-30 --parallel 4 --yes")
+    wait_until(
+        lambda: "30 2 * * *" in anvilmq(kubectl, "schedule get nightly-sales"),
+        "the schedule changes",
+    )
+    run(
+        kubectl,
+        "schedule backfill nightly-sales --from 2025-10-23 --to 2025-10-30 --parallel 4 --yes",
+    )
 
 
 def follow_a_flow_run(kubectl):
     steps = [
-        {"name": "never", "dependsOn": ["go"], "runIf": "Failed", "forEach": [1], "job": {"queue": "q", "name": "n"}},
+        {
+            "name": "never",
+            "dependsOn": ["go"],
+            "runIf": "Failed",
+            "forEach": [1],
+            "job": {"queue": "q", "name": "n"},
+        },
         {"name": "go", "signal": {}},
     ]
     flow_run = resource("FlowRun", "once", {"templateRef": {"name": "small"}})
@@ -57,12 +73,19 @@ def follow_a_flow_run(kubectl):
     kubectl.wait("--for=jsonpath={.status.steps[0].state}=AwaitingSignal", "flowrun/once")
     anvilmq(kubectl, f"flow approve {kubectl.get('flowrun/once')['status']['flowId']}")
     kubectl.wait("--for=condition=Succeeded", "flowrun/once")
-    assert [step["state"] for step in kubectl.get("flowrun/once")["status"]["steps"]] == ["Succeeded", "Skipped"]
+    assert [step["state"] for step in kubectl.get("flowrun/once")["status"]["steps"]] == [
+        "Succeeded",
+        "Skipped",
+    ]
 
 
 def test_example_runs_on_schedule_is_approved_and_is_backfilled(kubectl):
     template, scheduler, pool = manifests()
-    kubectl.apply(template, pool, scheduler | {"spec": scheduler["spec"] | {"schedule": "* * * * * *", "limit": 1}})
+    kubectl.apply(
+        template,
+        pool,
+        scheduler | {"spec": scheduler["spec"] | {"schedule": "* * * * * *", "limit": 1}},
+    )
     converted, published = [], []
     with pools.connected(kubectl) as app:
 
@@ -83,4 +106,6 @@ def test_example_runs_on_schedule_is_approved_and_is_backfilled(kubectl):
         asyncio.run(work())
     follow_a_flow_run(kubectl)
     assert sorted(published[1:]) == TICKS
-    assert sorted(converted[2:]) == [f"{tick[:10]}-{region}.csv" for tick in TICKS for region in ("eu", "us")]
+    assert sorted(converted[2:]) == [
+        f"{tick[:10]}-{region}.csv" for tick in TICKS for region in ("eu", "us")
+    ]

@@ -1,4 +1,6 @@
-"""Run grouped jobs from JobSchedulers on several worker pods, under a rate limit declared in a Queue resource."""
+"""Run grouped jobs from JobSchedulers on several worker pods, under a rate limit declared in a
+Queue resource.
+"""
 
 from itertools import pairwise
 from pathlib import Path
@@ -35,9 +37,16 @@ def logged_runs(kubectl):
 
 def test_scheduled_groups_run_in_order_on_three_pods_under_a_rate_limit(kubectl):
     # The queue stays paused until all pods are ready, so that each group starts with a backlog.
-    queue = resources.queue("reports", paused=True, rateLimit={"max": STARTS_PER_SECOND, "windowSeconds": 1})
+    queue = resources.queue(
+        "reports", paused=True, rateLimit={"max": STARTS_PER_SECOND, "windowSeconds": 1}
+    )
     schedulers = [
-        scheduler(group, schedule=None, everySeconds=1, jobTemplate=JOB | {"groupId": group, "data": {"region": group}})
+        scheduler(
+            group,
+            schedule=None,
+            everySeconds=1,
+            jobTemplate=JOB | {"groupId": group, "data": {"region": group}},
+        )
         for group in GROUPS
     ]
     kubectl.apply(queue, *schedulers)
@@ -56,5 +65,6 @@ def test_scheduled_groups_run_in_order_on_three_pods_under_a_rate_limit(kubectl)
         for earlier, later in pairwise(run for run in runs if run.group == group):
             assert earlier.tick < later.tick
             assert earlier.ended <= later.started
-    # The schedulers add twice as many jobs as the limit allows. Allow for the initial burst and for delivery time.
+    # The schedulers add twice as many jobs as the limit allows. Allow for the initial burst and for
+    # delivery time.
     assert len(runs) <= STARTS_PER_SECOND * (runs[-1].started - runs[0].started + 3)

@@ -1,4 +1,6 @@
-"""The images work under the restricted Pod Security Standard and keep their jobs when pods are replaced."""
+"""The images work under the restricted Pod Security Standard and keep their jobs when pods are
+replaced.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,9 @@ def anvilmq(kubectl: Kubectl, *args: str) -> str:
 
 
 def test_worker_reaches_the_broker_by_service_name_and_completes_a_job(workloads: Kubectl) -> None:
-    result = workloads.exec(WORKER, "anvilmq", "add", "reports", "report", "--data", '{"tenant": "acme"}', "--wait")
+    result = workloads.exec(
+        WORKER, "anvilmq", "add", "reports", "report", "--data", '{"tenant": "acme"}', "--wait"
+    )
     assert (result.returncode, json.loads(result.stdout)) == (0, "report for acme"), result
     assert "attempt 1 {'tenant': 'acme'}" in workloads("logs", WORKER)
 
@@ -45,7 +49,12 @@ def test_broker_runs_as_non_root_and_writes_only_to_its_volumes(workloads: Kubec
         "    except OSError as error: print(error.strerror, directory)\n"
     )
     lines = workloads.exec(POD, "python", "-c", python).stdout.splitlines()
-    assert lines == ["65532 0", "Read-only file system /", "Read-only file system /opt/anvilmq", "wrote /data"]
+    assert lines == [
+        "65532 0",
+        "Read-only file system /",
+        "Read-only file system /opt/anvilmq",
+        "wrote /data",
+    ]
 
 
 def test_broker_logs_json_lines(workloads: Kubectl) -> None:
@@ -55,7 +64,9 @@ def test_broker_logs_json_lines(workloads: Kubectl) -> None:
 
 
 def test_jobs_survive_deletion_of_the_broker_pod(workloads: Kubectl) -> None:
-    job = anvilmq(workloads, "add", "reports", "report", "--data", '{"tenant": "later"}', "--delay", "1h")
+    job = anvilmq(
+        workloads, "add", "reports", "report", "--data", '{"tenant": "later"}', "--delay", "1h"
+    )
     first = workloads.get(POD)
     workloads("delete", POD, "--wait")
     workloads.wait_for_rollout(STATEFULSET)
@@ -63,7 +74,9 @@ def test_jobs_survive_deletion_of_the_broker_pod(workloads: Kubectl) -> None:
     assert first["metadata"]["uid"] != second["metadata"]["uid"]
     assert second["status"]["containerStatuses"][0]["restartCount"] == 0
     assert (
-        json.loads(anvilmq(workloads, "job", "get", job, "--timeout", "30s", "--output", "json"))["state"]
+        json.loads(anvilmq(workloads, "job", "get", job, "--timeout", "30s", "--output", "json"))[
+            "state"
+        ]
         == "JOB_STATE_DELAYED"
     )
     workloads.wait_for_rollout(WORKER)
@@ -88,4 +101,6 @@ def test_claim_expands_while_the_broker_is_running(workloads: Kubectl) -> None:
 
 def test_broker_uses_time_zones_from_the_pinned_package(kubectl: Kubectl) -> None:
     program = "import zoneinfo; print(zoneinfo.TZPATH, zoneinfo.ZoneInfo('Europe/Berlin').key)"
-    assert standalone.run_python(kubectl, "zones", images.IMAGE, program).strip() == "() Europe/Berlin"
+    assert (
+        standalone.run_python(kubectl, "zones", images.IMAGE, program).strip() == "() Europe/Berlin"
+    )

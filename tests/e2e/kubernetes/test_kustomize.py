@@ -18,7 +18,11 @@ pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 def test_overlay_with_a_prefix_and_labels_runs_the_example_flow(kubectl, tmp_path):
     guide = (ROOT / "docs/howto/argocd.md").read_text()
     overlay = re.search(r"```yaml\n(resources.*?)```", guide, re.DOTALL)[1]
-    manifests = [broker(), *examples.worker(CODE.read_text(), "catalogue,files,images"), *examples.definitions()]
+    manifests = [
+        broker(),
+        *examples.worker(CODE.read_text(), "catalogue,files,images"),
+        *examples.definitions(),
+    ]
     shutil.copytree(ROOT / "deploy/kustomize", tmp_path / "anvilmq")
     for name, text in {
         "base/kustomization.yaml": "resources: [all.yaml]",
@@ -31,8 +35,13 @@ def test_overlay_with_a_prefix_and_labels_runs_the_example_flow(kubectl, tmp_pat
     kubectl("apply", "--kustomize", str(tmp_path / "prod"))
 
     kubectl.wait("--for=condition=Succeeded", "flowrun/prod-import-example")
-    kubectl.wait("--for=condition=Ready", "jobscheduler/prod-nightly-import", "queues.anvilmq.io/prod-mail")
+    kubectl.wait(
+        "--for=condition=Ready", "jobscheduler/prod-nightly-import", "queues.anvilmq.io/prod-mail"
+    )
     assert kubectl.get(BROKER)["metadata"]["labels"] == {"environment": "prod"}
     command = ("anvilmq", "queue", "get", "mail", "--output=json", "--timeout=60s")
     queue = json.loads(kubectl("exec", "deployment/prod-reports-worker", "--", *command))
-    assert (int(queue["config"]["maxActive"]), int(queue["config"]["rateLimit"]["max"])) == (20, 100)
+    assert (int(queue["config"]["maxActive"]), int(queue["config"]["rateLimit"]["max"])) == (
+        20,
+        100,
+    )

@@ -18,12 +18,22 @@ REPOSITORY, _, TAG = images.STOCK.rpartition(":")
 
 def template(version):
     def step(name, **fields):
-        container = pools.container(f"echo {version} > /dev/termination-log", image=f"{REPOSITORY}:$(data.tag)")
-        job = {"pod": {"spec": {"containers": [container]}}, "data": {"tag": "$(params.tag)"}, "maxAttempts": 1}
+        container = pools.container(
+            f"echo {version} > /dev/termination-log", image=f"{REPOSITORY}:$(data.tag)"
+        )
+        job = {
+            "pod": {"spec": {"containers": [container]}},
+            "data": {"tag": "$(params.tag)"},
+            "maxAttempts": 1,
+        }
         return {"name": name, "job": job, **fields}
 
     steps = [{"name": "approve", "signal": {}}, step("deploy", dependsOn=["approve"])]
-    spec = {"params": [{"name": "tag", "default": TAG}], "steps": steps, "finally": [step(f"destroy-{version}")]}
+    spec = {
+        "params": [{"name": "tag", "default": TAG}],
+        "steps": steps,
+        "finally": [step(f"destroy-{version}")],
+    }
     return resource("FlowTemplate", "release", spec | {"updatePolicy": "NewRuns"})
 
 
@@ -41,14 +51,26 @@ def test_run_keeps_its_pods_and_clean_up_through_edits(shared):
     )
     for version in range(2, LAST + 1):
         shared.apply(template(version))
-        shared.wait(f"--for=jsonpath={{.status.observedGeneration}}={version}", "flowtemplate/release")
-    assert (revisions(), shared.get("flowtemplate/release")["status"]["outdatedRuns"]) == ([1, LAST], 1)
+        shared.wait(
+            f"--for=jsonpath={{.status.observedGeneration}}={version}", "flowtemplate/release"
+        )
+    assert (revisions(), shared.get("flowtemplate/release")["status"]["outdatedRuns"]) == (
+        [1, LAST],
+        1,
+    )
     anvilmq(shared, f"flow approve {flow_id}")
     shared.wait("--for=condition=Succeeded", "flowrun/pinned")
     with pools.connected(shared) as app:
         jobs = jobs_of(app, flow_id)
-    assert [json.loads(anvilmq(shared, f"job wait {jobs[name].job_id}")) for name in ("deploy", "destroy-1")] == [1, 1]
-    wait_until(lambda: "outdatedRuns" not in shared.get("flowtemplate/release")["status"], "no run is outdated", 240)
+    assert [
+        json.loads(anvilmq(shared, f"job wait {jobs[name].job_id}"))
+        for name in ("deploy", "destroy-1")
+    ] == [1, 1]
+    wait_until(
+        lambda: "outdatedRuns" not in shared.get("flowtemplate/release")["status"],
+        "no run is outdated",
+        240,
+    )
     assert revisions() == [LAST]
     shared("delete", "flowtemplate/release")
     wait_until(lambda: not revisions(), "the last revision is deleted")
@@ -56,8 +78,12 @@ def test_run_keeps_its_pods_and_clean_up_through_edits(shared):
 
 @pytest.mark.thorough
 def test_revision_can_be_patched_so_its_template_can_be_deleted_with_cascade_orphan(kubectl):
-    pod = {"spec": {"containers": [pools.container("sort < in > out && echo 'é \u2028 \U0001f680'")]}}
-    kubectl.apply(resource("FlowTemplate", "etl", {"steps": [{"name": "load", "job": {"pod": pod}}]}))
+    pod = {
+        "spec": {"containers": [pools.container("sort < in > out && echo 'é \u2028 \U0001f680'")]}
+    }
+    kubectl.apply(
+        resource("FlowTemplate", "etl", {"steps": [{"name": "load", "job": {"pod": pod}}]})
+    )
     kubectl.wait("--for=condition=Ready", "flowtemplate/etl", timeout=240)
     (revision,) = kubectl.list("controllerrevisions", "anvilmq.io/template-uid")
     assert revision["data"]["handlers"][0]["pod"] == pod

@@ -13,7 +13,12 @@ from tests.e2e.kubernetes.waiting import wait_until
 from tests.support import long_jobs
 from tools.cluster import images, lifecycle, settings
 
-pytestmark = [pytest.mark.deployed, pytest.mark.exclusive, pytest.mark.timeout(1_200), pytest.mark.thorough]
+pytestmark = [
+    pytest.mark.deployed,
+    pytest.mark.exclusive,
+    pytest.mark.timeout(1_200),
+    pytest.mark.thorough,
+]
 
 OUTAGE_S = 180
 LEASE_S = 30
@@ -21,7 +26,9 @@ IMAGE = "e2e.local/long-jobs:e2e"
 JOURNAL_URL = "http://journal:8000"
 CLIENT = settings.ROOT / "clients/node"
 PACKAGES = settings.ROOT / "build/celery-packages"
-"""The part in tests/thorough.yaml prepares these two, because the cluster's network may have no external route."""
+"""The part in tests/thorough.yaml prepares these two, because the cluster's network may have no
+external route.
+"""
 DOCKERFILE = f"""\
 ARG BASE
 FROM ${{BASE}}
@@ -33,14 +40,20 @@ ENV PYTHONPATH=/app CLIENT_DIRECTORY=/client JOURNAL_URL={JOURNAL_URL}
 
 
 def build_image(engine, context):
-    """Add Celery, this machine's Node.js, the Node.js client and the handlers to the AnvilMQ image."""
+    """Add Celery, this machine's Node.js, the Node.js client and the handlers to the AnvilMQ
+    image.
+    """
     shutil.copytree(PACKAGES, context / "app")
     shutil.copytree(long_jobs.DIRECTORY, context / "app", dirs_exist_ok=True)
     shutil.copy(shutil.which("node"), context / "node")
     shutil.copytree(CLIENT / "dist", context / "client/dist")
-    listed = subprocess.check_output(["npm", "ls", "--omit=dev", "--all", "--parseable"], cwd=CLIENT, text=True)
+    listed = subprocess.check_output(
+        ["npm", "ls", "--omit=dev", "--all", "--parseable"], cwd=CLIENT, text=True
+    )
     for package in listed.splitlines()[1:]:
-        shutil.copytree(package, context / "client" / package.removeprefix(f"{CLIENT}/"), dirs_exist_ok=True)
+        shutil.copytree(
+            package, context / "client" / package.removeprefix(f"{CLIENT}/"), dirs_exist_ok=True
+        )
     (context / "Dockerfile").write_text(DOCKERFILE)
     engine.build("--tag", IMAGE, context, base=images.IMAGE)
 
@@ -60,11 +73,19 @@ def pod(name, command):
     """Return a pod that runs a command with the namespace's broker."""
     main = container("main", command)
     main["env"] = [
-        {"name": f"ANVILMQ_{variable}", "valueFrom": {"secretKeyRef": {"name": "anvilmq-binding", "key": key}}}
+        {
+            "name": f"ANVILMQ_{variable}",
+            "valueFrom": {"secretKeyRef": {"name": "anvilmq-binding", "key": key}},
+        }
         for variable, key in (("URL", "uri"), ("TOKEN", "token"))
     ]
     spec = {"restartPolicy": "Never", "enableServiceLinks": False, "containers": [main]}
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}}, "spec": spec}
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": name, "labels": {"app": name}},
+        "spec": spec,
+    }
 
 
 def journal(kubectl, path="/starts"):
@@ -73,29 +94,44 @@ def journal(kubectl, path="/starts"):
 
 
 def suspend(kubectl, *, is_suspended):
-    kubectl("patch", BROKER, "--type=merge", "--patch", json.dumps({"spec": {"suspend": is_suspended}}))
+    kubectl(
+        "patch", BROKER, "--type=merge", "--patch", json.dumps({"spec": {"suspend": is_suspended}})
+    )
 
 
 @pytest.mark.usefixtures("image")
 def test_every_kind_of_job_starts_once_and_a_drained_workers_job_does_not_wait(kubectl):
     kubectl.wait("--for=create", "serviceaccount/default")
     # The pod handler and the HTTP handler share a runner, and only the second one needs the period.
-    pod_handler = pools.pod_handler("pod", container("main", ["python", "/app/journal.py", "pod", "after"]))
-    http_handler = {"name": "http", "http": {"url": f"{JOURNAL_URL}/run/http"}, "attemptTimeoutSeconds": 900}
+    pod_handler = pools.pod_handler(
+        "pod", container("main", ["python", "/app/journal.py", "pod", "after"])
+    )
+    http_handler = {
+        "name": "http",
+        "http": {"url": f"{JOURNAL_URL}/run/http"},
+        "attemptTimeoutSeconds": 900,
+    }
     ports = {"selector": {"app": "journal"}, "ports": [{"port": 8000}]}
     drained_command = ["anvilmq", "worker", "run", "handlers:app", "--queues=drained"]
     kubectl.apply(
-        pools.pool("runner", queues=["http", "pod"], concurrency=4, handlers=[pod_handler, http_handler]),
+        pools.pool(
+            "runner", queues=["http", "pod"], concurrency=4, handlers=[pod_handler, http_handler]
+        ),
         pod("journal", ["python", "/app/journal.py", "serve", "8000"]),
         {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "journal"}, "spec": ports},
         pod("drained", drained_command),
-        *(pod(name, command) for name, command in long_jobs.worker_commands("python", "anvilmq").items()),
+        *(
+            pod(name, command)
+            for name, command in long_jobs.worker_commands("python", "anvilmq").items()
+        ),
     )
 
     with pools.connected(kubectl) as app:
         wait_until(lambda: journal(kubectl) == {}, "the journal responds", 240)
         handles = {
-            f"{kind} {gate}": long_jobs.add(app, kind, gate) for kind in long_jobs.KINDS for gate in long_jobs.GATES
+            f"{kind} {gate}": long_jobs.add(app, kind, gate)
+            for kind in long_jobs.KINDS
+            for gate in long_jobs.GATES
         }
         handles["pod after"] = long_jobs.add(app, "pod", "after")
         drained = long_jobs.add(app, "drained", "after")
@@ -116,7 +152,11 @@ def test_every_kind_of_job_starts_once_and_a_drained_workers_job_does_not_wait(k
         # Without a period, the job would also wait for one lease.
         job = pools.stored(app, drained)
         assert job.lease_expires_at_ms <= (time.time() + LEASE_S) * 1_000
-        wait_until(lambda: journal(kubectl)["drained after"] == 2, "the drained worker's job has resumed", 90)
+        wait_until(
+            lambda: journal(kubectl)["drained after"] == 2,
+            "the drained worker's job has resumed",
+            90,
+        )
 
         journal(kubectl, "/open/after")
         for handle in [*handles.values(), drained]:
@@ -124,4 +164,6 @@ def test_every_kind_of_job_starts_once_and_a_drained_workers_job_does_not_wait(k
         assert journal(kubectl) == once | {"drained after": 2}
         # The runner delivers the pod's job to itself again, and adopts the running pod.
         del handles["pod after"]
-        assert {name: pools.stored(app, handle).starts for name, handle in handles.items()} == dict.fromkeys(handles, 1)
+        assert {
+            name: pools.stored(app, handle).starts for name, handle in handles.items()
+        } == dict.fromkeys(handles, 1)

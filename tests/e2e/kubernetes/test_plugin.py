@@ -22,16 +22,28 @@ def test_plugin_manages_jobs_across_a_broker_restart(kubectl, tmp_path):
     assert "0/1 nodes are available" not in status
 
     job_id = run(kubectl, "add demo fail --max-attempts 1")
-    checks = {finding["check"]: finding["status"] for finding in json.loads(run(kubectl, "doctor -o json"))["checks"]}
+    checks = {
+        finding["check"]: finding["status"]
+        for finding in json.loads(run(kubectl, "doctor -o json"))["checks"]
+    }
     assert (checks["connection"], checks["workers"]) == ("ok", "warning")
     assert checks["operator"] == "ok"
     demand = kubectl(
-        "get", "--raw", f"/api/v1/namespaces/{kubectl.namespace}/services/anvilmq-headless:http/proxy/demand?queue=demo"
+        "get",
+        "--raw",
+        f"/api/v1/namespaces/{kubectl.namespace}/services/anvilmq-headless:http/proxy/demand?queue=demo",
     )
     assert json.loads(demand)["demand"] == 1
 
     rules = ("--verb=get,create", "--resource=secrets,pods,pods/portforward")
-    kubectl("create", "role", "developer", *rules, "--resource-name=anvilmq-binding", "--resource-name=anvilmq-0")
+    kubectl(
+        "create",
+        "role",
+        "developer",
+        *rules,
+        "--resource-name=anvilmq-binding",
+        "--resource-name=anvilmq-0",
+    )
     kubectl("create", "rolebinding", "developer", "--role=developer", "--user=developer")
     assert run(kubectl, "--as developer job list -o name") == job_id
     assert "using the application token" in run(kubectl, "--as developer queue pause demo", code=6)

@@ -1,4 +1,6 @@
-"""Pod jobs survive the loss of their runner, their broker and their pod. ANVILMQ_TEST_POD_JOBS sets their number."""
+"""Pod jobs survive the loss of their runner, their broker and their pod. ANVILMQ_TEST_POD_JOBS sets
+their number.
+"""
 
 import json
 import os
@@ -17,7 +19,8 @@ pytestmark = [pytest.mark.deployed, pytest.mark.exclusive]
 JOBS = int(os.environ.get("ANVILMQ_TEST_POD_JOBS", "4"))
 POOL = "workerpool/batch"
 RUNNER = "deployment/anvilmq-pool-batch"
-# Each pod holds its job's lock until it exits, and takes a while to stop, so any overlap is recorded.
+# Each pod holds its job's lock until it exits, and takes a while to stop, so any overlap is
+# recorded.
 SCRIPT = """
 exec 9> /shared/$ANVILMQ_JOB_ID.lock
 flock -n 9 || echo $ANVILMQ_JOB_ID >> /shared/overlaps
@@ -38,10 +41,18 @@ CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage":
 @pytest.mark.timeout(900)
 def test_pod_jobs_survive_disruptions_without_overlapping(kubectl):
     handler = pod_handler("work", container(SCRIPT, volumeMounts=MOUNTS), spec=SHARING)
-    observer = {"containers": [container("trap exit TERM; sleep 900 & wait", volumeMounts=MOUNTS)], **SHARING}
+    observer = {
+        "containers": [container("trap exit TERM; sleep 900 & wait", volumeMounts=MOUNTS)],
+        **SHARING,
+    }
     kubectl.wait("--for=create", "serviceaccount/default")
     kubectl.apply(
-        {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "shared"}, "spec": CLAIM},
+        {
+            "apiVersion": "v1",
+            "kind": "PersistentVolumeClaim",
+            "metadata": {"name": "shared"},
+            "spec": CLAIM,
+        },
         {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "observer"}, "spec": observer},
         pools.pool("batch", handlers=[handler], concurrency=JOBS + 1),
     )
@@ -51,7 +62,9 @@ def test_pod_jobs_survive_disruptions_without_overlapping(kubectl):
 
     def wait_for_adoption(starts):
         wait_until(
-            lambda: all(job.starts >= starts and job.state == JOB_STATE_ACTIVE for job in jobs()), "adoption", 240
+            lambda: all(job.starts >= starts and job.state == JOB_STATE_ACTIVE for job in jobs()),
+            "adoption",
+            240,
         )
 
     with pools.connected(kubectl) as app:
@@ -93,14 +106,26 @@ def test_pod_jobs_survive_disruptions_without_overlapping(kubectl):
 
         kubectl.patch(POOL, {"spec": {"env": [{"name": "VERSION", "value": "2"}]}})
         wait_for_adoption(starts=4)
-        wait_until(lambda: recorded("starts").count(handles[0].id) == 2, "the evicted pod is replaced", timeout=240)
-        wait_until(lambda: not kubectl.list("pods,jobs", f"{JOB_PODS}={cancelled.id}"), "the cancelled pod is gone")
+        wait_until(
+            lambda: recorded("starts").count(handles[0].id) == 2,
+            "the evicted pod is replaced",
+            timeout=240,
+        )
+        wait_until(
+            lambda: not kubectl.list("pods,jobs", f"{JOB_PODS}={cancelled.id}"),
+            "the cancelled pod is gone",
+        )
 
         kubectl.exec("pod/observer", "touch", "/shared/finish")
         for handle in handles:
             handle.result_sync(timeout=pools.WAIT)
         assert {job.attempt for job in jobs()} == {1}
         assert recorded("overlaps") == []
-        assert sorted(recorded("starts")) == sorted(handle.id for handle in (*handles, cancelled, handles[0]))
+        assert sorted(recorded("starts")) == sorted(
+            handle.id for handle in (*handles, cancelled, handles[0])
+        )
         for handle in handles[1:]:
-            assert [line for line in pools.log(app, handle) if line in ("before", "after")] == ["before", "after"]
+            assert [line for line in pools.log(app, handle) if line in ("before", "after")] == [
+                "before",
+                "after",
+            ]

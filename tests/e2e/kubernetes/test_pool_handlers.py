@@ -25,11 +25,18 @@ SERVER = (Path(__file__).with_name("pods") / "echo_server.py").read_text(encodin
 HANDLERS = [
     pod_handler(
         "describe",
-        container("", command=["python3", "-c", DESCRIBE, "$(TEXT)"], env=[{"name": "TEXT", "value": "$(data.text)"}]),
+        container(
+            "",
+            command=["python3", "-c", DESCRIBE, "$(TEXT)"],
+            env=[{"name": "TEXT", "value": "$(data.text)"}],
+        ),
     ),
     pod_handler(
         "exit",
-        container("echo attempt $ANVILMQ_JOB_ATTEMPT; exit $CODE", env=[{"name": "CODE", "value": "$(data.code)"}]),
+        container(
+            "echo attempt $ANVILMQ_JOB_ATTEMPT; exit $CODE",
+            env=[{"name": "CODE", "value": "$(data.code)"}],
+        ),
         permanentExitCodes=[64],
         maxAttempts=2,
         ttlSecondsAfterFinished=0,
@@ -37,7 +44,9 @@ HANDLERS = [
     pod_handler("flood", container("head -c 30000000 /dev/zero | tr '\\0' x; echo; seq 20000")),
     pod_handler(
         "hog",
-        container("", command=["python3", "-c", "b'x' * 2**30"], resources={"limits": {"memory": "48Mi"}}),
+        container(
+            "", command=["python3", "-c", "b'x' * 2**30"], resources={"limits": {"memory": "48Mi"}}
+        ),
         maxAttempts=1,
     ),
     pod_handler(
@@ -50,22 +59,33 @@ HANDLERS = [
     pod_handler(
         "slow",
         container(
-            "trap 'sleep 4; exit 1' TERM; echo started; sleep $S & wait", env=[{"name": "S", "value": "$(data)"}]
+            "trap 'sleep 4; exit 1' TERM; echo started; sleep $S & wait",
+            env=[{"name": "S", "value": "$(data)"}],
         ),
     ),
-    {"name": "post", "http": {"url": "http://echo:8000/", "headersFrom": {"secretName": "headers"}}},
+    {
+        "name": "post",
+        "http": {"url": "http://echo:8000/", "headersFrom": {"secretName": "headers"}},
+    },
     {"name": "refused", "http": {"url": "http://127.0.0.1:8099/"}, "maxAttempts": 1},
 ]
 
 
 def core(kind, name, **fields):
-    return {"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "labels": {"app": name}}, **fields}
+    return {
+        "apiVersion": "v1",
+        "kind": kind,
+        "metadata": {"name": name, "labels": {"app": name}},
+        **fields,
+    }
 
 
 @pytest.fixture(scope="module")
 def app(shared):
     shared.wait("--for=create", "serviceaccount/default")
-    server = container("", command=["python3", "-c", SERVER], readinessProbe={"tcpSocket": {"port": 8000}})
+    server = container(
+        "", command=["python3", "-c", SERVER], readinessProbe={"tcpSocket": {"port": 8000}}
+    )
     shared.apply(
         core("Secret", "headers", stringData={"Authorization": "Bearer example\n"}),
         core("Pod", "echo", spec={"containers": [server], "terminationGracePeriodSeconds": 0}),
@@ -99,13 +119,20 @@ def test_awkward_payload_arrives_unchanged_in_every_kind_of_handler(app):
     assert over_http == {"payload": sent, "authorization": "Bearer example"}
     assert (in_pod["payload"], in_pod["variable"], in_pod["argument"]) == (sent, AWKWARD, AWKWARD)
     details = in_pod["details"]
-    assert (details["ANVILMQ_JOB_ID"], details["ANVILMQ_JOB_GROUP_ID"]) == (handles[0].id, "$(HOME)")
+    assert (details["ANVILMQ_JOB_ID"], details["ANVILMQ_JOB_GROUP_ID"]) == (
+        handles[0].id,
+        "$(HOME)",
+    )
     assert not [name for name in details if "TOKEN" in name]
 
 
 def test_failures_report_their_real_cause(app, shared):
-    retried, permanent, no_field = (app.ref("tasks", "exit").add_sync(data) for data in ({"code": 3}, {"code": 64}, {}))
-    hog, no_image, refused = (app.ref("tasks", name).add_sync(None) for name in ("hog", "no-image", "refused"))
+    retried, permanent, no_field = (
+        app.ref("tasks", "exit").add_sync(data) for data in ({"code": 3}, {"code": 64}, {})
+    )
+    hog, no_image, refused = (
+        app.ref("tasks", name).add_sync(None) for name in ("hog", "no-image", "refused")
+    )
     assert "exited with code 3: attempt 2" in failure(retried)
     assert "exited with code 64: attempt 1" in failure(permanent)
     assert "CODE needs $(data.code), but the payload has no such field" in failure(no_field)
@@ -131,10 +158,14 @@ def test_log_keeps_the_end_and_marks_the_gap_in_a_flood_of_output(app):
 
 
 def test_next_job_in_a_group_waits_for_the_pod_of_a_cancelled_job(app, shared):
-    first, second = (app.ref("tasks", "slow").add_sync(seconds, group_id="ordered") for seconds in (600, 0))
+    first, second = (
+        app.ref("tasks", "slow").add_sync(seconds, group_id="ordered") for seconds in (600, 0)
+    )
     wait_until(lambda: "started" in pools.log(app, first), "the first job has started")
     first.cancel_sync()
-    wait_until(lambda: shared.list("pods", f"{pools.JOB_PODS}={second.id}"), "the second job has a pod")
+    wait_until(
+        lambda: shared.list("pods", f"{pools.JOB_PODS}={second.id}"), "the second job has a pod"
+    )
     assert not pools.unfinished_pods(shared, f"{pools.JOB_PODS}={first.id}")
     second.result_sync(timeout=WAIT)
     assert first.state_sync() == "cancelled"
@@ -159,7 +190,9 @@ def test_worker_that_has_no_signal_handler_yet_stops_when_its_pool_is_deleted(ap
 def test_invalid_templates_are_reported_before_any_job_needs_them(app, shared):
     handlers = [
         pod_handler("typo", container("true", imagePulPolicy="Never")),
-        pod_handler("no-volume", container("true", volumeMounts=[{"name": "data", "mountPath": "/data"}])),
+        pod_handler(
+            "no-volume", container("true", volumeMounts=[{"name": "data", "mountPath": "/data"}])
+        ),
         pod_handler("privileged", {"name": "main", "image": images.STOCK}),
         {"name": "shape", "pod": {"spec": {"containers": "main"}}},
     ]
@@ -171,6 +204,8 @@ def test_invalid_templates_are_reported_before_any_job_needs_them(app, shared):
     message = shared.condition("workerpool/invalid")["message"]
     shared("delete", "workerpool/invalid")
     assert 'unknown field "spec.containers[0].imagePulPolicy"' in message
-    assert 'handler no-volume: spec.containers[0].volumeMounts[0].name: Not found: "data"' in message
+    assert (
+        'handler no-volume: spec.containers[0].volumeMounts[0].name: Not found: "data"' in message
+    )
     assert "handler privileged: violates PodSecurity" in message
     assert "handler shape: Expected `array`, got `str` - at `spec.containers`" in message

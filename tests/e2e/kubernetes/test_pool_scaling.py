@@ -25,7 +25,10 @@ async def wait(job: Job, args: None) -> str:
 
 
 def test_pool_scales_from_zero_to_its_maximum_and_back_during_a_long_job(kubectl):
-    mount, volume = {"name": "code", "mountPath": "/app"}, {"name": "code", "configMap": {"name": "code"}}
+    mount, volume = (
+        {"name": "code", "mountPath": "/app"},
+        {"name": "code", "configMap": {"name": "code"}},
+    )
     pool = pools.pool(
         "reports",
         image=images.IMAGE,
@@ -33,9 +36,19 @@ def test_pool_scales_from_zero_to_its_maximum_and_back_during_a_long_job(kubectl
         concurrency=1,
         replicas={"min": 0, "max": 3, "scaleDownSeconds": 3},
         resources=settings.POD_REQUESTS,
-        podTemplate={"spec": {"containers": [{"name": "worker", "volumeMounts": [mount]}], "volumes": [volume]}},
+        podTemplate={
+            "spec": {
+                "containers": [{"name": "worker", "volumeMounts": [mount]}],
+                "volumes": [volume],
+            }
+        },
     )
-    code = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "code"}, "data": {"reports.py": CODE}}
+    code = {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "code"},
+        "data": {"reports.py": CODE},
+    }
     kubectl.apply(code, pool)
 
     def status():
@@ -54,7 +67,11 @@ def test_pool_scales_from_zero_to_its_maximum_and_back_during_a_long_job(kubectl
         (first_pod,) = pools.log(app, long_job)
 
         others = [wait.add_sync(None) for _ in range(4)]
-        wait_until(lambda: status().get("activeJobs") == status()["readyReplicas"] == 3, "three jobs run", timeout=240)
+        wait_until(
+            lambda: status().get("activeJobs") == status()["readyReplicas"] == 3,
+            "three jobs run",
+            timeout=240,
+        )
         assert (status()["replicas"], status()["demand"]) == (3, 5)
 
         # Make the Deployment remove the busy pod first, which is the worst case.

@@ -1,4 +1,6 @@
-"""Brokers on a real PostgreSQL server: migration, failover, rolling updates and configuration errors."""
+"""Brokers on a real PostgreSQL server: migration, failover, rolling updates and configuration
+errors.
+"""
 
 import json
 
@@ -36,14 +38,18 @@ def change(kubectl, **spec):
 
 
 def get_from_pod(kubectl, pod, path):
-    return kubectl("get", "--raw", f"/api/v1/namespaces/{kubectl.namespace}/pods/{pod}:9090/proxy{path}")
+    return kubectl(
+        "get", "--raw", f"/api/v1/namespaces/{kubectl.namespace}/pods/{pod}:9090/proxy{path}"
+    )
 
 
 @pytest.mark.exclusive
 def test_no_job_is_lost_across_migration_failover_upgrade_and_migration_back(kubectl):
     postgres = database.expose(kubectl)
     manifest = broker(tls={"enabled": True}, networkPolicy={"enabled": True})
-    kubectl.apply(database.CA_SECRET, database.url_secret(), tls_secret(kubectl.namespace), manifest)
+    kubectl.apply(
+        database.CA_SECRET, database.url_secret(), tls_secret(kubectl.namespace), manifest
+    )
     kubectl.wait("--for=condition=Ready", BROKER)
     kubectl.apply(*load.fast_worker())
     kubectl.wait_for_rollout(examples.WORKER)
@@ -52,7 +58,10 @@ def test_no_job_is_lost_across_migration_failover_upgrade_and_migration_back(kub
         anvilmq(kubectl, "queue pause reports")
         traffic.wait_for_adds(ADDS)
         unclaimed = anvilmq(kubectl, "add idle job")
-        assert change(kubectl, storage={"postgres": postgres | {"migrateFromVolume": True}})["store"] == "Postgres"
+        assert (
+            change(kubectl, storage={"postgres": postgres | {"migrateFromVolume": True}})["store"]
+            == "Postgres"
+        )
         assert not kubectl.exists(STATEFULSET)
         anvilmq(kubectl, "queue resume reports")
 
@@ -62,12 +71,17 @@ def test_no_job_is_lost_across_migration_failover_upgrade_and_migration_back(kub
         kubectl.wait("--for=jsonpath={.status.disruptionsAllowed}=1", "pdb/anvilmq")
         for pod in (item["metadata"]["name"] for item in kubectl.list("pods", PODS)):
             assert json.loads(get_from_pod(kubectl, pod, "/demand?queue=idle"))["demand"] == 1
-            assert ("anvilmq_jobs{" in get_from_pod(kubectl, pod, "/metrics")) == (pod == before["leader"])
+            assert ("anvilmq_jobs{" in get_from_pod(kubectl, pod, "/metrics")) == (
+                pod == before["leader"]
+            )
 
         token = kubectl.get(BINDING)["data"]["token"]
         kubectl("annotate", BROKER, "anvilmq.io/rotate-token=1")
         kubectl("delete", "pod", before["leader"], "--wait=false")
-        wait_until(lambda: status(kubectl).get("leader") not in (None, before["leader"]), "another replica leads")
+        wait_until(
+            lambda: status(kubectl).get("leader") not in (None, before["leader"]),
+            "another replica leads",
+        )
         traffic.wait_for_adds(ADDS)
         assert status(kubectl)["epoch"] > before["epoch"]
 
@@ -85,7 +99,12 @@ def test_no_job_is_lost_across_migration_failover_upgrade_and_migration_back(kub
         assert change(kubectl, replicas=None, storage={"postgres": back})["store"] == "Volume"
         change(kubectl, storage=None)
     assert anvilmq(kubectl, "job list --state waiting -o name") == unclaimed
-    assert not any(map(kubectl.exists, (DEPLOYMENT, "pdb/anvilmq", "secret/anvilmq-link", "pod/anvilmq-migrate")))
+    assert not any(
+        map(
+            kubectl.exists,
+            (DEPLOYMENT, "pdb/anvilmq", "secret/anvilmq-link", "pod/anvilmq-migrate"),
+        )
+    )
     assert kubectl("events", f"--for={BROKER}").count("MigrationCompleted") == 2
 
 
@@ -94,10 +113,15 @@ def test_missing_secrets_and_a_wrong_password_are_reported_until_they_are_fixed(
     postgres = database.expose(kubectl)
     kubectl.apply(broker(storage={"postgres": postgres}))
     kubectl.wait_for_reason(BROKER, "SecretMissing", "DatabaseAvailable")
-    assert 'caSecretRef: secret "anvilmq-postgres-ca" not found' in kubectl.condition(BROKER)["message"]
+    assert (
+        'caSecretRef: secret "anvilmq-postgres-ca" not found'
+        in kubectl.condition(BROKER)["message"]
+    )
     kubectl.apply(database.CA_SECRET)
     missing = 'secretRef: secret "anvilmq-postgres-app" not found'
-    wait_until(lambda: missing in kubectl.condition(BROKER)["message"], "the missing URL is reported")
+    wait_until(
+        lambda: missing in kubectl.condition(BROKER)["message"], "the missing URL is reported"
+    )
 
     kubectl.apply(database.url_secret(WRONG_PASSWORD))
     kubectl.wait_for_reason(BROKER, "DatabaseAuthFailed", "DatabaseAvailable")

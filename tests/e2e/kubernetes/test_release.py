@@ -16,7 +16,10 @@ def test_run_that_is_applied_before_its_template_runs_the_new_version(kubectl, t
         if version == "1.15.0":
             kubectl.apply(run)
             kubectl.wait_for_reason("flowrun/migrate-1.15.0", "TemplateNotReady", type="Succeeded")
-            assert "which has version 1.14.0" in kubectl.condition("flowrun/migrate-1.15.0", "Succeeded")["message"]
+            assert (
+                "which has version 1.14.0"
+                in kubectl.condition("flowrun/migrate-1.15.0", "Succeeded")["message"]
+            )
         kubectl.apply(template)
         kubectl.wait("--for=condition=Ready", "flowtemplate/migrate")
     kubectl.wait("--for=condition=Succeeded", "flowrun/migrate-1.15.0")

@@ -1,4 +1,6 @@
-"""A restore with a hold by replacing the volume, a lost volume, and the guide's procedure for a damaged database."""
+"""A restore with a hold by replacing the volume, a lost volume, and the guide's procedure for a
+damaged database.
+"""
 
 import json
 from pathlib import PurePosixPath
@@ -8,7 +10,15 @@ import pytest
 from anvilmq_proto.v1.types_pb2 import WAIT_REASON_RESTORE_HOLD
 from tests.e2e.docs import snippets
 from tests.e2e.kubernetes import load, plugin, pools, resources
-from tests.e2e.kubernetes.backups import BACKUP_CLAIM, GUIDE, LOCATION, back_up, follow, job_ids, restore
+from tests.e2e.kubernetes.backups import (
+    BACKUP_CLAIM,
+    GUIDE,
+    LOCATION,
+    back_up,
+    follow,
+    job_ids,
+    restore,
+)
 from tests.e2e.kubernetes.resources import BROKER, CLAIM, POD
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import examples
@@ -29,7 +39,9 @@ path.write_bytes(data)
 
 
 def replace_volume(kubectl, **backup):
-    """Follow the procedure of the releases before `kubectl anvilmq restore`, which must keep working."""
+    """Follow the procedure of the releases before `kubectl anvilmq restore`, which must keep
+    working.
+    """
     kubectl.patch(BROKER, {"spec": {"suspend": True, "backup": backup}})
     kubectl("delete", CLAIM)
     kubectl.patch(BROKER, {"spec": {"suspend": False}})
@@ -63,7 +75,9 @@ def test_lost_volume_is_reported_until_it_is_acknowledged(kubectl):
 
 
 def test_nothing_starts_until_the_broker_is_resumed(kubectl):
-    scheduler = resources.scheduler(schedule=None, everySeconds=1, jobTemplate={"queue": "ticks", "name": "tick"})
+    scheduler = resources.scheduler(
+        schedule=None, everySeconds=1, jobTemplate={"queue": "ticks", "name": "tick"}
+    )
     kubectl.apply(BACKUP_CLAIM, resources.broker(backup=LOCATION), scheduler)
     with pools.connected(kubectl) as app:
         job_id = app.ref("reports", "announce").add_sync({"text": "restored"}).id
@@ -80,7 +94,11 @@ def test_nothing_starts_until_the_broker_is_resumed(kubectl):
     assert "admin resume" in plugin.anvilmq(kubectl, f"job why {job_id}")
     with pools.connected(kubectl) as app:
         job = pools.stored(app, app.handle(job_id))
-        assert (job.starts, job.wait.reason, job_ids(kubectl, "ticks")) == (0, WAIT_REASON_RESTORE_HOLD, ticks)
+        assert (job.starts, job.wait.reason, job_ids(kubectl, "ticks")) == (
+            0,
+            WAIT_REASON_RESTORE_HOLD,
+            ticks,
+        )
         kubectl.wait("--for=jsonpath={.status.reason}=RestoreHeld", BROKER)
         resume(kubectl)
         assert app.handle(job_id).result_sync(timeout=pools.WAIT) == "restored"
@@ -90,12 +108,17 @@ def test_nothing_starts_until_the_broker_is_resumed(kubectl):
 def test_salvage_keeps_the_readable_jobs_of_a_damaged_volume(kubectl, tmp_path):
     kubectl.apply(BACKUP_CLAIM, resources.broker(backup=LOCATION))
     with pools.connected(kubectl) as app:
-        added = [app.ref("rows", "load").add_sync(f"row-{number}-".ljust(1_500, "x")).id for number in range(50)]
+        added = [
+            app.ref("rows", "load").add_sync(f"row-{number}-".ljust(1_500, "x")).id
+            for number in range(50)
+        ]
 
     manifest, salvage = snippets.read(GUIDE, "### Salvage on Kubernetes", "### Limits of salvage")
     container = kubectl.get("statefulset/anvilmq")["spec"]["template"]["spec"]["containers"][0]
     pod = manifest.text.replace("BROKER_IMAGE", container["image"])
-    (tmp_path / manifest.title).write_text(pod.replace("BROKER_PULL_POLICY", container["imagePullPolicy"]))
+    (tmp_path / manifest.title).write_text(
+        pod.replace("BROKER_PULL_POLICY", container["imagePullPolicy"])
+    )
     kubectl.patch(BROKER, {"spec": {"suspend": True}})
     kubectl.wait("--for=delete", POD)
     kubectl("apply", f"--filename={tmp_path / manifest.title}")

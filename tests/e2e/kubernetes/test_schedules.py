@@ -1,4 +1,6 @@
-"""Apply the example JobScheduler and worker to an empty namespace, and check the jobs that the worker completes."""
+"""Apply the example JobScheduler and worker to an empty namespace, and check the jobs that the
+worker completes.
+"""
 
 from __future__ import annotations
 
@@ -26,16 +28,23 @@ def kubectl(kubectl: Kubectl) -> Kubectl:
 
 
 def ticks(kubectl: Kubectl, report_format: str) -> list[datetime]:
-    """Return the scheduled times of the completed reports in this format, in order of completion."""
+    """Return the scheduled times of the completed reports in this format, in order of
+    completion.
+    """
     log = kubectl("logs", WORKER, "--tail=-1")
-    return [datetime.fromisoformat(tick) for tick in re.findall(rf"^done (\S+) {report_format}$", log, re.MULTILINE)]
+    return [
+        datetime.fromisoformat(tick)
+        for tick in re.findall(rf"^done (\S+) {report_format}$", log, re.MULTILINE)
+    ]
 
 
 def wait_for_reports(kubectl: Kubectl, text: str, count: int = 1) -> None:
     kubectl.wait_for_log(WORKER, text, count)
 
 
-def test_applied_scheduler_gets_a_broker_and_a_worker_pod_completes_its_jobs(kubectl: Kubectl) -> None:
+def test_applied_scheduler_gets_a_broker_and_a_worker_pod_completes_its_jobs(
+    kubectl: Kubectl,
+) -> None:
     wait_for_reports(kubectl, "done ")
     broker = kubectl.get(BROKER)
     assert broker["metadata"]["labels"]["anvilmq.io/implicit"] == "true"
@@ -58,10 +67,15 @@ def test_suspended_scheduler_creates_no_jobs_and_does_not_catch_up(kubectl: Kube
     kubectl.patch(SCHEDULER, {"spec": {"suspend": True}})
     kubectl.wait("--for=condition=Suspended", SCHEDULER)
     first, *_ = examples.schedulers()
-    other = {"everySeconds": 1, "jobTemplate": {**first["spec"]["jobTemplate"], "data": {"format": "other"}}}
+    other = {
+        "everySeconds": 1,
+        "jobTemplate": {**first["spec"]["jobTemplate"], "data": {"format": "other"}},
+    }
     kubectl.apply({**first, "metadata": {"name": "other"}, "spec": other})
     wait_for_reports(kubectl, " other", count=6)
-    kubectl.patch(SCHEDULER, {"spec": {"suspend": False, "jobTemplate": {"data": {"format": "txt"}}}})
+    kubectl.patch(
+        SCHEDULER, {"spec": {"suspend": False, "jobTemplate": {"data": {"format": "txt"}}}}
+    )
     wait_for_reports(kubectl, " txt")
     kubectl.wait("--for=condition=Suspended=False", SCHEDULER)
     pause = min(ticks(kubectl, "txt")) - max(ticks(kubectl, "pdf"))
@@ -75,11 +89,15 @@ def test_deleted_scheduler_is_removed_from_the_broker(kubectl: Kubectl) -> None:
 
     assert "nightly-report" in listing()
     kubectl("delete", SCHEDULER)
-    wait_until(lambda: "nightly-report" not in listing(), "the scheduler is deleted from the broker")
+    wait_until(
+        lambda: "nightly-report" not in listing(), "the scheduler is deleted from the broker"
+    )
 
 
 @pytest.mark.exclusive
-def test_jobs_continue_without_the_operator_and_edits_apply_when_it_returns(kubectl: Kubectl) -> None:
+def test_jobs_continue_without_the_operator_and_edits_apply_when_it_returns(
+    kubectl: Kubectl,
+) -> None:
     chart.stop_operator()
     try:
         kubectl.patch(SCHEDULER, {"spec": {"jobTemplate": {"data": {"format": "csv"}}}})

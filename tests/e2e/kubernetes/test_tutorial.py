@@ -21,7 +21,9 @@ def test_pipelines_of_the_tutorial_and_the_readme_work_as_written(kubectl, tmp_p
     pools.allow_any_pod(kubectl)
     tutorial.run_page(tutorial.PIPELINE_PAGE, tmp_path, kubectl.namespace, images.STOCK)
     # The README's pipeline reuses the broker and the runner.
-    _, manifest = (snippet.text for snippet in snippets.read("README.md") if snippet.language == "yaml")
+    _, manifest = (
+        snippet.text for snippet in snippets.read("README.md") if snippet.language == "yaml"
+    )
     run = resources.resource("FlowRun", "count", {"templateRef": {"name": "count"}})
     template = yaml.safe_load(manifest.replace("busybox:1.37", images.STOCK))
     # Unlike BusyBox, the stock image does not run as root.

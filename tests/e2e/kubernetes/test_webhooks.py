@@ -1,7 +1,8 @@
-"""Alertmanager starts a pipeline over HTTP, and the operator sends notices to a chat, as their guides describe.
+"""Alertmanager starts a pipeline over HTTP, and the operator sends notices to a chat, as their
+guides describe.
 
-The notice timers run at a tenth of their defaults, so a minute in the guide is 6 seconds here. The tests share one
-namespace and one broker.
+The notice timers run at a tenth of their defaults, so a minute in the guide is 6 seconds here. The
+tests share one namespace and one broker.
 """
 
 import asyncio
@@ -45,7 +46,9 @@ def secret(name, **values):
 
 
 def guide_file(title):
-    (text,) = (snippet.text for snippet in snippets.read("docs/howto/http.md") if snippet.title == title)
+    (text,) = (
+        snippet.text for snippet in snippets.read("docs/howto/http.md") if snippet.title == title
+    )
     return text
 
 
@@ -100,13 +103,19 @@ def team(shop):
 
 def changes(receiver, kubectl, name):
     """Return the reason and the isProblem flag of each change that was reported for a resource."""
-    listed = (change for _, body in receiver.notices(kubectl.namespace) for change in body["changes"])
+    listed = (
+        change for _, body in receiver.notices(kubectl.namespace) for change in body["changes"]
+    )
     return [(change["reason"], change["isProblem"]) for change in listed if change["name"] == name]
 
 
 def wait_for_changes(receiver, kubectl, count, *names):
     for name in names:
-        wait_until(lambda name=name: changes(receiver, kubectl, name)[count - 1 :], f"notice {count} of {name}", WAIT_S)
+        wait_until(
+            lambda name=name: changes(receiver, kubectl, name)[count - 1 :],
+            f"notice {count} of {name}",
+            WAIT_S,
+        )
 
 
 def request_test_notice(kubectl):
@@ -139,7 +148,9 @@ def run_schedulers(kubectl, queue, names, *, fail):
             handles = await asyncio.gather(*(app.trigger(name) for name in names))
             worker = app.worker(concurrency=50)
             await worker.start()
-            await asyncio.gather(*(handle.result(timeout=pools.WAIT) for handle in handles), return_exceptions=True)
+            await asyncio.gather(
+                *(handle.result(timeout=pools.WAIT) for handle in handles), return_exceptions=True
+            )
             await worker.stop()
 
         asyncio.run(run_all())
@@ -169,7 +180,12 @@ def test_alertmanager_starts_one_run_for_each_delivery(shop, team, tmp_path):
     url = webhooks[0]["url"]
     # The second webhook records the same deliveries, and also the end of the alert.
     webhooks.append({"url": team.url("/copy"), "send_resolved": True})
-    config["route"] = {"receiver": "anvilmq", "group_by": ["alertname"], "group_wait": "0s", "group_interval": "1s"}
+    config["route"] = {
+        "receiver": "anvilmq",
+        "group_by": ["alertname"],
+        "group_wait": "0s",
+        "group_interval": "1s",
+    }
     alert = {"labels": {"alertname": "DiskFull"}, "startsAt": datetime.now(UTC).isoformat()}
     headers = {"Authorization": f"Bearer {TOKEN}", "Host": f"{DASHBOARD}.{shop.namespace}.svc:8080"}
 
@@ -178,17 +194,23 @@ def test_alertmanager_starts_one_run_for_each_delivery(shop, team, tmp_path):
 
     def deliver_20_times(body):
         with ThreadPoolExecutor(20) as senders:
-            return [response.raise_for_status().json() for response in senders.map(deliver, [body] * 20)]
+            return [
+                response.raise_for_status().json() for response in senders.map(deliver, [body] * 20)
+            ]
 
     def run_ids():
         request = job_service_pb2.ListJobsRequest(filter={"queue": "flowtemplate-on-alert"})
-        jobs = app.client.call(job_service_pb2.ListJobsResponse, request, timeout_s=60).result().jobs
+        jobs = (
+            app.client.call(job_service_pb2.ListJobsResponse, request, timeout_s=60).result().jobs
+        )
         return {job.flow_id for job in jobs}
 
     with pools.connected(shop) as app:
         with forwarded_api(shop, port), alertmanager.serve(tmp_path, config) as post_alert:
             wait_until(lambda: deliver(b"{").status_code == 400, "the API responds", WAIT_S)
-            wait_until(lambda: deliver(b"[]").status_code != 401, "the broker has loaded the token", WAIT_S)
+            wait_until(
+                lambda: deliver(b"[]").status_code != 401, "the broker has loaded the token", WAIT_S
+            )
             post_alert(alert)
             wait_until(run_ids, "the run starts", WAIT_S)
             (run_id,) = run_ids()
@@ -219,7 +241,9 @@ def test_step_posts_to_the_url_in_a_secret(shop, team):
         resource("FlowRun", "announce", {"templateRef": {"name": "announce"}}),
     )
     shop.wait("--for=condition=Succeeded", "flowrun/announce", timeout=WAIT_S)
-    assert [(request.path, json.loads(request.body)) for request in team.requests] == [(SECRET_PATH, {"text": "done"})]
+    assert [(request.path, json.loads(request.body)) for request in team.requests] == [
+        (SECRET_PATH, {"text": "done"})
+    ]
     assert SECRET_PATH not in shop("logs", "--selector=anvilmq.io/pool=anvilmq-runner", "--tail=-1")
     assert_url_is_hidden(shop)
 
@@ -233,13 +257,18 @@ def test_each_problem_and_each_recovery_gives_one_notice(shop, chat):
     define_schedulers(shop, "failing", ["failing"])
     # Its runs are delayed, so they neither succeed nor lack a worker.
     late = {"queue": "late", "name": "build", "delaySeconds": 3_600}
-    shop.apply(scheduler("late", jobTemplate=late, schedule=None, everySeconds=5, overdueAfterSeconds=20))
+    shop.apply(
+        scheduler("late", jobTemplate=late, schedule=None, everySeconds=5, overdueAfterSeconds=20)
+    )
     for _ in range(2):
         run_schedulers(shop, "failing", ["failing"], fail=True)
     wait_for_changes(chat, shop, 1, "failing", "late", "release")
 
     run_schedulers(shop, "failing", ["failing"], fail=False)
-    shop.patch("jobscheduler/late", {"spec": {"everySeconds": 31_536_000, "jobTemplate": {"delaySeconds": None}}})
+    shop.patch(
+        "jobscheduler/late",
+        {"spec": {"everySeconds": 31_536_000, "jobTemplate": {"delaySeconds": None}}},
+    )
     shop.wait("--for=jsonpath={.status.observedGeneration}=2", "jobscheduler/late")
     run_schedulers(shop, "late", ["late"], fail=False)
     wait_for_changes(chat, shop, 2, "failing", "late")
@@ -265,7 +294,9 @@ def test_each_problem_and_each_recovery_gives_one_notice(shop, chat):
         "default": [True, False],
     }
     assert (reported["failing"][0][0], reported["late"][0][0]) == ("RunFailed", "Overdue")
-    assert {(request.path, request.authorization) for request in chat.requests} == {(SECRET_PATH, AUTHORIZATION)}
+    assert {(request.path, request.authorization) for request in chat.requests} == {
+        (SECRET_PATH, AUTHORIZATION)
+    }
     assert not any(b"the disk is full" in request.body for request in chat.requests)
 
 
@@ -273,7 +304,9 @@ def test_secret_cannot_make_the_operator_call_another_host(shop, team):
     def expect_error(url, cause):
         shop.apply(secret("anvilmq-notices", url=url))
         request_test_notice(shop)
-        wait_until(lambda: cause in notice_error(shop), f"the Broker's status says {cause!r}", WAIT_S)
+        wait_until(
+            lambda: cause in notice_error(shop), f"the Broker's status says {cause!r}", WAIT_S
+        )
         print(notice_error(shop))
         assert_url_is_hidden(shop)
 
@@ -319,7 +352,9 @@ def test_400_failing_schedulers_send_at_most_one_request_per_interval(shop, team
     time.sleep(3 * MINUTE_S)
     notices = team.notices(shop.namespace)
     gaps = [later - earlier for (earlier, _), (later, _) in itertools.pairwise(notices)]
-    print(f"Changes per request: {reported()}. Seconds between requests: {[round(gap, 1) for gap in gaps]}.")
+    print(
+        f"Changes per request: {reported()}. Seconds between requests: {[round(gap, 1) for gap in gaps]}."
+    )
     assert sum(reported()) == 400
     assert max(len(body["changes"]) for _, body in notices) == 20
     assert all(gap >= MINUTE_S for gap in gaps)

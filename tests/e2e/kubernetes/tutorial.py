@@ -32,9 +32,15 @@ def run_page(page, directory, namespace, image, programs=_PROGRAMS):
     variables.write_text(f"PATH={programs}:{settings.PROGRAMS / 'bin'}:$PATH\n")
     engine = laptop.environment(lifecycle.select_engine())
     environment = {name: value for name, value in engine.items() if name.startswith("CONTAINERS_")}
-    environment |= {"KUBECONFIG": str(kubeconfig), "BASH_ENV": str(variables), "XDG_STATE_HOME": str(directory)}
+    environment |= {
+        "KUBECONFIG": str(kubeconfig),
+        "BASH_ENV": str(variables),
+        "XDG_STATE_HOME": str(directory),
+    }
     with snippets.Shell(directory, environment, timeout_s=300) as shell:
-        shell.type(snippets.Command(f"kubectl config set-context --current --namespace={namespace}", "…"))
+        shell.type(
+            snippets.Command(f"kubectl config set-context --current --namespace={namespace}", "…")
+        )
         for snippet in snippets.read(page, "## 2."):
             if snippet.title:
                 shell.write(snippet._replace(text=snippet.text.replace("busybox:1.37", image)))
@@ -50,7 +56,11 @@ def run_page(page, directory, namespace, image, programs=_PROGRAMS):
 def _open_dashboard(programs, kubeconfig):
     command = [programs / "kubectl-anvilmq", "dashboard", "--port=0", f"--kubeconfig={kubeconfig}"]
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    with Running(subprocess.Popen(command, env=settings.environment(), text=True, **pipes)) as dashboard:
-        page = httpx.get(dashboard.read_line("stdout"), follow_redirects=True, trust_env=False, timeout=60)
+    with Running(
+        subprocess.Popen(command, env=settings.environment(), text=True, **pipes)
+    ) as dashboard:
+        page = httpx.get(
+            dashboard.read_line("stdout"), follow_redirects=True, trust_env=False, timeout=60
+        )
         assert "flowtemplate-export" in page.text
         assert dashboard.stop(signal.SIGINT).code == 0

@@ -1,4 +1,6 @@
-"""Runs `anvilmq try` and `anvilmq dev` as processes, and asks the container engine what they have left."""
+"""Runs `anvilmq try` and `anvilmq dev` as processes, and asks the container engine what they have
+left.
+"""
 
 import contextlib
 import os
@@ -31,7 +33,10 @@ class Command:
         return self._stderr.read_text()
 
     def wait_for(self, text):
-        wait_until(lambda: text in self.out + self.err or self.process.poll() is not None, timeout=TIMEOUT_S)
+        wait_until(
+            lambda: text in self.out + self.err or self.process.poll() is not None,
+            timeout=TIMEOUT_S,
+        )
         assert text in self.out + self.err
 
     def wait(self):
@@ -39,11 +44,15 @@ class Command:
 
 
 class Laptop(contextlib.AbstractContextManager):
-    """A directory, with its own lock files, in which commands use the environment's container engine."""
+    """A directory, with its own lock files, in which commands use the environment's container
+    engine.
+    """
 
     def __init__(self, directory, environment=None):
         self.directory = directory
-        self._environment = dict(environment or os.environ) | {"XDG_STATE_HOME": str(directory / "state")}
+        self._environment = dict(environment or os.environ) | {
+            "XDG_STATE_HOME": str(directory / "state")
+        }
         assert "CLUSTER_ENGINE" in self._environment, "run these tests with `make e2e-local`"
         self._commands = []
 
@@ -53,7 +62,9 @@ class Laptop(contextlib.AbstractContextManager):
             command.wait()
 
     def start(self, *arguments, stdin=subprocess.DEVNULL):
-        stdout, stderr = (self.directory / f"{len(self._commands)}.{name}" for name in ("out", "err"))
+        stdout, stderr = (
+            self.directory / f"{len(self._commands)}.{name}" for name in ("out", "err")
+        )
         with stdout.open("w") as out, stderr.open("w") as err:
             process = subprocess.Popen(
                 [Path(sys.executable).with_name("anvilmq"), *arguments],

@@ -29,8 +29,18 @@ def test_edited_third_step_continues_with_the_earlier_files(laptop):
     def save(name):
         steps = [
             step("one", "cd /workspace; cat in/seed > a; echo changed >> in/notes", spec=NON_ROOT),
-            step("two", "cd /workspace; echo 2 > b; ln -s /etc/passwd outside", spec=NON_ROOT, dependsOn=["one"]),
-            step("three", f"cd /workspace; cat a b in/notes in/extra {name} > c", spec=NON_ROOT, dependsOn=["two"]),
+            step(
+                "two",
+                "cd /workspace; echo 2 > b; ln -s /etc/passwd outside",
+                spec=NON_ROOT,
+                dependsOn=["one"],
+            ),
+            step(
+                "three",
+                f"cd /workspace; cat a b in/notes in/extra {name} > c",
+                spec=NON_ROOT,
+                dependsOn=["two"],
+            ),
             step("four", "cd /workspace; mv c result", spec=NON_ROOT, dependsOn=["three"]),
         ]
         write(laptop.directory, template(*steps, workspace=WORKSPACE | {"keepFailedSeconds": 0}))
@@ -66,18 +76,26 @@ def test_workspace_is_kept_for_the_stated_time_and_a_removed_one_is_refused(lapt
     second = laptop.run("try", "pipeline.yaml", code=1)
     assert kept_volume(first) in laptop.engine("volume", "ls", "--quiet")
     laptop.engine("volume", "rm", kept_volume(second))
-    assert "does not have the run's workspace" in laptop.run("try", "pipeline.yaml", "--resume", code=2).err
+    assert (
+        "does not have the run's workspace"
+        in laptop.run("try", "pipeline.yaml", "--resume", code=2).err
+    )
 
     record_file.write_text(json.dumps(json.loads(record_file.read_text()) | {"saved_at_ms": 0}))
     write(laptop.directory, template(step("a")))
-    assert f"removed the old workspace {kept_volume(first)}" in laptop.run("try", "pipeline.yaml").err
+    assert (
+        f"removed the old workspace {kept_volume(first)}" in laptop.run("try", "pipeline.yaml").err
+    )
     assert kept_volume(first) not in laptop.engine("volume", "ls", "--quiet")
 
 
 @pytest.mark.thorough
 def test_failed_export_of_a_completed_run_can_be_repeated(laptop):
     write(
-        laptop.directory, template(step("a", "mkdir /workspace/sub; echo 7 > /workspace/sub/rows"), workspace=WORKSPACE)
+        laptop.directory,
+        template(
+            step("a", "mkdir /workspace/sub; echo 7 > /workspace/sub/rows"), workspace=WORKSPACE
+        ),
     )
     for name in ("out", "private"):
         (laptop.directory / name).mkdir()
@@ -110,7 +128,11 @@ def test_shell_has_the_user_the_variables_and_the_mounts_of_the_failed_step(lapt
         "volumes": [{"name": "scratch", "emptyDir": {}}],
         "initContainers": [container("echo prepared > /scratch/file", "prepare", **mounts)],
     }
-    main = mounts | {"env": env(DAY="monday"), "envFrom": [{"secretRef": {"name": "database"}}], "args": ["unused"]}
+    main = mounts | {
+        "env": env(DAY="monday"),
+        "envFrom": [{"secretRef": {"name": "database"}}],
+        "args": ["unused"],
+    }
     failing = step("a", "echo partial > /workspace/file; exit 1", main=main, spec=spec)
     write(laptop.directory, template(failing, workspace=WORKSPACE), secret("database", ROLE="shop"))
     keyboard, terminal = pty.openpty()
@@ -120,8 +142,13 @@ def test_shell_has_the_user_the_variables_and_the_mounts_of_the_failed_step(lapt
     command.wait_for("$ ")
     os.write(keyboard, b"sleep 600\r")
     command.wait_for("sleep 600\n")
-    wait_until(lambda: os.write(keyboard, b"\x03") and "^C" in command.err, timeout=60, interval=0.5)
-    os.write(keyboard, b"echo $(id -u) $DAY $ROLE $(cat /scratch/file /workspace/file) $(stty size); exit\r")
+    wait_until(
+        lambda: os.write(keyboard, b"\x03") and "^C" in command.err, timeout=60, interval=0.5
+    )
+    os.write(
+        keyboard,
+        b"echo $(id -u) $DAY $ROLE $(cat /scratch/file /workspace/file) $(stty size); exit\r",
+    )
     assert command.wait() == 1
     assert "1000 monday shop prepared partial 24 80" in command.err
     assert command.out == ""
@@ -133,7 +160,10 @@ def test_shell_has_the_user_the_variables_and_the_mounts_of_the_failed_step(lapt
 
 @pytest.mark.thorough
 def test_shell_reads_commands_from_a_file(laptop):
-    write(laptop.directory, template(step("a", main={"command": ["absent"], "env": env(DAY="monday")})))
+    write(
+        laptop.directory,
+        template(step("a", main={"command": ["absent"], "env": env(DAY="monday")})),
+    )
     (laptop.directory / "commands").write_text("echo today is $DAY\n")
     with (laptop.directory / "commands").open() as commands:
         command = laptop.start("try", "pipeline.yaml", "--shell", stdin=commands)
@@ -144,6 +174,12 @@ def test_shell_reads_commands_from_a_file(laptop):
 def test_image_without_a_shell_gets_a_clear_message(laptop):
     # An empty volume hides the image's programs.
     main = {"volumeMounts": [{"name": "empty", "mountPath": "/bin"}]}
-    write(laptop.directory, template(step("a", main=main, spec={"volumes": [{"name": "empty", "emptyDir": {}}]})))
+    write(
+        laptop.directory,
+        template(step("a", main=main, spec={"volumes": [{"name": "empty", "emptyDir": {}}]})),
+    )
     command = laptop.run("try", "pipeline.yaml", "--shell", code=1)
-    assert "--shell: the image busybox:1.37 has no shell; substitute one that has with --image" in command.err
+    assert (
+        "--shell: the image busybox:1.37 has no shell; substitute one that has with --image"
+        in command.err
+    )

@@ -1,4 +1,6 @@
-"""A local run leaves nothing behind, however it ends, and keeps its steps away from this machine's files."""
+"""A local run leaves nothing behind, however it ends, and keeps its steps away from this machine's
+files.
+"""
 
 import asyncio
 import json
@@ -21,21 +23,28 @@ SLEEPER = "trap exit TERM; echo started; sleep 600 & wait"
 
 
 def test_readme_manifests_run_unchanged(laptop):
-    for name, block in zip("ab", (one for one in snippets.read("README.md") if one.language == "yaml"), strict=True):
+    for name, block in zip(
+        "ab", (one for one in snippets.read("README.md") if one.language == "yaml"), strict=True
+    ):
         (laptop.directory / f"{name}.yaml").write_text(block.text)
     schedule, pipeline = laptop.start("try", "a.yaml"), laptop.start("try", "b.yaml")
     assert schedule.wait() == 0, schedule.err
     assert "hello | Hello from AnvilMQ" in schedule.err
     assert pipeline.wait() == 0, pipeline.err
     # The times and the engine depend on the machine.
-    expected = re.sub(r"Podman …|\d+s$", "…", readme.output_of("anvilmq try count.yaml"), flags=re.MULTILINE)
+    expected = re.sub(
+        r"Podman …|\d+s$", "…", readme.output_of("anvilmq try count.yaml"), flags=re.MULTILINE
+    )
     assert snippets.matches(expected, (pipeline.err + pipeline.out).strip()), pipeline.err
     assert laptop.owners() == set()
 
 
 def test_ctrl_c_cancels_the_run_and_lets_it_clean_up(laptop):
     write(
-        laptop.directory, template(step("work", SLEEPER), workspace=WORKSPACE, **{"finally": [step("tidy", "echo ok")]})
+        laptop.directory,
+        template(
+            step("work", SLEEPER), workspace=WORKSPACE, **{"finally": [step("tidy", "echo ok")]}
+        ),
     )
     command = laptop.start("try", "pipeline.yaml")
     command.wait_for("work | started")
@@ -49,8 +58,13 @@ def test_ctrl_c_cancels_the_run_and_lets_it_clean_up(laptop):
 def test_second_ctrl_c_stops_without_the_grace_period_or_the_clean_up(laptop):
     sidecar = container("sleep 600", "proxy", restartPolicy="Always")
     spec = {"terminationGracePeriodSeconds": 600, "initContainers": [sidecar]}
-    stubborn = step("work", "trap 'echo stopping' TERM; echo started; while true; do sleep 0.1; done", spec=spec)
-    write(laptop.directory, template(stubborn, workspace=WORKSPACE, **{"finally": [step("tidy", "echo ok")]}))
+    stubborn = step(
+        "work", "trap 'echo stopping' TERM; echo started; while true; do sleep 0.1; done", spec=spec
+    )
+    write(
+        laptop.directory,
+        template(stubborn, workspace=WORKSPACE, **{"finally": [step("tidy", "echo ok")]}),
+    )
     command = laptop.start("try", "pipeline.yaml")
     command.wait_for("started")
     (owner,) = laptop.owners()
@@ -82,24 +96,33 @@ def test_next_start_removes_what_a_killed_command_left_and_spares_a_running_one(
 
 def test_step_cannot_reach_the_host_through_a_link_and_the_failed_workspace_is_kept(laptop):
     (laptop.directory / "private").write_text("the host's file")
-    mounts = {"volumeMounts": [{"name": "anvilmq-workspace", "mountPath": "/data", "subPathExpr": "$(PART)"}]}
+    mounts = {
+        "volumeMounts": [
+            {"name": "anvilmq-workspace", "mountPath": "/data", "subPathExpr": "$(PART)"}
+        ]
+    }
     mounts["env"] = env(PART="$(item)")
     parts = ["absolute", "absolute/private", "relative/etc", "missing", "../files"]
-    links = (
-        f"cd /workspace; ln -s {laptop.directory} absolute; ln -s ../../../../../../../../.. relative; ln -s no missing"
-    )
-    steps = [step("link", links), step("read", "echo reached", main=mounts, forEach=parts, dependsOn=["link"])]
+    links = f"cd /workspace; ln -s {laptop.directory} absolute; ln -s ../../../../../../../../.. relative; ln -s no missing"
+    steps = [
+        step("link", links),
+        step("read", "echo reached", main=mounts, forEach=parts, dependsOn=["link"]),
+    ]
     write(laptop.directory, template(*steps, workspace=WORKSPACE))
     command = laptop.run("try", "pipeline.yaml", code=1)
     assert "reached" not in command.err
     assert len(re.findall(r"read\.\d +\| error: .* cannot mount its subPath", command.err)) == 5
     volume = re.search(r"kept the workspace in the volume (\S+)", command.err)[1]
-    listing = laptop.engine("run", "--rm", "-v", f"{volume}:/volume", "-w", "/volume/files", "busybox:1.37", "ls")
+    listing = laptop.engine(
+        "run", "--rm", "-v", f"{volume}:/volume", "-w", "/volume/files", "busybox:1.37", "ls"
+    )
     assert listing.split() == ["absolute", "missing", "relative"]
 
     # An engine on another machine has to be asked about the links.
     holder = laptop.engine("create", "-v", f"{volume}:/volume", "busybox:1.37").strip()
-    types = asyncio.run(file_types(holder, "files", "files/absolute", "files/relative", "files/missing", "files/no"))
+    types = asyncio.run(
+        file_types(holder, "files", "files/absolute", "files/relative", "files/missing", "files/no")
+    )
     laptop.engine("rm", holder)
     laptop.engine("volume", "rm", volume)
     assert types == [stat.S_IFDIR, stat.S_IFLNK, stat.S_IFLNK, stat.S_IFLNK, None]
@@ -117,19 +140,32 @@ def test_items_mount_their_own_directories_at_once_and_a_claim_is_a_local_direct
         {"name": "archive", "mountPath": "/archive"},
     ]
     claim = {"volumes": [{"name": "archive", "persistentVolumeClaim": {"claimName": "shop"}}]}
-    main = {"image": "registry.example.com/shop:1", "env": env(PART="$(item)"), "volumeMounts": mounts}
+    main = {
+        "image": "registry.example.com/shop:1",
+        "env": env(PART="$(item)"),
+        "volumeMounts": mounts,
+    }
     script = "touch /own/$PART /archive/$PART; until [ -e /archive/a -a -e /archive/b ]; do sleep 0.1; done"
     listing = step("list", "cd /workspace; echo */*/* > /dev/termination-log", dependsOn=["part"])
     write(
         laptop.directory,
-        template(step("part", script, main=main, spec=claim, forEach=["a", "b"]), listing, workspace=WORKSPACE),
+        template(
+            step("part", script, main=main, spec=claim, forEach=["a", "b"]),
+            listing,
+            workspace=WORKSPACE,
+        ),
     )
     options = ("--volume", "archive=data", "--image", "registry.example.com/shop=busybox:1.37")
-    assert json.loads(laptop.run("try", "pipeline.yaml", *options).out) == {"list": "parts/a/a parts/b/b"}
+    assert json.loads(laptop.run("try", "pipeline.yaml", *options).out) == {
+        "list": "parts/a/a parts/b/b"
+    }
 
 
 def test_missing_image_fails_the_run_even_in_an_optional_step(laptop):
-    write(laptop.directory, template(step("a", main={"image": "absent:1", "imagePullPolicy": "Never"}, optional=True)))
+    write(
+        laptop.directory,
+        template(step("a", main={"image": "absent:1", "imagePullPolicy": "Never"}, optional=True)),
+    )
     assert "--image absent:1=NEW" in laptop.run("try", "pipeline.yaml", code=1).err
 
 
@@ -140,11 +176,20 @@ def test_dev_keeps_a_failed_run_and_its_workspace_for_a_retry_with_the_corrected
             step("read", f"cat /workspace/{filename} > /dev/termination-log", dependsOn=["write"]),
         ]
         flow = {"templateRef": {"name": "pipeline"}}
-        manifests = [resource("FlowRun", "once", **flow), resource("JobScheduler", "often", everySeconds=1, flow=flow)]
-        write(laptop.directory, template(*steps, workspace=WORKSPACE, updatePolicy="NewRuns"), *manifests)
+        manifests = [
+            resource("FlowRun", "once", **flow),
+            resource("JobScheduler", "often", everySeconds=1, flow=flow),
+        ]
+        write(
+            laptop.directory,
+            template(*steps, workspace=WORKSPACE, updatePolicy="NewRuns"),
+            *manifests,
+        )
 
     def workspaces():
-        return laptop.engine("volume", "ls", "--quiet", f"--filter=label=anvilmq.io/workspace={flow_id}").split()
+        return laptop.engine(
+            "volume", "ls", "--quiet", f"--filter=label=anvilmq.io/workspace={flow_id}"
+        ).split()
 
     save("misspelled")
     with laptop.dev("-f", "pipeline.yaml", "--data", "data") as (command, app):

@@ -1,4 +1,6 @@
-"""Each engine runs a pod as Kubernetes does, in the cases where the engines' own behaviour differs."""
+"""Each engine runs a pod as Kubernetes does, in the cases where the engines' own behaviour
+differs.
+"""
 
 import json
 
@@ -13,9 +15,15 @@ PART = {"name": "scratch", "mountPath": "/part", "subPath": "part"}
 
 def beside_sidecar(name, script, sidecar_script):
     """Build a step that mounts a subPath of a volume to which its running sidecar can write."""
-    probe = {"exec": {"command": ["test", "-e", "/scratch/ready"]}, "periodSeconds": 1, "failureThreshold": 120}
+    probe = {
+        "exec": {"command": ["test", "-e", "/scratch/ready"]},
+        "periodSeconds": 1,
+        "failureThreshold": 120,
+    }
     serve = f"trap exit TERM; cd /scratch; {sidecar_script}; touch ready; sleep 600 & wait"
-    sidecar = container(serve, "sidecar", restartPolicy="Always", startupProbe=probe, volumeMounts=[SCRATCH])
+    sidecar = container(
+        serve, "sidecar", restartPolicy="Always", startupProbe=probe, volumeMounts=[SCRATCH]
+    )
     spec = {"initContainers": [sidecar], "volumes": [{"name": "scratch", "emptyDir": {}}]}
     return step(name, script, main={"volumeMounts": [PART]}, spec=spec, optional=True)
 
@@ -34,7 +42,9 @@ def test_sub_path_beside_a_sidecar_is_mounted_unless_it_is_a_link(laptop):
     serve = f'mkdir part; echo "{names}" > part/names; httpd -p 8080 -h part'
     fetch = f'wget -qO /part/fetched http://127.0.0.1:8080/names; test "$(cat /part/fetched)" = "{names}"'
     steps = [
-        beside_sidecar("shared", f"{fetch}; cmp /part/names /part/fetched; echo same network and files", serve),
+        beside_sidecar(
+            "shared", f"{fetch}; cmp /part/names /part/fetched; echo same network and files", serve
+        ),
         beside_sidecar("linked", "echo reached", f"ln -s {laptop.directory} part"),
     ]
     write(laptop.directory, template(*steps))

@@ -1,1 +1,3 @@
-"""Tests of the alerts and the dashboard against real Prometheus. Run them with `make e2e-monitoring`."""
+"""Tests of the alerts and the dashboard against real Prometheus. Run them with
+`make e2e-monitoring`.
+"""

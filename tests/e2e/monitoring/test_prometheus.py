@@ -65,12 +65,20 @@ spec:
   everySeconds: 1
   flow: {templateRef: {name: pipeline}}
 """
-TEMPLATE = '{name: pipeline, steps: [{name: double, job: {queue: demo, name: double, data: {"n": 1}}}]}'
+TEMPLATE = (
+    '{name: pipeline, steps: [{name: double, job: {queue: demo, name: double, data: {"n": 1}}}]}'
+)
 
 
 def render(*values):
-    manifests = yaml.safe_load_all(chart.render("--set=crds.install=false", *(f"--set={value}" for value in values)))
-    return {f"{manifest['kind']}/{manifest['metadata']['name']}": manifest for manifest in manifests if manifest}
+    manifests = yaml.safe_load_all(
+        chart.render("--set=crds.install=false", *(f"--set={value}" for value in values))
+    )
+    return {
+        f"{manifest['kind']}/{manifest['metadata']['name']}": manifest
+        for manifest in manifests
+        if manifest
+    }
 
 
 def write_rules(directory, manifests):
@@ -81,7 +89,9 @@ def write_rules(directory, manifests):
 
 @pytest.fixture(scope="module")
 def manifests():
-    return render(*ENABLED, "monitoring.alerts.noWorkerSeconds=1", "monitoring.labels.release=metrics")
+    return render(
+        *ENABLED, "monitoring.alerts.noWorkerSeconds=1", "monitoring.labels.release=metrics"
+    )
 
 
 @pytest.fixture
@@ -94,7 +104,9 @@ def broker(tmp_path):
 def query(broker, manifests, tmp_path):
     (relabeling,) = manifests[BROKERS]["spec"]["podMetricsEndpoints"][0]["relabelings"]
     labels = {"namespace": "shop", relabeling["targetLabel"]: relabeling["replacement"]}
-    with prometheus.serve(tmp_path, broker.http_address, labels, write_rules(tmp_path, manifests)) as run_query:
+    with prometheus.serve(
+        tmp_path, broker.http_address, labels, write_rules(tmp_path, manifests)
+    ) as run_query:
         yield run_query
 
 
@@ -105,22 +117,30 @@ def test_monitoring_is_off_by_default(manifests):
 
 
 def test_pod_monitors_select_the_pods_in_the_watched_namespaces(manifests):
-    operator_labels = manifests["Deployment/anvilmq-operator"]["spec"]["template"]["metadata"]["labels"]
+    operator_labels = manifests["Deployment/anvilmq-operator"]["spec"]["template"]["metadata"][
+        "labels"
+    ]
     assert manifests[OPERATOR]["spec"]["selector"]["matchLabels"].items() <= operator_labels.items()
     assert manifests[BROKERS]["spec"]["selector"]["matchLabels"].items() <= names.LABELS.items()
     assert manifests[BROKERS]["spec"]["namespaceSelector"] == {"any": True}
-    assert render(*ENABLED, "watchNamespaces={a,b}")[BROKERS]["spec"]["namespaceSelector"] == {"matchNames": ["a", "b"]}
+    assert render(*ENABLED, "watchNamespaces={a,b}")[BROKERS]["spec"]["namespaceSelector"] == {
+        "matchNames": ["a", "b"]
+    }
 
 
 def test_every_alert_passes_promtool_tests(tmp_path):
     rules = write_rules(tmp_path, render(*ENABLED))
     cases = Path(shutil.copy(Path(__file__).with_name("alert_cases.yaml"), tmp_path))
-    assert set(re.findall(r"AnvilMQ\w+", rules.read_text())) == set(re.findall(r"AnvilMQ\w+", cases.read_text()))
+    assert set(re.findall(r"AnvilMQ\w+", rules.read_text())) == set(
+        re.findall(r"AnvilMQ\w+", cases.read_text())
+    )
     assert "SUCCESS" in run(prometheus.find_binary("promtool"), "test", "rules", cases)
 
 
 def test_query_in_the_guide_ranks_job_names_by_failed_attempts(tmp_path):
-    (block,) = [block for block in snippets.read("docs/howto/monitoring.md") if block.language == "promql"]
+    (block,) = [
+        block for block in snippets.read("docs/howto/monitoring.md") if block.language == "promql"
+    ]
     attempts_per_hour = [
         ("charge", "failed", 3),
         ("charge", "timed_out", 2),
@@ -150,7 +170,9 @@ def test_query_in_the_guide_ranks_job_names_by_failed_attempts(tmp_path):
 
 def test_no_worker_alert_fires_until_a_worker_connects(broker, query, tmp_path):
     commands = Commands(broker.url, tmp_path)
-    alert = 'ALERTS{alertname="AnvilMQNoWorker", alertstate="firing", namespace="shop", queue="demo"}'
+    alert = (
+        'ALERTS{alertname="AnvilMQNoWorker", alertstate="firing", namespace="shop", queue="demo"}'
+    )
     assert commands.run("add", "demo", "fail").code == 0
     wait_until(lambda: query(alert), "the alert fires")
     with commands.start("worker", "run", "shop:app"):
@@ -178,7 +200,10 @@ async def test_alerts_fire_in_exactly_the_unhealthy_situations(broker, query):
     def alerts():
         # A pending alert counts, so that the test need not wait for each rule's duration.
         labels = [sample["metric"] for sample in query("ALERTS")]
-        return {(one.get("queue") or one.get("scheduler"), one["alertname"].removeprefix("AnvilMQ")) for one in labels}
+        return {
+            (one.get("queue") or one.get("scheduler"), one["alertname"].removeprefix("AnvilMQ"))
+            for one in labels
+        }
 
     channel = Channel(Settings(broker.url))
     shop = Shop(Admin(channel, timeout_s=60))
@@ -186,7 +211,10 @@ async def test_alerts_fire_in_exactly_the_unhealthy_situations(broker, query):
         await situation.create(shop)
         # The counters of a queue start at zero when it has its first job.
         await shop.admin.cancel_job(CancelJobRequest(job_id=await shop.add(situation.name)))
-    wait_until(lambda: len(query('anvilmq_attempts_total{outcome="failed"}')) == len(SITUATIONS), "a first scrape")
+    wait_until(
+        lambda: len(query('anvilmq_attempts_total{outcome="failed"}')) == len(SITUATIONS),
+        "a first scrape",
+    )
     for situation in SITUATIONS:
         await situation.arrange(shop, situation.name)
     await channel.close()
@@ -195,7 +223,9 @@ async def test_alerts_fire_in_exactly_the_unhealthy_situations(broker, query):
     assert {(name, alert) for name, alert in alerts() if name} == expected
 
 
-def test_overdue_alert_fires_for_hung_and_skipped_runs_and_for_a_broker_that_is_down(broker, manifests, tmp_path):
+def test_overdue_alert_fires_for_hung_and_skipped_runs_and_for_a_broker_that_is_down(
+    broker, manifests, tmp_path
+):
     def firing(alert="AnvilMQScheduleOverdue", label="scheduler"):
         alerts = query(f'ALERTS{{alertname="{alert}", alertstate="firing", namespace="shop"}}')
         return {item["metric"][label] for item in alerts}
@@ -219,7 +249,9 @@ def test_overdue_alert_fires_for_hung_and_skipped_runs_and_for_a_broker_that_is_
     worker = threading.Thread(target=asyncio.run, args=(serve(),))
     with (
         app,
-        prometheus.serve(tmp_path, broker.http_address, {"namespace": "shop"}, rules, [operator_address]) as query,
+        prometheus.serve(
+            tmp_path, broker.http_address, {"namespace": "shop"}, rules, [operator_address]
+        ) as query,
     ):
         worker.start()
         try:
@@ -228,11 +260,18 @@ def test_overdue_alert_fires_for_hung_and_skipped_runs_and_for_a_broker_that_is_
             app.schedule_sync("skipping", work.spec(True), concurrency_policy="forbid", **options)
             app.schedule_sync("healthy", work.spec(False), every="1s", overdue_after="15s")
             app.schedule_sync("monthly", work.spec(False), cron="@monthly")
-            wait_until(lambda: firing() == {"hung", "skipping"}, "only the stuck schedulers are overdue")
-            wait_until(lambda: firing("AnvilMQJobsBlocked", "queue") == {"runs"}, "the blocked jobs are reported")
+            wait_until(
+                lambda: firing() == {"hung", "skipping"}, "only the stuck schedulers are overdue"
+            )
+            wait_until(
+                lambda: firing("AnvilMQJobsBlocked", "queue") == {"runs"},
+                "the blocked jobs are reported",
+            )
             # The operator's unit tests check that it copies these times.
             for scheduler in app.schedules_sync():
-                operator.overdue.labels("shop", scheduler.name).set(scheduler.overdue_at.timestamp())
+                operator.overdue.labels("shop", scheduler.name).set(
+                    scheduler.overdue_at.timestamp()
+                )
         finally:
             finish.set()
             worker.join()
@@ -245,11 +284,15 @@ def test_overdue_alert_fires_for_hung_and_skipped_runs_and_for_a_broker_that_is_
 
 def test_every_dashboard_query_and_alert_input_returns_data(broker, query, manifests, tmp_path):
     dashboard = json.loads(manifests[DASHBOARD]["data"]["anvilmq.json"])
-    expressions = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
+    expressions = [
+        target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())
+    ]
     assert expressions
     for variable in dashboard["templating"]["list"]:
         if variable["type"] == "query":
-            selector, label = re.fullmatch(r"label_values\((.+), (\w+)\)", variable["query"]).groups()
+            selector, label = re.fullmatch(
+                r"label_values\((.+), (\w+)\)", variable["query"]
+            ).groups()
             expressions.append(f"count by ({label}) ({selector}) unless on ({label}) vector(0)")
     for rule in manifests[RULES]["spec"]["groups"][0]["rules"]:
         expressions += (
@@ -274,7 +317,14 @@ def test_every_dashboard_query_and_alert_input_returns_data(broker, query, manif
         assert result.code == 0, result.err
     with commands.start("worker", "run", "shop:app", "--queues", "demo"):
         for expression in expressions:
-            expanded = Template(expression).substitute(namespace="shop", queue=".*", __rate_interval="1m")
-            # The comparison removes NaN, which is the quantile of a histogram that has no observations.
-            wait_until(lambda expanded=expanded: query(f"({expanded}) > -Inf"), f"{expanded} returns data", 60)
+            expanded = Template(expression).substitute(
+                namespace="shop", queue=".*", __rate_interval="1m"
+            )
+            # The comparison removes NaN, which is the quantile of a histogram that has no
+            # observations.
+            wait_until(
+                lambda expanded=expanded: query(f"({expanded}) > -Inf"),
+                f"{expanded} returns data",
+                60,
+            )
     run(prometheus.find_binary("promtool"), "check", "metrics", stdin=broker.get("/metrics"))

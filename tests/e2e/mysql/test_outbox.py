@@ -1,4 +1,6 @@
-"""Outbox behaviour that needs concurrent transactions. `make thorough PART=extras` also runs the unit tests on MySQL."""
+"""Outbox behaviour that needs concurrent transactions. `make thorough PART=extras` also runs the
+unit tests on MySQL.
+"""
 
 import pytest
 
@@ -7,7 +9,12 @@ from tests.unit.sdk.outbox_app import commit, outbox, payloads, ship
 
 pytestmark = pytest.mark.thorough
 
-anvil, engine, mysql_url, relay = outbox_app.anvil, outbox_app.engine, outbox_app.mysql_url, outbox_app.relay
+anvil, engine, mysql_url, relay = (
+    outbox_app.anvil,
+    outbox_app.engine,
+    outbox_app.mysql_url,
+    outbox_app.relay,
+)
 
 
 def test_open_transaction_neither_blocks_the_relay_nor_loses_its_row(engine, relay):

@@ -1,4 +1,6 @@
-"""Moves the small applications in clients/node/test/applications from BullMQ 5 to the layer, as the guide says."""
+"""Moves the small applications in clients/node/test/applications from BullMQ 5 to the layer, as the
+guide says.
+"""
 
 import json
 import shutil
@@ -14,8 +16,15 @@ NEST = {
     11: ("@nestjs/bullmq@11.0.4", "@nestjs/common@11", "@nestjs/core@11"),
 }
 _NEST_TOOLS = ("reflect-metadata@0.2", "rxjs@7", "typescript@5", "@types/node@20")
-_NPM_SETTINGS = {"npm_config_audit": "false", "npm_config_fund": "false", "npm_config_prefer_offline": "true"}
-_INSTALL_SETTINGS = _NPM_SETTINGS | {"YARN_ENABLE_TELEMETRY": "0", "YARN_ENABLE_IMMUTABLE_INSTALLS": "0"}
+_NPM_SETTINGS = {
+    "npm_config_audit": "false",
+    "npm_config_fund": "false",
+    "npm_config_prefer_offline": "true",
+}
+_INSTALL_SETTINGS = _NPM_SETTINGS | {
+    "YARN_ENABLE_TELEMETRY": "0",
+    "YARN_ENABLE_IMMUTABLE_INSTALLS": "0",
+}
 MANAGERS = {
     "npm": ("npm", "", "npm ci"),
     "pnpm": ("pnpm", "pnpm@12.31.0", "pnpm install --frozen-lockfile"),
@@ -45,19 +54,28 @@ def shell(project, manager, script):
 
 
 def migrate(directory, application, *packages, manager="npm", workspace=False):
-    """Install an application with BullMQ 5, follow the guide, and reinstall a copy from its lock file."""
+    """Install an application with BullMQ 5, follow the guide, and reinstall a copy from its lock
+    file.
+    """
     original, checkout = directory / "original", directory / "checkout"
     program, _, reinstall = MANAGERS[manager]
     member = "packages/app" if workspace else "."
-    manifest = shutil.copytree(CLIENT / "test/applications" / application, original / member) / "package.json"
+    manifest = (
+        shutil.copytree(CLIENT / "test/applications" / application, original / member)
+        / "package.json"
+    )
     dependencies = dict(package.rsplit("@", 1) for package in ("bullmq@5", *packages))
     fields = {"name": "app", "version": "1.0.0", "dependencies": dependencies}
     manifest.write_text(json.dumps(json.loads(manifest.read_text()) | fields))
     if workspace:
-        (original / "package.json").write_text(json.dumps({"private": True, "workspaces": [member]}))
+        (original / "package.json").write_text(
+            json.dumps({"private": True, "workspaces": [member]})
+        )
     members = f"packages: [{member}]\n" if workspace else ""
     pnpm_settings = original / "pnpm-workspace.yaml"
-    pnpm_settings.write_text(members + "allowBuilds: {msgpackr-extract: false, '@nestjs/core': false}\n")
+    pnpm_settings.write_text(
+        members + "allowBuilds: {msgpackr-extract: false, '@nestjs/core': false}\n"
+    )
     shell(original, manager, f"{program} install")
 
     copy_packages(original / "vendor")

@@ -18,9 +18,13 @@ def _is_setting(name):
 
 
 def run(*command, cwd=CLIENT, timeout=280, **settings):
-    """Return a command's output. It must exit by itself, which also shows that closed clients leave nothing open."""
+    """Return a command's output. It must exit by itself, which also shows that closed clients leave
+    nothing open.
+    """
     try:
-        return subprocess.check_output(command, cwd=cwd, env=environment(**settings), timeout=timeout).decode()
+        return subprocess.check_output(
+            command, cwd=cwd, env=environment(**settings), timeout=timeout
+        ).decode()
     except (subprocess.CalledProcessError, subprocess.TimeoutExpired) as error:
         error.add_note((error.output or b"").decode())
         raise

@@ -22,18 +22,30 @@ def _packed():
 
 
 def copy_packages(directory):
-    """Copy the packed client and the alias packages for BullMQ and GroupMQ to a directory, and return their names."""
+    """Copy the packed client and the alias packages for BullMQ and GroupMQ to a directory, and
+    return their names.
+    """
     source, names = _packed()
     shutil.copytree(source, directory, dirs_exist_ok=True)
     return names
 
 
 def install(directory, *packages, locked=True):
-    """Create a project with the client, the alias packages for BullMQ and GroupMQ, and these other packages."""
+    """Create a project with the client, the alias packages for BullMQ and GroupMQ, and these other
+    packages.
+    """
     client, bullmq, groupmq = copy_packages(directory)
     (directory / "package.json").write_text("{}")
     if locked:
-        # npm keeps the locked versions of the packages that it needs, which is faster than resolving them again.
+        # npm keeps the locked versions of the packages that it needs, which is faster than
+        # resolving them again.
         shutil.copy(CLIENT / "package-lock.json", directory)
-    run(*_INSTALL, f"./{client}", f"bullmq@file:./{bullmq}", f"groupmq@file:./{groupmq}", *packages, cwd=directory)
+    run(
+        *_INSTALL,
+        f"./{client}",
+        f"bullmq@file:./{bullmq}",
+        f"groupmq@file:./{groupmq}",
+        *packages,
+        cwd=directory,
+    )
     return directory

@@ -12,7 +12,14 @@ from tests.e2e.node.commands import CLIENT, run
 from tests.e2e.node.projects import install
 
 NEST_PACKAGES = (
-    *("@nestjs/bullmq", "@nestjs/common", "@nestjs/core", "@nestjs/platform-express", "reflect-metadata", "rxjs"),
+    *(
+        "@nestjs/bullmq",
+        "@nestjs/common",
+        "@nestjs/core",
+        "@nestjs/platform-express",
+        "reflect-metadata",
+        "rxjs",
+    ),
     *("@bull-board/api", "@bull-board/express", "@bull-board/nestjs", "@types/node"),
 )
 BUNDLED_PROGRAM = """
@@ -32,7 +39,9 @@ queue.add("job", {}).then(async (job) => {
 def run_nest_application(directory, connection):
     shutil.copytree(CLIENT / "test/nest", directory, dirs_exist_ok=True)
     run(CLIENT / "node_modules/.bin/tsc", cwd=directory)
-    assert run("node", "out/check.mjs", cwd=directory, CONNECTION=json.dumps(connection)) == "passed\n"
+    assert (
+        run("node", "out/check.mjs", cwd=directory, CONNECTION=json.dumps(connection)) == "passed\n"
+    )
 
 
 @pytest.mark.thorough
@@ -43,7 +52,9 @@ def test_nest_application_runs_on_bullmq(redis_port):
 
 def test_nest_application_runs_unchanged_with_the_alias(tmp_path, broker_url):
     locked = json.loads((CLIENT / "package-lock.json").read_text())["packages"]
-    install(tmp_path, *(f"{name}@{locked[f'node_modules/{name}']['version']}" for name in NEST_PACKAGES))
+    install(
+        tmp_path, *(f"{name}@{locked[f'node_modules/{name}']['version']}" for name in NEST_PACKAGES)
+    )
     assert not list(tmp_path.glob("**/node_modules/ioredis"))
     run_nest_application(tmp_path, {"url": broker_url})
 
@@ -57,14 +68,30 @@ def test_client_installs_beside_an_old_bull_board_and_its_adapter_names_the_reme
         try { new (require("groupmq").BullBoardGroupMQAdapter)({}); } catch (error) { console.log(error.message); }
     """
     name, *errors = run("node", "-e", script, cwd=tmp_path).splitlines()
-    assert (name, ["needs Bull Board 9.10.1 or newer." in error for error in errors]) == ("mail", [True, True])
+    assert (name, ["needs Bull Board 9.10.1 or newer." in error for error in errors]) == (
+        "mail",
+        [True, True],
+    )
 
 
 def test_es_module_bundle_keeps_its_leases(project, tmp_path, broker_url):
     (project / "bundled.mjs").write_text(BUNDLED_PROGRAM)
     banner = 'import { createRequire } from "node:module"; const require = createRequire(import.meta.url);'
-    flags = ("--bundle", "--minify", "--platform=node", "--format=esm", f"--banner:js={banner}", "--log-level=error")
-    run(CLIENT / "node_modules/.bin/esbuild", "bundled.mjs", *flags, f"--outfile={tmp_path}/main.mjs", cwd=project)
+    flags = (
+        "--bundle",
+        "--minify",
+        "--platform=node",
+        "--format=esm",
+        f"--banner:js={banner}",
+        "--log-level=error",
+    )
+    run(
+        CLIENT / "node_modules/.bin/esbuild",
+        "bundled.mjs",
+        *flags,
+        f"--outfile={tmp_path}/main.mjs",
+        cwd=project,
+    )
     assert run("node", "main.mjs", "bundled", cwd=tmp_path, ANVILMQ_URL=broker_url) == "1\n"
 
 

@@ -66,7 +66,11 @@ def test_scenarios_pass_on_anvilmq(broker_url, tmp_path, suite):
 @pytest.mark.parametrize("package", PACKAGES)
 def test_both_sides_give_the_same_outcome(comparison_broker_url, redis_port, package, suite):
     command = ("node", "--test-reporter=spec", f"build/differential/{suite}.test.js")
-    settings = {"ANVILMQ_URL": comparison_broker_url, "REDIS_PORT": str(redis_port), "PEER_PACKAGE": package}
+    settings = {
+        "ANVILMQ_URL": comparison_broker_url,
+        "REDIS_PORT": str(redis_port),
+        "PEER_PACKAGE": package,
+    }
     output = run(*command, timeout=LONG_TIMEOUT, **settings)
     print(output)
     assert " fail 0" in output

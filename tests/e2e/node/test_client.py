@@ -16,7 +16,9 @@ from tests.support.certificates import self_signed
 
 @pytest.mark.parametrize("suite", sorted(path.stem for path in CLIENT.glob("test/*.test.ts")))
 def test_typescript_suite(broker_url, suite):
-    assert " fail 0" in run("node", "--test-reporter=spec", f"build/{suite}.js", ANVILMQ_URL=broker_url)
+    assert " fail 0" in run(
+        "node", "--test-reporter=spec", f"build/{suite}.js", ANVILMQ_URL=broker_url
+    )
 
 
 async def test_python_and_node_workers_complete_one_flow(broker_url):
@@ -27,20 +29,26 @@ async def test_python_and_node_workers_complete_one_flow(broker_url):
         return {label: sum(child.result() for child in (await job.children(int)).values())}
 
     async with app, app.worker():
-        output = await asyncio.to_thread(run, "node", PROGRAMS / "mixed-flow.js", ANVILMQ_URL=broker_url)
+        output = await asyncio.to_thread(
+            run, "node", PROGRAMS / "mixed-flow.js", ANVILMQ_URL=broker_url
+        )
     assert json.loads(output) == {"total": {"Σ": 25}}
 
 
 async def test_trace_continues_through_a_python_worker_and_back(broker_url):
     app = Anvil(broker_url)
-    app.add_middleware(OpenTelemetryMiddleware(trace_mode="parent", tracer_provider=TracerProvider()))
+    app.add_middleware(
+        OpenTelemetryMiddleware(trace_mode="parent", tracer_provider=TracerProvider())
+    )
 
     @app.job(queue="traced")
     async def relay(route: str) -> None:
         await app.ref("replies", "reply").add(route)
 
     async with app, app.worker():
-        output = json.loads(await asyncio.to_thread(run, "node", PROGRAMS / "traces.js", ANVILMQ_URL=broker_url))
+        output = json.loads(
+            await asyncio.to_thread(run, "node", PROGRAMS / "traces.js", ANVILMQ_URL=broker_url)
+        )
     assert output["replies"] == dict.fromkeys(
         ["single", "bulk", "parent", "child", "graph", "template"], output["trace"]
     )
@@ -50,8 +58,18 @@ def test_fetch_errors_form_one_group_per_cause(broker_url):
     run("node", PROGRAMS / "fetch-errors.js", ANVILMQ_URL=broker_url)
     with Anvil(broker_url) as app:
         groups = app.queue("fetch").error_groups_sync()
-    causes = ["dropped", "garbled", "refused", "slow-mail", "slow-payments", "socket-cache", "socket-database"]
-    assert sorted((group.names, group.failed) for group in groups) == [((cause,), 3) for cause in causes]
+    causes = [
+        "dropped",
+        "garbled",
+        "refused",
+        "slow-mail",
+        "slow-payments",
+        "socket-cache",
+        "socket-database",
+    ]
+    assert sorted((group.names, group.failed) for group in groups) == [
+        ((cause,), 3) for cause in causes
+    ]
 
 
 def test_expired_certificate(tmp_path):
@@ -63,7 +81,12 @@ def test_expired_certificate(tmp_path):
     settings = {"ANVILMQ_TLS_CERT_FILE": str(certificate), "ANVILMQ_TLS_KEY_FILE": str(key)}
     with BrokerProcess(tmp_path, settings=settings) as broker:
         url = broker.url.replace("127.0.0.1", "anvilmqs://localhost")
-        output = run("node", PROGRAMS / "expired-certificate.js", ANVILMQ_URL=url, ANVILMQ_CA_FILE=str(certificate))
+        output = run(
+            "node",
+            PROGRAMS / "expired-certificate.js",
+            ANVILMQ_URL=url,
+            ANVILMQ_CA_FILE=str(certificate),
+        )
     assert " fail 0" in output
 
 
@@ -75,7 +98,12 @@ def test_mutual_tls_and_token_files(tmp_path):
     entry = {"name": "node", "token": "t" * 32, "scopes": [{"scope": "produce"}, {"scope": "work"}]}
     (tmp_path / "tokens.json").write_text(json.dumps([entry]))
     (tmp_path / "token").write_text(entry["token"])
-    files = {"TOKENS": "tokens.json", "TLS_CERT": "server.crt", "TLS_KEY": "server.key", "TLS_CLIENT_CA": "client.crt"}
+    files = {
+        "TOKENS": "tokens.json",
+        "TLS_CERT": "server.crt",
+        "TLS_KEY": "server.key",
+        "TLS_CLIENT_CA": "client.crt",
+    }
     settings = {f"ANVILMQ_{setting}_FILE": str(tmp_path / name) for setting, name in files.items()}
     with BrokerProcess(tmp_path, settings=settings | {"ANVILMQ_AUTH": "token"}) as broker:
         output = run(

@@ -1,4 +1,6 @@
-"""The jobs of workers that are stopped together with their broker resume as soon as they did in version 0.7."""
+"""The jobs of workers that are stopped together with their broker resume as soon as they did in
+version 0.7.
+"""
 
 import os
 import signal
@@ -48,7 +50,9 @@ def current_broker(directory):
 @contextmanager
 def workers(broker, journal):
     """Run workers, and kill them at the end. The Python one has the broker's version."""
-    path = os.pathsep.join(filter(None, [str(long_jobs.DIRECTORY), broker.settings.get("PYTHONPATH")]))
+    path = os.pathsep.join(
+        filter(None, [str(long_jobs.DIRECTORY), broker.settings.get("PYTHONPATH")])
+    )
     env = environment(
         ANVILMQ_URL=broker.url,
         JOURNAL_URL=f"http://127.0.0.1:{journal.server_port}",
@@ -56,7 +60,9 @@ def workers(broker, journal):
         PYTHONPATH=path,
     )
     with ExitStack() as stack:
-        processes = [stack.enter_context(subprocess.Popen(command, env=env)) for command in COMMANDS.values()]
+        processes = [
+            stack.enter_context(subprocess.Popen(command, env=env)) for command in COMMANDS.values()
+        ]
         for process in processes:
             stack.callback(process.kill)
         yield processes
@@ -69,7 +75,10 @@ def drain(app, processes):
 
     def draining():
         return [
-            worker.draining for worker in app.client.call(ListWorkersResponse, ListWorkersRequest()).result().workers
+            worker.draining
+            for worker in app.client.call(ListWorkersResponse, ListWorkersRequest())
+            .result()
+            .workers
         ]
 
     wait_until(draining, [True] * len(processes))
@@ -119,7 +128,9 @@ def test_jobs_resume_no_later_than_with_the_last_release(tmp_path_factory, stop)
     released = released_brokers.process(released_brokers.LAST, tmp_path_factory.mktemp("released"))
     released_s = seconds_until_jobs_resume(released, stop)
     current_s = seconds_until_jobs_resume(current_broker(tmp_path_factory.mktemp("current")), stop)
-    print(f"The jobs resumed after {current_s:.1f} s, and after {released_s:.1f} s with the last release.")
+    print(
+        f"The jobs resumed after {current_s:.1f} s, and after {released_s:.1f} s with the last release."
+    )
     assert current_s <= released_s + SLACK_S
 
 
@@ -132,7 +143,9 @@ def test_doctor_names_the_jobs_of_workers_that_died_during_the_outage(tmp_path):
             broker.stop()
         broker.start()
         command = [Path(sys.executable).with_name("anvilmq"), "doctor"]
-        report = subprocess.run(command, env=environment(ANVILMQ_URL=broker.url), capture_output=True, text=True)
+        report = subprocess.run(
+            command, env=environment(ANVILMQ_URL=broker.url), capture_output=True, text=True
+        )
     assert f"have not returned since the broker's restart: {handle.id} in drained" in report.stdout
 
 

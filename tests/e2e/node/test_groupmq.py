@@ -1,4 +1,6 @@
-"""`@anvilmq/client/groupmq` passes the same scenarios as GroupMQ, and its guide lists every member that it lacks."""
+"""`@anvilmq/client/groupmq` passes the same scenarios as GroupMQ, and its guide lists every member
+that it lacks.
+"""
 
 import pytest
 
@@ -6,7 +8,16 @@ from tests.e2e.node.peers import Peer
 
 GROUPMQ = Peer(
     "groupmq",
-    ("Queue", "Worker", "Job", "ReservedJob", "QueueOptions", "WorkerOptions", "AddOptions", "WorkerEvents"),
+    (
+        "Queue",
+        "Worker",
+        "Job",
+        "ReservedJob",
+        "QueueOptions",
+        "WorkerOptions",
+        "AddOptions",
+        "WorkerEvents",
+    ),
     {
         "WorkerOptions": "$.WorkerOptions<any>",
         "AddOptions": "$.AddOptions<any>",

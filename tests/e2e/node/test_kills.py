@@ -1,4 +1,6 @@
-"""Node.js producers, workers and event listeners keep their guarantees when the broker is killed under load."""
+"""Node.js producers, workers and event listeners keep their guarantees when the broker is killed
+under load.
+"""
 
 import json
 import os
@@ -47,8 +49,12 @@ def test_kills_preserve_jobs_flows_events_and_group_order(tmp_path):
         leases=[Lease(*fields) for fields in records["lease"]],
         limits={group: Limits() for group, *_ in records["lease"]},
     )
-    print(f"{len(history.adds)} jobs and {len(history.leases)} grouped attempts across {KILLS} kills")
+    print(
+        f"{len(history.adds)} jobs and {len(history.leases)} grouped attempts across {KILLS} kills"
+    )
     assert history.violations() == []
     assert len(history.limits) == 8
     assert len(records["outage"]) >= 2 * KILLS
-    assert sorted(job_id for [job_id] in records["event"]) == sorted(add.job_id for add in history.adds)
+    assert sorted(job_id for [job_id] in records["event"]) == sorted(
+        add.job_id for add in history.adds
+    )

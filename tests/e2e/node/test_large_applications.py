@@ -54,7 +54,9 @@ def test_next_application(tmp_path, broker_url):
     run("node_modules/.bin/next", "build", cwd=project, timeout=applications.TIMEOUT, **variables)
     (port,) = free_ports(1)
     command = ["node_modules/.bin/next", "start", "--hostname", "127.0.0.1", "--port", str(port)]
-    with subprocess.Popen(command, cwd=project, env=environment(**variables), stdout=subprocess.PIPE) as server:
+    with subprocess.Popen(
+        command, cwd=project, env=environment(**variables), stdout=subprocess.PIPE
+    ) as server:
         try:
             assert any(b"Ready" in line for line in server.stdout)
             opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -79,7 +81,9 @@ def test_recipe_switches_a_project(tmp_path, broker_url, manager, layout):
     )
     node = "yarn node" if manager == "yarn-4" else "node"
     assert (
-        applications.shell(project, manager, f"ANVILMQ_URL={broker_url} QUEUE={manager}-{layout} {node} main.js")
+        applications.shell(
+            project, manager, f"ANVILMQ_URL={broker_url} QUEUE={manager}-{layout} {node} main.js"
+        )
         == "42\n"
     )
 
@@ -89,9 +93,11 @@ def test_medusa_runs_without_edits(tmp_path, broker_url, redis_port, monkeypatch
     packages.install_from_conda(node, "nodejs=22")
     monkeypatch.setenv("PATH", str(node / "bin"), prepend=os.pathsep)
     modules = (
-        f"@medusajs/{name}@2.23.1" for name in ("framework", "link-modules", "event-bus-redis", "workflow-engine-redis")
+        f"@medusajs/{name}@2.23.1"
+        for name in ("framework", "link-modules", "event-bus-redis", "workflow-engine-redis")
     )
-    # This is the version that Medusa requires, so the project has a single copy, as a Medusa application does.
+    # This is the version that Medusa requires, so the project has a single copy, as a Medusa
+    # application does.
     project = applications.migrate(tmp_path, "medusa", "bullmq@6.7.6", *modules)
     output = run(
         "node",
@@ -118,7 +124,9 @@ def test_vitest_starts_a_temporary_broker(tmp_path):
     project = install(tmp_path, "vitest@3", "vite@6", locked=False)
     (project / "double.spec.mjs").write_text(VITEST_SUITE)
     with snippets.Shell(project, {"NO_COLOR": "1"}, applications.TIMEOUT) as shell:
-        for block in snippets.read("docs/howto/node.md", "## Test with a temporary broker", "## What only"):
+        for block in snippets.read(
+            "docs/howto/node.md", "## Test with a temporary broker", "## What only"
+        ):
             if block.title:
                 shell.write(block)
         shell.type(snippets.Command("npx vitest run double.spec.mjs", "…Tests  2 passed…"))

@@ -33,7 +33,12 @@ def test_import_require_and_types(project, broker_url):
 @pytest.mark.parametrize("page", ["node", "migrate-from-bullmq", "migrate-from-groupmq"])
 def test_guide_works_as_written(project, broker_url, page):
     blocks = snippets.read(f"docs/howto/{page}.md")
-    commands = [command for block in blocks if block.language == "console" for command in snippets.commands(block)]
+    commands = [
+        command
+        for block in blocks
+        if block.language == "console"
+        for command in snippets.commands(block)
+    ]
     assert commands
     with snippets.Shell(project, {"ANVILMQ_URL": broker_url}) as shell:
         for block in blocks:

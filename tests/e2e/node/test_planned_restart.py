@@ -1,4 +1,6 @@
-"""Every kind of long job starts once across a graceful stop of the broker that outlasts its lease."""
+"""Every kind of long job starts once across a graceful stop of the broker that outlasts its
+lease.
+"""
 
 import os
 import signal
@@ -40,7 +42,11 @@ def broker(tmp_path):
 @pytest.fixture
 def start_workers(broker, journal):
     url = f"http://127.0.0.1:{journal.server_port}"
-    settings = {"JOURNAL_URL": url, "CLIENT_DIRECTORY": str(CLIENT), "PYTHONPATH": str(long_jobs.DIRECTORY)}
+    settings = {
+        "JOURNAL_URL": url,
+        "CLIENT_DIRECTORY": str(CLIENT),
+        "PYTHONPATH": str(long_jobs.DIRECTORY),
+    }
     commands = long_jobs.worker_commands(sys.executable, ANVILMQ)
     commands["http"] = [ANVILMQ, "worker", "http", "--queues=http", "--concurrency=4"]
     commands["http"].append(f"{url}/run/http")
@@ -48,7 +54,9 @@ def start_workers(broker, journal):
     def start(*names):
         for name in names or commands:
             env = environment(ANVILMQ_URL=broker.url, **settings)
-            process = subprocess.Popen(commands[name], cwd=long_jobs.DIRECTORY, env=env, start_new_session=True)
+            process = subprocess.Popen(
+                commands[name], cwd=long_jobs.DIRECTORY, env=env, start_new_session=True
+            )
             stack.enter_context(process)
             stack.callback(os.killpg, process.pid, signal.SIGKILL)
 
@@ -63,7 +71,12 @@ def deliveries(app, handle):
 def jobs_with_a_period(broker):
     (path,) = (broker.directory / "data/db").glob("*.db")
     with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as database:
-        return {name for (name,) in database.execute("SELECT name FROM jobs JOIN restart_graces USING (token)")}
+        return {
+            name
+            for (name,) in database.execute(
+                "SELECT name FROM jobs JOIN restart_graces USING (token)"
+            )
+        }
 
 
 @rule("1.24")
@@ -96,7 +109,9 @@ def test_every_kind_of_job_starts_once(broker, journal, start_workers):
 
 
 @rule("1.24")
-def test_node_worker_enforces_timeouts_and_gets_no_period_while_closing(broker, journal, start_workers):
+def test_node_worker_enforces_timeouts_and_gets_no_period_while_closing(
+    broker, journal, start_workers
+):
     start_workers("node")
     with Anvil(broker.url) as app:
         long_jobs.add(app, "node-closing", "after")

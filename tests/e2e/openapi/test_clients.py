@@ -1,4 +1,5 @@
-"""curl, wget and Java's HttpClient start a run with their body, and get status 503 when the server stops.
+"""curl, wget and Java's HttpClient start a run with their body, and get status 503 when the server
+stops.
 
 `make thorough PART=http-api` runs this with and without the packages of uvicorn[standard].
 """
@@ -47,16 +48,33 @@ def send(request, tmp_path):
             return ["java", "Sender.java", url, TOKEN, *([body] if body else [])]
         if request.param == "curl":
             post = ["--json", body] if body else []
-            return ["curl", "--noproxy", "*", "-si", "--http2", "--oauth2-bearer", TOKEN, *post, url]
+            return [
+                "curl",
+                "--noproxy",
+                "*",
+                "-si",
+                "--http2",
+                "--oauth2-bearer",
+                TOKEN,
+                *post,
+                url,
+            ]
         wget = ["wget", "--no-proxy", "--tries=1", "-SO-"]
         if not body:
             return [*wget, f"--header=Authorization: Bearer {TOKEN}", url]
         # wget sends the password of a URL only after a challenge.
         with_password = url.replace("://", f"://sender:{TOKEN}@")
-        return [*wget, "--header=Content-Type: application/json", f"--post-data={body}", with_password]
+        return [
+            *wget,
+            "--header=Content-Type: application/json",
+            f"--post-data={body}",
+            with_password,
+        ]
 
     async def send(url, body=""):
-        done = await asyncio.to_thread(subprocess.run, command(url, body), cwd=tmp_path, capture_output=True, text=True)
+        done = await asyncio.to_thread(
+            subprocess.run, command(url, body), cwd=tmp_path, capture_output=True, text=True
+        )
         statuses = re.findall(r"HTTP/1.1 (\d+)", done.stdout + done.stderr)
         assert statuses, done
         return int(statuses[-1])
@@ -76,11 +94,17 @@ async def test_run_gets_the_body(send):
 async def test_wait_ends_with_503_when_the_server_stops(send, monkeypatch):
     queries = []
     parse = inputs.query
-    monkeypatch.setattr(inputs, "query", lambda text, known: queries.append(text) or parse(text, known))
+    monkeypatch.setattr(
+        inputs, "query", lambda text, known: queries.append(text) or parse(text, known)
+    )
     async with running_site() as site:
-        await site.store_template("idle", {"graph": {"steps": [{"name": "idle", "job": spec("ops")}]}})
+        await site.store_template(
+            "idle", {"graph": {"steps": [{"name": "idle", "job": spec("ops")}]}}
+        )
         flow_id = await site.run_template("idle")
         async with server.serve(server.listen(port=0), site.settings, api=True) as link:
-            waiting = asyncio.create_task(send(f"{link.partition('login')[0]}api/v1/jobs/{flow_id}?wait=60s"))
+            waiting = asyncio.create_task(
+                send(f"{link.partition('login')[0]}api/v1/jobs/{flow_id}?wait=60s")
+            )
             await until(lambda: queries)
         assert await waiting == 503

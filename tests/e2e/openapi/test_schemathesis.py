@@ -23,17 +23,32 @@ async def test_generated_requests_get_documented_responses(tmp_path, names):
         await site.store_template("known", {"graph": {"steps": steps}})
         await site.schedule("known", "reports")
         existing = {"path.name": "known", "path.id": await site.run_template("known")}
-        overrides = ", ".join(f"{json.dumps(key)} = {json.dumps(value)}" for key, value in existing.items())
-        (tmp_path / "schemathesis.toml").write_text(f"parameters = {{{overrides}}}" if names == "existing" else "")
+        overrides = ", ".join(
+            f"{json.dumps(key)} = {json.dumps(value)}" for key, value in existing.items()
+        )
+        (tmp_path / "schemathesis.toml").write_text(
+            f"parameters = {{{overrides}}}" if names == "existing" else ""
+        )
         # The run has finished, so that no generated wait delays the test.
         await site.work("work")
         await site.admin.signal_job(SignalJobRequest(job_id=existing["path.id"], name="known"))
         command = [
-            *(os.environ["SCHEMATHESIS"], "run", f"{site.url}api/v1/openapi.json", f"--url={site.url}api/v1"),
-            *("--header=Authorization: Bearer producer-token", f"--checks={','.join(CHECKS)}", "--seed=1"),
+            *(
+                os.environ["SCHEMATHESIS"],
+                "run",
+                f"{site.url}api/v1/openapi.json",
+                f"--url={site.url}api/v1",
+            ),
+            *(
+                "--header=Authorization: Bearer producer-token",
+                f"--checks={','.join(CHECKS)}",
+                "--seed=1",
+            ),
             f"--max-examples={os.environ.get('ANVILMQ_TEST_EXAMPLES', '200')}",
             "--request-timeout=70",  # A request can wait for a job for up to 60 seconds.
         ]
-        done = await asyncio.to_thread(subprocess.run, command, cwd=tmp_path, capture_output=True, text=True)
+        done = await asyncio.to_thread(
+            subprocess.run, command, cwd=tmp_path, capture_output=True, text=True
+        )
     print(done.stdout[-1_500:])
     assert done.returncode == 0, done.stdout + done.stderr

@@ -1,1 +1,3 @@
-"""The README's commands under conditions that CI does not have. Each file belongs to a part of `make thorough`."""
+"""The README's commands under conditions that CI does not have. Each file belongs to a part of
+`make thorough`.
+"""

@@ -29,7 +29,11 @@ def extract(directory):
 
 def environment(home):
     """Return a new user's environment, which keeps only the settings that downloads need."""
-    kept = {name: value for name, value in os.environ.items() if name.lower().endswith(_DOWNLOAD_SETTINGS)}
+    kept = {
+        name: value
+        for name, value in os.environ.items()
+        if name.lower().endswith(_DOWNLOAD_SETTINGS)
+    }
     return kept | {"HOME": str(home), "PATH": "/usr/local/bin:/usr/bin:/bin"}
 
 

@@ -36,18 +36,35 @@ asyncio.run(main())
 
 @pytest.fixture
 def arm_python(tmp_path):
-    """Install the project for Debian's arm64 Python, and return a script that runs that interpreter."""
+    """Install the project for Debian's arm64 Python, and return a script that runs that
+    interpreter.
+    """
     root, environment = tmp_path / "root", tmp_path / "venv"
     debian.unpack("qemu-user-static", tmp_path / "qemu")
     packages.install_from_debian("mmdebstrap")
-    contents = ("--architectures=arm64", "--include=base-files,python3.13,libstdc++6", "--skip=check/qemu")
-    subprocess.run(["mmdebstrap", "--variant=extract", *contents, offline.DEBIAN_RELEASE, root], check=True)
+    contents = (
+        "--architectures=arm64",
+        "--include=base-files,python3.13,libstdc++6",
+        "--skip=check/qemu",
+    )
+    subprocess.run(
+        ["mmdebstrap", "--variant=extract", *contents, offline.DEBIAN_RELEASE, root], check=True
+    )
 
     target = ("--python-version=3.13", "--python-platform=aarch64-manylinux_2_34")
     site_packages = environment / "lib/python3.13/site-packages"
     uv = Path(sys.executable).with_name("uv")
-    install = (uv, "pip", "install", f"--python={sys.executable}", f"--target={site_packages}", *target)
-    subprocess.run([*install, "--constraint=requirements.lock", ".[broker]"], cwd=settings.ROOT, check=True)
+    install = (
+        uv,
+        "pip",
+        "install",
+        f"--python={sys.executable}",
+        f"--target={site_packages}",
+        *target,
+    )
+    subprocess.run(
+        [*install, "--constraint=requirements.lock", ".[broker]"], cwd=settings.ROOT, check=True
+    )
 
     (environment / "pyvenv.cfg").write_text(f"home = {root}/usr/bin\n")
     python = environment / "bin/python"
@@ -64,5 +81,10 @@ def test_grouped_jobs_complete_in_order(arm_python, tmp_path):
     broker.python = arm_python
     with broker:
         assert b"qemu-aarch64" in Path(f"/proc/{broker.process.pid}/cmdline").read_bytes()
-        output = subprocess.check_output([arm_python, "-c", PROGRAM, broker.url], cwd=tmp_path, text=True)
-    assert output == "aarch64 2470 [0, 2, 4, 6, 8, 10, 12, 14, 16, 18] [1, 3, 5, 7, 9, 11, 13, 15, 17, 19]\n"
+        output = subprocess.check_output(
+            [arm_python, "-c", PROGRAM, broker.url], cwd=tmp_path, text=True
+        )
+    assert (
+        output
+        == "aarch64 2470 [0, 2, 4, 6, 8, 10, 12, 14, 16, 18] [1, 3, 5, 7, 9, 11, 13, 15, 17, 19]\n"
+    )

@@ -19,7 +19,9 @@ RUNNER_TESTS = "ARGS=tests/e2e/processes/operator_"
 def _busy_machine():
     with contextlib.ExitStack() as stack:
         for _ in range(BUSY_PROCESSES):
-            process = stack.enter_context(subprocess.Popen([sys.executable, "-c", "while True: pass"]))
+            process = stack.enter_context(
+                subprocess.Popen([sys.executable, "-c", "while True: pass"])
+            )
             stack.callback(process.kill)
         yield
 
@@ -38,10 +40,14 @@ def year(environment):
 
 
 def install(directory, version):
-    """Return the source and its environment. Downloads need the real date, at which certificates are valid."""
+    """Return the source and its environment. Downloads need the real date, at which certificates
+    are valid.
+    """
     source = source_archive.extract(directory)
     environment = source_archive.environment(Path.home())
-    source_archive.make(source, "setup", f"PYTHON={source_archive.python(version)}", env=environment)
+    source_archive.make(
+        source, "setup", f"PYTHON={source_archive.python(version)}", env=environment
+    )
     return source, environment
 
 

@@ -1,4 +1,6 @@
-"""`make run` and `make test` work from a source archive, without root, and in another locale and time zone."""
+"""`make run` and `make test` work from a source archive, without root, and in another locale and
+time zone.
+"""
 
 import os
 import shutil
@@ -17,7 +19,11 @@ pytestmark = pytest.mark.timeout(source_archive.TIMEOUT_S)
 
 USER_ID = 65_534
 LOCALE = "de_DE.UTF-8"
-SAMPLE_JOBS = ("shipment 6: box-600, box-601 shipped", "customer-1: invoiced", "graph restock: ordered 2 products")
+SAMPLE_JOBS = (
+    "shipment 6: box-600, box-601 shipped",
+    "customer-1: invoiced",
+    "graph restock: ordered 2 products",
+)
 
 
 @pytest.fixture(scope="module")
@@ -43,7 +49,12 @@ def as_user(home):
     """Return the options with which a process runs as the user."""
     settings = {"LANG": LOCALE, "LOCPATH": str(home), "TZ": "Pacific/Chatham"}
     settings["PYTHON"] = str(source_archive.python("3.14"))
-    return {"env": source_archive.environment(home) | settings, "user": USER_ID, "group": USER_ID, "extra_groups": []}
+    return {
+        "env": source_archive.environment(home) | settings,
+        "user": USER_ID,
+        "group": USER_ID,
+        "extra_groups": [],
+    }
 
 
 def test_make_run_completes_its_sample_jobs(source, as_user, tmp_path):
@@ -54,7 +65,9 @@ def test_make_run_completes_its_sample_jobs(source, as_user, tmp_path):
 
     with (
         log.open("w") as output,
-        subprocess.Popen(["make", "run"], cwd=source, stdout=output, stderr=output, process_group=0, **as_user) as make,
+        subprocess.Popen(
+            ["make", "run"], cwd=source, stdout=output, stderr=output, process_group=0, **as_user
+        ) as make,
     ):
         try:
             wait_until(has_ended, timeout=900, interval=0.5)

@@ -28,7 +28,9 @@ CLAIM = Claim(bundles.identity(), [bundles.QUEUE], 1)
 
 
 class Node:
-    """A replica that a test drives step by step, either through `election` or as a whole engine with `serve`."""
+    """A replica that a test drives step by step, either through `election` or as a whole engine
+    with `serve`.
+    """
 
     def __init__(self, url, clock, cleanup, build="v1", generation=1):
         self.db = cleanup.enter_context(closing(PostgresDatabase(url)))
@@ -65,7 +67,9 @@ class Node:
     def serve(self):
         control, _ = map(self._cleanup.enter_context, socket.socketpair())
         control.setblocking(False)
-        leadership = Leadership(self._store, self._candidate, ControlChannel(control), self._clock, TIMEOUT_MS)
+        leadership = Leadership(
+            self._store, self._candidate, ControlChannel(control), self._clock, TIMEOUT_MS
+        )
         self._hub = InprocHub(b"", lambda: None)
         self._engine = Engine(self._store, self._hub, self._clock, Telemetry())
         self._engine.start(leadership.acquire(0))

@@ -36,7 +36,9 @@ def test_second_broker_is_rejected_and_the_first_keeps_working(store, url):
 def test_brokers_on_different_schemas_are_independent(store):
     job = store.add_one()
     with postgres.server().schema() as url, closing(PostgresDatabase(url)) as database:
-        assert not StoreDriver(lambda: SqlStore(database, rng=SeededRandom()), FakeClock()).exists(job)
+        assert not StoreDriver(lambda: SqlStore(database, rng=SeededRandom()), FakeClock()).exists(
+            job
+        )
 
 
 def test_broker_that_lost_its_lock_is_fenced(store, url):
@@ -74,7 +76,9 @@ def test_schema_with_conflicting_tables_is_left_unchanged(url):
     with psycopg.connect(url, autocommit=True) as connection:
         connection.execute("CREATE TABLE jobs (title text)")
         assert startup_error(url).reason == "database_unusable"
-        tables = connection.execute("SELECT tablename FROM pg_tables WHERE schemaname = current_schema()")
+        tables = connection.execute(
+            "SELECT tablename FROM pg_tables WHERE schemaname = current_schema()"
+        )
         assert tables.fetchall() == [("jobs",)]
 
 
@@ -97,15 +101,26 @@ def test_lost_connection_fails_the_commit(store):
 @pytest.mark.parametrize("fields", [{"name": "a\0b"}, {"name": "\ud800"}, {"priority": 1 << 30}])
 def test_unstorable_command_is_rejected_without_affecting_its_batch(store, fields):
     batch = [AddJobs([job]) for job in (new_job(), new_job(**fields), new_job())]
-    assert [isinstance(applied.outcome, Rejection) for applied in store.batch(*batch)] == [False, True, False]
+    assert [isinstance(applied.outcome, Rejection) for applied in store.batch(*batch)] == [
+        False,
+        True,
+        False,
+    ]
     assert store.store.counts() == {("mail", State.WAITING): 2}
 
 
 def test_special_characters_and_binary_payloads_round_trip(store):
     for text in ("NULL", "{a,b}", "\"'\\ $1 %s;--", " 中 🔨"):
-        jobs = store.add(new_job(name=text, key=text, data=bytes(range(256))), new_job(name=text, data=b""))
-        assert [delivery.data for delivery in store.claim(2, worker_id=text)] == [bytes(range(256)), b""]
-        assert {(record.name, record.worker_id) for record in map(store.job, jobs)} == {(text, text)}
+        jobs = store.add(
+            new_job(name=text, key=text, data=bytes(range(256))), new_job(name=text, data=b"")
+        )
+        assert [delivery.data for delivery in store.claim(2, worker_id=text)] == [
+            bytes(range(256)),
+            b"",
+        ]
+        assert {(record.name, record.worker_id) for record in map(store.job, jobs)} == {
+            (text, text)
+        }
 
 
 def test_wrong_row_count_of_a_deferred_statement_prevents_the_commit(store):

@@ -29,7 +29,9 @@ async def test_acknowledged_jobs_survive_sigkill_and_a_database_crash(url, tmp_p
         broker.wait_ready()
 
     def drop_connection():
-        postgres.server().execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'broker'")
+        postgres.server().execute(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'broker'"
+        )
 
     with broker_on(url, tmp_path) as broker:
         load = Load(broker.url)
@@ -51,7 +53,10 @@ def test_storage_commands_count_rows_and_point_to_the_postgresql_tools(url, tmp_
     with broker_on(url, tmp_path) as broker:
         cli = Commands(broker.url, tmp_path)
         cli.run("add", "mail", "send")
-        assert cli.run("admin", "storage", "-o", "json").json == {"jobCount": "1", "eventCount": "1"}
+        assert cli.run("admin", "storage", "-o", "json").json == {
+            "jobCount": "1",
+            "eventCount": "1",
+        }
         for command, tool in (("backup", "pg_dump"), ("compact", "VACUUM")):
             result = cli.run("admin", command)
             assert result.code == 4

@@ -1,4 +1,6 @@
-"""The number of pages that a command reads on PostgreSQL barely depends on the number of stored jobs."""
+"""The number of pages that a command reads on PostgreSQL barely depends on the number of stored
+jobs.
+"""
 
 import re
 from collections import Counter
@@ -24,10 +26,15 @@ def fill(database, jobs):
     """Load the rows of the SQLite cost test, with foreign key checks disabled for speed."""
     ((schema,),) = database.execute("SELECT current_schema()")
     sql = (
-        ";".join(FILL).replace(":t", str(START_MS)).replace(":jobs", str(jobs)).replace("i % 2 THEN", "i % 2 = 1 THEN")
+        ";".join(FILL)
+        .replace(":t", str(START_MS))
+        .replace(":jobs", str(jobs))
+        .replace("i % 2 THEN", "i % 2 = 1 THEN")
     )
     sql = re.sub(r"\bx'(\w*)'", r"'\\x\1'::bytea", sql)
-    postgres.server().execute(f"SET search_path = {schema}; SET session_replication_role = replica; {sql}")
+    postgres.server().execute(
+        f"SET search_path = {schema}; SET session_replication_role = replica; {sql}"
+    )
 
 
 def pages_by_operation(jobs, statistics):
@@ -45,7 +52,16 @@ def pages_by_operation(jobs, statistics):
             fill(database, 1_000)
             database.execute("ANALYZE")
             # Unlike TRUNCATE, DELETE keeps the row estimates.
-            for table in ("jobs", "receipts", "events", "producers", "ticks", "triggers", "counts", "queues"):
+            for table in (
+                "jobs",
+                "receipts",
+                "events",
+                "producers",
+                "ticks",
+                "triggers",
+                "counts",
+                "queues",
+            ):
                 database.execute(f"DELETE FROM {table}")
         elif statistics == "from empty tables":
             database.execute("ANALYZE")

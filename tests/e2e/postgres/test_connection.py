@@ -45,8 +45,14 @@ def own_server():
         ("postgresql://broker;{password}@{address}/postgres", "database_auth_failed"),
         ("postgresql://{password}:broker@{address}/postgres", "database_auth_failed"),
         ("postgresql://broker:{password}@{address}/x{password}", "database_unreachable"),
-        ("postgresql://broker@{address}/postgres?sslmode=require;password:{password}", "database_unreachable"),
-        ("postgresql://broker@{address}/postgres?connect_timeout={password}", "database_unreachable"),
+        (
+            "postgresql://broker@{address}/postgres?sslmode=require;password:{password}",
+            "database_unreachable",
+        ),
+        (
+            "postgresql://broker@{address}/postgres?connect_timeout={password}",
+            "database_unreachable",
+        ),
         ("postgresql://127.0.0.1:{password}", "database_url_invalid"),
         ("postgresql://broker:{password}@[{address}/postgres", "database_url_invalid"),
         ("postgresql://broker:{password}%ff@{address}/postgres", "database_url_invalid"),
@@ -57,7 +63,9 @@ def own_server():
     ],
 )
 def test_mistyped_url_never_reveals_the_password(template, reason):
-    assert start(template.format(password=PASSWORD, address=f"127.0.0.1:{postgres.server().port}")).startswith(reason)
+    assert start(
+        template.format(password=PASSWORD, address=f"127.0.0.1:{postgres.server().port}")
+    ).startswith(reason)
 
 
 def test_unknown_parameter_is_named_as_a_possible_cause(url):
@@ -117,7 +125,9 @@ def test_ca_file_requires_tls_and_verifies_the_server(own_server, tmp_path, monk
         assert "does not match host name" in start(url, ca_file=str(trusted))
 
         defaults = ssl.get_default_verify_paths()
-        monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: defaults._replace(cafile=str(trusted)))
+        monkeypatch.setattr(
+            ssl, "get_default_verify_paths", lambda: defaults._replace(cafile=str(trusted))
+        )
         assert start(f"{by_name}&sslrootcert=system") == "started"
         assert "does not match host name" in start(f"{url}&sslrootcert=system")
         monkeypatch.setenv("PGSSLROOTCERT", "system")
@@ -140,7 +150,9 @@ def test_skipping_the_fsync_check_keeps_commits_synchronous(own_server):
         with closing(PostgresDatabase(url, check_fsync=False)) as database:
             database.open()
             assert database.execute("SHOW synchronous_commit") == [("on",)]
-        assert "synchronous_commit=off" in start(f"{url}%20-csynchronous_commit%3Doff", check_fsync=False)
+        assert "synchronous_commit=off" in start(
+            f"{url}%20-csynchronous_commit%3Doff", check_fsync=False
+        )
     own_server.restart()
 
 
@@ -155,17 +167,27 @@ def test_server_that_becomes_read_only_is_reported_with_disk_space_as_a_cause(ur
 
 @pytest.mark.parametrize("statement", ["commit", "autocommit"])
 def test_commit_fails_if_its_wait_for_a_synchronous_standby_is_cancelled(own_server, statement):
-    own_server.restart(synchronous_standby_names="absent", synchronous_commit="local", client_min_messages="error")
-    with own_server.schema() as url, closing(PostgresDatabase(url)) as database, ThreadPoolExecutor() as threads:
+    own_server.restart(
+        synchronous_standby_names="absent", synchronous_commit="local", client_min_messages="error"
+    )
+    with (
+        own_server.schema() as url,
+        closing(PostgresDatabase(url)) as database,
+        ThreadPoolExecutor() as threads,
+    ):
         database.open()
         database.execute("SET synchronous_commit = on")
         write = "UPDATE engine SET now_ms = 1"
         if statement == "commit":
             database.begin()
             database.execute(write)
-        outcome = threads.submit(database.commit if statement == "commit" else lambda: database.execute(write))
+        outcome = threads.submit(
+            database.commit if statement == "commit" else lambda: database.execute(write)
+        )
         while wait([outcome], timeout=0.05).not_done:
-            own_server.execute("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+            own_server.execute(
+                "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+            )
     own_server.restart()
     with pytest.raises(StorageIO, match="synchronous standby"):
         outcome.result()
@@ -176,7 +198,9 @@ def test_standby_is_rejected_unless_the_url_also_lists_a_primary(url):
     standby.write_file("standby.signal")
     standby.restart()
     for query in ("", "&target_session_attrs=any"):
-        assert start(url.replace(f":{port}", f":{standby.port}") + query).startswith("database_read_only")
+        assert start(url.replace(f":{port}", f":{standby.port}") + query).startswith(
+            "database_read_only"
+        )
     assert start(url.replace("@", f"@127.0.0.1:{standby.port},")) == "started"
 
 

@@ -17,7 +17,9 @@ from tests.unit.store.hot_statements import hot
 def index_entries_read(store):
     db = store.store.database
     db.execute("SELECT pg_stat_force_next_flush()")
-    ((entries,),) = db.execute("SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE schemaname = current_schema()")
+    ((entries,),) = db.execute(
+        "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE schemaname = current_schema()"
+    )
     return entries
 
 
@@ -120,21 +122,27 @@ def index_scans(plan):
 
 @pytest.mark.parametrize("completed_when_analyzed", [None, 200, 5_000])
 def test_no_statement_skips_the_first_column_of_an_index(store, completed_when_analyzed):
-    """PostgreSQL 18 plans such a scan when it expects few matches, and then reads every match in every queue."""
+    """PostgreSQL 18 plans such a scan when it expects few matches, and then reads every match in
+    every queue.
+    """
     db = store.store.database
     if completed_when_analyzed:
         store.add(*[new_job()] * completed_when_analyzed)
         complete_jobs(store, completed_when_analyzed)
         db.execute("VACUUM ANALYZE")
     first_columns = dict(
-        db.execute("SELECT indexrelid::regclass::text, pg_get_indexdef(indexrelid, 1, true) FROM pg_index")
+        db.execute(
+            "SELECT indexrelid::regclass::text, pg_get_indexdef(indexrelid, 1, true) FROM pg_index"
+        )
     )
     skipping = [
         (name, index, condition)
         for name, statement in dialect.load().items()
         if hot(name)
         for index, condition in index_scans(
-            db.execute(f"EXPLAIN (GENERIC_PLAN, FORMAT JSON) {dialect.render(statement)}")[0][0][0]["Plan"]
+            db.execute(f"EXPLAIN (GENERIC_PLAN, FORMAT JSON) {dialect.render(statement)}")[0][0][0][
+                "Plan"
+            ]
         )
         if condition and not re.search(rf"\({first_columns[index]}\b", condition)
     ]

@@ -62,10 +62,14 @@ def test_gunicorn_adds_each_committed_job_exactly_once(shell, app, flags, tmp_pa
     # Django's connections require gevent's patches to be applied before the project is preloaded.
     (tmp_path / "patch.py").write_text("import gevent.monkey; gevent.monkey.patch_all()")
     (port,) = free_ports(1)
-    shell.leave_running(f"gunicorn shop.wsgi --workers 2 --timeout 90 --bind 127.0.0.1:{port} {flags}")
+    shell.leave_running(
+        f"gunicorn shop.wsgi --workers 2 --timeout 90 --bind 127.0.0.1:{port} {flags}"
+    )
     shell.leave_running("anvilmq worker run shop.worker:app")
     with ThreadPoolExecutor(10) as pool:
-        assert set(pool.map(lambda path: post(port, path), ["/rollback"] * 5 + ["/commit"] * 50)) == {200}
+        assert set(
+            pool.map(lambda path: post(port, path), ["/rollback"] * 5 + ["/commit"] * 50)
+        ) == {200}
     with app.events(queues=["orders"], kinds=["completed", "failed"], cursor="oldest") as events:
         assert {event.kind for event in itertools.islice(events, 1_000)} == {"completed"}
     assert sum(app.queue("orders").info_sync().counts.values()) == 1_000
@@ -74,7 +78,9 @@ def test_gunicorn_adds_each_committed_job_exactly_once(shell, app, flags, tmp_pa
 
 @pytest.mark.parametrize("isolation", ["none", "process"])
 def test_worker_survives_a_database_restart(shell, app, isolation):
-    shell.leave_running(f"anvilmq worker run shop.worker:app --concurrency 1 --isolation {isolation}")
+    shell.leave_running(
+        f"anvilmq worker run shop.worker:app --concurrency 1 --isolation {isolation}"
+    )
     handlers = ["count", "count_async"]
     assert [count_shipped_once(app, handler) for handler in handlers] == [0, 0]
     for during_outage in ([], handlers):

@@ -24,12 +24,20 @@ def with_psycopg(url, statement, slug):
 
 
 def with_sqlalchemy(url, statement, slug):
-    engine = sa.create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect(url), poolclass=sa.NullPool)
+    engine = sa.create_engine(
+        "postgresql+psycopg://", creator=lambda: psycopg.connect(url), poolclass=sa.NullPool
+    )
     with engine.begin() as connection:
         connection.exec_driver_sql(statement, {"slug": slug})
 
 
 @pytest.mark.parametrize("execute", [with_psycopg, with_sqlalchemy])
 def test_each_constraint_and_missing_table_is_one_group(url, execute):
-    execute(url, "create table users (name text unique, email text unique, plan text not null default 'free')", "")
-    assert_one_group_per_cause({name: functools.partial(execute, url, sql) for name, sql in STATEMENTS.items()})
+    execute(
+        url,
+        "create table users (name text unique, email text unique, plan text not null default 'free')",
+        "",
+    )
+    assert_one_group_per_cause(
+        {name: functools.partial(execute, url, sql) for name, sql in STATEMENTS.items()}
+    )

@@ -1,4 +1,6 @@
-"""The adapter prepares generated INSERT statements on demand, and keeps a limited number of them."""
+"""The adapter prepares generated INSERT statements on demand, and keeps a limited number of
+them.
+"""
 
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import AddJobs
@@ -15,6 +17,7 @@ def test_least_recently_used_statement_is_discarded(store, monkeypatch):
 
 
 def test_statement_that_was_skipped_after_an_error_is_prepared_again(store):
-    # The invalid priority fails the insert into `jobs`, so the server skips preparing the one for the payload.
+    # The invalid priority fails the insert into `jobs`, so the server skips preparing the one for
+    # the payload.
     assert isinstance(store.send(AddJobs([new_job(priority=-1, labels={"l": "v"})])), Rejection)
     assert store.job(store.add_one(labels={"l": "v"})).labels == {"l": "v"}

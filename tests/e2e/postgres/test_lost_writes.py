@@ -22,8 +22,12 @@ async def test_log_and_doctor_report_lost_batches_but_not_a_lost_connection(url,
     with replica_set(tmp_path, url, ["127.0.0.1"] * count) as replicas:
         for lost in (0, 1):
             leader = await (wait_for_leader if lost else start_all)(replicas)
-            commands, others = Commands(leader.url, tmp_path), [one for one in replicas if one is not leader]
-            # Several batches are lost, because the leader can freeze before it has recorded the last one.
+            commands, others = (
+                Commands(leader.url, tmp_path),
+                [one for one in replicas if one is not leader],
+            )
+            # Several batches are lost, because the leader can freeze before it has recorded the
+            # last one.
             assert [commands.run("add", "demo", "job").code for _ in range(4)] == [0] * 4
             elections = leader.log.read_text().count("leader_elected")
             with leader.frozen():
@@ -32,9 +36,14 @@ async def test_log_and_doctor_report_lost_batches_but_not_a_lost_connection(url,
                 if others:
                     await wait_for_leader(others)
             await until(
-                lambda leader=leader, before=elections: leader.log.read_text().count("leader_elected") > before,
+                lambda leader=leader, before=elections: (
+                    leader.log.read_text().count("leader_elected") > before
+                ),
                 in_thread=True,
             )
             await wait_for_leader(replicas)
             assert leader.log.read_text().count("writes_lost") == lost
-        assert re.search("PostgreSQL lost at least [1-4] acknowledged", " ".join(commands.run("doctor").out.split()))
+        assert re.search(
+            "PostgreSQL lost at least [1-4] acknowledged",
+            " ".join(commands.run("doctor").out.split()),
+        )

@@ -9,7 +9,9 @@ from tests.support.waiting import until
 async def test_broker_exports_the_documented_postgres_metrics(tmp_path):
     with (
         postgres.server().schema() as url,
-        BrokerProcess(tmp_path, settings={"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": url}) as broker,
+        BrokerProcess(
+            tmp_path, settings={"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": url}
+        ) as broker,
     ):
         await until(lambda: exported(broker) >= documented(postgres=True), in_thread=True)
         assert exported(broker) - documented(postgres=False) == documented(postgres=True)

@@ -27,7 +27,12 @@ from anvilmq_broker.domain.messages.schedulers import (
     TriggerScheduler,
     UpsertScheduler,
 )
-from anvilmq_broker.domain.messages.templates import GetTemplate, RunTemplate, TemplateSpec, UpsertTemplate
+from anvilmq_broker.domain.messages.templates import (
+    GetTemplate,
+    RunTemplate,
+    TemplateSpec,
+    UpsertTemplate,
+)
 from anvilmq_broker.store.db import migrations
 from anvilmq_broker.store.db.libsql.database import FileDatabase
 from anvilmq_broker.store.db.postgres.database import PostgresDatabase
@@ -71,7 +76,11 @@ class Stores:
 
     @contextmanager
     def open(self, kind):
-        database = FileDatabase(self.data_dir) if kind == "libsql" else PostgresDatabase(self.url, lock_wait_s=30)
+        database = (
+            FileDatabase(self.data_dir)
+            if kind == "libsql"
+            else PostgresDatabase(self.url, lock_wait_s=30)
+        )
         with closing(database):
             yield StoreDriver(lambda: SqlStore(database, rng=self.rng), self.clock)
 
@@ -90,7 +99,9 @@ class Stores:
         return self.contents(kind)
 
     def migrate(self, to, *on_progress, **changes):
-        options = Options(to=to, data_dir=str(self.data_dir), postgres_url=self.url, lock_wait=30_000)
+        options = Options(
+            to=to, data_dir=str(self.data_dir), postgres_url=self.url, lock_wait=30_000
+        )
         return migrate(replace(options, **changes), *on_progress)
 
     def failure(self, *args, **changes):
@@ -99,7 +110,10 @@ class Stores:
         return caught.value.reason
 
     def run(self, program, *args):
-        environment = os.environ | {"ANVILMQ_POSTGRES_URL": self.url, "ANVILMQ_DATA_DIR": str(self.data_dir)}
+        environment = os.environ | {
+            "ANVILMQ_POSTGRES_URL": self.url,
+            "ANVILMQ_DATA_DIR": str(self.data_dir),
+        }
         command = [Path(sys.executable).with_name(program), *args]
         result = subprocess.run(command, env=environment, capture_output=True, text=True)
         assert postgres.PASSWORD not in result.stdout + result.stderr
@@ -123,7 +137,9 @@ def keep_scheduled_run(driver, name):
 def use_every_feature(store, name):
     keep_scheduled_run(store, f"kept-{name}")
     store.send(configure(name, group_concurrency=2))
-    jobs = [new_job(name, "中\t\\N", key=f"k{n}", data=bytes(range(256)) * 1000 * n) for n in range(4)]
+    jobs = [
+        new_job(name, "中\t\\N", key=f"k{n}", data=bytes(range(256)) * 1000 * n) for n in range(4)
+    ]
     jobs[3] = replace(jobs[3], deduplication=Deduplication("d"))
     store.send(AddJobs(jobs, producer_id=name, seq=1))
     completed, failed, active = store.claim(3, name)
@@ -140,9 +156,15 @@ def use_every_feature(store, name):
     store.send(RunTemplate(name, run_key="run"))
     assert not isinstance(store.query(GetTemplate(name)), Rejection)
     for step in ("old", "new"):
-        store.send(UpsertTemplate("pinned", TemplateSpec(graphs.template_nodes(graphs.step(step)), pins_runs=True)))
+        store.send(
+            UpsertTemplate(
+                "pinned", TemplateSpec(graphs.template_nodes(graphs.step(step)), pins_runs=True)
+            )
+        )
         store.send(RunTemplate("pinned"))
-    limited = TemplateSpec(graphs.template_nodes(graphs.step("only")), concurrency=RunLimit("limited"))
+    limited = TemplateSpec(
+        graphs.template_nodes(graphs.step("only")), concurrency=RunLimit("limited")
+    )
     store.send(UpsertTemplate("limited", limited))
     store.batch(RunTemplate("limited"), RunTemplate("limited"))
     uids = [store.send(UpsertScheduler(one, spec())).scheduler.uid for one in (name, "deleted")]
@@ -180,11 +202,17 @@ def test_moving_back_and_forth_gives_the_same_data_as_never_moving(stores, tmp_p
 
 
 @pytest.mark.parametrize("stored", ["schema-1", "schema-7"], indirect=True)
-def test_released_data_returns_the_recorded_responses_and_finishes_after_moving_back(stores, stored, tmp_path):
+def test_released_data_returns_the_recorded_responses_and_finishes_after_moving_back(
+    stores, stored, tmp_path
+):
     stores.migrate("postgres")
-    with running(tmp_path, RECORDED_AT_MS, ANVILMQ_STORE="postgres", ANVILMQ_POSTGRES_URL=stores.url) as client:
+    with running(
+        tmp_path, RECORDED_AT_MS, ANVILMQ_STORE="postgres", ANVILMQ_POSTGRES_URL=stores.url
+    ) as client:
         for method, request, recorded in stored.transcript:
-            assert released.without_new_fields(client.call(method, **request), recorded) == recorded, method
+            assert (
+                released.without_new_fields(client.call(method, **request), recorded) == recorded
+            ), method
     stores.migrate("libsql")
     released.finish_and_check_work(stored)
 
@@ -194,7 +222,9 @@ def test_at_most_one_store_serves_after_sigkill_and_a_rerun_finishes(stores, pha
     stores.fill("libsql")
     for target, source in OTHER.items():
         expected = stores.contents(source)
-        killed = subprocess.run([sys.executable, "-c", KILL_IN_PHASE, target, stores.data_dir, stores.url, phase])
+        killed = subprocess.run(
+            [sys.executable, "-c", KILL_IN_PHASE, target, stores.data_dir, stores.url, phase]
+        )
         assert killed.returncode == -signal.SIGKILL
         assert stores.contents(target) == stores.failure(source) == "migration_incomplete"
         if phase == "activate":
@@ -234,7 +264,10 @@ def test_damaged_copy_is_never_activated(stores, damage):
 
     expected = stores.fill("libsql")
     assert stores.failure("postgres", interfere) == "verification_failed"
-    assert (stores.contents("libsql"), stores.contents("postgres")) == (expected, "migration_incomplete")
+    assert (stores.contents("libsql"), stores.contents("postgres")) == (
+        expected,
+        "migration_incomplete",
+    )
 
 
 @pytest.mark.parametrize("target", OTHER)
@@ -261,7 +294,9 @@ def test_data_of_another_broker_is_never_replaced(stores):
     assert stores.failure("postgres") == "store_migrated"
 
 
-@pytest.mark.parametrize(("source", "in_use"), [("libsql", "data_folder_in_use"), ("postgres", "database_in_use")])
+@pytest.mark.parametrize(
+    ("source", "in_use"), [("libsql", "data_folder_in_use"), ("postgres", "database_in_use")]
+)
 def test_source_must_exist_and_be_stopped(stores, source, in_use):
     assert stores.failure(OTHER[source]) == "source_missing"
     assert not stores.data_dir.exists()
@@ -269,19 +304,28 @@ def test_source_must_exist_and_be_stopped(stores, source, in_use):
         assert stores.failure(OTHER[source], lock_wait=0) == in_use
 
 
-@pytest.mark.parametrize(("state", "reason"), [("retired", "store_migrated"), ("incomplete", "migration_incomplete")])
+@pytest.mark.parametrize(
+    ("state", "reason"), [("retired", "store_migrated"), ("incomplete", "migration_incomplete")]
+)
 def test_rejected_source_creates_no_data_directory(stores, state, reason):
     with stores.open("postgres") as driver:
-        transfer_marker.save(driver.store.database, transfer_marker.Marker(state, "dataset", "copy"))
+        transfer_marker.save(
+            driver.store.database, transfer_marker.Marker(state, "dataset", "copy")
+        )
     assert stores.failure("libsql") == reason
     assert not stores.data_dir.exists()
 
 
 @pytest.mark.parametrize(("source", "target"), OTHER.items())
-def test_retired_store_names_its_successor_and_the_command_that_moves_the_data_back(stores, source, target):
+def test_retired_store_names_its_successor_and_the_command_that_moves_the_data_back(
+    stores, source, target
+):
     stores.fill(source)
     stores.migrate(target)
-    with pytest.raises(StartupError, match=f"ANVILMQ_STORE={target}.*migrate --to {source}"), stores.open(source):
+    with (
+        pytest.raises(StartupError, match=f"ANVILMQ_STORE={target}.*migrate --to {source}"),
+        stores.open(source),
+    ):
         pass
 
 
@@ -297,7 +341,11 @@ def test_broker_command_reports_progress_and_its_outcome(stores):
     def run(*args):
         result = stores.run("anvilmq-broker", "migrate", "--to", "postgres", *args)
         *progress, outcome = map(json.loads, result.stderr.splitlines())
-        return result.returncode, outcome["reason"], " ".join(dict.fromkeys(line["phase"] for line in progress))
+        return (
+            result.returncode,
+            outcome["reason"],
+            " ".join(dict.fromkeys(line["phase"] for line in progress)),
+        )
 
     assert stores.run("anvilmq-broker", "migrate", "--to", stores.url).returncode == 2
     assert run() == (78, "SourceMissing", "prepare")
@@ -314,8 +362,14 @@ def test_admin_command_prints_a_summary(stores):
     jobs = len(stores.fill("postgres")["jobs"])
     assert stores.run("anvilmq", "admin", "migrate", "--to", "postgres").returncode == 3
     result = stores.run("anvilmq", "admin", "migrate", "--to", "libsql", "-o", "json")
-    assert json.loads(result.stdout) == {"store": "libsql", "jobCount": jobs, "alreadyMigrated": False}
-    phases = [line.removesuffix("...") for line in result.stderr.splitlines() if line.endswith("...")]
+    assert json.loads(result.stdout) == {
+        "store": "libsql",
+        "jobCount": jobs,
+        "alreadyMigrated": False,
+    }
+    phases = [
+        line.removesuffix("...") for line in result.stderr.splitlines() if line.endswith("...")
+    ]
     assert phases == ["prepare", "copy", "verify", "check", "retire", "activate"]
 
 
@@ -325,7 +379,11 @@ def test_admin_command_checks_the_target_while_the_source_is_in_use(stores):
 
     assert check("libsql").returncode == 2
     with stores.open("libsql"):
-        assert json.loads(check("postgres").stdout) == {"store": "postgres", "ready": True, "holdsOldCopy": False}
+        assert json.loads(check("postgres").stdout) == {
+            "store": "postgres",
+            "ready": True,
+            "holdsOldCopy": False,
+        }
     with stores.open("postgres") as driver:
         driver.add_one()
     result = check("postgres")
@@ -341,17 +399,25 @@ def test_migration_ignores_the_timeouts_of_the_role(stores, to):
 
     expected, pauses = stores.fill(OTHER[to]), []
     limits = ["statement_timeout", *(["transaction_timeout"] if postgres.VERSION >= 17 else [])]
-    stores.migrate(to, pause, postgres_url=stores.url + "".join(f"%20-c{name}%3D400" for name in limits))
+    stores.migrate(
+        to, pause, postgres_url=stores.url + "".join(f"%20-c{name}%3D400" for name in limits)
+    )
     assert pauses
     assert stores.contents(to) == expected
 
 
 def migrate_large_payloads(stores, interfere):
-    """Migrate to PostgreSQL, and call `interfere` once with the process ID of the backend that is receiving payloads."""
+    """Migrate to PostgreSQL, and call `interfere` once with the process ID of the backend that is
+    receiving payloads.
+    """
 
     def on_progress(progress):
         if progress.phase == "copy" and not backends:
-            backends.extend(connection.execute("SELECT pid FROM pg_stat_activity WHERE query ~ '^COPY .job_bodies'"))
+            backends.extend(
+                connection.execute(
+                    "SELECT pid FROM pg_stat_activity WHERE query ~ '^COPY .job_bodies'"
+                )
+            )
             for (pid,) in backends:
                 interfere(pid)
 
@@ -375,5 +441,6 @@ def test_migration_waits_for_a_server_that_stops_reading(stores):
 def test_interrupted_migration_reports_the_reason_that_the_server_gave(stores):
     with pytest.raises(StartupError, match="administrator command"):
         migrate_large_payloads(
-            stores, lambda pid: postgres.server().execute(f"SELECT pg_terminate_backend({pid}, 9000)")
+            stores,
+            lambda pid: postgres.server().execute(f"SELECT pg_terminate_backend({pid}, 9000)"),
         )

@@ -52,7 +52,9 @@ def broker(tmp_path):
 
 @contextlib.contextmanager
 def relay_process(broker, url):
-    with subprocess.Popen([sys.executable, "-c", RELAY, broker.url, url], stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        [sys.executable, "-c", RELAY, broker.url, url], stdout=subprocess.PIPE
+    ) as process:
         try:
             assert process.stdout.readline()
             yield
@@ -74,7 +76,11 @@ def test_each_committed_row_becomes_one_job_in_group_order(engine, url, broker):
 
     def kill_relays(seed):
         rng, kills = random.Random(seed), 0
-        while kills < 3 or not all(producer.done() for producer in producers) or waiting_rows() == TRANSACTIONS // 2:
+        while (
+            kills < 3
+            or not all(producer.done() for producer in producers)
+            or waiting_rows() == TRANSACTIONS // 2
+        ):
             with relay_process(broker, url):
                 time.sleep(rng.uniform(0, 1))
             kills += 1
@@ -86,7 +92,9 @@ def test_each_committed_row_becomes_one_job_in_group_order(engine, url, broker):
             task.result()
         assert outbox.add_relay(app, engine).flush() < TRANSACTIONS // 2
         jobs = ship.jobs_sync(limit=None, oldest_first=True)
-    assert sorted(job.payload for job in jobs) == [n for n in range(TRANSACTIONS) if not n // PRODUCERS % 2]
+    assert sorted(job.payload for job in jobs) == [
+        n for n in range(TRANSACTIONS) if not n // PRODUCERS % 2
+    ]
     groups = defaultdict(list)
     for job in jobs:
         groups[job.group_id].append(job.payload)
@@ -133,12 +141,16 @@ def test_django_worker_relays_committed_rows_across_a_database_restart(url, brok
         "DJANGO_SETTINGS_MODULE": "shop.settings",
         "PYTHONPATH": str(Path(__file__).parent / "django_project"),
     }
-    place_orders = Command("django-admin shell -c 'from shop.jobs import place_orders; place_orders()'", "…")
+    place_orders = Command(
+        "django-admin shell -c 'from shop.jobs import place_orders; place_orders()'", "…"
+    )
     with Shell(tmp_path, settings) as shell, Anvil(broker.url) as app:
         shell.type(Command("django-admin makemigrations anvilmq --check --dry-run", "No changes…"))
         shell.type(Command("django-admin migrate --run-syncdb", "…"))
         shell.leave_running("anvilmq worker run shop.worker:app")
-        with app.events(queues=["orders"], kinds=["completed", "failed"], cursor="oldest") as events:
+        with app.events(
+            queues=["orders"], kinds=["completed", "failed"], cursor="oldest"
+        ) as events:
             shell.type(place_orders)
             assert next(events).kind == "completed"
             postgres.server().crash()

@@ -18,7 +18,9 @@ def sqlite():
 
 
 def test_migrations_have_the_same_names():
-    assert [step.name for step in migrations.load("postgres")] == [step.name for step in migrations.load("sqlite")]
+    assert [step.name for step in migrations.load("postgres")] == [
+        step.name for step in migrations.load("sqlite")
+    ]
 
 
 def test_columns_have_the_same_types_nullability_and_defaults(store, sqlite):
@@ -35,7 +37,9 @@ def test_columns_have_the_same_types_nullability_and_defaults(store, sqlite):
 
 
 def test_indexes_have_the_same_names(store, sqlite):
-    expected = sqlite.execute("SELECT tbl_name, name FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL")
+    expected = sqlite.execute(
+        "SELECT tbl_name, name FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL"
+    )
     actual = store.store.database.execute("""
         SELECT tablename, indexname FROM pg_indexes
         WHERE schemaname = current_schema() AND indexname NOT IN (SELECT conname FROM pg_constraint)""")
@@ -45,7 +49,8 @@ def test_indexes_have_the_same_names(store, sqlite):
 def test_constraint_violations_have_the_same_names(store):
     populate(store)
     violations = CHECKS | OTHERS
-    del violations["jobs.run_at"]  # PostgreSQL rejects a value of the wrong type while parsing the statement.
+    # PostgreSQL rejects a value of the wrong type while parsing the statement.
+    del violations["jobs.run_at"]
     for name, sql in violations.items():
         with pytest.raises(Constraint) as caught:
             store.store.database.execute(sql.replace("x''", "''"))
@@ -54,12 +59,17 @@ def test_constraint_violations_have_the_same_names(store):
 
 def test_overrides_are_few_and_keep_their_signatures():
     shared = statements.load()
-    overrides = [statement for name, statement in dialect.load().items() if statement is not shared[name]]
+    overrides = [
+        statement for name, statement in dialect.load().items() if statement is not shared[name]
+    ]
     assert len(overrides) <= 20
     for override in overrides:
         original = shared[override.name]
         assert override.shape == original.shape
-        assert [*override.params.items(), *override.row.items()] == [*original.params.items(), *original.row.items()]
+        assert [*override.params.items(), *override.row.items()] == [
+            *original.params.items(),
+            *original.row.items(),
+        ]
 
 
 def test_every_statement_prepares_and_no_hot_one_needs_a_sequential_scan(store):

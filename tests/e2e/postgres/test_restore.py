@@ -35,13 +35,17 @@ class Site:
         (self.job,) = self.leader.call(CLAIM).deliveries
         spec = SchedulerSpec(every_ms=HOUR_MS, job=bundles.new_job("ticks"))
         self.leader.call(UpsertScheduler("hourly", spec))
-        postgres.server().run_client("pg_dump", self.url, "--format=custom", "--file", self._dump).check_returncode()
+        postgres.server().run_client(
+            "pg_dump", self.url, "--format=custom", "--file", self._dump
+        ).check_returncode()
 
     def create_database(self):
         return f"{postgres.server().create_database()}?options=-csearch_path%3Djobs"
 
     def node(self):
-        postgres.server().run_client("psql", self.url, "-c", "CREATE SCHEMA IF NOT EXISTS jobs").check_returncode()
+        postgres.server().run_client(
+            "psql", self.url, "-c", "CREATE SCHEMA IF NOT EXISTS jobs"
+        ).check_returncode()
         return Node(self.url, self.clock, self._cleanup)
 
     def restore(self):
@@ -55,10 +59,14 @@ class Site:
         return result.returncode, json.loads(result.stderr.splitlines()[-1])["reason"]
 
     def outcome(self):
-        """Start another leader, and return the job's state and whether the schedule made up for missed ticks."""
+        """Start another leader, and return the job's state and whether the schedule made up for
+        missed ticks.
+        """
         leader = self.node().serve()
         job = leader.call(GetJob(bundles.ref(self.job))).job
-        return State(job.state), bool(leader.db.execute("SELECT 1 FROM jobs WHERE scheduler = 'hourly'"))
+        return State(job.state), bool(
+            leader.db.execute("SELECT 1 FROM jobs WHERE scheduler = 'hourly'")
+        )
 
 
 @pytest.fixture
@@ -105,8 +113,12 @@ def test_next_leader_finishes_a_restore_in_place_once(site):
 
 
 @rule("8.2")
-@pytest.mark.parametrize(("finished", "expected"), [(True, (State.WAITING, False)), (False, (State.ACTIVE, True))])
-def test_dump_in_another_database_is_a_move_unless_the_restore_is_finished(site, finished, expected):
+@pytest.mark.parametrize(
+    ("finished", "expected"), [(True, (State.WAITING, False)), (False, (State.ACTIVE, True))]
+)
+def test_dump_in_another_database_is_a_move_unless_the_restore_is_finished(
+    site, finished, expected
+):
     site.url = site.create_database()
     site.restore()
     if finished:

@@ -1,4 +1,6 @@
-"""A broker whose password has been rotated exits, so that its container restarts with the new Secret."""
+"""A broker whose password has been rotated exits, so that its container restarts with the new
+Secret.
+"""
 
 import pytest
 
@@ -18,7 +20,9 @@ def server():
 
 def test_broker_survives_a_brief_rejection_and_exits_after_a_lasting_one(server, tmp_path):
     url = server.create_database()
-    broker = BrokerProcess(tmp_path, settings={"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": url})
+    broker = BrokerProcess(
+        tmp_path, settings={"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": url}
+    )
     with broker:
         server.execute("ALTER ROLE broker PASSWORD 'rotated'")
         with Anvil(broker.url) as app:

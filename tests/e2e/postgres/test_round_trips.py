@@ -1,4 +1,6 @@
-"""Each kind of batch has a budget of round trips to PostgreSQL, which does not depend on its number of jobs."""
+"""Each kind of batch has a budget of round trips to PostgreSQL, which does not depend on its number
+of jobs.
+"""
 
 import pytest
 
@@ -12,7 +14,16 @@ from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.domain.messages.schedulers import FireDue, FlowTarget, UpsertScheduler
 from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.state import ChildFailure, Concurrency, State
-from tests.support.bundles import NO_BACKOFF, complete, fail, identity, lease, new_job, policy, release
+from tests.support.bundles import (
+    NO_BACKOFF,
+    complete,
+    fail,
+    identity,
+    lease,
+    new_job,
+    policy,
+    release,
+)
 from tests.support.trees import add_flow, flat, node
 from tests.unit.conformance.scheduling import spec
 
@@ -22,7 +33,8 @@ JOB_OPTIONS = {
     "grouped": lambda n: {"group_id": f"g{n}"},
 }
 
-# Each workload yields a label, a budget that includes BEGIN and COMMIT, and the commands of one batch.
+# Each workload yields a label, a budget that includes BEGIN and COMMIT, and the commands of one
+# batch.
 
 
 def attempts(store, queue, size, kind):
@@ -36,7 +48,11 @@ def attempts(store, queue, size, kind):
     yield "release", 7, [Settle([release(one) for one in store.claim(size, queue)])]
     stalled = store.claim(size, queue)
     yield "stall", 7, [Reap(stalled=[lease(one) for one in stalled])]
-    yield "settle too late", 8, [Settle([*map(complete, stalled), *map(release, store.claim(size, queue))])]
+    yield (
+        "settle too late",
+        8,
+        [Settle([*map(complete, stalled), *map(release, store.claim(size, queue))])],
+    )
     running = store.claim(size, queue)
     yield (
         "report progress",
@@ -50,25 +66,37 @@ def bulk_actions(store, queue, size, kind):
     def bulk(action, state):
         return [BulkBatch(action, JobFilter(queue, [state]))]
 
-    yield "add", 4, [AddJobs([new_job(queue, delay_ms=60_000, **JOB_OPTIONS[kind](n)) for n in range(size)])]
+    yield (
+        "add",
+        4,
+        [AddJobs([new_job(queue, delay_ms=60_000, **JOB_OPTIONS[kind](n)) for n in range(size)])],
+    )
     yield "promote", 7, bulk(BulkAction.PROMOTE, State.DELAYED)
-    yield "fail permanently", 6, [Settle([fail(one, non_retryable=True) for one in store.claim(size, queue)])]
+    yield (
+        "fail permanently",
+        6,
+        [Settle([fail(one, non_retryable=True) for one in store.claim(size, queue)])],
+    )
     yield "retry", 7, bulk(BulkAction.RETRY, State.FAILED)
     yield "cancel", 8, bulk(BulkAction.CANCEL, State.WAITING)
     yield "delete", 6, bulk(BulkAction.DELETE, State.CANCELLED)
 
 
 def claims(store, queue, size, kind):
-    options = {"large": lambda n: {"data": bytes(40_000)}, "prioritized": lambda n: {"priority": n}, **JOB_OPTIONS}[
-        kind
-    ]
+    options = {
+        "large": lambda n: {"data": bytes(40_000)},
+        "prioritized": lambda n: {"priority": n},
+        **JOB_OPTIONS,
+    }[kind]
     store.add(*(new_job(queue, **options(n)) for n in range(size)))
     yield "claim", 10 if kind == "prioritized" else 6, [Claim(identity(), [queue], size)]
 
 
 def deduplication(store, queue, size, mode):
     ttl_ms = 1_000 if mode in (2, 3) else 0
-    add = AddJobs([new_job(queue, deduplication=Deduplication(f"d{n}", mode, ttl_ms)) for n in range(size)])
+    add = AddJobs(
+        [new_job(queue, deduplication=Deduplication(f"d{n}", mode, ttl_ms)) for n in range(size)]
+    )
     yield "add originals", 3, [add]
     yield "add duplicates", 4, [add]
     yield "add duplicates separately", 4, [AddJobs([job]) for job in add.jobs]
@@ -80,13 +108,23 @@ def deduplication(store, queue, size, mode):
 
 def flows(store, queue, size, kind):
     def leaf(n):
-        return node(f"leaf{n}", name="leaf", queue=queue, on_failure=ChildFailure.FAIL_PARENT, **JOB_OPTIONS[kind](n))
+        return node(
+            f"leaf{n}",
+            name="leaf",
+            queue=queue,
+            on_failure=ChildFailure.FAIL_PARENT,
+            **JOB_OPTIONS[kind](n),
+        )
 
     trees = [flat(node("root", leaf(n), queue="parents")) for n in range(2 * size)]
     yield "add flows", 4, [AddFlows(trees[:size])]
     yield "add flows separately", 4, [AddFlows([tree]) for tree in trees[size:]]
     yield "complete children", 6, [Settle([complete(one)]) for one in store.claim(size, queue)]
-    yield "fail children", 9, [Settle([fail(one, non_retryable=True)]) for one in store.claim(size, queue)]
+    yield (
+        "fail children",
+        9,
+        [Settle([fail(one, non_retryable=True)]) for one in store.claim(size, queue)],
+    )
     flow = add_flow(store, node("root", *map(leaf, range(-size, 0)), queue="parents")).ref
     yield "cancel flow", 9, [CancelFlow(flow)]
     yield "retry flow", 10, [RetryFlow(flow)]
@@ -95,7 +133,9 @@ def flows(store, queue, size, kind):
 
 def merges(store, queue, size, kind):
     store.add(new_job(queue, name="parent", key="parent"))
-    children = flat(*(node(f"leaf{n}", name="leaf", queue=queue, **JOB_OPTIONS[kind](n)) for n in range(size)))
+    children = flat(
+        *(node(f"leaf{n}", name="leaf", queue=queue, **JOB_OPTIONS[kind](n)) for n in range(size))
+    )
     yield "merge children", 10, [MergeFlow(children, FlowKey(queue, "parent", "parent"))]
 
 
@@ -103,10 +143,18 @@ def ticks(store, queue, size, kind):
     concurrency, target = kind.split("-")
 
     def define(name):
-        leaf = node("leaf", queue=queue, **({"key": name, "singleton": True} if target == "singleton" else {}))
+        leaf = node(
+            "leaf",
+            queue=queue,
+            **({"key": name, "singleton": True} if target == "singleton" else {}),
+        )
         store.send(UpsertTemplate(name, TemplateSpec(flat(node("root", leaf)))))
-        runs = {"job": new_job(name)} if target == "job" else {"job": None, "flow": FlowTarget(name)}
-        return UpsertScheduler(name, spec(concurrency_policy=Concurrency[concurrency.upper()], **runs))
+        runs = (
+            {"job": new_job(name)} if target == "job" else {"job": None, "flow": FlowTarget(name)}
+        )
+        return UpsertScheduler(
+            name, spec(concurrency_policy=Concurrency[concurrency.upper()], **runs)
+        )
 
     created = store.batch(*(define(f"{queue}-{n}") for n in range(size)))
     fire = [FireDue([applied.outcome.scheduler.uid for applied in created], 0)]
@@ -119,7 +167,11 @@ def ticks(store, queue, size, kind):
 @pytest.mark.parametrize(
     ("workload", "variant"),
     [
-        *((workload, kind) for workload in (attempts, bulk_actions, claims, flows, merges) for kind in JOB_OPTIONS),
+        *(
+            (workload, kind)
+            for workload in (attempts, bulk_actions, claims, flows, merges)
+            for kind in JOB_OPTIONS
+        ),
         (claims, "large"),
         (claims, "prioritized"),
         *((deduplication, mode) for mode in (1, 2, 3, 4)),

@@ -11,7 +11,9 @@ from tests.support.waiting import wait_until
 
 
 def test_every_table_is_tuned_except_for_local_changes(store):
-    store.store.database.execute("ALTER TABLE jobs SET (autovacuum_vacuum_cost_delay = 5); CREATE TABLE unrelated ()")
+    store.store.database.execute(
+        "ALTER TABLE jobs SET (autovacuum_vacuum_cost_delay = 5); CREATE TABLE unrelated ()"
+    )
     store.reopen()
     options = dict(
         store.store.database.execute(
@@ -20,13 +22,18 @@ def test_every_table_is_tuned_except_for_local_changes(store):
     )
     assert options.pop("unrelated") is None
     assert "autovacuum_vacuum_cost_delay=5" in options["jobs"]
-    assert all({"autovacuum_vacuum_scale_factor=0.02", "vacuum_truncate=false"} < set(one) for one in options.values())
+    assert all(
+        {"autovacuum_vacuum_scale_factor=0.02", "vacuum_truncate=false"} < set(one)
+        for one in options.values()
+    )
 
 
 def test_table_is_analyzed_when_it_grows(store):
     store.add(*[new_job()] * 2_000)
     store.store.maintain(idle=False)
-    assert store.store.database.execute("SELECT reltuples FROM pg_class WHERE oid = 'jobs'::regclass") == [(2_000,)]
+    assert store.store.database.execute(
+        "SELECT reltuples FROM pg_class WHERE oid = 'jobs'::regclass"
+    ) == [(2_000,)]
 
 
 def test_metrics_show_a_snapshot_and_the_dead_rows_that_it_retains(store, url, tmp_path):
@@ -40,7 +47,8 @@ def test_metrics_show_a_snapshot_and_the_dead_rows_that_it_retains(store, url, t
             if sample.labels in ({}, {"table": "jobs"})
         }
 
-    # The broker uses the real clock. It would update jobs that finished in the future, and delete old ones.
+    # The broker uses the real clock. It would update jobs that finished in the future, and delete
+    # old ones.
     store.clock.set_wall(int(time.time() * 1000))
     with psycopg.connect(url) as reader:
         reader.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1")
@@ -54,6 +62,10 @@ def test_metrics_show_a_snapshot_and_the_dead_rows_that_it_retains(store, url, t
             # VACUUM skips a page that another process has pinned, so it may need a second pass.
             released = wait_until(vacuum_and_scrape, lambda metrics: metrics["dead_rows"] == 0)
     assert held["dead_rows"] >= 20
-    assert held["oldest_snapshot_age_transactions"] >= 30 > released["oldest_snapshot_age_transactions"]
+    assert (
+        held["oldest_snapshot_age_transactions"]
+        >= 30
+        > released["oldest_snapshot_age_transactions"]
+    )
     assert held["oldest_snapshot_age_seconds"] > released["oldest_snapshot_age_seconds"]
     assert held["table_bytes"] > 0

@@ -19,7 +19,9 @@ from tests.support.history import Add, AddOutcome, Edge
 PRODUCERS: Final = 4
 MERGED: Final = ("late-1", "late-2")
 MERGE_WITHIN_S: Final = 0.05
-"""Roughly the duration of a flow, so that some merges arrive before the root finishes and some after."""
+"""Roughly the duration of a flow, so that some merges arrive before the root finishes and some
+after.
+"""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -41,12 +43,23 @@ TREES: Final = (
     Node("complete", (("a", _LEAF), ("b", _LEAF))),
     Node("complete", (("a", Node("complete", (("a", _FLAKY), ("b", _LEAF)))), ("b", _FLAKY))),
     Node("complete", (("a", _BROKEN), ("b", _SLOW))),
-    Node("complete", (("a", dataclasses.replace(_BROKEN, on_failure="continue_parent")), ("b", _SLOW))),
-    # The middle job fails with its child. The failure does not propagate further, so the root still runs.
+    Node(
+        "complete",
+        (("a", dataclasses.replace(_BROKEN, on_failure="continue_parent")), ("b", _SLOW)),
+    ),
+    # The middle job fails with its child. The failure does not propagate further, so the root still
+    # runs.
     Node(
         "complete",
         (
-            ("a", Node("complete", (("a", dataclasses.replace(_BROKEN, on_failure="fail_parent")),), ends="failed")),
+            (
+                "a",
+                Node(
+                    "complete",
+                    (("a", dataclasses.replace(_BROKEN, on_failure="fail_parent")),),
+                    ends="failed",
+                ),
+            ),
             ("b", _LEAF),
         ),
     ),
@@ -55,7 +68,9 @@ TREES: Final = (
 
 
 class FlowLoad:
-    """Adds flows to a `Load`, sharing its queue, worker and history. `merges` counts merge requests by outcome."""
+    """Adds flows to a `Load`, sharing its queue, worker and history. `merges` counts merge requests
+    by outcome.
+    """
 
     def __init__(self, load: Load, rng: random.Random) -> None:
         self.merges: Counter[AddOutcome] = Counter()
@@ -92,7 +107,13 @@ class FlowLoad:
                 if any(child.state != "completed" for child in (await job.children()).values()):
                     raise AwaitChildren
 
-        jobs: tuple[JobDef[str, None], ...] = (complete, complete_slowly, fail_once, fail, add_two_children)
+        jobs: tuple[JobDef[str, None], ...] = (
+            complete,
+            complete_slowly,
+            fail_once,
+            fail,
+            add_two_children,
+        )
         self._jobs = {job.name: job for job in jobs}
 
     async def produce(self) -> None:
@@ -121,9 +142,16 @@ class FlowLoad:
             await self._merge(tree, root)
 
     def _spec(
-        self, node: Node, payload: str, on_failure: OnFailure | None = None, idempotency_key: str | None = None
+        self,
+        node: Node,
+        payload: str,
+        on_failure: OnFailure | None = None,
+        idempotency_key: str | None = None,
     ) -> Spec[None]:
-        children = {key: self._spec(child, f"{payload}/{key}", child.on_failure) for key, child in node.children}
+        children = {
+            key: self._spec(child, f"{payload}/{key}", child.on_failure)
+            for key, child in node.children
+        }
         return self._jobs[node.handler].spec(
             payload, children=children, on_failure=on_failure, idempotency_key=idempotency_key
         )
@@ -132,7 +160,9 @@ class FlowLoad:
         self._load.history.adds.append(Add(payload, outcome, unit=unit, ends=node.ends))
         for key, child in node.children:
             child_payload = f"{payload}/{key}"
-            self._load.history.edges.append(Edge(payload, child_payload, on_failure=child.on_failure))
+            self._load.history.edges.append(
+                Edge(payload, child_payload, on_failure=child.on_failure)
+            )
             self._record(child, child_payload, unit, outcome)
 
     async def _merge(self, tree: Node, root: str) -> None:
@@ -149,7 +179,8 @@ class FlowLoad:
         self._record_late(root, MERGED, f"merge under {root}", outcome)
 
     async def _add_children(self, job: Job, payload: str) -> None:
-        # A later attempt repeats this call. It finds the existing children even if the first response was lost.
+        # A later attempt repeats this call. It finds the existing children even if the first
+        # response was lost.
         keys = ("grown-1", "grown-2")
         outcome = AddOutcome.UNKNOWN
         try:
@@ -158,7 +189,9 @@ class FlowLoad:
         finally:
             self._record_late(payload, keys, f"children of {payload}", outcome)
 
-    def _record_late(self, parent: str, keys: tuple[str, ...], unit: str, outcome: AddOutcome) -> None:
+    def _record_late(
+        self, parent: str, keys: tuple[str, ...], unit: str, outcome: AddOutcome
+    ) -> None:
         since_s = time.monotonic() if outcome is AddOutcome.ACKNOWLEDGED else math.inf
         for key in keys:
             child_payload = f"{parent}/{key}"

@@ -1,7 +1,7 @@
 """Runs an engine in a child process, and replaces it with SIGKILL for each line on standard input.
 
-Forking avoids importing the broker again, so a restart costs little more than database recovery. Each child prints
-`ready` when it accepts connections on DIRECTORY/engine.
+Forking avoids importing the broker again, so a restart costs little more than database recovery.
+Each child prints `ready` when it accepts connections on DIRECTORY/engine.
 
     python -m tests.e2e.processes.forking_engine DIRECTORY
 """
@@ -39,7 +39,9 @@ def main():
     hello = link.encode(0, link.Hello(link.schema_hash(), "forked", 0, 0, 1, bytes(32), "libsql"))
     restart = True
     while restart:
-        child = multiprocessing.get_context("fork").Process(target=serve, args=(Path(sys.argv[1]), hello))
+        child = multiprocessing.get_context("fork").Process(
+            target=serve, args=(Path(sys.argv[1]), hello)
+        )
         child.start()
         restart = sys.stdin.readline()
         assert child.is_alive(), "the engine exited by itself"

@@ -27,7 +27,9 @@ TIMEOUT_S = 3
 
 
 class Load:
-    """Producers that each add one job at a time, and a handler for those jobs. Events are recorded in `history`."""
+    """Producers that each add one job at a time, and a handler for those jobs. Events are recorded
+    in `history`.
+    """
 
     def __init__(self, url: str, queue: str = "load") -> None:
         self.history = History()
@@ -48,7 +50,9 @@ class Load:
         self._timed_started = asyncio.Event()
         self._timed_may_finish = asyncio.Event()
 
-        @self.app.job(queue=self.timed_queue, name="timed", max_attempts=3, attempt_timeout=f"{TIMEOUT_S}s")
+        @self.app.job(
+            queue=self.timed_queue, name="timed", max_attempts=3, attempt_timeout=f"{TIMEOUT_S}s"
+        )
         async def timed(job: Job, args: str) -> None:
             with self.running(job, args):
                 self._timed_started.set()
@@ -57,7 +61,9 @@ class Load:
         self._timed = timed
 
     async def start_timed_job(self) -> None:
-        """Start a job that has a short attempt timeout. A worker of this client must serve `timed_queue`."""
+        """Start a job that has a short attempt timeout. A worker of this client must serve
+        `timed_queue`.
+        """
         payload = f"{self.timed_queue}-{next(self._numbers)}"
         self._timed_started.clear()
         self._timed_may_finish.clear()
@@ -66,14 +72,18 @@ class Load:
         await self._timed_started.wait()
 
     async def finish_timed_job(self) -> None:
-        """Let the handler return, and wait until its timeout has passed. Call this during an outage."""
+        """Let the handler return, and wait until its timeout has passed. Call this during an
+        outage.
+        """
         self._timed_may_finish.set()
         await asyncio.sleep(TIMEOUT_S)
 
     @contextmanager
     def running(self, job: Job, payload: str) -> Iterator[None]:
         """Record the start and the end of a handler."""
-        self.history.starts.append(Start(payload, job.id, job.starts, job.attempt, time.monotonic()))
+        self.history.starts.append(
+            Start(payload, job.id, job.starts, job.attempt, time.monotonic())
+        )
         completed = False
         try:
             yield
@@ -113,7 +123,9 @@ class Load:
         self.stopping = True
 
     async def drained(self, within_s: float = 60) -> None:
-        """Wait for all jobs to finish and record their final states. The broker may still be restarting."""
+        """Wait for all jobs to finish and record their final states. The broker may still be
+        restarting.
+        """
         deadline = time.monotonic() + within_s
         while True:
             try:
@@ -125,7 +137,9 @@ class Load:
                 if all(final.state in ("completed", "failed", "cancelled") for final in finals):
                     self.history.finals = finals
                     return
-                assert time.monotonic() < deadline, f"still open: {[f for f in finals if f.state != 'completed'][:5]}"
+                assert time.monotonic() < deadline, (
+                    f"still open: {[f for f in finals if f.state != 'completed'][:5]}"
+                )
             await asyncio.sleep(0.05)
 
     async def _list(self) -> list[Final]:
@@ -151,9 +165,18 @@ async def _all_jobs(client: Admin) -> AsyncIterator[Final]:
             state = types_pb.JobState.Name(job.state).removeprefix("JOB_STATE_").lower()
             payload = msgspec.json.decode(job.data, type=str)
             timeout_s = job.policy.attempt_timeout_ms / 1_000 or math.inf
-            timeouts = sum(attempt.outcome == types_pb.ATTEMPT_OUTCOME_TIMED_OUT for attempt in job.attempts)
+            timeouts = sum(
+                attempt.outcome == types_pb.ATTEMPT_OUTCOME_TIMED_OUT for attempt in job.attempts
+            )
             yield Final(
-                payload, job.job_id, state, job.attempt, job.policy.max_attempts, job.stalled_count, timeout_s, timeouts
+                payload,
+                job.job_id,
+                state,
+                job.attempt,
+                job.policy.max_attempts,
+                job.stalled_count,
+                timeout_s,
+                timeouts,
             )
         request.page_token = page.next_page_token
         if not request.page_token:

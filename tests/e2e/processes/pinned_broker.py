@@ -1,4 +1,6 @@
-"""Fixtures that connect the current clients and operator to a released broker. The test module provides `broker`."""
+"""Fixtures that connect the current clients and operator to a released broker. The test module
+provides `broker`.
+"""
 
 import time
 
@@ -76,6 +78,9 @@ def assert_upgrade_can_be_undone(commit, tmp_path):
         kept, backup = run(earlier, "add reports announce"), run(earlier, "admin backup -q")
     with BrokerProcess(tmp_path) as later:
         run(later, "add reports announce")
-    earlier.settings |= {"ANVILMQ_DATA_DIR": str(tmp_path / "restored"), "ANVILMQ_RESTORE_FROM": backup}
+    earlier.settings |= {
+        "ANVILMQ_DATA_DIR": str(tmp_path / "restored"),
+        "ANVILMQ_RESTORE_FROM": backup,
+    }
     with earlier:
         assert run(earlier, "job list --queue reports --output name") == kept

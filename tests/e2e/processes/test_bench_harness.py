@@ -1,4 +1,6 @@
-"""A benchmark fails with the cause, instead of waiting, if a client dies or a system cannot run the workload."""
+"""A benchmark fails with the cause, instead of waiting, if a client dies or a system cannot run the
+workload.
+"""
 
 import subprocess
 import sys
@@ -26,21 +28,39 @@ class Scripted(Server):
 def test_client_that_dies_fails_the_run(tmp_path, role, before_exit):
     script = f'if [ "$1" = {role} ]; then {before_exit}; exit 3; fi; echo ready; cat >/dev/null'
     with pytest.raises(RuntimeError, match=f"a {role} exited with exit code 3"):
-        harness.measure_server(harness.Load("add", 10, 100, producers=1, workers=1), tmp_path, Scripted(script))
+        harness.measure_server(
+            harness.Load("add", 10, 100, producers=1, workers=1), tmp_path, Scripted(script)
+        )
 
 
 def test_worker_with_one_slot_needs_one_commit_per_job_in_each_turn(tmp_path):
-    load = harness.Load("bulk", 100, 100, producers=1, workers=1, concurrency=1, prefetch=0, warm_up=0, drain=True)
+    load = harness.Load(
+        "bulk", 100, 100, producers=1, workers=1, concurrency=1, prefetch=0, warm_up=0, drain=True
+    )
     with Broker(tmp_path) as broker:
         for _ in range(2):
             assert 100 <= harness.measure_server(load, tmp_path, broker).commits < 125
 
 
 def test_unsupported_workload_is_rejected_before_anything_runs(request):
-    command = [sys.executable, "-m", "bench", "peers", "--workloads", "single", "flows", "--systems", "celery"]
-    result = subprocess.run(command, env={"PYTHONPATH": str(request.config.rootpath)}, capture_output=True, text=True)
+    command = [
+        sys.executable,
+        "-m",
+        "bench",
+        "peers",
+        "--workloads",
+        "single",
+        "flows",
+        "--systems",
+        "celery",
+    ]
+    result = subprocess.run(
+        command, env={"PYTHONPATH": str(request.config.rootpath)}, capture_output=True, text=True
+    )
     assert result.returncode == 1
-    assert result.stderr.splitlines()[-1].startswith("error: celery does not support the workload flows")
+    assert result.stderr.splitlines()[-1].startswith(
+        "error: celery does not support the workload flows"
+    )
     assert "run 1 of" not in result.stderr
 
 

@@ -1,4 +1,5 @@
-"""With the broker of version 0.5.0, each newer field, command and route works or says that it needs a newer broker.
+"""With the broker of version 0.5.0, each newer field, command and route works or says that it needs
+a newer broker.
 
 Run this with `make thorough PART=processes`.
 """
@@ -43,34 +44,53 @@ def broker(tmp_path_factory):
 
 def test_manifests_use_every_new_field_and_every_new_value_of_a_released_field():
     new = manifests.new_fields(manifests.baseline(RELEASE), manifests.baseline("69ed2db9"))
-    assert {"Broker/v1alpha1.spec.dashboard.api", "FlowTemplate/v1alpha1.spec.workspace.private"} <= new
+    assert {
+        "Broker/v1alpha1.spec.dashboard.api",
+        "FlowTemplate/v1alpha1.spec.workspace.private",
+    } <= new
     assert sorted(new - manifests.used_fields(fields.ALL)) == []
 
 
 async def test_operator_applies_each_definition_or_names_the_broker(harness):
-    for expected, items in {"BrokerTooOld": fields.REFUSED, "Applied": [*fields.PIPELINE, *fields.HANDLERS]}.items():
+    for expected, items in {
+        "BrokerTooOld": fields.REFUSED,
+        "Applied": [*fields.PIPELINE, *fields.HANDLERS],
+    }.items():
         for item in (item for item in items if item["kind"] in ("FlowTemplate", "JobScheduler")):
             await apply(harness, item["kind"], item)
             status = harness.status(item["kind"], item["metadata"]["name"])
-            assert (conditions.reason_of(status, "Ready"), status.get("warnings", [])) == (expected, []), status
+            assert (conditions.reason_of(status, "Ready"), status.get("warnings", [])) == (
+                expected,
+                [],
+            ), status
 
 
 @pytest.mark.parametrize("field", fields.REFUSED_DASHBOARDS)
 async def test_operator_reports_a_field_that_the_released_dashboard_would_ignore(harness, field):
     await harness.set_broker(**fields.dashboard(field)["spec"])
     roll_out(harness, names.DASHBOARD)
-    assert (await harness.broker_status())["Stalled"].startswith(f"True/BrokerTooOld: spec.dashboard.{field}: ")
+    assert (await harness.broker_status())["Stalled"].startswith(
+        f"True/BrokerTooOld: spec.dashboard.{field}: "
+    )
 
 
 async def test_template_warns_of_missing_notices_until_the_broker_is_upgraded(harness):
     ctx = harness.ctx
     ctx.notices = Notices(
-        replace(ctx.settings, notice_hosts=("localhost",)), ctx.kube, ctx.brokers, ctx.clock, ctx.telemetry
+        replace(ctx.settings, notice_hosts=("localhost",)),
+        ctx.kube,
+        ctx.brokers,
+        ctx.clock,
+        ctx.telemetry,
     )
     await apply(harness, "FlowTemplate", manifests.template("quiet", {"name": "only", "job": JOB}))
     (warning,) = harness.status("FlowTemplate", "quiet")["warnings"]
-    assert warning.startswith("notices of failed runs that no FlowRun or JobScheduler started need a newer broker")
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.6.0", features=SUPPORTED)
+    assert warning.startswith(
+        "notices of failed runs that no FlowRun or JobScheduler started need a newer broker"
+    )
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(
+        version="0.6.0", features=SUPPORTED
+    )
     await harness.broker_status()
     await harness.settle()
     assert harness.status("FlowTemplate", "quiet")["warnings"] == []
@@ -88,7 +108,11 @@ async def test_private_workspaces_result_fields_and_chosen_names_work(pipelines,
             job = await pipelines.next_job()
             step, spec = job["metadata"]["labels"]["anvilmq.io/step"], pipeline_rig.pod_spec(job)
             variables = {item["name"]: item.get("value") for item in spec["containers"][0]["env"]}
-            volumes = [item["persistentVolumeClaim"] for item in spec["volumes"] if "persistentVolumeClaim" in item]
+            volumes = [
+                item["persistentVolumeClaim"]
+                for item in spec["volumes"]
+                if "persistentVolumeClaim" in item
+            ]
             claim, pods[step] = volumes[0]["claimName"] if volumes else None, spec
             if step == "write":
                 claims[claim] = variables["DAY"]
@@ -98,7 +122,10 @@ async def test_private_workspaces_result_fields_and_chosen_names_work(pipelines,
         assert await flow.result(timeout=WAIT) == fields.PIPELINE_RESULT
     (container,) = pods["chosen"]["containers"]
     assert container["image"] == run["spec"]["params"]["image"]
-    assert container["envFrom"] == [{"secretRef": {"name": "team-sales"}}, {"configMapRef": {"name": "team-sales"}}]
+    assert container["envFrom"] == [
+        {"secretRef": {"name": "team-sales"}},
+        {"configMapRef": {"name": "team-sales"}},
+    ]
     assert pods["chosen"]["nodeSelector"] == {"kubernetes.io/os": "linux"}
 
 
@@ -123,8 +150,12 @@ async def test_sdk_refuses_each_newer_option(app):
 
 async def test_text_that_resembles_the_field_of_a_parameter_is_accepted(app):
     graph = Graph()
-    graph.step("a", app.ref("unserved", "load").spec({"$(params.alert.key)": "$(params.alert.name)"}))
-    assert await app.store_template("text", graph, parameters={"alert": dict}, description="$(params.alert.name)")
+    graph.step(
+        "a", app.ref("unserved", "load").spec({"$(params.alert.key)": "$(params.alert.name)"})
+    )
+    assert await app.store_template(
+        "text", graph, parameters={"alert": dict}, description="$(params.alert.name)"
+    )
 
 
 async def test_null_for_a_nested_parameter_fails_the_step(app):
@@ -149,7 +180,10 @@ async def test_commands_work_or_name_the_broker(app, broker, tmp_path):
         assert f"{subject} {TOO_OLD}" in result.err, result
     assert "commands" in commands.run("flow", "get", run.id).out
     assert commands.run("flow", "retry", run.id, "--from=load").code == 0
-    assert commands.run("flow", "list", "--state=running", "--template=commands", "--output=name").out == f"{run.id}\n"
+    assert (
+        commands.run("flow", "list", "--state=running", "--template=commands", "--output=name").out
+        == f"{run.id}\n"
+    )
 
 
 async def test_each_route_of_the_http_api_works(app, server):
@@ -159,10 +193,18 @@ async def test_each_route_of_the_http_api_works(app, server):
     await app.store_template("hook", graph, parameters={"alert": dict, "level": "low"})
     await app.schedule("hook", app.ref("hooks", "tick").spec(None), every="1h", suspended=True)
     async with api_client(server.url) as api:
-        for path in ("queues/hooks/jobs/add?", "schedulers/hook/runs?", "templates/hook/runs?body=alert&"):
-            first, second = [(await api.post(f"{path}key=body", json={"a": 1})).json() for _ in range(2)]
+        for path in (
+            "queues/hooks/jobs/add?",
+            "schedulers/hook/runs?",
+            "templates/hook/runs?body=alert&",
+        ):
+            first, second = [
+                (await api.post(f"{path}key=body", json={"a": 1})).json() for _ in range(2)
+            ]
             assert (first["existing"], second) == (False, first | {"existing": True})
-        assert (await api.post(f"jobs/{first['id']}/signals/approve", json="yes")).status_code == 202
+        assert (
+            await api.post(f"jobs/{first['id']}/signals/approve", json="yes")
+        ).status_code == 202
         job = (await api.get(f"jobs/{first['id']}?wait=30s")).json()
         assert (job["state"], job["result"]["approve"]) == ("completed", "yes")
 

@@ -1,4 +1,6 @@
-"""With the broker of version 0.6.0, each newer field, command and route works or says that it needs a newer broker."""
+"""With the broker of version 0.6.0, each newer field, command and route works or says that it needs
+a newer broker.
+"""
 
 import asyncio
 import re
@@ -72,12 +74,16 @@ async def start_two_gated_runs(app, name):
     graph = Graph()
     graph.signal("review")
     graph.step("never", app.ref("unserved", "never").spec(None), when=param("level").is_in("high"))
-    await app.store_template(name, graph, parameters={"level": "low"}, concurrency=Concurrency(limit=1))
+    await app.store_template(
+        name, graph, parameters={"level": "low"}, concurrency=Concurrency(limit=1)
+    )
     return await app.run_template(name), await app.run_template(name)
 
 
 def test_no_resource_has_a_new_field_that_the_broker_could_ignore():
-    assert manifests.new_fields(manifests.baseline(RELEASE), manifests.baseline("3b696691")) == set()
+    assert (
+        manifests.new_fields(manifests.baseline(RELEASE), manifests.baseline("3b696691")) == set()
+    )
 
 
 async def test_sdk_refuses_each_newer_option(app):
@@ -120,8 +126,12 @@ def test_doctor_names_the_features_that_no_command_can_refuse(commands):
 
 async def test_decision_checks_the_start_time_of_its_step(app, commands):
     first, _ = await start_two_gated_runs(app, "gated")
-    (approval,) = (await app.client.call(ListApprovalsResponse, ListApprovalsRequest(job_id=first.id))).approvals
-    outdated = commands.run("flow", "reject", first.id, f"--if-started-at={approval.started_at_ms - 1}")
+    (approval,) = (
+        await app.client.call(ListApprovalsResponse, ListApprovalsRequest(job_id=first.id))
+    ).approvals
+    outdated = commands.run(
+        "flow", "reject", first.id, f"--if-started-at={approval.started_at_ms - 1}"
+    )
     assert "retried" in outdated.err, outdated
     current = commands.run("flow", "approve", first.id, f"--if-started-at={approval.started_at_ms}")
     assert current.out == "review approved\n", current
@@ -150,13 +160,21 @@ async def test_each_new_part_of_the_http_api_works(app, server):
     first, second = await start_two_gated_runs(app, "http")
     async with api_client(server.url) as api:
         headers = {"x-github-event": "push"}
-        run = (await api.post("templates/hook/runs?header.event=X-GitHub-Event", headers=headers)).json()
+        run = (
+            await api.post("templates/hook/runs?header.event=X-GitHub-Event", headers=headers)
+        ).json()
         assert (await app.queue("hooks").jobs(states=["waiting"]))[0].payload == "push"
-        for job_id, reason in {run["id"]: "no_worker", first.id: "approval", second.id: "slot"}.items():
+        for job_id, reason in {
+            run["id"]: "no_worker",
+            first.id: "approval",
+            second.id: "slot",
+        }.items():
             assert (await api.get(f"jobs/{job_id}")).json()["waiting"]["reason"] == reason
         response = await api.post(f"jobs/{first.id}/rejections/review?reason=not+today")
         assert response.json() == {"id": first.id, "existing": False}
-        assert "not today" in (await api.get(f"jobs/{first.id}?wait=60s")).json()["error"]["message"]
+        assert (
+            "not today" in (await api.get(f"jobs/{first.id}?wait=60s")).json()["error"]["message"]
+        )
 
 
 async def test_dashboard_pages_work_or_name_the_broker(app, server):
@@ -166,7 +184,9 @@ async def test_dashboard_pages_work_or_name_the_broker(app, server):
         page = await http.get(f"/flows/{run.id}")
         assert "reading the file" in page.text
         assert "slot" in text_of(await http.get(f"/flows/{waiting.id}"))
-        assert "too old to repeat a run's time" in text_of(await http.post(f"/edit/run?name=pages&flow={run.id}"))
+        assert "too old to repeat a run's time" in text_of(
+            await http.post(f"/edit/run?name=pages&flow={run.id}")
+        )
         assert "will run again" in text_of(await http.post(f"/actions/retry-flow?id={run.id}"))
         (dialog,) = set(re.findall(r"/edit/done\?id=\w+", page.text))
         assert (await http.post(dialog)).status_code == 200
@@ -174,7 +194,9 @@ async def test_dashboard_pages_work_or_name_the_broker(app, server):
     assert await run.state() == "completed"
 
 
-async def test_step_of_a_nested_template_waits_for_the_terminating_pod_of_its_dependency(pipelines, rig):
+async def test_step_of_a_nested_template_waits_for_the_terminating_pod_of_its_dependency(
+    pipelines, rig
+):
     inner = await pipelines.define(step("migrate"), step("restore", "migrate", runIf="Finished"))
     outer = await pipelines.define({"name": "inner", "template": {"name": inner}})
     async with pipelines.runner():
@@ -190,7 +212,9 @@ async def test_step_of_a_nested_template_waits_for_the_terminating_pod_of_its_de
         await rig.until_blocked(await active_step(pipelines, run, "restore"), "PodTerminating")
         assert not rig.jobs()
         rig.set_pod(first, "Failed", {"terminated": {"exitCode": 137}}, deletionTimestamp=SOON)
-        assert (await pipelines.complete_next())["metadata"]["labels"]["anvilmq.io/step"] == "restore"
+        assert (await pipelines.complete_next())["metadata"]["labels"][
+            "anvilmq.io/step"
+        ] == "restore"
 
 
 async def test_template_gets_the_new_warnings(harness):
@@ -203,18 +227,30 @@ async def test_template_gets_the_new_warnings(harness):
 
 
 async def test_waiting_flow_run_names_the_holder_of_its_slot(harness):
-    template = make_graph([{"name": "load", "job": JOB | {"queue": "unserved"}}]) | {"metadata": {"name": "serial"}}
+    template = make_graph([{"name": "load", "job": JOB | {"queue": "unserved"}}]) | {
+        "metadata": {"name": "serial"}
+    }
     template["spec"]["concurrency"] = {"limit": 1}
     await apply(harness, "FlowTemplate", template)
     for name in ("holder", "run-1"):
-        await apply(harness, "FlowRun", {"metadata": {"name": name}, "spec": {"templateRef": {"name": "serial"}}})
+        await apply(
+            harness,
+            "FlowRun",
+            {"metadata": {"name": name}, "spec": {"templateRef": {"name": "serial"}}},
+        )
     assert "FlowRun holder" in (await poll(harness))["message"]
 
 
 async def test_notices_name_a_failed_step_and_work_that_never_starts(harness, receiver):
     await apply(harness, "FlowTemplate", make_graph([{"name": "load", "job": JOB}]))
-    await apply(harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": {"templateRef": {"name": "import"}}})
-    await work(Admin(harness.link._loopback), {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True})
+    await apply(
+        harness,
+        "FlowRun",
+        {"metadata": {"name": "run-1"}, "spec": {"templateRef": {"name": "import"}}},
+    )
+    await work(
+        Admin(harness.link._loopback), {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True}
+    )
     await poll(harness)
     await harness.ctx.notices.send("shop")
     await harness.settle()
@@ -234,7 +270,9 @@ async def test_scheduler_warns_of_missing_notices_until_the_broker_is_upgraded(h
     assert warning.startswith(
         "notices of failed backfills, and of failed runs that a success soon follows, need a newer"
     )
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.7.0", features=SUPPORTED)
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(
+        version="0.7.0", features=SUPPORTED
+    )
     await harness.broker_status()
     await harness.settle()
     assert "warnings" not in harness.status("JobScheduler", "nightly")

@@ -16,13 +16,19 @@ def write_certificate(path, days_left):
 
 
 def is_expiring(broker):
-    return 'anvilmq_certificate_expiring{file="tls",process="gateway-0"} 1.0' in broker.get("/metrics")
+    return 'anvilmq_certificate_expiring{file="tls",process="gateway-0"} 1.0' in broker.get(
+        "/metrics"
+    )
 
 
 def test_late_renewal_is_reported_until_the_certificate_is_renewed(tmp_path):
     pem = tmp_path / "tls.pem"
     write_certificate(pem, days_left=-1)
-    settings = {"ANVILMQ_STORE": "memory", "ANVILMQ_TLS_CERT_FILE": str(pem), "ANVILMQ_TLS_KEY_FILE": str(pem)}
+    settings = {
+        "ANVILMQ_STORE": "memory",
+        "ANVILMQ_TLS_CERT_FILE": str(pem),
+        "ANVILMQ_TLS_KEY_FILE": str(pem),
+    }
     with BrokerProcess(tmp_path, settings=settings) as broker:
         assert "certificate_expired" in broker.log.read_text()
         write_certificate(pem, days_left=3)

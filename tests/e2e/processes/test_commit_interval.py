@@ -14,7 +14,11 @@ async def test_consecutive_adds_are_committed_an_interval_apart(tmp_path):
         async with Anvil(broker.url) as app:
             send = app.ref("mail", "send")
             handles = [await send.add(None) for _ in range(8)]
-    (starting,) = [json.loads(line) for line in broker.log.read_text().splitlines() if "broker_starting" in line]
+    (starting,) = [
+        json.loads(line)
+        for line in broker.log.read_text().splitlines()
+        if "broker_starting" in line
+    ]
     assert starting["commit_interval_ms"] == 100
     committed_ms = [ids.decode(handle.id)[0] for handle in handles]
     # Pending maintenance can end an interval early, and the timestamps are rounded to milliseconds.

@@ -1,4 +1,6 @@
-"""A gateway serves as many connections as its memory allows, and reports when it turns clients away."""
+"""A gateway serves as many connections as its memory allows, and reports when it turns clients
+away.
+"""
 
 import asyncio
 import resource
@@ -25,7 +27,9 @@ def many_descriptors():
 
 
 def metric(broker, name):
-    (sample,) = [line for line in broker.get("/metrics").splitlines() if line.startswith(f"{name}{{")]
+    (sample,) = [
+        line for line in broker.get("/metrics").splitlines() if line.startswith(f"{name}{{")
+    ]
     return float(sample.split()[-1])
 
 
@@ -63,5 +67,7 @@ async def test_reaching_the_limit_is_logged_exported_and_explained_to_clients(tm
                 "--timeout",
                 "2s",
             ]
-            result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
+            result = await asyncio.to_thread(
+                subprocess.run, command, capture_output=True, text=True
+            )
             assert "connection limit" in " ".join(result.stderr.split())

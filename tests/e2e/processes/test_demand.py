@@ -1,7 +1,8 @@
 """The /demand endpoint meets the contract of KEDA's metrics-api scaler.
 
-KEDA sends a GET request to `url`, treats any status other than 200 as an error, and reads a number from the JSON body at
-`valueLocation`. The workload is active if that number is above zero, and gets one replica per `targetValue`.
+KEDA sends a GET request to `url`, treats any status other than 200 as an error, and reads a number
+from the JSON body at `valueLocation`. The workload is active if that number is above zero, and gets
+one replica per `targetValue`.
 """
 
 import json
@@ -50,7 +51,11 @@ def test_example_scales_from_zero_and_back_across_an_engine_restart(broker, tmp_
     for queue in ["reports"] * 5 + ["mail"]:
         assert commands.run("add", queue, "send").code == 0
     assert replicas(broker) == 2
-    assert json.loads(broker.get("/demand?queue=reports,mail&queue=mail")) == {"demand": 6, "runnable": 6, "active": 0}
+    assert json.loads(broker.get("/demand?queue=reports,mail&queue=mail")) == {
+        "demand": 6,
+        "runnable": 6,
+        "active": 0,
+    }
     assert 'anvilmq_restarts_total{process="engine"} 0' in broker.get("/metrics")
     broker.kill("engine")
     broker.wait_gone_and_back(("engine",))
@@ -60,7 +65,8 @@ def test_example_scales_from_zero_and_back_across_an_engine_restart(broker, tmp_
 
 
 @pytest.mark.parametrize(
-    "query", ["", "queue=", "queue=a%20b", "queue=%ff", "queue=a&qeue=b", "queue=a,b,c,d,e,f,g,h,i,j,k"]
+    "query",
+    ["", "queue=", "queue=a%20b", "queue=%ff", "queue=a&qeue=b", "queue=a,b,c,d,e,f,g,h,i,j,k"],
 )
 def test_invalid_request_is_an_error_rather_than_zero(broker, query):
     with pytest.raises(HTTPError) as caught:

@@ -1,4 +1,6 @@
-"""A busy producer sends its adds from the calling thread, and the I/O loop takes over when that fails."""
+"""A busy producer sends its adds from the calling thread, and the I/O loop takes over when that
+fails.
+"""
 
 import asyncio
 import contextlib

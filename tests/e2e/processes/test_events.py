@@ -27,12 +27,21 @@ def test_deduplication_is_reported_in_events_and_metrics(broker):
     with Anvil(broker.url) as app, app.events() as events:
         for option in (simple("s"), debounce("d", ttl="1h")) * 2:
             app.ref("mail", "send").add_sync(1, deduplication=option)
-        assert [event.kind for event in islice(events, 5)] == ["added", "added", "duplicate", "added", "removed"]
+        assert [event.kind for event in islice(events, 5)] == [
+            "added",
+            "added",
+            "duplicate",
+            "added",
+            "removed",
+        ]
     samples = {
         sample.name: sample
         for family in text_string_to_metric_families(broker.get("/metrics"))
         for sample in family.samples
         if sample.value
     }
-    dropped, replaced = samples["anvilmq_jobs_existing_total"], samples["anvilmq_jobs_replaced_total"]
+    dropped, replaced = (
+        samples["anvilmq_jobs_existing_total"],
+        samples["anvilmq_jobs_replaced_total"],
+    )
     assert (dropped.labels["matched_by"], dropped.value, replaced.value) == ("deduplication", 1, 1)

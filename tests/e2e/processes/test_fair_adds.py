@@ -23,7 +23,10 @@ async def test_flooding_producer_does_not_cause_rejections_for_others(tmp_path: 
         async with _channel(broker) as flooding, _channel(broker) as modest:
             outcomes: Counter[str] = Counter()
             overloaded = asyncio.Event()
-            flood = [asyncio.create_task(_flood(flooding, outcomes, overloaded)) for _ in range(IN_FLIGHT)]
+            flood = [
+                asyncio.create_task(_flood(flooding, outcomes, overloaded))
+                for _ in range(IN_FLIGHT)
+            ]
             await overloaded.wait()
             rejected = 0
             for _ in range(OTHERS):
@@ -41,7 +44,9 @@ def _channel(broker: BrokerProcess) -> grpc.aio.Channel:
     return grpc.aio.insecure_channel(broker.url, options=[("grpc.use_local_subchannel_pool", 1)])
 
 
-async def _flood(channel: grpc.aio.Channel, outcomes: Counter[str], overloaded: asyncio.Event) -> None:
+async def _flood(
+    channel: grpc.aio.Channel, outcomes: Counter[str], overloaded: asyncio.Event
+) -> None:
     while True:
         rejected = await _add(channel, FLOOD_BYTES)
         outcomes[rejected or "added"] += 1
@@ -52,7 +57,8 @@ async def _flood(channel: grpc.aio.Channel, outcomes: Counter[str], overloaded: 
 async def _add(channel: grpc.aio.Channel, size: int) -> str:
     """Add a job. Return the gRPC error code's name, or an empty string on success."""
     add: Any = channel.unary_unary(
-        "/anvilmq.v1.JobService/AddJob", request_serializer=job_service_pb2.AddJobRequest.SerializeToString
+        "/anvilmq.v1.JobService/AddJob",
+        request_serializer=job_service_pb2.AddJobRequest.SerializeToString,
     )
     job = types_pb2.JobSpec(queue="q", name="n", data=b"x" * size)
     try:

@@ -12,7 +12,8 @@ from tests.support.broker_process import BrokerProcess
 from tests.support.waiting import wait_until
 
 SERVICE = "/anvilmq.v1.JobService"
-# Whether a burst of requests exceeds the limit depends on how the threads are scheduled, so a signal fills the memory.
+# Whether a burst of requests exceeds the limit depends on how the threads are scheduled, so a
+# signal fills the memory.
 FILL_MEMORY_ON_SIGNAL = """
 import os, signal, threading, time
 
@@ -36,11 +37,17 @@ def test_repeated_memory_restarts_keep_the_broker_and_its_jobs(tmp_path):
         return broker.log.read_text().count("gateway_memory_exceeded")
 
     (tmp_path / "sitecustomize.py").write_text(FILL_MEMORY_ON_SIGNAL)
-    settings = {"ANVILMQ_STORE": "memory", "ANVILMQ_GATEWAY_MEMORY": "128MiB", "PYTHONPATH": str(tmp_path)}
+    settings = {
+        "ANVILMQ_STORE": "memory",
+        "ANVILMQ_GATEWAY_MEMORY": "128MiB",
+        "PYTHONPATH": str(tmp_path),
+    }
     add = pb.AddJobRequest(job={"queue": "q", "name": "n"}).SerializeToString()
     with BrokerProcess(tmp_path, settings=settings) as broker:
         with grpc.insecure_channel(broker.url) as channel:
-            job_id = pb.AddJobResponse.FromString(channel.unary_unary(f"{SERVICE}/AddJob")(add)).job_id
+            job_id = pb.AddJobResponse.FromString(
+                channel.unary_unary(f"{SERVICE}/AddJob")(add)
+            ).job_id
         for restarts in range(1, MAX_CRASHES + 1):
             (gateway,) = (pid for pid, role in broker.children().items() if role == "gateway")
             os.kill(gateway, signal.SIGUSR2)
@@ -52,7 +59,9 @@ def test_repeated_memory_restarts_keep_the_broker_and_its_jobs(tmp_path):
 
 
 def _send_compressed_burst(url):
-    """Send large messages that are too small on the wire for the gateway to close the connection instead."""
+    """Send large messages that are too small on the wire for the gateway to close the connection
+    instead.
+    """
     messages = [b"", bytes(19 << 20)]
     with grpc.insecure_channel(url, compression=grpc.Compression.Gzip) as channel:
         stream = channel.stream_stream(f"{SERVICE}/AddJobStream")

@@ -1,6 +1,7 @@
 """Killing the engine under load never breaks group order, exclusion, pauses or limits.
 
-The clients use the engine's socket, as a gateway does. Set ANVILMQ_TEST_KILLS to change the number of kills.
+The clients use the engine's socket, as a gateway does. Set ANVILMQ_TEST_KILLS to change the number
+of kills.
 """
 
 import asyncio
@@ -96,19 +97,25 @@ class GroupLoad:
             batch = list(itertools.islice(positions, 4))
             delays = self._rng.choices([0, 50], [9, 1], k=4)
             jobs = [
-                bundles.new_job(name=f"{group} {position}", group_id=group, policy=POLICY, delay_ms=delay_ms)
+                bundles.new_job(
+                    name=f"{group} {position}", group_id=group, policy=POLICY, delay_ms=delay_ms
+                )
                 for position, delay_ms in zip(batch, delays, strict=True)
             ]
             added = await self._submit(AddJobs(jobs, producer_id=group, seq=batch[-1]))
             for number, job in enumerate(jobs, added.first_number):
                 ends = "failed" if fails_permanently(job.name) else "completed"
-                self.history.adds.append(Add(job.name, AddOutcome.ACKNOWLEDGED, str(number), ends=ends))
+                self.history.adds.append(
+                    Add(job.name, AddOutcome.ACKNOWLEDGED, str(number), ends=ends)
+                )
 
     async def work(self, worker_id):
         claim_ids = map(str, itertools.count())
         while not self.stopping or self._unfinished.total():
             requested_s = monotonic()
-            claim = Claim(bundles.identity(worker_id), [QUEUE], 4, wait_ms=20, claim_id=next(claim_ids))
+            claim = Claim(
+                bundles.identity(worker_id), [QUEUE], 4, wait_ms=20, claim_id=next(claim_ids)
+            )
             claimed = await self._submit(claim)
             await asyncio.gather(*(self._run(job, requested_s) for job in claimed.deliveries))
 
@@ -119,7 +126,9 @@ class GroupLoad:
             await self._wait_for_commits(self._rng.randrange(max_commits))
 
     async def _wait_for_commits(self, count):
-        """Wait in step with the engine, so that it has the same chances to start a job on a slow machine."""
+        """Wait in step with the engine, so that it has the same chances to start a job on a slow
+        machine.
+        """
         for _ in range(count):
             await self._submit(Reap())
 
@@ -130,11 +139,19 @@ class GroupLoad:
         await self._submit(resume)
 
     async def _run(self, job, requested_s):
-        received_s, halts, final = monotonic(), fails_permanently(job.name), self._rng.random() < 0.75
-        self.history.starts.append(Start(job.name, str(job.number), job.starts, job.attempt, received_s))
+        received_s, halts, final = (
+            monotonic(),
+            fails_permanently(job.name),
+            self._rng.random() < 0.75,
+        )
+        self.history.starts.append(
+            Start(job.name, str(job.number), job.starts, job.attempt, received_s)
+        )
         await self._wait_for_commits(self._rng.choice([0, 0, 1, 5]))
         position = int(job.name.split()[1])
-        self.history.leases.append(Lease(job.group_id, position, requested_s, received_s, monotonic(), final))
+        self.history.leases.append(
+            Lease(job.group_id, position, requested_s, received_s, monotonic(), final)
+        )
         if not final:
             await self._put_back(job)
             return
@@ -145,7 +162,9 @@ class GroupLoad:
         self._unfinished[job.group_id] -= 1
 
     async def _put_back(self, job):
-        settlement = self._rng.choice([bundles.fail(job, retry_after_ms=10), bundles.release(job, delay_ms=10), None])
+        settlement = self._rng.choice(
+            [bundles.fail(job, retry_after_ms=10), bundles.release(job, delay_ms=10), None]
+        )
         if settlement is not None:
             await self._submit(Settle([settlement]))
         else:
@@ -183,7 +202,9 @@ async def final_states(engine):
     while after is not None:
         page = await engine.connection.query(ListJobs(JobFilter(), 500, after, oldest_first=True))
         for job in page.jobs:
-            yield Final(job.name, str(job.number), job.state.name.lower(), job.attempt, POLICY.max_attempts)
+            yield Final(
+                job.name, str(job.number), job.state.name.lower(), job.attempt, POLICY.max_attempts
+            )
         after = page.next
 
 
@@ -202,7 +223,9 @@ async def test_kills_preserve_group_order_exclusion_pauses_and_limits(engine):
             *map(load.produce, GROUPS),
             *map(load.work, "abcdefg"),
             load.toggle("paused", PauseGroup(QUEUE, "paused"), ResumeGroup(QUEUE, "paused"), 30),
-            load.toggle(WHOLE_QUEUE, *(UpdateQueue(QUEUE, paused=paused) for paused in (True, False)), 80),
+            load.toggle(
+                WHOLE_QUEUE, *(UpdateQueue(QUEUE, paused=paused) for paused in (True, False)), 80
+            ),
         ):
             tasks.create_task(client)
         for kill in range(1, KILLS + 1):
@@ -214,7 +237,9 @@ async def test_kills_preserve_group_order_exclusion_pauses_and_limits(engine):
         load.stopping = True
     history.finals = [final async for final in final_states(engine)]
     print(f"{KILLS} kills interrupted {engine.interrupted_calls} calls")
-    print(f"{len(history.adds)} jobs, {len(history.leases)} attempts, {len(history.pauses)} pauses and halts")
+    print(
+        f"{len(history.adds)} jobs, {len(history.leases)} attempts, {len(history.pauses)} pauses and halts"
+    )
     assert history.violations() == []
     assert engine.interrupted_calls
     assert {pause.group for pause in history.pauses} == {"paused", "halted", WHOLE_QUEUE}

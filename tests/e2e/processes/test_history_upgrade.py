@@ -46,7 +46,11 @@ async def test_history_and_repair_need_a_newer_broker(tmp_path):
             preview = await app.backfill("yearly", SINCE, date(2021, 1, 1), dry_run=True)
         assert len(preview) == 1
         commands = Commands(broker.url, tmp_path)
-        for line in ("history yearly", f"repair yearly --from {SINCE} --yes", "repair yearly --cancel"):
+        for line in (
+            "history yearly",
+            f"repair yearly --from {SINCE} --yes",
+            "repair yearly --cancel",
+        ):
             result = await asyncio.to_thread(commands.run, "schedule", *line.split())
             assert result.code == 4
             assert TOO_OLD in result.err
@@ -88,7 +92,9 @@ async def test_earlier_backfills_count_for_their_ticks(tmp_path):
         app, _ = reporting_app(broker.url, [False, False])
         async with app, app.worker():
             assert await outcomes(app) == ["failed", "completed", "failed"]
-            page = await app.client.call(ListTicksResponse, ListTicksRequest(name="often", day_count=9))
+            page = await app.client.call(
+                ListTicksResponse, ListTicksRequest(name="often", day_count=9)
+            )
             assert sum(day.failed for day in page.days) == 2
             assert sum(day.completed for day in page.days) == 1
             plan = await app.repair("often", SINCE)

@@ -1,4 +1,6 @@
-"""The HTTP API loses no accepted request when it or the broker is killed, and the audit log names its users."""
+"""The HTTP API loses no accepted request when it or the broker is killed, and the audit log names
+its users.
+"""
 
 import asyncio
 import json
@@ -34,7 +36,9 @@ async def stored_jobs(url):
 
 @pytest.mark.timeout(1800)
 async def test_every_accepted_request_has_one_job_across_kills(tmp_path):
-    """Even numbers have a key, and are repeated until they are accepted twice. Odd numbers are sent once."""
+    """Even numbers have a key, and are repeated until they are accepted twice. Odd numbers are sent
+    once.
+    """
     accepted, failures, numbers = set(), [], iter(range(REQUESTS))
     progress = asyncio.Queue()
 
@@ -48,7 +52,9 @@ async def test_every_accepted_request_has_one_job_across_kills(tmp_path):
             if response.status_code == 202:
                 accepted.add((number, response.json()["id"]))
                 return True
-            assert (response.status_code, response.headers["retry-after"]) == (503, "1"), response.text
+            assert (response.status_code, response.headers["retry-after"]) == (503, "1"), (
+                response.text
+            )
             failures.append(response)
         await asyncio.sleep(0.2)
         return False
@@ -87,7 +93,9 @@ async def test_every_accepted_request_has_one_job_across_kills(tmp_path):
         ([], {"ANVILMQ_AUDIT": "off"}, []),
     ],
 )
-async def test_retry_in_the_dashboard_is_logged_with_the_user_of_a_trusted_proxy(tmp_path, flags, settings, users):
+async def test_retry_in_the_dashboard_is_logged_with_the_user_of_a_trusted_proxy(
+    tmp_path, flags, settings, users
+):
     with (
         BrokerProcess(tmp_path, settings=settings) as broker,
         ApiServer(broker.url, "--allow-anonymous", *flags) as server,
@@ -101,7 +109,11 @@ async def test_retry_in_the_dashboard_is_logged_with_the_user_of_a_trusted_proxy
                 await browser.post(f"/actions/retry-job?id={job_id}&confirmed=1", headers=headers)
             ).status_code < 400
 
-    lines = [line for line in map(json.loads, broker.log.read_text().splitlines()) if line["event"] == "audit"]
-    assert [(line["method"], line["target"]["job_id"], line.get("unverified_user")) for line in lines] == [
-        ("JobService/RetryJob", job_id, user) for user in users
+    lines = [
+        line
+        for line in map(json.loads, broker.log.read_text().splitlines())
+        if line["event"] == "audit"
     ]
+    assert [
+        (line["method"], line["target"]["job_id"], line.get("unverified_user")) for line in lines
+    ] == [("JobService/RetryJob", job_id, user) for user in users]

@@ -1,4 +1,6 @@
-"""Killing broker processes under load never loses an acknowledged job or starts an attempt twice or early."""
+"""Killing broker processes under load never loses an acknowledged job or starts an attempt twice or
+early.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,9 @@ from tests.support.rules import rule
 
 ROUNDS = thorough.size("ANVILMQ_TEST_ROUNDS", 4)
 KILLS = (("engine",), ("gateway",), ("engine", "gateway"))
-"""The kills in one round. More than this would trigger the supervisor's longer restart delays and its crash limit."""
+"""The kills in one round. More than this would trigger the supervisor's longer restart delays and
+its crash limit.
+"""
 ADDS_BETWEEN_KILLS = 30
 SEED = 20_260
 
@@ -52,7 +56,9 @@ async def test_repeated_kills_under_load_preserve_delivery_guarantees(
     assert flows.merges[AddOutcome.REJECTED] > 0
 
 
-async def _kill(broker: BrokerProcess, load: Load, rng: random.Random, parts: tuple[str, ...]) -> None:
+async def _kill(
+    broker: BrokerProcess, load: Load, rng: random.Random, parts: tuple[str, ...]
+) -> None:
     """Kill the processes at a random moment and wait for the broker to recover."""
     await load.acknowledged(ADDS_BETWEEN_KILLS)
     await asyncio.sleep(rng.uniform(0, 0.05))
@@ -63,7 +69,9 @@ async def _kill(broker: BrokerProcess, load: Load, rng: random.Random, parts: tu
 
 @rule("8")
 @pytest.mark.parametrize("commit_interval", ["0", "20ms"])
-async def test_acknowledged_jobs_survive_killing_all_processes(broker: BrokerProcess, commit_interval: str) -> None:
+async def test_acknowledged_jobs_survive_killing_all_processes(
+    broker: BrokerProcess, commit_interval: str
+) -> None:
     broker.settings["ANVILMQ_COMMIT_INTERVAL"] = commit_interval
     broker.start()
     load = Load(broker.url)
@@ -102,7 +110,9 @@ async def test_add_with_a_lost_response_is_not_duplicated_even_without_an_idempo
 
 
 @rule("1.5")
-async def test_jobs_that_finish_in_time_during_an_outage_are_completed(broker: BrokerProcess) -> None:
+async def test_jobs_that_finish_in_time_during_an_outage_are_completed(
+    broker: BrokerProcess,
+) -> None:
     broker.start()
     load = Load(broker.url)
     async with load.app, load.app.worker(queues=[load.timed_queue]):

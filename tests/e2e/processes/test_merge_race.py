@@ -1,4 +1,6 @@
-"""Tests the race between adding a child to an existing flow (a merge) and completing the flow's last child."""
+"""Tests the race between adding a child to an existing flow (a merge) and completing the flow's
+last child.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +32,8 @@ MAX_RACES: Final = 4 * TIMES
 BULK_SIZE: Final = 100
 CONCURRENT_RACES: Final = 50
 LEADS_S: Final = (0.0, 0.002, 0.005, 0.01, 0.02)
-"""Delays between the two racing calls. Without a delay, both usually run in the same transaction."""
+"""Delays between the two racing calls. Without a delay, both usually run in the same transaction.
+"""
 LAST: Final = "last"
 """The queue for the children that the test claims and settles directly."""
 
@@ -55,7 +58,8 @@ async def test_parent_runs_once_after_all_accepted_children_in_either_order(tmp_
 class Race:
     """Creates flows with one child, and completes that child while merging in another.
 
-    `first` counts how often each call wins. A merge is accepted only if it arrives before the parent starts.
+    `first` counts how often each call wins. A merge is accepted only if it arrives before the
+    parent starts.
     """
 
     def __init__(self, load: Load, merging: Admin, settling: Admin) -> None:
@@ -73,17 +77,24 @@ class Race:
         parents = [f"flow-{next(self._numbers)}" for _ in range(BULK_SIZE)]
         self.parents += parents
         await self.load.app.add_flow_bulk(
-            self.load.note.spec(parent, idempotency_key=parent, children={"last": self._last.spec(f"{parent}/last")})
+            self.load.note.spec(
+                parent, idempotency_key=parent, children={"last": self._last.spec(f"{parent}/last")}
+            )
             for parent in parents
         )
         for parent in parents:
             child = f"{parent}/last"
-            self.load.history.adds += [Add(item, AddOutcome.ACKNOWLEDGED, unit=parent) for item in (parent, child)]
+            self.load.history.adds += [
+                Add(item, AddOutcome.ACKNOWLEDGED, unit=parent) for item in (parent, child)
+            ]
             self.load.history.edges.append(Edge(parent, child))
         claimed = await self._claim()
         for start in range(0, BULK_SIZE, CONCURRENT_RACES):
             await asyncio.gather(
-                *(self._run_race(item, merge_leads) for item in claimed[start : start + CONCURRENT_RACES])
+                *(
+                    self._run_race(item, merge_leads)
+                    for item in claimed[start : start + CONCURRENT_RACES]
+                )
             )
 
     async def _claim(self) -> list[worker_pb.Delivery]:
@@ -99,7 +110,9 @@ class Race:
         parent = payload.removesuffix("/last")
         lead_s = next(self._leads)
         merge = self._merge(parent, 0 if merge_leads else lead_s)
-        accepted, _ = await asyncio.gather(merge, self._end(child, payload, lead_s if merge_leads else 0))
+        accepted, _ = await asyncio.gather(
+            merge, self._end(child, payload, lead_s if merge_leads else 0)
+        )
         self.first["merge" if accepted else "end"] += 1
 
     async def _merge(self, parent: str, after_s: float) -> bool:
@@ -110,7 +123,9 @@ class Race:
         )
         node = types_pb2.FlowNode(job=self.load.note.spec(late).wire, key="late")
         try:
-            await self._merging.add_flow_merge(flow_pb.AddFlowMergeRequest(key=target, children=[node]))
+            await self._merging.add_flow_merge(
+                flow_pb.AddFlowMergeRequest(key=target, children=[node])
+            )
         except (errors.FlowTargetActive, errors.FlowTargetTerminal):
             self.load.history.adds.append(Add(late, AddOutcome.REJECTED))
             return False
@@ -121,23 +136,33 @@ class Race:
     async def _end(self, child: worker_pb.Delivery, payload: str, after_s: float) -> None:
         await asyncio.sleep(after_s)
         now_s = time.monotonic()
-        self.load.history.starts.append(Start(payload, child.job_id, child.starts, child.attempt, now_s))
+        self.load.history.starts.append(
+            Start(payload, child.job_id, child.starts, child.attempt, now_s)
+        )
         self.load.history.ends.append(End(payload, child.job_id, child.starts, True, now_s))
         settlement = worker_pb.Settlement(
-            job_id=child.job_id, lease_token=child.lease_token, outcome=worker_pb.SETTLE_OUTCOME_COMPLETE
+            job_id=child.job_id,
+            lease_token=child.lease_token,
+            outcome=worker_pb.SETTLE_OUTCOME_COMPLETE,
         )
-        response = await self._settling.settle_jobs(worker_pb.SettleJobsRequest(settlements=[settlement]))
+        response = await self._settling.settle_jobs(
+            worker_pb.SettleJobsRequest(settlements=[settlement])
+        )
         assert not response.errors
 
 
 @asynccontextmanager
 async def _race(url: str) -> AsyncIterator[Race]:
-    """Set up a race, with a worker for the parents and merged children and a separate connection for each side."""
+    """Set up a race, with a worker for the parents and merged children and a separate connection
+    for each side.
+    """
     load = Load(url)
     async with AsyncExitStack() as stack:
         merging = await stack.enter_async_context(admin(url))
         settling = await stack.enter_async_context(admin(url))
         await stack.enter_async_context(load.app)
         # Provide spare slots so that each parent starts as soon as it is ready.
-        await stack.enter_async_context(load.app.worker(queues=[load.queue], concurrency=3 * CONCURRENT_RACES))
+        await stack.enter_async_context(
+            load.app.worker(queues=[load.queue], concurrency=3 * CONCURRENT_RACES)
+        )
         yield Race(load, merging, settling)

@@ -29,7 +29,10 @@ def test_relay_adds_jobs_and_serves_metrics_without_any_handler(tmp_path):
     (port,) = free_ports(1)
 
     def get(path):
-        with contextlib.suppress(OSError), urllib.request.urlopen(f"http://127.0.0.1:{port}{path}") as response:
+        with (
+            contextlib.suppress(OSError),
+            urllib.request.urlopen(f"http://127.0.0.1:{port}{path}") as response,
+        ):
             return response.read().decode()
         return ""
 
@@ -40,9 +43,14 @@ def test_relay_adds_jobs_and_serves_metrics_without_any_handler(tmp_path):
     ):
         shell.write(Snippet("python", "orders.py", ORDERS))
         shell.type(Command("python orders.py", ""))
-        shell.type(Command("! anvilmq outbox relay orders:other 2>&1", "…has no outbox; call add_relay…"))
+        shell.type(
+            Command("! anvilmq outbox relay orders:other 2>&1", "…has no outbox; call add_relay…")
+        )
         shell.leave_running(f"anvilmq outbox relay orders:app --http 127.0.0.1:{port}")
-        wait_until(lambda: "anvilmq_worker_outbox_failures_total 1.0" in get("/metrics"), "the damaged row is counted")
+        wait_until(
+            lambda: "anvilmq_worker_outbox_failures_total 1.0" in get("/metrics"),
+            "the damaged row is counted",
+        )
         assert [job.payload for job in app.queue("orders").jobs_sync()] == [17]
         assert "\nanvilmq_outbox_rows " in get("/metrics")
         assert get("/readyz") == "ok\n"

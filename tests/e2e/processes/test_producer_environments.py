@@ -88,7 +88,9 @@ def url(tmp_path_factory):
         pytest.param(GEVENT + APP + GREENLETS, 42, id="gevent"),
         pytest.param(APP + GEVENT + GREENLETS, 42, id="gevent-patched-after-import"),
         pytest.param(
-            APP + f"add(); in_child(lambda: exec({GEVENT + GREENLETS!r}, globals()))", 44, id="gevent-in-child"
+            APP + f"add(); in_child(lambda: exec({GEVENT + GREENLETS!r}, globals()))",
+            44,
+            id="gevent-in-child",
         ),
         pytest.param(GEVENT + APP + FORKS, 14, id="gevent-and-fork"),
         pytest.param(GEVENT + APP + SILENT_BROKER, 2, id="gevent-after-a-timeout"),
@@ -109,7 +111,9 @@ def test_each_add_creates_its_own_job(url, program, jobs):
 
 def test_mutual_tls_works_under_gevent_and_from_the_cli(tmp_path):
     key, certificate = tmp_path / "tls.key", tmp_path / "tls.crt"
-    for file, pem in zip((key, certificate), certificates.self_signed("localhost", "localhost"), strict=True):
+    for file, pem in zip(
+        (key, certificate), certificates.self_signed("localhost", "localhost"), strict=True
+    ):
         file.write_bytes(pem)
     settings = {
         "ANVILMQ_TLS_KEY_FILE": key,
@@ -118,11 +122,21 @@ def test_mutual_tls_works_under_gevent_and_from_the_cli(tmp_path):
     }
     with BrokerProcess(tmp_path, settings=settings) as broker:
         commands = Commands(broker.url.replace("127.0.0.1", "anvilmqs://localhost"), tmp_path)
-        commands.environment |= {"SSL_CERT_FILE": certificate, "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH": ""}
-        environment = commands.environment | {"ANVILMQ_CLIENT_CERT_FILE": certificate, "ANVILMQ_CLIENT_KEY_FILE": key}
+        commands.environment |= {
+            "SSL_CERT_FILE": certificate,
+            "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH": "",
+        }
+        environment = commands.environment | {
+            "ANVILMQ_CLIENT_CERT_FILE": certificate,
+            "ANVILMQ_CLIENT_KEY_FILE": key,
+        }
         program = APP + GEVENT + "add()"
-        added = subprocess.check_output([sys.executable, "-c", program], env=environment, text=True, timeout=60)
-        listed = commands.run("job", "list", "-o", "name", "--client-cert-file", certificate, "--client-key-file", key)
+        added = subprocess.check_output(
+            [sys.executable, "-c", program], env=environment, text=True, timeout=60
+        )
+        listed = commands.run(
+            "job", "list", "-o", "name", "--client-cert-file", certificate, "--client-key-file", key
+        )
     assert sorted(listed.out.split()) == added.split(), listed
 
 

@@ -25,15 +25,27 @@ def accepts(broker, token, certificate):
 
 
 def failing(broker):
-    samples = [line for line in broker.get("/metrics").splitlines() if line.startswith("anvilmq_file_reload_failed{")]
+    samples = [
+        line
+        for line in broker.get("/metrics").splitlines()
+        if line.startswith("anvilmq_file_reload_failed{")
+    ]
     return {line.split('"')[1] for line in samples if float(line.split()[-1])}
 
 
 async def test_restarted_gateway_uses_the_last_valid_tokens_and_certificate(tmp_path):
-    tokens, pem, pair = tmp_path / "tokens.yaml", tmp_path / "tls.pem", self_signed("broker", "localhost")
+    tokens, pem, pair = (
+        tmp_path / "tokens.yaml",
+        tmp_path / "tls.pem",
+        self_signed("broker", "localhost"),
+    )
     write_tokens(tokens, "first")
     pem.write_bytes(b"".join(pair))
-    settings = {"ANVILMQ_STORE": "memory", "ANVILMQ_AUTH": "token", "ANVILMQ_TOKENS_FILE": str(tokens)}
+    settings = {
+        "ANVILMQ_STORE": "memory",
+        "ANVILMQ_AUTH": "token",
+        "ANVILMQ_TOKENS_FILE": str(tokens),
+    }
     settings |= {"ANVILMQ_TLS_CERT_FILE": str(pem), "ANVILMQ_TLS_KEY_FILE": str(pem)}
     with BrokerProcess(tmp_path, settings=settings) as broker:
         write_tokens(tokens, "second")
@@ -48,4 +60,7 @@ async def test_restarted_gateway_uses_the_last_valid_tokens_and_certificate(tmp_
         assert failing(broker) == {"tokens", "tls"}
         tokens.write_text("# Every token is revoked.\n")
         pem.write_bytes(b"".join(pair))
-        await until(lambda: not failing(broker) and not accepts(broker, "second", pair.certificate), in_thread=True)
+        await until(
+            lambda: not failing(broker) and not accepts(broker, "second", pair.certificate),
+            in_thread=True,
+        )

@@ -1,6 +1,7 @@
 """Five schedules are repaired after a weekend's outage, although the broker is killed halfway.
 
-The weekend is written to the broker's data directory with a fake clock. Real processes do everything after it.
+The weekend is written to the broker's data directory with a fake clock. Real processes do
+everything after it.
 """
 
 from __future__ import annotations
@@ -51,17 +52,31 @@ def remaining_steps(name: str, index: int) -> tuple[str, ...]:
 
 
 def write_weekend(data_dir: Path) -> list[datetime]:
-    """Run the schedules for three days, and return their ticks. The next one is three hours from now."""
+    """Run the schedules for three days, and return their ticks. The next one is three hours from
+    now.
+    """
     start_ms = int(time.time()) * 1_000 - len(WEEKEND) * INTERVAL_MS
     first_ms = start_ms + INTERVAL_MS // 2
-    store = StoreDriver(lambda: file_store(data_dir, rng=SeededRandom(), durability="relaxed"), FakeClock(start_ms))
+    store = StoreDriver(
+        lambda: file_store(data_dir, rng=SeededRandom(), durability="relaxed"), FakeClock(start_ms)
+    )
     schedules = Schedules(store)
     graphs.store_template(
-        store, "pipeline", graphs.step("extract"), graphs.step("load", "extract"), graphs.step("publish", "load")
+        store,
+        "pipeline",
+        graphs.step("extract"),
+        graphs.step("load", "extract"),
+        graphs.step("publish", "load"),
     )
     for name, policy in POLICIES.items():
-        timing = {"every_ms": INTERVAL_MS, "offset_ms": first_ms % INTERVAL_MS, "catch_up": CatchUp.NONE}
-        schedules.define(name, job=None, flow=FlowTarget("pipeline"), concurrency_policy=policy, **timing)
+        timing = {
+            "every_ms": INTERVAL_MS,
+            "offset_ms": first_ms % INTERVAL_MS,
+            "catch_up": CatchUp.NONE,
+        }
+        schedules.define(
+            name, job=None, flow=FlowTarget("pipeline"), concurrency_policy=policy, **timing
+        )
     for index, outcome in enumerate(WEEKEND):
         if outcome == "missed":
             schedules.down(INTERVAL_MS)
@@ -69,10 +84,16 @@ def write_weekend(data_dir: Path) -> list[datetime]:
         schedules.after(INTERVAL_MS, INTERVAL_MS)
         while deliveries := store.claim(len(POLICIES)):
             for delivery in deliveries:
-                fails = outcome == "failed" and delivery.name == remaining_steps(delivery.scheduler, index)[0]
+                fails = (
+                    outcome == "failed"
+                    and delivery.name == remaining_steps(delivery.scheduler, index)[0]
+                )
                 store.settle_one(bundles.fail(delivery) if fails else bundles.complete(delivery))
     store.store.stop()
-    return [datetime.fromtimestamp((first_ms + index * INTERVAL_MS) / 1_000, UTC) for index in range(len(WEEKEND))]
+    return [
+        datetime.fromtimestamp((first_ms + index * INTERVAL_MS) / 1_000, UTC)
+        for index in range(len(WEEKEND))
+    ]
 
 
 def expected_events(name: str, ticks: list[datetime]) -> list[tuple[datetime | None, str, str]]:
@@ -110,13 +131,23 @@ async def test_each_selected_tick_completes_once_in_order_without_overlap(tmp_pa
 
         async def repair_all() -> list[str]:
             options = f"--from {ticks[0].isoformat()} --include missed --yes"
-            return await asyncio.gather(*(run(f"schedule repair {name} {options}") for name in POLICIES))
+            return await asyncio.gather(
+                *(run(f"schedule repair {name} {options}") for name in POLICIES)
+            )
 
         async def count(outcome: str) -> int:
-            return sum([tick.count for name in POLICIES for tick in await app.ticks(name, outcomes=[outcome])])
+            return sum(
+                [
+                    tick.count
+                    for name in POLICIES
+                    for tick in await app.ticks(name, outcomes=[outcome])
+                ]
+            )
 
         async def repair_states() -> set[str]:
-            return {scheduler.repair.state for scheduler in await app.schedules() if scheduler.repair}
+            return {
+                scheduler.repair.state for scheduler in await app.schedules() if scheduler.repair
+            }
 
         for step in STEPS:
             app.job(queue=bundles.QUEUE, name=step)(work)
@@ -140,6 +171,8 @@ async def test_each_selected_tick_completes_once_in_order_without_overlap(tmp_pa
             await asyncio.to_thread(broker.start)
             await until(repair_states, {"completed"}, interval=0.2)
             assert await count("completed") == len(WEEKEND) * len(POLICIES)
-            assert "nothing to repair" in await run(f"schedule repair billing --from {ticks[0].date()} --yes")
+            assert "nothing to repair" in await run(
+                f"schedule repair billing --from {ticks[0].date()} --yes"
+            )
     assert published_count == SELECTED_COUNT
     assert events == {name: expected_events(name, ticks) for name in POLICIES}

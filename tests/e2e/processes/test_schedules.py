@@ -52,7 +52,11 @@ async def test_each_tick_creates_exactly_one_job_across_five_kills(tmp_path: Pat
         ticks = [job.tick_at_ms for job in jobs if job.scheduler == scheduler.name]
         assert ticks == list(range(ticks[0], scheduler.last_tick_at_ms + EVERY_MS, EVERY_MS))
         assert len(ticks) == scheduler.run_count > 2 * len(KILLS)
-        assert (scheduler.missed_count, scheduler.skipped_count, scheduler.problem_reason) == (0, 0, "")
+        assert (scheduler.missed_count, scheduler.skipped_count, scheduler.problem_reason) == (
+            0,
+            0,
+            "",
+        )
     print(f"seed {SEED}: {len(jobs)} ticks, {sum(ran.values())} attempts")
     assert {job.state for job in jobs} == {types_pb2.JOB_STATE_COMPLETED}
     assert ran.keys() == {job.job_id for job in jobs}
@@ -92,7 +96,9 @@ def _kill(broker: BrokerProcess, parts: tuple[str, ...]) -> None:
 
 async def _stop(client: Admin, name: str) -> pb.Scheduler:
     """Suspend a scheduler and return its final state."""
-    response = await client.set_scheduler_suspended(pb.SetSchedulerSuspendedRequest(name=name, suspended=True))
+    response = await client.set_scheduler_suspended(
+        pb.SetSchedulerSuspendedRequest(name=name, suspended=True)
+    )
     return response.scheduler
 
 
@@ -102,7 +108,11 @@ async def _drained(client: Admin) -> list[types_pb2.Job]:
     async def runs() -> list[types_pb2.Job]:
         return [job for name in NAMES for job in await _runs(client, name)]
 
-    jobs = await until(runs, lambda jobs: all(job.state >= types_pb2.JOB_STATE_COMPLETED for job in jobs), interval=0.2)
+    jobs = await until(
+        runs,
+        lambda jobs: all(job.state >= types_pb2.JOB_STATE_COMPLETED for job in jobs),
+        interval=0.2,
+    )
     return sorted(jobs, key=lambda job: job.tick_at_ms)
 
 

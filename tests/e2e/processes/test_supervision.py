@@ -41,7 +41,11 @@ def test_broker_is_unready_but_live_while_the_engine_is_frozen(tmp_path: Path) -
 def test_invalid_tokens_file_prevents_startup(tmp_path: Path) -> None:
     tokens = tmp_path / "tokens.yaml"
     tokens.write_text("tokens: 7\n")
-    settings = {"ANVILMQ_STORE": "memory", "ANVILMQ_AUTH": "token", "ANVILMQ_TOKENS_FILE": str(tokens)}
+    settings = {
+        "ANVILMQ_STORE": "memory",
+        "ANVILMQ_AUTH": "token",
+        "ANVILMQ_TOKENS_FILE": str(tokens),
+    }
     broker = BrokerProcess(tmp_path, settings=settings)
     broker.start(wait=False)
     assert broker.process.wait(60) == 78
@@ -70,7 +74,8 @@ def test_signal_to_the_process_group_shuts_down_cleanly(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "loading", ["anvilmq_broker.app.program", "asyncio", "structlog", "anvilmq_broker.app.supervisor"]
+    "loading",
+    ["anvilmq_broker.app.program", "asyncio", "structlog", "anvilmq_broker.app.supervisor"],
 )
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signal_during_imports_exits_cleanly(loading: str, number: signal.Signals) -> None:
@@ -85,18 +90,28 @@ sys.argv = ["anvilmq-broker", "--store=memory", "--auth=none", "--grpc-address=1
 from anvilmq_broker.app.main import main
 main()
 """
-    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=30, check=False)
+    ended = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, timeout=30, check=False
+    )
     assert (ended.returncode, ended.stderr) == (0, b"")
 
 
 @pytest.mark.parametrize("role", ["engine", "gateway"])
 def test_child_process_does_not_import_rich(role: str) -> None:
     ours, theirs = socket.socketpair()
-    # With no supervisor, the child exits when it reads its Start message, just after importing structlog.
+    # With no supervisor, the child exits when it reads its Start message, just after importing
+    # structlog.
     ours.close()
     with theirs:
         ended = subprocess.run(
-            [sys.executable, "-X", "importtime", "-m", f"anvilmq_broker.app.{role}", str(theirs.fileno())],
+            [
+                sys.executable,
+                "-X",
+                "importtime",
+                "-m",
+                f"anvilmq_broker.app.{role}",
+                str(theirs.fileno()),
+            ],
             pass_fds=(theirs.fileno(),),
             capture_output=True,
             text=True,
@@ -108,16 +123,24 @@ def test_child_process_does_not_import_rich(role: str) -> None:
     assert "rich.console" not in ended.stderr
 
 
-def test_missing_dependency_of_a_child_process_is_reported_with_an_install_command(broker, tmp_path):
+def test_missing_dependency_of_a_child_process_is_reported_with_an_install_command(
+    broker, tmp_path
+):
     (tmp_path / "grpc_health.py").write_text("raise ModuleNotFoundError(name='grpc_health')")
     broker.settings["PYTHONPATH"] = str(tmp_path)
     broker.start(wait=False)
     assert broker.process.wait(60) == 78
-    assert f"grpc_health is not installed; install it with: {install_command('broker')}" in broker.tail()
+    assert (
+        f"grpc_health is not installed; install it with: {install_command('broker')}"
+        in broker.tail()
+    )
 
 
 def test_postgres_password_appears_in_neither_logs_nor_child_command_lines(broker):
-    broker.settings |= {"ANVILMQ_POSTGRES_URL": "postgresql://user:s3cret@/jobs", "ANVILMQ_LOG_LEVEL": "debug"}
+    broker.settings |= {
+        "ANVILMQ_POSTGRES_URL": "postgresql://user:s3cret@/jobs",
+        "ANVILMQ_LOG_LEVEL": "debug",
+    }
     broker.start()
     command_lines = [Path(f"/proc/{pid}/cmdline").read_text() for pid in broker.children()]
     assert len(command_lines) == 2

@@ -65,12 +65,20 @@ class WorkerProcess:
     """Runs `anvilmq worker run` for one queue and captures its output."""
 
     def __init__(
-        self, broker: BrokerProcess, directory: Path, queue: str, grace: str = "20s", shop: str = SHOP, flags=()
+        self,
+        broker: BrokerProcess,
+        directory: Path,
+        queue: str,
+        grace: str = "20s",
+        shop: str = SHOP,
+        flags=(),
     ) -> None:
         directory.mkdir(exist_ok=True)
         (directory / "shop.py").write_text(shop.replace("QUEUE", queue))
         self.errors = directory / "worker.err"
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
+        }
         with self.errors.open("wb") as errors:
             self.process = subprocess.Popen(
                 [
@@ -98,7 +106,10 @@ class WorkerProcess:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
     ) -> None:
         if self.process.poll() is None:
             self.process.kill()

@@ -15,7 +15,10 @@ from tests.support.broker_process import BrokerProcess
 from tests.support.waiting import until
 
 HERE = Path(__file__).parent
-COMMANDS = {"python": [sys.executable, "-P", HERE / "service.py"], "node": ["node", HERE / "service.cjs"]}
+COMMANDS = {
+    "python": [sys.executable, "-P", HERE / "service.py"],
+    "node": ["node", HERE / "service.cjs"],
+}
 LEASE_S = 30
 
 
@@ -52,9 +55,13 @@ class Service:
 
 
 class Deployment:
-    """`client_link` is before the proxy, and `broker_link` is behind it. `app` bypasses all three."""
+    """`client_link` is before the proxy, and `broker_link` is behind it. `app` bypasses all
+    three.
+    """
 
-    def __init__(self, directory: Path, kind: str, forwarding_timeouts: dict[str, str] | None = None) -> None:
+    def __init__(
+        self, directory: Path, kind: str, forwarding_timeouts: dict[str, str] | None = None
+    ) -> None:
         self._directory = directory
         self._kind = kind
         self._forwarding_timeouts = forwarding_timeouts
@@ -67,14 +74,18 @@ class Deployment:
             stack.enter_context(self.broker)
             self.app = await enter(Anvil(self.broker.url))
             self.broker_link = await enter(Link(self.broker.url))
-            proxy = Proxy(self._kind, self._directory, self.broker_link.address, self._forwarding_timeouts)
+            proxy = Proxy(
+                self._kind, self._directory, self.broker_link.address, self._forwarding_timeouts
+            )
             self.proxy = await enter(proxy)
             await until(self._has_route)
             self.client_link = await enter(Link(self.proxy.address))
             for service in self.services:
                 await service.start(self.client_link.address)
                 stack.push_async_callback(service.kill)
-            await until(lambda: all(len(service.events("started")) > LONG_JOBS for service in self.services))
+            await until(
+                lambda: all(len(service.events("started")) > LONG_JOBS for service in self.services)
+            )
             self._stack = stack.pop_all()
         return self
 
@@ -94,7 +105,9 @@ class Deployment:
         await asyncio.sleep(LEASE_S + 5)
 
     async def check(self) -> None:
-        """Let the long jobs finish, and check that no add failed and that every job ran exactly once."""
+        """Let the long jobs finish, and check that no add failed and that every job ran exactly
+        once.
+        """
         (self._directory / "finish").touch()
         for service in self.services:
             await self._check_service(service)

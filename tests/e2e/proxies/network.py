@@ -1,4 +1,6 @@
-"""A TCP relay that can lose its connections without telling either side, as a NAT gateway or a firewall does."""
+"""A TCP relay that can lose its connections without telling either side, as a NAT gateway or a
+firewall does.
+"""
 
 import asyncio
 import contextlib
@@ -27,14 +29,18 @@ class Link:
         """Discard everything on the open connections from now on. New connections work."""
         self._dropped.update(self._writers)
 
-    async def _relay(self, client_reader: asyncio.StreamReader, client_writer: asyncio.StreamWriter) -> None:
+    async def _relay(
+        self, client_reader: asyncio.StreamReader, client_writer: asyncio.StreamWriter
+    ) -> None:
         try:
             target_reader, target_writer = await asyncio.open_connection(self._host, self._port)
         except OSError:
             client_writer.transport.abort()
             return
         self._writers += [client_writer, target_writer]
-        await asyncio.gather(self._copy(client_reader, target_writer), self._copy(target_reader, client_writer))
+        await asyncio.gather(
+            self._copy(client_reader, target_writer), self._copy(target_reader, client_writer)
+        )
 
     async def _copy(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError):

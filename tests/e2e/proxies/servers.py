@@ -1,4 +1,6 @@
-"""Real proxies in front of a broker. Running this module installs them from Debian and conda-forge if necessary."""
+"""Real proxies in front of a broker. Running this module installs them from Debian and conda-forge
+if necessary.
+"""
 
 import asyncio
 import json
@@ -49,17 +51,22 @@ def find_traefik() -> Path:
 class Proxy:
     """A proxy on loopback, with only the settings that it needs to forward gRPC.
 
-    `kind` is "nginx", "haproxy-tcp", "haproxy-http" or "traefik". Only Traefik uses `forwarding_timeouts`.
+    `kind` is "nginx", "haproxy-tcp", "haproxy-http" or "traefik". Only Traefik uses
+    `forwarding_timeouts`.
     """
 
-    def __init__(self, kind: str, directory: Path, upstream: str, forwarding_timeouts: dict[str, str] | None) -> None:
+    def __init__(
+        self, kind: str, directory: Path, upstream: str, forwarding_timeouts: dict[str, str] | None
+    ) -> None:
         (self._port,) = free_ports(1)
         self.address = f"127.0.0.1:{self._port}"
         self._directory = directory
         self._upstream = upstream
         self._forwarding_timeouts = forwarding_timeouts
         if kind == "nginx":
-            self._command = nginx.configure(directory, self._port, "http2", nginx.grpc_location(upstream))
+            self._command = nginx.configure(
+                directory, self._port, "http2", nginx.grpc_location(upstream)
+            )
         elif kind == "traefik":
             self._command = self._configure_traefik()
         else:
@@ -75,7 +82,10 @@ class Proxy:
     async def start(self) -> None:
         libraries = ":".join(map(str, _HAPROXY.glob("usr/lib/*-linux-gnu")))
         self._process = await asyncio.create_subprocess_exec(
-            *self._command, cwd=self._directory, env={"LD_LIBRARY_PATH": libraries}, stdin=subprocess.DEVNULL
+            *self._command,
+            cwd=self._directory,
+            env={"LD_LIBRARY_PATH": libraries},
+            stdin=subprocess.DEVNULL,
         )
         await until(lambda: nginx.is_listening(self._port))
 
@@ -84,12 +94,19 @@ class Proxy:
         await self._process.wait()
 
     def set_traefik_route(self, *, exists: bool) -> None:
-        routers = {"anvilmq": {"rule": "PathPrefix(`/`)" if exists else "Path(`/other`)", "service": "anvilmq"}}
+        routers = {
+            "anvilmq": {
+                "rule": "PathPrefix(`/`)" if exists else "Path(`/other`)",
+                "service": "anvilmq",
+            }
+        }
         services = {"anvilmq": {"loadBalancer": {"servers": [{"url": f"h2c://{self._upstream}"}]}}}
         http = {"routers": routers, "services": services}
         if self._forwarding_timeouts:
             services["anvilmq"]["loadBalancer"]["serversTransport"] = "anvilmq"
-            http["serversTransports"] = {"anvilmq": {"forwardingTimeouts": self._forwarding_timeouts}}
+            http["serversTransports"] = {
+                "anvilmq": {"forwardingTimeouts": self._forwarding_timeouts}
+            }
         (self._directory / "routes.yaml").write_text(json.dumps({"http": http}))
 
     def _configure_traefik(self) -> list:
@@ -104,7 +121,9 @@ class Proxy:
 
     def _configure_haproxy(self, mode: str) -> list:
         protocol = "proto h2" if mode == "http" else ""
-        config = _HAPROXY_CONFIG.format(mode=mode, address=self.address, upstream=self._upstream, protocol=protocol)
+        config = _HAPROXY_CONFIG.format(
+            mode=mode, address=self.address, upstream=self._upstream, protocol=protocol
+        )
         (self._directory / "haproxy.cfg").write_text(config)
         return [find_haproxy(), "-db", "-f", "haproxy.cfg"]
 

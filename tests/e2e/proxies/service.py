@@ -1,4 +1,5 @@
-"""A Python service that adds and runs jobs, and prints what happens. service.cjs does the same in Node.js.
+"""A Python service that adds and runs jobs, and prints what happens. service.cjs does the same in
+Node.js.
 
 Its long jobs run, and it keeps adding short ones, until the file `finish` exists.
 """

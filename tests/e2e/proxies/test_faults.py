@@ -1,4 +1,6 @@
-"""Behind real proxies with their default settings, no add fails, no job repeats and no worker stops."""
+"""Behind real proxies with their default settings, no add fails, no job repeats and no worker
+stops.
+"""
 
 import asyncio
 
@@ -68,7 +70,9 @@ async def test_silent_drop_behind_the_proxy(tmp_path, kind):
         await deployment.check()
 
 
-@pytest.mark.parametrize(("kind", "setting"), [("traefik", "readIdleTimeout"), ("haproxy-http", "mode tcp")])
+@pytest.mark.parametrize(
+    ("kind", "setting"), [("traefik", "readIdleTimeout"), ("haproxy-http", "mode tcp")]
+)
 async def test_log_names_the_setting_if_the_proxy_keeps_a_dead_connection(tmp_path, kind, setting):
     async with Deployment(tmp_path, kind) as deployment:
         deployment.broker_link.drop_silently()
@@ -85,7 +89,9 @@ async def test_log_names_the_setting_if_traefik_cuts_a_stream(tmp_path):
 async def test_backlog_with_large_results(tmp_path, kind):
     async with Deployment(tmp_path, kind) as deployment:
         for service in deployment.services:
-            await deployment.app.add_bulk([deployment.app.ref(service.queue, "run").spec("large")] * 100)
+            await deployment.app.add_bulk(
+                [deployment.app.ref(service.queue, "run").spec("large")] * 100
+            )
         await deployment.check()
         if kind == "nginx":
             await until_logged(deployment, "client_max_body_size 0")

@@ -28,10 +28,20 @@ def image():
 
 
 def test_checksums_cover_every_artifact():
-    recorded = {name: digest for digest, name in map(str.split, release.CHECKSUMS.read_text().splitlines())}
-    paths = (release.WHEEL, release.NODE_CLIENT, release.CHART, release.IMAGE, release.MANIFEST, release.EXAMPLE)
+    recorded = {
+        name: digest for digest, name in map(str.split, release.CHECKSUMS.read_text().splitlines())
+    }
+    paths = (
+        release.WHEEL,
+        release.NODE_CLIENT,
+        release.CHART,
+        release.IMAGE,
+        release.MANIFEST,
+        release.EXAMPLE,
+    )
     assert recorded == {
-        path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in (*paths, *ALIASES, release.INTEGRATIONS)
+        path.name: hashlib.sha256(path.read_bytes()).hexdigest()
+        for path in (*paths, *ALIASES, release.INTEGRATIONS)
     }
 
 
@@ -48,8 +58,13 @@ def test_image_has_the_version_in_its_tag_label_and_programs(image):
 
 def test_chart_has_the_version_and_passes_lint():
     metadata = yaml.safe_load(run("helm", "show", "chart", release.CHART))
-    assert (metadata["version"], metadata["appVersion"]) == (release.SEMANTIC_VERSION, release.VERSION)
-    assert "0 chart(s) failed" in run("helm", "lint", "--strict", "--kube-version=1.34.0", release.CHART)
+    assert (metadata["version"], metadata["appVersion"]) == (
+        release.SEMANTIC_VERSION,
+        release.VERSION,
+    )
+    assert "0 chart(s) failed" in run(
+        "helm", "lint", "--strict", "--kube-version=1.34.0", release.CHART
+    )
 
 
 def test_chart_can_be_pushed_to_an_oci_registry_and_rendered_from_it(tmp_path):
@@ -57,7 +72,12 @@ def test_chart_can_be_pushed_to_an_oci_registry_and_rendered_from_it(tmp_path):
         charts = f"oci://{api.base_url.netloc.decode()}/team/charts"
         run("helm", "push", release.CHART, charts, "--plain-http")
         pulled = run(
-            "helm", "template", "jobs", f"{charts}/anvilmq", f"--version={release.SEMANTIC_VERSION}", "--plain-http"
+            "helm",
+            "template",
+            "jobs",
+            f"{charts}/anvilmq",
+            f"--version={release.SEMANTIC_VERSION}",
+            "--plain-http",
         )
     assert run("helm", "template", "jobs", release.CHART) in pulled
 
@@ -72,7 +92,9 @@ def test_post_renderer_installs_from_the_release_files_and_converts_a_chart(tmp_
     block = snippets.read("docs/howto/migrate-cronjobs.md", "## Keep a CronJob in its chart")[0]
     script = "\n".join(block.text.splitlines()[:3]).replace("helm upgrade", "helm template")
     settings.expose_plugin()
-    with snippets.Shell(tmp_path, settings.environment() | {"HELM_DATA_HOME": str(tmp_path)}) as shell:
+    with snippets.Shell(
+        tmp_path, settings.environment() | {"HELM_DATA_HOME": str(tmp_path)}
+    ) as shell:
         shell.type(snippets.Command(script, "…kind: JobScheduler…"))
 
 
@@ -91,10 +113,20 @@ def test_manifest_has_the_namespace_every_crd_and_an_operator_that_uses_the_imag
 
 
 def test_node_client_installs_and_loads(tmp_path):
-    run("npm", "install", "--prefix", tmp_path, "--no-audit", "--no-fund", release.NODE_CLIENT, *ALIASES)
+    run(
+        "npm",
+        "install",
+        "--prefix",
+        tmp_path,
+        "--no-audit",
+        "--no-fund",
+        release.NODE_CLIENT,
+        *ALIASES,
+    )
     package = json.loads((tmp_path / "node_modules/@anvilmq/client/package.json").read_text())
     assert package["version"] == release.SEMANTIC_VERSION
-    program = (
-        "for (const path of ['client', 'bullmq', 'groupmq']) console.log(typeof require('@anvilmq/' + path).Worker)"
+    program = "for (const path of ['client', 'bullmq', 'groupmq']) console.log(typeof require('@anvilmq/' + path).Worker)"
+    assert (
+        subprocess.check_output(["node", "-e", program], cwd=tmp_path, text=True).split()
+        == ["function"] * 3
     )
-    assert subprocess.check_output(["node", "-e", program], cwd=tmp_path, text=True).split() == ["function"] * 3

@@ -1,4 +1,6 @@
-"""Each documented way to install AnvilMQ runs a scheduled job on a kind cluster that has no operator or CRDs."""
+"""Each documented way to install AnvilMQ runs a scheduled job on a kind cluster that has no
+operator or CRDs.
+"""
 
 import base64
 import shutil
@@ -31,9 +33,12 @@ pytestmark = pytest.mark.timeout(1800)
 
 @pytest.fixture(scope="session", autouse=True)
 def tutorial_directory(tmp_path_factory):
-    """Install the plugin before the tests enter the cluster's network, which may have no route to PyPI."""
+    """Install the plugin before the tests enter the cluster's network, which may have no route to
+    PyPI.
+    """
     directory = shutil.copytree(release.DIST, tmp_path_factory.mktemp("tutorial") / "downloads")
-    commands = [*INSTALL_PLUGIN, 'pip install "$(ls anvilmq-*.whl)[local]" pytest']  # The second is for pipelines.
+    # The second is for pipelines.
+    commands = [*INSTALL_PLUGIN, 'pip install "$(ls anvilmq-*.whl)[local]" pytest']
     subprocess.run(["bash", "-ec", "\n".join(commands)], cwd=directory, check=True)
     return directory
 
@@ -73,22 +78,33 @@ def assert_minimal_worker_runs(engine, kubectl, base, directory):
     directory.mkdir()
     for block in GUIDE:
         if block.title:
-            (directory / block.title).write_text(block.text.replace("registry.example.com/team", "localhost"))
+            (directory / block.title).write_text(
+                block.text.replace("registry.example.com/team", "localhost")
+            )
     engine.build("--tag=localhost/reports:1", directory, base=base)
     engine.load_into_node("localhost/reports:1")
     kubectl("apply", f"--filename={directory / 'pool.yaml'}")
     plugin = Path(sys.executable).with_name("kubectl-anvilmq")
-    assert "report.csv" in run(plugin, "add", "reports", "report", '--data={"format": "csv"}', "--wait", timeout=180)
+    assert "report.csv" in run(
+        plugin, "add", "reports", "report", '--data={"format": "csv"}', "--wait", timeout=180
+    )
 
 
 def start_run(kubectl, directory):
-    """Start the README's pipeline with curl, once the dashboard's pod has connected to the broker."""
+    """Start the README's pipeline with curl, once the dashboard's pod has connected to the
+    broker.
+    """
     token = base64.b64decode(kubectl.get(ADMIN)["data"]["token"]).decode()
     (port,) = free_ports(1)
     url, headers = f"http://127.0.0.1:{port}", {"Authorization": f"Bearer {token}"}
 
     def is_connected():
-        return httpx.get(f"{url}/api/v1/jobs/none", headers=headers, trust_env=False, timeout=60).status_code != 503
+        return (
+            httpx.get(
+                f"{url}/api/v1/jobs/none", headers=headers, trust_env=False, timeout=60
+            ).status_code
+            != 503
+        )
 
     with forwarded_api(kubectl, port):
         wait_until(is_connected, "the API reaches the broker", 300)
@@ -97,7 +113,11 @@ def start_run(kubectl, directory):
 
 def install_from_checkout(engine, *args, **variables):
     flags = [*engine.build_flags(), f"--build-arg=BASE={engine.base_image()}"]
-    environment = engine.environment() | {"ENGINE": engine.program, "BUILD_FLAGS": " ".join(flags)} | variables
+    environment = (
+        engine.environment()
+        | {"ENGINE": engine.program, "BUILD_FLAGS": " ".join(flags)}
+        | variables
+    )
     output = run("deploy/install.sh", *args, env=environment)
     assert f"in context 'kind-{settings.CLUSTER_NAME}'" in output.splitlines()[0]
 
@@ -111,12 +131,17 @@ def test_release_files_alone_run_a_job_in_three_commands(engine, kubectl, tmp_pa
     for command in commands:
         subprocess.run(["bash", "-c", command], cwd=downloads, env=environment, check=True)
     assert_scheduled_job_runs(
-        kubectl, kubectl.get("jobscheduler/hello")["spec"]["jobTemplate"]["pod"]["spec"]["containers"][0]["image"]
+        kubectl,
+        kubectl.get("jobscheduler/hello")["spec"]["jobTemplate"]["pod"]["spec"]["containers"][0][
+            "image"
+        ],
     )
 
 
 @pytest.mark.parametrize(
-    "follow", [tutorial.follow, partial(tutorial.run_page, tutorial.PIPELINE_PAGE)], ids=["schedule", "pipeline"]
+    "follow",
+    [tutorial.follow, partial(tutorial.run_page, tutorial.PIPELINE_PAGE)],
+    ids=["schedule", "pipeline"],
 )
 def test_tutorial_works_with_the_release_files_alone(engine, kubectl, tutorial_directory, follow):
     environment = engine.environment() | {"KIND_CLUSTER_NAME": settings.CLUSTER_NAME}
@@ -125,12 +150,18 @@ def test_tutorial_works_with_the_release_files_alone(engine, kubectl, tutorial_d
     follow(tutorial_directory, kubectl.namespace, images.STOCK, tutorial_directory / ".venv/bin")
 
 
-def test_release_files_alone_start_a_run_with_curl_and_report_its_failure(engine, kubectl, tmp_path):
+def test_release_files_alone_start_a_run_with_curl_and_report_its_failure(
+    engine, kubectl, tmp_path
+):
     """Notices need a value of the chart, so this installs the chart instead of install.yaml."""
     downloads = shutil.copytree(release.DIST, tmp_path / "downloads")
     (downloads / "values.yaml").write_text("notices: {secretName: chat}\n")
-    (install_chart,) = [block.text for block in GUIDE if "helm install anvilmq anvilmq-chart-" in block.text]
-    (broker,) = [block.text for block in snippets.read("docs/howto/http.md") if "kind: Broker" in block.text]
+    (install_chart,) = [
+        block.text for block in GUIDE if "helm install anvilmq anvilmq-chart-" in block.text
+    ]
+    (broker,) = [
+        block.text for block in snippets.read("docs/howto/http.md") if "kind: Broker" in block.text
+    ]
     template = readme.template()
     pod = template["spec"]["podDefaults"]["spec"]
     # Unlike BusyBox, the stock image does not run as root.
@@ -153,32 +184,55 @@ def test_release_files_alone_start_a_run_with_curl_and_report_its_failure(engine
         wait_until(lambda: chat.notices(kubectl.namespace), "a notice arrives", 300)
 
     ((_, notice),) = chat.notices(kubectl.namespace)
-    changes = [(one["kind"], one["name"], one["reason"], one.get("flowId")) for one in notice["changes"]]
+    changes = [
+        (one["kind"], one["name"], one["reason"], one.get("flowId")) for one in notice["changes"]
+    ]
     assert changes == [("FlowTemplate", "count", "child_failed", run_id)]
     assert f"`kubectl anvilmq flow get {run_id} -n {kubectl.namespace}`" in notice["text"]
     assert "1000 rows are too few" in kubectl("logs", "--selector=anvilmq.io/step=check")
 
 
 def test_script_installs_without_a_registry_and_upgrades_through_one(engine, kubectl, tmp_path):
-    """The node reads the registry on its own loopback interface, which needs no TLS. Serving it there needs root."""
+    """The node reads the registry on its own loopback interface, which needs no TLS. Serving it
+    there needs root.
+    """
     install_from_checkout(engine, "--set=brokerDefaults.storage.size=2Gi", TAG="loaded")
     example = (settings.ROOT / "examples/kubernetes/hello.yaml").read_text()
-    kubectl("apply", "--filename=-", stdin=example.replace("busybox:1.37", "localhost/anvilmq:loaded"))
+    kubectl(
+        "apply", "--filename=-", stdin=example.replace("busybox:1.37", "localhost/anvilmq:loaded")
+    )
     assert_scheduled_job_runs(kubectl, "localhost/anvilmq:loaded")
     assert_minimal_worker_runs(engine, kubectl, "localhost/anvilmq:loaded", tmp_path / "worker")
 
-    node = engine("inspect", "--format={{.State.Pid}}", f"{settings.CLUSTER_NAME}-control-plane").strip()
+    node = engine(
+        "inspect", "--format={{.State.Pid}}", f"{settings.CLUSTER_NAME}-control-plane"
+    ).strip()
     with registry.serve(tmp_path) as api:
         host = api.base_url.netloc.decode()
-        (tmp_path / "registries.conf").write_text(f'[[registry]]\nlocation = "{host}"\ninsecure = true\n')
-        command = ["nsenter", f"--target={node}", "--net", registry.find_binary(), "serve", tmp_path / "config.yml"]
+        (tmp_path / "registries.conf").write_text(
+            f'[[registry]]\nlocation = "{host}"\ninsecure = true\n'
+        )
+        command = [
+            "nsenter",
+            f"--target={node}",
+            "--net",
+            registry.find_binary(),
+            "serve",
+            tmp_path / "config.yml",
+        ]
         with subprocess.Popen(command) as mirror:
             try:
-                install_from_checkout(engine, host, CONTAINERS_REGISTRIES_CONF=str(tmp_path / "registries.conf"))
+                install_from_checkout(
+                    engine, host, CONTAINERS_REGISTRIES_CONF=str(tmp_path / "registries.conf")
+                )
                 tag = min(api.get("anvilmq/tags/list").json()["tags"], key=len)
-                kubectl.wait(f"--for=jsonpath={{.status.image}}={host}/anvilmq:{tag}", "broker/default")
+                kubectl.wait(
+                    f"--for=jsonpath={{.status.image}}={host}/anvilmq:{tag}", "broker/default"
+                )
                 kubectl.wait_for_rollout("statefulset/anvilmq")
             finally:
                 mirror.kill()
     assert tag.startswith(f"{release.VERSION}-")
-    assert "size: 2Gi" in run("helm", "get", "values", chart.RELEASE, f"--namespace={chart.NAMESPACE}")
+    assert "size: 2Gi" in run(
+        "helm", "get", "values", chart.RELEASE, f"--namespace={chart.NAMESPACE}"
+    )

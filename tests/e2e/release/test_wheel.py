@@ -1,4 +1,6 @@
-"""pip installs AnvilMQ from a file and from Git, and the README's example runs on the oldest and newest Python."""
+"""pip installs AnvilMQ from a file and from Git, and the README's example runs on the oldest and
+newest Python.
+"""
 
 import os
 import re
@@ -26,7 +28,13 @@ SOURCES = {
 def find_python(version):
     """Return an interpreter from the PATH, or else install one from conda-forge."""
     path = shutil.which(f"python{version}")
-    if path and subprocess.run([path, "-c", "import ensurepip"], capture_output=True, check=False).returncode == 0:
+    if (
+        path
+        and subprocess.run(
+            [path, "-c", "import ensurepip"], capture_output=True, check=False
+        ).returncode
+        == 0
+    ):
         return path
     prefix = settings.CACHE / f"python{version}"
     packages.install_from_conda(prefix, f"python={version}")
@@ -42,10 +50,24 @@ def test_readme_example_runs(python, source, tmp_path):
     run(programs / "pip", "install", "--no-compile", SOURCES[source])
 
     grpc, http, api = (f"127.0.0.1:{port}" for port in free_ports(3))
-    environment = {"PATH": f"{programs}{os.pathsep}{os.defpath}", "PYTHONPATH": "", "ANVILMQ_URL": grpc}
+    environment = {
+        "PATH": f"{programs}{os.pathsep}{os.defpath}",
+        "PYTHONPATH": "",
+        "ANVILMQ_URL": grpc,
+    }
     with Shell(tmp_path, environment) as shell:
-        shell.type(Command("python --version && anvilmq --version", f"Python {python}.…\nanvilmq {release.VERSION}"))
-        shell.type(Command("python -c 'import anvilmq, anvilmq_dashboard; print(anvilmq.__file__)'", f"{tmp_path}/…"))
+        shell.type(
+            Command(
+                "python --version && anvilmq --version",
+                f"Python {python}.…\nanvilmq {release.VERSION}",
+            )
+        )
+        shell.type(
+            Command(
+                "python -c 'import anvilmq, anvilmq_dashboard; print(anvilmq.__file__)'",
+                f"{tmp_path}/…",
+            )
+        )
         for snippet in snippets.read("README.md"):
             if snippet.language in ("python", "yaml") and snippet.title:
                 shell.write(snippet)
@@ -56,8 +78,13 @@ def test_readme_example_runs(python, source, tmp_path):
                 )  # The CLI retries until the broker is ready.
             elif snippet.language == "console":
                 shell.follow(snippets.with_ports(snippet, grpc, http, api))
-        shell.type(Command("anvilmq job list --state=completed --output=json", "…JOB_STATE_COMPLETED…"))
+        shell.type(
+            Command("anvilmq job list --state=completed --output=json", "…JOB_STATE_COMPLETED…")
+        )
         shell.type(Command("anvilmq try hello.yaml --stub hello=1 --quiet", "1"))
         shell.type(
-            Command("""anvilmq try count.yaml --stub 'write={"rows": 1}' --stub check=2 --quiet""", '{"check":2}')
+            Command(
+                """anvilmq try count.yaml --stub 'write={"rows": 1}' --stub check=2 --quiet""",
+                '{"check":2}',
+            )
         )

@@ -28,7 +28,10 @@ _PEERS = [{"namespaceSelector": {"matchLabels": {"team": "data"}}}]
 _NODE_TERM = {"matchExpressions": [{"key": "pool", "operator": "Exists"}]}
 _S3 = {"s3": {"url": "s3://backups/shop"}}
 _PROXIES = {"dashboard": {"trustedProxies": ["10.0.0.0/8"]}}
-POD_HANDLER = {"name": "dump", "pod": {"spec": {"containers": [{"name": "main", "image": "dump:1"}]}}}
+POD_HANDLER = {
+    "name": "dump",
+    "pod": {"spec": {"containers": [{"name": "main", "image": "dump:1"}]}},
+}
 
 _BY_NAME = {
     "image": "registry.test/other:1",
@@ -41,7 +44,9 @@ _BY_NAME = {
     "nodeSelector": {"pool": "retired"},
     "tolerations": [{"key": "dedicated", "operator": "Exists"}],
     "affinity": {
-        "nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [_NODE_TERM]}}
+        "nodeAffinity": {
+            "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [_NODE_TERM]}
+        }
     },
     "priorityClassName": "system-cluster-critical",
     "from": _PEERS,
@@ -89,8 +94,14 @@ _PREREQUISITES = {
     "dashboard.enabled": {"dashboard": {"enabled": None}},
     "dashboard.tokenHeader": _PROXIES,
     "dashboard.groupTokens": _PROXIES,
-    "dashboard.groupsHeader": {"dashboard": _PROXIES["dashboard"] | {"groupTokens": _BY_NAME["groupTokens"]}},
-    "readsRevisions": {"app": None, "image": None, "handlers": [{"name": "warm", "http": {"url": "http://shop/"}}]},
+    "dashboard.groupsHeader": {
+        "dashboard": _PROXIES["dashboard"] | {"groupTokens": _BY_NAME["groupTokens"]}
+    },
+    "readsRevisions": {
+        "app": None,
+        "image": None,
+        "handlers": [{"name": "warm", "http": {"url": "http://shop/"}}],
+    },
 }
 """The prerequisites of the fields that start with each path. The first match applies."""
 _REPLACED = {"command": {"app": None}, "handlers": {"app": None, "image": None}}

@@ -1,6 +1,7 @@
 """Setting and then removing an optional field leaves the objects as they were.
 
-The controllers run in the test's process, one reconciliation at a time. No pod becomes ready, so no Broker waits for a turn.
+The controllers run in the test's process, one reconciliation at a time. No pod becomes ready, so no
+Broker waits for a turn.
 """
 
 import asyncio
@@ -39,7 +40,9 @@ RUNNER = {"queues": ["reports"], "handlers": [fields.POD_HANDLER]}
 
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory):
-    with control_plane.running(tmp_path_factory.mktemp("plane"), chart.DIRECTORY, is_measured=False) as running:
+    with control_plane.running(
+        tmp_path_factory.mktemp("plane"), chart.DIRECTORY, is_measured=False
+    ) as running:
         (running.directory / "token").write_text(running.token)
         yield running
 
@@ -54,7 +57,9 @@ class Namespace:
 
     async def apply(self, kind, name, spec):
         metadata = {"name": name, "namespace": self._name}
-        await self._kube.apply({"apiVersion": model.API_VERSION, "kind": kind, "metadata": metadata, "spec": spec})
+        await self._kube.apply(
+            {"apiVersion": model.API_VERSION, "kind": kind, "metadata": metadata, "spec": spec}
+        )
 
     async def with_broker(self, spec):
         await self.apply(model.BROKER, "default", spec)
@@ -73,7 +78,9 @@ class Namespace:
             self._settings, broker_defaults=msgspec.convert(defaults, model.BrokerDefaults)
         )
         telemetry = Telemetry()
-        ctx = Context(settings, self._kube, Brokers(None, None, telemetry), SystemClock(), telemetry)
+        ctx = Context(
+            settings, self._kube, Brokers(None, None, telemetry), SystemClock(), telemetry
+        )
         reconciler = manual_reconciler(ctx)
         try:
             await reconciler.load_brokers()
@@ -96,9 +103,17 @@ class Namespace:
 
 def _content(live):
     metadata = live["metadata"]
-    annotations = {name: value for name, value in metadata.get("annotations", {}).items() if name not in COUNTERS}
+    annotations = {
+        name: value
+        for name, value in metadata.get("annotations", {}).items()
+        if name not in COUNTERS
+    }
     body = {name: value for name, value in live.items() if name not in ("metadata", "status")}
-    return body | {"labels": metadata["labels"], "annotations": annotations, "owners": metadata.get("ownerReferences")}
+    return body | {
+        "labels": metadata["labels"],
+        "annotations": annotations,
+        "owners": metadata.get("ownerReferences"),
+    }
 
 
 @contextlib.asynccontextmanager
@@ -140,7 +155,9 @@ async def check_each(subject, schemas, base, reconcile):
             without_effect.add(path)
         reverted = await reconcile(without_field)
         applied = without_field
-        if names := [name for name in original | reverted if original.get(name) != reverted.get(name)]:
+        if names := [
+            name for name in original | reverted if original.get(name) != reverted.get(name)
+        ]:
             leftovers[path] = names
     assert leftovers == {}
     assert without_effect == fields.WITHOUT_EFFECT[subject] & schemas.keys()
@@ -151,7 +168,11 @@ def needs_postgres(path):
 
 
 async def test_fields_of_a_broker_on_a_volume(plane):
-    schemas = {path: schema for path, schema in fields.of_resource("brokers").items() if not needs_postgres(path)}
+    schemas = {
+        path: schema
+        for path, schema in fields.of_resource("brokers").items()
+        if not needs_postgres(path)
+    }
     async with new_namespace(plane, "volume", ON_VOLUME) as namespace:
         await check_each("Broker", schemas, ON_VOLUME, namespace.with_broker)
 
@@ -168,11 +189,15 @@ async def test_fields_of_a_broker_on_postgres(plane):
 
 async def test_fields_of_a_pool(plane):
     async with new_namespace(plane, "pool", {}) as namespace:
-        await check_each("WorkerPool", fields.of_resource("workerpools"), WORKERS, namespace.with_pool)
+        await check_each(
+            "WorkerPool", fields.of_resource("workerpools"), WORKERS, namespace.with_pool
+        )
 
 
 async def test_broker_defaults(plane):
     async with new_namespace(plane, "defaults", {"dashboard": {"enabled": True}}) as namespace:
         await namespace.with_pool(RUNNER)
         base = {"networkPolicy": {"enabled": True}}
-        await check_each("brokerDefaults", fields.of_broker_defaults(), base, namespace.with_defaults)
+        await check_each(
+            "brokerDefaults", fields.of_broker_defaults(), base, namespace.with_defaults
+        )

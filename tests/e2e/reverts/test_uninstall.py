@@ -17,7 +17,9 @@ GUIDE = ROOT / "docs/howto/install-on-kubernetes.md"
 
 def documented(keyword):
     """Return the guide's one shell block that contains the keyword."""
-    (block,) = [block for block in re.findall(r"(?s)```sh\n(.*?)```", GUIDE.read_text()) if keyword in block]
+    (block,) = [
+        block for block in re.findall(r"(?s)```sh\n(.*?)```", GUIDE.read_text()) if keyword in block
+    ]
     return block
 
 
@@ -29,7 +31,9 @@ def test_leftovers_can_be_deleted_or_adopted_by_another_release(tmp_path):
             run("sh", "-ec", f"cd {ROOT}\nexport KUBECONFIG={plane.kubeconfig}\n{script}")
 
         first = f"{chart.RELEASE} --namespace={chart.NAMESPACE}"
-        shell(f"helm template {first} charts/anvilmq | kubectl delete --namespace={chart.NAMESPACE} -f -")
+        shell(
+            f"helm template {first} charts/anvilmq | kubectl delete --namespace={chart.NAMESPACE} -f -"
+        )
         shell(f"helm install {first} charts/anvilmq")
         plane.kubectl.wait("--for=condition=Established", "crd", "--all")
         flow_run = resources.run()
@@ -45,6 +49,8 @@ def test_leftovers_can_be_deleted_or_adopted_by_another_release(tmp_path):
         reinstall = f"helm install second --namespace={namespace} charts/anvilmq"
         with pytest.raises(CommandError, match="invalid ownership metadata"):
             shell(reinstall)
-        shell(documented("meta.helm.sh").replace("NAMESPACE", namespace).replace("RELEASE", "second"))
+        shell(
+            documented("meta.helm.sh").replace("NAMESPACE", namespace).replace("RELEASE", "second")
+        )
         shell(reinstall)
         assert plane.kubectl.exists(chart.OPERATOR)

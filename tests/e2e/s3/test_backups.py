@@ -52,7 +52,9 @@ def test_broker_uploads_a_multipart_backup_and_starts_from_it(s3, tmp_path):
         result = cli.run("admin", "backup")
         assert result.code == 0, result.err
     source = result.out.strip()
-    assert s3.head_object(Bucket=BUCKET, Key=source.removeprefix(f"s3://{BUCKET}/"))["ETag"].endswith('-2"')
+    assert s3.head_object(Bucket=BUCKET, Key=source.removeprefix(f"s3://{BUCKET}/"))[
+        "ETag"
+    ].endswith('-2"')
     assert cli.run("admin", "verify", source, "-o", "json").json["jobCount"] == 12
     broker.settings |= {"ANVILMQ_DATA_DIR": str(tmp_path / "new"), "ANVILMQ_RESTORE_FROM": url}
     with broker:
@@ -64,7 +66,9 @@ def test_broker_uploads_a_multipart_backup_and_starts_from_it(s3, tmp_path):
 def test_truncated_object_is_rejected(s3, tmp_path):
     create_database(tmp_path)
     key = create_backup(tmp_path, f"s3://{BUCKET}", now_ms=1).name + ".db"
-    s3.put_object(Bucket=BUCKET, Key=key, Body=s3.get_object(Bucket=BUCKET, Key=key)["Body"].read()[:-1])
+    s3.put_object(
+        Bucket=BUCKET, Key=key, Body=s3.get_object(Bucket=BUCKET, Key=key)["Body"].read()[:-1]
+    )
     with pytest.raises(BackupError, match="is truncated"):
         restore(f"s3://{BUCKET}/{key}", tmp_path / "new", now_ms=2, rng=SeededRandom())
     assert not (tmp_path / "new").exists()
@@ -89,7 +93,9 @@ def test_retention_stays_within_its_prefix(s3, tmp_path):
         latest = create_backup(tmp_path, f"s3://{BUCKET}/{prefix}", now_ms=now_ms, scheduled=True)
         keys += [f"{prefix}/{latest.name}.db", f"{prefix}/{latest.name}.json"]
     apply_retention(tmp_path, f"s3://{BUCKET}/keep/", latest, keep=1)
-    assert {item["Key"] for item in s3.list_objects_v2(Bucket=BUCKET, Prefix="keep")["Contents"]} == set(keys[2:])
+    assert {
+        item["Key"] for item in s3.list_objects_v2(Bucket=BUCKET, Prefix="keep")["Contents"]
+    } == set(keys[2:])
 
 
 @pytest.mark.parametrize(
@@ -123,11 +129,21 @@ def test_private_ca_is_trusted_through_aws_ca_bundle(server, tmp_path, monkeypat
     assert verify(url).source == f"{url}/{name}.db"
 
 
-@pytest.mark.parametrize(("calculation", "header"), [("", "Content-MD5"), ("when_supported", "x-amz-checksum-crc32")])
-def test_every_upload_has_the_checksum_that_object_lock_requires(s3, tmp_path, monkeypatch, calculation, header):
+@pytest.mark.parametrize(
+    ("calculation", "header"), [("", "Content-MD5"), ("when_supported", "x-amz-checksum-crc32")]
+)
+def test_every_upload_has_the_checksum_that_object_lock_requires(
+    s3, tmp_path, monkeypatch, calculation, header
+):
     def record(session, request):
         if request.method == "PUT":
-            uploads.append({name for name in ("Content-MD5", "x-amz-checksum-crc32") if name in request.headers})
+            uploads.append(
+                {
+                    name
+                    for name in ("Content-MD5", "x-amz-checksum-crc32")
+                    if name in request.headers
+                }
+            )
         return send(session, request)
 
     bucket, uploads, send = f"locked-{header.lower()}", [], URLLib3Session.send

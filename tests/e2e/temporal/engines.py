@@ -1,6 +1,7 @@
 """One order process in three versions, written for Temporal and for AnvilMQ.
 
-The version "patched" adds an approval. The version "retyped" adds a required field to the result of the charge.
+The version "patched" adds an approval. The version "retyped" adds a required field to the result of
+the charge.
 """
 
 import asyncio
@@ -37,7 +38,11 @@ async def effect(order: str, name: str) -> dict:
 def _activity(order, name, result_type=dict):
     limit = timedelta(seconds=20)
     return workflow.execute_activity(
-        "effect", args=[order, name], activity_id=name, result_type=result_type, start_to_close_timeout=limit
+        "effect",
+        args=[order, name],
+        activity_id=name,
+        result_type=result_type,
+        start_to_close_timeout=limit,
     )
 
 
@@ -119,9 +124,13 @@ class Temporal:
             str(port),
         ]
         environment = {"HOME": str(directory), "TEMPORAL_VERSION_CHECK_DISABLED": "1"}
-        with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True) as server:  # noqa: ASYNC220
+        with subprocess.Popen(  # noqa: ASYNC220
+            command, env=environment, stdout=subprocess.PIPE, text=True
+        ) as server:
             try:
-                assert any(str(port) in line for line in server.stdout), "the Temporal server did not start"
+                assert any(str(port) in line for line in server.stdout), (
+                    "the Temporal server did not start"
+                )
                 self._client = await Client.connect(f"127.0.0.1:{port}")
                 yield self
             finally:
@@ -129,7 +138,9 @@ class Temporal:
 
     @contextlib.asynccontextmanager
     async def worker(self, version):
-        order = next(kind for kind in (Order, PatchedOrder, RetypedOrder) if kind.version == version)
+        order = next(
+            kind for kind in (Order, PatchedOrder, RetypedOrder) if kind.version == version
+        )
         async with Worker(
             await Client.connect(self._client.service_client.config.target_host),
             task_queue="orders",
@@ -157,7 +168,11 @@ class Temporal:
         raw = description.raw_description
         if raw.pending_workflow_task.attempt > 1:
             return "held"
-        return "running" if raw.pending_activities or raw.HasField("pending_workflow_task") else "waiting"
+        return (
+            "running"
+            if raw.pending_activities or raw.HasField("pending_workflow_task")
+            else "waiting"
+        )
 
 
 class AnvilMQ:
@@ -196,7 +211,9 @@ class AnvilMQ:
                 await job.step("pack", effect, order, "pack")
                 if not await job.wait_for_signal("in-stock"):
                     reserving = job.call("reserve", reserve.spec(order))
-                    await asyncio.gather(reserving, job.wait_for_signal("restocked"), return_exceptions=True)
+                    await asyncio.gather(
+                        reserving, job.wait_for_signal("restocked"), return_exceptions=True
+                    )
                 await job.step("ship", effect, order, "ship")
             except (Exception, CancelRequested):
                 await job.step("refund", effect, order, "refund")
@@ -216,4 +233,8 @@ class AnvilMQ:
 
     async def state(self, order):
         info = await self._handles[order].info()
-        return "held" if info.blocked else {"delayed": "waiting", "waiting": "running"}.get(info.state, info.state)
+        return (
+            "held"
+            if info.blocked
+            else {"delayed": "waiting", "waiting": "running"}.get(info.state, info.state)
+        )

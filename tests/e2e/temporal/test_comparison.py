@@ -1,4 +1,6 @@
-"""The same deployments, rollback and cancellation have the same side effects on Temporal and on AnvilMQ."""
+"""The same deployments, rollback and cancellation have the same side effects on Temporal and on
+AnvilMQ.
+"""
 
 import asyncio
 import functools
@@ -42,7 +44,10 @@ async def test_deployment_rollback_and_cancellation(name, tmp_path):
                 for order in rejected:
                     await engine.signal(order, "approved", False)
                 for order in rejected:
-                    await until(functools.partial(engine.state, order), lambda state: state in ("held", "completed"))
+                    await until(
+                        functools.partial(engine.state, order),
+                        lambda state: state in ("held", "completed"),
+                    )
             for order in rejected:
                 await expect(order, "completed", "charge ask")
 

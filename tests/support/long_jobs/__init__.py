@@ -1,7 +1,7 @@
 """Every kind of long job, for the tests of a planned restart with real processes and on a cluster.
 
-Each handler posts its payload, which names a gate, to `/run/KIND` of the journal. The journal counts the start, and
-responds once the test has opened that gate.
+Each handler posts its payload, which names a gate, to `/run/KIND` of the journal. The journal
+counts the start, and responds once the test has opened that gate.
 """
 
 from pathlib import Path
@@ -14,11 +14,22 @@ KINDS = (*PYTHON_KINDS, "command", "http", "celery", "node", "node-durable", "bu
 
 
 def worker_commands(python, anvilmq):
-    """Return the command of each worker but the HTTP one. They run in `DIRECTORY`, with JOURNAL_URL set."""
+    """Return the command of each worker but the HTTP one. They run in `DIRECTORY`, with JOURNAL_URL
+    set.
+    """
     worker = [anvilmq, "worker"]
     return {
         "python": [*worker, "run", "handlers:app", "--queues=python", "--concurrency=16"],
-        "command": [*worker, "exec", "--queues=command", "--concurrency=4", "--", python, "journal.py", "command"],
+        "command": [
+            *worker,
+            "exec",
+            "--queues=command",
+            "--concurrency=4",
+            "--",
+            python,
+            "journal.py",
+            "command",
+        ],
         "celery": [*worker, "celery", "-A", "celery_tasks", "--concurrency=3"],
         "node": ["node", "workers.cjs"],
     }

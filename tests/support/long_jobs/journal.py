@@ -16,7 +16,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 def run(kind, gate):
     """Record a start, and block until the gate is open."""
-    with urllib.request.urlopen(f"{os.environ['JOURNAL_URL']}/run/{kind}", json.dumps(gate).encode()) as response:
+    with urllib.request.urlopen(
+        f"{os.environ['JOURNAL_URL']}/run/{kind}", json.dumps(gate).encode()
+    ) as response:
         return response.read().decode()
 
 

@@ -1,7 +1,7 @@
 """Makes Python on Linux resemble the platform in SIMULATED_PLATFORM, "darwin" or "win32".
 
-With this directory on PYTHONPATH, every child process loses the names, modules and paths that the platform lacks.
-This finds unguarded calls. It cannot show how another kernel behaves.
+With this directory on PYTHONPATH, every child process loses the names, modules and paths that the
+platform lacks. This finds unguarded calls. It cannot show how another kernel behaves.
 """
 
 import asyncio
@@ -39,9 +39,15 @@ def _remove(patterns):
 
 
 def _hide_linux(event, arguments):
-    if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith(("/proc/", "/sys/")):
+    if event in ("open", "os.listdir", "os.scandir") and str(arguments[0]).startswith(
+        ("/proc/", "/sys/")
+    ):
         raise FileNotFoundError(errno.ENOENT, "No such file or directory", arguments[0])
-    if event == "ctypes.dlsym" and isinstance(arguments[0], ctypes.CDLL) and re.match("prctl|mall", str(arguments[1])):
+    if (
+        event == "ctypes.dlsym"
+        and isinstance(arguments[0], ctypes.CDLL)
+        and re.match("prctl|mall", str(arguments[1]))
+    ):
         raise AttributeError(arguments[1])
     if event == "socket.bind" and isinstance(arguments[1], str | bytes):
         path = os.fsencode(arguments[1])
@@ -64,12 +70,20 @@ def _not_implemented(*_):
 
 # These modules would look for the other platform's extension modules or compiled libraries.
 sysconfig.get_config_vars()
-for _name in ("urllib.request", "multiprocessing.connection", "multiprocessing.spawn", "uuid", "typer", "uvicorn"):
+for _name in (
+    "urllib.request",
+    "multiprocessing.connection",
+    "multiprocessing.spawn",
+    "uuid",
+    "typer",
+    "uvicorn",
+):
     importlib.import_module(_name)
 
 _remove(LINUX_ONLY)
 if hasattr(os, "process_cpu_count"):
-    os.process_cpu_count = os.cpu_count  # Python chose the variant that calls sched_getaffinity at startup.
+    # Python chose the variant that calls sched_getaffinity at startup.
+    os.process_cpu_count = os.cpu_count
 if PLATFORM == "darwin":
     socket.socket.shutdown = _shut_down_as_macos
 if PLATFORM == "win32":
@@ -77,6 +91,7 @@ if PLATFORM == "win32":
     sys.modules.update(dict.fromkeys(("fcntl", "resource", "uvloop", "pwd", "termios")))
     asyncio.SelectorEventLoop.add_signal_handler = _not_implemented
     asyncio.get_event_loop_policy()
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # A background test run passes it on as ignored.
+    # A background test run passes it on as ignored.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 sys.platform = PLATFORM
 sys.addaudithook(_hide_linux)

@@ -82,7 +82,9 @@ def test_a_child_is_started_with_all_settings(ends: tuple[Supervisor, ControlCha
     assert _start().process == "gateway-1"
 
 
-def test_requests_sent_together_with_start_are_handled(ends: tuple[Supervisor, ControlChannel]) -> None:
+def test_requests_sent_together_with_start_are_handled(
+    ends: tuple[Supervisor, ControlChannel],
+) -> None:
     supervisor, channel = ends
     supervisor.send(_start(), Ping(1), Stop(5_000))
     channel.receive_start()
@@ -113,7 +115,9 @@ def test_child_reports_its_status_and_metrics(ends: tuple[Supervisor, ControlCha
     ]
 
 
-def test_large_message_is_sent_as_the_socket_drains(ends: tuple[Supervisor, ControlChannel]) -> None:
+def test_large_message_is_sent_as_the_socket_drains(
+    ends: tuple[Supervisor, ControlChannel],
+) -> None:
     supervisor, channel = ends
     supervisor.send(_start())
     channel.receive_start()
@@ -136,7 +140,9 @@ def test_fatal_error_reaches_the_supervisor(ends: tuple[Supervisor, ControlChann
     assert supervisor.receive() == Fatal("lock_held", "another broker holds the directory")
 
 
-def test_child_stops_immediately_when_the_supervisor_exits(ends: tuple[Supervisor, ControlChannel]) -> None:
+def test_child_stops_immediately_when_the_supervisor_exits(
+    ends: tuple[Supervisor, ControlChannel],
+) -> None:
     supervisor, channel = ends
     supervisor.send(_start())
     channel.receive_start()
@@ -148,7 +154,9 @@ def test_child_stops_immediately_when_the_supervisor_exits(ends: tuple[Superviso
     assert child.stops == [0]
 
 
-def test_a_child_without_a_supervisor_does_not_start(ends: tuple[Supervisor, ControlChannel]) -> None:
+def test_a_child_without_a_supervisor_does_not_start(
+    ends: tuple[Supervisor, ControlChannel],
+) -> None:
     supervisor, channel = ends
     supervisor.close()
     with pytest.raises(EOFError):

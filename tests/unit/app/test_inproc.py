@@ -35,12 +35,16 @@ async def broker(clock: FakeClock | None = None) -> AsyncIterator[tuple[Inproc, 
 
 
 async def add(inproc: Inproc, **fields: Any) -> Any:
-    request = job_service_pb2.AddJobRequest(job=types_pb2.JobSpec(**{"queue": "q", "name": "n", **fields}))
+    request = job_service_pb2.AddJobRequest(
+        job=types_pb2.JobSpec(**{"queue": "q", "name": "n", **fields})
+    )
     return await inproc.unary(f"{JOBS}AddJob", request, timeout_s=5)
 
 
 async def state(inproc: Inproc, job_id: str) -> Any:
-    response: Any = await inproc.unary(f"{JOBS}GetJob", job_service_pb2.GetJobRequest(job_id=job_id))
+    response: Any = await inproc.unary(
+        f"{JOBS}GetJob", job_service_pb2.GetJobRequest(job_id=job_id)
+    )
     return response.job.state
 
 
@@ -61,7 +65,9 @@ class Frames:
 
 
 OPENING = pb.WorkRequest(
-    open=pb.WorkRequest.Open(worker=pb.WorkerIdentity(worker_id="w"), pools=[pb.Pool(id=1, queues=["q"])])
+    open=pb.WorkRequest.Open(
+        worker=pb.WorkerIdentity(worker_id="w"), pools=[pb.Pool(id=1, queues=["q"])]
+    )
 )
 CREDIT = pb.WorkRequest(credits=[pb.Credit(pool=1, jobs=1)])
 
@@ -87,7 +93,9 @@ async def test_stalled_job_is_redelivered_and_its_old_lease_is_invalid() -> None
                     settle=pb.SettleJobsRequest(
                         settlements=[
                             pb.Settlement(
-                                job_id=job_id, lease_token=each.lease_token, outcome="SETTLE_OUTCOME_COMPLETE"
+                                job_id=job_id,
+                                lease_token=each.lease_token,
+                                outcome="SETTLE_OUTCOME_COMPLETE",
                             )
                             for each in (first, again)
                         ]
@@ -145,7 +153,9 @@ async def test_failure_carries_a_grpc_status() -> None:
 
 async def test_a_call_that_takes_too_long_ends_at_its_deadline() -> None:
     async with broker() as (inproc, _):
-        claim = pb.ClaimJobsRequest(worker=pb.WorkerIdentity(worker_id="w"), queues=["q"], max_jobs=1, wait_ms=60_000)
+        claim = pb.ClaimJobsRequest(
+            worker=pb.WorkerIdentity(worker_id="w"), queues=["q"], max_jobs=1, wait_ms=60_000
+        )
         with pytest.raises(Failure) as caught:
             await inproc.unary(f"{WORKERS}ClaimJobs", claim, timeout_s=0.3)
         assert caught.value.status.code == DEADLINE_EXCEEDED

@@ -36,7 +36,9 @@ def test_local_checkout_is_installed_into_the_running_environment(tmp_path, comm
     assert sys.executable in words
 
 
-@pytest.mark.parametrize("origin", [None, {"url": "file:///deleted/a.whl"}, {"url": "https://example.invalid/a.whl"}])
+@pytest.mark.parametrize(
+    "origin", [None, {"url": "file:///deleted/a.whl"}, {"url": "https://example.invalid/a.whl"}]
+)
 def test_dependencies_are_listed_when_the_source_is_not_available(command, origin):
     words = command(origin, "postgres")
     assert any(word.startswith("psycopg") for word in words)

@@ -14,5 +14,7 @@ finally:
 
 
 def test_supervisor_does_not_import_rich():
-    process = subprocess.run([sys.executable, "-c", PROBE, "--version"], capture_output=True, text=True, check=True)
+    process = subprocess.run(
+        [sys.executable, "-c", PROBE, "--version"], capture_output=True, text=True, check=True
+    )
     assert process.stdout.splitlines()[-1] == "rich is loaded: False"

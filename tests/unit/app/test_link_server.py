@@ -1,4 +1,6 @@
-"""Only replicas of the same broker can use a link, and invalid link settings are rejected at startup."""
+"""Only replicas of the same broker can use a link, and invalid link settings are rejected at
+startup.
+"""
 
 import asyncio
 import ssl
@@ -27,7 +29,11 @@ HELLO = link.Hello(link.schema_hash(), "instance", 1, 1, 1, b"key")
 @pytest.fixture
 def issue(tmp_path):
     def issue(subject, dns_name=REPLICA_DNS_NAME, trusted=True):
-        pair, pem, ca = self_signed(subject, dns_name), tmp_path / f"{subject}.pem", tmp_path / "ca.pem"
+        pair, pem, ca = (
+            self_signed(subject, dns_name),
+            tmp_path / f"{subject}.pem",
+            tmp_path / "ca.pem",
+        )
         pem.write_bytes(b"".join(pair))
         if trusted:
             with ca.open("ab") as bundle:
@@ -95,7 +101,9 @@ async def test_gateway_rejects_an_untrusted_leader(leader, issue):
 
 async def test_gateway_rejects_another_engine_at_the_leaders_address(leader, issue):
     with pytest.raises(link.EngineLost, match="a different engine"):
-        await SocketBroker.connect_remote(replace(leader, instance_id="earlier"), loaded(issue("standby")))
+        await SocketBroker.connect_remote(
+            replace(leader, instance_id="earlier"), loaded(issue("standby"))
+        )
 
 
 @pytest.mark.parametrize(
@@ -111,6 +119,11 @@ async def test_gateway_rejects_another_engine_at_the_leaders_address(leader, iss
 )
 def test_invalid_replica_settings_are_rejected(name, value, message):
     values = {f"LINK_{part}_FILE": __file__ for part in ("CERT", "KEY", "CA")}
-    values |= {"AUTH": "none", "STORE": "postgres", "POSTGRES_URL": "postgresql:///jobs", name: value}
+    values |= {
+        "AUTH": "none",
+        "STORE": "postgres",
+        "POSTGRES_URL": "postgresql:///jobs",
+        name: value,
+    }
     with pytest.raises(SettingsInvalid, match=message):
         settings.read([], {f"ANVILMQ_{key}": text for key, text in values.items()})

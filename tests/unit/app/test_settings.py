@@ -9,14 +9,22 @@ from typing import Any
 import pytest
 
 from anvilmq_broker.app import settings as app_settings
-from anvilmq_broker.app.settings import CLIENT_VARIABLES, SERVICE_LINK_VARIABLE, TABLE, Address, Settings
+from anvilmq_broker.app.settings import (
+    CLIENT_VARIABLES,
+    SERVICE_LINK_VARIABLE,
+    TABLE,
+    Address,
+    Settings,
+)
 from anvilmq_common.settings import SettingsInvalid
 
 OPEN = {"ANVILMQ_AUTH": "none"}
 
 
 def read(*flags: str, **variables: str) -> Settings:
-    return app_settings.read(list(flags), OPEN | {f"ANVILMQ_{name}": value for name, value in variables.items()})
+    return app_settings.read(
+        list(flags), OPEN | {f"ANVILMQ_{name}": value for name, value in variables.items()}
+    )
 
 
 def problems(*flags: str, **variables: str) -> str:
@@ -35,7 +43,11 @@ def test_default_values() -> None:
     assert settings.durability == "full"
     assert settings.commit_interval == 0
     assert settings.grace == 25_000
-    assert (settings.max_flow_depth, settings.max_flow_nodes, settings.max_flow_bulk) == (10, 1000, 100)
+    assert (settings.max_flow_depth, settings.max_flow_nodes, settings.max_flow_bulk) == (
+        10,
+        1000,
+        100,
+    )
     assert settings.max_payload_bytes == 1 << 20
     assert settings.max_queue_jobs == 0
     assert settings.gateways >= 1
@@ -88,7 +100,9 @@ def test_valid_value_is_parsed(name: str, text: str, value: Any) -> None:
         ("ALLOW_OPEN", "yes", "0 or 1"),
     ],
 )
-def test_invalid_value_error_names_the_variable_and_the_expected_format(name: str, text: str, hint: str) -> None:
+def test_invalid_value_error_names_the_variable_and_the_expected_format(
+    name: str, text: str, hint: str
+) -> None:
     message = problems(**{name: text})
     assert f"ANVILMQ_{name} is {text!r}" in message
     assert hint in message
@@ -105,7 +119,10 @@ def test_all_problems_are_reported_together() -> None:
 
 
 def test_unknown_variable_is_rejected_with_a_suggestion() -> None:
-    assert problems(DATADIR="/data") == "ANVILMQ_DATADIR is not a known setting; did you mean ANVILMQ_DATA_DIR?"
+    assert (
+        problems(DATADIR="/data")
+        == "ANVILMQ_DATADIR is not a known setting; did you mean ANVILMQ_DATA_DIR?"
+    )
 
 
 @pytest.mark.parametrize("name", sorted(CLIENT_VARIABLES))
@@ -187,7 +204,10 @@ def test_help_shows_value_placeholders() -> None:
 
 def test_postgres_store_requires_a_url():
     assert "requires ANVILMQ_POSTGRES_URL" in problems(STORE="postgres")
-    assert read(STORE="postgres", POSTGRES_URL="postgresql:///jobs").postgres_url == "postgresql:///jobs"
+    assert (
+        read(STORE="postgres", POSTGRES_URL="postgresql:///jobs").postgres_url
+        == "postgresql:///jobs"
+    )
 
 
 def test_version_flag_prints_the_installed_version(capsys):
@@ -203,7 +223,9 @@ def test_restart_grace_is_off_unless_it_is_set() -> None:
 
 def test_restart_grace_is_limited_and_needs_a_volume() -> None:
     assert "it must be a duration from 0 to 1h" in problems(RESTART_GRACE="61m")
-    on_postgres = problems(RESTART_GRACE="5m", STORE="postgres", POSTGRES_URL="postgresql://db/jobs")
+    on_postgres = problems(
+        RESTART_GRACE="5m", STORE="postgres", POSTGRES_URL="postgresql://db/jobs"
+    )
     assert "ANVILMQ_RESTART_GRACE requires ANVILMQ_STORE=libsql" in on_postgres
 
 

@@ -86,14 +86,17 @@ class _SilentChild:
 async def test_liveness_fails_after_fifteen_seconds_without_a_heartbeat() -> None:
     supervisor = Supervisor(settings.read(["--auth", "none"], {}), [])
     children: dict[str, Any] = {
-        child.name: child for child in (_SilentChild("engine", 15.0), _SilentChild("gateway-0", 0.0))
+        child.name: child
+        for child in (_SilentChild("engine", 15.0), _SilentChild("gateway-0", 0.0))
     }
     supervisor._health._children = children
     assert await supervisor._health._live() == (200, "alive\n")
     children["engine"] = _SilentChild("engine", 15.1)
     assert await supervisor._health._live() == (503, "no response from engine\n")
     children["engine"] = _SilentChild("engine", 15.1, ready=False)
-    assert await supervisor._health._live() == (200, "alive\n"), "a child that is still starting is not checked"
+    assert await supervisor._health._live() == (200, "alive\n"), (
+        "a child that is still starting is not checked"
+    )
 
 
 @pytest.mark.parametrize(("silent_s", "status"), [(2.0, 200), (2.3, 503)])

@@ -9,7 +9,13 @@ import pytest
 import yaml
 from lupa import lua51
 
-DIRECTORY: Final = Path(__file__).resolve().parents[3] / "deploy" / "argocd" / "resource_customizations" / "anvilmq.io"
+DIRECTORY: Final = (
+    Path(__file__).resolve().parents[3]
+    / "deploy"
+    / "argocd"
+    / "resource_customizations"
+    / "anvilmq.io"
+)
 KINDS: Final = sorted(path.name for path in DIRECTORY.iterdir())
 
 
@@ -33,7 +39,9 @@ def health(kind: str, resource: dict[str, Any]) -> dict[str, str]:
 
 
 @pytest.mark.parametrize(("kind", "expected", "path"), cases())
-def test_sample_resource_has_expected_health(kind: str, expected: dict[str, str], path: Path) -> None:
+def test_sample_resource_has_expected_health(
+    kind: str, expected: dict[str, str], path: Path
+) -> None:
     resource = yaml.safe_load(path.read_text())
     assert resource["kind"] == kind
     assert health(kind, resource) == expected
@@ -51,18 +59,33 @@ CONDITIONS: Final = {
     ("FlowRun", "Succeeded", "True"): "Healthy",
     ("FlowRun", "Succeeded", "False"): "Degraded",
     ("FlowRun", "Succeeded", "Unknown"): "Progressing",
-    **{(kind, "Ready", "True"): "Healthy" for kind in ("Broker", "JobScheduler", "FlowTemplate", "Queue")},
-    **{(kind, "Stalled", "True"): "Degraded" for kind in ("Broker", "JobScheduler", "FlowTemplate", "Queue")},
-    **{(kind, "Reconciling", "True"): "Progressing" for kind in ("Broker", "JobScheduler", "FlowTemplate", "Queue")},
+    **{
+        (kind, "Ready", "True"): "Healthy"
+        for kind in ("Broker", "JobScheduler", "FlowTemplate", "Queue")
+    },
+    **{
+        (kind, "Stalled", "True"): "Degraded"
+        for kind in ("Broker", "JobScheduler", "FlowTemplate", "Queue")
+    },
+    **{
+        (kind, "Reconciling", "True"): "Progressing"
+        for kind in ("Broker", "JobScheduler", "FlowTemplate", "Queue")
+    },
     # Any other result would block the sync indefinitely.
-    **{(kind, "Suspended", "True"): "Healthy" for kind in ("Broker", "JobScheduler", "FlowTemplate", "Queue")},
+    **{
+        (kind, "Suspended", "True"): "Healthy"
+        for kind in ("Broker", "JobScheduler", "FlowTemplate", "Queue")
+    },
 }
 
 
 @pytest.mark.parametrize(("kind", "type_", "status"), CONDITIONS)
 def test_each_condition_maps_to_a_health_status(kind: str, type_: str, status: str) -> None:
     condition = {"type": type_, "status": status, "reason": "Any", "message": "why"}
-    resource = {"metadata": {"generation": 1}, "status": {"observedGeneration": 1, "conditions": [condition]}}
+    resource = {
+        "metadata": {"generation": 1},
+        "status": {"observedGeneration": 1, "conditions": [condition]},
+    }
     assert health(kind, resource)["status"] == CONDITIONS[kind, type_, status]
 
 
@@ -74,9 +97,17 @@ def test_each_condition_maps_to_a_health_status(kind: str, type_: str, status: s
         ("DeadlineExceeded", "False", "Degraded"),
     ],
 )
-def test_ready_broker_is_not_healthy_until_its_change_completes(reason: str, status: str, expected: str) -> None:
-    conditions = [{"type": "Ready", "status": "True"}, {"type": "Reconciling", "status": status, "reason": reason}]
-    resource = {"metadata": {"generation": 1}, "status": {"observedGeneration": 1, "conditions": conditions}}
+def test_ready_broker_is_not_healthy_until_its_change_completes(
+    reason: str, status: str, expected: str
+) -> None:
+    conditions = [
+        {"type": "Ready", "status": "True"},
+        {"type": "Reconciling", "status": status, "reason": reason},
+    ]
+    resource = {
+        "metadata": {"generation": 1},
+        "status": {"observedGeneration": 1, "conditions": conditions},
+    }
     assert health("Broker", resource)["status"] == expected
 
 
@@ -87,12 +118,21 @@ def test_the_kinds_with_a_ready_condition_share_one_script() -> None:
 
 @pytest.mark.parametrize("other", ["Ready", "Suspended"])
 def test_resource_that_the_operator_cannot_apply_is_not_healthy(other: str) -> None:
-    conditions = [{"type": other, "status": "True"}, {"type": "Reconciling", "status": "True", "reason": "Retrying"}]
-    resource = {"metadata": {"generation": 1}, "status": {"observedGeneration": 1, "conditions": conditions}}
+    conditions = [
+        {"type": other, "status": "True"},
+        {"type": "Reconciling", "status": "True", "reason": "Retrying"},
+    ]
+    resource = {
+        "metadata": {"generation": 1},
+        "status": {"observedGeneration": 1, "conditions": conditions},
+    }
     assert health("Broker", resource)["status"] == "Progressing"
 
 
 def test_scheduler_whose_runs_fail_is_healthy_and_shows_the_problem() -> None:
     resource = yaml.safe_load((DIRECTORY / "JobScheduler/testdata/ready.yaml").read_text())
     resource["status"]["problem"] = "the last run failed: exit code 3"
-    assert health("JobScheduler", resource) == {"status": "Healthy", "message": "the last run failed: exit code 3"}
+    assert health("JobScheduler", resource) == {
+        "status": "Healthy",
+        "message": "the last run failed: exit code 3",
+    }

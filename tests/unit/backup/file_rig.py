@@ -20,7 +20,10 @@ class FileRig(Rig):
         super().__init__(file_store(directory, rng=SeededRandom()))
         self.clock.advance(later_ms)
         self.manager = BackupManager(
-            self.store.database, Policy(**policy), self.clock, lambda: bool(self.store.cache.restore_held_at_ms)
+            self.store.database,
+            Policy(**policy),
+            self.clock,
+            lambda: bool(self.store.cache.restore_held_at_ms),
         )
         self.engine = InprocEngine(self.store, self.clock, held=True, file_tasks=self.manager)
 

@@ -1,4 +1,6 @@
-"""A running broker lists and verifies its backups, and records where a restored database came from."""
+"""A running broker lists and verifies its backups, and records where a restored database came
+from.
+"""
 
 import hashlib
 import json
@@ -26,7 +28,9 @@ async def location(tmp_path):
     """Provide a directory with one backup of a database that has one job."""
     async with FileRig(tmp_path / "original") as rig:
         await rig.add(bundles.new_job("mail"))
-    create_backup(tmp_path / "original", str(tmp_path / "backups"), now_ms=1_000, store_id="original")
+    create_backup(
+        tmp_path / "original", str(tmp_path / "backups"), now_ms=1_000, store_id="original"
+    )
     return tmp_path / "backups"
 
 
@@ -60,7 +64,10 @@ def make_newer(path):
     [
         (lambda path: path.with_suffix(".json").unlink(), "does not exist"),
         (lambda path: path.unlink(), "No such file"),
-        (lambda path: path.write_bytes(path.read_bytes()[:-1] + b"x"), "does not match the checksum"),
+        (
+            lambda path: path.write_bytes(path.read_bytes()[:-1] + b"x"),
+            "does not match the checksum",
+        ),
         (make_newer, "has schema 9999.*upgrade AnvilMQ"),
     ],
 )
@@ -71,7 +78,9 @@ def test_unusable_backup_is_refused(location, tmp_path, spoil, message):
     assert not (tmp_path / volume.DOWNLOADS).exists()
 
 
-def test_backup_is_refused_if_the_restored_broker_would_have_no_space_for_jobs(location, tmp_path, monkeypatch):
+def test_backup_is_refused_if_the_restored_broker_would_have_no_space_for_jobs(
+    location, tmp_path, monkeypatch
+):
     monkeypatch.setattr(volume, "space", lambda _: (128 << 20, 1 << 30))
     with pytest.raises(NoSpace, match="needs 129 MiB of disk space, but only 128 MiB is free"):
         catalog.verify_for_restore(tmp_path, str(location), NAME)
@@ -92,7 +101,9 @@ async def test_scheduled_backup_runs_during_a_hold(location, tmp_path):
         assert (await rig.finish_task()).last_backup_path != NAME
 
 
-async def test_scheduled_backup_waits_for_the_end_of_a_hold_with_automatic_restores(location, tmp_path):
+async def test_scheduled_backup_waits_for_the_end_of_a_hold_with_automatic_restores(
+    location, tmp_path
+):
     restore(str(location), tmp_path / "data", now_ms=5_000, rng=SeededRandom(), hold=True)
     policy = {"location": str(location), "schedule": "@hourly", "waits_for_hold": True}
     async with FileRig(tmp_path / "data", **policy) as rig:

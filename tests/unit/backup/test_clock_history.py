@@ -29,7 +29,9 @@ class Run:
         for _ in range(3):
             payload = f"job-{len(self.jobs)}"
             delay_ms = self.rng.choice([0, 30_000])
-            job = self.jobs[payload] = await rig.add_one(data=payload.encode(), delay_ms=delay_ms, policy=POLICY)
+            job = self.jobs[payload] = await rig.add_one(
+                data=payload.encode(), delay_ms=delay_ms, policy=POLICY
+            )
             self.history.adds.append(Add(payload, AddOutcome.ACKNOWLEDGED, str(job)))
             await self.observe_backup()
         await self.finish_and_start()
@@ -37,11 +39,15 @@ class Run:
     async def finish_and_start(self):
         rig, at_s = self.rig, self.rig.clock.monotonic_ms() / 1000
         for job in self.running:
-            self.history.ends.append(End(job.data.decode(), str(bundles.ref(job)), job.starts, True, at_s))
+            self.history.ends.append(
+                End(job.data.decode(), str(bundles.ref(job)), job.starts, True, at_s)
+            )
             assert not (await rig.settle(bundles.complete(job))).rejected
         self.running = (await rig.send(Claim(bundles.identity(), [bundles.QUEUE], 100))).deliveries
         for job in self.running:
-            self.history.starts.append(Start(job.data.decode(), str(bundles.ref(job)), job.starts, job.attempt, at_s))
+            self.history.starts.append(
+                Start(job.data.decode(), str(bundles.ref(job)), job.starts, job.attempt, at_s)
+            )
 
     async def observe_backup(self):
         if (await self.rig.info()).operation:
@@ -62,7 +68,9 @@ class Run:
         assert clock.wall_ms() - (await self.rig.info()).last_backup_at_ms >= age_ms - 1_000
         newest = verify(str(directory))
         assert (newest.source, newest.job_count) == (str(directory / name), job_count)
-        assert {path.name for path in directory.glob("*.db")} == {name for name, *_ in self.backups[-KEEP:]}
+        assert {path.name for path in directory.glob("*.db")} == {
+            name for name, *_ in self.backups[-KEEP:]
+        }
 
 
 @rule("8.1")
@@ -81,5 +89,7 @@ async def test_clock_steps_break_no_guarantee_of_jobs_or_backups(tmp_path):
             await run.finish_and_start()
         for payload, ref in run.jobs.items():
             job = await rig.job(ref)
-            run.history.finals.append(Final(payload, str(ref), State(job.state).name.lower(), job.attempt, 1))
+            run.history.finals.append(
+                Final(payload, str(ref), State(job.state).name.lower(), job.attempt, 1)
+            )
     assert run.history.violations() == []

@@ -1,4 +1,6 @@
-"""After random damage, salvage keeps each outcome or reports the change. ANVILMQ_TEST_DAMAGE_TRIALS sets the size."""
+"""After random damage, salvage keeps each outcome or reports the change. ANVILMQ_TEST_DAMAGE_TRIALS
+sets the size.
+"""
 
 import os
 from collections import Counter

@@ -20,7 +20,10 @@ LOG = f"{volume.DATABASE}-wal"
 
 
 def open_store(data_dir, warnings):
-    options = {"warn": lambda text: "write-ahead" in text and warnings.append(text), "wall_ms": lambda: 1_234}
+    options = {
+        "warn": lambda text: "write-ahead" in text and warnings.append(text),
+        "wall_ms": lambda: 1_234,
+    }
     return StoreDriver(lambda: file_store(data_dir, rng=SeededRandom(), **options), FakeClock())
 
 
@@ -39,7 +42,9 @@ def flip(data_dir, where):
 
 @pytest.fixture
 def crashed(tmp_path):
-    """Provide a data directory whose log has one commit for a start, and then one for each of 20 jobs."""
+    """Provide a data directory whose log has one commit for a start, and then one for each of 20
+    jobs.
+    """
     store = open_store(tmp_path / "live", [])
     store.reopen()
     for number in range(20):
@@ -48,10 +53,16 @@ def crashed(tmp_path):
 
 
 @rule("8.6")
-@pytest.mark.parametrize(("where", "saved", "lost"), [(b'{"order":5}', 5, 15), (b'{"order":18}', 18, 2), (17, 0, 21)])
-def test_verify_and_salvage_report_the_commits_that_sqlite_ignores(crashed, tmp_path, where, saved, lost):
+@pytest.mark.parametrize(
+    ("where", "saved", "lost"), [(b'{"order":5}', 5, 15), (b'{"order":18}', 18, 2), (17, 0, 21)]
+)
+def test_verify_and_salvage_report_the_commits_that_sqlite_ignores(
+    crashed, tmp_path, where, saved, lost
+):
     flip(crashed, where)
-    with pytest.raises(BackupError, match=f"log is damaged, and at least its last {lost} transactions are lost"):
+    with pytest.raises(
+        BackupError, match=f"log is damaged, and at least its last {lost} transactions are lost"
+    ):
         verify(str(crashed))
     report = salvage(crashed, str(tmp_path / "backups"), now_ms=1, rng=SeededRandom())
     (warning,) = report.warnings
@@ -69,7 +80,9 @@ def test_broker_starts_keeps_a_copy_and_reports_the_loss_once(crashed, tmp_path)
     info = store.query(GetStorageInfo())
     store.store.stop()
     assert (info.job_count, info.lost_transactions, info.lost_writes_at_ms) == (5, 15, 1_234)
-    assert ["last 15 transactions" in warning and damaged_log.COPY in warning for warning in warnings] == [True]
+    assert [
+        "last 15 transactions" in warning and damaged_log.COPY in warning for warning in warnings
+    ] == [True]
 
 
 def test_broker_starts_without_space_for_a_copy(crashed, monkeypatch):

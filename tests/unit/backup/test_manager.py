@@ -1,4 +1,6 @@
-"""The engine runs real backup and compaction processes. It notices their end only when the fake clock advances."""
+"""The engine runs real backup and compaction processes. It notices their end only when the fake
+clock advances.
+"""
 
 import asyncio
 import shutil
@@ -26,7 +28,10 @@ async def test_schedule_keeps_the_newest_backups_and_catches_up_after_downtime(t
         first = await rig.run_scheduled_backup()
         assert first.next_backup_at_ms == first.last_backup_at_ms + HOUR_MS
     async with FileRig(tmp_path, schedule="@hourly", keep=1, later_ms=5 * HOUR_MS) as rig:
-        assert rig.metric("anvilmq_backup_last_success_timestamp_seconds") == first.last_backup_at_ms / 1000
+        assert (
+            rig.metric("anvilmq_backup_last_success_timestamp_seconds")
+            == first.last_backup_at_ms / 1000
+        )
         second = await rig.finish_task()
     assert second.last_backup_at_ms > first.last_backup_at_ms
     assert [path.name for path in tmp_path.glob("backups/*.db")] == [second.last_backup_path]
@@ -169,7 +174,9 @@ async def test_file_is_not_replaced_while_another_program_has_it_open(tmp_path):
 
 
 @pytest.mark.parametrize("interrupted", [False, True])
-async def test_idle_broker_reclaims_space_without_losing_a_write(tmp_path, monkeypatch, interrupted):
+async def test_idle_broker_reclaims_space_without_losing_a_write(
+    tmp_path, monkeypatch, interrupted
+):
     monkeypatch.setattr(manager, "MIN_RECLAIMABLE_BYTES", 1 << 20)
     async with FileRig(tmp_path) as rig:
         await rig.waste_space()
@@ -184,8 +191,12 @@ async def test_idle_broker_reclaims_space_without_losing_a_write(tmp_path, monke
         assert not (tmp_path / volume.STAGING).exists()
 
 
-@pytest.mark.parametrize(("policy", "runs"), [(CatchUp.ALL, 3), (CatchUp.LATEST, 1), (CatchUp.NONE, 0)])
-async def test_ticks_since_a_volume_snapshot_count_as_missed_although_they_fired(tmp_path, policy, runs):
+@pytest.mark.parametrize(
+    ("policy", "runs"), [(CatchUp.ALL, 3), (CatchUp.LATEST, 1), (CatchUp.NONE, 0)]
+)
+async def test_ticks_since_a_volume_snapshot_count_as_missed_although_they_fired(
+    tmp_path, policy, runs
+):
     spec = SchedulerSpec(every_ms=HOUR_MS, job=bundles.new_job(), catch_up=policy)
     async with FileRig(tmp_path / "original") as rig:
         await rig.broker.submit(UpsertScheduler("hourly", spec))

@@ -39,7 +39,10 @@ class Site:
 
     def open(self, directory):
         self.opened.append(
-            StoreDriver(lambda: file_store(directory, rng=SeededRandom(), connect=drivers.connect), self.clock)
+            StoreDriver(
+                lambda: file_store(directory, rng=SeededRandom(), connect=drivers.connect),
+                self.clock,
+            )
         )
         return self.opened[-1]
 
@@ -49,7 +52,11 @@ class Site:
 
     def restore(self, source=None, **options):
         return restore(
-            str(source or self.backups), self.target, now_ms=self.clock.wall_ms(), rng=SeededRandom(), **options
+            str(source or self.backups),
+            self.target,
+            now_ms=self.clock.wall_ms(),
+            rng=SeededRandom(),
+            **options,
         )
 
 
@@ -113,9 +120,13 @@ def test_restore_requeues_active_jobs_in_order_and_ends_their_leases(site):
     site.back_up()
     site.restore()
     restored = site.open(site.target)
-    assert [error.reason for error in restored.settle(bundles.complete(first)).rejected] == ["LEASE_LOST"]
+    assert [error.reason for error in restored.settle(bundles.complete(first)).rejected] == [
+        "LEASE_LOST"
+    ]
     deliveries = [restored.start() for _ in jobs]
-    assert [(bundles.ref(delivery), delivery.attempt) for delivery in deliveries] == [(job, 1) for job in jobs]
+    assert [(bundles.ref(delivery), delivery.attempt) for delivery in deliveries] == [
+        (job, 1) for job in jobs
+    ]
 
 
 @rule("8.2")
@@ -128,7 +139,9 @@ def test_restore_skips_ticks_since_the_backup(site):
     assert 0 < timer.due_ms - site.clock.wall_ms() <= 1_000
 
 
-@pytest.mark.parametrize(("name", "message"), [("data", "a broker is using"), ("typo", "has no database")])
+@pytest.mark.parametrize(
+    ("name", "message"), [("data", "a broker is using"), ("typo", "has no database")]
+)
 def test_directory_that_is_in_use_or_has_no_database_is_not_prepared(site, tmp_path, name, message):
     with pytest.raises(BackupError, match=message):
         finish_restore(tmp_path / name, now_ms=site.clock.wall_ms(), rng=SeededRandom())
@@ -160,7 +173,9 @@ DAMAGE = {
     "checksum": lambda path: path.write_bytes(path.read_bytes().replace(b"payload", b"PAYLOAD")),
     "No such file": lambda path: path.unlink(),
     "needs both": lambda path: path.with_suffix(".json").unlink(),
-    "not a valid backup manifest": lambda path: path.with_suffix(".json").write_bytes(b'{"name": "\xff"'),
+    "not a valid backup manifest": lambda path: path.with_suffix(".json").write_bytes(
+        b'{"name": "\xff"'
+    ),
     "lost_payloads": lambda path: edit_with_valid_checksum(path, "DELETE FROM job_bodies"),
     "foreign key": lambda path: edit_with_valid_checksum(
         path, "INSERT INTO job_progress (job_id, progress) VALUES (99, '1')"
@@ -266,16 +281,24 @@ def test_backup_does_not_use_the_space_that_the_broker_needs(site, monkeypatch):
 
 @rule("8.1")
 def test_retention_spares_manual_backups_and_other_databases(site):
-    spared = [site.back_up(store_id="ours", label="scheduled"), site.back_up(store_id="lost", scheduled=True)]
+    spared = [
+        site.back_up(store_id="ours", label="scheduled"),
+        site.back_up(store_id="lost", scheduled=True),
+    ]
     ours = [site.back_up(store_id="ours", scheduled=True) for _ in range(4)]
     apply_retention(site.data, str(site.backups), ours[-1], keep=2)
-    assert {path.stem for path in site.backups.iterdir()} == {backup.name for backup in spared + ours[2:]}
+    assert {path.stem for path in site.backups.iterdir()} == {
+        backup.name for backup in spared + ours[2:]
+    }
 
 
 @pytest.mark.parametrize(
-    ("operation", "suffix", "complete"), [("put", ".db", 2), ("put", ".json", 3), ("delete", ".json", 2)]
+    ("operation", "suffix", "complete"),
+    [("put", ".db", 2), ("put", ".json", 3), ("delete", ".json", 2)],
 )
-def test_next_backup_deletes_only_the_file_that_a_crash_orphaned(site, monkeypatch, operation, suffix, complete):
+def test_next_backup_deletes_only_the_file_that_a_crash_orphaned(
+    site, monkeypatch, operation, suffix, complete
+):
     site.back_up(scheduled=True)
     foreign = site.backups / "anvilmq-20200101T000000.000Z.db"
     foreign.touch()

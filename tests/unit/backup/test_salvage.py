@@ -47,13 +47,21 @@ def query(database, sql):
 
 
 def contents(database, original):
-    """Map each job's number to its state and the rows that affect its outcome, in the columns that `original` has."""
-    jobs = {row[0]: [row] for row in query(database, "SELECT id, created_ms, name, state, pending, flow_id FROM jobs")}
+    """Map each job's number to its state and the rows that affect its outcome, in the columns that
+    `original` has.
+    """
+    jobs = {
+        row[0]: [row]
+        for row in query(database, "SELECT id, created_ms, name, state, pending, flow_id FROM jobs")
+    }
     for table, column in JOB_ROWS.items():
         columns = ", ".join(
-            f'"{name}"' for (name,) in query(original, f"SELECT name FROM pragma_table_info('{table}')")
+            f'"{name}"'
+            for (name,) in query(original, f"SELECT name FROM pragma_table_info('{table}')")
         )
-        for number, *row in query(database, f"SELECT {column}, {columns} FROM {table} ORDER BY rowid"):
+        for number, *row in query(
+            database, f"SELECT {column}, {columns} FROM {table} ORDER BY rowid"
+        ):
             jobs[number].append((table, *row))
     return jobs
 
@@ -67,7 +75,11 @@ def overwrite(data_dir, *pages):
 
 def pages_with(data_dir, text):
     data = (data_dir / volume.DATABASE).read_bytes()
-    return [at // PAGE_BYTES + 1 for at in range(0, len(data), PAGE_BYTES) if text in data[at : at + PAGE_BYTES]]
+    return [
+        at // PAGE_BYTES + 1
+        for at in range(0, len(data), PAGE_BYTES)
+        if text in data[at : at + PAGE_BYTES]
+    ]
 
 
 def run(data_dir, now_ms=RECORDED_AT_MS):
@@ -95,7 +107,9 @@ def released(tmp_path_factory):
 
 
 def check_page(released, page, directory):
-    data_dir = shutil.copytree(released, directory / "data", ignore=shutil.ignore_patterns(volume.BALLAST_FILE))
+    data_dir = shutil.copytree(
+        released, directory / "data", ignore=shutil.ignore_patterns(volume.BALLAST_FILE)
+    )
     overwrite(data_dir, page)
     damaged = (data_dir / volume.DATABASE).read_bytes()
     result = run(data_dir)
@@ -106,7 +120,12 @@ def check_page(released, page, directory):
     assert {job.job_id for job in result.lost_jobs} - {""} <= {
         ids.encode(before[number][0][1], number) for number in before.keys() - after.keys()
     }
-    assert restore(result.source, directory / "new", now_ms=RECORDED_AT_MS, rng=SeededRandom()).inconsistencies == []
+    assert (
+        restore(
+            result.source, directory / "new", now_ms=RECORDED_AT_MS, rng=SeededRandom()
+        ).inconsistencies
+        == []
+    )
     assert (data_dir / volume.DATABASE).read_bytes() == damaged
     return result
 
@@ -128,15 +147,21 @@ def check_page(released, page, directory):
         *((table, True, "") for table in JOB_ROWS if table != "job_bodies"),
     ],
 )
-def test_each_job_is_saved_whole_or_listed_when_a_root_page_is_damaged(released, tmp_path, name, loses_jobs, warning):
-    ((page,),) = query(released / volume.DATABASE, f"SELECT rootpage FROM sqlite_schema WHERE name = '{name}'")
+def test_each_job_is_saved_whole_or_listed_when_a_root_page_is_damaged(
+    released, tmp_path, name, loses_jobs, warning
+):
+    ((page,),) = query(
+        released / volume.DATABASE, f"SELECT rootpage FROM sqlite_schema WHERE name = '{name}'"
+    )
     result = check_page(released, page, tmp_path)
     assert bool(result.lost_jobs) == loses_jobs
     assert warning in " ".join(result.warnings)
 
 
 def test_job_without_a_row_is_described_by_its_other_rows(released, tmp_path):
-    ((page,),) = query(released / volume.DATABASE, "SELECT rootpage FROM sqlite_schema WHERE name = 'jobs'")
+    ((page,),) = query(
+        released / volume.DATABASE, "SELECT rootpage FROM sqlite_schema WHERE name = 'jobs'"
+    )
     lost = check_page(released, page, tmp_path).lost_jobs
     assert all(job.queue and job.state for job in lost)
     (keyed,) = (job for job in lost if job.idempotency_key == "k1")
@@ -160,11 +185,22 @@ def test_tick_of_a_lost_run_is_unknown(tmp_path):
     schedules.after(2 * SECOND)
     store.settle(complete(store.start()))
     store.store.stop()
-    ((page,),) = query(tmp_path / "data" / volume.DATABASE, "SELECT rootpage FROM sqlite_schema WHERE name = 'jobs'")
+    ((page,),) = query(
+        tmp_path / "data" / volume.DATABASE,
+        "SELECT rootpage FROM sqlite_schema WHERE name = 'jobs'",
+    )
     overwrite(tmp_path / "data", page)
-    restore(run(tmp_path / "data", store.now_ms).source, tmp_path / "new", now_ms=store.now_ms, rng=SeededRandom())
+    restore(
+        run(tmp_path / "data", store.now_ms).source,
+        tmp_path / "new",
+        now_ms=store.now_ms,
+        rng=SeededRandom(),
+    )
     restored = open_store(tmp_path / "new")
-    assert [tick.outcome for tick in restored.query(ListTicks("s")).ticks] == [Outcome.UNKNOWN, Outcome.COMPLETED]
+    assert [tick.outcome for tick in restored.query(ListTicks("s")).ticks] == [
+        Outcome.UNKNOWN,
+        Outcome.COMPLETED,
+    ]
     restored.store.stop()
 
 
@@ -195,12 +231,17 @@ def test_only_the_jobs_on_damaged_pages_are_lost_and_the_rest_run(tmp_path):
 def test_large_payload_is_never_saved_with_damage(tmp_path, marker):
     store = open_store(tmp_path / "data")
     padding = b"x" * 10_000
-    store.add(new_job(data=b'"%smiddle%send"' % (padding, padding)), new_job(data=b'"%s"' % padding))
+    store.add(
+        new_job(data=b'"%smiddle%send"' % (padding, padding)), new_job(data=b'"%s"' % padding)
+    )
     store.store.stop()
     (page,) = pages_with(tmp_path / "data", b"xxx" + marker)
     overwrite(tmp_path / "data", page)
     result = run(tmp_path / "data", store.now_ms)
-    assert (len(result.lost_jobs), query(result.source, "SELECT data FROM job_bodies")) == (1, [(b'"%s"' % padding,)])
+    assert (len(result.lost_jobs), query(result.source, "SELECT data FROM job_bodies")) == (
+        1,
+        [(b'"%s"' % padding,)],
+    )
 
 
 @pytest.mark.parametrize("index", [0, -1])
@@ -216,7 +257,9 @@ def test_damaged_schema_is_reported_and_leaves_no_backup(released, tmp_path, ind
 def test_run_of_a_template_with_a_default_parameter_is_saved(tmp_path, parameters):
     store = open_store(tmp_path / "data")
     nodes = graphs.template_nodes(step("write"))
-    store.send(UpsertTemplate("export", TemplateSpec(nodes, [Parameter("parts", 2, default_json="2")])))
+    store.send(
+        UpsertTemplate("export", TemplateSpec(nodes, [Parameter("parts", 2, default_json="2")]))
+    )
     store.send(RunTemplate("export", parameters))
     store.store.stop()
     result = run(tmp_path / "data", store.now_ms)
@@ -227,11 +270,15 @@ def test_lost_run_passes_its_slot_on(tmp_path):
     store = open_store(tmp_path / "data")
     for name, data in (("holder", "<damaged>" * 2_000), ("waiter", None)):
         nodes = graphs.template_nodes(graphs.step(name, data=data))
-        store.send(UpsertTemplate(name, TemplateSpec(nodes, concurrency=RunLimit(name, name="shared"))))
+        store.send(
+            UpsertTemplate(name, TemplateSpec(nodes, concurrency=RunLimit(name, name="shared")))
+        )
         store.send(RunTemplate(name))
     store.store.stop()
     overwrite(tmp_path / "data", *pages_with(tmp_path / "data", b"<damaged>" * 440))
-    restore(run(tmp_path / "data").source, tmp_path / "new", now_ms=RECORDED_AT_MS, rng=SeededRandom())
+    restore(
+        run(tmp_path / "data").source, tmp_path / "new", now_ms=RECORDED_AT_MS, rng=SeededRandom()
+    )
     store = open_store(tmp_path / "new")
     assert [job.name for job in store.claim(2)] == ["waiter"]
     store.store.stop()
@@ -254,7 +301,8 @@ def zero_newest_rows(data_dir, *tables, size=PAGE_BYTES):
     data = bytearray(database.read_bytes())
     for table in tables:
         ((page,),) = query(database, f"SELECT rootpage FROM sqlite_schema WHERE name = '{table}'")
-        while data[start := (page - 1) * PAGE_BYTES] == 5:  # An interior page names its last child at offset 8.
+        # An interior page names its last child at offset 8.
+        while data[start := (page - 1) * PAGE_BYTES] == 5:
             page = int.from_bytes(data[start + 8 : start + 12])
         data[start + PAGE_BYTES - size : start + PAGE_BYTES] = bytes(size)
     database.write_bytes(data)
@@ -268,7 +316,9 @@ def test_jobs_that_lost_both_rows_are_listed_and_can_be_added_again(tmp_path):
     zero_newest_rows(tmp_path / "data", "jobs", "job_bodies")
     result = run(tmp_path / "data", store.now_ms)
     assert result.job_count < 300
-    assert [job.idempotency_key for job in result.lost_jobs] == [job.key for job in jobs[result.job_count :]]
+    assert [job.idempotency_key for job in result.lost_jobs] == [
+        job.key for job in jobs[result.job_count :]
+    ]
     restore(result.source, tmp_path / "new", now_ms=store.now_ms, rng=SeededRandom())
     store = open_store(tmp_path / "new")
     assert all(map(store.exists, store.add(*jobs)))
@@ -278,7 +328,9 @@ def test_jobs_that_lost_both_rows_are_listed_and_can_be_added_again(tmp_path):
 @pytest.mark.parametrize("table", ["graph_steps", "graph_dependencies", "edges", "flows", "jobs"])
 def test_zeroed_sector_costs_whole_flows_which_are_listed_with_their_template(tmp_path, table):
     store = open_store(tmp_path / "data")
-    store_template(store, "release", step("approve", signal=0), step("publish", "approve"), params=["build"])
+    store_template(
+        store, "release", step("approve", signal=0), step("publish", "approve"), params=["build"]
+    )
     for build in range(100):
         store.send(RunTemplate("release", f'{{"build":{build}}}'))
     store.store.stop()
@@ -289,7 +341,9 @@ def test_zeroed_sector_costs_whole_flows_which_are_listed_with_their_template(tm
     assert {job.flow_id for job in result.lost_jobs} == {flow.flow_id for flow in result.lost_flows}
     assert "Do not add them one by one" in " ".join(result.warnings)
     if table != "flows":
-        assert {(flow.template, flow.parameters_json[:9]) for flow in result.lost_flows} == {("release", '{"build":')}
+        assert {(flow.template, flow.parameters_json[:9]) for flow in result.lost_flows} == {
+            ("release", '{"build":')
+        }
 
 
 @pytest.mark.parametrize("missing_bytes", [100, PAGE_BYTES])
@@ -309,7 +363,10 @@ def test_undamaged_payload_that_is_not_json_is_kept_and_named(tmp_path, payload)
     job = store.add_one(data=payload)
     store.store.stop()
     result = run(tmp_path / "data", store.now_ms)
-    assert (result.job_count, result.suspect_job_ids) == (1, [ids.encode(job.created_ms, job.number)])
+    assert (result.job_count, result.suspect_job_ids) == (
+        1,
+        [ids.encode(job.created_ms, job.number)],
+    )
 
 
 def test_restore_of_a_backup_that_was_on_hold_reports_the_hold(released, tmp_path):
@@ -317,4 +374,6 @@ def test_restore_of_a_backup_that_was_on_hold_reports_the_hold(released, tmp_pat
     source = run(shutil.copytree(released, tmp_path / "data")).source
     assert not restore(source, tmp_path / "running", **options).on_hold
     restore(source, tmp_path / "held", hold=True, **options)
-    assert restore(run(tmp_path / "held", RECORDED_AT_MS + 1_000).source, tmp_path / "new", **options).on_hold
+    assert restore(
+        run(tmp_path / "held", RECORDED_AT_MS + 1_000).source, tmp_path / "new", **options
+    ).on_hold

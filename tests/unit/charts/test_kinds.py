@@ -13,7 +13,9 @@ import yaml
 from anvilmq.manifests import inline
 
 ROOT = Path(__file__).resolve().parents[3]
-KINDS = {path.stem: yaml.safe_load(path.read_text()) for path in sorted((ROOT / "crds").glob("*.yaml"))}
+KINDS = {
+    path.stem: yaml.safe_load(path.read_text()) for path in sorted((ROOT / "crds").glob("*.yaml"))
+}
 
 
 def schema(kind: str) -> dict[str, Any]:
@@ -37,7 +39,11 @@ def fields(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str
 def job_of(kind: str) -> dict[str, Any]:
     """Return the CRD's job schema without its top-level description."""
     spec = schema(kind)["properties"]["spec"]["properties"]
-    fragment = spec["jobTemplate"] if kind == "jobschedulers" else spec["nodes"]["items"]["properties"]["job"]
+    fragment = (
+        spec["jobTemplate"]
+        if kind == "jobschedulers"
+        else spec["nodes"]["items"]["properties"]["job"]
+    )
     return {key: value for key, value in fragment.items() if key != "description"}
 
 
@@ -83,7 +89,9 @@ def test_schedulers_and_templates_share_the_job_schema() -> None:
     templated = job_of("flowtemplates")
     # Every run of a scheduler would have the same custom ID.
     shared = {name: field for name, field in templated["properties"].items() if name != "customId"}
-    step = schema("flowtemplates")["properties"]["spec"]["properties"]["steps"]["items"]["properties"]["job"]
+    step = schema("flowtemplates")["properties"]["spec"]["properties"]["steps"]["items"][
+        "properties"
+    ]["job"]
     handler = {name: step["properties"][name] for name in ("pod", "http", *inline.POD_OPTIONS)}
     scheduled = job_of("jobschedulers")
     # Only the pod of a step can refer to parameters and results, so its description differs.
@@ -97,11 +105,17 @@ def test_schedulers_and_templates_share_the_job_schema() -> None:
 def test_every_kind_is_namespaced_has_a_status_and_belongs_to_the_category(kind: str) -> None:
     spec = KINDS[kind]["spec"]
     (version,) = spec["versions"]
-    assert (spec["group"], spec["scope"], version["name"]) == ("anvilmq.io", "Namespaced", "v1alpha1")
+    assert (spec["group"], spec["scope"], version["name"]) == (
+        "anvilmq.io",
+        "Namespaced",
+        "v1alpha1",
+    )
     assert spec["names"]["categories"] == ["anvilmq"]
     assert "shortNames" not in spec["names"]
     assert version["subresources"] == {"status": {}}
-    undescribed = [one["name"] for one in version["additionalPrinterColumns"] if not one.get("description")]
+    undescribed = [
+        one["name"] for one in version["additionalPrinterColumns"] if not one.get("description")
+    ]
     assert undescribed in ([], ["Age"])
     status = schema(kind)["properties"]["status"]["properties"]
     assert {"observedGeneration", "conditions"} <= status.keys()
@@ -112,7 +126,10 @@ def test_every_kind_is_namespaced_has_a_status_and_belongs_to_the_category(kind:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_argo_cd_never_prunes_or_deletes_a_crd(kind: str) -> None:
-    assert KINDS[kind]["metadata"]["annotations"]["argocd.argoproj.io/sync-options"] == "Prune=false,Delete=false"
+    assert (
+        KINDS[kind]["metadata"]["annotations"]["argocd.argoproj.io/sync-options"]
+        == "Prune=false,Delete=false"
+    )
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -123,7 +140,11 @@ def test_new_resource_has_an_unobserved_generation(kind: str) -> None:
 @pytest.mark.parametrize("kind", KINDS)
 def test_kubectl_get_shows_a_reason_and_no_postgres_columns(kind: str) -> None:
     (version,) = KINDS[kind]["spec"]["versions"]
-    paths = {column["jsonPath"] for column in version["additionalPrinterColumns"] if not column.get("priority")}
+    paths = {
+        column["jsonPath"]
+        for column in version["additionalPrinterColumns"]
+        if not column.get("priority")
+    }
     assert paths & {
         ".status.reason",
         *(f'.status.conditions[?(@.type=="{name}")].reason' for name in ("Ready", "Succeeded")),

@@ -16,7 +16,8 @@ from anvilmq_operator.model import BrokerDefaults
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 SCHEMAS: Final = {
-    path.stem: json.loads(path.read_text()) for path in sorted((ROOT / "deploy" / "schemas").rglob("*.json"))
+    path.stem: json.loads(path.read_text())
+    for path in sorted((ROOT / "deploy" / "schemas").rglob("*.json"))
 }
 VALUES: Final = json.loads((ROOT / "charts" / "anvilmq" / "values.schema.json").read_text())
 OPEN: Final = {
@@ -57,7 +58,8 @@ def nodes(node: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str,
 
 def test_each_kind_has_a_schema_with_the_conventional_file_name() -> None:
     assert sorted(SCHEMAS) == [
-        f"{kind}_v1alpha1" for kind in ("broker", "flowrun", "flowtemplate", "jobscheduler", "queue", "workerpool")
+        f"{kind}_v1alpha1"
+        for kind in ("broker", "flowrun", "flowtemplate", "jobscheduler", "queue", "workerpool")
     ]
     for name, schema in SCHEMAS.items():
         (kind,) = schema["properties"]["kind"]["enum"]
@@ -69,18 +71,29 @@ def test_each_kind_has_a_schema_with_the_conventional_file_name() -> None:
 @pytest.mark.parametrize("name", SCHEMAS)
 def test_only_free_form_objects_accept_unknown_fields(name: str) -> None:
     objects = {path: node for path, node in nodes(SCHEMAS[name]) if node.get("type") == "object"}
-    loose = {path for path, node in objects.items() if node.get("additionalProperties") in (None, True)}
+    loose = {
+        path for path, node in objects.items() if node.get("additionalProperties") in (None, True)
+    }
     assert loose <= OPEN
 
 
 @pytest.mark.parametrize("name", SCHEMAS)
 def test_kubernetes_extensions_are_removed(name: str) -> None:
-    left = {key for _, node in nodes(SCHEMAS[name]) for key in node if key.startswith("x-") or key == "nullable"}
+    left = {
+        key
+        for _, node in nodes(SCHEMAS[name])
+        for key in node
+        if key.startswith("x-") or key == "nullable"
+    }
     assert left == set()
 
 
 def test_int_or_string_field_drops_its_type() -> None:
-    quantity = {"type": "string", "x-kubernetes-int-or-string": True, "anyOf": [{"type": "integer"}]}
+    quantity = {
+        "type": "string",
+        "x-kubernetes-int-or-string": True,
+        "anyOf": [{"type": "integer"}],
+    }
     assert to_json_schema(quantity) == {"anyOf": [{"type": "integer"}]}
 
 
@@ -93,7 +106,13 @@ def test_chart_broker_defaults_match_the_broker_schema() -> None:
     spec = SCHEMAS["broker_v1alpha1"]["properties"]["spec"]["properties"]
     defaults = VALUES["properties"]["brokerDefaults"]["properties"]
     assert set(defaults) == {field.encode_name for field in msgspec.structs.fields(BrokerDefaults)}
-    assert set(defaults["backup"]["properties"]) == {"s3", "schedule", "keep", "restoreFrom", "restoreHold"}
+    assert set(defaults["backup"]["properties"]) == {
+        "s3",
+        "schedule",
+        "keep",
+        "restoreFrom",
+        "restoreHold",
+    }
     assert defaults["backup"]["properties"]["restoreFrom"]["enum"] == ["auto"]
     assert set(defaults["storage"]["properties"]) == {"size", "storageClassName", "accessMode"}
     for name in defaults.keys() - {"storage", "backup"}:

@@ -1,4 +1,6 @@
-"""Runs a FaultyTransport on a background thread, because each CLI command starts its own event loop."""
+"""Runs a FaultyTransport on a background thread, because each CLI command starts its own event
+loop.
+"""
 
 import asyncio
 import threading
@@ -19,7 +21,11 @@ class Broker:
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
         self._transport = transport = self._run(FaultyTransport(NOW_MS).__aenter__())
-        self.inject, self.requests, self.calls = transport.inject, transport.requests, transport.calls
+        self.inject, self.requests, self.calls = (
+            transport.inject,
+            transport.requests,
+            transport.calls,
+        )
         self.now_ms, self.monotonic = transport.clock.now_ms, transport.clock.monotonic
         self._actions = defaultdict(deque)
         return self
@@ -57,12 +63,16 @@ class Broker:
         return list(self.call("ListJobs", oldest_first=True, view="JOB_VIEW_FULL").jobs)
 
     def claim(self, queue="mail"):
-        (delivery,) = self.call("ClaimJobs", worker={"worker_id": "w1"}, queues=[queue], max_jobs=1).deliveries
+        (delivery,) = self.call(
+            "ClaimJobs", worker={"worker_id": "w1"}, queues=[queue], max_jobs=1
+        ).deliveries
         return {"job_id": delivery.job_id, "lease_token": delivery.lease_token}
 
     def log(self, lease, *lines):
         self.call(
-            "AppendJobLogs", **lease, lines=[{"at_ms": self.now_ms(), "level": "info", "line": line} for line in lines]
+            "AppendJobLogs",
+            **lease,
+            lines=[{"at_ms": self.now_ms(), "level": "info", "line": line} for line in lines],
         )
 
     def block(self, lease, reason, message):

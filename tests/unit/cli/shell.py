@@ -43,11 +43,19 @@ class Shell:
         self.connections = []
 
     def run(self, command="", *arguments, stdin="", tty=False):
-        """Run `anvilmq`. The command is split into words, and further arguments are passed unchanged."""
+        """Run `anvilmq`. The command is split into words, and further arguments are passed
+        unchanged.
+        """
         out, err = Stream(tty=tty), Stream(tty=tty)
-        environment = Environment(Terminal(Stream(stdin, tty=tty), out, err), self._open_admin, lambda: self._broker)
+        environment = Environment(
+            Terminal(Stream(stdin, tty=tty), out, err), self._open_admin, lambda: self._broker
+        )
         code = main.run([*shlex.split(command), *arguments], environment)
-        return Result(code, out.buffer.getvalue().decode(errors="surrogateescape"), err.buffer.getvalue().decode())
+        return Result(
+            code,
+            out.buffer.getvalue().decode(errors="surrogateescape"),
+            err.buffer.getvalue().decode(),
+        )
 
     @asynccontextmanager
     async def _open_admin(self, connection):

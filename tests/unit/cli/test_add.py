@@ -38,7 +38,9 @@ def test_every_option_sets_its_field(shell, broker):
         expires_after_ms=172_800_000,
         policy=types.JobPolicy(
             max_attempts=5,
-            backoff=types.Backoff(kind=types.BACKOFF_KIND_EXPONENTIAL, delay_ms=2_000, max_delay_ms=60_000, jitter=0.0),
+            backoff=types.Backoff(
+                kind=types.BACKOFF_KIND_EXPONENTIAL, delay_ms=2_000, max_delay_ms=60_000, jitter=0.0
+            ),
             lease_ms=45_000,
             attempt_timeout_ms=0,
             max_stalled=0,
@@ -51,7 +53,15 @@ def test_every_option_sets_its_field(shell, broker):
 
 
 def test_timestamps_honour_their_offset(shell, broker):
-    shell.run("add", "q", "n", "--run-at", "2030-03-17T18:46:40+01:00", "--expires-at", "2030-03-17T17:46:41Z")
+    shell.run(
+        "add",
+        "q",
+        "n",
+        "--run-at",
+        "2030-03-17T18:46:40+01:00",
+        "--expires-at",
+        "2030-03-17T17:46:41Z",
+    )
     (request,) = broker.requests("AddJob")
     assert (request.job.run_at_ms, request.job.expires_at_ms) == (NOW_MS, NOW_MS + 1_000)
 
@@ -109,12 +119,15 @@ def test_invalid_option_gets_a_one_line_error(shell, broker, flags, message):
 def test_usage_error_points_to_the_help(shell):
     assert shell.run("add", "q").err == "error: Missing argument 'NAME'; see anvilmq add --help\n"
     assert (
-        shell.run("job", "lits").err == "error: No such command 'lits'. Did you mean 'list'?; see anvilmq job --help\n"
+        shell.run("job", "lits").err
+        == "error: No such command 'lits'. Did you mean 'list'?; see anvilmq job --help\n"
     )
     assert shell.run("job").err == "error: Missing command; see anvilmq job --help\n"
 
 
-@pytest.mark.parametrize("flags", ["--priority 9999999", "--lease 1ms", "--backoff fixed:30d", "--header A=b"])
+@pytest.mark.parametrize(
+    "flags", ["--priority 9999999", "--lease 1ms", "--backoff fixed:30d", "--header A=b"]
+)
 def test_broker_error_names_the_option(shell, flags):
     result = shell.run(f"add q n {flags}")
     assert result.code == 2
@@ -142,7 +155,11 @@ def test_wait_prints_the_result_to_stdout_and_the_log_to_stderr(shell, broker):
 
     broker.before("WaitJob", work)
     result = shell.run("add mail send --wait --log")
-    assert result == (0, '{"ok":true}\n', f"added {broker.jobs()[0].job_id}\n2030-03-17T17:46:40.000Z info [1] half\n")
+    assert result == (
+        0,
+        '{"ok":true}\n',
+        f"added {broker.jobs()[0].job_id}\n2030-03-17T17:46:40.000Z info [1] half\n",
+    )
 
 
 def test_wait_exits_with_1_if_the_job_fails(shell, broker):

@@ -52,7 +52,11 @@ def test_failed_run_is_reported_and_does_not_stop_the_backfill(shell, broker, co
         (TICKS[1], jobs[1].job_id, "failed"),
         (TICKS[2], jobs[2].job_id, "completed"),
     ]
-    assert [job.tick_at_ms for job in jobs] == [1_743_211_800_000, 1_743_296_400_000, 1_743_381_000_000]
+    assert [job.tick_at_ms for job in jobs] == [
+        1_743_211_800_000,
+        1_743_296_400_000,
+        1_743_381_000_000,
+    ]
     assert result.code == 1
     assert f"run {jobs[1].job_id} for {TICKS[1]} failed" in result.err
     assert result.err.endswith("3 runs: 2 completed, 1 failed\n")
@@ -96,8 +100,16 @@ def test_deleted_run_is_not_started_again(shell, broker, complete):
         ("--from 2099-01-01", 2, "--from: must be in the past"),
         ("--from 2025-03-01 --to 2025-03-01", 2, "--to: is exclusive"),
         ("--from 2025-03-30T02:30", 2, "add a UTC offset, as in 2025-03-30T02:30:00+01:00"),
-        ("--from 1990-01-01", 2, "--to: the range has more than 10000 runs; end it at 2017-05-19T02:30:00+02:00"),
-        ("--from 2025-03-01T03:00 --to 2025-03-02", 1, "nightly has no scheduled times in this range"),
+        (
+            "--from 1990-01-01",
+            2,
+            "--to: the range has more than 10000 runs; end it at 2017-05-19T02:30:00+02:00",
+        ),
+        (
+            "--from 2025-03-01T03:00 --to 2025-03-02",
+            1,
+            "nightly has no scheduled times in this range",
+        ),
     ],
 )
 def test_invalid_range_starts_nothing(shell, broker, options, code, message):

@@ -11,8 +11,13 @@ def test_add_why_get_and_release_describe_a_keep_last_id(shell, broker):
     result = shell.run(add)
     (pending,) = result.lines
     assert result.err == f"job {pending} replaced {replaced}\n"
-    assert "already exists with this deduplication ID" in shell.run("add mail send --dedup-id d").err
-    assert f"job {holder} with the same deduplication ID has not finished" in shell.run("job why", pending).out
+    assert (
+        "already exists with this deduplication ID" in shell.run("add mail send --dedup-id d").err
+    )
+    assert (
+        f"job {holder} with the same deduplication ID has not finished"
+        in shell.run("job why", pending).out
+    )
     assert "Dedup ID: d" in shell.run("job get", pending).lines
     assert shell.run("dedup get mail d").lines[:2] == [f"Job: {holder}", f"Pending job: {pending}"]
     assert shell.run("dedup release mail d --job-id", pending).code == 4

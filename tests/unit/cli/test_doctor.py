@@ -18,7 +18,11 @@ def problems(shell, *arguments):
     result = shell.run("doctor -o json", *arguments)
     findings = result.json["checks"]
     assert result.code == any(finding["status"] == "failed" for finding in findings)
-    return {finding["check"]: finding["detail"] for finding in findings if finding["status"] in {"warning", "failed"}}
+    return {
+        finding["check"]: finding["detail"]
+        for finding in findings
+        if finding["status"] in {"warning", "failed"}
+    }
 
 
 def test_healthy_broker_has_no_problems(shell):
@@ -32,10 +36,15 @@ def test_only_queues_with_ready_jobs_need_a_worker(shell, broker):
     broker.add("paused")
     shell.run("queue pause paused")
     broker.advance(1)
-    assert problems(shell) == {"workers": "ready jobs but no worker: mial", "pauses": "paused: paused"}
+    assert problems(shell) == {
+        "workers": "ready jobs but no worker: mial",
+        "pauses": "paused: paused",
+    }
 
 
-def test_job_that_waits_for_its_worker_after_a_restart_is_a_warning_until_it_is_released(monkeypatch):
+def test_job_that_waits_for_its_worker_after_a_restart_is_a_warning_until_it_is_released(
+    monkeypatch,
+):
     start = Leases.start
 
     def start_with_a_period(leases, starts, now_ms):
@@ -64,7 +73,10 @@ def test_approval_is_a_warning_after_seven_days_until_it_is_approved(shell, brok
     broker.advance(7 * 86_400 - 60)
     assert "approvals" not in problems(shell)
     broker.advance(60)
-    assert problems(shell)["approvals"] == f"unanswered for 7 days or more: release in flow {flow_id} (7d)"
+    assert (
+        problems(shell)["approvals"]
+        == f"unanswered for 7 days or more: release in flow {flow_id} (7d)"
+    )
     assert shell.run("doctor").code == 0
     shell.run("flow approve", flow_id, "release")
     assert "approvals" not in problems(shell)
@@ -96,7 +108,8 @@ def test_resume_says_that_an_earlier_broker_has_no_hold(shell, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("free_bytes", "status", "suggests_cleaning"), [(0, "failed", False), (99 << 20, "warning", True)]
+    ("free_bytes", "status", "suggests_cleaning"),
+    [(0, "failed", False), (99 << 20, "warning", True)],
 )
 def test_cleaning_is_suggested_only_while_the_disk_has_room_for_it(
     shell, monkeypatch, free_bytes, status, suggests_cleaning
@@ -105,7 +118,9 @@ def test_cleaning_is_suggested_only_while_the_disk_has_room_for_it(
         return GetStorageInfoResponse(database_bytes=1 << 30, disk_free_bytes=free_bytes)
 
     monkeypatch.setattr(Admin, "get_storage_info", storage_info)
-    (finding,) = (check for check in shell.run("doctor -o json").json["checks"] if check["check"] == "storage")
+    (finding,) = (
+        check for check in shell.run("doctor -o json").json["checks"] if check["check"] == "storage"
+    )
     assert finding["status"] == status
     assert ("queue clean" in finding["remedy"]) == suggests_cleaning
 
@@ -118,7 +133,9 @@ def test_writes_that_a_damaged_log_lost_are_reported(shell, broker, monkeypatch)
         return GetStorageInfoResponse(**sizes, lost_transactions=50, lost_writes_at_ms=now_ms)
 
     monkeypatch.setattr(Admin, "get_storage_info", storage_info)
-    assert problems(shell)["writes"].startswith("a damaged write-ahead log lost at least 50 acknowledged transactions")
+    assert problems(shell)["writes"].startswith(
+        "a damaged write-ahead log lost at least 50 acknowledged transactions"
+    )
 
 
 def test_maintenance_mode_fails_until_the_remedy_is_applied(shell, broker):
@@ -170,7 +187,10 @@ def test_job_that_holds_a_group_is_named(shell, broker):
     broker.advance(299)
     assert "groups" not in problems(shell)
     broker.advance(1)
-    assert problems(shell)["groups"] == f"jobs have waited 5m behind job {holder} in group 'alice': mail"
+    assert (
+        problems(shell)["groups"]
+        == f"jobs have waited 5m behind job {holder} in group 'alice': mail"
+    )
 
 
 @pytest.mark.parametrize(
@@ -181,8 +201,14 @@ def test_job_that_holds_a_group_is_named(shell, broker):
         (-2, True, "failed", "tls expired 2d ago"),
     ],
 )
-def test_certificate_is_reported_with_the_time_that_it_has_left(days_left, is_overdue, status, detail):
-    certificate = {"name": "tls", "expires_at_ms": (100 + days_left) * 86_400_000, "renewal_overdue": is_overdue}
+def test_certificate_is_reported_with_the_time_that_it_has_left(
+    days_left, is_overdue, status, detail
+):
+    certificate = {
+        "name": "tls",
+        "expires_at_ms": (100 + days_left) * 86_400_000,
+        "renewal_overdue": is_overdue,
+    }
     info = GetServerInfoResponse(now_at_ms=100 * 86_400_000, certificates=[certificate])
     (finding,) = gateway_checks.check_certificates(info)
     assert finding.status == status
@@ -190,8 +216,11 @@ def test_certificate_is_reported_with_the_time_that_it_has_left(days_left, is_ov
 
 
 @pytest.mark.parametrize(
-    ("count", "peak_cpu", "remedies"), [(1, 0.5, []), (1, 0.9, ["Set ANVILMQ_GATEWAYS to 2"]), (4, 0.9, [])]
+    ("count", "peak_cpu", "remedies"),
+    [(1, 0.5, []), (1, 0.9, ["Set ANVILMQ_GATEWAYS to 2"]), (4, 0.9, [])],
 )
 def test_busy_gateway_is_reported_if_more_would_help(count, peak_cpu, remedies):
-    findings = gateway_checks.check_load(GetServerInfoResponse(gateway_count=count, gateway_peak_cpu=peak_cpu))
+    findings = gateway_checks.check_load(
+        GetServerInfoResponse(gateway_count=count, gateway_peak_cpu=peak_cpu)
+    )
     assert [finding.remedy.partition(".")[0] for finding in findings] == remedies

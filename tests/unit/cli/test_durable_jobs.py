@@ -18,7 +18,9 @@ def job_id(broker):
 
 
 def test_why_and_get_show_the_wait_and_the_saved_steps(shell, job_id):
-    assert shell.run(f"job why {job_id}").out.startswith("delayed: waiting for the signal 'picked-up' until ")
+    assert shell.run(f"job why {job_id}").out.startswith(
+        "delayed: waiting for the signal 'picked-up' until "
+    )
     details = shell.run(f"job get {job_id}").out
     assert '+0ms  step charge     done     0ms  "ch-1"' in details
     assert "+0ms  wait picked-up  waiting  0ms  until " in details
@@ -39,7 +41,11 @@ def test_send_adds_a_message_for_each_id(shell, broker, job_id):
 
 def test_get_lists_each_try_and_retry_names_the_steps_that_ran_after_the_failure(shell, broker):
     job_id, lease = broker.add(), broker.claim()
-    failure = {"kind": "CHECKPOINT_KIND_STEP_FAILURE", "name": "charge", "error": {"type": "Declined", "message": "no"}}
+    failure = {
+        "kind": "CHECKPOINT_KIND_STEP_FAILURE",
+        "name": "charge",
+        "error": {"type": "Declined", "message": "no"},
+    }
     steps = [
         failure | {"status": "CHECKPOINT_STATUS_PENDING", "tries": 1, "duration_ms": 30},
         failure | {"status": "CHECKPOINT_STATUS_FAILED", "tries": 2, "duration_ms": 20, "turn": 1},
@@ -54,7 +60,9 @@ def test_get_lists_each_try_and_retry_names_the_steps_that_ran_after_the_failure
 
 
 @pytest.mark.parametrize("output", ["", "-o name"])
-def test_retry_by_filter_skips_and_names_a_compensated_job_unless_it_is_included(shell, broker, output):
+def test_retry_by_filter_skips_and_names_a_compensated_job_unless_it_is_included(
+    shell, broker, output
+):
     compensated, lease = broker.add(), broker.claim()
     broker.call("SaveSteps", steps=[lease | step for step in durable.COMPENSATED_STEPS])
     broker.settle(lease, "FAIL", non_retryable=True, discarded_failures=["charge"])
@@ -73,7 +81,9 @@ def test_retry_by_filter_skips_and_names_a_compensated_job_unless_it_is_included
 
 @pytest.mark.parametrize("override", ["--include-compensated", "ID"])
 @pytest.mark.parametrize("flags", ["", "--failed-in mail", "-o name"])
-def test_redrive_by_filter_skips_and_names_a_compensated_job_unless_it_is_included(shell, broker, flags, override):
+def test_redrive_by_filter_skips_and_names_a_compensated_job_unless_it_is_included(
+    shell, broker, flags, override
+):
     broker.call("UpdateQueue", queue="mail", config={"dead_letter_queue": "dead"})
     compensated, lease = broker.add(), broker.claim()
     broker.call("SaveSteps", steps=[lease | step for step in durable.COMPENSATED_STEPS])
@@ -93,7 +103,9 @@ def test_redrive_by_filter_skips_and_names_a_compensated_job_unless_it_is_includ
 
 @pytest.mark.parametrize("flags", ["", "-o name", "-o name --include-compensated"])
 @pytest.mark.parametrize("command", ["job retry --queue mail", "job redrive --queue dead"])
-def test_filter_skips_a_handled_failure_in_every_output_format_and_in_a_dry_run(shell, broker, command, flags):
+def test_filter_skips_a_handled_failure_in_every_output_format_and_in_a_dry_run(
+    shell, broker, command, flags
+):
     broker.call("UpdateQueue", queue="mail", config={"dead_letter_queue": "dead"})
     steps = [{"name": "notify", "optional": True, "job": {"queue": "mail", "name": "notify"}}]
     broker.call("AddFlow", root={"graph": {"steps": steps}})
@@ -109,8 +121,12 @@ def test_filter_skips_a_handled_failure_in_every_output_format_and_in_a_dry_run(
     assert "skipping 1 job whose failure was handled" in preview
 
 
-def test_retry_by_filter_still_works_on_a_broker_that_cannot_skip_compensated_jobs(shell, broker, monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"compensated_retries"}))
+def test_retry_by_filter_still_works_on_a_broker_that_cannot_skip_compensated_jobs(
+    shell, broker, monkeypatch
+):
+    monkeypatch.setattr(
+        features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"compensated_retries"})
+    )
     broker.add()
     broker.settle(broker.claim(), "FAIL", non_retryable=True)
     result = shell.run("job retry --queue mail --yes")
@@ -122,7 +138,9 @@ def test_retry_by_filter_still_works_on_a_broker_that_cannot_skip_compensated_jo
 def test_promoting_by_filter_ends_sleeps_only_on_request(shell, broker, output):
     job_id = broker.add()
     broker.settle(
-        broker.claim(), "SUSPEND", waits=[{"kind": "CHECKPOINT_KIND_SLEEP", "name": "trial", "duration_ms": 9_000}]
+        broker.claim(),
+        "SUSPEND",
+        waits=[{"kind": "CHECKPOINT_KIND_SLEEP", "name": "trial", "duration_ms": 9_000}],
     )
     shell.run(f"job promote --queue mail --yes {output}")
     assert shell.run(f"job why {job_id}").out.startswith("delayed")
@@ -132,7 +150,10 @@ def test_promoting_by_filter_ends_sleeps_only_on_request(shell, broker, output):
 
 def test_cancel_lets_a_handler_compensate_unless_it_is_forced(shell, broker):
     job_id, lease = broker.add(), broker.claim()
-    broker.call("SaveSteps", steps=[lease | {"kind": "CHECKPOINT_KIND_COMPENSATION", "name": "compensation"}])
+    broker.call(
+        "SaveSteps",
+        steps=[lease | {"kind": "CHECKPOINT_KIND_COMPENSATION", "name": "compensation"}],
+    )
     broker.settle(lease, "SUSPEND", waits=[{"kind": "CHECKPOINT_KIND_SIGNAL_WAIT", "name": "go"}])
     shell.run(f"job cancel {job_id}")
     assert "it was cancelled and is compensating" in shell.run(f"job why {job_id}").out
@@ -181,7 +202,10 @@ def test_held_job_is_explained_and_can_be_restarted(shell, broker):
 @pytest.mark.parametrize("flags", ["", "--from order"])
 def test_flow_retry_names_the_steps_that_ran_after_the_failure(shell, broker, flags):
     steps = [{"name": "order", "job": {"queue": "mail", "name": "order"}}]
-    flow_id, lease = broker.call("AddFlow", root={"graph": {"steps": steps}}).flow_id, broker.claim()
+    flow_id, lease = (
+        broker.call("AddFlow", root={"graph": {"steps": steps}}).flow_id,
+        broker.claim(),
+    )
     broker.call("SaveSteps", steps=[lease | step for step in durable.COMPENSATED_STEPS])
     broker.settle(lease, "FAIL", non_retryable=True, discarded_failures=["charge"])
     assert "are not undone or repeated: release." in shell.run(f"flow retry {flow_id} {flags}").err

@@ -26,7 +26,9 @@ def test_since_resumes_from_a_cursor_and_marks_a_gap(shell, broker):
     assert "events were missed" in err
 
 
-@pytest.mark.parametrize("option", ["--since 5", "--kind done", "--job x", "--queue a/b", "--limit 0"])
+@pytest.mark.parametrize(
+    "option", ["--since 5", "--kind done", "--job x", "--queue a/b", "--limit 0"]
+)
 def test_invalid_option_is_named(shell, option):
     code, _, err = shell.run(f"events {option}")
     assert code == 2

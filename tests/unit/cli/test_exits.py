@@ -88,12 +88,16 @@ def test_version_prints_the_client_version_without_a_broker(shell, broker):
 )
 def test_development_broker_is_suggested_only_for_the_default_address(address, remedy):
     result = describe_error(errors.Unreachable(address, "Connection refused: by a proxy"))
-    assert result == f"cannot reach a broker at {address} (Connection refused: by a proxy); {remedy}"
+    assert (
+        result == f"cannot reach a broker at {address} (Connection refused: by a proxy); {remedy}"
+    )
 
 
 def test_tls_error_names_the_option():
     text = "b:1: the certificate is not trusted: self signed; set ANVILMQ_CA_FILE"
-    assert describe_error(errors.Unavailable(text)) == text.replace("ANVILMQ_CA_FILE", "--ca-file (ANVILMQ_CA_FILE)")
+    assert describe_error(errors.Unavailable(text)) == text.replace(
+        "ANVILMQ_CA_FILE", "--ca-file (ANVILMQ_CA_FILE)"
+    )
 
 
 def test_missing_token_error_names_the_option(shell, broker):
@@ -105,7 +109,9 @@ def test_missing_token_error_names_the_option(shell, broker):
 
 
 @pytest.mark.parametrize("words", ["version --client", "--version", "job list --help"])
-@pytest.mark.parametrize(("to", "why"), [(">&-", "it is closed"), ("1</dev/null", "Bad file descriptor")])
+@pytest.mark.parametrize(
+    ("to", "why"), [(">&-", "it is closed"), ("1</dev/null", "Bad file descriptor")]
+)
 def test_unwritable_stdout_is_reported(words, to, why):
     process = run_in_bash(f"{words} {to}")
     assert (process.returncode, process.stderr) == (1, f"error: stdout cannot be written: {why}\n")
@@ -124,4 +130,6 @@ def test_unwritable_stderr_preserves_the_exit_code(to):
 def run_in_bash(words: str) -> subprocess.CompletedProcess[str]:
     """Run the CLI through bash so that the command can include redirections."""
     line = f"{shlex.quote(sys.executable)} -m anvilmq.cli {words}"
-    return subprocess.run(["bash", "-c", line], capture_output=True, text=True, timeout=60, check=False)
+    return subprocess.run(
+        ["bash", "-c", line], capture_output=True, text=True, timeout=60, check=False
+    )

@@ -61,7 +61,10 @@ def test_list_shows_the_path_of_the_failed_step(shell, broker, flow_id):
 
 @pytest.mark.parametrize("has_stopped", [False, True])
 def test_step_that_a_time_limit_interrupted_is_named_with_its_log(shell, broker, has_stopped):
-    shell.run("flow template apply -", stdin=TEMPLATES.replace("name: import", "name: import\ntimeoutSeconds: 5"))
+    shell.run(
+        "flow template apply -",
+        stdin=TEMPLATES.replace("name: import", "name: import\ntimeoutSeconds: 5"),
+    )
     flow_id = shell.run("flow run import").out.strip()
     work(broker, "found 2", b"[1, 2]")
     lease = broker.claim("etl")
@@ -123,8 +126,12 @@ def test_the_plugin_accepts_the_name_of_a_flow_run(flow_id):
     def resolve(text):
         return job_ids.resolve({"flow_id": text}, lambda name: find_flow(kubectl, name))["flow_id"]
 
-    assert {*map(resolve, ("night", "flowrun/night", "flowrun.anvilmq.io/night", flow_id.lower()))} == {flow_id}
-    with pytest.raises(exits.CommandExit, match="has not started a flow: the template is not ready"):
+    assert {
+        *map(resolve, ("night", "flowrun/night", "flowrun.anvilmq.io/night", flow_id.lower()))
+    } == {flow_id}
+    with pytest.raises(
+        exits.CommandExit, match="has not started a flow: the template is not ready"
+    ):
         resolve("new")
     with pytest.raises(exits.CommandExit, match="'day' is neither a flow ID nor a FlowRun"):
         resolve("day")

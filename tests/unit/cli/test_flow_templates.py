@@ -56,7 +56,11 @@ def test_apply_converts_a_manifest(shell, broker, file):
     (request,) = broker.requests("UpsertFlowTemplate")
     template = request.template
     day, parts, _ = template.parameters
-    assert (day.name, day.type, day.HasField("default_json")) == ("day", pb.PARAMETER_TYPE_STRING, False)
+    assert (day.name, day.type, day.HasField("default_json")) == (
+        "day",
+        pb.PARAMETER_TYPE_STRING,
+        False,
+    )
     assert (parts.default_json, list(parts.enum_json)) == ("2", ["2", "7"])
     assert [(child.key, child.on_failure) for child in template.root.children] == [("load", 2)]
 
@@ -81,7 +85,8 @@ def test_get_output_can_be_applied_again(shell, file):
 def test_list_and_rm(shell, file):
     shell.run("flow template apply", file)
     shell.run(
-        "schedule apply -", stdin="name: s\neverySeconds: 9\nflow: {templateRef: {name: import}, params: {day: x}}"
+        "schedule apply -",
+        stdin="name: s\neverySeconds: 9\nflow: {templateRef: {name: import}, params: {day: x}}",
     )
     assert shell.run("flow template list --prefix im").lines[1] == "import 2 day,parts,all - 0ms -"
     assert shell.run("flow template rm import").code == 4
@@ -108,8 +113,16 @@ def test_lint_accepts_a_valid_template_offline(shell, file):
         ("default: 2", "default: two", "spec.params[1].default: "),
         ("name: day", "name: 1day", "spec.params[0].name: "),
         ("parent: publish", "parent: unknown", "nodes[1].parent: 'unknown' must be"),
-        ("queue: catalogue\n      name: load", "queue: ''\n      name: load", "nodes[1].job.queue: is required"),
-        ("name: load\n      data", 'name: "a\\tb"\n      data', "nodes[1].job.name: 'a\\tb' must be 1-128 bytes"),
+        (
+            "queue: catalogue\n      name: load",
+            "queue: ''\n      name: load",
+            "nodes[1].job.queue: is required",
+        ),
+        (
+            "name: load\n      data",
+            'name: "a\\tb"\n      data',
+            "nodes[1].job.name: 'a\\tb' must be 1-128 bytes",
+        ),
     ],
 )
 def test_lint_names_the_invalid_field(shell, old, new, message):
@@ -121,22 +134,32 @@ def test_lint_names_the_invalid_field(shell, old, new, message):
 
 
 def test_excessive_depth_is_reported_once(shell):
-    nodes = "\n".join(f"- {{name: n{n}, parent: n{n - 1}, job: {{queue: q, name: n}}}}" for n in range(1, 13))
+    nodes = "\n".join(
+        f"- {{name: n{n}, parent: n{n - 1}, job: {{queue: q, name: n}}}}" for n in range(1, 13)
+    )
     text = f"name: deep\nnodes:\n- {{name: n0, job: {{queue: q, name: n}}}}\n{nodes}"
     result = shell.run("flow", "template", "lint", "-", stdin=text)
     [error] = result.err.splitlines()
-    assert error.startswith("error: stdin: deep: the flow would have 13 levels, but the limit is 10; flatten it")
+    assert error.startswith(
+        "error: stdin: deep: the flow would have 13 levels, but the limit is 10; flatten it"
+    )
 
 
 @pytest.mark.parametrize(
     ("workspace", "code", "text"),
     [
-        ("{size: 1Gi}", 0, "outer: warning: spec.workspace: several runs of inner share one volume"),
+        (
+            "{size: 1Gi}",
+            0,
+            "outer: warning: spec.workspace: several runs of inner share one volume",
+        ),
         ("{size: 1Gi, private: true}", 0, "outer: ok\n"),
         ("{private: true}", 1, "workspace: a private workspace needs a size"),
     ],
 )
-def test_lint_compares_the_workspaces_of_the_templates_that_it_is_given(shell, workspace, code, text):
+def test_lint_compares_the_workspaces_of_the_templates_that_it_is_given(
+    shell, workspace, code, text
+):
     inner = f"name: inner\nworkspace: {workspace}\nsteps: [{{name: a, job: {{queue: q, name: n}}}}]"
     outer = "name: outer\nsteps: [{name: each, forEach: [1, 2], template: {name: inner}}]"
     result = shell.run("flow", "template", "lint", "-", stdin=f"{inner}\n---\n{outer}")
@@ -148,14 +171,28 @@ def test_lint_compares_the_workspaces_of_the_templates_that_it_is_given(shell, w
 def test_unused_parameter_is_a_warning(shell):
     text = MANIFEST.replace("all: $(params.all)", "all: true")
     result = shell.run("flow", "template", "lint", "-", stdin=text)
-    assert (result.code, result.out) == (0, "stdin: import: ok\nstdin: import: warning: params: all is never used\n")
+    assert (result.code, result.out) == (
+        0,
+        "stdin: import: ok\nstdin: import: warning: params: all is never used\n",
+    )
     items = shell.run("flow", "template", "lint", "-", "-o", "json", stdin=text).json["items"]
-    assert items == [{"where": "stdin: import", "problems": [], "warnings": ["params: all is never used"]}]
+    assert items == [
+        {"where": "stdin: import", "problems": [], "warnings": ["params: all is never used"]}
+    ]
 
 
 def test_render_substitutes_placeholders_offline(shell, file):
     result = shell.run(
-        "flow", "template", "render", file, "-p", "day=2026-11-30", "-p", "parts=7", "--at", "2026-12-01T01:00:00+02:00"
+        "flow",
+        "template",
+        "render",
+        file,
+        "-p",
+        "day=2026-11-30",
+        "-p",
+        "parts=7",
+        "--at",
+        "2026-12-01T01:00:00+02:00",
     )
     assert result.out.splitlines() == [
         "catalogue/publish",
@@ -210,7 +247,8 @@ def test_runs_show_their_parameters(shell, file):
     shell.run("flow template apply", file)
     long_day = "x" * 200
     flow_ids = [
-        shell.run(f"flow run import --param all=true --param day={day}").out.strip() for day in ("mon", long_day)
+        shell.run(f"flow run import --param all=true --param day={day}").out.strip()
+        for day in ("mon", long_day)
     ]
     newest, oldest = shell.run("flow list").lines[1:]
     assert oldest.endswith('day="mon" all=true')
@@ -221,8 +259,12 @@ def test_runs_show_their_parameters(shell, file):
 
 
 def test_exported_manifest_converts_to_the_same_template():
-    examples = [path.read_text() for path in (Path(__file__).parents[3] / "examples").glob("[kp]*/*.yaml")]
-    documents = [document for text in (MANIFEST, *examples) for document in yaml.safe_load_all(text)]
+    examples = [
+        path.read_text() for path in (Path(__file__).parents[3] / "examples").glob("[kp]*/*.yaml")
+    ]
+    documents = [
+        document for text in (MANIFEST, *examples) for document in yaml.safe_load_all(text)
+    ]
     templates = [document for document in documents if document["kind"] == "FlowTemplate"]
     assert len(templates) > 5
     for document in templates:
@@ -242,7 +284,9 @@ def test_unquoted_star_gets_advice(shell):
 
 def test_run_can_require_the_version_of_its_template(shell, tmp_path):
     path = tmp_path / "migrate.yaml"
-    path.write_text("{name: migrate, version: '1.10', steps: [{name: schema, job: {queue: db, name: migrate}}]}")
+    path.write_text(
+        "{name: migrate, version: '1.10', steps: [{name: schema, job: {queue: db, name: migrate}}]}"
+    )
     assert "version: needs updatePolicy: NewRuns" in shell.run("flow template apply", str(path)).err
     path.write_text(path.read_text().replace("steps", "updatePolicy: NewRuns, steps"))
     assert shell.run("flow template apply", str(path)).code == 0
@@ -256,9 +300,14 @@ def test_waiting_run_shows_its_place_in_line_and_the_holder(shell, tmp_path):
     path.write_text(re.search(r"```yaml\n(name: migrate\n.*?)```", guide, re.DOTALL)[1])
     assert shell.run("flow template apply", str(path)).code == 0
     assert "1 at a time for each $(params.database)" in shell.run("flow template get migrate").out
-    holder, other, waiter = (shell.run(f"flow run migrate -p database={name}").out.strip() for name in "aba")
+    holder, other, waiter = (
+        shell.run(f"flow run migrate -p database={name}").out.strip() for name in "aba"
+    )
     for command in ("flow get", "flow tree", "job why"):
-        assert f"concurrency slot (number 1 in line, held by {holder})" in shell.run(command, waiter).out
+        assert (
+            f"concurrency slot (number 1 in line, held by {holder})"
+            in shell.run(command, waiter).out
+        )
         assert "slot" not in shell.run(command, other).out
 
 

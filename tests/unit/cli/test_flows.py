@@ -35,7 +35,10 @@ nodes:
 
 def add_flow(broker, children=1, on_failure="IGNORE"):
     job = {"queue": "mail", "name": "send", "policy": {"max_attempts": 1}}
-    nodes = [{"job": job, "key": f"p{n}", "on_failure": f"CHILD_FAILURE_POLICY_{on_failure}"} for n in range(children)]
+    nodes = [
+        {"job": job, "key": f"p{n}", "on_failure": f"CHILD_FAILURE_POLICY_{on_failure}"}
+        for n in range(children)
+    ]
     return broker.call("AddFlow", root={"job": job, "children": nodes}).flow_id
 
 
@@ -53,7 +56,12 @@ def test_add_builds_the_tree_from_a_file(shell, broker, file):
     root = request.root
     assert (root.key, root.job.idempotency_key, root.job.data) == ("", "album-7", b'{"title":"a"}')
     cover, back = root.children
-    assert (cover.key, cover.on_failure, cover.job.policy.max_attempts, cover.job.delay_ms) == ("cover", 2, 5, 2_000)
+    assert (cover.key, cover.on_failure, cover.job.policy.max_attempts, cover.job.delay_ms) == (
+        "cover",
+        2,
+        5,
+        2_000,
+    )
     assert [(node.key, node.job.data) for node in cover.children] == [("source", b"1")]
     assert (back.key, back.on_failure) == ("back", 0)
 
@@ -83,7 +91,11 @@ def test_idempotency_key_matches_only_the_same_tree(shell):
 
 def test_several_flows_are_added_atomically(shell, broker):
     assert (
-        shell.run("flow add -", stdin=f"{TREE}---{TREE.replace('maxAttempts: 5', 'groupId: ' + 'g' * 256)}").code == 2
+        shell.run(
+            "flow add -",
+            stdin=f"{TREE}---{TREE.replace('maxAttempts: 5', 'groupId: ' + 'g' * 256)}",
+        ).code
+        == 2
     )
     assert shell.run("flow add - --wait", stdin=f"{TREE}---{TREE}").code == 2
     assert not broker.jobs()
@@ -94,7 +106,10 @@ def test_several_flows_are_added_atomically(shell, broker):
     ("text", "message"),
     [
         ("nodes: []", "nodes: must contain"),
-        ("nodes: [{name: a, parent: b, job: {queue: q, name: n}}]", "nodes[0].parent: the first node is the root"),
+        (
+            "nodes: [{name: a, parent: b, job: {queue: q, name: n}}]",
+            "nodes[0].parent: the first node is the root",
+        ),
         (
             "nodes: [{name: a, onFailure: Ignore, job: {queue: q, name: n}}]",
             "nodes[0].onFailure: cannot be set on the root",
@@ -103,7 +118,10 @@ def test_several_flows_are_added_atomically(shell, broker):
             "nodes: [{name: a, job: {queue: q, nam: n}}]",
             "nodes[0].job.nam: unknown field; valid fields are queue, name, ",
         ),
-        (f"{TREE}- name: late\n  parent: unknown\n  job: {{queue: q, name: n}}", "nodes[4].parent: 'unknown' must be"),
+        (
+            f"{TREE}- name: late\n  parent: unknown\n  job: {{queue: q, name: n}}",
+            "nodes[4].parent: 'unknown' must be",
+        ),
         (f"{TREE}- name: late\n  job: {{queue: q, name: n}}", "nodes[4].parent: is required"),
         (
             f"{TREE}- name: cover\n  parent: album\n  job: {{queue: q, name: n}}",
@@ -122,7 +140,10 @@ def test_invalid_tree_is_rejected_with_its_field_path(shell, broker, text, messa
 
 def test_wait_prints_the_result_of_the_root(shell, broker):
     broker.before("WaitJob", lambda: broker.complete(broker.claim("q"), b"3"))
-    command, text = "flow add - --wait --idempotency-key k", "nodes: [{name: a, job: {queue: q, name: n}}]"
+    command, text = (
+        "flow add - --wait --idempotency-key k",
+        "nodes: [{name: a, job: {queue: q, name: n}}]",
+    )
     assert shell.run(command, stdin=text) == (0, "3\n", f"added {broker.jobs()[0].job_id}\n")
     again = shell.run(command, stdin=text)
     assert again[:2] == (0, "3\n")
@@ -136,7 +157,11 @@ def test_run_parses_parameters_by_their_declared_types(shell, broker):
     job = broker.jobs()[1]
     assert (job.data, job.headers["tenant"]) == (b'["2026",8,[1]]', "t1")
     assert shell.run(command).err == f"flow {flow_id} already exists with this run key\n"
-    assert shell.run("flow run import -p n=many") == (2, "", "error: --param: n must be a JSON integer, got 'many'\n")
+    assert shell.run("flow run import -p n=many") == (
+        2,
+        "",
+        "error: --param: n must be a JSON integer, got 'many'\n",
+    )
 
 
 @pytest.mark.parametrize(
@@ -182,7 +207,9 @@ def test_dry_run_prints_the_tree_and_adds_nothing(shell, broker):
 
 
 def test_tree_shows_the_state_of_each_job(shell, broker):
-    (flow_id,) = shell.run("flow add -", stdin=TREE.replace("images, name: fetch", "web, name: fetch")).lines
+    (flow_id,) = shell.run(
+        "flow add -", stdin=TREE.replace("images, name: fetch", "web, name: fetch")
+    ).lines
     ids = {job.node_key: job.job_id for job in broker.jobs()}
     broker.fail(broker.claim("web"), retry_after_ms=1)
     broker.advance(1)
@@ -200,9 +227,11 @@ def test_tree_shows_the_state_of_each_job(shell, broker):
     root = shell.run("flow tree --from-here --depth 1 -o json", ids["cover"]).json["root"]
     assert root["job"]["jobId"] == ids["cover"]
     assert "children" not in root
-    assert {f"Flow: {flow_id} as cover, on failure fail_parent", f"Parent: {flow_id}", "Children: 1, 1 pending"} <= set(
-        shell.run("job get", ids["cover"]).lines
-    )
+    assert {
+        f"Flow: {flow_id} as cover, on failure fail_parent",
+        f"Parent: {flow_id}",
+        "Children: 1, 1 pending",
+    } <= set(shell.run("job get", ids["cover"]).lines)
 
 
 @rule("5.3")
@@ -216,7 +245,9 @@ def test_tree_shows_a_blocked_parent(shell, broker):
 def test_tree_truncates_and_escapes_errors(shell, broker):
     flow_id = add_flow(broker)
     broker.fail(broker.claim(), "\x1b" + "x" * 500)
-    assert f"attempts_exhausted: ValueError: \\x1b{'x' * 166}…" in shell.run("flow tree", flow_id).out
+    assert (
+        f"attempts_exhausted: ValueError: \\x1b{'x' * 166}…" in shell.run("flow tree", flow_id).out
+    )
 
 
 def test_tree_prefers_failed_and_active_siblings_when_folding(shell, broker):
@@ -238,7 +269,10 @@ def test_tree_folds_unknown_states_first(shell, broker):
 
 
 def test_tree_counts_children_that_were_not_fetched(shell, broker):
-    assert "└─ … 4 more not fetched" in shell.run("flow tree --max-children 1", add_flow(broker, 5)).out
+    assert (
+        "└─ … 4 more not fetched"
+        in shell.run("flow tree --max-children 1", add_flow(broker, 5)).out
+    )
 
 
 def test_tree_is_truncated_only_on_a_terminal(shell, broker, monkeypatch):
@@ -289,7 +323,9 @@ def test_cancel_and_retry_apply_to_the_whole_flow(shell, broker):
 
 def test_list_filters_flows_by_their_roots(shell, broker):
     flow_id = add_flow(broker)
-    assert shell.run("flow list --queue mail --state active,waiting_children --state failed").lines == [
+    assert shell.run(
+        "flow list --queue mail --state active,waiting_children --state failed"
+    ).lines == [
         "ID QUEUE NAME STATE AGE FOR FAILED STEP PARAMETERS",
         f"{flow_id} mail send waiting_children 0ms - - -",
     ]

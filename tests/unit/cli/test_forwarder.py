@@ -10,7 +10,9 @@ from tests.e2e.kubernetes.waiting import wait_until
 LISTENS = "echo 'Forwarding from 127.0.0.1:4000 -> 50051'"
 HANGS = "exec sleep 100"
 REFUSED = '"Unhandled Error" err="an error occurred forwarding 4000 -> 50051: error forwarding port 50051 to pod"'
-STALLED = '"Unhandled Error" err="error creating error stream for port 4000 -> 50051: Timeout occurred"'
+STALLED = (
+    '"Unhandled Error" err="error creating error stream for port 4000 -> 50051: Timeout occurred"'
+)
 
 
 @pytest.mark.parametrize(
@@ -23,7 +25,9 @@ STALLED = '"Unhandled Error" err="error creating error stream for port 4000 -> 5
     ],
     ids=["stalled connection", "refused connection", "stalled start", "repeated error"],
 )
-def test_forwarding_resumes_on_the_same_port_and_reports_the_cause_once(tmp_path, monkeypatch, capsys, attempts, note):
+def test_forwarding_resumes_on_the_same_port_and_reports_the_cause_once(
+    tmp_path, monkeypatch, capsys, attempts, note
+):
     monkeypatch.setattr(forwarder, "_RECONNECT_S", 0)
     monkeypatch.setattr(forwarder, "_REOPEN_TIMEOUT_S", 1 if HANGS in attempts else 60)
     monkeypatch.chdir(tmp_path)

@@ -59,7 +59,10 @@ def test_steps_are_drawn_in_running_order_and_can_be_approved(shell, broker, flo
     ]
     assert shell.run("flow tree", flow_id).out == drawn.out
     assert "waiting for publish, approve, alert" in shell.run("job why", flow_id).out
-    assert "send one of these to the flow: approve" in shell.run("flow approve", flow_id, "publish").err
+    assert (
+        "send one of these to the flow: approve"
+        in shell.run("flow approve", flow_id, "publish").err
+    )
     assert shell.run("flow approve", flow_id).out == "approve approved\n"
     broker.complete(broker.claim("etl"))
     watched = shell.run("flow watch", flow_id)
@@ -119,7 +122,10 @@ def test_an_approver_finds_inspects_and_decides_an_approval(shell, broker, flow_
     assert shell.run("flow approvals").lines[1] == f"{flow_id} sales approve 0ms 1m"
     assert "awaiting_approval" in shell.run("flow list --awaiting-approval").lines[1]
     assert "State: awaiting_approval" in shell.run("flow get", flow_id).lines
-    assert shell.run("flow approvals", flow_id).lines[-2:] == ["Results: convert: [true]", "Next steps: publish: null"]
+    assert shell.run("flow approvals", flow_id).lines[-2:] == [
+        "Results: convert: [true]",
+        "Next steps: publish: null",
+    ]
     shell.run("flow reject", flow_id)
     assert shell.run("flow approvals -o name").lines == []
     (row,) = [line for line in shell.run("flow steps", flow_id).lines if line.startswith("approve")]
@@ -135,7 +141,9 @@ def test_nested_steps_are_drawn_and_decided_by_their_paths(shell):
     finally: [{name: unlock, job: {queue: q, name: unlock}}]
     """
     flow_id = shell.run("flow add -", stdin=rollout).out.strip()
-    assert [line.split()[2:4] for line in shell.run("flow approvals").lines[2:]] == [["each.0.approve", "(eu)"]]
+    assert [line.split()[2:4] for line in shell.run("flow approvals").lines[2:]] == [
+        ["each.0.approve", "(eu)"]
+    ]
     assert "each.0.approve, each.1.approve" in shell.run("flow approve", flow_id).err
     assert shell.run("flow reject", flow_id, "each.1.approve").code == 0
     title, _, *rows = shell.run("flow steps", flow_id).lines
@@ -148,7 +156,11 @@ def test_nested_steps_are_drawn_and_decided_by_their_paths(shell):
     ]  # fmt: skip
     assert shell.run("flow approve", flow_id).out == "each.0.approve approved\n"
     shell.run("flow cancel", flow_id)
-    assert shell.run("flow steps", flow_id).lines[0].endswith(f"cleaning_up 1ms {flow_id} clean-up times out in 1h")
+    assert (
+        shell.run("flow steps", flow_id)
+        .lines[0]
+        .endswith(f"cleaning_up 1ms {flow_id} clean-up times out in 1h")
+    )
 
 
 def test_a_tree_can_be_drawn_in_running_order(shell):
@@ -167,7 +179,12 @@ def test_a_template_can_be_linted_rendered_and_applied_from_its_own_output(shell
     assert 'convert: {"path":"$(item)"}' in rendered
     shell.run("flow template apply -", stdin=SPEC)
     assert "run if failed" in shell.run("flow template get sales").out
-    assert "unchanged" in shell.run("flow template apply -", stdin=shell.run("flow template get sales -o yaml").out).out
+    assert (
+        "unchanged"
+        in shell.run(
+            "flow template apply -", stdin=shell.run("flow template get sales -o yaml").out
+        ).out
+    )
 
 
 @pytest.mark.parametrize(
@@ -178,8 +195,16 @@ def test_a_template_can_be_linted_rendered_and_applied_from_its_own_output(shell
             "- name: list\n  dependsOn: [alert]\n",
             "cycle (publish -> convert -> list -> alert -> publish)",
         ),
-        ("[convert, approve]", "[convert, aprove]", "steps[0].dependsOn: in step 'publish', there is no step named"),
-        ("$(steps.list.result.files)", "$(steps.lists.result)", "steps[2].forEach: in step 'convert'"),
+        (
+            "[convert, approve]",
+            "[convert, aprove]",
+            "steps[0].dependsOn: in step 'publish', there is no step named",
+        ),
+        (
+            "$(steps.list.result.files)",
+            "$(steps.lists.result)",
+            "steps[2].forEach: in step 'convert'",
+        ),
         ("$(run.date)", "$(item)", "steps[1].job.data: in step 'list'"),
         ("in: [true]", "notIn: [[]]", "steps[3].when.notIn: in step 'approve'"),
         ("name: alert\n", "name: a.b\n", "steps[4].name: in step 'a.b'"),
@@ -191,9 +216,17 @@ def test_a_template_can_be_linted_rendered_and_applied_from_its_own_output(shell
             "$(steps.convert.result.0) == true",
             "steps[3].when: must be a mapping, such as {value: $(steps.check.result), in: [true]}",
         ),
-        ("{timeoutSeconds: 60}", "true", "steps[3].signal: must be a mapping with the fields timeoutSeconds"),
+        (
+            "{timeoutSeconds: 60}",
+            "true",
+            "steps[3].signal: must be a mapping with the fields timeoutSeconds",
+        ),
         ("runIf: Failed", "runIf: Always", "steps[4].runIf: must be one of"),
-        ("params:", "nodes: [{name: a, job: {queue: q, name: n}}]\nparams:", "steps: cannot be combined with nodes"),
+        (
+            "params:",
+            "nodes: [{name: a, job: {queue: q, name: n}}]\nparams:",
+            "steps: cannot be combined with nodes",
+        ),
     ],
 )
 @pytest.mark.parametrize("command", ["lint", "apply"])
@@ -204,7 +237,10 @@ def test_errors_name_the_field_as_the_file_spells_it(shell, command, old, new, m
 
 
 def test_unknown_reference_outside_a_template_lists_the_valid_forms(shell):
-    result = shell.run("flow add -", stdin="steps: [{name: a, forEach: [1], job: {queue: q, name: n, data: $(itme)}}]")
+    result = shell.run(
+        "flow add -",
+        stdin="steps: [{name: a, forEach: [1], job: {queue: q, name: n, data: $(itme)}}]",
+    )
     assert "unknown placeholder '$(itme)'" in result.err
     assert "'$(item)'" in result.err
 
@@ -225,7 +261,9 @@ def test_retry_says_why_it_retried_nothing(shell, broker):
 
 
 def test_lint_skips_the_other_resources_of_the_example(shell):
-    result = shell.run("flow template lint", str(Path(__file__).parents[3] / "examples/kubernetes/graph.yaml"))
+    result = shell.run(
+        "flow template lint", str(Path(__file__).parents[3] / "examples/kubernetes/graph.yaml")
+    )
     assert result.code == 0
     assert "the JobScheduler was not checked" in result.err
 
@@ -246,33 +284,70 @@ def test_lint_does_not_need_the_dependencies_of_the_broker():
 
 
 def lint(shell, fields):
-    return shell.run("flow template lint -", stdin=f"{{name: t, params: [{{name: day}}], {fields}}}")
+    return shell.run(
+        "flow template lint -", stdin=f"{{name: t, params: [{{name: day}}], {fields}}}"
+    )
 
 
 @pytest.mark.parametrize(
     ("when", "error"),
     [
-        ("{value: $(params.day), greaterThan: 1}", "steps[0].when.value: in step 'a', the comparison can never match"),
-        ("{value: 1, lessThan: $(run.date)}", "steps[0].when.lessThan: in step 'a', the comparison can never match"),
-        ("{value: 1, lessThan: '2'}", "steps[0].when.lessThan: in step 'a', the value must be a number"),
+        (
+            "{value: $(params.day), greaterThan: 1}",
+            "steps[0].when.value: in step 'a', the comparison can never match",
+        ),
+        (
+            "{value: 1, lessThan: $(run.date)}",
+            "steps[0].when.lessThan: in step 'a', the comparison can never match",
+        ),
+        (
+            "{value: 1, lessThan: '2'}",
+            "steps[0].when.lessThan: in step 'a', the value must be a number",
+        ),
         ("{value: 1, lessThan: 2, in: [1]}", "steps[0].when: step 'a' must list either"),
         ("{lessThan: 2}", "steps[0].when.value: is required"),
-        ("{value: 1, all: [{value: 1, in: [1]}]}", "steps[0].when.all: step 'a' must have all of its comparisons"),
-        ("{any: [{all: [{value: 1, in: [1]}]}]}", "steps[0].when.any: step 'a' must have all of its comparisons"),
-        ("{all: [{any: [{value: 1, in: [1]}]}]}", "steps[0].when.all: step 'a' must have all of its comparisons"),
-        ("{any: [{value: $(steps.b.result), in: [1]}]}", "steps[0].when.any[0].value: in step 'a', there is no step"),
-        ("{all: [{all: [{value: 1, in: [1]}]}]}", "steps[0].when.all: step 'a' must have all of its comparisons"),
-        ("{all: [{value: $(steps.b.result), in: [1]}]}", "steps[0].when.all[0].value: in step 'a', there is no step"),
-        (f"{{all: [{'{value: 1, in: [1]},' * 17}]}}", "steps[0].when.all: must have at most 16 conditions"),
+        (
+            "{value: 1, all: [{value: 1, in: [1]}]}",
+            "steps[0].when.all: step 'a' must have all of its comparisons",
+        ),
+        (
+            "{any: [{all: [{value: 1, in: [1]}]}]}",
+            "steps[0].when.any: step 'a' must have all of its comparisons",
+        ),
+        (
+            "{all: [{any: [{value: 1, in: [1]}]}]}",
+            "steps[0].when.all: step 'a' must have all of its comparisons",
+        ),
+        (
+            "{any: [{value: $(steps.b.result), in: [1]}]}",
+            "steps[0].when.any[0].value: in step 'a', there is no step",
+        ),
+        (
+            "{all: [{all: [{value: 1, in: [1]}]}]}",
+            "steps[0].when.all: step 'a' must have all of its comparisons",
+        ),
+        (
+            "{all: [{value: $(steps.b.result), in: [1]}]}",
+            "steps[0].when.all[0].value: in step 'a', there is no step",
+        ),
+        (
+            f"{{all: [{'{value: 1, in: [1]},' * 17}]}}",
+            "steps[0].when.all: must have at most 16 conditions",
+        ),
     ],
 )
 def test_an_invalid_condition_names_its_field(shell, when, error):
-    assert error in lint(shell, f"steps: [{{name: a, job: {{queue: q, name: n}}, when: {when}}}]").err
+    assert (
+        error in lint(shell, f"steps: [{{name: a, job: {{queue: q, name: n}}, when: {when}}}]").err
+    )
 
 
 def test_lint_checks_the_result_and_lists_the_references_that_stay_as_text(shell):
     steps = "steps: [{name: a, job: {pod: {spec: {containers: [{name: main, image: a, args: [$(params.day)]}]}}}}]"
-    assert "result: there is no step named 'b'" in lint(shell, f"{steps}, result: $(steps.b.result)").err
+    assert (
+        "result: there is no step named 'b'"
+        in lint(shell, f"{steps}, result: $(steps.b.result)").err
+    )
     _, warning = lint(shell, f"{steps}, workspace: {{size: $(params.day)}}").lines
     assert warning == (
         "stdin: t: warning: steps[0].job.pod.spec.containers[main].args[0]: $(params.day) stays as text; "
@@ -288,4 +363,9 @@ def test_a_template_shows_its_conditions_and_its_result(shell):
     shown = shell.run("flow template get t").out
     assert 'when "$(params.n)" > 1 and "$(params.n)" < 5 and "$(params.n)" not in [3]' in shown
     assert '(the result is "$(steps.a.state)")' in shown
-    assert "unchanged" in shell.run("flow template apply -", stdin=shell.run("flow template get t -o yaml").out).out
+    assert (
+        "unchanged"
+        in shell.run(
+            "flow template apply -", stdin=shell.run("flow template get t -o yaml").out
+        ).out
+    )

@@ -61,4 +61,6 @@ def test_bad_input_is_named_and_changes_nothing(shell, command, message):
     result = shell.run(command)
     assert result.code != 0
     assert message in result.err
-    assert [line.split()[:4] for line in shell.run("group list q").lines[1:]] == [["g", "ready", "1", "0/1"]]
+    assert [line.split()[:4] for line in shell.run("group list q").lines[1:]] == [
+        ["g", "ready", "1", "0/1"]
+    ]

@@ -10,7 +10,15 @@ import typer
 from anvilmq_cli.main import build_app, selected_command
 from tools.cli_reference import commands, is_argument
 
-SHARED = {"--url", "--token-file", "--ca-file", "--client-cert-file", "--client-key-file", "--timeout", "--quiet"}
+SHARED = {
+    "--url",
+    "--token-file",
+    "--ca-file",
+    "--client-cert-file",
+    "--client-key-file",
+    "--timeout",
+    "--quiet",
+}
 WITHOUT_DATA = {
     "admin maintenance",
     "admin resume",
@@ -79,12 +87,19 @@ def test_every_command_and_option_is_documented(words):
 
 @pytest.mark.parametrize("words", COMMANDS)
 def test_option_names_are_unique_and_start_with_a_hyphen(words):
-    names = [name for parameter in COMMANDS[words].params if not is_argument(parameter) for name in parameter.opts]
+    names = [
+        name
+        for parameter in COMMANDS[words].params
+        if not is_argument(parameter)
+        for name in parameter.opts
+    ]
     assert len(names) == len(set(names))
     assert [name for name in names if not name.startswith("-")] == []
 
 
-@pytest.mark.parametrize("words", [("--url", "b:1", "dev"), ("dev", "--url", "b:1"), ("-o", "json", "dev")])
+@pytest.mark.parametrize(
+    "words", [("--url", "b:1", "dev"), ("dev", "--url", "b:1"), ("-o", "json", "dev")]
+)
 def test_unsupported_shared_option_is_rejected(shell, words):
     result = shell.run(*words)
     assert result.code == 2
@@ -113,10 +128,16 @@ print("loaded:", [name for name in heavy if name in sys.modules])
 """
 
 
-@pytest.mark.parametrize("words", [["--help"], ["worker", "run", "shop:app", "--help"], ["load", "--help"]])
+@pytest.mark.parametrize(
+    "words", [["--help"], ["worker", "run", "shop:app", "--help"], ["load", "--help"]]
+)
 def test_help_loads_neither_grpc_nor_user_modules(words):
     process = subprocess.run(
-        [sys.executable, "-c", PROBE.format(words=words)], capture_output=True, text=True, timeout=60, check=True
+        [sys.executable, "-c", PROBE.format(words=words)],
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=True,
     )
     assert process.stdout.splitlines()[-1] == "loaded: []"
     assert process.stdout.startswith("Usage: anvilmq")

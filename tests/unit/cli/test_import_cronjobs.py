@@ -21,7 +21,11 @@ def run(shell, *documents, options=""):
 
 
 def of_kind(result, kind):
-    return [manifest for manifest in yaml_loader.load_all(result.out.encode()) if manifest["kind"] == kind]
+    return [
+        manifest
+        for manifest in yaml_loader.load_all(result.out.encode())
+        if manifest["kind"] == kind
+    ]
 
 
 def spec_of(result, kind):
@@ -46,7 +50,9 @@ def test_output_can_be_linted_but_only_kubectl_can_apply_it(shell):
     assert "use kubectl apply" in applied.err
     pooled = run(shell, cronjob(), options="--pool cronjobs").out
     assert "the WorkerPool was not checked" in shell.run("schedule lint -", stdin=pooled).err
-    assert shell.run("schedule lint -", stdin=pooled.replace("kind: Queue", "kind: Qeueu")).code == 1
+    assert (
+        shell.run("schedule lint -", stdin=pooled.replace("kind: Queue", "kind: Qeueu")).code == 1
+    )
 
 
 def test_quiet_commands_still_report_that_schedules_were_not_checked(shell, monkeypatch):
@@ -77,7 +83,12 @@ def test_each_cronjob_becomes_one_resource_without_a_broker(shell):
         "history": {"completed": 5, "failed": 2},
         "jobTemplate": {
             "maxAttempts": 3,
-            "backoff": {"type": "Exponential", "delaySeconds": 10, "maxDelaySeconds": 600, "jitterPercent": 0},
+            "backoff": {
+                "type": "Exponential",
+                "delaySeconds": 10,
+                "maxDelaySeconds": 600,
+                "jitterPercent": 0,
+            },
             "maxDisruptions": 999,
             "lostPodTimeoutSeconds": 0,
             "podHistory": {"succeeded": 5, "failed": 2},
@@ -108,13 +119,23 @@ def test_pool_form_binds_each_handler_and_queue(shell):
     assert [queue["spec"]["queueName"] for queue in of_kind(result, "Queue")] == queues
     assert [queue["spec"]["retention"] for queue in of_kind(result, "Queue")] == [
         {"maxCompleted": 3, "completedSeconds": 120, "maxFailed": 1, "failedSeconds": 120},
-        {"maxCompleted": 5, "completedSeconds": TEN_YEARS_S, "maxFailed": 2, "failedSeconds": TEN_YEARS_S},
+        {
+            "maxCompleted": 5,
+            "completedSeconds": TEN_YEARS_S,
+            "maxFailed": 2,
+            "failedSeconds": TEN_YEARS_S,
+        },
     ]
 
 
 def test_guide_lists_exactly_the_differences_that_the_importer_reports(shell):
     rules = [exit_rule("Ignore", "In", 3)]
-    job = {"backoffLimit": 5_000, "suspend": True, "manualSelector": True, "podFailurePolicy": {"rules": rules}}
+    job = {
+        "backoffLimit": 5_000,
+        "suspend": True,
+        "manualSelector": True,
+        "podFailurePolicy": {"rules": rules},
+    }
     unusual = cronjob(
         schedule="@every 90m",
         startingDeadlineSeconds=0,
@@ -124,15 +145,22 @@ def test_guide_lists_exactly_the_differences_that_the_importer_reports(shell):
         pod={"restartPolicy": "OnFailure", "volumes": [{"name": "v", "emptyDir": {}}]},
     )
     errors = shell.run("import cronjobs", stdin=json.dumps(unusual)).err
-    paths = re.findall(r"^(?:warning: stdin: report|unlike a CronJob): (\S+?)(?:\.rules\S+)?:", errors, re.MULTILINE)
-    page = (Path(__file__).parents[3] / "docs" / "reference" / "cronjobs.md").read_text(encoding="utf-8")
+    paths = re.findall(
+        r"^(?:warning: stdin: report|unlike a CronJob): (\S+?)(?:\.rules\S+)?:",
+        errors,
+        re.MULTILINE,
+    )
+    page = (Path(__file__).parents[3] / "docs" / "reference" / "cronjobs.md").read_text(
+        encoding="utf-8"
+    )
     section = page.partition("## Differences")[2].partition("\n## ")[0]
     listed = re.findall(r"`(\w+)`", " ".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)))
     assert set(listed) == {path.rpartition(".")[2] for path in paths}
 
 
 @pytest.mark.parametrize(
-    ("policies", "is_noted"), [(["Forbid", "Replace"], False), (["Forbid", "Allow"], True), ([None], True)]
+    ("policies", "is_noted"),
+    [(["Forbid", "Replace"], False), (["Forbid", "Allow"], True), ([None], True)],
 )
 def test_difference_of_allow_is_noted_only_if_a_cronjob_uses_it(shell, policies, is_noted):
     documents = []
@@ -148,7 +176,9 @@ def test_repeated_key_gets_a_warning_and_its_last_value_applies(shell):
     text = yaml.safe_dump(cronjob()).replace("  schedule:", "  schedule: '@daily'\n  schedule:")
     result = shell.run("import cronjobs -q", stdin=text)
     assert spec_of(result, "JobScheduler")["schedule"] == "0 2 * * *"
-    assert re.fullmatch(r"warning: stdin: line \d+: duplicate key 'schedule'; its last value applies\n", result.err)
+    assert re.fullmatch(
+        r"warning: stdin: line \d+: duplicate key 'schedule'; its last value applies\n", result.err
+    )
 
 
 def test_openshift_template_is_searched_unless_it_needs_processing(shell):
@@ -189,7 +219,9 @@ FORMS = {
     "JSON array": json.dumps(ITEMS),
     "JSON Lines": "".join(f"{json.dumps(item)}\n" for item in ITEMS),
     "consecutive JSON objects": "\n".join(json.dumps(item, indent=2) for item in ITEMS),
-    "API response": json.dumps({"apiVersion": "batch/v1", "kind": "CronJobList", "items": API_ITEMS}),
+    "API response": json.dumps(
+        {"apiVersion": "batch/v1", "kind": "CronJobList", "items": API_ITEMS}
+    ),
     "beta version": SAMPLE.replace("batch/v1", "batch/v1beta1"),
     "CRLF": SAMPLE.replace("\n", "\r\n"),
     "UTF-8 with a byte order mark": SAMPLE.encode("utf-8-sig"),
@@ -237,9 +269,18 @@ def test_unusable_input_is_rejected_with_its_cause(shell, data, message):
         (cronjob(schedule="0 0 2 * * *"), "spec.schedule: expected 5 fields"),
         (cronjob(schedule="0 25 * * *"), "spec.schedule: hour '25'"),
         (cronjob(timeZone="Europe/Berln"), "spec.timeZone: unknown time zone"),
-        (cronjob(concurrencyPolicy="forbid"), "spec.concurrencyPolicy: must be one of Allow, Forbid, Replace"),
-        (cronjob(job={"backoffLimit": "2"}), "spec.jobTemplate.spec.backoffLimit: must be a whole number"),
-        (cronjob(pod={"containers": [{"name": "main"}]}), "template.spec.containers[0]: Object missing required field"),
+        (
+            cronjob(concurrencyPolicy="forbid"),
+            "spec.concurrencyPolicy: must be one of Allow, Forbid, Replace",
+        ),
+        (
+            cronjob(job={"backoffLimit": "2"}),
+            "spec.jobTemplate.spec.backoffLimit: must be a whole number",
+        ),
+        (
+            cronjob(pod={"containers": [{"name": "main"}]}),
+            "template.spec.containers[0]: Object missing required field",
+        ),
     ],
 )
 def test_invalid_cronjob_stops_the_whole_import(shell, invalid, message):
@@ -249,7 +290,8 @@ def test_invalid_cronjob_stops_the_whole_import(shell, invalid, message):
 
 
 @pytest.mark.parametrize(
-    ("options", "message"), [("--pool My.Pool", "--pool: must be"), ("--time-zone Berlin", "--time-zone: unknown")]
+    ("options", "message"),
+    [("--pool My.Pool", "--pool: must be"), ("--time-zone Berlin", "--time-zone: unknown")],
 )
 def test_invalid_option_is_named(shell, options, message):
     result = run(shell, cronjob(), options=options)
@@ -271,14 +313,25 @@ def test_command_does_not_wait_for_a_terminal(shell):
         ({"job": {"parallelism": 0, "completions": 1}}, "parallelism: is 0"),
         ({"job": {"completionMode": "Indexed", "completions": 1}}, "completionMode: is Indexed"),
         ({"job": {"managedBy": "example.com/batch"}}, "managedBy"),
-        ({"pod": {"containers": [CONTAINER | {"env": [{"name": "DIR", "value": "$(data)/in"}]}]}}, "env DIR"),
+        (
+            {
+                "pod": {
+                    "containers": [CONTAINER | {"env": [{"name": "DIR", "value": "$(data)/in"}]}]
+                }
+            },
+            "env DIR",
+        ),
         ({"schedule": f"{','.join(map(str, range(50)))} * * * *"}, "exceeds 100 characters"),
     ],
 )
 def test_cronjob_that_would_do_different_work_is_left_out(shell, fields, cause):
-    result = run(shell, cronjob("other", job={"parallelism": 3, "completions": 1}), cronjob(**fields))
+    result = run(
+        shell, cronjob("other", job={"parallelism": 3, "completions": 1}), cronjob(**fields)
+    )
     assert result.code == 1
-    assert [scheduler["metadata"]["name"] for scheduler in of_kind(result, "JobScheduler")] == ["other"]
+    assert [scheduler["metadata"]["name"] for scheduler in of_kind(result, "JobScheduler")] == [
+        "other"
+    ]
     assert "report: not imported" in result.err
     assert cause in result.err
 
@@ -290,21 +343,45 @@ def test_cronjob_that_would_do_different_work_is_left_out(shell, fields, cause):
         ({"schedule": "0 0 31 2 *"}, "matches no date"),
         ({"startingDeadlineSeconds": 0}, "0 becomes 1"),
         ({"concurencyPolicy": "Forbid"}, "did you mean concurrencyPolicy?"),
-        ({"metadata": {"ownerReferences": [{"kind": "Backup", "name": "db"}]}}, "Backup db manages this CronJob"),
+        (
+            {"metadata": {"ownerReferences": [{"kind": "Backup", "name": "db"}]}},
+            "Backup db manages this CronJob",
+        ),
         ({"job_metadata": {"labels": {"app": "shop"}}}, "labels: the Jobs will not have app"),
-        ({"job_metadata": {"annotations": {"note": "a"}}}, "annotations: the Jobs will not have note"),
+        (
+            {"job_metadata": {"annotations": {"note": "a"}}},
+            "annotations: the Jobs will not have note",
+        ),
         ({"job": {"backoffLimit": 5_000}}, "5000 becomes 999"),
         ({"pod": {"backoffLimit": 1}}, "template.spec.backoffLimit: is unknown here"),
-        ({"pod": {"containers": [CONTAINER | {"volumes": []}]}}, "containers[0].volumes: is unknown here"),
+        (
+            {"pod": {"containers": [CONTAINER | {"volumes": []}]}},
+            "containers[0].volumes: is unknown here",
+        ),
         ({"job": {"suspend": True}}, "the scheduler is suspended instead"),
         ({"job": {"manualSelector": True}}, "manualSelector: has no equivalent"),
-        ({"job": {"selector": {"matchLabels": {"a": "b"}}}}, "spec.jobTemplate.spec.selector: has no equivalent"),
-        ({"job": {"podFailurePolicy": {"rules": [exit_rule("Ignore", "In", 3)]}}}, "rules[0]: Ignore has no"),
         (
-            {"job": {"podFailurePolicy": {"rules": [{"action": "FailJob", "onPodConditions": [{"type": "Bad"}]}]}}},
+            {"job": {"selector": {"matchLabels": {"a": "b"}}}},
+            "spec.jobTemplate.spec.selector: has no equivalent",
+        ),
+        (
+            {"job": {"podFailurePolicy": {"rules": [exit_rule("Ignore", "In", 3)]}}},
+            "rules[0]: Ignore has no",
+        ),
+        (
+            {
+                "job": {
+                    "podFailurePolicy": {
+                        "rules": [{"action": "FailJob", "onPodConditions": [{"type": "Bad"}]}]
+                    }
+                }
+            },
             "rules[0]: has no equivalent",
         ),
-        ({"pod": {"restartPolicy": "OnFailure", "volumes": [{"name": "v", "emptyDir": {}}]}}, "uses a new pod"),
+        (
+            {"pod": {"restartPolicy": "OnFailure", "volumes": [{"name": "v", "emptyDir": {}}]}},
+            "uses a new pod",
+        ),
     ],
 )
 def test_changed_behaviour_gets_one_warning(shell, fields, warning):
@@ -340,21 +417,35 @@ def test_kueue_can_hold_a_pod_indefinitely(shell):
     labels = {"kueue.x-k8s.io/queue-name": "batch"}
     result = run(shell, cronjob(job={"suspend": True}, job_metadata={"labels": labels}))
     handler = handler_of(result)
-    assert (handler["startTimeoutSeconds"], handler["pod"]["metadata"], result.err) == (0, {"labels": labels}, "")
+    assert (handler["startTimeoutSeconds"], handler["pod"]["metadata"], result.err) == (
+        0,
+        {"labels": labels},
+        "",
+    )
     assert "suspend" not in spec_of(result, "JobScheduler")
 
 
 def test_history_limit_of_zero_keeps_nothing(shell):
     result = run(
-        shell, cronjob(successfulJobsHistoryLimit=0, job={"ttlSecondsAfterFinished": 86_400}), options="--pool p"
+        shell,
+        cronjob(successfulJobsHistoryLimit=0, job={"ttlSecondsAfterFinished": 86_400}),
+        options="--pool p",
     )
-    assert spec_of(result, "Queue")["retention"] == {"completedSeconds": 0, "maxFailed": 1, "failedSeconds": 86_400}
+    assert spec_of(result, "Queue")["retention"] == {
+        "completedSeconds": 0,
+        "maxFailed": 1,
+        "failedSeconds": 86_400,
+    }
     (handler,) = spec_of(result, "WorkerPool")["handlers"]
     assert handler["podHistory"] == {"succeeded": 0, "failed": 1, "ttlSeconds": 86_400}
 
 
 def test_options_set_the_pool_history_and_suspension(shell):
-    result = run(shell, cronjob(job={"ttlSecondsAfterFinished": 5}), options="--pool old --history 50 --suspend")
+    result = run(
+        shell,
+        cronjob(job={"ttlSecondsAfterFinished": 5}),
+        options="--pool old --history 50 --suspend",
+    )
     assert of_kind(result, "WorkerPool")[0]["metadata"] == {"name": "old"}
     assert spec_of(result, "JobScheduler")["suspend"] is True
     assert set(spec_of(result, "Queue")["retention"].values()) == {50, TEN_YEARS_S}
@@ -369,7 +460,10 @@ def test_pools_never_share_a_name_or_exceed_their_limits(shell):
         *(cronjob(name, metadata={"namespace": "large"}, pod=large) for name in "ab"),
         options="--pool cronjobs",
     )
-    pools = [(*pool["metadata"].values(), len(pool["spec"]["queues"])) for pool in of_kind(result, "WorkerPool")]
+    pools = [
+        (*pool["metadata"].values(), len(pool["spec"]["queues"]))
+        for pool in of_kind(result, "WorkerPool")
+    ]
     assert pools == [
         ("cronjobs-local", 1),
         ("cronjobs", "large", 1),
@@ -380,7 +474,8 @@ def test_pools_never_share_a_name_or_exceed_their_limits(shell):
 
 
 @pytest.mark.parametrize(
-    "text", ["y", "on", "1e3", "0644", "", " a\n b \n", "a\n\n", "a\tb\n", "a\r\n", "\x1b[0m", "$$(A)"]
+    "text",
+    ["y", "on", "1e3", "0644", "", " a\n b \n", "a\n\n", "a\tb\n", "a\r\n", "\x1b[0m", "$$(A)"],
 )
 def test_arguments_are_written_so_that_they_read_back_unchanged(shell, text):
     container = CONTAINER | {"args": [text]}
@@ -388,7 +483,9 @@ def test_arguments_are_written_so_that_they_read_back_unchanged(shell, text):
     assert handler_of(result)["pod"]["spec"]["containers"] == [container]
 
 
-@pytest.mark.parametrize(("options", "completed", "failed"), [("", 3, 1), ("--history 100", 100, 100)])
+@pytest.mark.parametrize(
+    ("options", "completed", "failed"), [("", 3, 1), ("--history 100", 100, 100)]
+)
 def test_history_option_applies_to_successes_and_to_failures(shell, options, completed, failed):
     result = shell.run(f"import cronjobs {options}", stdin=json.dumps(cronjob()))
     assert spec_of(result, "JobScheduler")["history"] == {"completed": completed, "failed": failed}

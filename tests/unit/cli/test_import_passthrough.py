@@ -1,4 +1,6 @@
-"""`import cronjobs --passthrough`, which converts the CronJobs in a release and leaves the rest alone."""
+"""`import cronjobs --passthrough`, which converts the CronJobs in a release and leaves the rest
+alone.
+"""
 
 import json
 
@@ -9,7 +11,10 @@ from tests.unit.cli.manifests import CONTAINER, cronjob
 
 COMMAND = "import cronjobs --passthrough"
 OTHER = "---\n# Source: a.yaml\nkind: ConfigMap\ndata:\n  mode: 0644 # Octal.\n  y: n\n  text: |+\n    ---\n    é\n\n"
-HELM = {"labels": {"app.kubernetes.io/managed-by": "Helm"}, "annotations": {"helm.sh/resource-policy": "keep"}}
+HELM = {
+    "labels": {"app.kubernetes.io/managed-by": "Helm"},
+    "annotations": {"helm.sh/resource-policy": "keep"},
+}
 
 
 def stream(*manifests):
@@ -19,7 +24,12 @@ def stream(*manifests):
 def test_cronjob_is_replaced_in_place_with_all_its_metadata_and_other_text_is_kept(shell):
     text = stream(cronjob(metadata=HELM))
     result = shell.run(COMMAND, stdin=text)
-    assert (result.code, result.err, result.out.startswith(OTHER), result.out.endswith(OTHER)) == (0, "", True, True)
+    assert (result.code, result.err, result.out.startswith(OTHER), result.out.endswith(OTHER)) == (
+        0,
+        "",
+        True,
+        True,
+    )
     _, scheduler, _ = yaml.safe_load_all(result.out)
     imported = yaml.safe_load(shell.run("import cronjobs", stdin=text).out)
     assert scheduler == imported | {"metadata": {"name": "report", **HELM}}
@@ -32,12 +42,20 @@ def test_cronjob_is_replaced_in_place_with_all_its_metadata_and_other_text_is_ke
         json.dumps,
         lambda items: "\n".join(map(json.dumps, items)),
         lambda items: yaml.safe_dump({"kind": "List", "items": items}),
-        lambda items: "\ufeff" + yaml.safe_dump_all(items, explicit_end=True).replace("\n", "\r\n").rstrip(),
+        lambda items: (
+            "\ufeff" + yaml.safe_dump_all(items, explicit_end=True).replace("\n", "\r\n").rstrip()
+        ),
     ],
 )
 def test_every_form_of_input_keeps_its_order(shell, write):
-    output = shell.run(COMMAND, stdin=write([{"kind": "Secret"}, cronjob(), {"kind": "Service"}])).out
-    assert [item["kind"] for item in yaml.safe_load_all(output)] == ["Secret", "JobScheduler", "Service"]
+    output = shell.run(
+        COMMAND, stdin=write([{"kind": "Secret"}, cronjob(), {"kind": "Service"}])
+    ).out
+    assert [item["kind"] for item in yaml.safe_load_all(output)] == [
+        "Secret",
+        "JobScheduler",
+        "Service",
+    ]
 
 
 def test_excluded_and_unsupported_cronjobs_stay_with_a_note(shell):
@@ -59,7 +77,10 @@ def test_excluded_and_unsupported_cronjobs_stay_with_a_note(shell):
         ("Error: chart not found\n", "contains no manifests"),
         (f"{OTHER}---\na: [", "line 12"),
         (stream(cronjob(), cronjob("late", schedule="0 25 * * *")), "late: spec.schedule"),
-        (stream(cronjob(metadata={"annotations": {"anvilmq.io/convert": "no"}})), 'must be "true" or "false"'),
+        (
+            stream(cronjob(metadata={"annotations": {"anvilmq.io/convert": "no"}})),
+            'must be "true" or "false"',
+        ),
     ],
     ids=["empty", "error message", "syntax", "schedule", "annotation"],
 )
@@ -70,7 +91,15 @@ def test_invalid_input_prints_nothing(shell, text, message):
 
 
 def test_file_without_manifests_is_left_out_beside_other_files(shell, tmp_path):
-    for name, text in {"a.yaml": OTHER, "old.yaml": "# kind: Secret\n", "values.yaml": "replicas: 2\n"}.items():
+    for name, text in {
+        "a.yaml": OTHER,
+        "old.yaml": "# kind: Secret\n",
+        "values.yaml": "replicas: 2\n",
+    }.items():
         (tmp_path / name).write_text(text)
     result = shell.run(f"{COMMAND} {tmp_path}/a.yaml {tmp_path}/old.yaml {tmp_path}/values.yaml")
-    assert (result.code, result.out, result.err.count("contains no manifests, and is left out")) == (0, OTHER, 2)
+    assert (
+        result.code,
+        result.out,
+        result.err.count("contains no manifests, and is left out"),
+    ) == (0, OTHER, 2)

@@ -14,7 +14,10 @@ SCHEDULE = "name: a\nschedule: '@daily'\njobTemplate:\n  queue: q\n  name: n\n"
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("[17:30, 1:2.5, 2030-01-01, =, 0x, 1e999]", ["17:30", "1:2.5", "2030-01-01", "=", "0x", "1e999"]),
+        (
+            "[17:30, 1:2.5, 2030-01-01, =, 0x, 1e999]",
+            ["17:30", "1:2.5", "2030-01-01", "=", "0x", "1e999"],
+        ),
         ("[0o17, 017, 089, 0X1F, 0b11, 1_000, +1]", [15, 15, 89, 31, 3, 1000, 1]),
         ("[1e-3, 12e03, -.5, 1_0.5]", [0.001, 12000, -0.5, 10.5]),
         ("[No, on, ~, '1']", [False, True, None, "1"]),
@@ -33,12 +36,29 @@ def test_y_and_n_stay_strings():
     ("name", "data", "code", "message"),
     [
         ("'n'", '{"y": !!str N}', 0, ""),
-        ("n", "{}", 0, "warning: stdin: line 5: kubectl reads y and n as booleans; put them in quotes\n"),
-        ("n", "{y: [N]}", 0, "warning: stdin: lines 5, 6: kubectl reads y and n as booleans; put them in quotes\n"),
-        ("on", "{}", 1, "error: stdin: a: spec.params[0].name: must be a string, got a boolean; put it in quotes\n"),
+        (
+            "n",
+            "{}",
+            0,
+            "warning: stdin: line 5: kubectl reads y and n as booleans; put them in quotes\n",
+        ),
+        (
+            "n",
+            "{y: [N]}",
+            0,
+            "warning: stdin: lines 5, 6: kubectl reads y and n as booleans; put them in quotes\n",
+        ),
+        (
+            "on",
+            "{}",
+            1,
+            "error: stdin: a: spec.params[0].name: must be a string, got a boolean; put it in quotes\n",
+        ),
     ],
 )
-def test_text_that_kubectl_reads_as_a_boolean_is_reported_in_a_manifest(shell, name, data, code, message):
+def test_text_that_kubectl_reads_as_a_boolean_is_reported_in_a_manifest(
+    shell, name, data, code, message
+):
     header = "apiVersion: anvilmq.io/v1alpha1\nkind: FlowTemplate\nmetadata: {name: a}\nspec:\n"
     spec = f"  params: [{{name: {name}}}]\n  steps: [{{name: s, job: {{queue: q, name: j, data: {data}}}}}]"
     result = shell.run("flow template lint -", stdin=header + spec)
@@ -47,14 +67,19 @@ def test_text_that_kubectl_reads_as_a_boolean_is_reported_in_a_manifest(shell, n
 
 def test_empty_optional_fields_are_unset(shell):
     shell.run("schedule apply -", stdin=SCHEDULE)
-    result = shell.run("schedule apply -", stdin=f"{SCHEDULE}  labels:\n  priority:\ntimeZone:\ncatchUpPolicy:\n")
+    result = shell.run(
+        "schedule apply -", stdin=f"{SCHEDULE}  labels:\n  priority:\ntimeZone:\ncatchUpPolicy:\n"
+    )
     assert result.lines[1].startswith("a unchanged")
 
 
 @pytest.mark.parametrize(
     ("data", "message"),
     [
-        ("[&a0 [x], " + ", ".join(f"&a{n + 1} [*a{n}, *a{n}]" for n in range(40)) + "]", "expands to more than"),
+        (
+            "[&a0 [x], " + ", ".join(f"&a{n + 1} [*a{n}, *a{n}]" for n in range(40)) + "]",
+            "expands to more than",
+        ),
         (f"[&a {'x' * 20_000}{', *a' * 1_000}]", "expands to more than"),
         ("&a [*a]", "refers to a value that contains it"),
         ("[" * 300 + "]" * 300, "more than 200 levels"),
@@ -70,7 +95,8 @@ def test_unusable_payload_is_rejected_before_connecting(shell, data, message):
 
 
 @pytest.mark.parametrize(
-    "command", ["schedule lint big", "flow add -", "add q n -d @big", "flow run t --params -", "load q big"]
+    "command",
+    ["schedule lint big", "flow add -", "add q n -d @big", "flow run t --params -", "load q big"],
 )
 def test_oversized_input_is_rejected(shell, command):
     data = b"[" + b" " * yaml_loader.MAX_BYTES
@@ -81,7 +107,9 @@ def test_oversized_input_is_rejected(shell, command):
 
 
 def test_load_rejects_an_oversized_line_and_continues(shell, broker):
-    result = shell.run("load q - --name n", stdin=b"1" * (json_lines.MAX_LINE_BYTES + 99) + b"\n2\n")
+    result = shell.run(
+        "load q - --name n", stdin=b"1" * (json_lines.MAX_LINE_BYTES + 99) + b"\n2\n"
+    )
     assert "line 1: is longer than 15 MiB" in result.err
     assert [job.data for job in broker.jobs()] == [b"2"]
 
@@ -89,7 +117,10 @@ def test_load_rejects_an_oversized_line_and_continues(shell, broker):
 @pytest.mark.parametrize(
     ("command", "encoding"),
     [
-        *((command, "Windows-1252") for command in ("load q -", "load q - --name n", "add q n -d -", "flow add -")),
+        *(
+            (command, "Windows-1252")
+            for command in ("load q -", "load q - --name n", "add q n -d -", "flow add -")
+        ),
         ("load q -", "UTF-16"),
         ("add q n -d -", "UTF-16"),
     ],
@@ -116,7 +147,12 @@ def test_manifest_can_have_a_byte_order_mark(shell, encoding):
     ],
 )
 def test_load_accepts_a_json_array(shell, broker, flags, indent, payload):
-    assert shell.run(f"load q - {flags}", stdin=json.dumps([{"name": "n", "data": [1]}] * 2, indent=indent)).code == 0
+    assert (
+        shell.run(
+            f"load q - {flags}", stdin=json.dumps([{"name": "n", "data": [1]}] * 2, indent=indent)
+        ).code
+        == 0
+    )
     assert [job.data for job in broker.jobs()] == [payload] * 2
 
 
@@ -150,7 +186,11 @@ BAD_FLOW = FLOW + "- {name: b, parent: a, job: {queue: q, name: n, headers: {A_b
         ("flow add", BAD_FLOW, ": nodes[1].job.headers"),
         ("flow add", f"{FLOW}---\n{BAD_FLOW}", "stdin (2): t: nodes[1].job.headers"),
         ("load q", '{"name": "n", "policy": {"maxAttempts": 0}}', ": policy.maxAttempts: "),
-        ("load q --atomic", '{"name": "n", "policy": {"maxAttempts": 0}}', "line 1: policy.maxAttempts: "),
+        (
+            "load q --atomic",
+            '{"name": "n", "policy": {"maxAttempts": 0}}',
+            "line 1: policy.maxAttempts: ",
+        ),
         ("load q", '{"name": "n", "delay_ms": -1}', ": delay_ms: "),
     ],
 )

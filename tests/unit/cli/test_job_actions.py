@@ -75,7 +75,11 @@ def test_dry_run_with_ids_changes_nothing(shell, broker, verb):
 def test_large_selection_is_counted_approximately_and_processed_completely(shell, broker):
     shell.run("load mail - --name send", stdin="1\n" * 1_002)
     broker.inject("ListJobs", lambda page: setattr(page, "total_is_capped", True))
-    assert shell.run("job cancel --queue mail --dry-run") == (0, "", "more than 1002 jobs would be cancelled\n")
+    assert shell.run("job cancel --queue mail --dry-run") == (
+        0,
+        "",
+        "more than 1002 jobs would be cancelled\n",
+    )
     assert shell.run("job cancel --queue mail --yes").out == "1002 cancelled\n"
 
 
@@ -83,9 +87,14 @@ def test_large_selection_is_counted_approximately_and_processed_completely(shell
 def test_matches_that_finish_or_disappear_meanwhile_are_not_errors(shell, broker):
     first, second = broker.add(), broker.add()
     broker.before(
-        "CancelJob", lambda: (broker.call("DeleteJob", job_id=first), broker.call("CancelJob", job_id=second))
+        "CancelJob",
+        lambda: (broker.call("DeleteJob", job_id=first), broker.call("CancelJob", job_id=second)),
     )
-    assert shell.run("job cancel --queue mail --yes") == (0, "0 cancelled, 1 already finished\n", "")
+    assert shell.run("job cancel --queue mail --yes") == (
+        0,
+        "0 cancelled, 1 already finished\n",
+        "",
+    )
 
 
 @pytest.mark.usefixtures("older_broker")
@@ -121,7 +130,9 @@ def test_state_filter_must_suit_the_action(shell, command, message):
 
 @rule("1.5")
 def test_retry_can_reset_attempts(shell, broker):
-    first, second = (broker.add(policy={"max_attempts": 2, "backoff": {"delay_ms": 0}}) for _ in range(2))
+    first, second = (
+        broker.add(policy={"max_attempts": 2, "backoff": {"delay_ms": 0}}) for _ in range(2)
+    )
     for _ in range(4):
         broker.fail(broker.claim())
     assert shell.run("job retry", first).out == "1 retried\n"
@@ -140,7 +151,10 @@ def test_retried_parents_wait_for_their_children_again(shell, broker, by_id):
     flow_id = broker.call("AddFlow", root=FLOW).flow_id
     states = {job.job_id: job.state for job in broker.jobs()}
     shell.run("flow cancel", flow_id)
-    assert shell.run("job retry --yes", *(states if by_id else ["--state=cancelled"])).out == "4 retried\n"
+    assert (
+        shell.run("job retry --yes", *(states if by_id else ["--state=cancelled"])).out
+        == "4 retried\n"
+    )
     assert {job.job_id: job.state for job in broker.jobs()} == states
     assert shell.run("job rm", *states) == (0, "4 removed\n", "")
 
@@ -153,9 +167,15 @@ def test_retry_reports_skipped_jobs_and_continues(shell, broker):
 
 def test_retry_by_filter_reports_each_reason_once(shell, broker):
     for _ in range(3):
-        broker.add_failed(idempotency_key="k", idempotency_mode="IDEMPOTENCY_MODE_RELEASE_ON_FINISH")
+        broker.add_failed(
+            idempotency_key="k", idempotency_mode="IDEMPOTENCY_MODE_RELEASE_ON_FINISH"
+        )
     result = shell.run("job retry --queue mail --yes")
-    assert (result.code, result.out, result.err.count("KEY_HELD")) == (4, "1 retried, 2 skipped\n", 1)
+    assert (result.code, result.out, result.err.count("KEY_HELD")) == (
+        4,
+        "1 retried, 2 skipped\n",
+        1,
+    )
 
 
 @rule("5.7")
@@ -188,8 +208,15 @@ def test_filter_runs_on_the_broker_with_progress_and_can_be_continued(shell, bro
     stopped = shell.run("job cancel --queue mail --yes")
     assert "cancel: 1000 of 1002 jobs" in stopped.err
     assert "stopped: 1000 cancelled so far" in stopped.err
-    assert shell.run("job cancel --queue mail --yes -o json").json == {"cancelled": 2, "signalled": 0, "ended": 0}
-    assert shell.run("job retry --state cancelled --yes -o json").json == {"retried": 1_002, "left": 0}
+    assert shell.run("job cancel --queue mail --yes -o json").json == {
+        "cancelled": 2,
+        "signalled": 0,
+        "ended": 0,
+    }
+    assert shell.run("job retry --state cancelled --yes -o json").json == {
+        "retried": 1_002,
+        "left": 0,
+    }
     assert not broker.requests("ListJobs")
 
 
@@ -203,7 +230,11 @@ def test_filters_for_an_active_job(shell, broker):
     broker.add()
     broker.claim()
     for _ in range(2):
-        assert shell.run("job cancel --queue mail --yes") == (0, "0 cancelled, 1 asked to stop\n", "")
+        assert shell.run("job cancel --queue mail --yes") == (
+            0,
+            "0 cancelled, 1 asked to stop\n",
+            "",
+        )
     assert shell.run("job rm --state active --yes")[:2] == (4, "0 removed, 1 skipped\n")
     assert shell.run("job rm --state active --yes --force") == (0, "1 removed\n", "")
 

@@ -45,7 +45,12 @@ def test_json_follows_the_protobuf_mapping(shell, broker):
     (job,) = shell.run("job list --full -o json").json["items"]
     assert (
         job.items()
-        >= {"jobId": job_id, "state": "JOB_STATE_WAITING", "data": "e30=", "createdAtMs": str(NOW_MS)}.items()
+        >= {
+            "jobId": job_id,
+            "state": "JOB_STATE_WAITING",
+            "data": "e30=",
+            "createdAtMs": str(NOW_MS),
+        }.items()
     )
 
 
@@ -67,7 +72,9 @@ def test_pages_are_combined_up_to_the_limit(shell, broker, monkeypatch):
     assert [job["jobId"] for job in page["items"]] == job_ids[:3]
     assert shell.run("job list -o name --page-token", page["nextPageToken"]).lines == job_ids[3:]
     assert f"--page-token {page['nextPageToken']}" in shell.run("job list --limit 3 -o name").err
-    assert [json.loads(line)["jobId"] for line in shell.run("job list --all -o jsonl").lines] == job_ids
+    assert [
+        json.loads(line)["jobId"] for line in shell.run("job list --all -o jsonl").lines
+    ] == job_ids
 
 
 def test_options_after_the_command_override_those_before_it(shell, broker):
@@ -136,7 +143,10 @@ def test_why_explains_each_stage_of_a_job(shell, broker):
     assert "not due until 2030-03-17T17:48:10.000Z (in 1m30s)" in shell.run("job why", job_id).out
     broker.advance(90)
     explanation = shell.run("job why -o json", job_id).json
-    assert (explanation["state"], explanation["wait"]["reason"]) == ("waiting", "WAIT_REASON_NO_WORKER")
+    assert (explanation["state"], explanation["wait"]["reason"]) == (
+        "waiting",
+        "WAIT_REASON_NO_WORKER",
+    )
     lease = broker.claim()
     assert shell.run("job why", job_id).out.startswith("active on worker w1")
     broker.fail(lease, non_retryable=True)
@@ -149,9 +159,17 @@ def test_why_explains_each_stage_of_a_job(shell, broker):
     [
         ("NEXT", {"jobs_ahead": 3}, ["3 jobs"]),
         ("NEXT", {"jobs_ahead": 1_000}, ["1000 or more jobs"]),
-        ("GROUP_BUSY", {"holder_worker_id": "w3", "since_at_ms": NOW_MS - 5_000}, ["j9", "w3", "5s ago"]),
+        (
+            "GROUP_BUSY",
+            {"holder_worker_id": "w3", "since_at_ms": NOW_MS - 5_000},
+            ["j9", "w3", "5s ago"],
+        ),
         ("CHILDREN", {"pending_children": 2}, ["2 of its children", "j9"]),
-        ("CHILDREN", {"pending_children": 3, "holder_state": "JOB_STATE_FAILED"}, ["j9 failed", "job rm", "2 more"]),
+        (
+            "CHILDREN",
+            {"pending_children": 3, "holder_state": "JOB_STATE_FAILED"},
+            ["j9 failed", "job rm", "2 more"],
+        ),
         ("CHILDREN", {"holder_state": "JOB_STATE_CANCELLED"}, ["j9 was cancelled"]),
     ],
 )
@@ -181,7 +199,10 @@ def test_logs_prints_each_line_once_across_pages(shell, broker, monkeypatch):
     job_id, lease = broker.add(), broker.claim()
     broker.log(lease, "1")
     broker.before(
-        "WaitJob", None, lambda: broker.log(lease, "2", "3"), lambda: (broker.log(lease, "4"), broker.complete(lease))
+        "WaitJob",
+        None,
+        lambda: broker.log(lease, "2", "3"),
+        lambda: (broker.log(lease, "4"), broker.complete(lease)),
     )
     lines = shell.run("job logs -f", job_id).lines
     assert lines[0] == "2030-03-17T17:46:40.000Z info [1] 1"
@@ -205,7 +226,9 @@ def test_binary_result_is_written_unchanged_except_to_a_terminal(shell, broker):
 
 def test_unavailable_result_is_explained_and_never_printed_as_data(shell, broker):
     job_id = broker.add()
-    broker.complete(broker.claim(), b"pod p was deleted", result_content_type="text/vnd.anvilmq.unavailable")
+    broker.complete(
+        broker.claim(), b"pod p was deleted", result_content_type="text/vnd.anvilmq.unavailable"
+    )
     explanation = "the result is not available, because pod p was deleted"
     assert shell.run("job wait", job_id) == (0, "", f"warning: {explanation}\n")
     assert explanation in shell.run("job get", job_id).out
@@ -228,7 +251,9 @@ def test_wait_explains_once_why_the_job_has_not_started(shell, broker, flags):
     note, error = result.err.splitlines()
     assert result.code == 5
     assert note.startswith(f"job {job_id} is waiting: no worker")
-    assert error.startswith(f"error: timed out waiting for job {job_id}, which is still waiting: no worker")
+    assert error.startswith(
+        f"error: timed out waiting for job {job_id}, which is still waiting: no worker"
+    )
     assert len(shell.run(f"job wait --timeout 9s -q {flags}", job_id).err.splitlines()) == 1
 
 
@@ -247,7 +272,8 @@ def test_wait_reports_each_reason_that_blocks_a_running_job_once(shell, broker):
     steps = (None, block("JobRefused"), None, block("NodeNotReady"), lambda: broker.complete(lease))
     broker.before("WaitJob", *steps)
     assert shell.run("job wait", job_id).err.splitlines() == [
-        f"job {job_id} is blocked: {reason}: secret not found" for reason in ("JobRefused", "NodeNotReady")
+        f"job {job_id} is blocked: {reason}: secret not found"
+        for reason in ("JobRefused", "NodeNotReady")
     ]
 
 
@@ -274,8 +300,14 @@ def test_wait_does_not_explain_a_job_between_attempts(shell, broker):
 def test_timeout_is_reported_even_if_the_reason_is_unavailable(shell, broker):
     job_id = broker.add()
     broker.inject("GetJob", UNREACHABLE, UNREACHABLE)
-    assert shell.run("job wait --timeout 15s", job_id) == (5, "", f"error: timed out waiting for job {job_id}\n")
-    polls = [(call.request.wait_ms, call.timeout_s) for call in broker.calls if call.name == "WaitJob"]
+    assert shell.run("job wait --timeout 15s", job_id) == (
+        5,
+        "",
+        f"error: timed out waiting for job {job_id}\n",
+    )
+    polls = [
+        (call.request.wait_ms, call.timeout_s) for call in broker.calls if call.name == "WaitJob"
+    ]
     assert polls == [(4_000, 9), (5_000, 10), (5_000, 10), (1_000, 6)]
 
 
@@ -303,7 +335,9 @@ def test_wait_gives_up_after_a_minute_long_outage(shell, broker):
 
 
 @pytest.mark.parametrize("output", ["table", "wide", "json", "jsonl", "yaml", "name"])
-def test_long_list_is_printed_before_its_last_page_and_reads_the_same(shell, broker, monkeypatch, output):
+def test_long_list_is_printed_before_its_last_page_and_reads_the_same(
+    shell, broker, monkeypatch, output
+):
     for _ in range(5):
         broker.add()
     whole = shell.run(f"job list --all --full -o {output}")

@@ -14,7 +14,12 @@ JOB_FIELDS = {
     "name": ["send", "x" * 129],
     "data": [{"day": "$(run.date)"}, {"n": "$(params.n)"}, "$(params.missing)", "$(", "x" * 2**20],
     "headers": [{"tenant": "a"}, {"X-Tenant": "a"}, {"h": "x" * 9_000}, {"h": "$(params.missing)"}],
-    "labels": [{"team": "$(run.id)"}, {"team": "x" * 200}, {f"l{n}": "v" for n in range(40)}, {"": "v"}],
+    "labels": [
+        {"team": "$(run.id)"},
+        {"team": "x" * 200},
+        {f"l{n}": "v" for n in range(40)},
+        {"": "v"},
+    ],
     "groupId": ["g", "g" * 300, "a\nb", "$(item)"],
     "customId": ["id-$(run.date)", "c" * 300],
     "idempotencyKey": ["k", "k" * 300],
@@ -33,12 +38,19 @@ SCHEDULES = [
     {"schedule": "0 25 * * *"},
     {"schedule": "0 2 * * *", "timeZone": "Mars/Olympus"},
 ]
-PARAMS = [[{"name": "n", "type": "Integer", "default": 1}], [{"name": "n"}], [], [{"name": "n"}] * 2]
+PARAMS = [
+    [{"name": "n", "type": "Integer", "default": 1}],
+    [{"name": "n"}],
+    [],
+    [{"name": "n"}] * 2,
+]
 
 
 def job(rng):
     changes = rng.sample(sorted(JOB_FIELDS), rng.choice([0, 1, 1, 2]))
-    return {"queue": "mail", "name": "send"} | {name: rng.choice(JOB_FIELDS[name]) for name in changes}
+    return {"queue": "mail", "name": "send"} | {
+        name: rng.choice(JOB_FIELDS[name]) for name in changes
+    }
 
 
 def scheduler(rng):
@@ -50,43 +62,67 @@ def scheduler(rng):
 
 def tree(rng):
     depth = rng.choice([1, 2, 2, 2, 10, 11])
-    nodes = [{"name": f"n{level}", "job": {"queue": "mail", "name": "send"}} for level in range(depth)]
+    nodes = [
+        {"name": f"n{level}", "job": {"queue": "mail", "name": "send"}} for level in range(depth)
+    ]
     for level, node in enumerate(nodes[1:]):
         node["parent"] = f"n{level}"
     rng.choice(nodes)["job"] = job(rng)
-    return {"params": rng.choice(PARAMS), "nodes": nodes, "description": rng.choice(["", "", "", "d" * 5_000])}
+    return {
+        "params": rng.choice(PARAMS),
+        "nodes": nodes,
+        "description": rng.choice(["", "", "", "d" * 5_000]),
+    }
 
 
 def graph(rng):
-    second = rng.choice([{}, {"dependsOn": ["a"]}, {"dependsOn": ["c"]}, {"forEach": [1, 2]}, {"parallelism": 2}])
-    steps = [{"name": "a", "job": {"queue": "mail", "name": "send"}}, {"name": "b", "job": job(rng), **second}]
-    return {"params": rng.choice(PARAMS), "steps": steps, "description": rng.choice(["", "", "", "d" * 5_000])}
+    second = rng.choice(
+        [{}, {"dependsOn": ["a"]}, {"dependsOn": ["c"]}, {"forEach": [1, 2]}, {"parallelism": 2}]
+    )
+    steps = [
+        {"name": "a", "job": {"queue": "mail", "name": "send"}},
+        {"name": "b", "job": job(rng), **second},
+    ]
+    return {
+        "params": rng.choice(PARAMS),
+        "steps": steps,
+        "description": rng.choice(["", "", "", "d" * 5_000]),
+    }
 
 
 def is_accepted(broker, document):
     try:
         if "nodes" in document or "steps" in document:
-            broker.call("UpsertFlowTemplate", template=flow_files.to_template(document), dry_run=True)
+            broker.call(
+                "UpsertFlowTemplate", template=flow_files.to_template(document), dry_run=True
+            )
         else:
-            broker.call("UpsertScheduler", scheduler=schedule_files.to_scheduler(document), dry_run=True)
+            broker.call(
+                "UpsertScheduler", scheduler=schedule_files.to_scheduler(document), dry_run=True
+            )
     except (ValueError, Failure):
         return False
     return True
 
 
 @pytest.mark.parametrize(
-    ("command", "generate"), [("schedule", scheduler), ("flow template", tree), ("flow template", graph)]
+    ("command", "generate"),
+    [("schedule", scheduler), ("flow template", tree), ("flow template", graph)],
 )
 def test_lint_accepts_exactly_what_the_broker_accepts(shell, broker, command, generate):
     stored = {"name": "stored", "parameters": [{"name": "day", "default_json": '""'}]}
-    broker.call("UpsertFlowTemplate", template=stored | {"root": {"job": {"queue": "mail", "name": "send"}}})
+    broker.call(
+        "UpsertFlowTemplate", template=stored | {"root": {"job": {"queue": "mail", "name": "send"}}}
+    )
     rng = random.Random(1)
     documents = [{"name": f"d{number}", **generate(rng)} for number in range(200)]
     report = shell.run(f"{command} lint -o json -", stdin=json.dumps(documents)).json["items"]
     linted = [not (item.get("problem") or item.get("problems")) for item in report]
     accepted = [is_accepted(broker, document) for document in documents]
     assert [
-        str(one)[:300] for one, ours, theirs in zip(documents, linted, accepted, strict=True) if ours != theirs
+        str(one)[:300]
+        for one, ours, theirs in zip(documents, linted, accepted, strict=True)
+        if ours != theirs
     ] == []
     assert 25 < sum(accepted) < 175
 
@@ -95,7 +131,13 @@ def test_lint_accepts_exactly_what_the_broker_accepts(shell, broker, command, ge
 def test_error_in_a_tree_names_the_field_as_it_was_written(shell, command):
     nodes = [
         {"name": "top", "job": {"queue": "mail", "name": "send"}},
-        {"name": "a.b", "parent": "top", "job": {"queue": "mail", "name": "send", "groupId": "$(params.missing)"}},
+        {
+            "name": "a.b",
+            "parent": "top",
+            "job": {"queue": "mail", "name": "send", "groupId": "$(params.missing)"},
+        },
     ]
-    result = shell.run(f"flow template {command} -", stdin=json.dumps({"name": "t", "nodes": nodes}))
+    result = shell.run(
+        f"flow template {command} -", stdin=json.dumps({"name": "t", "nodes": nodes})
+    )
     assert "nodes[1].job.groupId: " in result.err

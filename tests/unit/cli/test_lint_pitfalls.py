@@ -53,34 +53,52 @@ def job_step(name, data=None, **fields):
 
 
 def manifest(name, spec, kind="FlowTemplate"):
-    return {"apiVersion": "anvilmq.io/v1alpha1", "kind": kind, "metadata": {"name": name}, "spec": spec}
+    return {
+        "apiVersion": "anvilmq.io/v1alpha1",
+        "kind": kind,
+        "metadata": {"name": name},
+        "spec": spec,
+    }
 
 
 @pytest.fixture
 def lint(shell, tmp_path):
-    """Return the warnings of the first of some valid templates, apart from those about unused parameters."""
+    """Return the warnings of the first of some valid templates, apart from those about unused
+    parameters.
+    """
 
     def run(spec, **others):
         path = tmp_path / "templates.json"
-        path.write_text(json.dumps([manifest(name, one) for name, one in {"first": spec, **others}.items()]))
-        report = json.loads(shell.run("flow", "template", "lint", str(path), "-o", "json").out)["items"][0]
+        path.write_text(
+            json.dumps([manifest(name, one) for name, one in {"first": spec, **others}.items()])
+        )
+        report = json.loads(shell.run("flow", "template", "lint", str(path), "-o", "json").out)[
+            "items"
+        ][0]
         assert report["problems"] == []
         return [warning for warning in report["warnings"] if not warning.endswith("is never used")]
 
     return run
 
 
-@pytest.mark.parametrize("form", ["{{NAME}}", "{{ NAME }}", "{{=NAME}}", "{{= sprig.trim(NAME) + '}' }}"])
+@pytest.mark.parametrize(
+    "form", ["{{NAME}}", "{{ NAME }}", "{{=NAME}}", "{{= sprig.trim(NAME) + '}' }}"]
+)
 def test_every_argo_variable_is_found(form):
     for name in ARGO_VARIABLES:
         reference = form.replace("NAME", name)
-        assert foreign_references.found_in(f"echo {reference} done") == [("Argo Workflows", reference)]
+        assert foreign_references.found_in(f"echo {reference} done") == [
+            ("Argo Workflows", reference)
+        ]
 
 
 def test_every_tekton_variable_gives_one_warning(lint):
     steps = [pod_step(f"s{index}", f"a/$({name})") for index, name in enumerate(TEKTON_VARIABLES)]
     warnings = lint({"params": [{"name": "day"}], "steps": steps})
-    assert [warning.partition(" stays as text, because it is the syntax of Tekton")[0] for warning in warnings] == [
+    assert [
+        warning.partition(" stays as text, because it is the syntax of Tekton")[0]
+        for warning in warnings
+    ] == [
         f"spec.steps[{index}].job.pod.spec.containers[main].env[V].value: $({name})"
         for index, name in enumerate(TEKTON_VARIABLES)
     ]
@@ -125,9 +143,12 @@ def test_foreign_reference_is_found_in_each_field(lint):
 def test_schedule_lint_finds_a_foreign_reference(shell, tmp_path):
     flow = {"templateRef": {"name": "import"}, "params": {"day": "{{workflow.scheduledTime}}"}}
     path = tmp_path / "nightly.json"
-    path.write_text(json.dumps(manifest("nightly", {"schedule": "0 2 * * *", "flow": flow}, "JobScheduler")))
+    path.write_text(
+        json.dumps(manifest("nightly", {"schedule": "0 2 * * *", "flow": flow}, "JobScheduler"))
+    )
     assert (
-        "spec.flow.params.day: {{workflow.scheduledTime}} stays as text" in shell.run("schedule", "lint", str(path)).out
+        "spec.flow.params.day: {{workflow.scheduledTime}} stays as text"
+        in shell.run("schedule", "lint", str(path)).out
     )
 
 
@@ -179,70 +200,131 @@ def test_gate_that_cannot_be_bypassed_by_accident_is_not_reported(lint, index, s
 @pytest.mark.parametrize(
     ("check", "reference", "is_reported"),
     [
-        ({"when": {"value": "$(params.force)", "in": [False]}}, "$(steps.check.result.changed)", True),
+        (
+            {"when": {"value": "$(params.force)", "in": [False]}},
+            "$(steps.check.result.changed)",
+            True,
+        ),
         ({"optional": True}, "$(steps.check.result.changed)", True),
-        ({"when": {"value": "$(params.force)", "in": [False]}}, "$(steps.check.result?.changed)", False),
+        (
+            {"when": {"value": "$(params.force)", "in": [False]}},
+            "$(steps.check.result?.changed)",
+            False,
+        ),
         ({}, "$(steps.check.result.changed)", False),
     ],
 )
-def test_any_is_reported_if_a_missing_result_overrules_a_condition_that_is_met(lint, check, reference, is_reported):
+def test_any_is_reported_if_a_missing_result_overrules_a_condition_that_is_met(
+    lint, check, reference, is_reported
+):
     either = [{"value": "$(params.force)", "in": [True]}, {"value": reference, "in": [True]}]
     steps = [job_step("check", **check), job_step("deploy", when={"any": either})]
     warning = (
         "spec.steps[1].when.any[1]: if step 'check' does not complete, step 'deploy' does not run, "
         "even if another condition is met; write $(steps.check.result?) to get null instead"
     )
-    assert lint({"params": [{"name": "force", "type": "Boolean"}], "steps": steps}) == [warning] * is_reported
+    assert (
+        lint({"params": [{"name": "force", "type": "Boolean"}], "steps": steps})
+        == [warning] * is_reported
+    )
 
 
 @pytest.mark.parametrize(
     ("image", "allowed", "field"),
     [
-        ("example.com/app:$(params.v)", ["example.com/app:release-*"], "steps[0].job.pod.spec.containers[main].image"),
-        ("example.com/app@$(params.v)", ["example.com/app:1"], "steps[0].job.pod.spec.containers[main].image"),
-        ("example.com/app:$(params.v)", ["example.com/builders/*"], "steps[0].job.pod.spec.containers[main].image"),
-        ("$(params.v)", ["example.com/app:1", "example.com:5000/app:release-*"], "allowedNames.images[1]"),
+        (
+            "example.com/app:$(params.v)",
+            ["example.com/app:release-*"],
+            "steps[0].job.pod.spec.containers[main].image",
+        ),
+        (
+            "example.com/app@$(params.v)",
+            ["example.com/app:1"],
+            "steps[0].job.pod.spec.containers[main].image",
+        ),
+        (
+            "example.com/app:$(params.v)",
+            ["example.com/builders/*"],
+            "steps[0].job.pod.spec.containers[main].image",
+        ),
+        (
+            "$(params.v)",
+            ["example.com/app:1", "example.com:5000/app:release-*"],
+            "allowedNames.images[1]",
+        ),
         ("$(params.v)", ["example.com/app:release-1", f"example.com/app@sha256:{'0' * 64}"], None),
-        ("$(params.v)", ["example.com:5000/builders/*", "example.com/app:*", "example.com/app:*-slim"], None),
+        (
+            "$(params.v)",
+            ["example.com:5000/builders/*", "example.com/app:*", "example.com/app:*-slim"],
+            None,
+        ),
         ("example.com/app:$(params.v)", ["example.com/app:*"], None),
         ("example.com/app:$(params.v)", ["example.com/*"], None),
         ("example.com/app:1", ["example.com/app:release-*"], None),
     ],
 )
 def test_tag_or_digest_that_escapes_the_allowed_images_is_reported(lint, image, allowed, field):
-    spec = {"params": [{"name": "v"}], "allowedNames": {"images": allowed}, "steps": [pod_step("run", image=image)]}
-    assert [warning.partition(": ")[0] for warning in lint(spec)] == ([f"spec.{field}"] if field else [])
+    spec = {
+        "params": [{"name": "v"}],
+        "allowedNames": {"images": allowed},
+        "steps": [pod_step("run", image=image)],
+    }
+    assert [warning.partition(": ")[0] for warning in lint(spec)] == (
+        [f"spec.{field}"] if field else []
+    )
 
 
 def test_tag_of_a_default_init_container_is_reported(lint):
-    defaults = {"spec": {"initContainers": [{"name": "fetch", "image": "example.com/fetch:$(params.v)"}]}}
-    spec = {"params": [{"name": "v"}], "allowedNames": {"images": ["example.com/fetch:1"]}, "podDefaults": defaults}
+    defaults = {
+        "spec": {"initContainers": [{"name": "fetch", "image": "example.com/fetch:$(params.v)"}]}
+    }
+    spec = {
+        "params": [{"name": "v"}],
+        "allowedNames": {"images": ["example.com/fetch:1"]},
+        "podDefaults": defaults,
+    }
     (warning,) = lint(spec | {"steps": [pod_step("run")]})
     assert "initContainers[fetch].image: allowedNames.images does not apply" in warning
 
 
 def test_reference_in_a_default_is_reported(lint):
-    (warning,) = lint({"params": [{"name": "day", "default": "$(run.date)"}], "steps": [job_step("a")]})
+    (warning,) = lint(
+        {"params": [{"name": "day", "default": "$(run.date)"}], "steps": [job_step("a")]}
+    )
     assert warning.startswith("spec.params[0].default: $(run.date) stays as text")
-    assert lint({"params": [{"name": "day", "default": "$(date +%F)"}], "steps": [job_step("a")]}) == []
+    assert (
+        lint({"params": [{"name": "day", "default": "$(date +%F)"}], "steps": [job_step("a")]})
+        == []
+    )
 
 
 def test_condition_without_a_reference_is_reported(lint):
-    (warning,) = lint({"steps": [job_step("wipe", when={"value": "params.env", "notIn": ["production"]})]})
+    (warning,) = lint(
+        {"steps": [job_step("wipe", when={"value": "params.env", "notIn": ["production"]})]}
+    )
     assert warning.startswith("spec.steps[0].when: the condition has no reference")
 
 
 def test_reference_in_the_list_of_a_condition_is_reported(lint):
     when = {"value": "$(params.env)", "notIn": ["$(params.protected)"]}
-    (warning,) = lint({"params": [{"name": "env"}, {"name": "protected"}], "steps": [job_step("wipe", when=when)]})
+    (warning,) = lint(
+        {"params": [{"name": "env"}, {"name": "protected"}], "steps": [job_step("wipe", when=when)]}
+    )
     assert warning.startswith("spec.steps[0].when.notIn[0]: $(params.protected) stays as text")
 
 
 @pytest.mark.parametrize(("subscript", "corrected"), [("[*]", ""), ("[0]", ".0")])
 def test_subscript_in_a_result_is_reported(lint, subscript, corrected):
-    (warning,) = lint({"steps": [job_step("a"), job_step("b", forEach=f"$(steps.a.result.files{subscript})")]})
+    (warning,) = lint(
+        {"steps": [job_step("a"), job_step("b", forEach=f"$(steps.a.result.files{subscript})")]}
+    )
     assert warning.endswith(f"write $(steps.a.result.files{corrected})")
-    assert lint({"steps": [job_step("a"), job_step("b", forEach=f"$(steps.a.result.files{corrected})")]}) == []
+    assert (
+        lint(
+            {"steps": [job_step("a"), job_step("b", forEach=f"$(steps.a.result.files{corrected})")]}
+        )
+        == []
+    )
 
 
 @pytest.mark.parametrize(
@@ -261,24 +343,38 @@ def test_nested_template_that_needs_the_outer_slot_is_reported(lint, inner, argu
             "steps": [{"name": "a", "template": {"name": template, "params": params}}],
         }
 
-    outer = calling("middle", "env", stage=argument) | {"concurrency": {"name": "database", "key": "$(params.env)"}}
+    outer = calling("middle", "env", stage=argument) | {
+        "concurrency": {"name": "database", "key": "$(params.env)"}
+    }
     warnings = lint(
         outer,
         middle=calling("inner", "stage", target="$(params.stage)"),
-        inner={"params": [{"name": "target"}], "concurrency": inner, "steps": [job_step("migrate")]},
+        inner={
+            "params": [{"name": "target"}],
+            "concurrency": inner,
+            "steps": [job_step("migrate")],
+        },
     )
-    assert ["the nested template inner needs the slot" in warning for warning in warnings] == [True] * is_reported
+    assert ["the nested template inner needs the slot" in warning for warning in warnings] == [
+        True
+    ] * is_reported
 
 
 def test_lint_ignores_the_address_in_an_alias(shell):
     document = json.dumps({"name": "release", "steps": [pod_step("deploy", "{{workflow.name}}")]})
-    assert "workflow.name" in shell.run("--url 127.0.0.1:1 flow template lint -", stdin=document).out
+    assert (
+        "workflow.name" in shell.run("--url 127.0.0.1:1 flow template lint -", stdin=document).out
+    )
 
 
 def test_examples_have_no_warnings(shell):
     paths = [path for path in (ROOT / "examples").rglob("*.yaml") if "chart" not in path.parts]
-    documents = [document for path in sorted(paths) for document in yaml.safe_load_all(path.read_text())]
+    documents = [
+        document for path in sorted(paths) for document in yaml.safe_load_all(path.read_text())
+    ]
     templates = [one for one in documents if one and one.get("kind") == "FlowTemplate"]
-    report = json.loads(shell.run("flow template lint - -o json", stdin=yaml.safe_dump_all(templates)).out)["items"]
+    report = json.loads(
+        shell.run("flow template lint - -o json", stdin=yaml.safe_dump_all(templates)).out
+    )["items"]
     assert len(report) == len(templates) > 10
     assert [item for item in report if item["problems"] or item["warnings"]] == []

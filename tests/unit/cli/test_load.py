@@ -24,13 +24,17 @@ def lines(tmp_path: Path) -> Path:
 
 def write_lines(directory: Path, *lines: Any) -> Path:
     file = directory / "jobs.jsonl"
-    file.write_text("".join(f"{line if isinstance(line, str) else json.dumps(line)}\n" for line in lines))
+    file.write_text(
+        "".join(f"{line if isinstance(line, str) else json.dumps(line)}\n" for line in lines)
+    )
     return file
 
 
 def reject_last_as_full(response):
     del response.earlier[:]
-    response.errors.add(index=len(response.job_ids) - 1, code=8, reason="QUEUE_FULL", retry_after_ms=5_000)
+    response.errors.add(
+        index=len(response.job_ids) - 1, code=8, reason="QUEUE_FULL", retry_after_ms=5_000
+    )
 
 
 def test_each_line_becomes_a_job_in_order(shell, broker, tmp_path):
@@ -47,14 +51,26 @@ def test_each_line_becomes_a_job_in_order(shell, broker, tmp_path):
     assert request.atomic == jobs.ATOMICITY_PER_ITEM
     assert (len(request.producer_id), request.seq) == (16, 1)
     first, second, third = request.jobs
-    assert (first.queue, first.name, first.data, first.priority, first.delay_ms) == ("mail", "a", b'{"n": 1}', 5, 1_000)
+    assert (first.queue, first.name, first.data, first.priority, first.delay_ms) == (
+        "mail",
+        "a",
+        b'{"n": 1}',
+        5,
+        1_000,
+    )
     assert dict(first.labels) == {"l": "1"}
     assert second.policy == types.JobPolicy(max_attempts=2)
-    assert (third.data, third.content_type, third.idempotency_key) == (b"\xff\x00", "image/png", "own")
+    assert (third.data, third.content_type, third.idempotency_key) == (
+        b"\xff\x00",
+        "image/png",
+        "own",
+    )
 
 
 def test_payload_bytes_are_preserved(shell, broker, tmp_path):
-    file = write_lines(tmp_path, '{"data": {"z": 1.10, "a": 12345678901234567890123,  "b":"\\u00e9"}, "name": "n"}')
+    file = write_lines(
+        tmp_path, '{"data": {"z": 1.10, "a": 12345678901234567890123,  "b":"\\u00e9"}, "name": "n"}'
+    )
     shell.run("load", "mail", str(file))
     assert broker.requests("AddJobBulk")[0].jobs[0].data == (
         b'{"z": 1.10, "a": 12345678901234567890123,  "b":"\\u00e9"}'
@@ -82,21 +98,30 @@ def test_keys_derive_from_the_file_hash_and_line_number(shell, broker, lines):
     )
     assert first == again
     assert [key.rpartition(":")[2] for key in first] == ["1", "2"]
-    assert first[0].rpartition(":")[0] == first[1].rpartition(":")[0] != changed[0].rpartition(":")[0]
+    assert (
+        first[0].rpartition(":")[0] == first[1].rpartition(":")[0] != changed[0].rpartition(":")[0]
+    )
 
 
 def test_second_run_adds_no_duplicates(shell, broker, lines):
     shell.run(f"load mail {lines}")
     assert shell.run(f"load mail {lines}").out == "2 lines: 2 already existed\n"
     digest = hashlib.sha256(lines.read_bytes()).hexdigest()[:32]
-    assert [job.idempotency_key for job in broker.jobs()] == [f"load:{digest}:1", f"load:{digest}:2"]
+    assert [job.idempotency_key for job in broker.jobs()] == [
+        f"load:{digest}:1",
+        f"load:{digest}:2",
+    ]
 
 
 def test_large_file_is_sent_in_sequential_batches(shell, broker, tmp_path):
     file = write_lines(tmp_path, *range(2_500))
     assert shell.run("load", "mail", str(file), "--name", "n").out == "2500 lines: 2500 added\n"
     requests = broker.requests("AddJobBulk")
-    assert [(len(request.jobs), request.seq) for request in requests] == [(1_000, 1), (1_000, 2), (500, 3)]
+    assert [(len(request.jobs), request.seq) for request in requests] == [
+        (1_000, 1),
+        (1_000, 2),
+        (500, 3),
+    ]
     assert len({request.producer_id for request in requests}) == 1
 
 
@@ -106,12 +131,16 @@ def test_batches_are_limited_by_size(shell, broker):
 
 
 def test_rejected_lines_are_saved_with_their_errors(shell, tmp_path):
-    file = write_lines(tmp_path, {"name": "a"}, "{nonsense", {"name": "b", "priority": -1}, [1], {"name": "c"})
+    file = write_lines(
+        tmp_path, {"name": "a"}, "{nonsense", {"name": "b", "priority": -1}, [1], {"name": "c"}
+    )
     result = shell.run("load", "mail", str(file))
     assert result.code == 1
     assert result.out == f"5 lines: 2 added, 3 rejected; see {file}.rejected\n"
     rejected = [json.loads(line) for line in Path(f"{file}.rejected").read_text().splitlines()]
-    assert sorted((line["line"], line["reason"], line["field"], line["input"]) for line in rejected) == [
+    assert sorted(
+        (line["line"], line["reason"], line["field"], line["input"]) for line in rejected
+    ) == [
         (2, "INVALID_LINE", "", "{nonsense"),
         (3, "INVALID_FIELD", "priority", '{"name": "b", "priority": -1}'),
         (4, "INVALID_LINE", "", "[1]"),
@@ -169,13 +198,18 @@ def test_json_prints_counts_and_name_prints_ids(shell, broker, lines):
     assert shell.run("load", "mail", str(lines), "-o", "json").json == {
         "lines": 2, "added": 2, "existing": 0, "refused": 0,
     }  # fmt: skip
-    assert shell.run("load", "mail", str(lines), "-o", "name").lines == [job.job_id for job in broker.jobs()]
+    assert shell.run("load", "mail", str(lines), "-o", "name").lines == [
+        job.job_id for job in broker.jobs()
+    ]
 
 
 def test_job_rejected_by_a_full_queue_is_retried(shell, broker, lines):
     broker.inject("AddJobBulk", reject_last_as_full)
     assert shell.run(f"load mail {lines}").code == 0
-    requests = [(request.seq, [job.name for job in request.jobs]) for request in broker.requests("AddJobBulk")]
+    requests = [
+        (request.seq, [job.name for job in request.jobs])
+        for request in broker.requests("AddJobBulk")
+    ]
     assert requests == [(1, ["a", "b"]), (2, ["b"])]
     assert broker.now_ms() >= NOW_MS + 5_000
 
@@ -190,7 +224,10 @@ def test_load_gives_up_if_the_queue_stays_full(shell, broker, lines):
 
 def test_lost_response_is_retried_with_the_same_sequence_number(shell, broker):
     broker.inject("AddJobBulk", None, DROP_RESPONSE)
-    assert shell.run("load mail - --name n", stdin="1\n" * 1_001)[:2] == (0, "1001 lines: 1001 added\n")
+    assert shell.run("load mail - --name n", stdin="1\n" * 1_001)[:2] == (
+        0,
+        "1001 lines: 1001 added\n",
+    )
     assert [request.seq for request in broker.requests("AddJobBulk")] == [1, 2, 2]
 
 
@@ -227,7 +264,10 @@ def test_atomic_load_uses_one_transaction(shell, broker, lines):
 
 @rule("1.10")
 def test_atomic_load_names_the_invalid_line_and_adds_nothing(shell, broker, lines):
-    for line, message in (('{"name": "b", "priority": -1}', "priority: "), ("nonsense", "is not valid JSON")):
+    for line, message in (
+        ('{"name": "b", "priority": -1}', "priority: "),
+        ("nonsense", "is not valid JSON"),
+    ):
         result = shell.run("load mail - --atomic", stdin=lines.read_text() + line)
         assert result.code == 2
         assert result.err.startswith(f"error: line 3: {message}")

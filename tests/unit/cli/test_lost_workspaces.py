@@ -28,9 +28,13 @@ steps:
 
 @pytest.fixture(autouse=True, params=["broker", "client"])
 def checked_by(request, monkeypatch):
-    """Run each test with the broker's own check, and with the client's check for a broker that has none."""
+    """Run each test with the broker's own check, and with the client's check for a broker that has
+    none.
+    """
     if request.param == "client":
-        monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"safe_retries"}))
+        monkeypatch.setattr(
+            features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"safe_retries"})
+        )
         monkeypatch.setattr(lost_workspaces, "check", lambda _graph, _changes: [])
 
 
@@ -39,7 +43,9 @@ def error_of(result):
 
 
 def run(shell, broker, template, steps, *, private=False):
-    """Start a template, and complete some steps. All but `notify` record a claim, as the runner does."""
+    """Start a template, and complete some steps. All but `notify` record a claim, as the runner
+    does.
+    """
     shell.run("flow template apply -", stdin=TEMPLATES)
     flow_id = shell.run("flow run", template).out.strip()
     for _ in range(steps):
@@ -86,10 +92,17 @@ def test_retry_that_needs_no_deleted_files_goes_ahead(shell, broker, steps, step
 def test_retry_of_the_step_by_its_id_is_refused_too(shell, broker):
     run(shell, broker, "site", 3)
     (publish,) = [job for job in broker.jobs() if job.name == "publish"]
-    assert "needs files from a workspace that was deleted" in shell.run("job retry", publish.job_id).err
+    assert (
+        "needs files from a workspace that was deleted"
+        in shell.run("job retry", publish.job_id).err
+    )
 
 
 def test_plan_is_guessed_for_an_older_broker(shell, broker, monkeypatch):
     monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"retry_plans"}))
     flow_id = run(shell, broker, "site", 3)
-    assert error_of(shell.run(f"flow retry {flow_id} --from publish")).removesuffix(")").endswith("use --from build")
+    assert (
+        error_of(shell.run(f"flow retry {flow_id} --from publish"))
+        .removesuffix(")")
+        .endswith("use --from build")
+    )

@@ -43,7 +43,15 @@ def test_yaml_uses_block_style_and_quotes_ambiguous_strings():
 
 @pytest.mark.parametrize(
     ("ms", "text"),
-    [(-5, "0ms"), (0, "0ms"), (999, "999ms"), (1_000, "1s"), (61_000, "1m1s"), (3_600_000, "1h"), (90_061_000, "1d1h")],
+    [
+        (-5, "0ms"),
+        (0, "0ms"),
+        (999, "999ms"),
+        (1_000, "1s"),
+        (61_000, "1m1s"),
+        (3_600_000, "1h"),
+        (90_061_000, "1d1h"),
+    ],
 )
 def test_short_durations_use_at_most_two_units(ms, text):
     assert time_text.short(ms) == text
@@ -87,7 +95,11 @@ def test_text_that_stdout_cannot_encode_is_escaped_as_json():
 
 @pytest.mark.parametrize("newer_field", [b"", b"\xf8\x7f\x01"])
 def test_export_warns_if_it_omits_a_field_of_a_newer_broker(newer_field):
-    template, out, err = FlowTemplate(name="migrate", concurrency={"limit": 1}), io.StringIO(), io.StringIO()
+    template, out, err = (
+        FlowTemplate(name="migrate", concurrency={"limit": 1}),
+        io.StringIO(),
+        io.StringIO(),
+    )
     template.concurrency.MergeFromString(newer_field)
     Printer(Terminal(io.StringIO(), out, err), Format.YAML).one(template, views.template(0))
     assert out.getvalue() == "name: migrate\nconcurrency:\n  limit: 1\n"

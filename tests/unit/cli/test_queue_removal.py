@@ -39,5 +39,8 @@ def test_obliterate_requires_the_name_and_force_for_active_jobs(shell, broker):
     assert shell.run("queue obliterate mail --force", stdin="y\n", tty=True).code == 1
     assert shell.run("queue obliterate mail --force --confirm other").code == 2
     assert shell.run("queue obliterate mail --confirm mail").code == 4
-    assert shell.run("queue obliterate mail --force", stdin="mail\n", tty=True)[:2] == (0, "1 removed\n")
+    assert shell.run("queue obliterate mail --force", stdin="mail\n", tty=True)[:2] == (
+        0,
+        "1 removed\n",
+    )
     assert not broker.call("ListQueues").queues

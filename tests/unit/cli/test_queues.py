@@ -30,7 +30,9 @@ def test_files_and_options_produce_the_same_settings(shell):
     details = shell.run(f"queue set other {FLAGS}").lines
     assert {"Rate limit: 3/1m", "backoff fixed:9s,jitter=0.25", "retain-failed 0"} <= set(details)
     assert config(shell) == config(shell, "other") | {"paused": True}
-    assert shell.run("queue apply -", stdin=shell.run("queue get mail -o yaml").out).lines[1:] == ["mail unchanged"]
+    assert shell.run("queue apply -", stdin=shell.run("queue get mail -o yaml").out).lines[1:] == [
+        "mail unchanged"
+    ]
 
 
 def test_dry_run_does_not_create_the_queue(shell):
@@ -59,7 +61,11 @@ def test_set_keeps_other_defaults_unless_they_are_cleared(shell):
         ("metrics mail --step 90s", "", "--step: must be a whole number of minutes"),
         ("apply -", "[{name: a}, {name: b, maxactive: 1}]", "maxactive: unknown field"),
         ("apply -", "[{name: a}, {name: a}]", "duplicate queue name"),
-        ("apply -", "{name: a, jobDefaults: {maxStarts: 1}}", "jobDefaults.maxStarts: must be at least"),
+        (
+            "apply -",
+            "{name: a, jobDefaults: {maxStarts: 1}}",
+            "jobDefaults.maxStarts: must be at least",
+        ),
     ],
 )
 def test_invalid_input_is_named_and_changes_nothing(shell, command, stdin, message):
@@ -77,11 +83,18 @@ def test_pausing_a_misspelled_queue_fails(shell):
     ("restrict", "lift", "status", "explanation"),
     [
         ("pause mail", "resume mail", "paused", "anvilmq queue resume mail"),
-        ("limit-for mail 5m", "limit-for mail 0", "rate-limited", "rate limit has been reached until"),
+        (
+            "limit-for mail 5m",
+            "limit-for mail 0",
+            "rate-limited",
+            "rate limit has been reached until",
+        ),
         ("set mail --max-active 1", "reset mail --yes", "max-active", "concurrency limit"),
     ],
 )
-def test_restriction_is_explained_until_it_is_lifted(shell, broker, restrict, lift, status, explanation):
+def test_restriction_is_explained_until_it_is_lifted(
+    shell, broker, restrict, lift, status, explanation
+):
     broker.add()
     broker.claim()
     job_id = broker.add()
@@ -106,7 +119,10 @@ def test_top_shows_rates_with_the_longest_wait_first(shell, broker, monkeypatch,
     lease = broker.claim()
     broker.before("ListQueues", None, lambda: (broker.complete(lease), broker.add(), broker.add()))
     result = shell.run("queue top -n 2", tty=tty)
-    assert result.lines[-2:] == ["reports no-workers 1 0 2s 0 0.0 0.0 0.0", "mail ok 2 0 - 1 1.0 0.5 0.0"]
+    assert result.lines[-2:] == [
+        "reports no-workers 1 0 2s 0 0.0 0.0 0.0",
+        "mail ok 2 0 - 1 1.0 0.5 0.0",
+    ]
     assert ("\x1b[H" in result.out) == tty
 
 

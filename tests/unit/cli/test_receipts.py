@@ -5,7 +5,9 @@ from tests.support.rules import rule
 
 @rule("2.2")
 def test_list_filters_by_name_and_prefix(shell, broker):
-    job_id = broker.add(idempotency_key="order-7", idempotency_mode="IDEMPOTENCY_MODE_RELEASE_ON_FINISH")
+    job_id = broker.add(
+        idempotency_key="order-7", idempotency_mode="IDEMPOTENCY_MODE_RELEASE_ON_FINISH"
+    )
     broker.add(idempotency_key="user-1")
     broker.add(name="other", idempotency_key="order-8")
     assert shell.run("receipt list mail --name send --prefix order-").lines == [
@@ -29,9 +31,17 @@ def test_release_requires_the_id_of_the_holder(shell, broker):
     holder, other = broker.add(idempotency_key="k"), broker.add()
     release = "receipt release mail send k"
     assert shell.run(release).code == 2
-    assert shell.run(release, "--job-id", other) == (4, "", f"error: cannot release k: it is held by job {holder}\n")
+    assert shell.run(release, "--job-id", other) == (
+        4,
+        "",
+        f"error: cannot release k: it is held by job {holder}\n",
+    )
     assert shell.run(release, "--job-id", holder).code == 0
-    assert shell.run(release, "--job-id", holder) == (4, "", "error: cannot release k: it is not in use\n")
+    assert shell.run(release, "--job-id", holder) == (
+        4,
+        "",
+        "error: cannot release k: it is not in use\n",
+    )
 
 
 def test_rm_succeeds_whether_or_not_the_key_is_in_use(shell, broker):

@@ -44,7 +44,9 @@ def test_several_steps_are_marked_and_repeating_the_command_changes_nothing(shel
 
 
 def test_each_done_step_gets_its_own_result(shell, broker, flow_id):
-    assert shell.run(f"flow retry {flow_id} --done pay.1 --result 5 --done pay.2 --result 6").code == 0
+    assert (
+        shell.run(f"flow retry {flow_id} --done pay.1 --result 5 --done pay.2 --result 6").code == 0
+    )
     (loop,) = [job for job in broker.jobs() if job.node_key == "pay"]
     assert broker.job(loop.job_id).result == b'[{"ok":true},5,6]'
 
@@ -90,7 +92,10 @@ def test_dry_run_by_filter_lists_the_runs_and_has_the_count_of_the_retry(shell, 
 
 
 def test_dry_run_by_id_lists_the_steps(shell, flow_id):
-    assert shell.run("job retry --dry-run", flow_id).out == f"{flow_id}: pay.1, pay.2, approve, report would run\n"
+    assert (
+        shell.run("job retry --dry-run", flow_id).out
+        == f"{flow_id}: pay.1, pay.2, approve, report would run\n"
+    )
 
 
 @pytest.mark.parametrize("output", ["", "-o name"])
@@ -110,7 +115,10 @@ def test_filter_prints_the_ids_of_the_matching_jobs_of_a_graph(shell, flow_id):
 
 
 def test_other_failed_steps_are_named(shell, flow_id):
-    assert shell.run(f"flow retry {flow_id} --done pay.1").err == "these failed steps run again: pay.2\n"
+    assert (
+        shell.run(f"flow retry {flow_id} --done pay.1").err
+        == "these failed steps run again: pay.2\n"
+    )
 
 
 @pytest.mark.parametrize(
@@ -129,7 +137,10 @@ def test_dry_run_names_the_steps_and_changes_nothing(shell, broker, flow_id, opt
 
 
 def test_dry_run_says_that_it_does_not_evaluate_conditions(shell, flow_id):
-    assert shell.run(f"flow retry {flow_id} --dry-run").err == "a step is skipped if its when or runIf is not met\n"
+    assert (
+        shell.run(f"flow retry {flow_id} --dry-run").err
+        == "a step is skipped if its when or runIf is not met\n"
+    )
 
 
 @pytest.mark.parametrize(
@@ -137,7 +148,10 @@ def test_dry_run_says_that_it_does_not_evaluate_conditions(shell, flow_id):
     [
         ("--from pay --from report", "--from: was given with different values"),
         ("--done pay.1 --result 1 --result 2", "--result: was given with different values"),
-        ("--done pay.1 --done pay.2 --result 1", "--result: must be given once for each --done, in the same order"),
+        (
+            "--done pay.1 --done pay.2 --result 1",
+            "--result: must be given once for each --done, in the same order",
+        ),
     ],
 )
 def test_options_that_would_lose_a_value_are_refused(shell, flow_id, options, message):
@@ -147,7 +161,9 @@ def test_options_that_would_lose_a_value_are_refused(shell, flow_id, options, me
 
 
 @pytest.mark.parametrize("options", ["--dry-run", "--done pay.1 --done pay.2"])
-def test_older_broker_gets_no_request_that_it_would_misread(shell, broker, flow_id, monkeypatch, options):
+def test_older_broker_gets_no_request_that_it_would_misread(
+    shell, broker, flow_id, monkeypatch, options
+):
     monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"retry_plans"}))
     before = broker.jobs()
     assert "needs a newer broker" in shell.run(f"flow retry {flow_id} {options}").err
@@ -156,7 +172,9 @@ def test_older_broker_gets_no_request_that_it_would_misread(shell, broker, flow_
 
 
 @pytest.mark.parametrize(("verb", "verdict"), [("approve", "approved"), ("reject", "rejected")])
-def test_decision_can_be_refused_if_the_step_was_retried_since_it_was_shown(shell, broker, flow_id, verb, verdict):
+def test_decision_can_be_refused_if_the_step_was_retried_since_it_was_shown(
+    shell, broker, flow_id, verb, verdict
+):
     def shown_option():
         return re.search(r"--if-started-at \d+", shell.run("flow approvals", flow_id).out)[0]
 
@@ -179,7 +197,10 @@ def test_start_time_that_would_disable_the_check_is_refused(shell, flow_id, valu
 def test_apply_counts_the_runs_outside_a_new_limit_and_the_list_shows_the_waiting_ones(shell):
     apply(shell, "migrate", None)
     shell.run("flow run migrate")
-    assert "the concurrency limit does not count 1 unfinished run" in apply(shell, "migrate", "{limit: 1}").err
+    assert (
+        "the concurrency limit does not count 1 unfinished run"
+        in apply(shell, "migrate", "{limit: 1}").err
+    )
     for _ in range(2):
         shell.run("flow run migrate")
     states = [line.split()[3] for line in shell.run("flow list").out.splitlines()[1:]]
@@ -187,7 +208,11 @@ def test_apply_counts_the_runs_outside_a_new_limit_and_the_list_shows_the_waitin
 
 
 def slot_findings(shell):
-    return [check["detail"] for check in shell.run("doctor -o json").json["checks"] if check["check"] == "slots"]
+    return [
+        check["detail"]
+        for check in shell.run("doctor -o json").json["checks"]
+        if check["check"] == "slots"
+    ]
 
 
 def test_doctor_names_a_long_line(shell, monkeypatch):
@@ -221,4 +246,6 @@ def test_doctor_names_two_runs_that_wait_for_each_other(shell, broker):
     broker.complete(broker.claim())
     assert slot_findings(shell) == []
     broker.complete(broker.claim())
-    assert slot_findings(shell) == [f"the runs {first} and {second} are waiting for each other's slots"]
+    assert slot_findings(shell) == [
+        f"the runs {first} and {second} are waiting for each other's slots"
+    ]

@@ -1,4 +1,6 @@
-"""Every field of a template, scheduler or queue comes back from `get -o yaml`, which `apply` reports as unchanged."""
+"""Every field of a template, scheduler or queue comes back from `get -o yaml`, which `apply`
+reports as unchanged.
+"""
 
 import json
 
@@ -47,8 +49,18 @@ STEPS = [
     {"name": "g", "job": PLAIN, "when": {"all": [{"value_json": "1", "greater_than_json": "0", "less_than_json": "2"}]}},
     {"name": "h", "job": PLAIN, "when": {"any": [{"value_json": "1", "in_json": ["1"]}, {"value_json": "2", "less_than_json": "3"}]}},
 ]  # fmt: skip
-CLEAN_UP = {"finally_steps": [{"name": "f", "job": PLAIN}], "timeout_ms": 1_500, "finally_timeout_ms": 2_500}
-PARAMETER = {"name": "p", "type": "PARAMETER_TYPE_INTEGER", "default_json": "1", "description": "d", "enum_json": ["1"]}
+CLEAN_UP = {
+    "finally_steps": [{"name": "f", "job": PLAIN}],
+    "timeout_ms": 1_500,
+    "finally_timeout_ms": 2_500,
+}
+PARAMETER = {
+    "name": "p",
+    "type": "PARAMETER_TYPE_INTEGER",
+    "default_json": "1",
+    "description": "d",
+    "enum_json": ["1"],
+}
 CHILDREN = [
     {"job": NODE_JOB, "key": "a", "on_failure": "CHILD_FAILURE_POLICY_FAIL_PARENT"},
     {"job": LIFO, "key": "b"},
@@ -61,7 +73,15 @@ TEMPLATES = [
         "version": "1.2",
         "concurrency": {"limit": 2, "key": "$(params.p)", "name": "shared", "timeout_ms": 3_000},
         "parameters": [PARAMETER],
-        "root": {"graph": {"steps": STEPS, "name": "g", "labels": {"l": "1"}, "policy": POLICY, **CLEAN_UP}},
+        "root": {
+            "graph": {
+                "steps": STEPS,
+                "name": "g",
+                "labels": {"l": "1"},
+                "policy": POLICY,
+                **CLEAN_UP,
+            }
+        },
     },
     {"root": {"graph": {"steps": STEPS[:1], "name": "g", "result_json": '["$(steps.a.result)"]'}}},
 ]
@@ -80,7 +100,10 @@ SCHEDULERS = [
     },
     {"schedule": {"every_ms": 60_000, "offset_ms": 1_000}, "job": LIFO, "latest_waits": True},
     {"schedule": {"cron": "@manual"}, "flow": {"template": "stored", "parameters_json": '{"p":1}'}},
-    {"schedule": {"cron": "@manual"}, "flow": {"template": "stored", "history": {"completed": 1, "failed": 2}}},
+    {
+        "schedule": {"cron": "@manual"},
+        "flow": {"template": "stored", "history": {"completed": 1, "failed": 2}},
+    },
 ]
 CONFIG = {
     "max_active": 1,
@@ -99,16 +122,33 @@ CONFIG = {
     "dead_letter_expired": True,
 }
 DEFINITIONS = {
-    "flow template": [json_format.ParseDict({"name": "x", **fields}, FlowTemplate()) for fields in TEMPLATES],
-    "schedule": [json_format.ParseDict({"name": "x", "spec": spec}, Scheduler()) for spec in SCHEDULERS],
+    "flow template": [
+        json_format.ParseDict({"name": "x", **fields}, FlowTemplate()) for fields in TEMPLATES
+    ],
+    "schedule": [
+        json_format.ParseDict({"name": "x", "spec": spec}, Scheduler()) for spec in SCHEDULERS
+    ],
     "queue": [json_format.ParseDict({"queue": "x", "config": CONFIG}, Queue())],
 }
-NEVER_STORED = {"JobSpec.deduplication", "JobSpec.history", "JobSpec.run_at_ms", "JobSpec.expires_at_ms"}
-NEVER_STORED |= {"JobSpec.call_digest", "JobSpec.match_key_only", "FlowNode.call_digest", "Graph.match_key_only"}
+NEVER_STORED = {
+    "JobSpec.deduplication",
+    "JobSpec.history",
+    "JobSpec.run_at_ms",
+    "JobSpec.expires_at_ms",
+}
+NEVER_STORED |= {
+    "JobSpec.call_digest",
+    "JobSpec.match_key_only",
+    "FlowNode.call_digest",
+    "Graph.match_key_only",
+}
 EXEMPT = {
     "flow template": NEVER_STORED
     | {"Graph.idempotency_key", "Graph.idempotency_mode", "FlowNode.template"}
-    | {f"FlowTemplate.{name}" for name in ("owner", "content_hash", "warnings", "runs", "last_run", "node_count")}
+    | {
+        f"FlowTemplate.{name}"
+        for name in ("owner", "content_hash", "warnings", "runs", "last_run", "node_count")
+    }
     | {"FlowTemplate.created_at_ms", "FlowTemplate.updated_at_ms"},
     "schedule": NEVER_STORED | {f"JobSpec.{name}" for name in (*KEYED, "custom_id", "order_key")},
     "queue": {"JobPolicy.ignore_handler_limits"},
@@ -145,7 +185,8 @@ def values(message, path=""):
 
 
 @pytest.mark.parametrize(
-    ("kind", "root"), [("flow template", FlowTemplate), ("schedule", SchedulerSpec), ("queue", QueueConfig)]
+    ("kind", "root"),
+    [("flow template", FlowTemplate), ("schedule", SchedulerSpec), ("queue", QueueConfig)],
 )
 def test_examples_set_every_field_of_the_descriptor(kind, root):
     used = {name for definition in DEFINITIONS[kind] for name, _, _ in values(definition)}
@@ -153,10 +194,14 @@ def test_examples_set_every_field_of_the_descriptor(kind, root):
 
 
 @pytest.mark.parametrize(
-    ("kind", "index"), [(kind, index) for kind, all_ in DEFINITIONS.items() for index in range(len(all_))]
+    ("kind", "index"),
+    [(kind, index) for kind, all_ in DEFINITIONS.items() for index in range(len(all_))],
 )
 def test_definition_comes_back_whole_and_is_unchanged_when_applied(shell, broker, kind, index):
-    broker.call("UpsertFlowTemplate", template={"name": "stored", "parameters": [PARAMETER], "root": {"job": PLAIN}})
+    broker.call(
+        "UpsertFlowTemplate",
+        template={"name": "stored", "parameters": [PARAMETER], "root": {"job": PLAIN}},
+    )
     definition = DEFINITIONS[kind][index]
     created = shell.run(f"{kind} apply -", stdin=json.dumps(json_format.MessageToDict(definition)))
     assert created.code == 0, created.err

@@ -30,12 +30,19 @@ def test_flows_are_listed_by_running_and_by_age(shell, tmp_path):
     shell.run("flow template apply", str(file))
     flow_id = shell.run("flow run load --param day=mon").out.strip()
     flags = ("--state running", "--state active", "--since 36500d", "--before 36500d")
-    assert [flow_id in shell.run(f"flow list {flag}").out for flag in flags] == [True, False, True, False]
+    assert [flow_id in shell.run(f"flow list {flag}").out for flag in flags] == [
+        True,
+        False,
+        True,
+        False,
+    ]
 
 
 def test_run_is_started_and_shown_for_a_chosen_day(shell, tmp_path):
     file = tmp_path / "load.yaml"
-    file.write_text("{name: load, steps: [{name: copy, job: {queue: etl, name: copy, data: $(run.time)}}]}")
+    file.write_text(
+        "{name: load, steps: [{name: copy, job: {queue: etl, name: copy, data: $(run.time)}}]}"
+    )
     shell.run("flow template apply", str(file))
     command = "flow run load --at 2019-12-24 --time-zone Asia/Tokyo"
     assert "2019-12-23T15:00:00.000Z" in shell.run(f"{command} --dry-run").out

@@ -30,7 +30,9 @@ SENT = pb.Scheduler(
             expires_after_ms=240_000,
             policy=types.JobPolicy(
                 max_attempts=5,
-                backoff=types.Backoff(kind="BACKOFF_KIND_FIXED", delay_ms=10_000, max_delay_ms=600_000, jitter=0.25),
+                backoff=types.Backoff(
+                    kind="BACKOFF_KIND_FIXED", delay_ms=10_000, max_delay_ms=600_000, jitter=0.25
+                ),
                 lease_ms=60_000,
                 attempt_timeout_ms=1_800_000,
                 max_stalled=0,
@@ -54,7 +56,9 @@ jobTemplate: {queue: rates, name: refresh, dataJSON: '{"n": 12345678901234567890
 """
 
 
-MISSING_TEMPLATE = "name: a\nschedule: '@daily'\nflow: {templateRef: {name: t}, params: {day: $(run.date), a: 4}}"
+MISSING_TEMPLATE = (
+    "name: a\nschedule: '@daily'\nflow: {templateRef: {name: t}, params: {day: $(run.date), a: 4}}"
+)
 
 
 def sent(broker):
@@ -89,7 +93,11 @@ def test_get_and_list_output_can_be_applied_again(shell):
     shell.run("schedule apply -", stdin=MANIFEST)
     for command in ("get nightly-report -o yaml", "get nightly-report -o json", "list -o json"):
         exported = shell.run(f"schedule {command}").out
-        assert shell.run("schedule apply -", stdin=exported).lines[1].startswith("nightly-report unchanged")
+        assert (
+            shell.run("schedule apply -", stdin=exported)
+            .lines[1]
+            .startswith("nightly-report unchanged")
+        )
 
 
 def test_apply_accepts_json(shell, broker):
@@ -117,7 +125,10 @@ def test_no_table_is_printed_if_every_schedule_is_rejected(shell):
 
 def test_outage_stops_apply_and_reports_what_succeeded(shell, broker):
     broker.inject("UpsertScheduler", None, errors.Unavailable("connection refused"))
-    assert shell.run("schedule apply - -o name", stdin=f"{PLAIN}\n---\n{MANIFEST}")[:2] == (5, "often\n")
+    assert shell.run("schedule apply - -o name", stdin=f"{PLAIN}\n---\n{MANIFEST}")[:2] == (
+        5,
+        "often\n",
+    )
 
 
 BASE = "name: a\njobTemplate: {queue: q, name: n}\n"
@@ -142,26 +153,62 @@ INVALID: list[tuple[str, str]] = [
     (BASE + "schedule: '@daily'\ncatchUpPolicy: Some", "catchUpPolicy: must be one of"),
     (BASE + "schedule: '@daily'\nmaxCatchUpRuns: 1001", "maxCatchUpRuns: must be at most 1000"),
     (BASE + "schedule: '@daily'\nstartTime: 2030-01-01T00:00:00", "startTime: "),
-    (BASE + "schedule: '@daily'\nstartTime: 2030-01-01T00:00:00Z\nendTime: 2029-01-01T00:00:00Z", "endTime"),
-    ("schedule: '@daily'\njobTemplate: {queue: q, name: n}", "missing required field 'name'; add it"),
-    ("name: 'a b'\nschedule: '@daily'\njobTemplate: {queue: q, name: n}", "name: 'a b' must be 1-128"),
+    (
+        BASE + "schedule: '@daily'\nstartTime: 2030-01-01T00:00:00Z\nendTime: 2029-01-01T00:00:00Z",
+        "endTime",
+    ),
+    (
+        "schedule: '@daily'\njobTemplate: {queue: q, name: n}",
+        "missing required field 'name'; add it",
+    ),
+    (
+        "name: 'a b'\nschedule: '@daily'\njobTemplate: {queue: q, name: n}",
+        "name: 'a b' must be 1-128",
+    ),
     ("name: a\nschedule: '@daily'", "exactly one of jobTemplate and flow"),
     (BASE + "schedule: '@daily'\nflow: {templateRef: {name: t}}", "exactly one of jobTemplate"),
-    ("name: a\nschedule: '@daily'\njobTemplate: {queue: q}", "jobTemplate.name: is required unless"),
-    ("name: a\nschedule: '@daily'\njobTemplate: {queue: q, name: n, data: 1, dataJSON: '1'}", "combined with data"),
-    ("name: a\nschedule: '@daily'\njobTemplate: {queue: q, name: n, dataJSON: '{'}", "not valid JSON"),
-    (BASE.replace("q,", "bad q,") + "schedule: '@daily'", "jobTemplate.queue: 'bad q' must be 1-128"),
+    (
+        "name: a\nschedule: '@daily'\njobTemplate: {queue: q}",
+        "jobTemplate.name: is required unless",
+    ),
+    (
+        "name: a\nschedule: '@daily'\njobTemplate: {queue: q, name: n, data: 1, dataJSON: '1'}",
+        "combined with data",
+    ),
+    (
+        "name: a\nschedule: '@daily'\njobTemplate: {queue: q, name: n, dataJSON: '{'}",
+        "not valid JSON",
+    ),
+    (
+        BASE.replace("q,", "bad q,") + "schedule: '@daily'",
+        "jobTemplate.queue: 'bad q' must be 1-128",
+    ),
     (BASE.replace("n}", "''}") + "schedule: '@daily'", "jobTemplate.name: is required unless"),
-    ("name: a\nschedule: '@daily'\nflow: {templateRef: {name: a b}}", "flow.templateRef.name: 'a b' must be 1-128"),
+    (
+        "name: a\nschedule: '@daily'\nflow: {templateRef: {name: a b}}",
+        "flow.templateRef.name: 'a b' must be 1-128",
+    ),
     ("name: a\nspec: {schedule: {cron: 5}}", "Failed to parse"),
-    ("name: a\nspec: {schedule: {cron: '@daily'}, job: {queue: a b, name: n}}", "spec.job.queue: 'a b' must be 1-128"),
+    (
+        "name: a\nspec: {schedule: {cron: '@daily'}, job: {queue: a b, name: n}}",
+        "spec.job.queue: 'a b' must be 1-128",
+    ),
     ("name: ''\nspec: {}", "name: '' must be 1-128"),
     ("kind: Broker\napiVersion: anvilmq.io/v1alpha1", "use kubectl"),
     ("kind: JobScheduler\napiVersion: v1", "use kubectl"),
     ("kind: JobScheduler\napiVersion: anvilmq.io/v1alpha1\nspec: {}", "metadata.name"),
-    (MANIFEST.replace("maxAttempts: 5", "maxAttempts: 0"), "spec.jobTemplate.maxAttempts: must be at least 1"),
-    (MANIFEST.replace("AfterSeconds: 240", "AfterSeconds: 0"), "expiresAfterSeconds: must be at least 1"),
-    (MANIFEST.replace("DeadlineSeconds: 3600", "DeadlineSeconds: 0"), "startingDeadlineSeconds: must be at least 1"),
+    (
+        MANIFEST.replace("maxAttempts: 5", "maxAttempts: 0"),
+        "spec.jobTemplate.maxAttempts: must be at least 1",
+    ),
+    (
+        MANIFEST.replace("AfterSeconds: 240", "AfterSeconds: 0"),
+        "expiresAfterSeconds: must be at least 1",
+    ),
+    (
+        MANIFEST.replace("DeadlineSeconds: 3600", "DeadlineSeconds: 0"),
+        "startingDeadlineSeconds: must be at least 1",
+    ),
     (
         MANIFEST.replace("spec:", "other:"),
         "other: unknown field; valid fields are apiVersion, kind, metadata, spec, status",
@@ -181,7 +228,9 @@ def test_invalid_document_is_rejected_offline(shell, text, message):
     assert result.code == 1
     assert result.err.startswith("error: stdin: ")
     assert message in result.err
-    applied = shell.run("schedule", "apply", "-", stdin=f"{text}\n---\n{PLAIN}" if text != "- 1" else text)
+    applied = shell.run(
+        "schedule", "apply", "-", stdin=f"{text}\n---\n{PLAIN}" if text != "- 1" else text
+    )
     assert applied.code == 2
     assert applied.err.endswith("nothing was applied\n")
     assert shell.connections == []
@@ -189,7 +238,12 @@ def test_invalid_document_is_rejected_offline(shell, text, message):
 
 @pytest.mark.parametrize(
     ("text", "message"),
-    [("", "no definition"), ("a: [", "invalid YAML"), ("[]", "no definition"), ("\0", "invalid YAML")],
+    [
+        ("", "no definition"),
+        ("a: [", "invalid YAML"),
+        ("[]", "no definition"),
+        ("\0", "invalid YAML"),
+    ],
 )
 def test_empty_or_unparsable_file_is_rejected(shell, text, message):
     result = shell.run("schedule", "lint", "-", stdin=text)
@@ -203,7 +257,10 @@ def test_empty_or_unparsable_file_is_rejected(shell, text, message):
     [
         (f"{PLAIN}\n---\n{PLAIN}name: again", "stdin: line 15: duplicate key 'name'"),
         ("name: a\njobTemplate:\n  queue: q\n  queue: r", "stdin: line 4: duplicate key 'queue'"),
-        ('{"name": "a", "jobTemplate": {"queue": "q", "queue": "r"}}', "stdin: duplicate key 'queue'"),
+        (
+            '{"name": "a", "jobTemplate": {"queue": "q", "queue": "r"}}',
+            "stdin: duplicate key 'queue'",
+        ),
     ],
 )
 def test_duplicate_key_is_rejected(shell, text, message):
@@ -213,7 +270,9 @@ def test_duplicate_key_is_rejected(shell, text, message):
 
 def test_key_can_override_a_merged_mapping(shell, broker):
     job = "jobTemplate: {queue: q, name: n}"
-    text = f"- &a {{name: a, everySeconds: 5, {job}}}\n- &b {{<<: *a, name: b}}\n- {{<<: *b, name: c}}"
+    text = (
+        f"- &a {{name: a, everySeconds: 5, {job}}}\n- &b {{<<: *a, name: b}}\n- {{<<: *b, name: c}}"
+    )
     assert shell.run("schedule", "apply", "-", stdin=text).code == 0
     assert [scheduler.name for scheduler in sent(broker)] == ["a", "b", "c"]
 
@@ -242,7 +301,9 @@ def test_server_lint_reports_errors_and_warnings(shell):
     result = shell.run("schedule lint --server -", stdin=MANIFEST.replace("Berlin", "Nowhere"))
     assert result.code == 1
     assert result.err.startswith("error: stdin: nightly-report: spec.timeZone: ")
-    (report,) = shell.run("schedule lint --server - -o json", stdin=MANIFEST.replace("limit: 9", "")).json["items"]
+    (report,) = shell.run(
+        "schedule lint --server - -o json", stdin=MANIFEST.replace("limit: 9", "")
+    ).json["items"]
     assert (report["where"], report["problem"]) == ("stdin: nightly-report", "")
     assert "31 March 2030" in report["warnings"][0]
     assert shell.run("schedule list").out == ""
@@ -270,4 +331,6 @@ def test_server_lint_only_warns_about_a_kubernetes_owner(shell, broker):
 
 def test_flow_parameters_are_sent_as_json(shell, broker):
     shell.run("schedule apply -", stdin=MISSING_TEMPLATE)
-    assert sent(broker)[0].spec.flow == pb.FlowTarget(template="t", parameters_json='{"day":"$(run.date)","a":4}')
+    assert sent(broker)[0].spec.flow == pb.FlowTarget(
+        template="t", parameters_json='{"day":"$(run.date)","a":4}'
+    )

@@ -23,11 +23,17 @@ def fail_a_tick(broker, **fields):
 
 def findings(shell):
     checks = shell.run("doctor -o json").json["checks"]
-    return [(one["check"], one["detail"]) for one in checks if one["status"] == "warning" and one["check"] != "workers"]
+    return [
+        (one["check"], one["detail"])
+        for one in checks
+        if one["status"] == "warning" and one["check"] != "workers"
+    ]
 
 
 def repair_line(shell):
-    return next((line for line in shell.run("schedule get digest").lines if line.startswith("Repair")), None)
+    return next(
+        (line for line in shell.run("schedule get digest").lines if line.startswith("Repair")), None
+    )
 
 
 def test_doctor_names_a_stopped_repair_until_it_is_dismissed(shell, broker):
@@ -73,7 +79,10 @@ def test_scheduler_shows_what_its_repair_waits_for_and_its_end(shell, broker):
 @pytest.mark.parametrize(
     ("options", "error"),
     [
-        ("--from 2030-03-17 --to 2030-03-17", "--to: is exclusive and must be later than 2030-03-17"),
+        (
+            "--from 2030-03-17 --to 2030-03-17",
+            "--to: is exclusive and must be later than 2030-03-17",
+        ),
         ("--from 2030-03-18", "--from: must be in the past"),
         ("--from yesterday", "--from:"),
         ("", "--from: is required"),
@@ -93,7 +102,10 @@ def test_too_many_ticks_are_reported_with_the_flag_and_mark_nothing(shell, broke
     define(broker, suspended=False)
     result = shell.run(f"{REPAIR} --include skipped")
     assert result.code == 2
-    assert "--from: the range has more than 10000 ticks to repair; repair a shorter range at a time" in result.err
+    assert (
+        "--from: the range has more than 10000 ticks to repair; repair a shorter range at a time"
+        in result.err
+    )
     assert repair_line(shell) is None
 
 
@@ -101,13 +113,18 @@ def test_repair_that_selects_nothing_counts_the_ticks_that_are_not_done(shell, b
     define(broker, suspended=True)
     broker.advance(120)
     define(broker, suspended=False)
-    assert "no tick of digest was selected, but the range has 2 ticks that are not done" in shell.run(REPAIR).err
+    assert (
+        "no tick of digest was selected, but the range has 2 ticks that are not done"
+        in shell.run(REPAIR).err
+    )
 
 
 def test_repair_of_skipped_ticks_says_that_a_current_suspension_has_no_records(shell, broker):
     define(broker, suspended=True)
     broker.advance(120)
-    assert "can be repaired only after you resume it" in shell.run(f"{REPAIR} --include skipped").err
+    assert (
+        "can be repaired only after you resume it" in shell.run(f"{REPAIR} --include skipped").err
+    )
 
 
 def test_repeating_a_stopped_repair_that_has_nothing_left_says_how_to_dismiss_it(shell, broker):

@@ -7,7 +7,12 @@ from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
 from tests.support.rules import rule
 
 NIGHTLY = {
-    "schedule": {"cron": "30 2 * * *", "time_zone": "Europe/Berlin", "limit": 9, "jitter_ms": 30_000},
+    "schedule": {
+        "cron": "30 2 * * *",
+        "time_zone": "Europe/Berlin",
+        "limit": 9,
+        "jitter_ms": 30_000,
+    },
     "job": {"queue": "reports", "name": "report", "data": b'{"a":1}'},
     "concurrency_policy": "CONCURRENCY_POLICY_FORBID",
     "catch_up": "CATCH_UP_POLICY_ALL",
@@ -63,7 +68,11 @@ def test_get_shows_timing_policy_and_owner(shell):
 
 def test_details_explain_why_a_schedule_is_not_running():
     stuck = Scheduler(
-        problem_reason="QUEUE_FULL", problem_message="full", last_job_id="j", skipped_count=1, missed_count=2
+        problem_reason="QUEUE_FULL",
+        problem_message="full",
+        last_job_id="j",
+        skipped_count=1,
+        missed_count=2,
     )
     assert {
         ("State", "problem"),
@@ -81,7 +90,10 @@ def test_preview_shows_a_description_run_times_and_warnings(shell):
     command = "schedule preview --cron '30 2 * * *' --time-zone Europe/Berlin --count 1 --after 2030-03-30T12:00:00Z"
     description, header, row, warning = shell.run(command).lines
     assert "02:30" in description
-    assert (header, row) == ("LOCAL UTC IN", "2030-03-31T03:00:00+02:00 2030-03-31T01:00:00.000Z 13d7h")
+    assert (header, row) == (
+        "LOCAL UTC IN",
+        "2030-03-31T03:00:00+02:00 2030-03-31T01:00:00.000Z 13d7h",
+    )
     assert warning.startswith("warning: On 31 March 2030")
     assert shell.run(f"{command} -o json").json["description"] == description
 
@@ -137,7 +149,10 @@ def test_suspend_and_resume(shell):
 def test_rm_continues_after_a_failure(shell):
     result = shell.run("schedule rm nightly missing often -o name")
     assert (result.code, result.out) == (4, "often\n")
-    assert [line.split()[-1] for line in result.err.splitlines()] == ["(OWNED_BY_CRD)", "(SCHEDULER_NOT_FOUND)"]
+    assert [line.split()[-1] for line in result.err.splitlines()] == [
+        "(OWNED_BY_CRD)",
+        "(SCHEDULER_NOT_FOUND)",
+    ]
     assert shell.run("schedule rm often").code == 3
 
 
@@ -145,16 +160,27 @@ def test_scheduled_job_and_its_schedule_refer_to_each_other(shell, broker):
     broker.add()
     broker.advance(300)
     (job_id,) = shell.run("job list --scheduler often -o name").lines
-    assert {"Schedule: often", "Tick: 2030-03-17T17:50:15.000Z"} <= set(shell.run("job get", job_id).lines)
+    assert {"Schedule: often", "Tick: 2030-03-17T17:50:15.000Z"} <= set(
+        shell.run("job get", job_id).lines
+    )
     assert f"Last job: {job_id} (waiting)" in shell.run("schedule get often").lines
 
 
 def test_schedule_can_run_a_flow_template(shell):
-    shell.run("flow template apply -", stdin="name: import\nnodes: [{name: a, job: {queue: q, name: n}}]")
-    shell.run("schedule apply -", stdin="name: s\nschedule: '@daily'\nflow: {templateRef: {name: import}}")
+    shell.run(
+        "flow template apply -", stdin="name: import\nnodes: [{name: a, job: {queue: q, name: n}}]"
+    )
+    shell.run(
+        "schedule apply -", stdin="name: s\nschedule: '@daily'\nflow: {templateRef: {name: import}}"
+    )
     (flow_id,) = shell.run("schedule run s --run-key k").lines
-    assert shell.run("schedule run s --run-key k").err == f"flow {flow_id} already exists with this run key\n"
-    assert {"Template: import", f"Last job: {flow_id} (waiting)"} <= set(shell.run("schedule get s").lines)
+    assert (
+        shell.run("schedule run s --run-key k").err
+        == f"flow {flow_id} already exists with this run key\n"
+    )
+    assert {"Template: import", f"Last job: {flow_id} (waiting)"} <= set(
+        shell.run("schedule get s").lines
+    )
 
 
 def test_list_and_get_show_a_missing_worker_and_the_last_result(shell, broker):
@@ -163,7 +189,9 @@ def test_list_and_get_show_a_missing_worker_and_the_last_result(shell, broker):
     assert "Waiting: no worker serves queue q" in shell.run("schedule get often").lines
     shell.run(f"job cancel {run.job_id}")
     assert shell.run("schedule list --queue q").lines[1].endswith("cancelled 0")
-    assert any(line.startswith("Last result: cancelled") for line in shell.run("schedule get often").lines)
+    assert any(
+        line.startswith("Last result: cancelled") for line in shell.run("schedule get often").lines
+    )
 
 
 def test_get_says_that_the_last_run_is_waiting_for_a_slot(shell, broker):

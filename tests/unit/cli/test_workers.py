@@ -19,7 +19,10 @@ from tests.unit.cli.broker import NOW_MS
 
 WORKER = workers.Worker(
     identity=workers.WorkerIdentity(worker_id="w1", name="blue", sdk="python", sdk_version="1.0"),
-    pools=[workers.Pool(id=1, queues=["a", "b"], concurrency=8), workers.Pool(id=2, queues=["pdf"], concurrency=2)],
+    pools=[
+        workers.Pool(id=1, queues=["a", "b"], concurrency=8),
+        workers.Pool(id=2, queues=["pdf"], concurrency=2),
+    ],
     running=3,
     connected_at_ms=NOW_MS - 61_000,
     session=True,
@@ -37,7 +40,9 @@ def test_list_filters_workers_by_queue(shell, broker):
 
 def test_drain_sends_the_reason_and_reports_an_unknown_worker(shell, broker):
     assert shell.run("worker drain w1 --reason upgrade").code == 3
-    assert broker.requests("DrainWorker") == [workers.DrainWorkerRequest(worker_id="w1", reason="upgrade")]
+    assert broker.requests("DrainWorker") == [
+        workers.DrainWorkerRequest(worker_id="w1", reason="upgrade")
+    ]
 
 
 @pytest.fixture
@@ -174,7 +179,9 @@ def test_url_option_overrides_the_app():
         assert app.client.settings.address == "localhost:2"
 
 
-@pytest.mark.parametrize("flags", ["--pool pdf", "--pool pdf=0", "--queues a,,b", "--grace 5", "--concurrency 0"])
+@pytest.mark.parametrize(
+    "flags", ["--pool pdf", "--pool pdf=0", "--queues a,,b", "--grace 5", "--concurrency 0"]
+)
 def test_invalid_worker_option_is_rejected(shell, directory, flags):
     (directory / "shop_jobs.py").write_text(APP)
     result = shell.run("worker", "run", "shop_jobs:broker", *flags.split())

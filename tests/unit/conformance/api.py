@@ -27,7 +27,11 @@ class Api(GatewayHarness):
 
     async def stored(self, **conditions):
         """Return the jobs that match, oldest first."""
-        return list((await self.call("ListJobs", filter=conditions, oldest_first=True, page_size=1_000)).jobs)
+        return list(
+            (
+                await self.call("ListJobs", filter=conditions, oldest_first=True, page_size=1_000)
+            ).jobs
+        )
 
     async def run(self, outcome="COMPLETE", *, result=b"", **fields):
         """Add a job, end it with this outcome, and return its ID."""
@@ -41,22 +45,33 @@ class Api(GatewayHarness):
         while deliveries := await self.claim(100, queue):
             for delivery in deliveries:
                 names.append(delivery.name)
-                await self.settle(delivery, "FAIL" if delivery.name in fail else "COMPLETE", non_retryable=True)
+                await self.settle(
+                    delivery, "FAIL" if delivery.name in fail else "COMPLETE", non_retryable=True
+                )
         return names
 
     async def add_graph(self, *steps, **fields):
         return (await self.call("AddFlow", root=graphs.root(*steps, **fields))).flow_id
 
-    async def put_template(self, name, *steps, pinned=False, version="", concurrency=None, **fields):
+    async def put_template(
+        self, name, *steps, pinned=False, version="", concurrency=None, **fields
+    ):
         policy = {"update_policy": "UPDATE_POLICY_NEW_RUNS"} if pinned else {}
-        template = {"name": name, "root": graphs.root(*steps, **fields), "version": version, **policy}
+        template = {
+            "name": name,
+            "root": graphs.root(*steps, **fields),
+            "version": version,
+            **policy,
+        }
         template |= {} if concurrency is None else {"concurrency": concurrency}
         return (await self.call("UpsertFlowTemplate", template=template)).template
 
     async def call_child(self, caller, **child):
         """Add a call named "call" to a running job, and return the child's ID."""
         lease = {"job_id": caller.job_id, "lease_token": caller.lease_token}
-        merged = await self.call("AddFlowMerge", lease=lease, call=True, children=[{"key": "call", **child}])
+        merged = await self.call(
+            "AddFlowMerge", lease=lease, call=True, children=[{"key": "call", **child}]
+        )
         return merged.children[0].job_id
 
     def metric(self, name):
@@ -68,7 +83,9 @@ class Api(GatewayHarness):
         """Replay the stored events of these kinds."""
         async with Streaming(self, "EventService/WatchEvents") as stream:
             wanted = [f"EVENT_KIND_{kind}" for kind in kinds]
-            stream.wire.send(WatchEventsRequest(cursor="oldest", kinds=wanted, include_payload=True, **filters))
+            stream.wire.send(
+                WatchEventsRequest(cursor="oldest", kinds=wanted, include_payload=True, **filters)
+            )
             await run_until_idle()
             await stream.wire.receive()
             return list((await stream.wire.receive()).events)

@@ -63,7 +63,10 @@ def lab(request, rng) -> Iterator[Lab]:
     """An in-process engine on each database, and one that is reached through its Unix socket."""
     kind, _, use_socket = request.param.partition("-")
     # pytest's temporary paths can be too long for a Unix socket.
-    with databases.temporary(kind) as create_database, tempfile.TemporaryDirectory(prefix="anvilmq-") as data_dir:
+    with (
+        databases.temporary(kind) as create_database,
+        tempfile.TemporaryDirectory(prefix="anvilmq-") as data_dir,
+    ):
         path = Path(data_dir) / "engine"
 
         def make_engine(store: protocol.Store, clock: FakeClock) -> InprocEngine:

@@ -9,7 +9,9 @@ from tests.unit.gateway.harness import GatewayHarness
 
 
 async def run(api, template="migrate", **parameters):
-    return (await api.call("RunFlowTemplate", template=template, parameters_json=json.dumps(parameters))).flow_id
+    return (
+        await api.call("RunFlowTemplate", template=template, parameters_json=json.dumps(parameters))
+    ).flow_id
 
 
 async def places(api, *flow_ids):
@@ -24,17 +26,28 @@ async def child(api, flow_id, key):
 
 
 async def team_gateway(api, *queues):
-    """Return a gateway that accepts a token for only these queues, and the metadata with that token."""
+    """Return a gateway that accepts a token for only these queues, and the metadata with that
+    token.
+    """
     caller = Caller("team", hashlib.sha256(b"team").digest(), dict.fromkeys(SCOPES, queues))
     link = await api.engine.connect()
-    gateway = GatewayHarness(api.engine, link, api.clock, authenticator=Tokens({caller.digest: caller}))
+    gateway = GatewayHarness(
+        api.engine, link, api.clock, authenticator=Tokens({caller.digest: caller})
+    )
     return gateway, {"authorization": "Bearer team"}
 
 
 async def fail_by_call(api, caller, later_step=None):
-    """Fail a running job because the call named "call" has failed. It can save another step after that failure."""
+    """Fail a running job because the call named "call" has failed. It can save another step after
+    that failure.
+    """
     lease = {"job_id": caller.job_id, "lease_token": caller.lease_token}
-    failure = {"kind": "CHECKPOINT_KIND_CALL", "name": "call", "status": "CHECKPOINT_STATUS_FAILED", "turn": 1}
+    failure = {
+        "kind": "CHECKPOINT_KIND_CALL",
+        "name": "call",
+        "status": "CHECKPOINT_STATUS_FAILED",
+        "turn": 1,
+    }
     steps = [lease | failure | {"error": {"message": "failed"}}]
     if later_step:
         steps.append(lease | {"name": later_step, "turn": 2, "after_turn": 1})

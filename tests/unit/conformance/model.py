@@ -1,7 +1,8 @@
 """A state machine that applies random commands to two databases and checks the results.
 
-Both stores get the same time and random seed, so their responses, effects and rows must match. The comparison ignores
-error wording and any ordering that is not guaranteed. `model_properties` checks each step independently.
+Both stores get the same time and random seed, so their responses, effects and rows must match. The
+comparison ignores error wording and any ordering that is not guaranteed. `model_properties` checks
+each step independently.
 """
 
 from __future__ import annotations
@@ -20,11 +21,31 @@ from anvilmq_broker.domain.backoff import Backoff, Kind
 from anvilmq_broker.domain.commands import Command, Query
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs, NewJob
-from anvilmq_broker.domain.messages.attempts import Claim, Delivery, ErrorInfo, LogLine, Report, Settle, Settlement
+from anvilmq_broker.domain.messages.attempts import (
+    Claim,
+    Delivery,
+    ErrorInfo,
+    LogLine,
+    Report,
+    Settle,
+    Settlement,
+)
 from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
-from anvilmq_broker.domain.messages.jobs import CancelJob, GetJob, JobFilter, JobPage, ListJobLogs, ListJobs
+from anvilmq_broker.domain.messages.jobs import (
+    CancelJob,
+    GetJob,
+    JobFilter,
+    JobPage,
+    ListJobLogs,
+    ListJobs,
+)
 from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Pruned, Reap
-from anvilmq_broker.domain.messages.receipts import DeleteReceipt, GetReceipt, ListReceipts, ReleaseReceipt
+from anvilmq_broker.domain.messages.receipts import (
+    DeleteReceipt,
+    GetReceipt,
+    ListReceipts,
+    ReleaseReceipt,
+)
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.store import SqlStore
@@ -48,7 +69,9 @@ POLICIES: Final = (
     None,
     policy(max_attempts=1),
     policy(max_attempts=3, backoff=NO_BACKOFF),
-    policy(max_attempts=4, backoff=Backoff(Kind.EXPONENTIAL, 10, 35, 500), attempt_timeout_ms=5_000),
+    policy(
+        max_attempts=4, backoff=Backoff(Kind.EXPONENTIAL, 10, 35, 500), attempt_timeout_ms=5_000
+    ),
     policy(max_attempts=2, max_starts=3, max_stalled=1),
     policy(max_stalled=0, retain_completed_ms=0, retain_failed_ms=1_000, receipt_ttl_ms=500),
     policy(retain_completed_ms=172_800_000, receipt_ttl_ms=0),
@@ -60,7 +83,11 @@ STEPS_BACK_MS: Final = (1, 500, 59_000, 61_000, 7_200_000)
 def valid_job(*, lifo: bool, delay_ms: int, key: str, singleton: bool, **fields: Any) -> NewJob:
     """Build a job that would pass gateway validation."""
     return bundles.new_job(
-        lifo=lifo and not delay_ms, delay_ms=delay_ms, key=key, singleton=singleton and key != "", **fields
+        lifo=lifo and not delay_ms,
+        delay_ms=delay_ms,
+        key=key,
+        singleton=singleton and key != "",
+        **fields,
     )
 
 
@@ -100,7 +127,9 @@ class Side:
         self.store = open_store(self._rng)
         self.store.start()
 
-    def play(self, batch: Sequence[Command], idle: dict[str, int], now_ms: int, *, commit: bool) -> list[Any]:
+    def play(
+        self, batch: Sequence[Command], idle: dict[str, int], now_ms: int, *, commit: bool
+    ) -> list[Any]:
         """Run one transaction as the engine would, and return everything it produced."""
         free = dict(idle)
 
@@ -117,13 +146,16 @@ class Side:
         for queue in QUEUES:
             seen += opened.claim(queue, [protocol.Slot("dispatch")] * free[queue])
         if now_ms % 2:
-            # Ask only some of the time, because asking resolves an unknown ready time and could hide bugs.
+            # Ask only some of the time, because asking resolves an unknown ready time and could
+            # hide bugs.
             seen += [(queue, opened.next_ready_at(queue)) for queue in QUEUES]
         opened.commit() if commit else opened.rollback()
         return seen
 
     def prune(self, limit: int, now_ms: int) -> tuple[int, int]:
-        """Prune until nothing is left to delete, and return the numbers of deleted jobs and rows."""
+        """Prune until nothing is left to delete, and return the numbers of deleted jobs and
+        rows.
+        """
         jobs = rows = 0
         has_more = True
         while has_more:
@@ -131,7 +163,11 @@ class Side:
                           if isinstance(item, protocol.Applied))  # fmt: skip
             assert isinstance(applied.outcome, Pruned)
             assert applied.outcome.jobs <= 2 * limit
-            jobs, rows, has_more = jobs + applied.outcome.jobs, rows + applied.outcome.rows, applied.outcome.more
+            jobs, rows, has_more = (
+                jobs + applied.outcome.jobs,
+                rows + applied.outcome.rows,
+                applied.outcome.more,
+            )
         return jobs, rows
 
     def restart(self, *, crash: bool) -> protocol.Opening:
@@ -161,8 +197,21 @@ def expand(effect: protocol.Effect) -> list[protocol.Effect]:
         one
         for number, created_ms, token, started_at_ms in effect.jobs
         for one in (
-            protocol.Freed(effect.queue, effect.name, number, token, state.AttemptOutcome.COMPLETED, started_at_ms),
-            protocol.Ended(effect.queue, number, created_ms, state.State.COMPLETED, state.FinishReason.COMPLETED),
+            protocol.Freed(
+                effect.queue,
+                effect.name,
+                number,
+                token,
+                state.AttemptOutcome.COMPLETED,
+                started_at_ms,
+            ),
+            protocol.Ended(
+                effect.queue,
+                number,
+                created_ms,
+                state.State.COMPLETED,
+                state.FinishReason.COMPLETED,
+            ),
         )
     ]
 
@@ -171,14 +220,27 @@ def normalize(value: Any) -> Any:
     """Normalize a value by removing the details that are not guaranteed."""
     match value:
         case Rejection():
-            return ("Rejection", value.reason, value.field, value.metadata, value.index, value.retry_after_ms)
+            return (
+                "Rejection",
+                value.reason,
+                value.field,
+                value.metadata,
+                value.index,
+                value.retry_after_ms,
+            )
         case protocol.Applied():
-            effects_seen = {repr(each): each for effect in value.effects for each in map(normalize, expand(effect))}
+            effects_seen = {
+                repr(each): each
+                for effect in value.effects
+                for each in map(normalize, expand(effect))
+            }
             return (normalize(value.outcome), [effects_seen[each] for each in sorted(effects_seen)])
         case protocol.Started():
             value = msgspec.structs.replace(value, run_at_ms=0)
         case protocol.Opening():
-            at = {queue: max(at, value.now_ms) for queue, at in value.queues.items() if at is not None}
+            at = {
+                queue: max(at, value.now_ms) for queue, at in value.queues.items() if at is not None
+            }
             lists = {
                 name: sorted(map(normalize, getattr(value, name)), key=repr)
                 for name in ("leases", "parked", "expires", "ticks")
@@ -219,7 +281,10 @@ class StoreMachine(RuleBasedStateMachine):
         self._send(AddJobs(jobs, atomic), more)
 
     @rule(
-        jobs=batches_of_jobs, producer=st.sampled_from(["p1", "p2"]), step=st.sampled_from([1, 1, 1, 0, -1]), more=more
+        jobs=batches_of_jobs,
+        producer=st.sampled_from(["p1", "p2"]),
+        step=st.sampled_from([1, 1, 1, 0, -1]),
+        more=more,
     )
     def add_as_producer(self, jobs: list[NewJob], producer: str, step: int, more: bool) -> None:
         """Add jobs with a new, repeated or stale sequence number."""
@@ -227,7 +292,12 @@ class StoreMachine(RuleBasedStateMachine):
         self._seqs[producer] = max(seq, self._seqs.get(producer, 0))
         self._send(AddJobs(jobs, False, producer, seq), more)
 
-    @rule(queues=st.permutations(QUEUES), jobs=st.integers(1, 4), claim_id=st.sampled_from(["", "c1", "c2"]), more=more)
+    @rule(
+        queues=st.permutations(QUEUES),
+        jobs=st.integers(1, 4),
+        claim_id=st.sampled_from(["", "c1", "c2"]),
+        more=more,
+    )
     def claim(self, queues: list[str], jobs: int, claim_id: str, more: bool) -> None:
         self._send(Claim(bundles.identity("caller"), list(queues), jobs, claim_id=claim_id), more)
 
@@ -238,13 +308,22 @@ class StoreMachine(RuleBasedStateMachine):
         self._send(Settle([self._settlement(data) for _ in range(count)]), more)
 
     @precondition(lambda self: self._deliveries)
-    @rule(data=st.data(), progress=st.sampled_from([None, "1", '{"a":2}']), lines=st.integers(0, 3), more=more)
+    @rule(
+        data=st.data(),
+        progress=st.sampled_from([None, "1", '{"a":2}']),
+        lines=st.integers(0, 3),
+        more=more,
+    )
     def report(self, data: st.DataObject, progress: str | None, lines: int, more: bool) -> None:
         written = [LogLine(self._clock.wall_ms(), "info", f"line {n}") for n in range(lines)]
         self._send(Report(self._lease(data), progress, written), more)
 
     @precondition(lambda self: self._deliveries)
-    @rule(data=st.data(), kind=st.sampled_from(["stalled", "timed_out", "undelivered", "abandoned"]), more=more)
+    @rule(
+        data=st.data(),
+        kind=st.sampled_from(["stalled", "timed_out", "undelivered", "abandoned"]),
+        more=more,
+    )
     def end_leases(self, data: st.DataObject, kind: str, more: bool) -> None:
         """Fire lease timers, which may be stale."""
         lists: dict[str, Any] = {kind: [self._lease(data) for _ in range(2)]}
@@ -263,7 +342,9 @@ class StoreMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), place=st.fixed_dictionaries(SKEWED), any_holder=st.booleans(), more=more)
-    def free_key(self, data: st.DataObject, place: dict[str, str], any_holder: bool, more: bool) -> None:
+    def free_key(
+        self, data: st.DataObject, place: dict[str, str], any_holder: bool, more: bool
+    ) -> None:
         if any_holder:
             self._send(DeleteReceipt(**place), more)
         else:
@@ -293,26 +374,35 @@ class StoreMachine(RuleBasedStateMachine):
             self._flush()
         else:
             crash = fault == "crash"
-            assert normalize(self._tested.restart(crash=crash)) == normalize(self._model.restart(crash=crash))
+            assert normalize(self._tested.restart(crash=crash)) == normalize(
+                self._model.restart(crash=crash)
+            )
             assert self._snapshot == self._take_snapshot()
 
     @rule(limit=st.sampled_from([1, 3, 500]))
     def prune(self, limit: int) -> None:
         self._flush()
         now = self._time.now_ms()
-        due_ms, before = self._tested.store.prune_at_ms(), model_properties.jobs_by_number(self._snapshot)
+        due_ms, before = (
+            self._tested.store.prune_at_ms(),
+            model_properties.jobs_by_number(self._snapshot),
+        )
         jobs, rows = self._tested.prune(limit, now)
         assert (jobs, rows) == self._model.prune(limit, now)
         assert not rows or due_ms <= now, "the retention timer is late"
         after = model_properties.jobs_by_number(self._take_snapshot())
-        assert [job.terminal for number, job in before.items() if number not in after] == [True] * jobs
+        assert [job.terminal for number, job in before.items() if number not in after] == [
+            True
+        ] * jobs
 
     @rule(queue=SKEWED["queue"], slots=st.integers(1, 3))
     def dispatch_in_order(self, queue, slots):
         self._flush({queue: 0})
         expected = model_properties.claim_order(self._snapshot, queue, self._time.now_ms())[:slots]
         results = self._flush({queue: slots})
-        assert [one.delivery.number for one in results if isinstance(one, protocol.Started)] == expected
+        assert [
+            one.delivery.number for one in results if isinstance(one, protocol.Started)
+        ] == expected
 
     @precondition(lambda self: self._jobs)
     @rule(data=st.data(), wanted=filters, limit=st.integers(1, 5), flag=st.booleans())
@@ -323,7 +413,10 @@ class StoreMachine(RuleBasedStateMachine):
         self._ask(GetReceipt(QUEUES[0], NAMES[0], "k1"))
         for prefix in ("", "k", "k2"):
             self._ask(ListReceipts(QUEUES[0], name, prefix))
-        pages = [self._pages(side, wanted, limit, oldest_first=flag) for side in (self._tested, self._model)]
+        pages = [
+            self._pages(side, wanted, limit, oldest_first=flag)
+            for side in (self._tested, self._model)
+        ]
         assert pages[0] == pages[1]
 
     @invariant()
@@ -375,10 +468,14 @@ class StoreMachine(RuleBasedStateMachine):
         return Side(lambda rng: SqlStore(create_database(), rng=rng, limits=BOUNDS))
 
     def _learn(self, seen: list[Any]) -> None:
-        """Collect jobs and attempts for later commands. Those that were rolled back serve as invalid references."""
+        """Collect jobs and attempts for later commands. Those that were rolled back serve as
+        invalid references.
+        """
         for one in seen:
             effects = one.effects if isinstance(one, protocol.Applied) else [one]
-            self._deliveries += [effect.delivery for effect in effects if isinstance(effect, protocol.Started)]
+            self._deliveries += [
+                effect.delivery for effect in effects if isinstance(effect, protocol.Started)
+            ]
             if isinstance(one, protocol.Applied) and isinstance(one.outcome, AddedJobs):
                 first, created = one.outcome.first_number, len(one.outcome.states)
                 self._jobs += [JobRef(first + n, one.outcome.created_ms) for n in range(created)]
@@ -400,7 +497,10 @@ class StoreMachine(RuleBasedStateMachine):
         return data.draw(
             st.one_of(
                 st.builds(
-                    bundles.complete, st.just(delivery), st.sampled_from([b"", b"1"]), st.sampled_from(["", "t"])
+                    bundles.complete,
+                    st.just(delivery),
+                    st.sampled_from([b"", b"1"]),
+                    st.sampled_from(["", "t"]),
                 ),
                 st.builds(
                     bundles.fail,
@@ -421,14 +521,18 @@ class StoreMachine(RuleBasedStateMachine):
     def _ask(self, query: Query) -> None:
         self._flush()
         now = self._time.now_ms()
-        assert normalize(self._tested.store.query(query, now)) == normalize(self._model.store.query(query, now))
+        assert normalize(self._tested.store.query(query, now)) == normalize(
+            self._model.store.query(query, now)
+        )
 
     def _pages(self, side: Side, wanted: JobFilter, limit: int, *, oldest_first: bool) -> list[Any]:
         """Return the total and the jobs from all pages, ignoring page boundaries."""
         result: list[Any] = []
         after, totals = None, 0
         while True:
-            page = side.store.query(ListJobs(wanted, limit, after, oldest_first), self._time.now_ms())
+            page = side.store.query(
+                ListJobs(wanted, limit, after, oldest_first), self._time.now_ms()
+            )
             assert isinstance(page, JobPage)
             assert len(page.jobs) <= limit
             result += page.jobs

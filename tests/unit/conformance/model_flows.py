@@ -31,7 +31,9 @@ from tests.support import bundles
 from tests.unit.conformance.model import SKEWED, StoreMachine, more, new_jobs
 
 KEYS: Final = ("x", "y", "z", "w")
-tree_jobs = st.one_of(new_jobs, st.builds(bundles.new_job, queue=SKEWED["queue"], name=SKEWED["name"]))
+tree_jobs = st.one_of(
+    new_jobs, st.builds(bundles.new_job, queue=SKEWED["queue"], name=SKEWED["name"])
+)
 
 
 @st.composite
@@ -39,7 +41,11 @@ def trees(draw: st.DrawFn, max_nodes: int = 5, tops: int = 1) -> list[NewNode]:
     """Generate nodes with unique sibling keys. The first `tops` nodes have no parent."""
     nodes: list[NewNode] = []
     for place in range(draw(st.integers(1, max_nodes))):
-        parent = -1 if place < tops else draw(st.integers(max(-1 if tops > 1 else 0, place - 3), place - 1))
+        parent = (
+            -1
+            if place < tops
+            else draw(st.integers(max(-1 if tops > 1 else 0, place - 3), place - 1))
+        )
         taken = {node.key for node in nodes if node.parent == parent}
         key = draw(st.sampled_from([key for key in KEYS if key not in taken] or [f"n{place}"]))
         job = draw(tree_jobs)
@@ -101,10 +107,17 @@ class FlowMachine(StoreMachine):
             self._send(RetryFlow(flow, reset), more)
 
     @precondition(lambda self: self._jobs)
-    @rule(data=st.data(), priority=st.integers(0, 2), delay_ms=st.sampled_from([None, 0, 50]), more=more)
+    @rule(
+        data=st.data(),
+        priority=st.integers(0, 2),
+        delay_ms=st.sampled_from([None, 0, 50]),
+        more=more,
+    )
     def edit(self, data: st.DataObject, priority: int, delay_ms: int | None, more: bool) -> None:
         lifo = data.draw(st.booleans())
-        self._send(UpdateJob(self._job(data), priority=priority, lifo=lifo, delay_ms=delay_ms), more)
+        self._send(
+            UpdateJob(self._job(data), priority=priority, lifo=lifo, delay_ms=delay_ms), more
+        )
 
     @precondition(lambda self: self._jobs)
     @rule(action=st.sampled_from(list(BULK_STATES)), limit=st.integers(1, 5), more=more)
@@ -143,7 +156,9 @@ class FlowMachine(StoreMachine):
             if isinstance(outcome, AddedFlows):
                 roots = outcome.roots
                 self._flows += roots
-                self._jobs += [JobRef(root.number + n, root.created_ms) for root in roots for n in range(3)]
+                self._jobs += [
+                    JobRef(root.number + n, root.created_ms) for root in roots for n in range(3)
+                ]
             elif isinstance(outcome, MergedFlow):
                 self._flows.append(outcome.flow)
                 self._jobs += [node for node in outcome.nodes if node is not None]

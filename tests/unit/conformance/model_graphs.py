@@ -1,4 +1,6 @@
-"""A model of section 9 of the semantics. It shares no code with the broker, and recomputes everything after each event."""
+"""A model of section 9 of the semantics. It shares no code with the broker, and recomputes
+everything after each event.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,9 @@ RUNNING = {"active", "stopping"}
 
 @dataclass
 class Node:
-    """An item or a step. Its status is held, started, waiting, one of RUNNING or one of FINISHED."""
+    """An item or a step. Its status is held, started, waiting, one of RUNNING or one of
+    FINISHED.
+    """
 
     status: str = "held"
     result: Any = None
@@ -27,7 +31,9 @@ class Node:
 
 @dataclass
 class Step(Node):
-    """`reads`, `when` and `loops_over` name the steps whose results are used as data, as a condition and as items."""
+    """`reads`, `when` and `loops_over` name the steps whose results are used as data, as a
+    condition and as items.
+    """
 
     after: list[str] = field(default_factory=list)
     reads: list[str] = field(default_factory=list)
@@ -62,13 +68,19 @@ class Model:
         self.settle()
 
     def nodes(self) -> dict[str, Node]:
-        items = {f"{name}/{index}": item for name, step in self.steps.items() for index, item in enumerate(step.items)}
+        items = {
+            f"{name}/{index}": item
+            for name, step in self.steps.items()
+            for index, item in enumerate(step.items)
+        }
         return {"": self.root, **self.steps, **items}
 
     def settle(self) -> None:
         """Let every node proceed as far as it can."""
         for step in self.steps.values():
-            if step.status == "held" and all(self.steps[name].status in FINISHED for name in step.dependencies):
+            if step.status == "held" and all(
+                self.steps[name].status in FINISHED for name in step.dependencies
+            ):
                 self._start(step)
             if step.status == "started" and step.loops_over:
                 self._loop(step)
@@ -76,10 +88,16 @@ class Model:
                 step.status, step.result = "completed", step.signal
         steps = self.steps.values()
         if self.root.status == "started" and all(step.status in FINISHED for step in steps):
-            completed = {name: step for name, step in self.steps.items() if step.status == "completed"}
+            completed = {
+                name: step for name, step in self.steps.items() if step.status == "completed"
+            }
             followed = {name for step in completed.values() for name in step.dependencies}
-            self.root.status = "failed" if any(step.counts_as_failed for step in steps) else "completed"
-            self.root.result = {name: step.result for name, step in completed.items() if name not in followed}
+            self.root.status = (
+                "failed" if any(step.counts_as_failed for step in steps) else "completed"
+            )
+            self.root.result = {
+                name: step.result for name, step in completed.items() if name not in followed
+            }
 
     def _start(self, step: Step) -> None:
         any_failed = any(self.steps[name].counts_as_failed for name in step.dependencies)
@@ -121,7 +139,9 @@ class Model:
                 value = self.steps[step.loops_over].result["items"][index]
                 item.status, item.payload = "waiting", {**self._data(step), "item": value}
         if all(item.status in FINISHED for item in step.items):
-            step.status = "completed" if all(item.status == "completed" for item in step.items) else "failed"
+            step.status = (
+                "completed" if all(item.status == "completed" for item in step.items) else "failed"
+            )
             step.result = [item.result for item in step.items]
 
     def cancel(self, path: str) -> None:
@@ -137,27 +157,40 @@ class Model:
                 node.status = "removed"
 
     def retry(self, path: str) -> bool:
-        """Retry a finished node, or the flow if the path is empty. Return False if that must be rejected."""
+        """Retry a finished node, or the flow if the path is empty. Return False if that must be
+        rejected.
+        """
         nodes = self.nodes()
-        if self.root.status == "completed" and any(step.status == "removed" for step in self.steps.values()):
+        if self.root.status == "completed" and any(
+            step.status == "removed" for step in self.steps.values()
+        ):
             return False
         targets = {path} if path else self._failures()
         for name in targets & self.steps.keys():
             if self.steps[name].status != "completed":
                 targets |= self._broken_items(name)
         owners = {target.partition("/")[0] for target in targets}
-        restarted = {name for name in targets & self.steps.keys() if self.steps[name].status == "completed"}
+        restarted = {
+            name for name in targets & self.steps.keys() if self.steps[name].status == "completed"
+        }
         restarted = {name for name in restarted if self.steps[name].loops_over}
         for name, step in self.steps.items():
             if (owners | restarted) & set(step.dependencies):
                 restarted.add(name)
-        reset = targets | restarted | {name for name in owners if self.steps[name].status in FINISHED}
+        reset = (
+            targets | restarted | {name for name in owners if self.steps[name].status in FINISHED}
+        )
         # Only a retry that names a loop runs the items that have been removed from it.
         for name in (reset & self.steps.keys()) - restarted - {path}:
             loop = self.steps[name]
-            if loop.status in FINISHED - {"removed"} and any(item.status == "removed" for item in loop.items):
+            if loop.status in FINISHED - {"removed"} and any(
+                item.status == "removed" for item in loop.items
+            ):
                 return False
-        if any(node.status in RUNNING and reset & {other, other.partition("/")[0]} for other, node in nodes.items()):
+        if any(
+            node.status in RUNNING and reset & {other, other.partition("/")[0]}
+            for other, node in nodes.items()
+        ):
             return False
         for other in reset:
             node = nodes[other]
@@ -175,7 +208,9 @@ class Model:
             was_cancelled = step.status == "stopping" or step.status == "cancelled"
             if step.status == "removed":
                 continue
-            if step.counts_as_failed or (was_cancelled and (not step.optional or self.root.status == "cancelled")):
+            if step.counts_as_failed or (
+                was_cancelled and (not step.optional or self.root.status == "cancelled")
+            ):
                 failures.add(name)
             elif step.status == "started":
                 failures |= self._broken_items(name)
@@ -183,4 +218,6 @@ class Model:
 
     def _broken_items(self, name: str) -> set[str]:
         items = enumerate(self.steps[name].items)
-        return {f"{name}/{index}" for index, item in items if item.status in ("failed", "cancelled")}
+        return {
+            f"{name}/{index}" for index, item in items if item.status in ("failed", "cancelled")
+        }

@@ -1,6 +1,8 @@
-"""Extends the state machine with groups, and checks them against a model that shares no code with the group gate.
+"""Extends the state machine with groups, and checks them against a model that shares no code with
+the group gate.
 
-The model reads only the state, order key and due time of each job. It tracks settings, pauses and halts itself.
+The model reads only the state, order key and due time of each job. It tracks settings, pauses and
+halts itself.
 """
 
 from collections import defaultdict
@@ -61,7 +63,9 @@ class GroupMachine(FlowMachine):
 
     @rule()
     def dispatch_in_order(self):
-        """Offer more slots than there are jobs, so that any group that does not start is either blocked or stuck."""
+        """Offer more slots than there are jobs, so that any group that does not start is either
+        blocked or stuck.
+        """
         self._flush({QUEUE: 50})
         self._ask(ListGroups(QUEUE))
 
@@ -70,10 +74,13 @@ class GroupMachine(FlowMachine):
             case AddJobs():
                 command = replace(command, jobs=[self._grouped(job) for job in command.jobs])
             case AddFlows():
-                command = replace(command, flows=[self._grouped_nodes(nodes) for nodes in command.flows])
+                command = replace(
+                    command, flows=[self._grouped_nodes(nodes) for nodes in command.flows]
+                )
             case MergeFlow():
                 command = replace(command, nodes=self._grouped_nodes(command.nodes))
-        # A claim ends its batch, so that the committed rows show the conditions under which its jobs started.
+        # A claim ends its batch, so that the committed rows show the conditions under which its
+        # jobs started.
         super()._send(command, more and not isinstance(command, Claim))
 
     def _grouped_nodes(self, nodes):
@@ -94,10 +101,14 @@ class GroupMachine(FlowMachine):
         if commit and results:
             jobs = jobs_by_number(self._snapshot)
             applied = [one for one in results if isinstance(one, protocol.Applied)]
-            for command, (_, effects) in zip(batch, applied[len(applied) - len(batch) :], strict=True):
+            for command, (_, effects) in zip(
+                batch, applied[len(applied) - len(batch) :], strict=True
+            ):
                 self._track(command, effects, before | jobs)
             effects = [*(effect for one in applied for effect in one.effects), *results]
-            self._check(jobs, [one for one in effects if isinstance(one, protocol.Started)], idle or {})
+            self._check(
+                jobs, [one for one in effects if isinstance(one, protocol.Started)], idle or {}
+            )
         elif commit and idle:
             self._check(jobs_by_number(self._snapshot), [], idle)
         return results
@@ -131,19 +142,31 @@ class GroupMachine(FlowMachine):
             assert self._may_start(job, active[group]), "a job started in a blocked group"
             active[group] += 1
         for (queue, group_id), members in waiting.items():
-            if group_id and members and sum(one.delivery.queue == queue for one in started) < idle.get(queue, 0):
+            if (
+                group_id
+                and members
+                and sum(one.delivery.queue == queue for one in started) < idle.get(queue, 0)
+            ):
                 head = members[0]
-                # Rule 1.14: a job that is suspected of crashing its worker waits while the worker has another one.
+                # Rule 1.14: a job that is suspected of crashing its worker waits while the worker
+                # has another one.
                 if not (is_suspect(head) and sum(map(is_suspect, jobs.values())) > 1):
                     assert not self._may_start(head, active[queue, group_id]), "a group is stuck"
 
     def _may_start(self, head, active):
-        group, settings, now_ms = (head.queue, head.group_id), self._settings[head.queue], self._time.now_ms()
+        group, settings, now_ms = (
+            (head.queue, head.group_id),
+            self._settings[head.queue],
+            self._time.now_ms(),
+        )
         return (
             group not in self._stopped
             and active < (self._concurrency.get(group) or settings.group_concurrency)
             # An expired job blocks its group until the engine's timer cancels it.
             and not has_expired(head, now_ms)
             and (head.state is State.WAITING or head.run_at_ms <= now_ms)
-            and (not settings.ordering_delay_ms or head.order_key + settings.ordering_delay_ms <= now_ms)
+            and (
+                not settings.ordering_delay_ms
+                or head.order_key + settings.ordering_delay_ms <= now_ms
+            )
         )

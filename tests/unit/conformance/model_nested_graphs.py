@@ -1,4 +1,6 @@
-"""A model of rules 9.6, 9.8, 9.11 and 9.12. It shares no code with the broker, and recomputes everything after each event."""
+"""A model of rules 9.6, 9.8, 9.11 and 9.12. It shares no code with the broker, and recomputes
+everything after each event.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +35,9 @@ class Step:
 
 @dataclass
 class Node:
-    """A job, a loop or a graph. `stop` is the state that it will have once its clean-up has finished."""
+    """A job, a loop or a graph. `stop` is the state that it will have once its clean-up has
+    finished.
+    """
 
     step: Step
     status: str = "held"
@@ -69,9 +73,13 @@ class Node:
     def start(self, payload: Any) -> None:
         step = self.step
         if step.items is not None:
-            self.children = self.children or {str(n): Node(Step(template=step.template)) for n in range(step.items)}
+            self.children = self.children or {
+                str(n): Node(Step(template=step.template)) for n in range(step.items)
+            }
         elif step.template:
-            self.children = self.children or {name: Node(one) for name, one in step.template.steps.items()}
+            self.children = self.children or {
+                name: Node(one) for name, one in step.template.steps.items()
+            }
             self.has_timer = step.template.has_deadline
         else:
             self.status, self.payload = "waiting", payload if self.payload is None else self.payload
@@ -81,7 +89,9 @@ class Node:
     def settle(self) -> None:
         """Let this node and its descendants proceed as far as they can."""
         before = None
-        while self.status == "started" and before != (before := [node.status for _, node in self.walk()]):
+        while self.status == "started" and before != (
+            before := [node.status for _, node in self.walk()]
+        ):
             for child in self.children.values():
                 child.settle()
             if self.step.items is None:
@@ -98,18 +108,29 @@ class Node:
         for child in self.children.values():
             step = child.step
             dependencies = [self.children[name] for name in (*step.after, *step.reads)]
-            if child.status != "held" or not all(one.finished for one in dependencies) or step.cleanup > self.cleaning:
+            if (
+                child.status != "held"
+                or not all(one.finished for one in dependencies)
+                or step.cleanup > self.cleaning
+            ):
                 continue
-            if any(one.counts_as_failed and one.step.cleanup == step.cleanup for one in dependencies):
+            if any(
+                one.counts_as_failed and one.step.cleanup == step.cleanup for one in dependencies
+            ):
                 child.status = "skipped_by_failure"
                 continue
             payload: dict[str, Any] = {name: self.children[name].outcome() for name in step.reads}
             if step.cleanup:
-                payload["flow"] = self.stop or ("failed" if any(one.counts_as_failed for one in main) else "completed")
+                payload["flow"] = self.stop or (
+                    "failed" if any(one.counts_as_failed for one in main) else "completed"
+                )
             child.start(payload)
 
     def outcome(self) -> list[Any]:
-        return [self.status.removesuffix("_by_failure"), self.result if self.status == "completed" else None]
+        return [
+            self.status.removesuffix("_by_failure"),
+            self.result if self.status == "completed" else None,
+        ]
 
     def _start_items(self) -> None:
         items, step = list(self.children.values()), self.step
@@ -126,26 +147,43 @@ class Node:
     def _finish(self) -> None:
         children = self.children
         completed = {
-            name: child for name, child in children.items() if child.status == "completed" and not child.step.cleanup
+            name: child
+            for name, child in children.items()
+            if child.status == "completed" and not child.step.cleanup
         }
         below = any(child.cleanup_failed and not child.step.cleanup for child in children.values())
-        self.cleanup_failed = any(child.counts_as_failed for child in self.cleanups) or bool(self.stop and below)
+        self.cleanup_failed = any(child.counts_as_failed for child in self.cleanups) or bool(
+            self.stop and below
+        )
         if self.step.items is None:
-            followed = {name for child in completed.values() for name in (*child.step.after, *child.step.reads)}
-            self.result = {name: child.result for name, child in completed.items() if name not in followed}
+            followed = {
+                name
+                for child in completed.values()
+                for name in (*child.step.after, *child.step.reads)
+            }
+            self.result = {
+                name: child.result for name, child in completed.items() if name not in followed
+            }
             has_failed = any(child.counts_as_failed for child in children.values())
         else:
             self.result = [item.result for item in completed.values()]
             skipped = any(item.status == "skipped_by_failure" for item in children.values())
             has_failed = skipped or len(children) - len(completed) > (self.step.max_failures or 0)
-        self.status = "failed" if self.cleanup_failed else self.stop or ("failed" if has_failed else "completed")
+        self.status = (
+            "failed"
+            if self.cleanup_failed
+            else self.stop or ("failed" if has_failed else "completed")
+        )
 
     def _owes_cleanup(self) -> bool:
         return any(
-            not child.finished and (child.step.cleanup or child._owes_cleanup()) for child in self.children.values()
+            not child.finished and (child.step.cleanup or child._owes_cleanup())
+            for child in self.children.values()
         )
 
-    def cancel(self, *, force: bool = False, state: str = "cancelled", is_awaited: bool = False) -> None:
+    def cancel(
+        self, *, force: bool = False, state: str = "cancelled", is_awaited: bool = False
+    ) -> None:
         if self.finished:
             return
         is_busy = not all(child.finished for child in self.children.values())
@@ -153,7 +191,12 @@ class Node:
         if not waits:
             self.status, self.was_stopped = "stopping" if self.status in RUNNING else state, True
         elif not self.stop and not self.cleaning:
-            self.status, self.stop, self.was_stopped, self.has_started = "started", state, True, True
+            self.status, self.stop, self.was_stopped, self.has_started = (
+                "started",
+                state,
+                True,
+                True,
+            )
             self.has_timer = bool(self.cleanups)
         for child in self.children.values():
             if force or not child.step.cleanup:
@@ -177,7 +220,9 @@ class Node:
         failures, restarted = set[str](), set[str]()
         for name, child in self.children.items():
             step, reset = child.step, failures | restarted
-            is_new_run = step.cleanup and any(not self.children[other].step.cleanup for other in reset)
+            is_new_run = step.cleanup and any(
+                not self.children[other].step.cleanup for other in reset
+            )
             if is_new_run or reset & {*step.after, *step.reads}:
                 restarted.add(name)
                 self.children[name] = Node(step)
@@ -185,4 +230,6 @@ class Node:
                 failures.add(name)
                 child.retry()
         self.status, self.stop = "held", ""
-        self.was_stopped = self.cleaning = self.cleanup_failed = self.has_timer = self.has_started = False
+        self.was_stopped = self.cleaning = self.cleanup_failed = self.has_timer = (
+            self.has_started
+        ) = False

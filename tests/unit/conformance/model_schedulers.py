@@ -98,7 +98,9 @@ template_jobs = st.builds(
     labels=st.sampled_from([None, {"l": "$(params.n)"}]),
 )
 flow_templates = st.builds(
-    template_spec, st.lists(template_jobs, min_size=1, max_size=4), st.lists(st.integers(1, 4), min_size=4, max_size=4)
+    template_spec,
+    st.lists(template_jobs, min_size=1, max_size=4),
+    st.lists(st.integers(1, 4), min_size=4, max_size=4),
 )
 TARGETS: Final = (
     None,
@@ -157,13 +159,23 @@ class SchedulerMachine(StoreMachine):
     @initialize(first=specs, second=specs, policy=st.integers(1, 3))
     def begin(self, first: SchedulerSpec, second: SchedulerSpec, policy: int) -> None:
         """Create one scheduler that is certain to fire, and one random scheduler."""
-        sure = scheduler_spec(TIMINGS[0], {}, job=bundles.new_job(QUEUES[0]), concurrency_policy=policy)
+        sure = scheduler_spec(
+            TIMINGS[0], {}, job=bundles.new_job(QUEUES[0]), concurrency_policy=policy
+        )
         self._specs = [sure, second, first]
         self._send(UpsertScheduler("s1", sure), True)
         self._send(UpsertScheduler("s2", first), False)
 
-    @rule(name=names, spec=specs, owner=owners, adopt=st.booleans(), dry_run=st.sampled_from([False] * 4 + [True]))
-    def upsert(self, name: str, spec: SchedulerSpec, owner: Owner | None, adopt: bool, dry_run: bool) -> None:
+    @rule(
+        name=names,
+        spec=specs,
+        owner=owners,
+        adopt=st.booleans(),
+        dry_run=st.sampled_from([False] * 4 + [True]),
+    )
+    def upsert(
+        self, name: str, spec: SchedulerSpec, owner: Owner | None, adopt: bool, dry_run: bool
+    ) -> None:
         self._specs = [spec, *self._specs[:2]]
         self._send(UpsertScheduler(name, spec, owner, dry_run, adopt), False)
 
@@ -175,8 +187,16 @@ class SchedulerMachine(StoreMachine):
         self._send(UpsertScheduler(name, spec, owner, adopt=True), True)
         self._send(UpsertScheduler(name, spec, owner, adopt=True), more)
 
-    @rule(name=names, owner=owners, allow_missing=st.booleans(), suspended=st.booleans(), verb=st.integers(0, 5))
-    def edit(self, name: str, owner: Owner | None, allow_missing: bool, suspended: bool, verb: int) -> None:
+    @rule(
+        name=names,
+        owner=owners,
+        allow_missing=st.booleans(),
+        suspended=st.booleans(),
+        verb=st.integers(0, 5),
+    )
+    def edit(
+        self, name: str, owner: Owner | None, allow_missing: bool, suspended: bool, verb: int
+    ) -> None:
         if verb == 0:
             self._send(DeleteScheduler(name, owner, allow_missing), False)
         elif verb == 1 and owner is not None:
@@ -184,8 +204,15 @@ class SchedulerMachine(StoreMachine):
         else:
             self._send(SuspendScheduler(name, suspended), False)
 
-    @rule(name=template_names, content=flow_templates, owner=owners, dry_run=st.sampled_from([False] * 4 + [True]))
-    def put_template(self, name: str, content: TemplateSpec, owner: Owner | None, dry_run: bool) -> None:
+    @rule(
+        name=template_names,
+        content=flow_templates,
+        owner=owners,
+        dry_run=st.sampled_from([False] * 4 + [True]),
+    )
+    def put_template(
+        self, name: str, content: TemplateSpec, owner: Owner | None, dry_run: bool
+    ) -> None:
         self._send(UpsertTemplate(name, content, owner, dry_run, adopt=True), True)
         self._send(RunTemplate(name, run_key="k1"), False)
 
@@ -218,7 +245,9 @@ class SchedulerMachine(StoreMachine):
         more=more,
     )
     def fire(self, when: tuple[int, int], idle: dict[str, int], others: bool, more: bool) -> None:
-        """Fire the next timer, possibly late. With `others`, also include schedulers that are not due."""
+        """Fire the next timer, possibly late. With `others`, also include schedulers that are not
+        due.
+        """
         self._flush()
         late_ms, served_ms = when
         due_ms = min(due for due in self._due.values() if due) + late_ms
@@ -231,12 +260,16 @@ class SchedulerMachine(StoreMachine):
 
     @rule(limit=st.sampled_from([1, 2, 500]))
     def reanchor(self, limit: int) -> None:
-        """Recalculate every scheduler page by page, as the engine does after the clock is set back."""
+        """Recalculate every scheduler page by page, as the engine does after the clock is set
+        back.
+        """
         self._flush()
         after, now = "", self._time.now_ms()
         while True:
             seen = [
-                side.play([ReanchorSchedulers(after, limit)], dict.fromkeys(QUEUES, 0), now, commit=True)
+                side.play(
+                    [ReanchorSchedulers(after, limit)], dict.fromkeys(QUEUES, 0), now, commit=True
+                )
                 for side in (self._tested, self._model)
             ]
             assert normalize(seen[0]) == normalize(seen[1])
@@ -265,7 +298,9 @@ class SchedulerMachine(StoreMachine):
         ),
         scheduler=names,
     )
-    def query_schedulers(self, name: str, wanted: ListSchedulers, owned: ListDefinitions, scheduler: str) -> None:
+    def query_schedulers(
+        self, name: str, wanted: ListSchedulers, owned: ListDefinitions, scheduler: str
+    ) -> None:
         self._ask(GetScheduler(name))
         self._ask(wanted)
         self._ask(owned)
@@ -277,7 +312,11 @@ class SchedulerMachine(StoreMachine):
 
     def _learn(self, seen: list[Any]) -> None:
         super()._learn(seen)
-        effects_seen = [effect for one in seen if isinstance(one, protocol.Applied) for effect in one.effects]
-        self._due |= {item.uid: item.due_ms for item in effects_seen if isinstance(item, protocol.Ticks)}
+        effects_seen = [
+            effect for one in seen if isinstance(one, protocol.Applied) for effect in one.effects
+        ]
+        self._due |= {
+            item.uid: item.due_ms for item in effects_seen if isinstance(item, protocol.Ticks)
+        }
         created = [item.delivery for item in effects_seen if isinstance(item, protocol.Started)]
         self._jobs += [bundles.ref(item) for item in created if item.scheduler]

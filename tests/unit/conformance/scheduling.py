@@ -60,7 +60,11 @@ class Schedules:
     def send(self, command: Command, idle: Sequence[protocol.Slot] = ()) -> Any:
         """Execute a command, update the timers from its effects, and return its outcome."""
         outcome = self.store.send(command, idle)
-        self.due |= {effect.uid: effect.due_ms for effect in self.store.effects if isinstance(effect, protocol.Ticks)}
+        self.due |= {
+            effect.uid: effect.due_ms
+            for effect in self.store.effects
+            if isinstance(effect, protocol.Ticks)
+        }
         return outcome
 
     def upsert(self, name: str = "s", of: Owner | None = None, **fields: Any) -> UpsertedScheduler:
@@ -84,10 +88,14 @@ class Schedules:
         return outcome.run
 
     def fire(self, *uids: str, idle: Sequence[protocol.Slot] = ()) -> list[protocol.Effect]:
-        """Fire schedulers until none is due, and return the effects. If `uids` is given, fire only those, once."""
+        """Fire schedulers until none is due, and return the effects. If `uids` is given, fire only
+        those, once.
+        """
         effects: list[protocol.Effect] = []
         iterations = 0
-        while due := list(uids) or [uid for uid, at in self.due.items() if at is not None and at <= self.store.now_ms]:
+        while due := list(uids) or [
+            uid for uid, at in self.due.items() if at is not None and at <= self.store.now_ms
+        ]:
             assert self.send(FireDue(due, self.serving_since_ms), idle) == Done()
             effects += self.store.effects
             iterations += 1

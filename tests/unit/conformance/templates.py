@@ -24,7 +24,9 @@ HOUR = 3_600_000
 
 
 def spec(*roots: Any, parameters: tuple[Parameter, ...] = (DAY, COUNT)) -> TemplateSpec:
-    """Build a template. By default it has a root and one child that use the day and count parameters."""
+    """Build a template. By default it has a root and one child that use the day and count
+    parameters.
+    """
     child = node("load", data=b'{"day":"$(params.day)","n":"$(params.count)","in":"$(run.id)"}')
     tree = roots[0] if roots else node("root", child, labels={"day": "$(params.day)"})
     return TemplateSpec(flat(tree), list(parameters))
@@ -34,7 +36,9 @@ def upsert(store: StoreDriver, content: TemplateSpec, **options: Any) -> Any:
     return store.send(UpsertTemplate("nightly", content, **options))
 
 
-def define(store: StoreDriver, parameters_json: str = '{"day":"$(run.date)"}', **fields: Any) -> Any:
+def define(
+    store: StoreDriver, parameters_json: str = '{"day":"$(run.date)"}', **fields: Any
+) -> Any:
     """Create a scheduler that runs the template every hour."""
     target = FlowTarget("nightly", parameters_json)
     content = SchedulerSpec(every_ms=HOUR, flow=target, **fields)

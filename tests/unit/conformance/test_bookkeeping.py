@@ -1,4 +1,6 @@
-"""Counters, counts and producer responses are whole whether or not they have been folded into their tables."""
+"""Counters, counts and producer responses are whole whether or not they have been folded into their
+tables.
+"""
 
 import pytest
 

@@ -112,7 +112,9 @@ async def test_concurrent_adds_with_one_key_create_one_job(lab: Lab) -> None:
     async with lab.open() as rig:
         job = new_job(key="k", singleton=True)
         results = await asyncio.gather(*(rig.broker.submit(AddJobs([job])) for _ in range(10)))
-        created = [result for result in results if isinstance(result, AddedJobs) and not result.earlier]
+        created = [
+            result for result in results if isinstance(result, AddedJobs) and not result.earlier
+        ]
         assert len(created) == 1
         assert await count(rig) == 1
 
@@ -207,7 +209,13 @@ async def test_acknowledged_writes_survive_a_restart(lab: Lab) -> None:
         assert rig.store.export() == before
         assert rig.store.counts() == counts
         states = [await rig.state(ref) for ref in refs]
-        assert states == [State.COMPLETED, State.ACTIVE, State.WAITING, State.DELAYED, State.WAITING]
+        assert states == [
+            State.COMPLETED,
+            State.ACTIVE,
+            State.WAITING,
+            State.DELAYED,
+            State.WAITING,
+        ]
         again = await rig.working(credit=5, worker_id="w2")
         await rig.engine.advance(SECOND + 5)
         assert [delivery.name for delivery in again.deliveries] == ["n2", "n4", "n3"]

@@ -18,7 +18,9 @@ async def test_delivery_matches_the_added_job(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working(credit=2)
         payload, labels = bytes(range(256)) * 4_096, {"täg": "☃"}
-        ref = await rig.add_one(data=payload, labels=labels, headers={"a": "b"}, key="k", content_type="x/y")
+        ref = await rig.add_one(
+            data=payload, labels=labels, headers={"a": "b"}, key="k", content_type="x/y"
+        )
         (delivery,) = worker.deliveries
         assert bundles.ref(delivery) == ref
         assert (delivery.data, delivery.labels, delivery.headers) == (payload, labels, {"a": "b"})
@@ -28,19 +30,32 @@ async def test_delivery_matches_the_added_job(lab: Lab) -> None:
 @rule("1.3")
 async def test_jobs_are_delivered_in_priority_order(lab: Lab) -> None:
     async with lab.open() as rig:
-        await rig.add(*(new_job(name=f"p{priority}", priority=priority) for priority in (5, 0, 2_097_151, 0, 1)))
+        await rig.add(
+            *(
+                new_job(name=f"p{priority}", priority=priority)
+                for priority in (5, 0, 2_097_151, 0, 1)
+            )
+        )
         worker = await rig.working(credit=1)
         for _ in range(4):
             worker.credit(1)
             await rig.engine.settle()
-        assert [delivery.name for delivery in worker.deliveries] == ["p0", "p0", "p1", "p5", "p2097151"]
+        assert [delivery.name for delivery in worker.deliveries] == [
+            "p0",
+            "p0",
+            "p1",
+            "p5",
+            "p2097151",
+        ]
 
 
 @rule("1.3")
 async def test_due_job_starts_within_five_ms_when_a_worker_is_idle(lab: Lab) -> None:
     async with lab.open() as rig:
         worker = await rig.working()
-        await rig.add(new_job(name="later", delay_ms=60 * SECOND), new_job(name="soon", delay_ms=10 * SECOND))
+        await rig.add(
+            new_job(name="later", delay_ms=60 * SECOND), new_job(name="soon", delay_ms=10 * SECOND)
+        )
         await rig.engine.advance(10 * SECOND - 1)
         assert worker.deliveries == []
         await rig.engine.advance(5)
@@ -120,7 +135,9 @@ async def test_attempt_times_out_despite_renewals(lab: Lab) -> None:
         assert [(item.token, item.cause) for item in worker.interrupts] == [
             (running.token, InterruptCause.ATTEMPT_TIMEOUT)
         ]
-        assert [item.reason for item in (await rig.settle(complete(running))).rejected] == ["LEASE_LOST"]
+        assert [item.reason for item in (await rig.settle(complete(running))).rejected] == [
+            "LEASE_LOST"
+        ]
 
 
 @rule("1.4")
@@ -131,7 +148,9 @@ async def test_expired_lease_cannot_settle_a_reassigned_job(lab: Lab) -> None:
         (old,) = zombie.deliveries
         await rig.engine.advance(31 * SECOND)
         holder = await rig.working(1, "holder")
-        assert [(item.token, item.cause) for item in zombie.interrupts] == [(old.token, InterruptCause.LEASE_LOST)]
+        assert [(item.token, item.cause) for item in zombie.interrupts] == [
+            (old.token, InterruptCause.LEASE_LOST)
+        ]
         settled = await rig.settle(complete(old, b"late"), complete(holder.deliveries[0], b"right"))
         assert [(item.reason, item.index) for item in settled.rejected] == [("LEASE_LOST", 0)]
         assert settled.states == bytes([0, State.COMPLETED])
@@ -163,13 +182,17 @@ async def test_repeated_claim_returns_the_same_jobs(lab: Lab) -> None:
 
 
 @rule("1.5")
-async def test_job_of_a_dead_worker_is_requeued_first_within_a_second_of_lease_expiry(lab: Lab) -> None:
+async def test_job_of_a_dead_worker_is_requeued_first_within_a_second_of_lease_expiry(
+    lab: Lab,
+) -> None:
     async with lab.open() as rig:
         await rig.add(new_job(name="first"), new_job(name="second"))
         await rig.working(1, "killed")
         await rig.engine.advance(30 * SECOND - 1)
         other = await rig.working(0, "w2")
-        assert (await rig.job(JobRef(1, lab.clock.wall_ms() - 30 * SECOND + 1))).state == State.ACTIVE
+        assert (
+            await rig.job(JobRef(1, lab.clock.wall_ms() - 30 * SECOND + 1))
+        ).state == State.ACTIVE
         await rig.engine.advance(SECOND)
         other.credit(1)
         await rig.engine.settle()
@@ -185,7 +208,11 @@ async def test_job_that_keeps_stalling_fails(lab: Lab) -> None:
         for _ in range(5):
             await rig.engine.advance(31 * SECOND)
         job = await rig.job(ref)
-        assert (job.state, job.finish_reason, job.stalled) == (State.FAILED, FinishReason.STALLED, 4)
+        assert (job.state, job.finish_reason, job.stalled) == (
+            State.FAILED,
+            FinishReason.STALLED,
+            4,
+        )
         assert sum(len(worker.deliveries) for worker in workers) == 4
 
 
@@ -291,7 +318,12 @@ async def test_job_released_with_a_delay_goes_first_when_the_delay_is_over(lab: 
         await rig.engine.advance(5 * SECOND + 5)
         worker.credit(2)
         await rig.engine.settle()
-        assert [delivery.name for delivery in worker.deliveries] == ["first", "second", "first", "third"]
+        assert [delivery.name for delivery in worker.deliveries] == [
+            "first",
+            "second",
+            "first",
+            "third",
+        ]
         assert worker.deliveries[2].attempt == 1
 
 
@@ -326,7 +358,8 @@ async def test_unacknowledged_cancellation_completes_at_lease_expiry(lab: Lab) -
 async def test_unstarted_job_expires_on_time(lab: Lab) -> None:
     async with lab.open() as rig:
         waiting, delayed = await rig.add(
-            new_job(expires_after_ms=5 * SECOND), new_job(delay_ms=60 * SECOND, expires_after_ms=5 * SECOND)
+            new_job(expires_after_ms=5 * SECOND),
+            new_job(delay_ms=60 * SECOND, expires_after_ms=5 * SECOND),
         )
         await rig.engine.advance(5 * SECOND - 1)
         assert await rig.state(waiting) is State.WAITING

@@ -34,7 +34,11 @@ def test_delays_keep_their_length(store: StoreDriver) -> None:
     store.settle(*(release(item, delay_ms=1_000) for item in store.claim()))
     delayed = store.add_one(name="delayed", delay_ms=2_000)
     set_back(store)
-    assert [store.job(item).due_at_ms - store.now_ms for item in (parked, delayed, failed)] == [1_000, 2_000, 3_000]
+    assert [store.job(item).due_at_ms - store.now_ms for item in (parked, delayed, failed)] == [
+        1_000,
+        2_000,
+        3_000,
+    ]
     assert protocol.Parked(parked.number, parked.created_ms, store.now_ms + 1_000) in store.effects
     assert store.next_ready_at() == store.now_ms + 2_000
     store.clock.advance(1_000)
@@ -45,7 +49,9 @@ def test_delays_keep_their_length(store: StoreDriver) -> None:
 
 @rule("1.11")
 @pytest.mark.parametrize("before", ["delayed", "expiring", "failed", "parent"])
-def test_edited_delay_keeps_its_length_and_an_edited_time_stays(store: StoreDriver, before: str) -> None:
+def test_edited_delay_keeps_its_length_and_an_edited_time_stays(
+    store: StoreDriver, before: str
+) -> None:
     def create():
         if before == "parent":
             return add_flow(store, node("root", node("a", queue="other"))).ref
@@ -53,20 +59,28 @@ def test_edited_delay_keeps_its_length_and_an_edited_time_stays(store: StoreDriv
             job = store.add_one()
             store.settle(fail(store.start(), retry_after_ms=9 * DAY))
             return job
-        return store.add_one(delay_ms=9 * DAY, expires_at_ms=store.now_ms + 20 * DAY if before == "expiring" else 0)
+        return store.add_one(
+            delay_ms=9 * DAY, expires_at_ms=store.now_ms + 20 * DAY if before == "expiring" else 0
+        )
 
     relative = create()
     store.clock.advance(DAY)
     absolute, at = create(), store.now_ms + 5_000
     store.batch(UpdateJob(relative, delay_ms=600_000), UpdateJob(absolute, run_at_ms=at))
     set_back(store)
-    assert (store.job(relative).due_at_ms, store.job(absolute).due_at_ms) == (store.now_ms + 600_000, at)
+    assert (store.job(relative).due_at_ms, store.job(absolute).due_at_ms) == (
+        store.now_ms + 600_000,
+        at,
+    )
 
 
 @rule("1.9")
 def test_relative_time_keeps_its_length_next_to_an_absolute_one(store: StoreDriver) -> None:
     at = store.now_ms + 9_000
-    jobs = store.add_one(delay_ms=1_000, expires_at_ms=at), store.add_one(run_at_ms=at, expires_after_ms=20_000)
+    jobs = (
+        store.add_one(delay_ms=1_000, expires_at_ms=at),
+        store.add_one(run_at_ms=at, expires_after_ms=20_000),
+    )
     set_back(store)
     times = [(store.job(job).due_at_ms, store.job(job).expires_at_ms) for job in jobs]
     assert times == [(store.now_ms + 1_000, at), (at, store.now_ms + 20_000)]
@@ -106,7 +120,9 @@ def test_relative_expiry_keeps_its_length(store: StoreDriver) -> None:
     waiting = store.add_one(expires_after_ms=1_000)
     flow = add_flow(store, node("root", node("a")))
     set_back(store)
-    assert store.effects == [protocol.Expires(waiting.number, waiting.created_ms, store.now_ms + 1_000)]
+    assert store.effects == [
+        protocol.Expires(waiting.number, waiting.created_ms, store.now_ms + 1_000)
+    ]
     store.clock.advance(1_000)
     store.reap(expired=[waiting])
     assert store.state(waiting) is State.CANCELLED
@@ -198,7 +214,9 @@ def test_sleep_until_a_date_keeps_its_date(store: StoreDriver) -> None:
 
 @rule("9.11")
 def test_time_limit_of_clean_up_keeps_its_length(store: StoreDriver) -> None:
-    graph = add_graph(store, step("deploy"), finally_steps=[step("destroy")], finally_timeout_ms=10_000)
+    graph = add_graph(
+        store, step("deploy"), finally_steps=[step("destroy")], finally_timeout_ms=10_000
+    )
     graph.start("deploy")
     store.clock.advance(2 * DAY)
     store.send(CancelFlow(graph.ref))

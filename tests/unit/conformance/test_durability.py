@@ -6,21 +6,41 @@ import pytest
 
 from anvilmq_broker.domain.commands import Command
 from anvilmq_broker.domain.messages.adding import AddJobs
-from anvilmq_broker.domain.messages.attempts import Claim, Delivery, LogLine, Report, Settle, Settlement
+from anvilmq_broker.domain.messages.attempts import (
+    Claim,
+    Delivery,
+    LogLine,
+    Report,
+    Settle,
+    Settlement,
+)
 from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
 from anvilmq_broker.domain.messages.jobs import CancelJob, GetJob, ListJobLogs
 from anvilmq_broker.domain.messages.maintenance import Prune, Reap
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, ReleaseReceipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
-from tests.support.bundles import NAME, QUEUE, complete, fail, identity, lease, new_job, policy, release, slots
+from tests.support.bundles import (
+    NAME,
+    QUEUE,
+    complete,
+    fail,
+    identity,
+    lease,
+    new_job,
+    policy,
+    release,
+    slots,
+)
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
 
 def populate(store: StoreDriver) -> Delivery:
     """Fill the store with jobs in various states, and return the one running attempt."""
-    store.add(new_job(key="k"), new_job(), new_job(), new_job(delay_ms=5_000, expires_after_ms=9_000))
+    store.add(
+        new_job(key="k"), new_job(), new_job(), new_job(delay_ms=5_000, expires_after_ms=9_000)
+    )
     first, second, third = store.claim(3)
     store.send(Report(lease(first), "1", [LogLine(1, "info", "line")]))
     store.settle(complete(first, b"1"), fail(second))
@@ -41,7 +61,12 @@ def test_all_data_survives_a_restart(store: StoreDriver) -> None:
 
 @rule("8")
 def test_restart_reports_when_each_queue_is_ready(store: StoreDriver) -> None:
-    store.add(new_job("now"), new_job("later", delay_ms=700), new_job("later", delay_ms=300), new_job("never"))
+    store.add(
+        new_job("now"),
+        new_job("later", delay_ms=700),
+        new_job("later", delay_ms=300),
+        new_job("never"),
+    )
     store.settle_one(complete(store.start("never")))
     queues = store.reopen().queues
     assert queues["now"] is not None
@@ -60,7 +85,9 @@ def test_job_numbers_are_not_reused_after_a_restart(store: StoreDriver) -> None:
 
 
 @rule("8")
-def test_number_of_a_job_added_and_pruned_in_one_transaction_is_not_reused(store: StoreDriver) -> None:
+def test_number_of_a_job_added_and_pruned_in_one_transaction_is_not_reused(
+    store: StoreDriver,
+) -> None:
     gone = JobRef(1, store.now_ms)
     store.batch(AddJobs([new_job(policy=policy(retain_failed_ms=0))]), CancelJob(gone), Prune())
     assert store.store.counts() == {}
@@ -71,11 +98,18 @@ def test_number_of_a_job_added_and_pruned_in_one_transaction_is_not_reused(store
 
 @rule("8")
 def test_queue_order_survives_a_restart(store: StoreDriver) -> None:
-    store.add(new_job(name="tail"), new_job(name="front", lifo=True), new_job(name="due", delay_ms=10))
+    store.add(
+        new_job(name="tail"), new_job(name="front", lifo=True), new_job(name="due", delay_ms=10)
+    )
     store.reopen()
     store.add_one(name="newest front", lifo=True)
     store.clock.advance(10)
-    assert [delivery.name for delivery in store.claim(9)] == ["newest front", "front", "tail", "due"]
+    assert [delivery.name for delivery in store.claim(9)] == [
+        "newest front",
+        "front",
+        "tail",
+        "due",
+    ]
 
 
 @rule("8")
@@ -122,7 +156,9 @@ def test_store_can_be_stopped_twice(store: StoreDriver) -> None:
 NO_OP_COMMANDS: list[Callable[[Delivery], Command]] = [
     lambda _: AddJobs([new_job("brand new"), new_job(key="k", data=b"other")]),
     lambda _: AddJobs([new_job("brand new")], True, "p1", 0),
-    lambda delivery: Settle([complete(Delivery(delivery.number, delivery.created_ms, "stolen", *[None] * 8))]),
+    lambda delivery: Settle(
+        [complete(Delivery(delivery.number, delivery.created_ms, "stolen", *[None] * 8))]
+    ),
     lambda _: Settle([Settlement(99, 1, "t", 2)]),
     lambda delivery: Report(LeaseRef(delivery.number, delivery.created_ms, "stolen"), "2"),
     lambda _: CancelJob(JobRef(99, 1)),
@@ -157,7 +193,10 @@ def test_queries_for_a_missing_job_return_not_found(store: StoreDriver) -> None:
 def test_add_and_immediate_start_are_both_logged(store: StoreDriver) -> None:
     added = store.add_one(idle=slots(1))
     events = [row for row in store.rows()["events"] if row[2] == added.number]
-    assert [(row[5], row[8], row[9]) for row in events] == [(1, State.WAITING, 0), (3, State.ACTIVE, State.WAITING)]
+    assert [(row[5], row[8], row[9]) for row in events] == [
+        (1, State.WAITING, 0),
+        (3, State.ACTIVE, State.WAITING),
+    ]
 
 
 @rule("1.1")

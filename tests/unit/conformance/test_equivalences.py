@@ -41,7 +41,12 @@ def memory_store():
 
 
 def sample(rng, chance, options):
-    return {name: value for choice in options if rng.random() < chance for name, value in rng.choice(choice).items()}
+    return {
+        name: value
+        for choice in options
+        if rng.random() < chance
+        for name, value in rng.choice(choice).items()
+    }
 
 
 def colliding_job(rng, deduplications):
@@ -65,13 +70,17 @@ class Route:
     def add(self, jobs):
         outcomes = []
         for count, added in self._send(self.store, jobs):
-            earlier, rejected = ({item.index: item for item in items} for items in (added.earlier, added.rejected))
+            earlier, rejected = (
+                {item.index: item for item in items} for items in (added.earlier, added.rejected)
+            )
             number = added.first_number
             for index in range(count):
                 if index in rejected:
                     outcomes.append(rejected[index].reason)
                 elif index in earlier:
-                    outcomes.append(("existing", self._name(earlier[index].ref), earlier[index].matched_by))
+                    outcomes.append(
+                        ("existing", self._name(earlier[index].ref), earlier[index].matched_by)
+                    )
                 else:
                     self._names[JobRef(number, added.created_ms)] = len(self._names)
                     outcomes.append(("created", self._name((added.replaced or {}).get(index))))
@@ -86,7 +95,9 @@ class Route:
             for delivery in self.store.claim(rng.randrange(1, 4), queue):
                 started.append(self._name(JobRef(delivery.number, delivery.created_ms)))
                 if rng.random() < 0.8:
-                    self.store.settle(rng.choice([complete(delivery), fail(delivery, non_retryable=True)]))
+                    self.store.settle(
+                        rng.choice([complete(delivery), fail(delivery, non_retryable=True)])
+                    )
         return started, [self.store.exists(job) and self.store.state(job) for job in self._names]
 
     def _name(self, job):
@@ -100,7 +111,10 @@ def as_one_batch(store, jobs):
 
 
 def as_one_transaction(store, jobs):
-    return [(1, applied.outcome) for applied in store.batch(*(AddJobs([job], atomic=False) for job in jobs))]
+    return [
+        (1, applied.outcome)
+        for applied in store.batch(*(AddJobs([job], atomic=False) for job in jobs))
+    ]
 
 
 def in_sequence(store, jobs):
@@ -123,11 +137,16 @@ def atomically_if_possible(store, jobs):
 @pytest.mark.parametrize("seed", range(12))
 def test_batch_has_the_same_outcome_as_its_items_in_sequence(seed, send):
     rng = random.Random(seed)
-    deduplications = DEDUPLICATIONS if seed % 3 == 0 else [DEDUPLICATIONS[seed // 3 % len(DEDUPLICATIONS)]]
+    deduplications = (
+        DEDUPLICATIONS if seed % 3 == 0 else [DEDUPLICATIONS[seed // 3 % len(DEDUPLICATIONS)]]
+    )
     with memory_store() as first, memory_store() as second:
         batched, sequential = Route(first, send), Route(second, in_sequence)
         for _ in range(5):
-            jobs, work_seed = [colliding_job(rng, deduplications) for _ in range(rng.randrange(2, 9))], rng.random()
+            jobs, work_seed = (
+                [colliding_job(rng, deduplications) for _ in range(rng.randrange(2, 9))],
+                rng.random(),
+            )
             assert batched.add(jobs) == sequential.add(jobs), jobs
             assert batched.work(work_seed) == sequential.work(work_seed), jobs
 
@@ -135,7 +154,9 @@ def test_batch_has_the_same_outcome_as_its_items_in_sequence(seed, send):
 @pytest.mark.parametrize("atomic", [False, True])
 def test_batch_reuses_the_custom_id_of_a_job_that_it_replaces(store, consistent_store, atomic):
     store.add_one(custom_id="a", deduplication=DEBOUNCE)
-    jobs = [new_job(custom_id=name, deduplication=DEBOUNCE) for name in "baba"] + [new_job("other", group_id="g")]
+    jobs = [new_job(custom_id=name, deduplication=DEBOUNCE) for name in "baba"] + [
+        new_job("other", group_id="g")
+    ]
     command = AddJobs(jobs, atomic, "producer", 1)
     added = store.send(command)
     assert (added.rejected, added.earlier, list(added.replaced)) == ([], [], [0, 1, 2, 3])
@@ -155,29 +176,44 @@ def test_constraint_rejects_only_the_item_that_violates_it(store, consistent_sto
     assert store.send(AddJobs(jobs)).index == 1
     added = store.send(AddJobs(jobs, atomic=False))
     assert [rejection.index for rejection in added.rejected] == [1]
-    assert [(job.number - added.first_number, job.data) for job in store.claim(5)] == [(0, b"1"), (1, b"2")]
+    assert [(job.number - added.first_number, job.data) for job in store.claim(5)] == [
+        (0, b"1"),
+        (1, b"2"),
+    ]
 
 
 def job_with_options(rng, now_ms):
     options = [
-        [{"expires_at_ms": now_ms + offset} for offset in (-1_000, 0, 1)] + [{"expires_after_ms": 1}],
+        [{"expires_at_ms": now_ms + offset} for offset in (-1_000, 0, 1)]
+        + [{"expires_after_ms": 1}],
         [{"run_at_ms": now_ms - 5}, {"run_at_ms": now_ms + 5}, {"delay_ms": 5}, {"priority": 4}],
         [{"group_id": "g"}, {"group_id": "g", "order_key": 7}, {"lifo": True}],
         [{"key": "k"}, {"key": "k", "singleton": True}, {"custom_id": "c"}],
-        [{"headers": {"h": "1"}}, {"labels": {"l": "1"}}, {"data": b"x", "content_type": "text/plain"}],
-        [{"policy": policy(attempt_timeout_ms=70, lease_ms=2_000)}, {"policy": policy(max_attempts=1, keep_failed=2)}],
+        [
+            {"headers": {"h": "1"}},
+            {"labels": {"l": "1"}},
+            {"data": b"x", "content_type": "text/plain"},
+        ],
+        [
+            {"policy": policy(attempt_timeout_ms=70, lease_ms=2_000)},
+            {"policy": policy(max_attempts=1, keep_failed=2)},
+        ],
         [{"history": History(2)}, {"history": History(1, ErrorInfo("E", "m"))}, {}, {}],
     ]
     return new_job(**sample(rng, 0.5, options))
 
 
 def outcome_of(command, settings, idle):
-    """Run the command with or without an idle worker, then claim and fire the due timers, and describe the result."""
+    """Run the command with or without an idle worker, then claim and fire the due timers, and
+    describe the result.
+    """
     with memory_store() as store:
         store.send(configure(**settings))
         store.send(command, idle)
         timers = [effect for effect in store.effects if isinstance(effect, protocol.Expires)]
-        deliveries = [effect.delivery for effect in store.effects if isinstance(effect, protocol.Started)]
+        deliveries = [
+            effect.delivery for effect in store.effects if isinstance(effect, protocol.Started)
+        ]
         deliveries += store.claim(1)
         store.reap(expired=[JobRef(timer.number, timer.created_ms) for timer in timers])
         record = store.job(JobRef(1, store.now_ms))
@@ -189,7 +225,9 @@ def outcome_of(command, settings, idle):
 def test_job_has_the_same_outcome_whether_it_starts_directly_or_waits(seed):
     rng, now_ms = random.Random(seed), FakeClock().wall_ms()
     job = job_with_options(rng, now_ms)
-    command = AddFlows([[NewNode(job)]]) if job.history is None and rng.random() < 0.3 else AddJobs([job])
+    command = (
+        AddFlows([[NewNode(job)]]) if job.history is None and rng.random() < 0.3 else AddJobs([job])
+    )
     settings = rng.choice([{}, {}, {"group_concurrency": 2}, {"defaults": policy(max_attempts=7)}])
     deliveries, record = outcome_of(command, settings, slots(1))
     assert (deliveries, record) == outcome_of(command, settings, []), job
@@ -201,11 +239,16 @@ def test_job_has_the_same_outcome_whether_it_starts_directly_or_waits(seed):
 @pytest.mark.parametrize("group_id", ["", "g"])
 def test_claim_skips_expired_jobs_whose_timers_have_not_fired(store, consistent_store, group_id):
     store.send(configure(group_concurrency=3))
-    first, expired, last = store.add(*(new_job(group_id=group_id, expires_after_ms=after) for after in (0, 5, 0)))
+    first, expired, last = store.add(
+        *(new_job(group_id=group_id, expires_after_ms=after) for after in (0, 5, 0))
+    )
     other = store.add_one()
     store.clock.advance(5)
     started = [delivery.number for _ in range(2) for delivery in store.claim(4)]
     assert {first.number, other.number} <= set(started)
     store.reap(expired=[expired])
     started += [delivery.number for delivery in store.claim(4)]
-    assert (sorted(started), store.state(expired)) == ([first.number, last.number, other.number], State.CANCELLED)
+    assert (sorted(started), store.state(expired)) == (
+        [first.number, last.number, other.number],
+        State.CANCELLED,
+    )

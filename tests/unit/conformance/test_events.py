@@ -6,9 +6,19 @@ from anvilmq_broker.domain.events import Kind
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.admin import UpdateJob
 from anvilmq_broker.domain.messages.attempts import Report
-from anvilmq_broker.domain.messages.events import EventFilter, EventPage, Position, ReadEvents, SeekEvents
+from anvilmq_broker.domain.messages.events import (
+    EventFilter,
+    EventPage,
+    Position,
+    ReadEvents,
+    SeekEvents,
+)
 from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
-from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, TriggerScheduler, UpsertScheduler
+from anvilmq_broker.domain.messages.schedulers import (
+    SchedulerSpec,
+    TriggerScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.state import State
 from tests.support.bulk_actions import run_bulk
@@ -21,7 +31,9 @@ DAY = 86_400_000
 
 
 def pages(store, after=START, *, payload=False, **wanted):
-    while (page := store.query(ReadEvents(after, EventFilter(**wanted), payload))).position != after:
+    while (
+        page := store.query(ReadEvents(after, EventFilter(**wanted), payload))
+    ).position != after:
         yield page
         after = page.position
 
@@ -82,7 +94,11 @@ def test_large_commit_is_split_into_pages(store):
 def test_large_results_are_split_into_pages(store):
     store.add(*[new_job()] * 5)
     store.settle(*(complete(job, bytes(256 << 10)) for job in store.claim(5)))
-    assert [len(page.events) for page in pages(store, payload=True, kinds={Kind.COMPLETED})] == [2, 2, 1]
+    assert [len(page.events) for page in pages(store, payload=True, kinds={Kind.COMPLETED})] == [
+        2,
+        2,
+        1,
+    ]
 
 
 @rule("1.13")
@@ -93,7 +109,10 @@ def test_gap_is_reported_only_if_unread_events_were_pruned(store):
     events = read(store)
     assert store.store.prune_at_ms() == 0
     store.prune_all()
-    assert [(page.gap, page.events) for page in pages(store, events[0].position)] == [(True, []), (False, events[2:])]
+    assert [(page.gap, page.events) for page in pages(store, events[0].position)] == [
+        (True, []),
+        (False, events[2:]),
+    ]
     for position in (events[1].position, store.query(SeekEvents(oldest=True)).position):
         assert [(page.gap, page.events) for page in pages(store, position)] == [(False, events[2:])]
 
@@ -116,7 +135,11 @@ def test_hole_left_by_a_clock_step_is_reported(store):
         store.clock.set_wall(at_ms)
         store.add_one()
     store.prune_all()
-    assert [(page.gap, len(page.events)) for page in pages(store)] == [(False, 1), (True, 0), (False, 1)]
+    assert [(page.gap, len(page.events)) for page in pages(store)] == [
+        (False, 1),
+        (True, 0),
+        (False, 1),
+    ]
 
 
 @pytest.mark.parametrize("number", [2, 3, 50])
@@ -159,12 +182,17 @@ def test_replay_has_each_progress_value_and_no_result_of_a_later_run(store):
     running, values = store.start(), ["1", "2", "3" * 2_000]
     for value in values:
         store.send(Report(lease(running), value, []))
-    assert [event.details.progress_json for event in read(store, payload=True, kinds={Kind.PROGRESS})] == values
+    assert [
+        event.details.progress_json for event in read(store, payload=True, kinds={Kind.PROGRESS})
+    ] == values
     store.settle(complete(running, b"1"))
     store.clock.advance(1)
     store.send(RetryJob(job))
     store.settle(complete(store.start(), b"2"))
-    assert [event.result for event in read(store, payload=True, kinds={Kind.COMPLETED})] == [None, b"2"]
+    assert [event.result for event in read(store, payload=True, kinds={Kind.COMPLETED})] == [
+        None,
+        b"2",
+    ]
 
 
 @rule("1.13")
@@ -172,7 +200,12 @@ def test_replay_has_each_progress_value_and_no_result_of_a_later_run(store):
 def test_edits_and_bulk_actions_are_logged(store, removal):
     job = store.add_one(delay_ms=DAY)
     store.send(UpdateJob(job, priority=1))
-    for action, state in (("promote", "DELAYED"), ("cancel", "WAITING"), ("retry", "CANCELLED"), (removal, "WAITING")):
+    for action, state in (
+        ("promote", "DELAYED"),
+        ("cancel", "WAITING"),
+        ("retry", "CANCELLED"),
+        (removal, "WAITING"),
+    ):
         store.clock.advance(1)
         run_bulk(store, action, states=[State[state]])
     assert kinds(store, job=job) == "added updated promoted cancelled retried removed"

@@ -8,7 +8,9 @@ from tests.support.dashboard_site import text_of
 
 
 async def post(site, path):
-    """Submit an action, and continue it as a browser would until it needs confirmation or finishes."""
+    """Submit an action, and continue it as a browser would until it needs confirmation or
+    finishes.
+    """
     response = await site.http.post(path)
     assert response.status_code == 200, text_of(response)
     return await confirm(site, response) if "data-continue" in response.text else response
@@ -19,5 +21,12 @@ async def confirm(site, prompt):
 
 
 async def settle(site, job, outcome, **fields):
-    item = {"job_id": job.job_id, "lease_token": job.lease_token, "outcome": f"SETTLE_OUTCOME_{outcome}", **fields}
-    assert not (await site.admin.settle_jobs(worker_api.SettleJobsRequest(settlements=[item]))).errors
+    item = {
+        "job_id": job.job_id,
+        "lease_token": job.lease_token,
+        "outcome": f"SETTLE_OUTCOME_{outcome}",
+        **fields,
+    }
+    assert not (
+        await site.admin.settle_jobs(worker_api.SettleJobsRequest(settlements=[item]))
+    ).errors

@@ -82,7 +82,10 @@ async def test_read_only_token_cannot_perform_any_action(site):
         "repair": "report",
     }
     paths = [f"/actions/{name}?id={targets[name.split('-')[1]]}" for name in ACTIONS]
-    paths += [f"/bulk/{name}?state=failed" for name in ("job/retry", "job/delete", "queue/pause", "group/resume")]
+    paths += [
+        f"/bulk/{name}?state=failed"
+        for name in ("job/retry", "job/delete", "queue/pause", "group/resume")
+    ]
     before = await site.admin.list_jobs(job_api.ListJobsRequest())
     await site.sign_in("viewer")
     for path in paths:
@@ -92,12 +95,21 @@ async def test_read_only_token_cannot_perform_any_action(site):
 
 async def test_token_sees_only_its_queues(site):
     await site.schedule("digest", "payroll")
-    hidden = (await site.admin.trigger_scheduler(scheduler_api.TriggerSchedulerRequest(name="digest"))).job_id
+    hidden = (
+        await site.admin.trigger_scheduler(scheduler_api.TriggerSchedulerRequest(name="digest"))
+    ).job_id
     await site.work("payroll", error="Timeout: no response")
     await site.schedule("digest", "mail")
     await site.add_failed("mail")
     await site.sign_in("mailer")
-    for path in ("/", "/queues", "/jobs", "/jobs?state=failed", "/workers", "/scheduler?name=digest"):
+    for path in (
+        "/",
+        "/queues",
+        "/jobs",
+        "/jobs?state=failed",
+        "/workers",
+        "/scheduler?name=digest",
+    ):
         text = await site.read(path)
         assert " mail " in text
         assert "payroll" not in text
@@ -108,7 +120,12 @@ async def test_actions_require_a_post_from_the_same_origin(site):
     await site.add("mail")
     path = "/actions/pause-queue?id=mail&confirmed=1"
     del site.http.headers["origin"]
-    for headers in ({}, {"origin": "null"}, {"origin": "http://127.0.0.1"}, {"sec-fetch-site": "same-site"}):
+    for headers in (
+        {},
+        {"origin": "null"},
+        {"origin": "http://127.0.0.1"},
+        {"sec-fetch-site": "same-site"},
+    ):
         assert (await site.http.post(path, headers=headers)).status_code == 403
         assert (await site.sign_in(headers=headers)).status_code == 403
     assert (await site.http.get(path)).status_code == 405
@@ -130,13 +147,18 @@ async def test_only_allowed_hosts_are_served(site):
 
 
 async def test_cookie_is_secure_behind_an_https_proxy(site):
-    response = await site.sign_in(headers={"host": "jobs.shop.test", "origin": "https://jobs.shop.test"})
+    response = await site.sign_in(
+        headers={"host": "jobs.shop.test", "origin": "https://jobs.shop.test"}
+    )
     assert "Secure" in response.headers["set-cookie"]
 
 
 async def test_own_token_is_available_only_through_the_printed_link(site):
     assert (await site.http.get("/login?key=")).status_code == 401
-    async with server.serve(server.listen(port=0), site.settings) as link, http_client(link) as http:
+    async with (
+        server.serve(server.listen(port=0), site.settings) as link,
+        http_client(link) as http,
+    ):
         assert (await http.get("/")).status_code == 303
         assert (await http.get("/login?key=é")).status_code == 401
         assert (await http.post("/login", data={"token": ""})).status_code == 401
@@ -153,4 +175,6 @@ async def test_broker_without_tokens_is_shared_only_on_request(allow_anonymous, 
         ):
             assert "key" not in url
             assert (await http.get("/")).status_code == status
-            assert (await http.post("/login", data={"token": "any"}, follow_redirects=True)).status_code == status
+            assert (
+                await http.post("/login", data={"token": "any"}, follow_redirects=True)
+            ).status_code == status

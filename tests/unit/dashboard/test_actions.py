@@ -109,12 +109,18 @@ async def test_confirmation_lists_only_the_filters_that_apply(site):
 
 
 async def test_dead_letters_can_be_sent_back(site):
-    await site.admin.update_queue(UpdateQueueRequest(queue="mail", config={"dead_letter_queue": "dead"}))
+    await site.admin.update_queue(
+        UpdateQueueRequest(queue="mail", config={"dead_letter_queue": "dead"})
+    )
     await site.add("mail", count=3)
     await site.work("mail", 3, "SMTPError: refused")
     assert "Redrive" not in await site.read("/jobs?queue=mail&state=failed")
     assert "Redrive all" in await site.read("/jobs?queue=dead&state=waiting")
-    letter = (await site.admin.list_jobs(job_api.ListJobsRequest(filter={"queue": "dead"}))).jobs[0].job_id
+    letter = (
+        (await site.admin.list_jobs(job_api.ListJobsRequest(filter={"queue": "dead"})))
+        .jobs[0]
+        .job_id
+    )
     assert "Redrive" in await site.read(f"/jobs/{letter}")
     assert "back to mail" in text_of(await post(site, f"/actions/redrive-job?id={letter}"))
     done = await confirm(site, await post(site, "/bulk/job/redrive?queue=dead&state=waiting"))

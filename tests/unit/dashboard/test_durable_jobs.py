@@ -19,19 +19,38 @@ from tests.unit.dashboard.forms import confirm, post, settle
 async def test_suspended_job_shows_its_steps_and_can_be_signalled_and_restarted(site):
     job_id = await site.add("orders")
     (job,) = await site.claim("orders")
-    step = {"job_id": job_id, "lease_token": job.lease_token, "name": "<b>charge", "value": b'"<i>ch-1"'}
+    step = {
+        "job_id": job_id,
+        "lease_token": job.lease_token,
+        "name": "<b>charge",
+        "value": b'"<i>ch-1"',
+    }
     await site.admin.save_steps(worker_api.SaveStepsRequest(steps=[step]))
-    await settle(site, job, "SUSPEND", waits=[{"kind": "CHECKPOINT_KIND_SIGNAL_WAIT", "name": "picked-up"}])
+    await settle(
+        site, job, "SUSPEND", waits=[{"kind": "CHECKPOINT_KIND_SIGNAL_WAIT", "name": "picked-up"}]
+    )
 
     page = await site.http.get(f"/jobs/{job_id}")
-    assert all(text in text_of(page) for text in ("waiting for the signal picked-up", "<b>charge", "<i>ch-1"))
+    assert all(
+        text in text_of(page)
+        for text in ("waiting for the signal picked-up", "<b>charge", "<i>ch-1")
+    )
     assert "<b>charge" not in page.text
-    assert 'value="picked-up"' in (await site.http.post(f"/edit/signal?id={job_id}&signal=picked-up")).text
-    invalid = await site.http.post(f"/save/signal?id={job_id}", data={"signal": "picked-up", "value": "{"})
+    assert (
+        'value="picked-up"'
+        in (await site.http.post(f"/edit/signal?id={job_id}&signal=picked-up")).text
+    )
+    invalid = await site.http.post(
+        f"/save/signal?id={job_id}", data={"signal": "picked-up", "value": "{"}
+    )
     assert "The value is not valid JSON" in text_of(invalid)
-    await site.http.post(f"/save/signal?id={job_id}", data={"signal": "picked-up", "value": '"dhl"'})
+    await site.http.post(
+        f"/save/signal?id={job_id}", data={"signal": "picked-up", "value": '"dhl"'}
+    )
     (job,) = await site.claim("orders")
-    assert [one.value for one in job.checkpoints if one.kind == types.CHECKPOINT_KIND_SIGNAL] == [b'"dhl"']
+    assert [one.value for one in job.checkpoints if one.kind == types.CHECKPOINT_KIND_SIGNAL] == [
+        b'"dhl"'
+    ]
 
     await settle(site, job, "COMPLETE")
     await confirm(site, await post(site, f"/actions/restart-job?id={job_id}"))
@@ -53,41 +72,65 @@ async def test_timeline_marks_the_failed_step_and_offers_a_message_instead_of_pr
     )
     await site.admin.save_steps(worker_api.SaveStepsRequest(steps=[failure]))
     await settle(
-        site, job, "SUSPEND", waits=[{"kind": "CHECKPOINT_KIND_MESSAGE_WAIT", "name": "w", "signals": ["card"]}]
+        site,
+        job,
+        "SUSPEND",
+        waits=[{"kind": "CHECKPOINT_KIND_MESSAGE_WAIT", "name": "w", "signals": ["card"]}],
     )
 
     page = await site.http.get(f"/jobs/{job_id}")
     text = text_of(page)
-    assert all(part in text for part in ("charge step, try 1 Failed 250", "Declined: <b>no funds", "Send message"))
+    assert all(
+        part in text
+        for part in ("charge step, try 1 Failed 250", "Declined: <b>no funds", "Send message")
+    )
     assert not any(part in text for part in ("Promote", "Attempt 1", "Send signal"))
     assert "<b>no funds" not in page.text
-    assert 'name="message_id"' in (await site.http.post(f"/edit/message?id={job_id}&signal=card")).text
+    assert (
+        'name="message_id"' in (await site.http.post(f"/edit/message?id={job_id}&signal=card")).text
+    )
     for _ in range(2):
-        await site.http.post(f"/save/message?id={job_id}", data={"signal": "card", "value": "4", "message_id": "m"})
+        await site.http.post(
+            f"/save/message?id={job_id}", data={"signal": "card", "value": "4", "message_id": "m"}
+        )
     (job,) = await site.claim("orders")
-    assert [one.value for one in job.checkpoints if one.kind == types.CHECKPOINT_KIND_MESSAGE] == [b"4"]
+    assert [one.value for one in job.checkpoints if one.kind == types.CHECKPOINT_KIND_MESSAGE] == [
+        b"4"
+    ]
 
 
 async def test_held_job_shows_its_reason(site):
     job_id = await site.add("orders")
-    await settle(site, *await site.claim("orders"), "RELEASE", hold=True, reason="the code lacks a patch")
+    await settle(
+        site, *await site.claim("orders"), "RELEASE", hold=True, reason="the code lacks a patch"
+    )
     assert "Held the code lacks a patch" in await site.read(f"/jobs/{job_id}")
     assert "orders has a blocked job" in await site.read("/")
 
 
 @pytest.mark.parametrize(
-    ("verb", "query"), [("retry", "queue=orders&state=failed"), ("redrive", "queue=dead&state=waiting")]
+    ("verb", "query"),
+    [("retry", "queue=orders&state=failed"), ("redrive", "queue=dead&state=waiting")],
 )
-async def test_bulk_action_skips_and_names_a_compensated_job_and_offers_to_include_it(site, verb, query):
-    await site.admin.update_queue(UpdateQueueRequest(queue="orders", config={"dead_letter_queue": "dead"}))
+async def test_bulk_action_skips_and_names_a_compensated_job_and_offers_to_include_it(
+    site, verb, query
+):
+    await site.admin.update_queue(
+        UpdateQueueRequest(queue="orders", config={"dead_letter_queue": "dead"})
+    )
     await site.add("orders", count=2)
     compensated, plain = await site.claim("orders", 2)
     lease = {"job_id": compensated.job_id, "lease_token": compensated.lease_token}
-    await site.admin.save_steps(worker_api.SaveStepsRequest(steps=[lease | step for step in COMPENSATED_STEPS]))
+    await site.admin.save_steps(
+        worker_api.SaveStepsRequest(steps=[lease | step for step in COMPENSATED_STEPS])
+    )
     await settle(site, compensated, "FAIL", non_retryable=True, discarded_failures=["charge"])
     await settle(site, plain, "FAIL", non_retryable=True)
     prompt = await post(site, f"/bulk/job/{verb}?{query}")
-    assert all(text in text_of(prompt) for text in (f"{verb.title()} 1 job?", "This skips 1 job", compensated.job_id))
+    assert all(
+        text in text_of(prompt)
+        for text in (f"{verb.title()} 1 job?", "This skips 1 job", compensated.job_id)
+    )
     assert compensated.job_id in text_of(await confirm(site, prompt))
     assert (await site.queue("orders")).counts == types.JobCounts(waiting=1, failed=1)
     override = unescape(re.findall(r'action="([^"]+)" data-action', prompt.text)[-1])
@@ -113,7 +156,12 @@ async def test_each_retry_names_the_steps_that_ran_after_the_failure(site, subje
     flow_id = (await site.admin.add_flow(AddFlowRequest(root={"graph": {"steps": steps}}))).flow_id
     (job,) = await site.claim("orders")
     lease = {"job_id": job.job_id, "lease_token": job.lease_token}
-    await site.admin.save_steps(worker_api.SaveStepsRequest(steps=[lease | step for step in COMPENSATED_STEPS]))
+    await site.admin.save_steps(
+        worker_api.SaveStepsRequest(steps=[lease | step for step in COMPENSATED_STEPS])
+    )
     await settle(site, job, "FAIL", non_retryable=True, discarded_failures=["charge"])
-    done = await post(site, f"/actions/retry-{subject}?confirmed=1&id={flow_id if subject == 'flow' else job.job_id}")
+    done = await post(
+        site,
+        f"/actions/retry-{subject}?confirmed=1&id={flow_id if subject == 'flow' else job.job_id}",
+    )
     assert "are not undone: release." in text_of(done)

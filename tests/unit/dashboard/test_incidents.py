@@ -16,7 +16,10 @@ async def test_retrying_jobs_make_a_queue_fail_with_their_error(site):
     await site.add("hooks", count=7)
     await site.work("hooks", 7, error="ConnectionError: <b>refused</b>", retry_after_ms=300_000)
     overview = await site.read("/")
-    assert "hooks is failing 7 jobs waiting for a retry. 7 failed attempts in five minutes." in overview
+    assert (
+        "hooks is failing 7 jobs waiting for a retry. 7 failed attempts in five minutes."
+        in overview
+    )
     assert "ConnectionError: <b>refused</b>" in overview
     assert (await site.read("/jobs?retrying=1")).count("Retrying Due") == 7
     assert "<b>refused" not in (await site.http.get("/errors")).text
@@ -48,7 +51,9 @@ async def test_overview_shows_the_job_that_failed_last(site):
 
 
 async def test_rows_show_the_payload_and_search_finds_errors_and_payloads(site):
-    down = await site.add_failed("mail", error="ConnectionError: down", data=b'{"order":1017}', group_id="paris")
+    down = await site.add_failed(
+        "mail", error="ConnectionError: down", data=b'{"order":1017}', group_id="paris"
+    )
     other = await site.add_failed("mail", error="ValueError: bad")
     for text in ("ConnectionError", '"order":1017'):
         page = await site.read(f"/jobs?state=failed&search={text}")
@@ -61,15 +66,24 @@ async def test_rows_show_the_payload_and_search_finds_errors_and_payloads(site):
 
 async def test_selected_jobs_are_retried_and_deletion_asks_first(site):
     first, second = [await site.add_failed("mail") for _ in range(2)]
-    assert "Delete 1 job?" in text_of(await site.http.post("/selection/delete", data={"job": second}))
-    assert "Retried 1 job." in text_of(await site.http.post("/selection/retry", data={"job": first}))
-    assert [(await site.job(job)).state for job in (first, second)] == [JOB_STATE_WAITING, JOB_STATE_FAILED]
+    assert "Delete 1 job?" in text_of(
+        await site.http.post("/selection/delete", data={"job": second})
+    )
+    assert "Retried 1 job." in text_of(
+        await site.http.post("/selection/retry", data={"job": first})
+    )
+    assert [(await site.job(job)).state for job in (first, second)] == [
+        JOB_STATE_WAITING,
+        JOB_STATE_FAILED,
+    ]
 
 
 async def test_payload_is_edited_before_a_retry(site):
     job_id = await site.add_failed("mail")
     assert "Save and retry" in text_of(await site.http.post(f"/edit/job?id={job_id}"))
-    assert (await site.http.post(f"/save/job?id={job_id}", data={"payload": "{", "revision": 0})).status_code == 400
+    assert (
+        await site.http.post(f"/save/job?id={job_id}", data={"payload": "{", "revision": 0})
+    ).status_code == 400
     assert (await site.job(job_id)).state == JOB_STATE_FAILED
     await site.http.post(f"/save/job?id={job_id}", data={"payload": '{"to":"a&b"}', "revision": 0})
     job = await site.job(job_id)
@@ -78,36 +92,61 @@ async def test_payload_is_edited_before_a_retry(site):
 
 async def test_queue_limits_are_edited(site):
     await site.add("mail")
-    form = dict(re.findall(r'name="(\w+)" value="(\w+)"', (await site.http.post("/edit/queue?id=mail")).text))
+    form = dict(
+        re.findall(
+            r'name="(\w+)" value="(\w+)"', (await site.http.post("/edit/queue?id=mail")).text
+        )
+    )
     rejected = await site.http.post("/save/queue?id=mail", data=form | {"max_active": "-1"})
     assert "Active jobs must be a whole number" in text_of(rejected)
-    await site.http.post("/save/queue?id=mail", data=form | {"max_active": 4, "rate": 10, "window": "1m"})
+    await site.http.post(
+        "/save/queue?id=mail", data=form | {"max_active": 4, "rate": 10, "window": "1m"}
+    )
     config = (await site.queue("mail")).config
-    assert (config.max_active, config.rate_limit.max, config.rate_limit.window_ms) == (4, 10, 60_000)
+    assert (config.max_active, config.rate_limit.max, config.rate_limit.window_ms) == (
+        4,
+        10,
+        60_000,
+    )
 
 
 @pytest.mark.parametrize("path", ["/anvil/queues", "/queues"])
 async def test_links_redirects_and_cookie_stay_under_the_base_path(site, path):
     await site.add("mail", 'a href="/x"')
-    async with server.serve(server.listen(port=0), site.settings, base_path="/anvil") as url, http_client(url) as http:
+    async with (
+        server.serve(server.listen(port=0), site.settings, base_path="/anvil") as url,
+        http_client(url) as http,
+    ):
         assert (await http.get(path)).headers["location"] == "/anvil/login?next=%2Fqueues"
         signed_in = await http.get(url)
         assert signed_in.headers["location"] == "/anvil/"
         assert "Path=/anvil" in signed_in.headers["set-cookie"]
         page = await http.get("/anvil/jobs")
-        assert {link.split("/")[1] for link in re.findall(r'(?:href|src|action)="(/[^"]*)', page.text)} == {"anvil"}
+        assert {
+            link.split("/")[1] for link in re.findall(r'(?:href|src|action)="(/[^"]*)', page.text)
+        } == {"anvil"}
         assert 'a href="/x"' in text_of(page)
 
 
 async def test_forwarded_prefix_must_be_a_plain_path(site):
-    for prefix, link in (("/anvil/", "/anvil/queues"), ("//evil.test", "/queues"), ('/"><b', "/queues")):
-        assert f'href="{link}"' in (await site.http.get("/", headers={"x-forwarded-prefix": prefix})).text
+    for prefix, link in (
+        ("/anvil/", "/anvil/queues"),
+        ("//evil.test", "/queues"),
+        ('/"><b', "/queues"),
+    ):
+        assert (
+            f'href="{link}"'
+            in (await site.http.get("/", headers={"x-forwarded-prefix": prefix})).text
+        )
 
 
 @pytest.mark.parametrize(("network", "status"), [("127.0.0.0/8", 200), ("192.0.2.0/24", 303)])
 async def test_token_is_accepted_only_from_the_trusted_proxy(site, network, status):
     proxy = TrustedProxy([ipaddress.ip_network(network)])
-    async with server.serve(server.listen(port=0), site.settings, proxy=proxy) as url, http_client(url) as http:
+    async with (
+        server.serve(server.listen(port=0), site.settings, proxy=proxy) as url,
+        http_client(url) as http,
+    ):
         headers = {"authorization": "Bearer viewer-token", "x-forwarded-for": "192.0.2.1"}
         response = await http.get("/", headers=headers)
         assert response.status_code == status
@@ -127,20 +166,31 @@ async def test_token_is_accepted_only_from_the_trusted_proxy(site, network, stat
         ("192.0.2.0/24", "sre", None),
     ],
 )
-async def test_first_matching_group_from_the_trusted_proxy_selects_the_token(site, tmp_path, network, groups, account):
+async def test_first_matching_group_from_the_trusted_proxy_selects_the_token(
+    site, tmp_path, network, groups, account
+):
     tokens = [("sre", tmp_path / "admin"), ("developers", tmp_path / "viewer")]
     for _, path in tokens:
         path.write_text(f"{path.name}-token\n")
     proxy = TrustedProxy([ipaddress.ip_network(network)], group_tokens=tokens)
-    async with server.serve(server.listen(port=0), site.settings, proxy=proxy) as url, http_client(url) as http:
+    async with (
+        server.serve(server.listen(port=0), site.settings, proxy=proxy) as url,
+        http_client(url) as http,
+    ):
         response = await http.get("/", headers={"x-forwarded-groups": groups})
         assert account in text_of(response) if account else response.status_code == 303
 
 
 async def test_strict_rate_limit_is_set_and_shown(site):
     await site.add("mail")
-    form = dict(re.findall(r'name="(\w+)" value="(\w+)"', (await site.http.post("/edit/queue?id=mail")).text))
-    await site.http.post("/save/queue?id=mail", data=form | {"rate": 10, "window": "1m", "mode": "strict"})
+    form = dict(
+        re.findall(
+            r'name="(\w+)" value="(\w+)"', (await site.http.post("/edit/queue?id=mail")).text
+        )
+    )
+    await site.http.post(
+        "/save/queue?id=mail", data=form | {"rate": 10, "window": "1m", "mode": "strict"}
+    )
     assert (await site.queue("mail")).config.rate_limit.strict
     assert 'value="strict" selected' in (await site.http.post("/edit/queue?id=mail")).text
     assert "10 per 1m, strict" in text_of(await site.http.get("/queue?name=mail"))

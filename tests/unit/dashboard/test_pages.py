@@ -45,7 +45,9 @@ async def test_job_page_explains_the_wait(site):
     for job_id, reason in {
         await site.add("mail"): "No worker is connected",
         await site.add("mail", delay_ms=7_300_000): "not due yet. The wait ends in 2h",
-        await site.add("billing", group_id="customer"): f"job {blocker} failed. charge : CardDeclined",
+        await site.add(
+            "billing", group_id="customer"
+        ): f"job {blocker} failed. charge : CardDeclined",
     }.items():
         assert reason in await site.read(f"/jobs/{job_id}")
 
@@ -73,7 +75,10 @@ async def test_backlog_does_not_hide_an_old_job(site):
 async def test_halted_filter_omits_other_blocked_groups(site):
     await site.halt_group("billing", "customer-1")
     await site.add("billing", group_id="customer-2", delay_ms=3_600_000)
-    for status, groups in {"halted": ["customer-1"], "blocked": ["customer-1", "customer-2"]}.items():
+    for status, groups in {
+        "halted": ["customer-1"],
+        "blocked": ["customer-1", "customer-2"],
+    }.items():
         assert re.findall(r"customer-\d", await site.read(f"/groups?status={status}")) == groups
 
 
@@ -84,7 +89,9 @@ async def test_scheduler_lists_scheduled_and_manual_runs(site):
     )
     for _ in range(2):
         await site.admin.claim_jobs(
-            worker_api.ClaimJobsRequest(worker={"worker_id": "w"}, queues=["mail"], max_jobs=1, wait_ms=30_000)
+            worker_api.ClaimJobsRequest(
+                worker={"worker_id": "w"}, queues=["mail"], max_jobs=1, wait_ms=30_000
+            )
         )
     for _ in range(2):
         await site.http.post("/actions/run-scheduler?id=digest")
@@ -96,7 +103,9 @@ async def test_scheduler_lists_scheduled_and_manual_runs(site):
 @pytest.mark.parametrize(("branches", "leaves"), [(2, 2), (1, 200), (100, 2)])
 async def test_graph_draws_each_job_once_and_marks_the_failed_path(site, branches, leaves):
     html = (await site.http.get(f"/flows/{await site.add_failed_flow(branches, leaves)}")).text
-    drawn = re.findall(r'href="/jobs/(\w+)"', html.partition('class="graph"')[2].partition('id="timeline"')[0])
+    drawn = re.findall(
+        r'href="/jobs/(\w+)"', html.partition('class="graph"')[2].partition('id="timeline"')[0]
+    )
     assert len(drawn) == len(set(drawn)) == 1 + branches * (1 + leaves)
     path = re.findall(r'id="node-(\w+)" class="failed-path"', html)
     assert [(await site.job(job_id)).state for job_id in path] == [types.JOB_STATE_FAILED] * 3
@@ -112,7 +121,10 @@ async def test_payloads_are_previewed_and_downloaded_unchanged(site):
         job_id = await site.add("mail", data=data, content_type="text/html")
         assert preview in await site.read(f"/jobs/{job_id}")
         download = await site.http.get(f"/jobs/{job_id}/payload")
-        assert (download.content, download.headers["content-type"]) == (data, "application/octet-stream")
+        assert (download.content, download.headers["content-type"]) == (
+            data,
+            "application/octet-stream",
+        )
 
 
 async def test_invalid_urls_get_a_clear_error(site):

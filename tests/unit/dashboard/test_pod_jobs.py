@@ -30,7 +30,9 @@ async def test_blocked_job_shows_the_cause_as_text(site):
     job_id = await site.add("batch")
     (job,) = await site.claim("batch")
     blocked = Blocked(reason="PodNotStarting", message='secret "<b>" not found')
-    await site.admin.report_progress(ReportProgressRequest(job_id=job_id, lease_token=job.lease_token, blocked=blocked))
+    await site.admin.report_progress(
+        ReportProgressRequest(job_id=job_id, lease_token=job.lease_token, blocked=blocked)
+    )
     response = await site.http.get(f"/jobs/{job_id}")
     assert 'PodNotStarting secret "<b>" not found' in text_of(response)
 
@@ -42,7 +44,10 @@ async def test_flow_page_shows_what_blocks_a_step(site, kind):
     root = graphs.root(graphs.step("load", job={"queue": "batch"})) if kind == "graph" else tree
     flow_id = (await site.admin.add_flow(AddFlowRequest(root=root))).flow_id
     (job,) = await site.claim("batch")
-    lease, blocked = {"job_id": job.job_id, "lease_token": job.lease_token}, Blocked(reason="JobRefused", message="<b>")
+    lease, blocked = (
+        {"job_id": job.job_id, "lease_token": job.lease_token},
+        Blocked(reason="JobRefused", message="<b>"),
+    )
     await site.admin.report_progress(ReportProgressRequest(**lease, blocked=blocked))
     text = await site.read(f"/flows/{flow_id}")
     assert "Blocked" in text

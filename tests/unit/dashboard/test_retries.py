@@ -5,7 +5,10 @@ import re
 import pytest
 
 from anvilmq_proto.v1.flow_service_pb2 import AddFlowMergeRequest, GetFlowRequest
-from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest, UpsertFlowTemplateRequest
+from anvilmq_proto.v1.flow_template_service_pb2 import (
+    RunFlowTemplateRequest,
+    UpsertFlowTemplateRequest,
+)
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED
 from anvilmq_proto.v1.worker_service_pb2 import SettleJobsRequest
 from tests.support.dashboard_site import text_of
@@ -19,7 +22,12 @@ async def flow_id(site):
     """Provide a run in which `list` has completed, and both items of `pay` have failed."""
     steps = [
         {"name": "list", "job": spec("etl")},
-        {"name": "pay", "depends_on": ["list"], "for_each_json": "[1, 2]", "job": spec("etl", policy=ONCE)},
+        {
+            "name": "pay",
+            "depends_on": ["list"],
+            "for_each_json": "[1, 2]",
+            "job": spec("etl", policy=ONCE),
+        },
     ]
     template = {"name": "payroll", "root": {"graph": {"steps": steps}}, "concurrency": {}}
     await site.admin.upsert_flow_template(UpsertFlowTemplateRequest(template=template))
@@ -33,8 +41,12 @@ async def links(site, flow_id, prefix):
     return re.findall(rf"{prefix}\?id=\w+", (await site.http.get(f"/flows/{flow_id}")).text)
 
 
-async def test_retry_dialogs_name_the_steps_that_will_run_and_those_that_have_completed(site, flow_id):
-    assert "These steps will run: pay.0, pay.1." in text_of(await site.http.post(f"/actions/retry-flow?id={flow_id}"))
+async def test_retry_dialogs_name_the_steps_that_will_run_and_those_that_have_completed(
+    site, flow_id
+):
+    assert "These steps will run: pay.0, pay.1." in text_of(
+        await site.http.post(f"/actions/retry-flow?id={flow_id}")
+    )
     from_list, *_ = await links(site, flow_id, "/actions/retry-step")
     text = text_of(await site.http.post(from_list))
     assert "These steps will run: list, pay.0, pay.1. These have completed before: list." in text
@@ -57,7 +69,9 @@ async def test_each_step_that_is_marked_as_done_gets_its_own_result(site, flow_i
     assert f'name="result-{second}"' in (await site.http.post(f"/edit/done?id={first}")).text
     save = f"/save/done?id={first}&flow={flow_id}"
     form = {"result": '"a"', f"also-{second}": "on", f"result-{second}": "{"}
-    assert "Step pay.1: The result is not valid JSON" in text_of(await site.http.post(save, data=form))
+    assert "Step pay.1: The result is not valid JSON" in text_of(
+        await site.http.post(save, data=form)
+    )
     assert (await site.job(first)).state == JOB_STATE_FAILED
     await site.http.post(save, data=form | {f"result-{second}": '"b"'})
     assert [(await site.job(job_id)).result for job_id in (first, second)] == [b'"a"', b'"b"']
@@ -76,12 +90,18 @@ async def test_only_steps_that_the_broker_can_mark_are_offered(site):
     graph = {"steps": steps, "finally_steps": [{"name": "tidy", "job": failing}]}
     template = {"name": "closing", "root": {"graph": graph}}
     await site.admin.upsert_flow_template(UpsertFlowTemplateRequest(template=template))
-    flow_id = (await site.admin.run_flow_template(RunFlowTemplateRequest(template="closing"))).flow_id
+    flow_id = (
+        await site.admin.run_flow_template(RunFlowTemplateRequest(template="closing"))
+    ).flow_id
     await site.work("lists")
     for count in (2, 1, 1):
         await site.work("etl", count, error="Error: declined")
     root = (await site.admin.get_flow(GetFlowRequest(job_id=flow_id))).root
-    failed = {child.job.node_key: child.job.job_id for child in root.children if child.job.state == JOB_STATE_FAILED}
+    failed = {
+        child.job.node_key: child.job.job_id
+        for child in root.children
+        if child.job.state == JOB_STATE_FAILED
+    }
     assert failed.keys() == {"pay", "bill", "unattempted", "report", "tidy"}
 
     dialog = await site.http.post(f"/edit/done?id={failed['pay']}")
@@ -115,7 +135,9 @@ async def child_ids(site):
     ]
     added = await site.admin.add_flow_merge(AddFlowMergeRequest(lease=lease, children=children))
     await site.work("bank", 2, error="Error: declined")
-    await site.admin.settle_jobs(SettleJobsRequest(settlements=[lease | {"outcome": "SETTLE_OUTCOME_COMPLETE"}]))
+    await site.admin.settle_jobs(
+        SettleJobsRequest(settlements=[lease | {"outcome": "SETTLE_OUTCOME_COMPLETE"}])
+    )
     assert (await site.job(run.flow_id)).finished_at_ms
     return [child.job_id for child in added.children]
 

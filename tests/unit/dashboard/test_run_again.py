@@ -20,14 +20,20 @@ PARAMETERS = {"day": "$(run.date)", "path": "$$(run.date)/$(run.time)", "region"
 async def put_scheduler(site, parameters):
     flow = {"template": "daily", "parameters_json": json.dumps(parameters)}
     spec = {"schedule": {"cron": "30 8 1 1 *", "time_zone": "Asia/Tokyo"}, "flow": flow}
-    await site.admin.upsert_scheduler(UpsertSchedulerRequest(scheduler={"name": "daily", "spec": spec}))
+    await site.admin.upsert_scheduler(
+        UpsertSchedulerRequest(scheduler={"name": "daily", "spec": spec})
+    )
 
 
 @pytest.fixture
 async def flow_id(site):
     """Provide a scheduled run for 08:30 on 25 December 2019 in Tokyo."""
-    load = graphs.step("load", data=[f"$(params.{name})" for name in PARAMETERS], job={"queue": "etl"})
-    await site.store_template("daily", graphs.root(load), parameters=[{"name": name} for name in PARAMETERS])
+    load = graphs.step(
+        "load", data=[f"$(params.{name})" for name in PARAMETERS], job={"queue": "etl"}
+    )
+    await site.store_template(
+        "daily", graphs.root(load), parameters=[{"name": name} for name in PARAMETERS]
+    )
     await put_scheduler(site, PARAMETERS)
     request = TriggerSchedulerRequest(name="daily", run_key="k", tick_at_ms=1_577_230_200_000)
     run = await site.admin.trigger_scheduler(request)
@@ -61,14 +67,19 @@ async def payloads(site):
         ({"at": "2019-12-20", "param-day": "1999-01-01"}, "1999-01-01", "2019-12-19T15:00:00.000Z"),
     ],
 )
-async def test_derived_parameters_follow_the_time_unless_they_are_edited(site, flow_id, changes, day, time):
+async def test_derived_parameters_follow_the_time_unless_they_are_edited(
+    site, flow_id, changes, day, time
+):
     assert (await run_again(site, flow_id, changes)).status_code == 303
     assert await payloads(site) == [[day, f"$(run.date)/{time}", "eu"]]
 
 
 async def test_form_says_which_parameters_follow_the_time(site, flow_id):
     text = text_of(await site.http.post(f"/edit/run?name=daily&flow={flow_id}"))
-    assert re.findall(r"The scheduler sets this to (\S+)", text) == ['"$(run.date)"', '"$$(run.date)/$(run.time)"']
+    assert re.findall(r"The scheduler sets this to (\S+)", text) == [
+        '"$(run.date)"',
+        '"$$(run.date)/$(run.time)"',
+    ]
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
@@ -78,7 +89,9 @@ async def test_old_date_of_unknown_origin_must_be_confirmed(site, flow_id, is_de
     else:
         await put_scheduler(site, PARAMETERS | {"day": "day-$(run.date)"})
     dialog = await run_again(site, flow_id, {"at": "2019-12-20"})
-    assert "This still has the date 2019-12-25, but the new run is for 2019-12-20." in text_of(dialog)
+    assert "This still has the date 2019-12-25, but the new run is for 2019-12-20." in text_of(
+        dialog
+    )
     assert await payloads(site) == []
     assert (await submit(site, dialog, {})).status_code == 303
     assert [payload[0] for payload in await payloads(site)] == ["2019-12-25"]

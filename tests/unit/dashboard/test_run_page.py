@@ -30,7 +30,9 @@ async def test_flows_are_filtered_by_running_and_by_time(site):
         "before=2001-01-01T00:00": False,
         "after=2100-01-01T00:00": False,
     }
-    assert {query: "nightly-sales" in await site.read(f"/flows?{query}") for query in queries} == queries
+    assert {
+        query: "nightly-sales" in await site.read(f"/flows?{query}") for query in queries
+    } == queries
 
 
 async def test_logs_of_a_run_link_to_the_viewer():
@@ -47,7 +49,8 @@ async def test_logs_of_a_run_link_to_the_viewer():
 async def failed_loop(site):
     """Provide the ID of a run in which the step `load` has failed in both items of a loop."""
     await site.store_template(
-        "inner", {"graph": {"steps": [{"name": "load", "job": spec("etl", policy={"max_attempts": 3})}]}}
+        "inner",
+        {"graph": {"steps": [{"name": "load", "job": spec("etl", policy={"max_attempts": 3})}]}},
     )
     loop = {"name": "each", "for_each_json": '["p", "q"]', "template": {"name": "inner"}}
     await site.store_template("outer", {"graph": {"steps": [loop]}})
@@ -58,13 +61,20 @@ async def failed_loop(site):
 
 async def test_logs_and_dialogs_name_a_nested_step_by_its_path(site, failed_loop):
     for path in (f"/flows/{failed_loop}", f"/flows/{failed_loop}/log"):
-        assert re.findall(r"Log of \S+ \((.*?)\)", await site.read(path)) == ["each.0.load", "each.1.load"]
-    _, dialog = re.findall(r"/edit/done\?id=\w+", (await site.http.get(f"/flows/{failed_loop}")).text)
+        assert re.findall(r"Log of \S+ \((.*?)\)", await site.read(path)) == [
+            "each.0.load",
+            "each.1.load",
+        ]
+    _, dialog = re.findall(
+        r"/edit/done\?id=\w+", (await site.http.get(f"/flows/{failed_loop}")).text
+    )
     assert "Mark each.1.load as done" in (await site.http.post(dialog)).text
 
 
 async def test_item_that_was_marked_as_done_stays_on_the_page_of_its_run(site, failed_loop):
-    await site.admin.retry_flow(RetryFlowRequest(flow_id=failed_loop, done_step="each.1.load", done_result_json="1"))
+    await site.admin.retry_flow(
+        RetryFlowRequest(flow_id=failed_loop, done_step="each.1.load", done_result_json="1")
+    )
     await site.work("etl", error="Error: busy", retry_after_ms=0)
     await site.work("etl")
     text = await site.read(f"/flows/{failed_loop}")
@@ -80,16 +90,20 @@ def skip_ahead(monkeypatch, duration_ms):
 
 async def test_run_that_timed_out_names_its_step_and_shows_the_log(site, monkeypatch):
     root = graphs.root(
-        graphs.step("query", job={"queue": "etl", "policy": {"lease_ms": 3_600_000}}), timeout_ms=600_000
+        graphs.step("query", job={"queue": "etl", "policy": {"lease_ms": 3_600_000}}),
+        timeout_ms=600_000,
     )
     flow_id = (await site.admin.add_flow(AddFlowRequest(root=root))).flow_id
     (job,) = await site.claim("etl")
     lines = [{"line": "connecting to the warehouse"}]
-    await site.admin.append_job_logs(AppendJobLogsRequest(job_id=job.job_id, lease_token=job.lease_token, lines=lines))
+    await site.admin.append_job_logs(
+        AppendJobLogsRequest(job_id=job.job_id, lease_token=job.lease_token, lines=lines)
+    )
     skip_ahead(monkeypatch, 600_000)
 
     async def has_failed():
-        await site.add("other")  # A command wakes the engine, which then finds that its timer is due.
+        # A command wakes the engine, which then finds that its timer is due.
+        await site.add("other")
         return (await site.job(flow_id)).state == JOB_STATE_FAILED
 
     await until(has_failed)
@@ -99,12 +113,17 @@ async def test_run_that_timed_out_names_its_step_and_shows_the_log(site, monkeyp
 
 
 async def test_overview_warns_of_an_approval_after_seven_days(site, monkeypatch):
-    root = graphs.root(graphs.step("release", signal=0), graphs.step("ship", "release"), name="deploy")
+    root = graphs.root(
+        graphs.step("release", signal=0), graphs.step("ship", "release"), name="deploy"
+    )
     await site.admin.add_flow(AddFlowRequest(root=root))
     assert "Needs attention" not in await site.read("/")
     skip_ahead(monkeypatch, 7 * 86_400_000)
     await site.add("other", delay_ms=60_000)  # A command makes the engine read the clock.
-    assert "1 approval unanswered for 7 days or more The oldest is release in deploy" in await site.read("/")
+    assert (
+        "1 approval unanswered for 7 days or more The oldest is release in deploy"
+        in await site.read("/")
+    )
 
 
 async def test_times_of_a_run_do_not_claim_to_have_milliseconds(site, failed_loop):
@@ -112,27 +131,43 @@ async def test_times_of_a_run_do_not_claim_to_have_milliseconds(site, failed_loo
 
 
 def test_link_escapes_its_values_and_keeps_other_braces():
-    job = Job(job_id="J", worker_id='a&b="{job}"/', starts=1, started_at_ms=120_000, finished_at_ms=180_000)
-    link = log_links.for_job('https://logs.test/?q={"pod":"{pod}"}&from={start_ms}&to={end_ms}', 0, job)
+    job = Job(
+        job_id="J",
+        worker_id='a&b="{job}"/',
+        starts=1,
+        started_at_ms=120_000,
+        finished_at_ms=180_000,
+    )
+    link = log_links.for_job(
+        'https://logs.test/?q={"pod":"{pod}"}&from={start_ms}&to={end_ms}', 0, job
+    )
     assert link == 'https://logs.test/?q={"pod":"a%26b%3D%22%7Bjob%7D%22%2F"}&from=60000&to=240000'
 
 
-@pytest.mark.parametrize("url", ["javascript:alert(1)", "https://{pod}/", "https://logs.test{pod}", "/logs"])
+@pytest.mark.parametrize(
+    "url", ["javascript:alert(1)", "https://{pod}/", "https://logs.test{pod}", "/logs"]
+)
 def test_viewer_needs_a_fixed_web_address(url):
     assert not log_links.PATTERN.fullmatch(url)
 
 
 async def claim_one(site):
     """Wait for a job, because the broker expands a nested template after the run has started."""
-    request = ClaimJobsRequest(worker={"worker_id": "w"}, queues=[QUEUE], max_jobs=1, wait_ms=30_000)
+    request = ClaimJobsRequest(
+        worker={"worker_id": "w"}, queues=[QUEUE], max_jobs=1, wait_ms=30_000
+    )
     (job,) = (await site.admin.claim_jobs(request)).deliveries
     return job
 
 
 @pytest.fixture
 async def backfilled(site):
-    """The ID of a run for 08:30:00.250 on Christmas Day in Tokyo, whose only job is in a nested template."""
-    await site.store_template("inner", graphs.root(graphs.step("load", data=["$(run.time)", "$(run.date)"])))
+    """The ID of a run for 08:30:00.250 on Christmas Day in Tokyo, whose only job is in a nested
+    template.
+    """
+    await site.store_template(
+        "inner", graphs.root(graphs.step("load", data=["$(run.time)", "$(run.date)"]))
+    )
     await site.store_template("daily", graphs.root(graphs.step("nested", template="inner")))
     schedule = {"cron": "30 8 1 1 *", "time_zone": "Asia/Tokyo"}
     scheduler = {"name": "daily", "spec": {"schedule": schedule, "flow": {"template": "daily"}}}
@@ -154,7 +189,10 @@ async def test_time_of_a_run_is_shown_wherever_it_is_listed(site, backfilled):
 async def test_run_again_repeats_the_time_and_zone_in_nested_templates(site, backfilled):
     dialog = (await site.http.post(f"/edit/run?name=daily&flow={backfilled}")).text
     assert "That run was for 2019-12-25" in dialog
-    form = {name: unescape(value) for name, value in re.findall(r'name="(at|time_zone)" value="([^"]*)"', dialog)}
+    form = {
+        name: unescape(value)
+        for name, value in re.findall(r'name="(at|time_zone)" value="([^"]*)"', dialog)
+    }
     assert (await site.http.post("/save/run?name=daily", data=form)).status_code == 303
     job = await claim_one(site)
     assert json.loads(job.data) == ["2019-12-24T23:30:00.250Z", "2019-12-25"]

@@ -18,13 +18,22 @@ DAY_MS = 86_400_000
 
 @pytest.fixture
 async def runs(site):
-    """Provide three daily runs, of which the first failed in `copy`, the second in `load`, and the third completed."""
-    await site.store_template("daily", graphs.root(graphs.step("copy", job=JOB), graphs.step("load", "copy", job=JOB)))
-    scheduler = {"name": "daily", "spec": {"schedule": {"cron": "0 0 1 1 *"}, "flow": {"template": "daily"}}}
+    """Provide three daily runs, of which the first failed in `copy`, the second in `load`, and the
+    third completed.
+    """
+    await site.store_template(
+        "daily", graphs.root(graphs.step("copy", job=JOB), graphs.step("load", "copy", job=JOB))
+    )
+    scheduler = {
+        "name": "daily",
+        "spec": {"schedule": {"cron": "0 0 1 1 *"}, "flow": {"template": "daily"}},
+    }
     await site.admin.upsert_scheduler(UpsertSchedulerRequest(scheduler=scheduler))
     flow_ids = []
     for day, errors in enumerate((["Error: down"], ["", "Error: down"], ["", ""])):
-        request = TriggerSchedulerRequest(name="daily", run_key=str(day), tick_at_ms=NEW_YEAR_2020_MS + day * DAY_MS)
+        request = TriggerSchedulerRequest(
+            name="daily", run_key=str(day), tick_at_ms=NEW_YEAR_2020_MS + day * DAY_MS
+        )
         flow_ids.append((await site.admin.trigger_scheduler(request)).flow_id)
         for error in errors:
             await site.work("etl", error=error)
@@ -61,7 +70,8 @@ async def test_bulk_retry_lists_the_plans_and_retries_as_many_jobs_as_it_announc
 
 async def test_bulk_retry_explains_a_run_that_it_will_skip(site):
     root = graphs.root(
-        graphs.step("copy", job=JOB), graphs.step("mail", "copy", run_if="failed", job={"queue": "mail"})
+        graphs.step("copy", job=JOB),
+        graphs.step("mail", "copy", run_if="failed", job={"queue": "mail"}),
     )
     flow_id = (await site.admin.add_flow(AddFlowRequest(root=root))).flow_id
     await site.work("etl", error="Error: down")
@@ -75,7 +85,10 @@ async def test_bulk_retry_explains_a_run_that_it_will_skip(site):
 async def test_confirmed_runs_are_retried_oldest_first(site, runs):
     response = await site.http.post("/retry-runs?confirmed=1", data={"job": [runs[1], runs[0]]})
     assert "Retried 2 runs" in text_of(response)
-    assert [(job.flow_id, job.name) for job in await site.claim("etl", 5)] == [(runs[0], "copy"), (runs[1], "load")]
+    assert [(job.flow_id, job.name) for job in await site.claim("etl", 5)] == [
+        (runs[0], "copy"),
+        (runs[1], "load"),
+    ]
 
 
 async def test_runs_that_cannot_be_retried_are_explained_and_left_out(site, runs):
@@ -87,7 +100,9 @@ async def test_runs_that_cannot_be_retried_are_explained_and_left_out(site, runs
 
 async def test_second_confirmation_does_not_repeat_a_job_that_has_completed(site):
     job_id = await site.add_failed("mail")
-    assert "The job will run again." in text_of(await site.http.post("/retry-runs", data={"job": job_id}))
+    assert "The job will run again." in text_of(
+        await site.http.post("/retry-runs", data={"job": job_id})
+    )
     await site.http.post("/retry-runs?confirmed=1", data={"job": job_id})
     await site.work("mail")
     response = await site.http.post("/retry-runs?confirmed=1", data={"job": job_id})
@@ -104,5 +119,7 @@ async def test_viewer_cannot_retry(site, runs):
 
 @pytest.mark.parametrize("count", [0, 101])
 async def test_selection_must_have_from_1_to_100_runs(site, count):
-    response = await site.http.post("/retry-runs", data={"job": [str(number) for number in range(count)]})
+    response = await site.http.post(
+        "/retry-runs", data={"job": [str(number) for number in range(count)]}
+    )
     assert response.status_code == 400

@@ -1,4 +1,6 @@
-"""A scheduler's calendar, its ticks and its repair, after the weekend that `schedule_year` describes."""
+"""A scheduler's calendar, its ticks and its repair, after the weekend that `schedule_year`
+describes.
+"""
 
 import re
 from datetime import date
@@ -30,11 +32,16 @@ async def site():
 
 async def cells(site, path):
     html = (await site.http.get(path)).text
-    return {day: outcome for outcome, day in re.findall(r'<a class="(\w+)" href="[^"]*" data-day="([^"]+)"', html)}
+    return {
+        day: outcome
+        for outcome, day in re.findall(r'<a class="(\w+)" href="[^"]*" data-day="([^"]+)"', html)
+    }
 
 
 async def plan(site, **fields):
-    return await site.http.post("/plan/repair?name=billing", data={"start": "2030-12-20T00:00", **fields})
+    return await site.http.post(
+        "/plan/repair?name=billing", data={"start": "2030-12-20T00:00", **fields}
+    )
 
 
 def start_url(plan):
@@ -84,7 +91,9 @@ async def test_ticks_can_be_narrowed_to_those_that_are_not_done(site):
     assert (await site.http.get(f"{PAGE}&ticks=not_done")).text.count('<tr id="tick-') == 4
 
 
-@pytest.mark.parametrize("query", ["day=monday", "day=9999-12-31", "day=0001-01-01", "ticks=some", "page=x"])
+@pytest.mark.parametrize(
+    "query", ["day=monday", "day=9999-12-31", "day=0001-01-01", "ticks=some", "page=x"]
+)
 async def test_invalid_query_is_rejected(site, query):
     assert (await site.http.get(f"{PAGE}&{query}")).status_code == 400
 
@@ -96,13 +105,18 @@ async def test_list_shows_the_latest_outcomes(site):
 
 
 async def test_form_starts_at_the_first_recent_problem(site):
-    assert 'name="start" value="2030-12-20T00:00"' in (await site.http.post("/edit/repair?name=billing")).text
+    assert (
+        'name="start" value="2030-12-20T00:00"'
+        in (await site.http.post("/edit/repair?name=billing")).text
+    )
 
 
 async def test_plan_lists_each_action_and_starts_nothing(site):
     text = text_of(await plan(site))
     assert "Repair 3 ticks of billing?" in text
-    assert "2030-12-21 02:00 Failed Retry load, publish 2030-12-23 02:00 Failed Retry publish" in text
+    assert (
+        "2030-12-21 02:00 Failed Retry load, publish 2030-12-23 02:00 Failed Retry publish" in text
+    )
     assert "2030-12-22 02:00 Missed None (add --include missed)" in text
     assert "cannot include" not in text
     assert await site.claim("billing") == []
@@ -123,7 +137,9 @@ async def test_invalid_range_names_its_field(site, fields, problem):
 async def test_repair_shows_its_progress_and_completes_every_day(site):
     assert "Repairing 4 ticks of billing." in text_of(await repair(site, missed="1"))
     await work(site, 2)
-    assert "Repair running 1 of 4 ticks completed. Now running 2030-12-21 02:00" in await site.read(PAGE)
+    assert "Repair running 1 of 4 ticks completed. Now running 2030-12-21 02:00" in await site.read(
+        PAGE
+    )
     await work(site, 6)
     assert set((await cells(site, PAGE)).values()) == {"completed"}
 
@@ -172,7 +188,9 @@ async def test_reader_sees_the_history_but_cannot_repair(site):
 
 
 async def test_other_site_cannot_start_a_repair(site):
-    response = await site.http.post(start_url(await plan(site)), headers={"origin": "http://other.test"})
+    response = await site.http.post(
+        start_url(await plan(site)), headers={"origin": "http://other.test"}
+    )
     assert response.status_code == 403
 
 
@@ -185,7 +203,9 @@ async def test_backfill_preview_shows_outcomes(site):
 
 async def test_bulk_retry_warns_about_the_policy_and_skips_a_backfilled_day(site):
     failed = (await site.admin.list_ticks(scheduler_api.ListTicksRequest(name="billing"))).ticks[1]
-    await site.admin.trigger_scheduler(scheduler_api.TriggerSchedulerRequest(name="billing", tick_at_ms=failed.at_ms))
+    await site.admin.trigger_scheduler(
+        scheduler_api.TriggerSchedulerRequest(name="billing", tick_at_ms=failed.at_ms)
+    )
     await work(site, 3)
     text = text_of(await post(site, "/bulk/job/retry?state=failed&scheduler=billing"))
     assert "`anvilmq schedule repair` runs them one at a time. " in text
@@ -224,7 +244,9 @@ async def test_day_whose_records_have_expired_is_named_in_the_plan(monkeypatch):
     engine, clock = schedule_year.engine_after(110)
     async with running_site(engine=engine, clock=clock) as site:
         await site.sign_in()
-        assert "Only the counts of this day are still kept" in await site.read(f"{PAGE}&day=2030-09-17")
+        assert "Only the counts of this day are still kept" in await site.read(
+            f"{PAGE}&day=2030-09-17"
+        )
         text = text_of(await plan(site, start="2030-09-17T00:00"))
         assert "The plan cannot include the ticks of 2030-09-17, because" in text
 

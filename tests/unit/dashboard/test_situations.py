@@ -1,4 +1,6 @@
-"""`queue list`, `doctor`, the dashboard and resource status agree about each unhealthy situation."""
+"""`queue list`, `doctor`, the dashboard and resource status agree about each unhealthy
+situation.
+"""
 
 import asyncio
 import json
@@ -43,9 +45,16 @@ async def test_every_tool_reports_the_situation(site, situation):
     await situation.create(site)
     await situation.arrange(site, name)
 
-    assert (await cli(site, "queue", "list")).splitlines()[1].split()[:2] == [name, situation.queue_list]
+    assert (await cli(site, "queue", "list")).splitlines()[1].split()[:2] == [
+        name,
+        situation.queue_list,
+    ]
     findings = json.loads(await cli(site, "doctor", "-o", "json"))["checks"]
-    naming = {one["check"] for one in findings if one["status"] != "ok" and one["detail"].endswith(f": {name}")}
+    naming = {
+        one["check"]
+        for one in findings
+        if one["status"] != "ok" and one["detail"].endswith(f": {name}")
+    }
     assert naming == situation.doctor
     assert await badge(site, f"/queue?name={name}") == situation.dashboard_queue
     assert await badge(site, f"/scheduler?name={name}") == situation.dashboard_scheduler

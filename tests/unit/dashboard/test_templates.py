@@ -39,7 +39,9 @@ async def runs_of(site, name):
 
 async def form_of(site, query):
     html = (await site.http.post(f"/edit/run?{query}")).text
-    inputs = [dict(re.findall(r'(\w+)="([^"]*)"', tag)) for tag in re.findall(r"<input[^>]*>", html)]
+    inputs = [
+        dict(re.findall(r'(\w+)="([^"]*)"', tag)) for tag in re.findall(r"<input[^>]*>", html)
+    ]
     return {field["name"]: unescape(field["value"]) for field in inputs}
 
 
@@ -69,9 +71,14 @@ async def test_template_is_drawn_with_the_dependencies_that_its_run_gets(site):
         finally_steps=[graphs.step("tidy", data="$(steps.a-1.result?)")],
     )
     stored = await site.store_template("outer", root)
-    run = (await site.admin.get_flow(flow_api.GetFlowRequest(job_id=await site.run_template("outer")))).root
+    run = (
+        await site.admin.get_flow(flow_api.GetFlowRequest(job_id=await site.run_template("outer")))
+    ).root
     drawn, actual = (
-        [(step.name, set(step.after), step.stage, step.is_loop) for step in flow_steps.in_running_order(tree)]
+        [
+            (step.name, set(step.after), step.stage, step.is_loop)
+            for step in flow_steps.in_running_order(tree)
+        ]
         for tree in (template_steps.unstarted(stored.root), run)
     )
     assert drawn == actual
@@ -80,12 +87,18 @@ async def test_template_is_drawn_with_the_dependencies_that_its_run_gets(site):
 def test_grid_marks_a_slow_step_and_keeps_a_removed_one():
     def run(**durations):
         jobs = [
-            types.Job(node_key=name, state="JOB_STATE_COMPLETED", started_at_ms=1, finished_at_ms=1 + ms)
+            types.Job(
+                node_key=name, state="JOB_STATE_COMPLETED", started_at_ms=1, finished_at_ms=1 + ms
+            )
             for name, ms in durations.items()
         ]
-        return flow_api.FlowTree(step={"kind": "STEP_KIND_ROOT"}, children=[{"job": job} for job in jobs])
+        return flow_api.FlowTree(
+            step={"kind": "STEP_KIND_ROOT"}, children=[{"job": job} for job in jobs]
+        )
 
-    load, old = template_steps.grid([], [run(load=30_000), run(load=5_000), run(load=4_000, old=1)], 0)
+    load, old = template_steps.grid(
+        [], [run(load=30_000), run(load=5_000), run(load=4_000, old=1)], 0
+    )
     assert (load.slow_ms, [cell is None for cell in old.cells]) == (11_000, [True, True, False])
 
 
@@ -93,7 +106,10 @@ async def test_submitting_twice_starts_one_run_and_the_flows_are_filtered_by_tem
     for name in ("notify", "other"):
         await site.store_template(name, SHAPES["graph"])
     other, form = await site.run_template("other"), await form_of(site, "name=notify")
-    locations = {(await site.http.post("/save/run?name=notify", data=form)).headers["location"] for _ in range(2)}
+    locations = {
+        (await site.http.post("/save/run?name=notify", data=form)).headers["location"]
+        for _ in range(2)
+    }
     [run] = await runs_of(site, "notify")
     assert locations == {f"/flows/{run.job_id}"}
     page = await site.read("/flows?template=notify")
@@ -103,11 +119,17 @@ async def test_submitting_twice_starts_one_run_and_the_flows_are_filtered_by_tem
 
 @pytest.mark.parametrize(
     ("text", "message"),
-    [("1e999", "Enter a JSON integer"), (str(2**53), "must be between"), ("2", "already started a run")],
+    [
+        ("1e999", "Enter a JSON integer"),
+        (str(2**53), "must be between"),
+        ("2", "already started a run"),
+    ],
 )
 async def test_form_explains_a_refusal_and_stays_open(site, text, message):
     root = graphs.root(graphs.step("send", data="$(params.n)", job={"queue": "mail"}))
-    await site.store_template("notify", root, parameters=[{"name": "n", "type": "PARAMETER_TYPE_INTEGER"}])
+    await site.store_template(
+        "notify", root, parameters=[{"name": "n", "type": "PARAMETER_TYPE_INTEGER"}]
+    )
     form = await form_of(site, "name=notify")
     await site.http.post("/save/run?name=notify", data=form | {"param-n": "1"})
     form = form if text == "2" else await form_of(site, "name=notify")
@@ -124,10 +146,14 @@ async def test_scheduled_run_is_repeated_with_its_own_date(site):
         "schedule": {"cron": "0 2 1 1 *"},
         "flow": {"template": "daily", "parameters_json": '{"day":"$(run.date)"}'},
     }
-    await site.admin.upsert_scheduler(scheduler_api.UpsertSchedulerRequest(scheduler={"name": "nightly", "spec": spec}))
+    await site.admin.upsert_scheduler(
+        scheduler_api.UpsertSchedulerRequest(scheduler={"name": "nightly", "spec": spec})
+    )
     await site.admin.trigger_scheduler(scheduler_api.TriggerSchedulerRequest(name="nightly"))
     [job] = await site.claim("mail")
-    assert (await form_of(site, f"name=daily&flow={job.flow_id}"))["param-day"] == json.loads(job.data)
+    assert (await form_of(site, f"name=daily&flow={job.flow_id}"))["param-day"] == json.loads(
+        job.data
+    )
     assert "nightly 0 2 1 1 *" in await site.read("/templates")
     html = (await site.http.get("/scheduler?name=nightly")).text
     assert 'href="/template?name=daily"' in html
@@ -138,11 +164,15 @@ async def test_token_needs_every_queue_of_a_template_including_nested_ones(site)
     await site.store_template("notify", SHAPES["graph"])
     await site.store_template("charge", graphs.root(graphs.step("pay", job={"queue": "billing"})))
     outer = graphs.root(MAIL, graphs.step("inner", "send", template="charge"))
-    await site.store_template("checkout", outer, parameters=[{"name": "card", "default_json": '""'}])
+    await site.store_template(
+        "checkout", outer, parameters=[{"name": "card", "default_json": '""'}]
+    )
     flow_id = await site.run_template("checkout", card="secret")
 
     await sign_in_with(site, read=["mail"], produce=["mail"])
-    assert re.findall(r'id="template-(\w+)"', (await site.http.get("/templates")).text) == ["notify"]
+    assert re.findall(r'id="template-(\w+)"', (await site.http.get("/templates")).text) == [
+        "notify"
+    ]
     assert (await site.http.get("/template?name=checkout")).status_code == 403
     assert "card" not in text_of(await site.http.post(f"/edit/run?name=notify&flow={flow_id}"))
 
@@ -150,18 +180,26 @@ async def test_token_needs_every_queue_of_a_template_including_nested_ones(site)
         await sign_in_with(site, read=["*"], **grants)
         for name in ("notify", "checkout"):
             assert ("Run…" in await site.read(f"/template?name={name}")) == (name in startable)
-            assert (await site.http.post(f"/save/run?name={name}")).status_code == (303 if name in startable else 403)
+            assert (await site.http.post(f"/save/run?name={name}")).status_code == (
+                303 if name in startable else 403
+            )
 
 
 @pytest.mark.parametrize("shape", ["graph", "tree"])
 async def test_runs_are_told_apart_by_their_parameters(site, shape):
-    await site.store_template("notify", SHAPES[shape], parameters=[{"name": "account"}, {"name": "day"}])
-    flow_ids = [await site.run_template("notify", account="a" * 300, day=day) for day in ("<mon>", "tue")]
+    await site.store_template(
+        "notify", SHAPES[shape], parameters=[{"name": "account"}, {"name": "day"}]
+    )
+    flow_ids = [
+        await site.run_template("notify", account="a" * 300, day=day) for day in ("<mon>", "tue")
+    ]
     for path in ("/flows", "/template?name=notify"):
         page = await site.read(path)
         assert 'day="<mon>"' in page
         assert 'day="tue"' in page
-    assert f'Parameters account "{"a" * 300}" day "<mon>"' in await site.read(f"/flows/{flow_ids[0]}")
+    assert f'Parameters account "{"a" * 300}" day "<mon>"' in await site.read(
+        f"/flows/{flow_ids[0]}"
+    )
 
 
 async def test_parameters_need_access_to_every_queue_of_the_run(site):
@@ -175,14 +213,29 @@ async def test_parameters_need_access_to_every_queue_of_the_run(site):
 
 
 async def test_template_page_shows_a_manifest_and_names_what_it_cannot_express(site):
-    job = {"queue": "mail", "name": "send", "data": b'{"to":1}', "lifo": True, "policy": {"lease_ms": 5_000}}
-    await site.store_template("notify", types.FlowNode(graph={"name": "notify", "steps": [{"name": "a", "job": job}]}))
+    job = {
+        "queue": "mail",
+        "name": "send",
+        "data": b'{"to":1}',
+        "lifo": True,
+        "policy": {"lease_ms": 5_000},
+    }
+    await site.store_template(
+        "notify", types.FlowNode(graph={"name": "notify", "steps": [{"name": "a", "job": job}]})
+    )
     text = unescape(
-        re.search(r'id="yaml".*?<pre[^>]*>(.*?)</pre>', (await site.http.get("/template?name=notify")).text, re.DOTALL)[
-            1
-        ]
+        re.search(
+            r'id="yaml".*?<pre[^>]*>(.*?)</pre>',
+            (await site.http.get("/template?name=notify")).text,
+            re.DOTALL,
+        )[1]
     )
     assert text.startswith("# A manifest has no field for these options of the template: lifo\n")
     assert yaml.safe_load(text)["spec"] == {
-        "steps": [{"name": "a", "job": {"queue": "mail", "name": "send", "data": {"to": 1}, "leaseSeconds": 5}}]
+        "steps": [
+            {
+                "name": "a",
+                "job": {"queue": "mail", "name": "send", "data": {"to": 1}, "leaseSeconds": 5},
+            }
+        ]
     }

@@ -48,7 +48,11 @@ def test_manual_stays_under_its_limit_of_pages():
 def test_troubleshooting_names_each_check_of_doctor():
     source = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "cli").rglob("*.py"))
     checks = set(re.findall(r'Finding\(\s*"(\w+)"', source))
-    page = (DOCS / "howto/troubleshooting.md").read_text(encoding="utf-8").partition("### Checks of doctor")[2]
+    page = (
+        (DOCS / "howto/troubleshooting.md")
+        .read_text(encoding="utf-8")
+        .partition("### Checks of doctor")[2]
+    )
     assert "slots" in checks
     assert checks - set(re.findall(r"`(\w+)`", page)) == set()
 

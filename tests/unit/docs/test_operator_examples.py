@@ -15,7 +15,11 @@ from tests.unit.operator_.harness import running
 from tests.unit.operator_.runs import COMPLETE, apply, resync
 
 CRD = yaml.safe_load((snippets.ROOT / "crds/jobschedulers.yaml").read_text())
-COLUMNS = [column for column in CRD["spec"]["versions"][0]["additionalPrinterColumns"] if "priority" not in column]
+COLUMNS = [
+    column
+    for column in CRD["spec"]["versions"][0]["additionalPrinterColumns"]
+    if "priority" not in column
+]
 
 
 @pytest.fixture
@@ -27,13 +31,18 @@ async def harness(tmp_path):
 def documented_row():
     """Return the cells of the README's `kubectl get jobschedulers`, by heading."""
     headings, row = readme.output_of("kubectl get jobschedulers").splitlines()
-    return {match[1]: row[match.start() : match.end()].strip() for match in re.finditer(r"(\w+) *", headings)}
+    return {
+        match[1]: row[match.start() : match.end()].strip()
+        for match in re.finditer(r"(\w+) *", headings)
+    }
 
 
 def select(resource, json_path):
     """Return the text that a column of the CRD selects, which is empty if the field is missing."""
     if match := re.fullmatch(r'\.status\.conditions\[\?\(@\.type=="(\w+)"\)\]\.(\w+)', json_path):
-        conditions = {condition["type"]: condition for condition in resource["status"]["conditions"]}
+        conditions = {
+            condition["type"]: condition for condition in resource["status"]["conditions"]
+        }
         return conditions[match[1]][match[2]]
     _, section, field = json_path.split(".")
     return str(resource[section].get(field, ""))
@@ -41,7 +50,9 @@ def select(resource, json_path):
 
 async def complete_next_job(harness, queue):
     admin = Admin(harness.link._loopback)
-    claim = worker_service_pb2.ClaimJobsRequest(worker={"worker_id": "w"}, queues=[queue], max_jobs=1)
+    claim = worker_service_pb2.ClaimJobsRequest(
+        worker={"worker_id": "w"}, queues=[queue], max_jobs=1
+    )
     (delivery,) = (await admin.claim_jobs(claim)).deliveries
     settlements = [{"job_id": delivery.job_id, "lease_token": delivery.lease_token, **COMPLETE}]
     await admin.settle_jobs(worker_service_pb2.SettleJobsRequest(settlements=settlements))
@@ -75,7 +86,9 @@ def test_operator_starts_with_the_production_values(tmp_path):
     path = tmp_path / "broker-defaults.yaml"
     path.write_text(yaml.safe_dump(production_values.load()["brokerDefaults"]))
     flags = ["--manager=ns/release", "--broker-image=broker:1", f"--broker-defaults={path}"]
-    parsed = settings.read(flags, {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": "443"})
+    parsed = settings.read(
+        flags, {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": "443"}
+    )
     assert parsed.broker_defaults.backup["restoreFrom"] == "auto"
 
 
@@ -93,7 +106,9 @@ def test_operator_starts_with_the_production_values(tmp_path):
 async def test_production_values_configure_a_default_broker(tmp_path, name, value):
     async with running(tmp_path, **production_values.load()["brokerDefaults"]) as harness:
         await harness.set_broker()
-        (container,) = harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]["containers"]
+        (container,) = harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"][
+            "containers"
+        ]
     assert {"name": name, "value": value} in container["env"]
 
 

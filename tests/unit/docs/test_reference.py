@@ -11,7 +11,13 @@ import anvilmq
 from anvilmq_broker.domain import errors
 from anvilmq_broker.domain.state import AttemptOutcome
 from anvilmq_operator.telemetry import Telemetry
-from tools import broker_reference, local_reference, manifest_schemas, resource_reference, sdk_reference
+from tools import (
+    broker_reference,
+    local_reference,
+    manifest_schemas,
+    resource_reference,
+    sdk_reference,
+)
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 CODE_NAMES: Final = {
@@ -38,12 +44,18 @@ def rows(name: str) -> list[list[str]]:
 
 def test_every_reason_is_listed_once_with_its_code() -> None:
     listed = [(reason.strip("`"), code) for reason, code, *_ in rows("errors.md")]
-    assert sorted(listed) == sorted((reason, CODE_NAMES[code]) for reason, code in errors.CODES.items())
+    assert sorted(listed) == sorted(
+        (reason, CODE_NAMES[code]) for reason, code in errors.CODES.items()
+    )
 
 
 def test_every_documented_reason_is_raised_by_the_broker() -> None:
     page = (ROOT / "docs/reference/errors.md").read_text(encoding="utf-8")
-    sources = [path for path in (ROOT / "broker").rglob("*.py") if path.parts[-2:] != ("domain", "errors.py")]
+    sources = [
+        path
+        for path in (ROOT / "broker").rglob("*.py")
+        if path.parts[-2:] != ("domain", "errors.py")
+    ]
     code = "\n".join(path.read_text(encoding="utf-8") for path in sources)
     listed = re.findall(r"^\| `(\w+)`", page, re.MULTILINE)
     # Only older brokers return FEATURE_NOT_BUILT.
@@ -78,8 +90,14 @@ def test_sdk_page_is_current():
 def test_sdk_page_describes_every_method_of_the_main_classes():
     page = sdk_reference.page()
     for kind in (anvilmq.Anvil, anvilmq.Handle, anvilmq.Job, anvilmq.Queue, anvilmq.Worker):
-        methods = [name for name, _ in inspect.getmembers(kind, inspect.isfunction) if name[0] != "_"]
-        assert [name for name in methods if f"`{kind.__name__}.{name}`" not in page and f"`{name}`." not in page] == []
+        methods = [
+            name for name, _ in inspect.getmembers(kind, inspect.isfunction) if name[0] != "_"
+        ]
+        assert [
+            name
+            for name in methods
+            if f"`{kind.__name__}.{name}`" not in page and f"`{name}`." not in page
+        ] == []
     assert "| `job_id` | The job ID. |" in page
 
 
@@ -90,21 +108,29 @@ def test_validation_errors_are_listed_under_the_field_that_they_report():
 
 
 def test_documented_metrics_exist() -> None:
-    known = {metric.name for metric in (*broker_reference.broker_metrics(), *broker_reference.worker_metrics())}
+    known = {
+        metric.name
+        for metric in (*broker_reference.broker_metrics(), *broker_reference.worker_metrics())
+    }
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
     named = {
         name
         for page in pages
         for name in re.findall(
-            r"`(anvilmq_(?!broker|common|dashboard|proto|operator)\w+)", page.read_text(encoding="utf-8")
+            r"`(anvilmq_(?!broker|common|dashboard|proto|operator)\w+)",
+            page.read_text(encoding="utf-8"),
         )
     }
     assert named <= known
 
 
 def test_metrics_page_lists_every_outcome_of_an_attempt():
-    (description,) = [row[3] for row in rows("metrics.md") if row[0] == "`anvilmq_job_name_attempts_total`"]
-    missing = [outcome for outcome in AttemptOutcome if f"`{outcome.name.lower()}`" not in description]
+    (description,) = [
+        row[3] for row in rows("metrics.md") if row[0] == "`anvilmq_job_name_attempts_total`"
+    ]
+    missing = [
+        outcome for outcome in AttemptOutcome if f"`{outcome.name.lower()}`" not in description
+    ]
     assert missing == []
 
 

@@ -1,4 +1,5 @@
-"""A brute-force cron implementation that checks the local clock at every minute or second, following rule 6.4.
+"""A brute-force cron implementation that checks the local clock at every minute or second,
+following rule 6.4.
 
 It has its own parser and shares no code with the broker.
 """
@@ -28,7 +29,8 @@ ZONES = (
     "Antarctica/Troll",
 )
 LOOK_BACK_S = 36 * 3600
-"""Longer than any historical backward clock change, so that every repeated local time is detected."""
+"""Longer than any historical backward clock change, so that every repeated local time is detected.
+"""
 
 
 class Expression:
@@ -36,9 +38,14 @@ class Expression:
 
     def __init__(self, text: str) -> None:
         fields = text.upper().split()
-        self.second_text, self.minute_text, self.hour_text, self.day_text, self.month_text, self.weekday_text = (
-            fields if len(fields) == 6 else ["0", *fields]
-        )
+        (
+            self.second_text,
+            self.minute_text,
+            self.hour_text,
+            self.day_text,
+            self.month_text,
+            self.weekday_text,
+        ) = fields if len(fields) == 6 else ["0", *fields]
         self.seconds = _values(self.second_text, 0, 59)
         self.minutes = _values(self.minute_text, 0, 59)
         self.hours = _values(self.hour_text, 0, 23)
@@ -48,7 +55,11 @@ class Expression:
 
     def is_due(self, wall: datetime) -> bool:
         """Return whether a local time matches the expression."""
-        if wall.second not in self.seconds or wall.minute not in self.minutes or wall.hour not in self.hours:
+        if (
+            wall.second not in self.seconds
+            or wall.minute not in self.minutes
+            or wall.hour not in self.hours
+        ):
             return False
         day = wall.replace(hour=0, minute=0, second=0)
         if day not in self._days:
@@ -101,15 +112,19 @@ def _values(text: str, low: int, high: int, names: tuple[str, ...] = ()) -> froz
             start = _number(first, names)
             end = _number(last, names) if last else (6 if high == 7 else high) if step else start
         values.update(
-            value for value in range(low, high + 1) if start <= value <= end and (value - start) % int(step or 1) == 0
+            value
+            for value in range(low, high + 1)
+            if start <= value <= end and (value - start) % int(step or 1) == 0
         )
     return frozenset(values)
 
 
 def ticks(text: str, zone_name: str, after_s: int, until_s: int, step_s: int = 60) -> list[int]:
-    """Return the ticks in (after_s, until_s] as Unix seconds. Both bounds must be multiples of `step_s`.
+    """Return the ticks in (after_s, until_s] as Unix seconds. Both bounds must be multiples of
+    `step_s`.
 
-    Use a step of 1 if the expression has seconds, or if the zone's offset is not a whole number of minutes.
+    Use a step of 1 if the expression has seconds, or if the zone's offset is not a whole number of
+    minutes.
     """
     expression = Expression(text)
     return (
@@ -119,15 +134,21 @@ def ticks(text: str, zone_name: str, after_s: int, until_s: int, step_s: int = 6
     )
 
 
-def _wild(expression: Expression, zone_name: str, after_s: int, until_s: int, step_s: int) -> Iterator[int]:
+def _wild(
+    expression: Expression, zone_name: str, after_s: int, until_s: int, step_s: int
+) -> Iterator[int]:
     """Yield every instant whose local time matches, including both passes of a repeated hour."""
     for at, wall in _walk(zone_name, after_s + step_s, until_s, step_s):
         if expression.is_due(wall):
             yield at
 
 
-def _fixed(expression: Expression, zone_name: str, after_s: int, until_s: int, step_s: int) -> Iterator[int]:
-    """Yield the first occurrence of each matching local time. Skipped times fire when the gap ends."""
+def _fixed(
+    expression: Expression, zone_name: str, after_s: int, until_s: int, step_s: int
+) -> Iterator[int]:
+    """Yield the first occurrence of each matching local time. Skipped times fire when the gap
+    ends.
+    """
     step = timedelta(seconds=step_s)
     seen: set[datetime] = set()
     previous: datetime | None = None
@@ -143,22 +164,32 @@ def _fixed(expression: Expression, zone_name: str, after_s: int, until_s: int, s
 
 
 @lru_cache(maxsize=64)
-def _walk(zone_name: str, first_s: int, last_s: int, step_s: int) -> tuple[tuple[int, datetime], ...]:
+def _walk(
+    zone_name: str, first_s: int, last_s: int, step_s: int
+) -> tuple[tuple[int, datetime], ...]:
     """Return (Unix time, local time) for every step in the range."""
     zone = ZoneInfo(zone_name)
     return tuple(
-        (at, datetime.fromtimestamp(at, zone).replace(tzinfo=None, fold=0)) for at in range(first_s, last_s + 1, step_s)
+        (at, datetime.fromtimestamp(at, zone).replace(tzinfo=None, fold=0))
+        for at in range(first_s, last_s + 1, step_s)
     )
 
 
 @lru_cache(maxsize=1024)
 def changes(zone_name: str, year: int) -> tuple[int, ...]:
-    """Return the start of each hour of the year in which the zone's offset changes, as Unix seconds."""
+    """Return the start of each hour of the year in which the zone's offset changes, as Unix
+    seconds.
+    """
     zone = ZoneInfo(zone_name)
     begin, end = (int(datetime(each, 1, 1, tzinfo=UTC).timestamp()) for each in (year, year + 1))
 
     def changed(at: int, seconds: int) -> bool:
-        return datetime.fromtimestamp(at, zone).utcoffset() != datetime.fromtimestamp(at + seconds, zone).utcoffset()
+        return (
+            datetime.fromtimestamp(at, zone).utcoffset()
+            != datetime.fromtimestamp(at + seconds, zone).utcoffset()
+        )
 
     days = [day for day in range(begin, end, 86_400) if changed(day, 86_400)]
-    return tuple(hour for day in days for hour in range(day, day + 86_400, 3600) if changed(hour, 3600))
+    return tuple(
+        hour for day in days for hour in range(day, day + 86_400, 3600) if changed(hour, 3600)
+    )

@@ -16,10 +16,15 @@ RUN = JobRef(7, 1_000)
 
 
 def at(text: str) -> int:
-    """Convert an ISO time to Unix milliseconds. The short form "01T02:00" means a day in June 2027, in UTC."""
+    """Convert an ISO time to Unix milliseconds. The short form "01T02:00" means a day in June 2027,
+    in UTC.
+    """
     timestamp = text if text.count("-") > 1 else f"2027-06-{text}"
     moment = datetime.fromisoformat(timestamp)
-    return int((moment if moment.tzinfo else datetime.fromisoformat(f"{timestamp}+00:00")).timestamp() * 1000)
+    return int(
+        (moment if moment.tzinfo else datetime.fromisoformat(f"{timestamp}+00:00")).timestamp()
+        * 1000
+    )
 
 
 NOON = at("01T12:00")
@@ -32,7 +37,9 @@ def spec(cron: str = "", **fields: Any) -> SchedulerSpec:
     return SchedulerSpec(**fields)
 
 
-def new_scheduler(cron: str = "", now_ms: int = NOON, suspended: bool = False, **fields: Any) -> Scheduler:
+def new_scheduler(
+    cron: str = "", now_ms: int = NOON, suspended: bool = False, **fields: Any
+) -> Scheduler:
     content = spec(cron, **fields)
     new = Scheduler(
         uid="3f9c",
@@ -47,7 +54,9 @@ def new_scheduler(cron: str = "", now_ms: int = NOON, suspended: bool = False, *
     return scheduler.anchored(new, now_ms)
 
 
-def fire(definition: Scheduler, now_ms: int, serving_since_ms: int = 0) -> tuple[list[int], Scheduler]:
+def fire(
+    definition: Scheduler, now_ms: int, serving_since_ms: int = 0
+) -> tuple[list[int], Scheduler]:
     """Fire all due ticks as the store would. Return the ticks and the updated scheduler."""
     plan = scheduler.plan(definition, now_ms, serving_since_ms)
     after = plan.after

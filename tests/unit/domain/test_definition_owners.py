@@ -19,7 +19,9 @@ OWNER = Owner("JobScheduler", "shop", "nightly", "u-1", generation=5)
 SPEC = SchedulerSpec(every_ms=60_000, job=NewJob("q", "n"))
 
 
-def upsert(stored: scheduler.Scheduler | None, owner: Owner | None, **fields: object) -> Upserted | Rejection:
+def upsert(
+    stored: scheduler.Scheduler | None, owner: Owner | None, **fields: object
+) -> Upserted | Rejection:
     """Upsert the same spec on behalf of `owner`."""
     command = UpsertScheduler("nightly", SPEC, owner, **fields)
     return definitions.upsert(stored, command, lambda: "uid", START_MS)
@@ -66,7 +68,10 @@ def test_adoption_is_explicit_and_only_the_owner_can_edit() -> None:
     assert isinstance(rejection, Rejection)
     assert rejection.reason == "NAME_CONFLICT"
     assert isinstance(adopted, Upserted)
-    assert (adopted.outcome, adopted.after.next_tick_ms) == (UpsertOutcome.UPDATED, stored(None).next_tick_ms)
+    assert (adopted.outcome, adopted.after.next_tick_ms) == (
+        UpsertOutcome.UPDATED,
+        stored(None).next_tick_ms,
+    )
     direct_edit = upsert(stored(OWNER), None)
     assert isinstance(direct_edit, Rejection)
     assert direct_edit.reason == "OWNED_BY_CRD"

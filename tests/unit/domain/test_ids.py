@@ -24,11 +24,23 @@ def test_ids_sort_by_time_and_number(one: tuple[int, int], other: tuple[int, int
 
 @given(times, st.integers(0, 1 << 60), st.integers(0, 3_000))
 def test_encode_run_matches_encoding_each_id(created_ms: int, first: int, count: int) -> None:
-    assert ids.encode_run(created_ms, first, count) == [ids.encode(created_ms, first + n) for n in range(count)]
+    assert ids.encode_run(created_ms, first, count) == [
+        ids.encode(created_ms, first + n) for n in range(count)
+    ]
 
 
 @pytest.mark.parametrize(
-    "text", ["", "0" * 25, "0" * 27, "0" * 25 + "I", "I" + "0" * 25, "0" * 24 + "a0", "8" + "0" * 25, "0" * 26 + "\n"]
+    "text",
+    [
+        "",
+        "0" * 25,
+        "0" * 27,
+        "0" * 25 + "I",
+        "I" + "0" * 25,
+        "0" * 24 + "a0",
+        "8" + "0" * 25,
+        "0" * 26 + "\n",
+    ],
 )
 def test_malformed_id_decodes_to_none(text: str) -> None:
     assert ids.decode(text) is None

@@ -10,7 +10,11 @@ STRING, INTEGER, NUMBER, BOOLEAN, OBJECT, ARRAY = range(1, 7)
 
 
 def test_defaults_are_filled_in_and_an_unspecified_type_is_a_string() -> None:
-    declared = [Parameter("day"), Parameter("n", INTEGER, "3"), Parameter("o", OBJECT, '{"a":null}')]
+    declared = [
+        Parameter("day"),
+        Parameter("n", INTEGER, "3"),
+        Parameter("o", OBJECT, '{"a":null}'),
+    ]
     assert parameters.bind(declared, '{"day":"monday","n":9007199254740991}') == {
         "day": "monday",
         "n": 2**53 - 1,
@@ -30,7 +34,9 @@ def test_defaults_are_filled_in_and_an_unspecified_type_is_a_string() -> None:
         (ARRAY, "[]", ["{}", '"a"']),
     ],
 )
-def test_wrong_type_is_rejected_as_a_value_and_as_a_default(type_: int, good: str, bad: list[str]) -> None:
+def test_wrong_type_is_rejected_as_a_value_and_as_a_default(
+    type_: int, good: str, bad: list[str]
+) -> None:
     declared = [Parameter("p", type_)]
     assert not isinstance(parameters.bind(declared, f'{{"p":{good}}}'), Rejection)
     assert parameters.check([Parameter("p", type_, good)]) is None
@@ -41,7 +47,10 @@ def test_wrong_type_is_rejected_as_a_value_and_as_a_default(type_: int, good: st
         assert parameters.expects_string(rejection) == (type_ == STRING)
         bad_default = parameters.check([Parameter("p", type_, text)])
         assert bad_default is not None
-        assert (bad_default.reason, bad_default.field) == ("TEMPLATE_INVALID", "parameters[0].default_json")
+        assert (bad_default.reason, bad_default.field) == (
+            "TEMPLATE_INVALID",
+            "parameters[0].default_json",
+        )
 
 
 @pytest.mark.parametrize(
@@ -75,7 +84,9 @@ def test_missing_unknown_and_disallowed_values_are_rejected(given: str, message:
         ([Parameter("x", ARRAY, "[" * 5_000 + "]" * 5_000)], "parameters[0].default_json"),
     ],
 )
-def test_invalid_declaration_is_rejected_with_its_path(declared: list[Parameter], field: str) -> None:
+def test_invalid_declaration_is_rejected_with_its_path(
+    declared: list[Parameter], field: str
+) -> None:
     rejection = parameters.check(declared)
     assert rejection is not None
     assert (rejection.reason, rejection.field) == ("TEMPLATE_INVALID", field)

@@ -180,14 +180,24 @@ def test_last_day_and_nth_weekday(text: str, february_2027: list[int]) -> None:
         ("0 0 5 * 0-6", list(range(1, 29))),
     ],
 )
-def test_either_day_field_matches_when_both_are_restricted(text: str, february_2027: list[int]) -> None:
+def test_either_day_field_matches_when_both_are_restricted(
+    text: str, february_2027: list[int]
+) -> None:
     assert days(text, 2027, 2) == february_2027
 
 
 @rule("6.1")
 @pytest.mark.parametrize(
     "text",
-    ["0 0 31 2 1", "0 0 31 2,3 *", "0 0 29 2 *", "0 0 L 2 *", "0 0 30,L 2 *", "0 0 31 2 1#1", "0 0 * 2 1#5"],
+    [
+        "0 0 31 2 1",
+        "0 0 31 2,3 *",
+        "0 0 29 2 *",
+        "0 0 L 2 *",
+        "0 0 30,L 2 *",
+        "0 0 31 2 1#1",
+        "0 0 * 2 1#5",
+    ],
 )
 def test_rare_dates_have_ticks(text: str) -> None:
     assert schedule.parse_cron(text).next_after(1_800_000_000_000) is not None
@@ -224,7 +234,9 @@ def test_wildcard_hour_detection(hour: str, wild: bool) -> None:
         (90_000, 1_000, [1_000, 91_000, 181_000]),
     ],
 )
-def test_interval_is_aligned_to_the_epoch_plus_its_offset(every_ms: int, offset_ms: int, ticks: list[int]) -> None:
+def test_interval_is_aligned_to_the_epoch_plus_its_offset(
+    every_ms: int, offset_ms: int, ticks: list[int]
+) -> None:
     timing = schedule.parse_every(every_ms, offset_ms)
     assert [timing.next_after(tick - 1) for tick in ticks] == ticks
     assert [timing.next_after(tick) for tick in ticks[:-1]] == ticks[1:]

@@ -141,7 +141,10 @@ def test_expressions_with_the_same_description_are_equivalent() -> None:
     meanings: dict[str, object] = {}
     for text in map(" ".join, product(seconds, minutes, hours, days)):
         timing = schedule.parse_cron(text)
-        meaning = (*_slots(timing.fields), *(tuple(timing.fields.days_of(2028, month)) for month in range(1, 13)))
+        meaning = (
+            *_slots(timing.fields),
+            *(tuple(timing.fields.days_of(2028, month)) for month in range(1, 13)),
+        )
         assert meanings.setdefault(describe.description(timing), meaning) == meaning, text
 
 

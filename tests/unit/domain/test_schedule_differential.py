@@ -1,7 +1,7 @@
 """Compare the broker's cron implementation with cronsim and croniter.
 
-Every known difference has a predicate and an example below. Any other difference from cronsim is a bug in one of the
-two. Purely syntactic differences, such as `?` and `L5`, are translated first.
+Every known difference has a predicate and an example below. Any other difference from cronsim is a
+bug in one of the two. Purely syntactic differences, such as `?` and `L5`, are translated first.
 """
 
 from __future__ import annotations
@@ -49,7 +49,9 @@ class Difference:
         return new - old
 
     def since_shift(self, within_s: int) -> tuple[int, timedelta]:
-        """Return the age in seconds and the size of the last clock change, looking back at most `within_s`."""
+        """Return the age in seconds and the size of the last clock change, looking back at most
+        `within_s`.
+        """
         for ago in range(self.at_s % 60, within_s, 60):
             if shift := self.shift(self.at_s - ago):
                 return ago, shift
@@ -57,17 +59,31 @@ class Difference:
 
 
 def gap_at_minutes(difference: Difference) -> bool:
-    """With a fixed hour in a gap and a wildcard minute, cronsim skips the day and the broker fires once."""
-    return difference.ours and difference.by_minutes and difference.shift(difference.at_s) > timedelta(0)
+    """With a fixed hour in a gap and a wildcard minute, cronsim skips the day and the broker fires
+    once.
+    """
+    return (
+        difference.ours
+        and difference.by_minutes
+        and difference.shift(difference.at_s) > timedelta(0)
+    )
 
 
 def fold_at_minutes(difference: Difference) -> bool:
-    """With a fixed hour in a fold and a wildcard minute, cronsim fires in both passes and the broker in the first."""
-    return not difference.ours and difference.by_minutes and difference.local(difference.at_s).fold == 1
+    """With a fixed hour in a fold and a wildcard minute, cronsim fires in both passes and the
+    broker in the first.
+    """
+    return (
+        not difference.ours
+        and difference.by_minutes
+        and difference.local(difference.at_s).fold == 1
+    )
 
 
 def half_hour_shift(difference: Difference) -> bool:
-    """After a 30-minute clock change, cronsim advances by whole hours until midnight and misses some ticks."""
+    """After a 30-minute clock change, cronsim advances by whole hours until midnight and misses
+    some ticks.
+    """
     if not difference.ours or not (difference.by_minutes or difference.wild):
         return False
     ago, shift = difference.since_shift(DAY_S)
@@ -76,13 +92,16 @@ def half_hour_shift(difference: Difference) -> bool:
 
 
 def gap_at_midnight(difference: Difference) -> bool:
-    """When a gap includes midnight, cronsim either fires for the missing midnight or skips the next hour."""
+    """When a gap includes midnight, cronsim either fires for the missing midnight or skips the next
+    hour.
+    """
     if not (difference.by_minutes or difference.wild):
         return False
     ago, shift = difference.since_shift(HOUR_S)
     swallowed = (
         shift > timedelta(0)
-        and difference.local(difference.at_s - ago - 1).date() < difference.local(difference.at_s - ago).date()
+        and difference.local(difference.at_s - ago - 1).date()
+        < difference.local(difference.at_s - ago).date()
     )
     return swallowed and (difference.ours or ago == 0)
 
@@ -103,7 +122,8 @@ def is_starred_pair(text: str) -> bool:
 def cronsim_ticks(text: str, zone_name: str, after_s: int, until_s: int) -> list[int]:
     """Return cronsim's ticks in (after_s, until_s] as Unix seconds."""
     begin = datetime.fromtimestamp(after_s, UTC if zone_name == "Etc/UTC" else ZoneInfo(zone_name))
-    # When started in the second pass of a fold, cronsim also returns a past tick from the first pass.
+    # When started in the second pass of a fold, cronsim also returns a past tick from the first
+    # pass.
     return [tick for tick in _until(CronSim(translated(text), begin), until_s) if tick > after_s]
 
 
@@ -135,9 +155,18 @@ def ours(text: str, zone_name: str, after_s: int, until_s: int) -> list[int]:
 
 
 @rule("6.4")
-@settings(max_examples=800, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.filter_too_much])
-@given(schedule_strategies.EXPRESSIONS, schedule_strategies.changes(), st.integers(-36 * 60, 6 * 60))
-def test_matches_cronsim_except_for_known_differences(text: str, change: tuple[str, int], minutes: int) -> None:
+@settings(
+    max_examples=800,
+    deadline=None,
+    derandomize=True,
+    suppress_health_check=[HealthCheck.filter_too_much],
+)
+@given(
+    schedule_strategies.EXPRESSIONS, schedule_strategies.changes(), st.integers(-36 * 60, 6 * 60)
+)
+def test_matches_cronsim_except_for_known_differences(
+    text: str, change: tuple[str, int], minutes: int
+) -> None:
     assume(not is_starred_pair(text))
     zone_name, changed_s = change
     after_s = changed_s + minutes * 60
@@ -146,7 +175,9 @@ def test_matches_cronsim_except_for_known_differences(text: str, change: tuple[s
     unknown = [
         (at, "ours" if at in mine else "cronsim's")
         for at in sorted(mine ^ other)
-        if not any(known(Difference(text, zone_name, at, at in mine)) for known in KNOWN_DIFFERENCES)
+        if not any(
+            known(Difference(text, zone_name, at, at in mine)) for known in KNOWN_DIFFERENCES
+        )
     ]
     assert unknown == []
 
@@ -165,15 +196,27 @@ def format_ticks(ticks: list[int], zone_name: str) -> list[str]:
 EXAMPLES = {
     "fold, fixed hour": (
         ("52 1 * * *", "America/New_York", "2027-11-07T00:00", "2027-11-07T12:00"),
-        {"ours": ["07 01:52 -0400"], "cronsim": ["07 01:52 -0400"], "croniter": ["07 01:52 -0400", "07 01:52 -0500"]},
+        {
+            "ours": ["07 01:52 -0400"],
+            "cronsim": ["07 01:52 -0400"],
+            "croniter": ["07 01:52 -0400", "07 01:52 -0500"],
+        },
     ),
     "fold, list of hours with a step": (
         ("12 1-4/2 * * *", "America/New_York", "2027-11-07T00:00", "2027-11-07T02:00"),
-        {"ours": ["07 01:12 -0400"], "cronsim": ["07 01:12 -0400"], "croniter": ["07 01:12 -0400", "07 01:12 -0500"]},
+        {
+            "ours": ["07 01:12 -0400"],
+            "cronsim": ["07 01:12 -0400"],
+            "croniter": ["07 01:12 -0400", "07 01:12 -0500"],
+        },
     ),
     "gap, wild stepped hour": (
         ("0 */2 * * *", "Europe/Berlin", "2027-03-28T00:00", "2027-03-28T05:00"),
-        {"ours": ["28 04:00 +0200"], "cronsim": ["28 04:00 +0200"], "croniter": ["28 03:00 +0200", "28 04:00 +0200"]},
+        {
+            "ours": ["28 04:00 +0200"],
+            "cronsim": ["28 04:00 +0200"],
+            "croniter": ["28 03:00 +0200", "28 04:00 +0200"],
+        },
     ),
     "gap, fixed hour, minute with a step": (
         ("*/20 2 * * *", "Europe/Berlin", "2027-03-28T00:00", "2027-03-28T12:00"),
@@ -221,12 +264,19 @@ EXAMPLES = {
     ),
     "day of month and weekday, one with a step": (
         ("0 0 */7 * 5", "Etc/UTC", "2027-02-04T12:00", "2027-02-08T12:00"),
-        {"ours": ["05 00:00 +0000", "08 00:00 +0000"], "cronsim": [], "croniter": ["05 00:00 +0000", "08 00:00 +0000"]},
+        {
+            "ours": ["05 00:00 +0000", "08 00:00 +0000"],
+            "cronsim": [],
+            "croniter": ["05 00:00 +0000", "08 00:00 +0000"],
+        },
     ),
     "day of month and weekday with a number": (
         ("0 0 1 * 1#1", "Etc/UTC", "2027-03-31T12:00", "2027-04-05T12:00"),
         # croniter omits the first day, and since version 8 the fifth as well.
-        {"ours": ["01 00:00 +0000", "05 00:00 +0000"], "cronsim": ["01 00:00 +0000", "05 00:00 +0000"]},
+        {
+            "ours": ["01 00:00 +0000", "05 00:00 +0000"],
+            "cronsim": ["01 00:00 +0000", "05 00:00 +0000"],
+        },
     ),
 }
 
@@ -236,7 +286,9 @@ EXAMPLES = {
 def test_known_difference_examples(name: str) -> None:
     (text, zone_name, *window), expected = EXAMPLES[name]
     zone = ZoneInfo(zone_name)
-    after_s, until_s = (int(datetime.fromisoformat(at).replace(tzinfo=zone).timestamp()) for at in window)
+    after_s, until_s = (
+        int(datetime.fromisoformat(at).replace(tzinfo=zone).timestamp()) for at in window
+    )
     implementations = {"ours": ours, "cronsim": cronsim_ticks, "croniter": croniter_ticks}
     assert {
         implementation: format_ticks(ticks(text, zone_name, after_s, until_s), zone_name)

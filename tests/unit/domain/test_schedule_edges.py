@@ -45,13 +45,17 @@ def at(text: str) -> int:
 def test_counts_ticks_in_five_years_of_downtime(text: str, zone_name: str, expected: int) -> None:
     timing = schedule.parse_cron(text, zone_name)
     zone = ZoneInfo(zone_name)
-    first, last = (int(datetime(year, 6, 15, 12, tzinfo=zone).timestamp()) * 1000 for year in (2025, 2030))
+    first, last = (
+        int(datetime(year, 6, 15, 12, tzinfo=zone).timestamp()) * 1000 for year in (2025, 2030)
+    )
     assert timing.count(first, last) == expected
 
 
 @rule("6.5")
 @pytest.mark.parametrize("text", ["* * * * * *", "0 2 * * *", "*/7 * * * 1#2", "0 0 29 2 *"])
-def test_counting_cost_is_proportional_to_months(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_counting_cost_is_proportional_to_months(
+    text: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     calls = 0
     days_of = cron.Fields.days_of
 
@@ -126,7 +130,8 @@ def test_search_has_millisecond_precision(after_ms: int) -> None:
 
 @rule("6.4")
 def test_closely_spaced_offset_changes_are_detected() -> None:
-    # These years have closely spaced changes. Checking every hour shows whether sampling missed one.
+    # These years have closely spaced changes. Checking every hour shows whether sampling missed
+    # one.
     for zone_name, year in [
         ("America/Boa_Vista", 2000),
         ("America/Noronha", 2000),
@@ -134,10 +139,16 @@ def test_closely_spaced_offset_changes_are_detected() -> None:
         ("Asia/Gaza", 2040),
     ]:
         zone = ZoneInfo(zone_name)
-        begin, end = (int(datetime(each, 1, 1, tzinfo=UTC).timestamp()) for each in (year, year + 1))
-        offsets = [datetime.fromtimestamp(second, zone).utcoffset() for second in range(begin, end, 3600)]
+        begin, end = (
+            int(datetime(each, 1, 1, tzinfo=UTC).timestamp()) for each in (year, year + 1)
+        )
+        offsets = [
+            datetime.fromtimestamp(second, zone).utcoffset() for second in range(begin, end, 3600)
+        ]
         hours = [n for n, (old, new) in enumerate(pairwise(offsets), 1) if old != new]
-        periods = [(start, offset) for start, _, offset in localtime.offset_periods(zone_name, begin, end)]
+        periods = [
+            (start, offset) for start, _, offset in localtime.offset_periods(zone_name, begin, end)
+        ]
         assert [-((begin - start) // 3600) for start, _ in periods[1:]] == hours
         assert len({offset for _, offset in periods}) > 1
 
@@ -152,7 +163,9 @@ def test_offset_periods_are_contiguous_in_every_zone() -> None:
 
 
 @rule("6.1")
-@pytest.mark.parametrize("machine_zone", ["Pacific/Apia", "Asia/Tokyo", "America/St_Johns", ":/nowhere"])
+@pytest.mark.parametrize(
+    "machine_zone", ["Pacific/Apia", "Asia/Tokyo", "America/St_Johns", ":/nowhere"]
+)
 def test_system_time_zone_is_ignored(machine_zone: str) -> None:
     program = """
 import sys

@@ -15,7 +15,12 @@ def preview(**fields):
 @rule("6.1")
 @pytest.mark.parametrize(
     ("text", "every_ms"),
-    [("@every 1h30m", 5_400_000), (" @EVERY  1.5h ", 5_400_000), ("@every 1m0s250ms", 60_250), ("@every .1s", 100)],
+    [
+        ("@every 1h30m", 5_400_000),
+        (" @EVERY  1.5h ", 5_400_000),
+        ("@every 1m0s250ms", 60_250),
+        ("@every .1s", 100),
+    ],
 )
 def test_every_macro_is_equivalent_to_an_interval(text, every_ms):
     assert preview(cron=text) == preview(every_ms=every_ms)
@@ -44,7 +49,9 @@ def test_manual_macro_has_no_ticks_or_warnings():
 
 
 @rule("6.8")
-@pytest.mark.parametrize("text", ["0 0 31 2 *", "0 0 30-31 FEB *", "0 0 31 4,6,9,11 *", "0 0 0 30 2 ?"])
+@pytest.mark.parametrize(
+    "text", ["0 0 31 2 *", "0 0 30-31 FEB *", "0 0 31 4,6,9,11 *", "0 0 0 30 2 ?"]
+)
 def test_impossible_date_is_manual_only_with_a_warning(text):
     result = preview(cron=text)
     assert (result.ticks, result.description) == ([], "Only when triggered manually")
@@ -75,6 +82,8 @@ def test_misleading_expression_is_accepted_with_a_warning(text, equivalent, mess
 
 
 @rule("6.8")
-@pytest.mark.parametrize("text", ["*/60 * * * *", "0 */24 * * *", "0 12 ? * 1", "0 0 12 * * ?", "0 0 12 ? * MON"])
+@pytest.mark.parametrize(
+    "text", ["*/60 * * * *", "0 */24 * * *", "0 12 ? * 1", "0 0 12 * * ?", "0 0 12 ? * MON"]
+)
 def test_expression_that_means_what_it_says_has_no_warning(text):
     assert preview(cron=text).warnings == []

@@ -48,7 +48,9 @@ def enumerate_ticks(timing: schedule.Timing, after_s: int, until_s: int) -> list
     return ticks
 
 
-def assert_matches_oracle(text: str, zone_name: str, after_s: int, until_s: int, step_s: int) -> None:
+def assert_matches_oracle(
+    text: str, zone_name: str, after_s: int, until_s: int, step_s: int
+) -> None:
     """Assert that next_after, count and last_until match brute force in this window."""
     timing = schedule.parse_cron(text, zone_name)
     expected = schedule_oracle.ticks(text, zone_name, after_s, until_s, step_s)
@@ -61,7 +63,11 @@ def assert_matches_oracle(text: str, zone_name: str, after_s: int, until_s: int,
 @rule("6.4")
 @pytest.mark.parametrize(
     ("zone_name", "year"),
-    [(zone_name, 2027) for zone_name in schedule_oracle.ZONES if schedule_oracle.changes(zone_name, 2027)]
+    [
+        (zone_name, 2027)
+        for zone_name in schedule_oracle.ZONES
+        if schedule_oracle.changes(zone_name, 2027)
+    ]
     + [(zone_name, year) for zone_name, years in HISTORY.items() for year in years],
 )
 def test_every_clock_change_in_a_year_matches_brute_force(zone_name: str, year: int) -> None:
@@ -69,11 +75,15 @@ def test_every_clock_change_in_a_year_matches_brute_force(zone_name: str, year: 
     assert changes
     for changed_s in changes:
         for text in EXPRESSIONS:
-            assert_matches_oracle(text, zone_name, changed_s - 30 * HOUR_S, changed_s + 30 * HOUR_S, 60)
+            assert_matches_oracle(
+                text, zone_name, changed_s - 30 * HOUR_S, changed_s + 30 * HOUR_S, 60
+            )
 
 
 @rule("6.4")
-@pytest.mark.parametrize("zone_name", [zone for zone in schedule_oracle.ZONES if schedule_oracle.changes(zone, 2027)])
+@pytest.mark.parametrize(
+    "zone_name", [zone for zone in schedule_oracle.ZONES if schedule_oracle.changes(zone, 2027)]
+)
 def test_search_can_start_anywhere_in_a_gap_or_fold(zone_name: str) -> None:
     for changed_s in schedule_oracle.changes(zone_name, 2027):
         begin, end = changed_s - 3 * HOUR_S, changed_s + 30 * HOUR_S
@@ -84,7 +94,11 @@ def test_search_can_start_anywhere_in_a_gap_or_fold(zone_name: str) -> None:
                 for after_ms in (after_s * 1000, after_s * 1000 - 1):
                     upcoming = [tick * 1000 for tick in ticks if tick * 1000 > after_ms]
                     next_tick = timing.next_after(after_ms)
-                    assert next_tick == upcoming[0] if upcoming else next_tick is None or next_tick > end * 1000
+                    assert (
+                        next_tick == upcoming[0]
+                        if upcoming
+                        else next_tick is None or next_tick > end * 1000
+                    )
                     assert timing.count(after_ms, end * 1000) == len(upcoming)
 
 
@@ -94,15 +108,23 @@ def test_search_can_start_anywhere_in_a_gap_or_fold(zone_name: str) -> None:
 @example("0 12 * * FRI", ("Pacific/Apia", 1_325_239_200), -24)
 @example("30 0 * * 0", ("America/Santiago", 1_820_116_800), -12)
 @example("*/30 12 * * 0-3", ("Australia/Lord_Howe", 1_822_487_400 // 3600 * 3600), -12)
-def test_random_expressions_match_brute_force(text: str, change: tuple[str, int], hours: int) -> None:
+def test_random_expressions_match_brute_force(
+    text: str, change: tuple[str, int], hours: int
+) -> None:
     zone_name, changed_s = change
     assert_matches_oracle(text, zone_name, changed_s + hours * HOUR_S, changed_s + 30 * HOUR_S, 60)
 
 
 @rule("6.4")
 @settings(max_examples=60, deadline=None, derandomize=True)
-@given(schedule_strategies.SECOND_EXPRESSIONS, schedule_strategies.changes(), st.integers(-2 * HOUR_S, HOUR_S))
-def test_random_six_field_expressions_match_brute_force(text: str, change: tuple[str, int], seconds: int) -> None:
+@given(
+    schedule_strategies.SECOND_EXPRESSIONS,
+    schedule_strategies.changes(),
+    st.integers(-2 * HOUR_S, HOUR_S),
+)
+def test_random_six_field_expressions_match_brute_force(
+    text: str, change: tuple[str, int], seconds: int
+) -> None:
     zone_name, changed_s = change
     # No clock was set back by more than a few hours in these years.
     with pytest.MonkeyPatch.context() as patch:
@@ -114,7 +136,9 @@ def test_random_six_field_expressions_match_brute_force(text: str, change: tuple
 @pytest.mark.parametrize("text", ["*/7 10 23,0 * * *", "30 */2 * * * *", "5 * 0-1 * * *"])
 def test_sub_minute_offset_change_matches_brute_force(text: str) -> None:
     (changed_s,) = schedule_oracle.changes("Africa/Monrovia", 1972)
-    assert_matches_oracle(text, "Africa/Monrovia", changed_s - 2 * HOUR_S, changed_s + 3 * HOUR_S, 1)
+    assert_matches_oracle(
+        text, "Africa/Monrovia", changed_s - 2 * HOUR_S, changed_s + 3 * HOUR_S, 1
+    )
 
 
 @rule("6.4")
@@ -127,7 +151,9 @@ def test_only_impossible_dates_are_treated_as_manual(day: str, month: str, weekd
     expression = schedule_oracle.Expression(text)
     # Both are leap years, and 29 February 2044 is the fifth Monday of the month.
     days = [datetime(year, 1, 1) + timedelta(days=n) for year in (2028, 2044) for n in range(366)]  # noqa: DTZ001
-    assert schedule_strategies.matches_any_date(text) or not any(expression.is_due(each) for each in days)
+    assert schedule_strategies.matches_any_date(text) or not any(
+        expression.is_due(each) for each in days
+    )
     if schedule_strategies.matches_any_date(text):
         assert schedule.parse_cron(text).next_after(1_800_000_000_000) is not None
 
@@ -135,7 +161,10 @@ def test_only_impossible_dates_are_treated_as_manual(day: str, month: str, weekd
 @rule("6.4")
 def test_rarest_date_is_found_decades_ahead() -> None:
     timing = schedule.parse_cron("0 0 * 2 1#5")
-    ticks = [int(datetime(year, 2, 29, tzinfo=UTC).timestamp() * 1000) for year in (2016, 2044, 2072, 2112)]
+    ticks = [
+        int(datetime(year, 2, 29, tzinfo=UTC).timestamp() * 1000)
+        for year in (2016, 2044, 2072, 2112)
+    ]
     assert [timing.next_after(at) for at in ticks] == [
         *ticks[1:],
         int(datetime(2140, 2, 29, tzinfo=UTC).timestamp() * 1000),

@@ -31,7 +31,9 @@ def warnings(cron: str, zone: str, after: str, count: int) -> list[str]:
 
 @rule("6.8")
 def test_preview_has_local_times_and_a_description() -> None:
-    preview = describe.preview(SchedulerSpec(cron="30 2 * * *", time_zone=BERLIN), at("2027-01-01T00:00+01:00"), 2)
+    preview = describe.preview(
+        SchedulerSpec(cron="30 2 * * *", time_zone=BERLIN), at("2027-01-01T00:00+01:00"), 2
+    )
     assert preview == describe.Preview(
         ticks=[
             describe.Tick(at("2027-01-01T02:30+01:00"), "2027-01-01T02:30:00+01:00"),
@@ -56,8 +58,14 @@ def test_interval_is_shown_in_utc() -> None:
 
 @rule("6.8")
 def test_after_is_exclusive_and_start_and_end_are_inclusive() -> None:
-    minutely = SchedulerSpec(cron="* * * * *", start_at_ms=at("2027-01-01T00:02Z"), end_at_ms=at("2027-01-01T00:04Z"))
-    assert [tick[14:16] for tick in local_times(minutely, "2027-01-01T00:00Z")] == ["02", "03", "04"]
+    minutely = SchedulerSpec(
+        cron="* * * * *", start_at_ms=at("2027-01-01T00:02Z"), end_at_ms=at("2027-01-01T00:04Z")
+    )
+    assert [tick[14:16] for tick in local_times(minutely, "2027-01-01T00:00Z")] == [
+        "02",
+        "03",
+        "04",
+    ]
     assert [tick[14:16] for tick in local_times(minutely, "2027-01-01T00:02Z")] == ["03", "04"]
     assert local_times(minutely, "2027-01-01T00:04Z") == []
     every = SchedulerSpec(every_ms=100, start_at_ms=1_000, end_at_ms=1_200)
@@ -65,15 +73,22 @@ def test_after_is_exclusive_and_start_and_end_are_inclusive() -> None:
 
 
 @rule("6.8")
-@pytest.mark.parametrize(("limit", "count", "expected"), [(0, 3, 3), (2, 3, 2), (9, 3, 3), (1, 100, 1)])
+@pytest.mark.parametrize(
+    ("limit", "count", "expected"), [(0, 3, 3), (2, 3, 2), (9, 3, 3), (1, 100, 1)]
+)
 def test_preview_respects_the_run_limit(limit: int, count: int, expected: int) -> None:
-    assert len(local_times(SchedulerSpec(cron="* * * * *", limit=limit), "2027-01-01T00:00Z", count)) == expected
+    assert (
+        len(local_times(SchedulerSpec(cron="* * * * *", limit=limit), "2027-01-01T00:00Z", count))
+        == expected
+    )
 
 
 @rule("6.8")
 def test_expired_schedule_has_a_description_but_no_ticks() -> None:
     expired = SchedulerSpec(cron="0 2 * * *", end_at_ms=1_000)
-    assert describe.preview(expired, at("2027-01-01T00:00Z"), 5) == describe.Preview([], "At 02:00 every day", [])
+    assert describe.preview(expired, at("2027-01-01T00:00Z"), 5) == describe.Preview(
+        [], "At 02:00 every day", []
+    )
 
 
 @rule("6.8")
@@ -155,7 +170,9 @@ def test_invalid_schedule_cannot_be_previewed() -> None:
         ),
     ],
 )
-def test_warns_about_ticks_affected_by_a_clock_change(cron: str, zone: str, after: str, expected: str) -> None:
+def test_warns_about_ticks_affected_by_a_clock_change(
+    cron: str, zone: str, after: str, expected: str
+) -> None:
     assert warnings(cron, zone, after, 12) == [expected]
 
 
@@ -182,7 +199,9 @@ def test_warnings_are_in_chronological_order() -> None:
         ("* * * * *", "", "2027-03-28T00:00Z", 100),
     ],
 )
-def test_no_warning_if_previewed_ticks_are_unaffected(cron: str, zone: str, after: str, count: int) -> None:
+def test_no_warning_if_previewed_ticks_are_unaffected(
+    cron: str, zone: str, after: str, count: int
+) -> None:
     assert warnings(cron, zone, after, count) == []
 
 
@@ -201,7 +220,11 @@ def test_preview_lists_consecutive_ticks_between_start_and_end(
 ) -> None:
     start_ms = after_ms - 86_400_000 + start_in
     spec = SchedulerSpec(
-        cron=text, time_zone=zone, start_at_ms=max(start_ms, 0), end_at_ms=max(start_ms + duration, 1), limit=limit
+        cron=text,
+        time_zone=zone,
+        start_at_ms=max(start_ms, 0),
+        end_at_ms=max(start_ms + duration, 1),
+        limit=limit,
     )
     ticks = [tick.at_ms for tick in describe.preview(spec, after_ms, 5).ticks]
     timing = schedule.parse_cron(text, zone)
@@ -214,4 +237,7 @@ def test_preview_lists_consecutive_ticks_between_start_and_end(
 @rule("6.8")
 def test_preview_stops_at_the_year_9999() -> None:
     spec = SchedulerSpec(cron="0 0 31 12 *", time_zone="Pacific/Kiritimati")
-    assert local_times(spec, "9998-12-01T00:00Z") == ["9998-12-31T00:00:00+14:00", "9999-12-31T00:00:00+14:00"]
+    assert local_times(spec, "9998-12-01T00:00Z") == [
+        "9998-12-31T00:00:00+14:00",
+        "9999-12-31T00:00:00+14:00",
+    ]

@@ -20,12 +20,14 @@ CRONS = st.builds(
     schedule_strategies.ZONES,
 )
 EVERY = st.integers(100, 40 * 86_400_000).flatmap(
-    lambda every_ms: st.builds(schedule.parse_every, st.just(every_ms), st.integers(0, every_ms - 1))
+    lambda every_ms: st.builds(
+        schedule.parse_every, st.just(every_ms), st.integers(0, every_ms - 1)
+    )
 )
 TIMINGS: st.SearchStrategy[schedule.Timing] = st.one_of(CRONS, CRONS, EVERY)
-NEAR_A_CHANGE_MS = st.tuples(schedule_strategies.changes(), st.integers(-48 * HOUR_MS, 24 * HOUR_MS)).map(
-    lambda drawn: drawn[0][1] * 1000 + drawn[1]
-)
+NEAR_A_CHANGE_MS = st.tuples(
+    schedule_strategies.changes(), st.integers(-48 * HOUR_MS, 24 * HOUR_MS)
+).map(lambda drawn: drawn[0][1] * 1000 + drawn[1])
 INSTANTS_MS = st.one_of(schedule_strategies.INSTANTS_MS, NEAR_A_CHANGE_MS)
 
 
@@ -70,7 +72,9 @@ def test_resuming_at_any_time_neither_skips_nor_repeats_a_tick(
 @rule("6.5")
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(TIMINGS, INSTANTS_MS, st.data())
-def test_count_matches_enumeration(timing: schedule.Timing, after_ms: int, data: st.DataObject) -> None:
+def test_count_matches_enumeration(
+    timing: schedule.Timing, after_ms: int, data: st.DataObject
+) -> None:
     ticks = walk(timing, after_ms)
     end = ticks[-1] if ticks else after_ms
     until_ms = data.draw(st.one_of(st.integers(after_ms, end), st.sampled_from([after_ms, *ticks])))
@@ -90,7 +94,9 @@ def test_counts_of_adjacent_ranges_add_up(timing: schedule.Timing, instants: lis
 @rule("6.5")
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(TIMINGS, INSTANTS_MS, st.integers(0, 10 * 366 * 86_400_000))
-def test_last_until_finds_the_final_tick_of_a_long_range(timing: schedule.Timing, after_ms: int, span_ms: int) -> None:
+def test_last_until_finds_the_final_tick_of_a_long_range(
+    timing: schedule.Timing, after_ms: int, span_ms: int
+) -> None:
     until_ms = after_ms + span_ms
     last = timing.last_until(until_ms, after_ms)
     if last is None:

@@ -167,7 +167,9 @@ def test_unknown_zone_suggests_a_similar_name(name: str, nearest: str) -> None:
 
 
 @rule("6.1")
-@pytest.mark.parametrize("name", ["CEST", "cest", "WEST", "GMT+10", "GMT+02", "America/Boston", "Asia/Mumbai"])
+@pytest.mark.parametrize(
+    "name", ["CEST", "cest", "WEST", "GMT+10", "GMT+02", "America/Boston", "Asia/Mumbai"]
+)
 def test_similar_name_with_a_different_offset_is_not_suggested(name: str) -> None:
     with pytest.raises(schedule.Invalid, match="use an IANA name such as Europe/Berlin"):
         schedule.parse_cron("0 2 * * *", name)
@@ -214,7 +216,9 @@ def test_non_zone_names_and_paths_are_rejected(name: str) -> None:
         (100, 100, "offset_ms", "must be 0 to 99 ms (less than the interval), got 100"),
     ],
 )
-def test_out_of_range_interval_is_rejected(every_ms: int, offset_ms: int, field: str, remedy: str) -> None:
+def test_out_of_range_interval_is_rejected(
+    every_ms: int, offset_ms: int, field: str, remedy: str
+) -> None:
     with pytest.raises(schedule.Invalid) as raised:
         schedule.parse_every(every_ms, offset_ms)
     assert (raised.value.field, raised.value.reason) == (field, "SCHEDULE_INVALID")

@@ -26,11 +26,17 @@ DAY_MS = 86_400_000
         (CatchUp.ALL, ["02T02:00", "03T02:00", "04T02:00", "05T02:00", "06T02:00"], 0),
     ],
 )
-def test_downtime_ticks_follow_the_catch_up_policy(catch_up: CatchUp, ticks: list[str], missed: int) -> None:
+def test_downtime_ticks_follow_the_catch_up_policy(
+    catch_up: CatchUp, ticks: list[str], missed: int
+) -> None:
     restart_ms = at("06T12:00")
     fired, after = fire(new_scheduler(catch_up=catch_up), restart_ms, serving_since_ms=restart_ms)
     assert fired == [at(tick) for tick in ticks]
-    assert (after.missed_count, after.run_count, after.next_tick_ms) == (missed, len(ticks), at("07T02:00"))
+    assert (after.missed_count, after.run_count, after.next_tick_ms) == (
+        missed,
+        len(ticks),
+        at("07T02:00"),
+    )
 
 
 @rule("6.5")
@@ -44,7 +50,9 @@ def test_default_catch_up_policy_is_latest() -> None:
 def test_catch_up_all_fires_the_most_recent_ticks_oldest_first(maximum: int) -> None:
     restart_ms = at("11T12:00")
     fired, after = fire(
-        new_scheduler(catch_up=CatchUp.ALL, max_catch_up_runs=maximum), restart_ms, serving_since_ms=restart_ms
+        new_scheduler(catch_up=CatchUp.ALL, max_catch_up_runs=maximum),
+        restart_ms,
+        serving_since_ms=restart_ms,
     )
     assert fired == [at(f"{day:02}T02:00") for day in range(2, 12)][-maximum:]
     assert after.missed_count == 10 - len(fired)
@@ -81,7 +89,11 @@ def test_years_of_missed_ticks_are_counted_without_enumeration(
 
 @rule("6.5")
 def test_late_ticks_all_fire_if_the_broker_was_running() -> None:
-    fired, after = fire(new_scheduler("* * * * *", catch_up=CatchUp.NONE), NOON + 10 * MINUTE_MS, serving_since_ms=NOON)
+    fired, after = fire(
+        new_scheduler("* * * * *", catch_up=CatchUp.NONE),
+        NOON + 10 * MINUTE_MS,
+        serving_since_ms=NOON,
+    )
     assert fired == [NOON + n * MINUTE_MS for n in range(1, 11)]
     assert (after.missed_count, after.next_tick_ms) == (0, NOON + 11 * MINUTE_MS)
 
@@ -90,7 +102,8 @@ def test_late_ticks_all_fire_if_the_broker_was_running() -> None:
 def test_catch_up_applies_only_to_ticks_before_startup() -> None:
     since = NOON + 5 * MINUTE_MS
     fired, after = fire(new_scheduler("* * * * *"), NOON + 7 * MINUTE_MS, serving_since_ms=since)
-    # The tick at the moment of startup fires normally. Only the latest of the four earlier ones is caught up.
+    # The tick at the moment of startup fires normally. Only the latest of the four earlier ones is
+    # caught up.
     assert fired == [NOON + n * MINUTE_MS for n in (4, 5, 6, 7)]
     assert after.missed_count == 3
 
@@ -124,7 +137,9 @@ def test_downtime_without_a_tick_changes_nothing() -> None:
 def test_ticks_after_the_end_time_are_not_counted_as_missed(catch_up: CatchUp) -> None:
     restart_ms = at("20T12:00")
     fired, after = fire(
-        new_scheduler(catch_up=catch_up, end_at_ms=at("04T02:00")), restart_ms, serving_since_ms=restart_ms
+        new_scheduler(catch_up=catch_up, end_at_ms=at("04T02:00")),
+        restart_ms,
+        serving_since_ms=restart_ms,
     )
     assert len(fired) + after.missed_count == 3
     assert max(fired, default=0) <= at("04T02:00")
@@ -141,7 +156,9 @@ def test_ticks_older_than_the_starting_deadline_are_dropped() -> None:
 
 
 @rule("6.5")
-@pytest.mark.parametrize(("late_ms", "fires"), [(0, True), (10 * HOUR_MS, True), (10 * HOUR_MS + 1, False)])
+@pytest.mark.parametrize(
+    ("late_ms", "fires"), [(0, True), (10 * HOUR_MS, True), (10 * HOUR_MS + 1, False)]
+)
 def test_starting_deadline_is_exact_and_applies_without_downtime(late_ms: int, fires: bool) -> None:
     definition = new_scheduler(starting_deadline_ms=10 * HOUR_MS)
     fired, after = fire(definition, at("02T02:00") + late_ms, serving_since_ms=0)
@@ -178,15 +195,22 @@ def test_jitter_varies_by_scheduler_and_tick() -> None:
     assert len(delays) > 190
     assert min(delays) < HOUR_MS // 10
     assert max(delays) > HOUR_MS - HOUR_MS // 10
-    assert len({scheduler.jitter_ms("3f9c", NOON + day, HOUR_MS, DAY_MS) for day in range(200)}) > 190
+    assert (
+        len({scheduler.jitter_ms("3f9c", NOON + day, HOUR_MS, DAY_MS) for day in range(200)}) > 190
+    )
 
 
 @rule("6.1")
 @settings(max_examples=200, deadline=None, derandomize=True)
 @given(
-    st.binary(max_size=9).map(bytes.hex), schedule_strategies.INSTANTS_MS, st.integers(0, 10**9), st.integers(1, 10**9)
+    st.binary(max_size=9).map(bytes.hex),
+    schedule_strategies.INSTANTS_MS,
+    st.integers(0, 10**9),
+    st.integers(1, 10**9),
 )
-def test_jitter_ends_before_the_next_tick(uid: str, tick: int, maximum: int, until_next: int) -> None:
+def test_jitter_ends_before_the_next_tick(
+    uid: str, tick: int, maximum: int, until_next: int
+) -> None:
     assert 0 <= scheduler.jitter_ms(uid, tick, maximum, until_next) <= min(maximum, until_next - 1)
     assert 0 <= scheduler.jitter_ms(uid, tick, maximum, None) <= maximum
 

@@ -1,4 +1,6 @@
-"""How start and end times, limits, edits, suspension and clock changes affect a scheduler's next tick."""
+"""How start and end times, limits, edits, suspension and clock changes affect a scheduler's next
+tick.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,15 @@ from msgspec.structs import replace
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.schedules import schedule, scheduler
 from tests.support.rules import rule
-from tests.unit.domain.scheduler_builders import NOON, RUN, at, fire, new_scheduler, spec, with_run_count
+from tests.unit.domain.scheduler_builders import (
+    NOON,
+    RUN,
+    at,
+    fire,
+    new_scheduler,
+    spec,
+    with_run_count,
+)
 
 
 @rule("6.1")
@@ -40,7 +50,11 @@ def test_scheduler_stops_at_its_end_time() -> None:
 def test_scheduler_stops_at_its_run_limit() -> None:
     definition = new_scheduler(limit=2)
     ticks, definition = fire(definition, at("02T02:00"))
-    assert (ticks, definition.next_tick_ms, definition.run_count) == ([at("02T02:00")], at("03T02:00"), 1)
+    assert (ticks, definition.next_tick_ms, definition.run_count) == (
+        [at("02T02:00")],
+        at("03T02:00"),
+        1,
+    )
     ticks, definition = fire(definition, at("03T02:00"))
     assert (ticks, definition.next_tick_ms, definition.run_count) == ([at("03T02:00")], None, 2)
     assert scheduler.plan(definition, at("09T02:00"), 0).ticks == []
@@ -64,7 +78,9 @@ def test_skipped_tick_does_not_count_toward_the_limit() -> None:
 
 
 @rule("6.4")
-def test_schedule_that_does_not_advance_stops_with_a_problem(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_schedule_that_does_not_advance_stops_with_a_problem(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     class Stuck(schedule.Every, frozen=True):
         def next_after(self, after_ms: int) -> int | None:
             return after_ms
@@ -72,7 +88,11 @@ def test_schedule_that_does_not_advance_stops_with_a_problem(monkeypatch: pytest
     definition = new_scheduler(every_ms=1_000)
     monkeypatch.setattr(scheduler, "_cached_timing", lambda _: Stuck(1_000))
     plan = scheduler.plan(definition, definition.next_tick_ms or 0, 0)
-    assert (plan.ticks, plan.after.next_tick_ms, plan.after.problem_reason) == ([], None, "SCHEDULE_INVALID")
+    assert (plan.ticks, plan.after.next_tick_ms, plan.after.problem_reason) == (
+        [],
+        None,
+        "SCHEDULE_INVALID",
+    )
     assert "is not after" in plan.after.problem_message
 
 
@@ -115,7 +135,12 @@ def test_editing_the_timing_keeps_a_shared_tick_that_has_just_become_due(
 @rule("6.5")
 def test_editing_the_offset_restarts_from_now() -> None:
     definition = new_scheduler(every_ms=3_600_000)
-    assert scheduler.edited(definition, spec(every_ms=3_600_000, offset_ms=1), False, NOON).next_tick_ms == NOON + 1
+    assert (
+        scheduler.edited(
+            definition, spec(every_ms=3_600_000, offset_ms=1), False, NOON
+        ).next_tick_ms
+        == NOON + 1
+    )
 
 
 @rule("6.5")
@@ -145,20 +170,27 @@ def test_other_edits_keep_the_pending_tick(changed: dict[str, object]) -> None:
 @rule("6.5")
 def test_editing_start_or_end_updates_the_next_tick() -> None:
     definition = new_scheduler()
-    assert scheduler.edited(definition, spec(start_at_ms=at("10T00:00")), False, NOON).next_tick_ms == at("10T02:00")
-    assert scheduler.edited(definition, spec(end_at_ms=at("01T23:00")), False, NOON).next_tick_ms is None
+    assert scheduler.edited(
+        definition, spec(start_at_ms=at("10T00:00")), False, NOON
+    ).next_tick_ms == at("10T02:00")
+    assert (
+        scheduler.edited(definition, spec(end_at_ms=at("01T23:00")), False, NOON).next_tick_ms
+        is None
+    )
     # Moving the start time into the past does not fire past ticks.
     late = new_scheduler(start_at_ms=at("20T00:00"))
-    assert scheduler.edited(late, spec(start_at_ms=at("02T00:00")), False, at("05T12:00")).next_tick_ms == at(
-        "06T02:00"
-    )
+    assert scheduler.edited(
+        late, spec(start_at_ms=at("02T00:00")), False, at("05T12:00")
+    ).next_tick_ms == at("06T02:00")
 
 
 @rule("6.5")
 def test_raising_the_limit_or_end_restarts_a_finished_scheduler() -> None:
     exhausted = fire(new_scheduler(limit=1), at("02T02:00"))[1]
     assert exhausted.next_tick_ms is None
-    assert scheduler.edited(exhausted, spec(limit=2), False, at("09T12:00")).next_tick_ms == at("10T02:00")
+    assert scheduler.edited(exhausted, spec(limit=2), False, at("09T12:00")).next_tick_ms == at(
+        "10T02:00"
+    )
     ended = new_scheduler(end_at_ms=at("02T00:00"))
     assert ended.next_tick_ms is None
     assert scheduler.edited(ended, spec(), False, at("09T12:00")).next_tick_ms == at("10T02:00")
@@ -168,7 +200,12 @@ def test_raising_the_limit_or_end_restarts_a_finished_scheduler() -> None:
 def test_edit_keeps_the_counters_and_last_run() -> None:
     definition = fire(new_scheduler(), at("02T02:00"))[1]
     after = scheduler.edited(definition, spec("0 4 * * *"), False, at("02T03:00"))
-    assert (after.uid, after.run_count, after.last_tick_ms, after.last_run) == (definition.uid, 1, at("02T02:00"), RUN)
+    assert (after.uid, after.run_count, after.last_tick_ms, after.last_run) == (
+        definition.uid,
+        1,
+        at("02T02:00"),
+        RUN,
+    )
 
 
 @rule("6.7")
@@ -210,7 +247,9 @@ def test_ticks_during_suspension_are_not_caught_up() -> None:
 def test_suspension_discards_the_pending_tick() -> None:
     definition = new_scheduler(jitter_ms=3_600_000)
     suspended = scheduler.edited(definition, definition.spec, True, at("02T02:00:01"))
-    assert scheduler.edited(suspended, definition.spec, False, at("02T02:00:02")).next_tick_ms == at("03T02:00")
+    assert scheduler.edited(
+        suspended, definition.spec, False, at("02T02:00:02")
+    ).next_tick_ms == at("03T02:00")
 
 
 @rule("6.5")
@@ -229,7 +268,11 @@ def test_backward_clock_step_reschedules_and_keeps_history() -> None:
     assert definition.next_tick_ms == at("2028-06-03T02:00")
     restarted = scheduler.anchored(definition, NOON)
     assert restarted.next_tick_ms == at("02T02:00")
-    assert (restarted.last_tick_ms, restarted.run_count, restarted.missed_count) == (at("2028-06-02T02:00"), 1, 0)
+    assert (restarted.last_tick_ms, restarted.run_count, restarted.missed_count) == (
+        at("2028-06-02T02:00"),
+        1,
+        0,
+    )
     ticks, _ = fire(restarted, at("02T02:00"))
     assert ticks == [at("02T02:00")]
 
@@ -246,11 +289,19 @@ def test_removed_time_zone_stops_the_scheduler_with_a_problem() -> None:
     unknown_zone = replace(new_scheduler(), spec=spec(time_zone="Atlantis/Capital"))
     assert scheduler.due_ms(unknown_zone) == unknown_zone.next_tick_ms
     plan = scheduler.plan(unknown_zone, at("02T02:00"), 0)
-    assert (plan.ticks, plan.after.next_tick_ms, plan.after.problem_reason) == ([], None, "TIME_ZONE_UNKNOWN")
+    assert (plan.ticks, plan.after.next_tick_ms, plan.after.problem_reason) == (
+        [],
+        None,
+        "TIME_ZONE_UNKNOWN",
+    )
     assert "Atlantis/Capital" in plan.after.problem_message
     # The scheduler recovers once its zone is valid again.
     restarted = scheduler.anchored(replace(plan.after, spec=spec()), at("05T12:00"))
-    assert (restarted.next_tick_ms, restarted.problem_reason, restarted.problem_message) == (at("06T02:00"), "", "")
+    assert (restarted.next_tick_ms, restarted.problem_reason, restarted.problem_message) == (
+        at("06T02:00"),
+        "",
+        "",
+    )
     assert scheduler.anchored(plan.after, at("05T12:00")).problem_reason == "TIME_ZONE_UNKNOWN"
 
 

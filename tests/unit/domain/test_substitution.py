@@ -35,15 +35,23 @@ KNOWN = [name for name in VALUES if name.startswith("params.")]
         ('"<$(params.s)>"', '"<a \\"b\\" $(params.n)>"'),
         ('"\\u0024(params.n)"', "7"),
         ('"$\\u0028params.n)"', "7"),
-        ('["\\\\u0024(params.n)", "\\n\\"\\u0024(params.n)", "\\\\"]', '["\\\\u0024(params.n)", "\\n\\"7", "\\\\"]'),
+        (
+            '["\\\\u0024(params.n)", "\\n\\"\\u0024(params.n)", "\\\\"]',
+            '["\\\\u0024(params.n)", "\\n\\"7", "\\\\"]',
+        ),
         ('"$$(params.n)"', '"$(params.n)"'),
         ('"$$$(x)"', '"$$(x)"'),
         ('"cost: 5$ ($)"', '"cost: 5$ ($)"'),
-        ('{"$(params.n)": 1, "$(params.n)" : "$(run.id)"}', '{"$(params.n)": 1, "$(params.n)" : "F1"}'),
+        (
+            '{"$(params.n)": 1, "$(params.n)" : "$(run.id)"}',
+            '{"$(params.n)": 1, "$(params.n)" : "F1"}',
+        ),
         ('{"big":12345678901234567890123, "f":1.0e2, "t":"$(run.date)"}', None),
     ],
 )
-def test_json_strings_are_substituted_and_other_bytes_are_preserved(data: str, rendered: str | None) -> None:
+def test_json_strings_are_substituted_and_other_bytes_are_preserved(
+    data: str, rendered: str | None
+) -> None:
     expected = rendered or data.replace("$(run.date)", "2030-01-02")
     assert substitution.render_json(data.encode(), VALUES).decode() == expected
     substitution.check_json(data.encode(), KNOWN)
@@ -87,7 +95,15 @@ def test_unclosed_placeholder_is_rejected_with_a_remedy(text: str) -> None:
 
 @pytest.mark.parametrize(
     "data",
-    [b"", b"{", b"$(params.n)", b'"\xff$("', b"'a'", b'"a" "b"', pytest.param(b"[" * 100_000, id="deep nesting")],
+    [
+        b"",
+        b"{",
+        b"$(params.n)",
+        b'"\xff$("',
+        b"'a'",
+        b'"a" "b"',
+        pytest.param(b"[" * 100_000, id="deep nesting"),
+    ],
 )
 def test_invalid_json_is_rejected(data: bytes) -> None:
     with pytest.raises(SubstitutionError, match="JSON"):
@@ -109,13 +125,19 @@ def test_escaped_json_renders_to_the_original(value: object) -> None:
             return node.replace("$(", "$$(")
         if isinstance(node, list):
             return [escaped(item) for item in node]
-        return {key: escaped(item) for key, item in node.items()} if isinstance(node, dict) else node
+        return (
+            {key: escaped(item) for key, item in node.items()} if isinstance(node, dict) else node
+        )
 
     data = msgspec.json.encode(escaped(value))
-    assert msgspec.json.decode(substitution.render_json(data, {})) == msgspec.json.decode(msgspec.json.encode(value))
+    assert msgspec.json.decode(substitution.render_json(data, {})) == msgspec.json.decode(
+        msgspec.json.encode(value)
+    )
 
 
-@pytest.mark.parametrize("text", ["$(params.s)" * 3, "$(params.s), $(params.n)$(params.s)$(params.s)"])
+@pytest.mark.parametrize(
+    "text", ["$(params.s)" * 3, "$(params.s), $(params.n)$(params.s)$(params.s)"]
+)
 def test_inserted_values_cannot_exceed_the_budget(text: str) -> None:
     size = len(VALUES["params.s"])
     substitution.render("$(params.s)$(params.s)", VALUES, substitution.Budget(2 * size))
@@ -136,5 +158,7 @@ def test_repeated_placeholder_is_resolved_once_even_in_distinct_strings() -> Non
             return super().__getitem__(name)
 
     data = b"[%s]" % b",".join(b'"%d-$(params.a)"' % index for index in range(1_000))
-    assert substitution.render_json(data, Values({"params.a": "x"})) == data.replace(b"$(params.a)", b"x")
+    assert substitution.render_json(data, Values({"params.a": "x"})) == data.replace(
+        b"$(params.a)", b"x"
+    )
     assert lookups == ["params.a"]

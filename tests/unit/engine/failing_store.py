@@ -11,7 +11,9 @@ from tests.support.rng import SeededRandom
 
 
 class FailingStore(MemoryStore):
-    """An in-memory store with fault injection. `fail` is called with "begin", "apply", "claim" or "commit"."""
+    """An in-memory store with fault injection. `fail` is called with "begin", "apply", "claim" or
+    "commit".
+    """
 
     def __init__(self) -> None:
         super().__init__(rng=SeededRandom())
@@ -46,7 +48,9 @@ class FailingBatch:
         self._store = store
         self._batch = batch
 
-    def apply(self, batch: Sequence[Command], take_slot: protocol.TakeSlot) -> list[protocol.Applied]:
+    def apply(
+        self, batch: Sequence[Command], take_slot: protocol.TakeSlot
+    ) -> list[protocol.Applied]:
         """Apply the commands before failing, so that there is something to roll back."""
         if self._store.greedy:
             assert take_slot(bundles.QUEUE) is not None

@@ -60,7 +60,12 @@ class LoopHarness:
 
     def delivered(self) -> list[Delivery]:
         """The jobs delivered so far."""
-        return [item for _, reply in self.resume if isinstance(reply, Deliveries) for item in reply.deliveries]
+        return [
+            item
+            for _, reply in self.resume
+            if isinstance(reply, Deliveries)
+            for item in reply.deliveries
+        ]
 
     def _receive(self, data: bytes) -> None:
         self.resume += [link.decode_reply(payload) for payload in self._splitter.feed(data)]

@@ -46,7 +46,9 @@ from tests.support.store_driver import refs
 class Worker:
     """A simulated worker session. Messages from the engine are collected in `notices`."""
 
-    def __init__(self, broker: InprocBroker, session: int, worker_id: str, pools: list[Pool]) -> None:
+    def __init__(
+        self, broker: InprocBroker, session: int, worker_id: str, pools: list[Pool]
+    ) -> None:
         self.broker = broker
         self.session = session
         self.identity = WorkerIdentity(worker_id)
@@ -54,7 +56,9 @@ class Worker:
         self.notices: list[Notice] = []
 
     def open(self, *resume: LeaseRef, supports_restart_grace: bool = False) -> Self:
-        message = OpenSession(self.session, self.identity, self.pools, list(resume), supports_restart_grace)
+        message = OpenSession(
+            self.session, self.identity, self.pools, list(resume), supports_restart_grace
+        )
         self.broker.attach(message, self.notices.append)
         return self
 
@@ -98,18 +102,27 @@ class Rig:
         return self
 
     async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
     ) -> None:
         await self.broker.close()
         await self.engine.stop()
 
-    def worker(self, worker_id: str = bundles.WORKER, *queues: str, broker: InprocBroker | None = None) -> Worker:
-        """Create an unconnected worker with one pool. Pass `broker` to use a different gateway connection."""
+    def worker(
+        self, worker_id: str = bundles.WORKER, *queues: str, broker: InprocBroker | None = None
+    ) -> Worker:
+        """Create an unconnected worker with one pool. Pass `broker` to use a different gateway
+        connection.
+        """
         self._sessions += 1
         pools = [Pool(1, list(queues or (bundles.QUEUE,)), 10)]
         return Worker(broker or self.broker, self._sessions, worker_id, pools)
 
-    async def working(self, credit: int = 10, worker_id: str = bundles.WORKER, *queues: str) -> Worker:
+    async def working(
+        self, credit: int = 10, worker_id: str = bundles.WORKER, *queues: str
+    ) -> Worker:
         """Create a worker, connect it and grant credit."""
         worker = self.worker(worker_id, *queues).open()
         if credit:
@@ -143,7 +156,9 @@ class Rig:
 
     async def renew(self, *deliveries: Delivery, worker_id: str = "") -> list[Interrupt]:
         """Renew the leases and return any interrupts."""
-        renewed = await self.broker.submit(Renew([bundles.lease(item) for item in deliveries], worker_id))
+        renewed = await self.broker.submit(
+            Renew([bundles.lease(item) for item in deliveries], worker_id)
+        )
         assert isinstance(renewed, Renewed), renewed
         return renewed.interrupts
 
@@ -163,10 +178,14 @@ class Rig:
         return page.workers
 
     def metric(self, name: str, *labels: str) -> float:
-        """Return a sample's value, or 0 if it is absent. For a histogram, return the number of observations."""
+        """Return a sample's value, or 0 if it is absent. For a histogram, return the number of
+        observations.
+        """
         for family in self.engine.snapshot():
             if family.name == name:
-                return sum(_value(sample) for sample in family.samples if tuple(sample.labels) == labels)
+                return sum(
+                    _value(sample) for sample in family.samples if tuple(sample.labels) == labels
+                )
         raise AssertionError(f"no metric {name}")
 
 

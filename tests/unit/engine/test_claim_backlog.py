@@ -25,7 +25,10 @@ async def test_add_overtakes_large_claims_which_all_return_the_same_jobs():
         flood = await start_flood(rig)
         await rig.broker.submit(AddJobs([bundles.new_job()]))
         assert sum(claim.done() for claim in flood) <= 3
-        (tokens,) = {tuple(job.token for job in claimed.deliveries) for claimed in await asyncio.gather(*flood)}
+        (tokens,) = {
+            tuple(job.token for job in claimed.deliveries)
+            for claimed in await asyncio.gather(*flood)
+        }
         assert len(tokens) == 3
 
 

@@ -25,7 +25,9 @@ class IntervalHarness(LoopHarness):
     @property
     def added(self):
         """The commit time of each acknowledged add, by call."""
-        return {call: reply.created_ms for call, reply in self.resume if isinstance(reply, AddedJobs)}
+        return {
+            call: reply.created_ms for call, reply in self.resume if isinstance(reply, AddedJobs)
+        }
 
 
 def test_requests_within_an_interval_share_the_next_commit():

@@ -55,7 +55,8 @@ async def test_rejected_add_releases_its_reserved_credit() -> None:
         await rig.add_one(**key)
         await rig.settle(bundles.complete(worker.deliveries[0]))
         worker.credit(1)
-        # The first job is valid and may reserve the slot. The second causes the whole request to be rejected.
+        # The first job is valid and may reserve the slot. The second causes the whole request to be
+        # rejected.
         bad = [bundles.new_job(), bundles.new_job(data=b"other", **key)]
         rejection = await rig.broker.submit(AddJobs(bad))
         assert getattr(rejection, "reason", "") == "IDEMPOTENCY_KEY_REUSED"
@@ -63,11 +64,15 @@ async def test_rejected_add_releases_its_reserved_credit() -> None:
         assert len(worker.deliveries) == 2
 
 
-async def test_large_jobs_from_many_queues_start_in_bounded_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_large_jobs_from_many_queues_start_in_bounded_batches(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     started: Counter[int] = Counter()
     claim = SqlBatch.claim
 
-    def counting(batch: SqlBatch, queue: str, slots: Sequence[protocol.Slot]) -> list[protocol.Started]:
+    def counting(
+        batch: SqlBatch, queue: str, slots: Sequence[protocol.Slot]
+    ) -> list[protocol.Started]:
         result = claim(batch, queue, slots)
         started[batch.now_ms] += sum(len(item.delivery.data) for item in result)
         rig.clock.advance(1)
@@ -103,13 +108,17 @@ async def test_backlog_is_distributed_round_robin() -> None:
 
 async def test_queues_of_a_pool_are_served_round_robin() -> None:
     async with Rig() as rig:
-        await rig.add(*(bundles.new_job("a") for _ in range(10)), *(bundles.new_job("b") for _ in range(10)))
+        await rig.add(
+            *(bundles.new_job("a") for _ in range(10)), *(bundles.new_job("b") for _ in range(10))
+        )
         worker = await rig.working(10, "w", "a", "b")
         assert sorted(item.queue for item in worker.deliveries) == ["a"] * 5 + ["b"] * 5
 
 
 @pytest.mark.parametrize("slots", [1, 3])
-async def test_queues_are_served_round_robin_when_credit_arrives_one_job_at_a_time(slots: int) -> None:
+async def test_queues_are_served_round_robin_when_credit_arrives_one_job_at_a_time(
+    slots: int,
+) -> None:
     async with Rig() as rig:
         for _ in range(20):
             await rig.add(bundles.new_job("a"), bundles.new_job("b"))
@@ -154,7 +163,9 @@ async def test_delayed_job_starts_as_soon_as_it_is_due() -> None:
 async def test_adding_a_job_with_an_earlier_due_time_reschedules_the_wakeup() -> None:
     async with Rig() as rig:
         worker = await rig.working()
-        late, early = await rig.add(bundles.new_job(delay_ms=40_000), bundles.new_job(delay_ms=20_000))
+        late, early = await rig.add(
+            bundles.new_job(delay_ms=40_000), bundles.new_job(delay_ms=20_000)
+        )
         await rig.engine.advance(20_000)
         assert [item.number for item in worker.deliveries] == [early.number]
         await rig.engine.advance(20_000)

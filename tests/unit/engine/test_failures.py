@@ -25,7 +25,9 @@ from tests.unit.engine.failing_store import FailingStore
 from tests.unit.engine.rig import Rig, rejection
 
 
-def _once(where: str, error: errors.StoreError, when: Callable[[Any], bool] = lambda detail: True) -> Any:
+def _once(
+    where: str, error: errors.StoreError, when: Callable[[Any], bool] = lambda detail: True
+) -> Any:
     left = [error]
 
     def fail(what: str, detail: Any) -> None:
@@ -73,7 +75,9 @@ async def test_full_disk_rejects_adds_but_commits_settlements(where: str) -> Non
         ref = await rig.add_one()
         when = _has_adds if where == "apply" else lambda detail: True
         store.fail = _once(where, errors.StorageFull("disk full"), when)
-        settling = asyncio.ensure_future(rig.broker.submit(Settle([bundles.complete(worker.deliveries[0])])))
+        settling = asyncio.ensure_future(
+            rig.broker.submit(Settle([bundles.complete(worker.deliveries[0])]))
+        )
         adding = asyncio.ensure_future(rig.broker.submit(AddJobs([bundles.new_job()])))
         outcome = rejection(await adding)
         assert outcome.reason == "STORAGE_FULL"
@@ -120,7 +124,9 @@ async def test_waiting_claim_survives_a_rollback() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         store.fail = _once("commit", errors.StorageFull("disk full"))
-        claim = asyncio.ensure_future(rig.broker.submit(Claim(bundles.identity(), [bundles.QUEUE], 1, 10_000)))
+        claim = asyncio.ensure_future(
+            rig.broker.submit(Claim(bundles.identity(), [bundles.QUEUE], 1, 10_000))
+        )
         await rig.engine.settle()
         await rig.add_one()
         claimed = await claim

@@ -25,7 +25,8 @@ def test_only_the_flooding_source_is_rejected() -> None:
     for source in ("b", "c", "d"):
         assert share.admits(source, 20)
         share.take(source, 20)
-    # Each source's share is now a quarter of the limit. Only sources below their share may send more.
+    # Each source's share is now a quarter of the limit. Only sources below their share may send
+    # more.
     assert share.admits("b", 5)
     assert not share.admits("b", 6)
     assert not share.admits("flood", 1)

@@ -37,7 +37,9 @@ def test_flows_merges_and_failed_parents_are_counted() -> None:
 def test_gateway_counts_rejected_flows_by_reason() -> None:
     telemetry = GatewayTelemetry("0")
     telemetry.flow_rejected("FLOW_TOO_DEEP")
-    (family,) = (metric for metric in telemetry.snapshot() if metric.name == "anvilmq_flows_rejected_total")
+    (family,) = (
+        metric for metric in telemetry.snapshot() if metric.name == "anvilmq_flows_rejected_total"
+    )
     assert [(sample.labels, sample.value) for sample in family.samples] == [(["flow_too_deep"], 1)]
 
 

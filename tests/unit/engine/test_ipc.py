@@ -21,7 +21,13 @@ from anvilmq_broker.domain.messages.attempts import Settle, Settled, Settlement
 from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.messages.jobs import CancelJob
 from anvilmq_broker.domain.messages.maintenance import GetInfo
-from anvilmq_broker.domain.messages.workers import AddCredit, DrainWorker, GoAway, OpenSession, SessionEnded
+from anvilmq_broker.domain.messages.workers import (
+    AddCredit,
+    DrainWorker,
+    GoAway,
+    OpenSession,
+    SessionEnded,
+)
 from anvilmq_broker.ipc import link, server
 from anvilmq_broker.ipc.client import SocketBroker
 from anvilmq_broker.ipc.link import BuildMismatch, EngineLost
@@ -123,7 +129,9 @@ async def test_connect_fails_when_nothing_is_listening(path: Path) -> None:
 async def test_concurrent_calls_each_receive_their_own_response(engine: Echo, path: Path) -> None:
     broker = await SocketBroker.connect(path)
     responses = await asyncio.gather(*(broker.submit(_add(*[b""] * n)) for n in range(1, 50)))
-    assert [response.first_number for response in responses if isinstance(response, AddedJobs)] == list(range(1, 50))
+    assert [
+        response.first_number for response in responses if isinstance(response, AddedJobs)
+    ] == list(range(1, 50))
     await broker.close()
 
 
@@ -133,7 +141,9 @@ async def test_messages_of_one_connection_keep_their_order(engine: Echo, path: P
     for number in range(100):
         broker.attach(AddCredit(1, [(1, number)]))
     await broker.submit(_add(b""))
-    received = [message.credits[0][1] for message in engine.received if isinstance(message, AddCredit)]
+    received = [
+        message.credits[0][1] for message in engine.received if isinstance(message, AddCredit)
+    ]
     assert received == list(range(100))
     await broker.close()
 
@@ -155,7 +165,9 @@ async def test_oversized_request_is_rejected_without_being_sent(engine: Echo, pa
 
 
 @rule("7")
-async def test_overload_rejects_adds_before_other_calls_and_never_rejects_settlements(engine: Echo, path: Path) -> None:
+async def test_overload_rejects_adds_before_other_calls_and_never_rejects_settlements(
+    engine: Echo, path: Path
+) -> None:
     engine.silent.set()
     broker = await SocketBroker.connect(path)
     open_calls = [asyncio.ensure_future(broker.submit(_add(bytes(1 << 20)))) for _ in range(5)]
@@ -172,7 +184,9 @@ async def test_overload_rejects_adds_before_other_calls_and_never_rejects_settle
     open_calls += [asyncio.ensure_future(broker.submit(Settle([settlement]))) for _ in range(4)]
     await asyncio.sleep(0)
     engine.silent.clear()
-    assert not any(isinstance(response, errors.Rejection) for response in await asyncio.gather(*open_calls))
+    assert not any(
+        isinstance(response, errors.Rejection) for response in await asyncio.gather(*open_calls)
+    )
     assert isinstance(await broker.submit(_add(b"")), AddedJobs)
     await broker.close()
 
@@ -182,16 +196,22 @@ async def test_only_the_flooding_producer_is_overloaded(engine: Echo, path: Path
     engine.silent.set()
     broker = await SocketBroker.connect(path)
     flood = [asyncio.ensure_future(broker.submit(_add(bytes(1 << 20)), "flood")) for _ in range(20)]
-    others = [asyncio.ensure_future(broker.submit(_add(bytes(1 << 20)), f"other-{n}")) for n in range(5)]
+    others = [
+        asyncio.ensure_future(broker.submit(_add(bytes(1 << 20)), f"other-{n}")) for n in range(5)
+    ]
     await asyncio.sleep(0)
     engine.silent.clear()
     assert [type(each) for each in await asyncio.gather(*others)] == [AddedJobs] * 5
-    rejection = [each for each in await asyncio.gather(*flood) if isinstance(each, errors.Rejection)]
+    rejection = [
+        each for each in await asyncio.gather(*flood) if isinstance(each, errors.Rejection)
+    ]
     assert {each.reason for each in rejection} == {"OVERLOADED"}
     await broker.close()
 
 
-async def test_request_over_the_limit_is_sent_when_none_of_its_kind_is_in_flight(engine: Echo, path: Path) -> None:
+async def test_request_over_the_limit_is_sent_when_none_of_its_kind_is_in_flight(
+    engine: Echo, path: Path
+) -> None:
     engine.silent.set()
     broker = await SocketBroker.connect(path)
     large = asyncio.ensure_future(broker.submit(_add(*[bytes(1 << 20)] * 10)))
@@ -202,7 +222,9 @@ async def test_request_over_the_limit_is_sent_when_none_of_its_kind_is_in_flight
     await broker.close()
 
 
-async def test_losing_the_engine_fails_open_calls_and_ends_sessions(engine: Echo, path: Path) -> None:
+async def test_losing_the_engine_fails_open_calls_and_ends_sessions(
+    engine: Echo, path: Path
+) -> None:
     engine.silent.set()
     broker = await SocketBroker.connect(path)
     notices: list[Notice] = []
@@ -287,7 +309,9 @@ def test_frames_are_reassembled_from_arbitrary_chunks() -> None:
     stream = b"".join(frames)
     for size in (1, 3, 7, 100, len(stream)):
         splitter = link.Splitter()
-        payloads = [p for at in range(0, len(stream), size) for p in splitter.feed(stream[at : at + size])]
+        payloads = [
+            p for at in range(0, len(stream), size) for p in splitter.feed(stream[at : at + size])
+        ]
         assert [link.decode_message(payload)[0] for payload in payloads] == list(range(1, 30))
 
 
@@ -298,7 +322,9 @@ def test_invalid_message_raises_protocol_error(payload: bytes) -> None:
 
 
 def test_messages_and_replies_round_trip() -> None:
-    add = AddJobs([bundles.new_job(key="k", headers={"a": "b"}, policy=bundles.policy(max_attempts=5))])
+    add = AddJobs(
+        [bundles.new_job(key="k", headers={"a": "b"}, policy=bundles.policy(max_attempts=5))]
+    )
     for message in (
         add,
         GetInfo(),
@@ -327,5 +353,7 @@ def test_oversized_response_is_replaced_by_a_rejection() -> None:
 
 def test_schema_hash_is_stable_across_processes() -> None:
     code = "from anvilmq_broker.ipc import link; print(link.schema_hash())"
-    out = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
+    out = subprocess.run(
+        [sys.executable, "-c", code], capture_output=True, text=True, check=True
+    ).stdout
     assert out.strip() == link.schema_hash()

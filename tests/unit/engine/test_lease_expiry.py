@@ -18,7 +18,10 @@ async def test_expired_lease_is_recovered_within_one_second() -> None:
         job = await rig.job(ref)
         assert (job.state, job.stalled, job.attempt) == (State.WAITING, 1, 0)
         (interrupt,) = worker.interrupts
-        assert (interrupt.token, interrupt.cause) == (worker.deliveries[0].token, InterruptCause.LEASE_LOST)
+        assert (interrupt.token, interrupt.cause) == (
+            worker.deliveries[0].token,
+            InterruptCause.LEASE_LOST,
+        )
 
 
 @rule("1.4")
@@ -139,7 +142,9 @@ async def test_cancellation_interrupts_the_worker_immediately_and_on_every_renew
         await rig.engine.settle()
         expected = (InterruptCause.CANCEL_REQUESTED, "wrong tenant")
         assert [(item.cause, item.reason) for item in worker.interrupts] == [expected]
-        assert [(item.cause, item.reason) for item in await rig.renew(worker.deliveries[0])] == [expected]
+        assert [(item.cause, item.reason) for item in await rig.renew(worker.deliveries[0])] == [
+            expected
+        ]
         await rig.settle(bundles.complete(worker.deliveries[0]))
         assert await rig.state(ref) is State.CANCELLED
 

@@ -18,7 +18,9 @@ def _ref(number: int, token: str = "") -> LeaseRef:
     return LeaseRef(number, START_MS, token or f"token-{number}")
 
 
-def _held(leases: Leases, number: int, now_ms: float = 0, lease_ms: int = 30_000, worker_id: str = "w") -> Lease:
+def _held(
+    leases: Leases, number: int, now_ms: float = 0, lease_ms: int = 30_000, worker_id: str = "w"
+) -> Lease:
     leases.start([Started(Slot(worker_id), _delivery(number, lease_ms))], now_ms)
     lease = leases.find(f"token-{number}")
     assert lease is not None
@@ -95,7 +97,9 @@ def test_expired_leases_over_the_limit_are_returned_by_the_next_call() -> None:
 def test_restored_lease_gets_its_full_duration() -> None:
     clock = FakeClock()
     leases = Leases(clock)
-    leases.restore(HeldLease(1, START_MS, "token-1", "mail", "w", "", 30_000, 0, START_MS), 5_000, START_MS)
+    leases.restore(
+        HeldLease(1, START_MS, "token-1", "mail", "w", "", 30_000, 0, START_MS), 5_000, START_MS
+    )
     assert leases.pop_expired(34_900, 10) == []
     assert len(leases.pop_expired(35_000, 10)) == 1
 

@@ -1,4 +1,6 @@
-"""Tests linger, which defers a job's completion to the next commit if nothing is waiting for that job."""
+"""Tests linger, which defers a job's completion to the next commit if nothing is waiting for that
+job.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +62,12 @@ def test_one_commit_removes_a_job_completes_the_next_and_starts_a_third() -> Non
     harness = LingerHarness(AddJobs([bundles.new_job(policy=bundles.policy(keep_completed=0))] * 5))
     commits = harness.store.begin = Mock(wraps=harness.store.begin)
     for done in range(3):
-        deliveries = [one for _, reply in harness.resume if isinstance(reply, Deliveries) for one in reply.deliveries]
+        deliveries = [
+            one
+            for _, reply in harness.resume
+            if isinstance(reply, Deliveries)
+            for one in reply.deliveries
+        ]
         assert len(deliveries) == 2 + done
         harness.send(AddCredit(1, [(1, 1)]), 0)
         harness.settle(bundles.complete(deliveries[done]))
@@ -84,7 +91,10 @@ def test_completions_are_gathered_while_jobs_keep_being_added() -> None:
         harness.engine.step()
         assert call in dict(harness.resume)
     assert harness.is_acknowledged
-    assert harness.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1, ("other", State.WAITING): GATHER_MS}
+    assert harness.store.counts() == {
+        (bundles.QUEUE, State.COMPLETED): 1,
+        ("other", State.WAITING): GATHER_MS,
+    }
 
 
 @pytest.mark.parametrize(
@@ -100,7 +110,10 @@ def test_add_is_not_a_duplicate_of_a_job_whose_completion_is_deferred(add) -> No
     harness.settle(bundles.complete(harness.running))
     harness.send(add, 3)
     harness.engine.step()
-    assert harness.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1, (bundles.QUEUE, State.ACTIVE): 1}
+    assert harness.store.counts() == {
+        (bundles.QUEUE, State.COMPLETED): 1,
+        (bundles.QUEUE, State.ACTIVE): 1,
+    }
 
 
 def test_deferred_completion_is_written_before_any_command_but_an_add() -> None:
@@ -265,7 +278,9 @@ def test_deferred_completion_is_written_with_a_pruning_pass() -> None:
 
 
 @rule("1.5")
-def test_expired_lease_is_still_recovered_after_a_full_disk_rollback(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expired_lease_is_still_recovered_after_a_full_disk_rollback(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     harness = LingerHarness()
     harness.send(AddJobs([bundles.new_job()]), 3)
     harness.engine.step()
@@ -282,4 +297,7 @@ def test_expired_lease_is_still_recovered_after_a_full_disk_rollback(monkeypatch
     monkeypatch.setattr(harness.store, "begin", full_once)
     harness.engine.step()
     assert not failures
-    assert harness.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1, (bundles.QUEUE, State.WAITING): 1}
+    assert harness.store.counts() == {
+        (bundles.QUEUE, State.COMPLETED): 1,
+        (bundles.QUEUE, State.WAITING): 1,
+    }

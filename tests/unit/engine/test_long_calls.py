@@ -15,9 +15,19 @@ from anvilmq_broker.domain.messages.jobs import JobFilter, ListJobs
 from anvilmq_broker.domain.messages.long_calls import BulkFinished, RunDeferred
 from anvilmq_broker.domain.messages.maintenance import GetInfo
 from anvilmq_broker.domain.messages.queues import ListQueues, QueuePage, UpdateQueue
-from anvilmq_broker.domain.messages.schedulers import FlowTarget, SchedulerSpec, TriggerScheduler, UpsertScheduler
+from anvilmq_broker.domain.messages.schedulers import (
+    FlowTarget,
+    SchedulerSpec,
+    TriggerScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.domain.messages.storage import SetMaintenance
-from anvilmq_broker.domain.messages.templates import DeleteTemplate, RunTemplate, TemplateSpec, UpsertTemplate
+from anvilmq_broker.domain.messages.templates import (
+    DeleteTemplate,
+    RunTemplate,
+    TemplateSpec,
+    UpsertTemplate,
+)
 from anvilmq_broker.domain.queues.limits import Limits
 from anvilmq_broker.domain.state import Concurrency
 from anvilmq_broker.engine import loop
@@ -47,7 +57,10 @@ def small_limits(monkeypatch):
 def bulk(prefix="k"):
     """Build a bulk add whose last flow has the key "k1" and a leaf in the group "g1"."""
     return AddFlows(
-        [flat(node("root", node("leaf", group_id=f"g{n}"), key=f"{prefix}{n}")) for n in range(FLOWS, 0, -1)]
+        [
+            flat(node("root", node("leaf", group_id=f"g{n}"), key=f"{prefix}{n}"))
+            for n in range(FLOWS, 0, -1)
+        ]
     )
 
 
@@ -79,7 +92,9 @@ async def test_schedulers_of_other_queues_fire_during_a_bulk_add():
     async with Rig() as rig:
         worker = await rig.working(1, "w", "cron")
         call = await start_bulk(rig)
-        await rig.broker.submit(UpsertScheduler("s", SchedulerSpec(every_ms=1_000, job=new_job("cron"))))
+        await rig.broker.submit(
+            UpsertScheduler("s", SchedulerSpec(every_ms=1_000, job=new_job("cron")))
+        )
         rig.clock.advance(1_000)
         for _ in range(2):
             await rig.broker.submit(OTHER_ADD)
@@ -148,7 +163,9 @@ async def test_bulk_add_keeps_its_queue_capacity():
 
 async def test_concurrent_bulk_adds_run_one_after_another():
     async with Rig() as rig:
-        first, repeated, second = await asyncio.gather(*map(rig.broker.ask, [bulk(), bulk(), bulk("other")]))
+        first, repeated, second = await asyncio.gather(
+            *map(rig.broker.ask, [bulk(), bulk(), bulk("other")])
+        )
         assert repeated.reason == "IDEMPOTENCY_KEY_REUSED"
         assert [root.number for root in first.roots + second.roots] == list(range(1, 4 * FLOWS, 2))
 
@@ -226,11 +243,15 @@ async def test_constraint_violation_affects_only_its_own_flow_and_is_reported(mo
 async def test_cheap_command_overtakes_expensive_ones():
     expensive = AddFlows([flat(node("root", node("a"), node("b")))])
     async with Rig(FailingStore()) as rig:
-        rig.store.fail = lambda _step, detail: rig.clock.advance(loop.MAX_APPLY_MS if detail == [expensive] else 0)
+        rig.store.fail = lambda _step, detail: rig.clock.advance(
+            loop.MAX_APPLY_MS if detail == [expensive] else 0
+        )
         calls = [rig.broker.ask(expensive) for _ in range(30)]
         assert (await rig.broker.submit(OTHER_ADD)).first_number == 1
         assert not calls[-1].done()
-        assert [added.roots[0].number for added in await asyncio.gather(*calls)] == list(range(2, 92, 3))
+        assert [added.roots[0].number for added in await asyncio.gather(*calls)] == list(
+            range(2, 92, 3)
+        )
 
 
 class ManualExecutor(Executor):
@@ -258,7 +279,14 @@ class ManualExecutor(Executor):
 
 
 def upsert(text="$(run.id) $(run.time) $(run.date)"):
-    leaf = node("leaf", data=f'"{text}"'.encode(), key=text, group_id=text, labels={"l": text}, headers={"h": text})
+    leaf = node(
+        "leaf",
+        data=f'"{text}"'.encode(),
+        key=text,
+        group_id=text,
+        labels={"l": text},
+        headers={"h": text},
+    )
     return UpsertTemplate("t", TemplateSpec(flat(node("root", leaf))))
 
 
@@ -301,7 +329,10 @@ async def test_other_commands_run_while_templates_wait_for_the_renderer():
         await rig.send(OTHER_ADD)
         assert (job_count(rig), len(executor.tasks)) == (0, 1)
         await executor.finish(rig)
-        assert [(await rig.job(call.result().flow)).headers for call in calls] == [{"n": "1"}, {"n": "2"}]
+        assert [(await rig.job(call.result().flow)).headers for call in calls] == [
+            {"n": "1"},
+            {"n": "2"},
+        ]
         assert job_count(rig) == 8
 
 
@@ -341,4 +372,8 @@ async def test_large_template_and_claim_do_not_reject_each_other(monkeypatch, te
     async with Rig() as rig:
         for _ in range(2):
             outcomes = await asyncio.gather(*map(rig.broker.ask, [*requests, template]))
-            assert [getattr(outcome, "reason", "") for outcome in outcomes] == ["", "", "OVERLOADED"]
+            assert [getattr(outcome, "reason", "") for outcome in outcomes] == [
+                "",
+                "",
+                "OVERLOADED",
+            ]

@@ -17,7 +17,9 @@ from tests.support.rules import rule
 from tests.unit.engine.rig import Rig, rejection
 
 
-def _claim(jobs: int = 1, wait_ms: int = 10_000, claim_id: str = "", worker_id: str = "caller") -> Claim:
+def _claim(
+    jobs: int = 1, wait_ms: int = 10_000, claim_id: str = "", worker_id: str = "caller"
+) -> Claim:
     return Claim(bundles.identity(worker_id), [bundles.QUEUE], jobs, wait_ms, claim_id)
 
 
@@ -69,7 +71,9 @@ async def test_repeated_claim_id_returns_the_same_jobs_while_they_are_leased() -
         await rig.add(*(bundles.new_job() for _ in range(3)))
         first = _deliveries(await rig.broker.submit(_claim(2, claim_id="c1")))
         again = _deliveries(await rig.broker.submit(_claim(2, claim_id="c1")))
-        assert [(item.number, item.token) for item in again] == [(item.number, item.token) for item in first]
+        assert [(item.number, item.token) for item in again] == [
+            (item.number, item.token) for item in first
+        ]
         assert len(_deliveries(await rig.broker.submit(_claim(2, claim_id="c2")))) == 1
 
 
@@ -88,7 +92,10 @@ async def test_waiting_claims_with_the_same_id_receive_the_same_response(first_w
         tokens = [[item.token for item in _deliveries(await each)] for each in asked]
         assert len(tokens[0]) == 2
         assert tokens == [tokens[0]] * 10
-        assert rig.store.counts() == {(bundles.QUEUE, State.ACTIVE): 2, (bundles.QUEUE, State.WAITING): 1}
+        assert rig.store.counts() == {
+            (bundles.QUEUE, State.ACTIVE): 2,
+            (bundles.QUEUE, State.WAITING): 1,
+        }
 
 
 async def test_abandoning_one_duplicate_claim_leaves_the_others_waiting() -> None:
@@ -96,7 +103,10 @@ async def test_abandoning_one_duplicate_claim_leaves_the_others_waiting() -> Non
         gateway = await rig.engine.connect()
         first = asyncio.ensure_future(gateway.submit(_claim(claim_id="c1")))
         await rig.engine.settle()
-        second, third = _ask(rig, _claim(claim_id="c1", wait_ms=1_000)), _ask(rig, _claim(claim_id="c1"))
+        second, third = (
+            _ask(rig, _claim(claim_id="c1", wait_ms=1_000)),
+            _ask(rig, _claim(claim_id="c1")),
+        )
         await rig.engine.settle()
         await gateway.close()
         await asyncio.wait({first})
@@ -116,12 +126,15 @@ async def test_cancelled_claim_takes_no_job() -> None:
         assert await rig.state(ref) is State.WAITING
 
 
-async def test_jobs_in_flight_to_a_cancelled_claim_are_requeued_without_counting_an_attempt() -> None:
+async def test_jobs_in_flight_to_a_cancelled_claim_are_requeued_without_counting_an_attempt() -> (
+    None
+):
     async with Rig() as rig:
         ref = await rig.add_one()
         claim = _ask(rig, _claim())
         await asyncio.sleep(0)
-        # The engine responds in its next iteration, but the caller cancels before the response is read.
+        # The engine responds in its next iteration, but the caller cancels before the response is
+        # read.
         rig.broker._flush()
         rig.engine._engine.step()
         claim.cancel()
@@ -156,7 +169,8 @@ async def test_retried_claim_keeps_its_jobs_when_the_first_response_is_discarded
         await asyncio.sleep(0)
         rig.broker._flush()
         gateway._flush()
-        # The engine receives both calls before it responds. The first is cancelled while its response is in flight.
+        # The engine receives both calls before it responds. The first is cancelled while its
+        # response is in flight.
         rig.engine._engine.step()
         first.cancel()
         (delivery,) = _deliveries(await second)
@@ -171,7 +185,8 @@ async def test_claim_cancelled_and_retried_in_one_batch_keeps_its_jobs() -> None
     async with Rig() as rig:
         first = _ask(rig, _claim(claim_id="c1"))
         await rig.engine.settle()
-        # Add enough jobs to push the next messages into a second chunk of the batch, after a job has started.
+        # Add enough jobs to push the next messages into a second chunk of the batch, after a job
+        # has started.
         adding = _ask(rig, AddJobs([bundles.new_job() for _ in range(CHUNK_ITEMS)]))
         await asyncio.sleep(0)
         first.cancel()
@@ -255,7 +270,9 @@ async def test_claim_caller_counts_as_a_worker_for_one_minute() -> None:
         wait = (await rig.job(ref)).wait
         assert wait is not None
         assert wait.reason == WaitReason.NEXT
-        assert [(item.identity.worker_id, item.session) for item in await rig.workers()] == [("caller", False)]
+        assert [(item.identity.worker_id, item.session) for item in await rig.workers()] == [
+            ("caller", False)
+        ]
         await rig.engine.advance(60_001)
         wait = (await rig.job(ref)).wait
         assert wait is not None
@@ -281,14 +298,18 @@ async def test_concurrent_waits_share_their_reads(monkeypatch) -> None:
         refs = [await rig.add_one() for _ in range(MAX_JOBS_PER_READ)]
         store, reads = rig.engine._engine._store, []
         get_jobs = store.get_jobs
-        monkeypatch.setattr(store, "get_jobs", lambda queries, now_ms: reads.append(1) or get_jobs(queries, now_ms))
+        monkeypatch.setattr(
+            store, "get_jobs", lambda queries, now_ms: reads.append(1) or get_jobs(queries, now_ms)
+        )
 
         watches = [asyncio.ensure_future(rig.broker.query(WaitJob(ref, 5_000))) for ref in refs]
         await rig.engine.settle()
 
         assert len(reads) == 1
         await rig.engine.advance(5_000)
-        assert [result.job.number for result in await asyncio.gather(*watches)] == [ref.number for ref in refs]
+        assert [result.job.number for result in await asyncio.gather(*watches)] == [
+            ref.number for ref in refs
+        ]
         assert len(reads) == 2
 
 

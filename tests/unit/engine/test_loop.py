@@ -147,7 +147,9 @@ def test_new_leaves_start_directly_when_a_parent_becomes_ready_in_the_same_batch
     claimed: list[str] = []
     claim = SqlBatch.claim
 
-    def recording(batch: SqlBatch, queue: str, slots: Sequence[protocol.Slot]) -> list[protocol.Started]:
+    def recording(
+        batch: SqlBatch, queue: str, slots: Sequence[protocol.Slot]
+    ) -> list[protocol.Started]:
         started = claim(batch, queue, slots)
         claimed.extend(item.delivery.name for item in started)
         return started
@@ -185,7 +187,9 @@ async def test_attempt_errors_count_towards_the_page_size_limit() -> None:
         worker = await rig.working(credit=100)
         await rig.add(*(bundles.new_job() for _ in range(100)))
         error = ErrorInfo("E", "m" * 4_096, "s" * 32_768, "d" * 16_384)
-        await rig.settle(*(bundles.fail(delivery, error, non_retryable=True) for delivery in worker.deliveries))
+        await rig.settle(
+            *(bundles.fail(delivery, error, non_retryable=True) for delivery in worker.deliveries)
+        )
         pages: list[int] = []
         after: int | None = None
         while not pages or after is not None:

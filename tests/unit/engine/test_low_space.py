@@ -54,8 +54,12 @@ class SmallVolume(Rig):
 async def test_oldest_default_history_is_deleted_instead_of_rejecting_adds(tmp_path):
     async with SmallVolume(tmp_path) as rig:
         await rig.send(bundles.configure("by-count", max_completed=50_000))
-        await rig.send(bundles.configure("by-age", defaults=PolicyPatch(retain_completed_ms=86_400_000)))
-        await rig.send(AddFlows([flat(node("parent", node("child", queue="children"), queue="parents"))]))
+        await rig.send(
+            bundles.configure("by-age", defaults=PolicyPatch(retain_completed_ms=86_400_000))
+        )
+        await rig.send(
+            AddFlows([flat(node("parent", node("child", queue="children"), queue="parents"))])
+        )
         protected = [
             await rig.finish("children"),
             await rig.run("by-count"),

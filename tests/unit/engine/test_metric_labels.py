@@ -6,7 +6,12 @@ from anvilmq_broker import metrics
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
-from anvilmq_broker.domain.messages.templates import DeleteTemplate, RunTemplate, TemplateSpec, UpsertTemplate
+from anvilmq_broker.domain.messages.templates import (
+    DeleteTemplate,
+    RunTemplate,
+    TemplateSpec,
+    UpsertTemplate,
+)
 from anvilmq_broker.engine.queue_labels import QueueUse, transfers
 from tests.support.bundles import QUEUE, complete, new_job
 from tests.unit.engine.rig import Rig
@@ -45,12 +50,18 @@ async def test_queue_without_a_worker_takes_the_label_of_a_finished_queue(monkey
     ],
 )
 def test_labels_move_only_to_queues_that_need_them_more(live, unserved, expected):
-    assert transfers(["busy", "idle", "empty"], QueueUse({"idle", *live}, live, unserved)) == expected
+    assert (
+        transfers(["busy", "idle", "empty"], QueueUse({"idle", *live}, live, unserved)) == expected
+    )
 
 
 async def test_names_in_schedulers_and_templates_have_zero_failures_before_they_run():
     async with Rig() as rig:
-        await rig.send(UpsertScheduler("hourly", SchedulerSpec(every_ms=3_600_000, job=NewJob("reports", "render"))))
+        await rig.send(
+            UpsertScheduler(
+                "hourly", SchedulerSpec(every_ms=3_600_000, job=NewJob("reports", "render"))
+            )
+        )
         await rig.send(UpsertTemplate("import", TemplateSpec([NewNode(NewJob("files", "load"))])))
         attempts = labels(rig, "anvilmq_job_name_attempts_total")
     assert attempts["reports", "render", "failed"] == 0

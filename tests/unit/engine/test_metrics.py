@@ -19,7 +19,10 @@ def test_snapshots_from_several_processes_are_summed() -> None:
     other.add(("mail",), 4)
     other.add(("images",))
     (merged,) = metrics.merge([[one.family()], [other.family()]])
-    assert {tuple(sample.labels): sample.value for sample in merged.samples} == {("mail",): 7, ("images",): 1}
+    assert {tuple(sample.labels): sample.value for sample in merged.samples} == {
+        ("mail",): 7,
+        ("images",): 1,
+    }
 
 
 def test_histograms_are_summed_per_bucket() -> None:
@@ -42,7 +45,9 @@ def test_rendered_metrics_round_trip_through_the_prometheus_parser() -> None:
     parsed = {family.name: family for family in text_string_to_metric_families(text)}
     assert parsed["g"].samples[0].labels == {"name": 'a "quoted" \\ name\n'}
     assert parsed["g"].samples[0].value == 1.5
-    by_bound = {s.labels["le"]: s.value for s in parsed["h_seconds"].samples if s.name == "h_seconds_bucket"}
+    by_bound = {
+        s.labels["le"]: s.value for s in parsed["h_seconds"].samples if s.name == "h_seconds_bucket"
+    }
     assert (by_bound["0.001"], by_bound["0.0025"], by_bound["5"], by_bound["+Inf"]) == (1, 2, 3, 3)
     assert [s.value for s in parsed["h_seconds"].samples if s.name == "h_seconds_count"] == [3]
 
@@ -65,7 +70,9 @@ async def test_job_lifecycle_updates_the_metrics() -> None:
         assert rig.metric("anvilmq_jobs_added_total", bundles.QUEUE, "api") == 1
         assert rig.metric("anvilmq_jobs_existing_total", bundles.QUEUE, "receipt") == 1
         assert rig.metric("anvilmq_attempts_total", bundles.QUEUE, "completed") == 1
-        assert rig.metric("anvilmq_jobs_finished_total", bundles.QUEUE, "completed", "completed") == 1
+        assert (
+            rig.metric("anvilmq_jobs_finished_total", bundles.QUEUE, "completed", "completed") == 1
+        )
         assert rig.metric("anvilmq_jobs", bundles.QUEUE, "completed") == 1
         assert rig.metric("anvilmq_job_wait_seconds", bundles.QUEUE) == 1
         assert rig.metric("anvilmq_job_run_seconds", bundles.QUEUE) == 1
@@ -80,7 +87,9 @@ async def test_a_delayed_job_is_measured_from_its_due_time() -> None:
         await rig.engine.advance(15_000)
         await rig.working()
         assert rig.metric("anvilmq_job_due_lag_seconds", bundles.QUEUE) == 1
-        (family,) = [one for one in rig.engine.snapshot() if one.name == "anvilmq_job_due_lag_seconds"]
+        (family,) = [
+            one for one in rig.engine.snapshot() if one.name == "anvilmq_job_due_lag_seconds"
+        ]
         assert family.samples[0].value == 5.0
 
 
@@ -124,4 +133,7 @@ async def test_file_store_reports_used_and_free_bytes(tmp_path: Path) -> None:
         await rig.add_one(data=bytes(100_000))
         assert rig.metric("anvilmq_store_free_bytes") == 5 << 30
         assert rig.metric("anvilmq_store_bytes", "wal") > 100_000
-        assert rig.metric("anvilmq_store_bytes", "db") == (tmp_path / "db" / "anvilmq.db").stat().st_size
+        assert (
+            rig.metric("anvilmq_store_bytes", "db")
+            == (tmp_path / "db" / "anvilmq.db").stat().st_size
+        )

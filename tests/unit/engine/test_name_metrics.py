@@ -16,13 +16,19 @@ def values(snapshot, name):
 
 async def test_attempts_are_counted_by_name_and_add_up_to_those_of_the_queue():
     async with Rig() as rig:
-        await rig.add(*(new_job(name=name, policy=policy(max_attempts=1)) for name in ("a", "a", "b", "b")))
+        await rig.add(
+            *(new_job(name=name, policy=policy(max_attempts=1)) for name in ("a", "a", "b", "b"))
+        )
         deliveries = (await rig.working()).deliveries
         assert values(rig.engine.snapshot(), ATTEMPTS)[QUEUE, "b", "failed"] == 0
         await rig.engine.advance(2_000)
         await rig.settle(*map(complete, deliveries[:3]), fail(deliveries[3]))
 
-        counts = {labels[1:]: count for labels, count in values(rig.engine.snapshot(), ATTEMPTS).items() if count}
+        counts = {
+            labels[1:]: count
+            for labels, count in values(rig.engine.snapshot(), ATTEMPTS).items()
+            if count
+        }
         assert counts == {("a", "completed"): 2, ("b", "completed"): 1, ("b", "failed"): 1}
         assert rig.metric("anvilmq_attempts_total", QUEUE, "completed") == 3
         assert values(rig.engine.snapshot(), RUN) == {(QUEUE, "a"): 4, (QUEUE, "b"): 4}

@@ -1,4 +1,6 @@
-"""A worker gets time to report its result after any period in which it could not reach the engine."""
+"""A worker gets time to report its result after any period in which it could not reach the
+engine.
+"""
 
 import pytest
 
@@ -19,7 +21,9 @@ DAY_MS = 86_400_000
 
 async def start_job(rig, timeout_ms=6_000, **policy):
     worker = await rig.working(credit=1)
-    ref = await rig.add_one(policy=bundles.policy(attempt_timeout_ms=timeout_ms, max_attempts=1, **policy))
+    ref = await rig.add_one(
+        policy=bundles.policy(attempt_timeout_ms=timeout_ms, max_attempts=1, **policy)
+    )
     return worker, ref
 
 
@@ -81,7 +85,10 @@ async def test_result_is_accepted_when_the_connection_was_lost_just_before_the_t
 def test_timeout_does_not_fire_right_after_a_freeze(during):
     harness = LoopHarness()
     harness.worker(1)
-    harness.send(AddJobs([bundles.new_job(policy=bundles.policy(attempt_timeout_ms=6_000, max_attempts=1))]), 1)
+    harness.send(
+        AddJobs([bundles.new_job(policy=bundles.policy(attempt_timeout_ms=6_000, max_attempts=1))]),
+        1,
+    )
     harness.engine.step()
     harness.clock.advance(5_999)
     if during == "a batch":
@@ -100,7 +107,10 @@ def test_timeout_does_not_fire_right_after_a_freeze(during):
 def test_freeze_that_ends_just_after_a_timeout_is_noticed():
     harness = LoopHarness()
     harness.worker(1)
-    harness.send(AddJobs([bundles.new_job(policy=bundles.policy(attempt_timeout_ms=6_000, max_attempts=1))]), 1)
+    harness.send(
+        AddJobs([bundles.new_job(policy=bundles.policy(attempt_timeout_ms=6_000, max_attempts=1))]),
+        1,
+    )
     harness.engine.step()
     harness.hub.overslept_ms = 1_000
     harness.engine.step(1_000)
@@ -125,12 +135,17 @@ async def test_attempt_that_never_reports_still_times_out_after_a_restart(renews
 
 
 @rule("1.5")
-@pytest.mark.parametrize(("responds_after_ms", "expires_after_ms"), [(0, 0), (2_000, 4_000), (None, MAX_SILENCE_MS)])
+@pytest.mark.parametrize(
+    ("responds_after_ms", "expires_after_ms"), [(0, 0), (2_000, 4_000), (None, MAX_SILENCE_MS)]
+)
 def test_timeout_waits_for_a_frozen_gateway_for_a_limited_time(responds_after_ms, expires_after_ms):
     harness = LoopHarness()
     harness.engine.memory.probes = GatewayProbes(harness.hub)
     harness.worker(1)
-    harness.send(AddJobs([bundles.new_job(policy=bundles.policy(attempt_timeout_ms=6_000, max_attempts=1))]), 1)
+    harness.send(
+        AddJobs([bundles.new_job(policy=bundles.policy(attempt_timeout_ms=6_000, max_attempts=1))]),
+        1,
+    )
     harness.engine.step()
     harness.clock.advance(6_000)
     for elapsed_ms in range(0, expires_after_ms + 1, 1_000):

@@ -25,7 +25,9 @@ HOUR = 3_600_000
 
 
 class PrunerHarness:
-    """A pruner whose simulated store reports its next expiry as `at` and takes `row_ms` to delete a row."""
+    """A pruner whose simulated store reports its next expiry as `at` and takes `row_ms` to delete a
+    row.
+    """
 
     def __init__(self, at: int | None) -> None:
         self.clock = FakeClock()
@@ -40,7 +42,9 @@ class PrunerHarness:
         return self.at
 
     def run(self, ms: int, taken: int = 0, more: bool = False, rows: int | None = None) -> int:
-        """Run the pruner in 10 ms steps. Each pass deletes `rows` rows, or its full limit by default."""
+        """Run the pruner in 10 ms steps. Each pass deletes `rows` rows, or its full limit by
+        default.
+        """
         self.limits = []
         for _ in range(0, ms, 10):
             self.clock.advance(10)

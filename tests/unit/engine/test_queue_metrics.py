@@ -1,7 +1,12 @@
 """Queue gauges and the per-minute history."""
 
 from anvilmq_broker import metrics
-from anvilmq_broker.domain.messages.queues import GetQueueMetrics, LimitQueue, ListQueues, UpdateQueue
+from anvilmq_broker.domain.messages.queues import (
+    GetQueueMetrics,
+    LimitQueue,
+    ListQueues,
+    UpdateQueue,
+)
 from tests.support.bundles import QUEUE, complete, configure, fail, new_job, policy
 from tests.unit.engine.rig import Rig
 
@@ -26,7 +31,9 @@ async def test_activity_is_reported_in_the_minute_when_it_happened():
         assert counts == [(3, 0, 0), (0, 0, 0), (0, 2, 1), (0, 0, 0)]
         assert 500 < points[2].run_p95_ms <= 1_000
         assert MINUTE < points[2].wait_p95_ms <= 5 * MINUTE
-        assert await history(rig, start_at_ms=points[2].at_ms, end_at_ms=points[3].at_ms) == [points[2]]
+        assert await history(rig, start_at_ms=points[2].at_ms, end_at_ms=points[3].at_ms) == [
+            points[2]
+        ]
         (hour,) = await history(rig, step_ms=60 * MINUTE)
         assert (hour.added, hour.completed, hour.failed) == (3, 2, 1)
 
@@ -39,7 +46,10 @@ async def test_queue_beyond_the_label_limit_has_no_points_rather_than_zeros(monk
     async with Rig() as rig:
         await rig.add(new_job(), new_job("other"))
         assert await history(rig, "other") == []
-        assert [queue.totals for queue in (await rig.broker.query(ListQueues())).queues] == [(1, 0, 0), None]
+        assert [queue.totals for queue in (await rig.broker.query(ListQueues())).queues] == [
+            (1, 0, 0),
+            None,
+        ]
 
 
 async def test_gauges_show_pauses_and_limits():
@@ -59,8 +69,13 @@ async def test_series_exist_before_their_first_event():
         return {(family.name, *sample.labels) for family in families for sample in family.samples}
 
     async with Rig() as rig:
-        assert {("anvilmq_flows_created_total",), ("anvilmq_scheduler_ticks_total", "missed")} <= series(rig)
-        await rig.add(*[new_job(policy=policy(max_attempts=1))] * 3, new_job(expires_after_ms=1_000))
+        assert {
+            ("anvilmq_flows_created_total",),
+            ("anvilmq_scheduler_ticks_total", "missed"),
+        } <= series(rig)
+        await rig.add(
+            *[new_job(policy=policy(max_attempts=1))] * 3, new_job(expires_after_ms=1_000)
+        )
         before = series(rig)
         worker = await rig.working(3)
         failing, succeeding, _stalling = worker.deliveries

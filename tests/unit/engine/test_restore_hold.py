@@ -19,7 +19,9 @@ def _on_hold(monkeypatch):
 
 
 def gauge(rig):
-    (family,) = (family for family in rig.engine.snapshot() if family.name == "anvilmq_restore_hold")
+    (family,) = (
+        family for family in rig.engine.snapshot() if family.name == "anvilmq_restore_hold"
+    )
     return family.samples[0].value
 
 
@@ -27,17 +29,30 @@ def gauge(rig):
 async def test_no_job_starts_or_expires_and_no_scheduler_fires_until_the_broker_resumes(capsys):
     async with Rig() as rig:
         worker = await rig.working(credit=10)
-        ready, expiring = await rig.add_one(), await rig.add_one(queue="other", expires_after_ms=1_000)
-        await rig.broker.submit(UpsertScheduler("s", SchedulerSpec(every_ms=5_000, job=bundles.new_job("ticks"))))
+        ready, expiring = (
+            await rig.add_one(),
+            await rig.add_one(queue="other", expires_after_ms=1_000),
+        )
+        await rig.broker.submit(
+            UpsertScheduler("s", SchedulerSpec(every_ms=5_000, job=bundles.new_job("ticks")))
+        )
         await rig.broker.query(SetMaintenance(enabled=True))
         await rig.broker.query(SetMaintenance(enabled=False))
-        assert (await rig.broker.submit(Claim(bundles.identity(), [bundles.QUEUE], 1))).deliveries == []
+        assert (
+            await rig.broker.submit(Claim(bundles.identity(), [bundles.QUEUE], 1))
+        ).deliveries == []
         await rig.engine.advance(16_000)
-        assert rig.store.counts() == {(bundles.QUEUE, State.WAITING): 1, ("other", State.WAITING): 1}
+        assert rig.store.counts() == {
+            (bundles.QUEUE, State.WAITING): 1,
+            ("other", State.WAITING): 1,
+        }
         assert gauge(rig) == 1
         assert "restore_held" in capsys.readouterr().out
 
-        assert [(await rig.broker.submit(ResumeBroker())).resumed for _ in range(2)] == [True, False]
+        assert [(await rig.broker.submit(ResumeBroker())).resumed for _ in range(2)] == [
+            True,
+            False,
+        ]
         await rig.engine.advance(5_000)
         assert ([bundles.ref(one) for one in worker.deliveries], await rig.state(expiring)) == (
             [ready],

@@ -40,7 +40,11 @@ def scheduler(*due: int | None) -> tuple[Scheduler, FakeClock]:
     clock = FakeClock()
     timers = Scheduler(clock)
     timers.restore(
-        [protocol.Ticks(f"u{n}", at if at is None else START_MS + at, "active") for n, at in enumerate(due)], START_MS
+        [
+            protocol.Ticks(f"u{n}", at if at is None else START_MS + at, "active")
+            for n, at in enumerate(due)
+        ],
+        START_MS,
     )
     return timers, clock
 
@@ -67,7 +71,11 @@ def test_many_due_schedulers_are_split_across_batches() -> None:
     timers.committed()
     assert timers.next_wall_ms() == START_MS + 5
     second = fired(timers.due(START_MS + 5, lambda: True))
-    assert (len(first), len(second), len({*first, *second})) == (INITIAL_FIRED, 1, INITIAL_FIRED + 1)
+    assert (len(first), len(second), len({*first, *second})) == (
+        INITIAL_FIRED,
+        1,
+        INITIAL_FIRED + 1,
+    )
 
 
 def test_batch_limit_adapts_to_the_time_budget() -> None:
@@ -133,7 +141,9 @@ def test_runs_wait_while_the_volume_is_full_and_catch_up_afterwards() -> None:
     clock.advance(RECHECK_MS)
     assert timers.due(START_MS + 1_005, lambda: has_capacity(False)) == []
     clock.advance(RECHECK_MS)
-    assert timers.due(START_MS + 2_005, lambda: has_capacity(True)) == [FireDue(["u0"], START_MS + 2_005)]
+    assert timers.due(START_MS + 2_005, lambda: has_capacity(True)) == [
+        FireDue(["u0"], START_MS + 2_005)
+    ]
     assert timers.next_monotonic_ms() is None
 
 
@@ -202,7 +212,9 @@ async def test_full_volume_delays_only_scheduled_runs() -> None:
     store = FailingStore()
     async with Rig(store) as rig:
         await rig.broker.submit(UpsertScheduler("s", SPEC))
-        await rig.broker.submit(UpsertScheduler("all", SchedulerSpec(every_ms=MINUTE, catch_up=3, job=SPEC.job)))
+        await rig.broker.submit(
+            UpsertScheduler("all", SchedulerSpec(every_ms=MINUTE, catch_up=3, job=SPEC.job))
+        )
         store.accepting = False
         began = store.began
         await rig.engine.advance(3 * MINUTE)

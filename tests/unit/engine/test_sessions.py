@@ -284,7 +284,9 @@ async def test_new_session_is_logged() -> None:
     with capture_logs() as lines:
         async with Rig() as rig:
             await rig.working(worker_id="mailer-1")
-    assert [line["worker_id"] for line in lines if line["event"] == "worker_connected"] == ["mailer-1"]
+    assert [line["worker_id"] for line in lines if line["event"] == "worker_connected"] == [
+        "mailer-1"
+    ]
 
 
 async def test_only_the_newest_calls_with_one_claim_id_receive_its_jobs() -> None:
@@ -293,4 +295,6 @@ async def test_only_the_newest_calls_with_one_claim_id_receive_its_jobs() -> Non
         calls = [rig.broker.ask(claim) for _ in range(MAX_CALLERS + 2)]
         await rig.engine.settle()
         await rig.add(bundles.new_job("q"))
-        assert [len(result.deliveries) for result in await asyncio.gather(*calls)] == [0, 0] + [1] * MAX_CALLERS
+        assert [len(result.deliveries) for result in await asyncio.gather(*calls)] == [0, 0] + [
+            1
+        ] * MAX_CALLERS

@@ -24,7 +24,9 @@ async def test_suspended_jobs_need_no_lease_statement_or_worker_until_they_are_d
         statements = []
         execute = store.database.connection.execute
         monkeypatch.setattr(
-            store.database.connection, "execute", lambda *args: statements.append(args) or execute(*args)
+            store.database.connection,
+            "execute",
+            lambda *args: statements.append(args) or execute(*args),
         )
         await rig.engine.advance(NAP_MS - 20_001)
         assert (statements, len(worker.deliveries)) == ([], 200)

@@ -72,7 +72,10 @@ async def test_leases_ignore_wall_clock_changes() -> None:
 @rule("1.7")
 @pytest.mark.parametrize(
     "settle",
-    [lambda item: bundles.fail(item, retry_after_ms=50_000), lambda item: bundles.release(item, delay_ms=50_000)],
+    [
+        lambda item: bundles.fail(item, retry_after_ms=50_000),
+        lambda item: bundles.release(item, delay_ms=50_000),
+    ],
     ids=["failed", "handed back"],
 )
 async def test_job_delay_survives_a_backward_clock_step(
@@ -213,7 +216,9 @@ async def test_backlog_is_delivered_after_a_restart() -> None:
 
 @rule("1.7")
 @rule("1.9")
-async def test_timer_that_becomes_due_during_a_batch_still_fires(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_timer_that_becomes_due_during_a_batch_still_fires(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async with Rig() as rig:
         worker = await rig.working(credit=3)
         await rig.add_one(name="parked")

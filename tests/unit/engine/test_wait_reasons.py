@@ -48,7 +48,12 @@ class World:
         lifo = not (group_id or fields) and self.pick(False, True)
         delay_ms = 0 if lifo else self.pick(0, 0, 0, 500)
         return bundles.new_job(
-            self.pick(*QUEUES), group_id=group_id, lifo=lifo, delay_ms=delay_ms, policy=POLICY, **fields
+            self.pick(*QUEUES),
+            group_id=group_id,
+            lifo=lifo,
+            delay_ms=delay_ms,
+            policy=POLICY,
+            **fields,
         )
 
     async def add(self):
@@ -62,7 +67,9 @@ class World:
         )
 
     async def work(self):
-        active = [self.deliveries[job.number] for job in await self.jobs() if job.state == State.ACTIVE]
+        active = [
+            self.deliveries[job.number] for job in await self.jobs() if job.state == State.ACTIVE
+        ]
         if active:
             one = self.pick(*active)
             await self.rig.broker.submit(
@@ -78,15 +85,26 @@ class World:
         if jobs := await self.jobs():
             job = bundles.ref(self.pick(*jobs))
             await self.rig.broker.submit(
-                self.pick(UpdateJob(job, delay_ms=500), UpdateJob(job, lifo=True), PromoteJob(job), CancelJob(job))
+                self.pick(
+                    UpdateJob(job, delay_ms=500),
+                    UpdateJob(job, lifo=True),
+                    PromoteJob(job),
+                    CancelJob(job),
+                )
             )
 
     async def control(self):
-        queue, group, rate = self.pick(*QUEUES), self.pick(*GROUPS), self.pick(RateLimit(), RateLimit(1, 900))
+        queue, group, rate = (
+            self.pick(*QUEUES),
+            self.pick(*GROUPS),
+            self.pick(RateLimit(), RateLimit(1, 900)),
+        )
         await self.rig.broker.submit(
             self.pick(
                 bundles.configure(queue, max_active=self.pick(0, 0, 1), rate_limit=rate),
-                bundles.configure(queue, ordering_delay_ms=self.pick(0, 700), on_group_failure=self.pick(1, 2)),
+                bundles.configure(
+                    queue, ordering_delay_ms=self.pick(0, 700), on_group_failure=self.pick(1, 2)
+                ),
                 UpdateQueue(queue, paused=self.pick(True, False, False)),
                 groups.UpdateGroup(queue, group, self.pick(0, 2), rate),
                 self.pick(groups.PauseGroup, groups.ResumeGroup, groups.ResumeGroup)(queue, group),
@@ -96,9 +114,14 @@ class World:
     async def connect(self):
         name = self.pick("w1", "w2")
         if name not in self.workers:
-            self.workers[name] = self.rig.worker(name, *self.rng.sample(QUEUES, self.pick(1, 2))).open().credit(8)
+            self.workers[name] = (
+                self.rig.worker(name, *self.rng.sample(QUEUES, self.pick(1, 2))).open().credit(8)
+            )
             return
-        worker, action = self.workers[name], self.pick("credit", "credit", "credit", "backlog", "drain", "close")
+        worker, action = (
+            self.workers[name],
+            self.pick("credit", "credit", "credit", "backlog", "drain", "close"),
+        )
         if action == "credit" and not worker.of(Drained):
             worker.credit(8)
         elif action == "backlog":
@@ -119,10 +142,19 @@ class World:
 
     async def step(self):
         await self.pick(
-            self.add, self.work, self.work, self.edit, self.control, self.connect, self.connect, self.disturb
+            self.add,
+            self.work,
+            self.work,
+            self.edit,
+            self.control,
+            self.connect,
+            self.connect,
+            self.disturb,
         )()
         await self.rig.engine.advance(RECHECK_MS)
-        self.deliveries |= {one.number: one for worker in self.workers.values() for one in worker.deliveries}
+        self.deliveries |= {
+            one.number: one for worker in self.workers.values() for one in worker.deliveries
+        }
 
     async def jobs(self):
         return (await self.rig.broker.query(ListJobs(UNFINISHED, 1_000))).jobs
@@ -131,12 +163,23 @@ class World:
         wait, rig, now_ms = job.wait, self.rig, self.rig.clock.wall_ms()
         holder = wait.holder and await rig.job(wait.holder)
         (queue,) = (await rig.broker.query(GetQueue(job.queue))).queues
-        group = job.group_id and (await rig.broker.query(groups.GetGroup(job.queue, job.group_id))).group
+        group = (
+            job.group_id
+            and (await rig.broker.query(groups.GetGroup(job.queue, job.group_id))).group
+        )
         workers = await rig.workers(queue=job.queue)
-        available = [one for one in workers if not one.draining and one.identity.worker_id not in self.backlogged]
+        available = [
+            one
+            for one in workers
+            if not one.draining and one.identity.worker_id not in self.backlogged
+        ]
         match wait.reason:
             case WaitReason.NEXT:
-                return available and not self.maintenance and not any(worker.open_credit for worker in available)
+                return (
+                    available
+                    and not self.maintenance
+                    and not any(worker.open_credit for worker in available)
+                )
             case WaitReason.NO_WORKER:
                 return not workers
             case WaitReason.WORKERS_UNAVAILABLE:
@@ -156,7 +199,9 @@ class World:
             case WaitReason.CHILDREN:
                 return job.state == State.WAITING_CHILDREN and holder.state != State.COMPLETED
             case WaitReason.DEDUPLICATION:
-                return holder.deduplication_id == job.deduplication_id and holder.state not in TERMINAL
+                return (
+                    holder.deduplication_id == job.deduplication_id and holder.state not in TERMINAL
+                )
             case WaitReason.QUEUE_PAUSED:
                 return queue.controls.paused
             case WaitReason.CONCURRENCY:

@@ -15,7 +15,9 @@ from tests.unit.gateway.harness import GatewayHarness
 
 @pytest.fixture
 async def start():
-    """Return a function that starts a GatewayHarness with its own engine. Its options are passed to the GatewayHarness."""
+    """Return a function that starts a GatewayHarness with its own engine. Its options are passed to
+    the GatewayHarness.
+    """
     cleanup = AsyncExitStack()
 
     async def start_harness(*, max_queue_jobs=0, **options):

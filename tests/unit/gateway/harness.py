@@ -42,7 +42,9 @@ class RecordingLink:
         self.fault = None
 
     def hold(self):
-        """Delay results from now on. The returned list gains one event per command, which releases its result."""
+        """Delay results from now on. The returned list gains one event per command, which releases
+        its result.
+        """
         self._gates = []
         return self._gates
 
@@ -70,7 +72,9 @@ class RecordingLink:
     def _forward(self, send, command, source):
         self.sent.append(command)
         self.sources.append(source)
-        result = asyncio.ensure_future(send(command, source) if self.fault is None else self._fail())
+        result = asyncio.ensure_future(
+            send(command, source) if self.fault is None else self._fail()
+        )
         if self._gates is None:
             return result
         self._gates.append(asyncio.Event())
@@ -91,17 +95,30 @@ class RecordingLink:
 class GatewayHarness:
     """A gateway under test.
 
-    `admin` is a second gateway on the same engine, without authentication. Tests use it to set up and inspect state,
-    so that `link` records only the calls under test.
+    `admin` is a second gateway on the same engine, without authentication. Tests use it to set up
+    and inspect state, so that `link` records only the calls under test.
     """
 
-    def __init__(self, engine, connection, clock, *, admin=None, authenticator=None, limits=None, connected=True):
+    def __init__(
+        self,
+        engine,
+        connection,
+        clock,
+        *,
+        admin=None,
+        authenticator=None,
+        limits=None,
+        connected=True,
+    ):
         self.engine = engine
         self.admin = admin
         self.timers = FakeTimers(clock)
         self.link = RecordingLink(connection)
         self.context = Context(
-            clock=clock, timers=self.timers, identity=Identity("1.2.3", "shop"), limits=limits or Limits()
+            clock=clock,
+            timers=self.timers,
+            identity=Identity("1.2.3", "shop"),
+            limits=limits or Limits(),
         )
         if connected:
             self.context.connected(self.link)
@@ -109,11 +126,15 @@ class GatewayHarness:
         self.gateway = Gateway(self.context, authenticator or Open(), self.telemetry)
 
     async def call(self, method, request=None, /, *, metadata=None, timeout_s=None, **fields):
-        """Make a unary call, such as "AddJob" or "JobService/AddJob", with either a request or its fields."""
+        """Make a unary call, such as "AddJob" or "JobService/AddJob", with either a request or its
+        fields.
+        """
         path = PATHS[method.rpartition("/")[2]]
         if request is None:
             request = METHODS[path].request(**fields)
-        response = await self.gateway.unary(path, request.SerializeToString(), metadata or {}, timeout_s)
+        response = await self.gateway.unary(
+            path, request.SerializeToString(), metadata or {}, timeout_s
+        )
         return METHODS[path].response.FromString(response)
 
     async def rejection(self, *args, **kwargs):
@@ -135,7 +156,9 @@ class GatewayHarness:
     async def claim(self, count=1, queue="q"):
         return list(
             (
-                await self.admin.call("ClaimJobs", worker={"worker_id": "setup"}, queues=[queue], max_jobs=count)
+                await self.admin.call(
+                    "ClaimJobs", worker={"worker_id": "setup"}, queues=[queue], max_jobs=count
+                )
             ).deliveries
         )
 
@@ -144,7 +167,11 @@ class GatewayHarness:
         return await self.claim(count)
 
     async def settle(self, delivery, outcome="COMPLETE", **fields):
-        item = {"job_id": delivery.job_id, "lease_token": delivery.lease_token, "outcome": f"SETTLE_OUTCOME_{outcome}"}
+        item = {
+            "job_id": delivery.job_id,
+            "lease_token": delivery.lease_token,
+            "outcome": f"SETTLE_OUTCOME_{outcome}",
+        }
         response = await self.admin.call("SettleJobs", settlements=[item | fields])
         assert not response.errors
 
@@ -171,7 +198,9 @@ class FakeTimers:
     def advance(self, by_ms: int) -> None:
         until = self._clock.monotonic_ms() + by_ms
         while due := min(
-            (item for item in self._scheduled if item[0] <= until), default=None, key=lambda item: item[0]
+            (item for item in self._scheduled if item[0] <= until),
+            default=None,
+            key=lambda item: item[0],
         ):
             self._scheduled.remove(due)
             self._clock.advance(max(0, round(due[0] - self._clock.monotonic_ms())))
@@ -202,7 +231,11 @@ class ErrorDetails(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, failure: Failure) -> ErrorDetails:
-        info, bad, retry = error_details_pb2.ErrorInfo(), error_details_pb2.BadRequest(), error_details_pb2.RetryInfo()
+        info, bad, retry = (
+            error_details_pb2.ErrorInfo(),
+            error_details_pb2.BadRequest(),
+            error_details_pb2.RetryInfo(),
+        )
         for detail in failure.status.details:
             assert any(detail.Unpack(kind) for kind in (info, bad, retry)), detail
         assert info.domain == "anvilmq.io"
@@ -233,7 +266,9 @@ class FakeWire:
         self.sizes: list[int] = []
 
     def send(self, message: Message | bytes) -> None:
-        self._incoming.put_nowait(message if isinstance(message, bytes) else message.SerializeToString())
+        self._incoming.put_nowait(
+            message if isinstance(message, bytes) else message.SerializeToString()
+        )
 
     def close(self) -> None:
         self._incoming.put_nowait(None)
@@ -261,7 +296,9 @@ class FakeWire:
 class Streaming:
     """Runs a streaming call for the duration of an `async with` block."""
 
-    def __init__(self, harness: GatewayHarness, name: str, metadata: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, harness: GatewayHarness, name: str, metadata: Mapping[str, str] | None = None
+    ) -> None:
         path = f"/anvilmq.v1.{name}"
         self.wire = FakeWire(METHODS[path].response)
         self._serving = harness.gateway.stream(path, self.wire, metadata or {})

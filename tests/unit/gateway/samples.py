@@ -34,12 +34,16 @@ OWNER_MESSAGE = types_pb2.Owner(
 )
 
 
-def upsert(schedule: dict[str, Any], *, name="nightly", owner=None, **fields: Any) -> pb.UpsertSchedulerRequest:
+def upsert(
+    schedule: dict[str, Any], *, name="nightly", owner=None, **fields: Any
+) -> pb.UpsertSchedulerRequest:
     """Build an UpsertScheduler request. Additional keyword arguments are fields of the spec."""
     values: dict[str, Any] = {"schedule": pb.Schedule(**schedule), **fields}
     if "flow" not in values:
         values.setdefault("job", spec())
-    return pb.UpsertSchedulerRequest(scheduler=pb.Scheduler(name=name, owner=owner, spec=pb.SchedulerSpec(**values)))
+    return pb.UpsertSchedulerRequest(
+        scheduler=pb.Scheduler(name=name, owner=owner, spec=pb.SchedulerSpec(**values))
+    )
 
 
 def spec(**fields: Any) -> types_pb2.JobSpec:
@@ -106,7 +110,9 @@ def receipt(**fields: Any) -> ReceiptRecord:
 def scheduler(**fields: Any) -> SchedulerRecord:
     values: dict[str, Any] = {
         "name": "nightly",
-        "spec": SchedulerSpec(cron="@daily", time_zone="Etc/UTC", job=NewJob("q", "n"), suspended=False),
+        "spec": SchedulerSpec(
+            cron="@daily", time_zone="Etc/UTC", job=NewJob("q", "n"), suspended=False
+        ),
         "owner": None,
         "uid": "uid-1",
         "content_hash": "hash",

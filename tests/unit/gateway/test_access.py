@@ -50,7 +50,9 @@ IN_QUEUE_Q: dict[str, Message] = {
     "JobService/AddJobBulk": job_service_pb2.AddJobBulkRequest(jobs=[spec()]),
     "JobService/GetJob": job_service_pb2.GetJobRequest(job_id=JOB_ID),
     "JobService/WaitJob": job_service_pb2.WaitJobRequest(job_id=JOB_ID),
-    "JobService/ListJobs": job_service_pb2.ListJobsRequest(filter=job_service_pb2.JobFilter(queue="q")),
+    "JobService/ListJobs": job_service_pb2.ListJobsRequest(
+        filter=job_service_pb2.JobFilter(queue="q")
+    ),
     "JobService/ListJobLogs": job_service_pb2.ListJobLogsRequest(job_id=JOB_ID),
     "JobService/CancelJob": job_service_pb2.CancelJobRequest(job_id=JOB_ID, cascade=True),
     "JobService/RetryJob": job_service_pb2.RetryJobRequest(job_id=JOB_ID),
@@ -63,37 +65,58 @@ IN_QUEUE_Q: dict[str, Message] = {
     "JobService/PromoteJobs": job_service_pb2.PromoteJobsRequest(filter={"queue": "q"}),
     "JobService/RedriveJobs": job_service_pb2.RedriveJobsRequest(filter={"queue": "q"}),
     "JobService/CancelJobs": job_service_pb2.CancelJobsRequest(filter={"queue": "q"}),
-    "JobService/DeleteJobs": job_service_pb2.DeleteJobsRequest(filter={"queue": "q", "states": ["JOB_STATE_FAILED"]}),
+    "JobService/DeleteJobs": job_service_pb2.DeleteJobsRequest(
+        filter={"queue": "q", "states": ["JOB_STATE_FAILED"]}
+    ),
     "QueueService/DrainQueue": queue_service_pb2.DrainQueueRequest(queue="q"),
-    "QueueService/CleanQueue": queue_service_pb2.CleanQueueRequest(queue="q", states=["JOB_STATE_FAILED"]),
-    "QueueService/ObliterateQueue": queue_service_pb2.ObliterateQueueRequest(queue="q", confirm="q"),
+    "QueueService/CleanQueue": queue_service_pb2.CleanQueueRequest(
+        queue="q", states=["JOB_STATE_FAILED"]
+    ),
+    "QueueService/ObliterateQueue": queue_service_pb2.ObliterateQueueRequest(
+        queue="q", confirm="q"
+    ),
     "FlowService/AddFlow": flow_service_pb2.AddFlowRequest(root=TREE),
     "FlowService/AddFlowBulk": flow_service_pb2.AddFlowBulkRequest(roots=[TREE]),
     "FlowService/AddFlowMerge": flow_service_pb2.AddFlowMergeRequest(
-        key=flow_service_pb2.AddFlowMergeRequest.KeyTarget(queue="q", name="n", idempotency_key="k"), children=[CHILD]
+        key=flow_service_pb2.AddFlowMergeRequest.KeyTarget(
+            queue="q", name="n", idempotency_key="k"
+        ),
+        children=[CHILD],
     ),
     "FlowService/GetFlow": flow_service_pb2.GetFlowRequest(job_id=JOB_ID),
     "FlowService/BatchGetFlows": flow_service_pb2.BatchGetFlowsRequest(flow_ids=[JOB_ID]),
     "FlowService/GetChildrenValues": flow_service_pb2.GetChildrenValuesRequest(job_id=JOB_ID),
     "FlowService/ListFlows": flow_service_pb2.ListFlowsRequest(queue="q"),
     "FlowService/ListApprovals": flow_service_pb2.ListApprovalsRequest(queue="q"),
-    "FlowService/DecideApproval": flow_service_pb2.DecideApprovalRequest(job_id=JOB_ID, step="go", approve_json=""),
+    "FlowService/DecideApproval": flow_service_pb2.DecideApprovalRequest(
+        job_id=JOB_ID, step="go", approve_json=""
+    ),
     "FlowService/RetryFlow": flow_service_pb2.RetryFlowRequest(flow_id=JOB_ID),
     "FlowService/PlanRetry": flow_service_pb2.PlanRetryRequest(flow={"flow_id": JOB_ID}),
     "FlowService/CancelFlow": flow_service_pb2.CancelFlowRequest(flow_id=JOB_ID),
     "FlowTemplateService/UpsertFlowTemplate": flow_template_service_pb2.UpsertFlowTemplateRequest(
         template=flow_template_service_pb2.FlowTemplate(name="report", root=TREE)
     ),
-    "FlowTemplateService/GetFlowTemplate": flow_template_service_pb2.GetFlowTemplateRequest(name="report"),
-    "FlowTemplateService/DeleteFlowTemplate": flow_template_service_pb2.DeleteFlowTemplateRequest(name="report"),
-    "FlowTemplateService/RunFlowTemplate": flow_template_service_pb2.RunFlowTemplateRequest(template="report"),
+    "FlowTemplateService/GetFlowTemplate": flow_template_service_pb2.GetFlowTemplateRequest(
+        name="report"
+    ),
+    "FlowTemplateService/DeleteFlowTemplate": flow_template_service_pb2.DeleteFlowTemplateRequest(
+        name="report"
+    ),
+    "FlowTemplateService/RunFlowTemplate": flow_template_service_pb2.RunFlowTemplateRequest(
+        template="report"
+    ),
     "QueueService/ListGroups": queue_service_pb2.ListGroupsRequest(queue="q"),
     "QueueService/GetGroup": queue_service_pb2.GetGroupRequest(queue="q", group_id="g"),
     "QueueService/UpdateGroup": queue_service_pb2.UpdateGroupRequest(queue="q", group_id="g"),
     "QueueService/PauseGroup": queue_service_pb2.PauseGroupRequest(queue="q", group_id="g"),
     "QueueService/ResumeGroup": queue_service_pb2.ResumeGroupRequest(queue="q", group_id="g"),
-    "QueueService/GetDeduplication": queue_service_pb2.GetDeduplicationRequest(queue="q", deduplication_id="d"),
-    "QueueService/ReleaseDeduplication": queue_service_pb2.ReleaseDeduplicationRequest(queue="q", deduplication_id="d"),
+    "QueueService/GetDeduplication": queue_service_pb2.GetDeduplicationRequest(
+        queue="q", deduplication_id="d"
+    ),
+    "QueueService/ReleaseDeduplication": queue_service_pb2.ReleaseDeduplicationRequest(
+        queue="q", deduplication_id="d"
+    ),
     "QueueService/GetQueue": queue_service_pb2.GetQueueRequest(queue="q"),
     "QueueService/UpdateQueue": queue_service_pb2.UpdateQueueRequest(queue="q"),
     "QueueService/ApplyQueue": queue_service_pb2.ApplyQueueRequest(queue="q"),
@@ -103,22 +126,34 @@ IN_QUEUE_Q: dict[str, Message] = {
     "QueueService/RateLimitFor": queue_service_pb2.RateLimitForRequest(queue="q"),
     "QueueService/GetQueueMetrics": queue_service_pb2.GetQueueMetricsRequest(queue="q"),
     "QueueService/GetQueueDemand": queue_service_pb2.GetQueueDemandRequest(queue="q"),
-    "WorkerService/ClaimJobs": worker_service_pb2.ClaimJobsRequest(worker=WORKER, queues=["q"], max_jobs=1),
+    "WorkerService/ClaimJobs": worker_service_pb2.ClaimJobsRequest(
+        worker=WORKER, queues=["q"], max_jobs=1
+    ),
     "WorkerService/ListWorkers": worker_service_pb2.ListWorkersRequest(queue="q"),
     "WorkerService/DrainWorker": worker_service_pb2.DrainWorkerRequest(worker_id="w"),
     "ReceiptService/GetReceipt": receipt_service_pb2.GetReceiptRequest(**RECEIPT),
     "ReceiptService/ListReceipts": receipt_service_pb2.ListReceiptsRequest(queue="q"),
-    "ReceiptService/ReleaseReceipt": receipt_service_pb2.ReleaseReceiptRequest(**RECEIPT, expected_job_id=JOB_ID),
+    "ReceiptService/ReleaseReceipt": receipt_service_pb2.ReleaseReceiptRequest(
+        **RECEIPT, expected_job_id=JOB_ID
+    ),
     "ReceiptService/DeleteReceipt": receipt_service_pb2.DeleteReceiptRequest(**RECEIPT),
     "SchedulerService/UpsertScheduler": upsert({"cron": "@daily"}),
     "SchedulerService/GetScheduler": scheduler_service_pb2.GetSchedulerRequest(name="nightly"),
     "SchedulerService/ListSchedulers": scheduler_service_pb2.ListSchedulersRequest(queue="q"),
-    "SchedulerService/DeleteScheduler": scheduler_service_pb2.DeleteSchedulerRequest(name="nightly"),
-    "SchedulerService/SetSchedulerSuspended": scheduler_service_pb2.SetSchedulerSuspendedRequest(name="nightly"),
+    "SchedulerService/DeleteScheduler": scheduler_service_pb2.DeleteSchedulerRequest(
+        name="nightly"
+    ),
+    "SchedulerService/SetSchedulerSuspended": scheduler_service_pb2.SetSchedulerSuspendedRequest(
+        name="nightly"
+    ),
     "SchedulerService/ListTicks": scheduler_service_pb2.ListTicksRequest(name="nightly"),
     "SchedulerService/CancelRepair": scheduler_service_pb2.CancelRepairRequest(name="nightly"),
-    "SchedulerService/RepairScheduler": scheduler_service_pb2.RepairSchedulerRequest(name="nightly"),
-    "SchedulerService/TriggerScheduler": scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"),
+    "SchedulerService/RepairScheduler": scheduler_service_pb2.RepairSchedulerRequest(
+        name="nightly"
+    ),
+    "SchedulerService/TriggerScheduler": scheduler_service_pb2.TriggerSchedulerRequest(
+        name="nightly"
+    ),
 }
 """A request on queue q for each implemented RPC that involves a queue."""
 
@@ -127,7 +162,11 @@ ALSO_NEEDED = {"SchedulerService/RepairScheduler": ("produce",)}
 
 BY_LEASE: dict[str, Message] = {
     "WorkerService/SettleJobs": worker_service_pb2.SettleJobsRequest(
-        settlements=[worker_service_pb2.Settlement(job_id=JOB_ID, lease_token=TOKEN, outcome="SETTLE_OUTCOME_COMPLETE")]
+        settlements=[
+            worker_service_pb2.Settlement(
+                job_id=JOB_ID, lease_token=TOKEN, outcome="SETTLE_OUTCOME_COMPLETE"
+            )
+        ]
     ),
     "WorkerService/RenewLeases": worker_service_pb2.RenewLeasesRequest(leases=[LEASE]),
     "WorkerService/ReportProgress": worker_service_pb2.ReportProgressRequest(
@@ -147,7 +186,9 @@ ANYWHERE: dict[str, Message] = {
         schedule=scheduler_service_pb2.Schedule(cron="@daily")
     ),
     "FlowTemplateService/ListFlowTemplates": flow_template_service_pb2.ListFlowTemplatesRequest(),
-    "EventService/Broadcast": event_service_pb2.BroadcastRequest(topic="t", messages=[b""], scopes=SCOPES),
+    "EventService/Broadcast": event_service_pb2.BroadcastRequest(
+        topic="t", messages=[b""], scopes=SCOPES
+    ),
     "EventService/ReadBroadcasts": event_service_pb2.ReadBroadcastsRequest(topic="t"),
     "QueueService/ListQueues": queue_service_pb2.ListQueuesRequest(),
     "SystemService/ListDefinitions": system_service_pb2.ListDefinitionsRequest(),
@@ -180,7 +221,9 @@ def with_scopes(start):
 
 @asynccontextmanager
 async def populated(harness, method):
-    """Create the flow, receipt, template, scheduler and worker that the requests in IN_QUEUE_Q refer to."""
+    """Create the flow, receipt, template, scheduler and worker that the requests in IN_QUEUE_Q
+    refer to.
+    """
     if "Redrive" in method:
         await harness.admin.call("UpdateQueue", queue="q", config={"dead_letter_job": "report"})
         await harness.settle(*await harness.start_jobs(), "FAIL", non_retryable=True)
@@ -200,7 +243,11 @@ async def populated(harness, method):
     if "Retry" in method:
         await harness.admin.call("CancelFlow", flow_id=JOB_ID)
     async with Streaming(harness.admin, "WorkerService/Work") as stream:
-        stream.wire.send(worker_service_pb2.WorkRequest(open={"worker": WORKER, "pools": [{"id": 1, "queues": ["q"]}]}))
+        stream.wire.send(
+            worker_service_pb2.WorkRequest(
+                open={"worker": WORKER, "pools": [{"id": 1, "queues": ["q"]}]}
+            )
+        )
         await stream.wire.receive()
         yield
 
@@ -225,16 +272,22 @@ def test_rules_match_the_rpcs_exactly() -> None:
 
 
 def test_every_implemented_rpc_has_a_sample_request() -> None:
-    assert {f"/anvilmq.v1.{name}" for name in (*IN_QUEUE_Q, *BY_LEASE, *ANYWHERE, *WHOLE_BROKER)} == set(HANDLERS) - {
-        "/anvilmq.v1.SystemService/GetServerInfo"
-    }
+    assert {
+        f"/anvilmq.v1.{name}" for name in (*IN_QUEUE_Q, *BY_LEASE, *ANYWHERE, *WHOLE_BROKER)
+    } == set(HANDLERS) - {"/anvilmq.v1.SystemService/GetServerInfo"}
 
 
 @pytest.mark.parametrize(
     ("name", "request_"),
-    [item for item in (IN_QUEUE_Q | BY_LEASE | ANYWHERE).items() if item[0] != "SchedulerService/PreviewSchedule"],
+    [
+        item
+        for item in (IN_QUEUE_Q | BY_LEASE | ANYWHERE).items()
+        if item[0] != "SchedulerService/PreviewSchedule"
+    ],
 )
-async def test_calls_are_retryable_before_engine_connects(start, name: str, request_: Message) -> None:
+async def test_calls_are_retryable_before_engine_connects(
+    start, name: str, request_: Message
+) -> None:
     harness = await start(connected=False)
     error = await harness.rejection(name, request_)
     assert (error.code, error.reason, error.retry_ms > 0) == (14, "NOT_READY", True)
@@ -274,17 +327,24 @@ def test_owner_or_lease_overrides_required_scopes(path: str, fields: dict[str, A
 async def test_every_rpc_requires_a_valid_token(with_scopes, path: str) -> None:
     harness = await with_scopes(**{scope: ["*"] for scope in SCOPES})
     name = path.removeprefix("/anvilmq.v1.")
-    for metadata, reason in (({}, "TOKEN_MISSING"), ({"authorization": "Bearer y"}, "TOKEN_INVALID")):
+    for metadata, reason in (
+        ({}, "TOKEN_MISSING"),
+        ({"authorization": "Bearer y"}, "TOKEN_INVALID"),
+    ):
         if METHODS[path].streams:
             async with Streaming(harness, name, metadata) as stream:
                 assert (await stream.rejection()).reason == reason
         else:
-            assert (await harness.rejection(name, METHODS[path].request(), metadata=metadata)).reason == reason
+            assert (
+                await harness.rejection(name, METHODS[path].request(), metadata=metadata)
+            ).reason == reason
     assert harness.link.sent == []
 
 
 @rule("7")
-@pytest.mark.parametrize("path", [path for path, rule in RULES.items() if rule.queue_check is not QueueCheck.TOKEN])
+@pytest.mark.parametrize(
+    "path", [path for path, rule in RULES.items() if rule.queue_check is not QueueCheck.TOKEN]
+)
 async def test_token_without_required_scope_is_rejected(with_scopes, path: str) -> None:
     rule = RULES[path]
     harness = await with_scopes(**{scope: ["*"] for scope in SCOPES if scope not in rule.scopes})
@@ -317,7 +377,9 @@ async def test_scope_for_another_queue_is_rejected_without_writing(with_scopes, 
 @pytest.mark.parametrize("name", IN_QUEUE_Q)
 async def test_any_accepted_scope_authorizes_the_call(with_scopes, name: str) -> None:
     for scope in rule_of(name).scopes:
-        harness = await with_scopes(**{granted: ["q*"] for granted in (scope, *ALSO_NEEDED.get(name, ()))})
+        harness = await with_scopes(
+            **{granted: ["q*"] for granted in (scope, *ALSO_NEEDED.get(name, ()))}
+        )
         async with populated(harness, name):
             await harness.call(name, IN_QUEUE_Q[name], metadata=BEARER)
         assert harness.link.sent
@@ -346,9 +408,9 @@ async def test_lease_token_authorizes_its_job_in_any_queue(with_scopes, name: st
 async def test_call_without_a_queue_accepts_scope_for_any_queue(with_scopes, name: str) -> None:
     for scope in rule_of(name).scopes:
         harness = await with_scopes(**{scope: ["other"]})
-        assert await harness.call(name, ANYWHERE[name], metadata=BEARER) == await harness.admin.call(
-            name, ANYWHERE[name]
-        )
+        assert await harness.call(
+            name, ANYWHERE[name], metadata=BEARER
+        ) == await harness.admin.call(name, ANYWHERE[name])
 
 
 @rule("6.7")
@@ -356,10 +418,15 @@ async def test_call_without_a_queue_accepts_scope_for_any_queue(with_scopes, nam
     ("name", "request_"),
     [
         ("SchedulerService/UpsertScheduler", upsert({"cron": "@daily"})),
-        ("SchedulerService/DeleteScheduler", scheduler_service_pb2.DeleteSchedulerRequest(name="nightly")),
+        (
+            "SchedulerService/DeleteScheduler",
+            scheduler_service_pb2.DeleteSchedulerRequest(name="nightly"),
+        ),
     ],
 )
-async def test_request_with_owner_requires_only_operate_scope(with_scopes, name: str, request_: Any) -> None:
+async def test_request_with_owner_requires_only_operate_scope(
+    with_scopes, name: str, request_: Any
+) -> None:
     request = type(request_)()
     request.CopyFrom(request_)
     (request.scheduler if "Upsert" in name else request).owner.CopyFrom(OWNER_MESSAGE)
@@ -381,7 +448,9 @@ async def test_scheduler_of_unauthorized_queue_cannot_be_overwritten(with_scopes
     await harness.admin.call("UpsertScheduler", upsert({"cron": "@daily"}, job=spec(queue="r")))
     error = await harness.rejection("UpsertScheduler", upsert({"cron": "@daily"}), metadata=BEARER)
     assert error.metadata == {"scope": "produce", "queue": "r"}
-    assert (await harness.admin.call("GetScheduler", name="nightly")).scheduler.spec.job.queue == "r"
+    assert (
+        await harness.admin.call("GetScheduler", name="nightly")
+    ).scheduler.spec.job.queue == "r"
 
 
 @rule("5.9")
@@ -401,7 +470,9 @@ async def test_flow_scheduler_requires_scope_for_every_template_queue(with_scope
 @rule("6.7")
 async def test_missing_scheduler_does_not_fail_authorization(with_scopes) -> None:
     harness = await with_scopes(produce=["q"], admin=["q"])
-    assert not (await harness.call("DeleteScheduler", name="nightly", allow_missing=True, metadata=BEARER)).deleted
+    assert not (
+        await harness.call("DeleteScheduler", name="nightly", allow_missing=True, metadata=BEARER)
+    ).deleted
     response = await harness.call("UpsertScheduler", upsert({"cron": "@daily"}), metadata=BEARER)
     assert response.outcome == types_pb2.UPSERT_OUTCOME_CREATED
 
@@ -409,31 +480,59 @@ async def test_missing_scheduler_does_not_fail_authorization(with_scopes) -> Non
 @pytest.mark.parametrize("scope", SCOPES)
 async def test_any_token_can_get_server_info(with_scopes, scope: str) -> None:
     harness = await with_scopes(**{scope: ["q"]})
-    info = await harness.call("SystemService/GetServerInfo", system_service_pb2.GetServerInfoRequest(), metadata=BEARER)
-    assert (info.version, info.namespace, info.instance_id) == ("1.2.3", "shop", harness.link.hello.instance_id)
+    info = await harness.call(
+        "SystemService/GetServerInfo", system_service_pb2.GetServerInfoRequest(), metadata=BEARER
+    )
+    assert (info.version, info.namespace, info.instance_id) == (
+        "1.2.3",
+        "shop",
+        harness.link.hello.instance_id,
+    )
 
 
 async def test_unauthorized_batch_item_is_reported_by_index(with_scopes) -> None:
     harness = await with_scopes(produce=["q"])
-    request = job_service_pb2.AddJobBulkRequest(jobs=[spec(), spec(queue="r")], atomic="ATOMICITY_PER_ITEM")
+    request = job_service_pb2.AddJobBulkRequest(
+        jobs=[spec(), spec(queue="r")], atomic="ATOMICITY_PER_ITEM"
+    )
     response = await harness.call("JobService/AddJobBulk", request, metadata=BEARER)
     assert [bool(job_id) for job_id in response.job_ids] == [True, False]
-    assert [(error.index, error.reason, error.code) for error in response.errors] == [(1, "SCOPE_MISSING", 7)]
+    assert [(error.index, error.reason, error.code) for error in response.errors] == [
+        (1, "SCOPE_MISSING", 7)
+    ]
     request.atomic = job_service_pb2.ATOMICITY_ALL_OR_NOTHING
     error = await harness.rejection("JobService/AddJobBulk", request, metadata=BEARER)
-    assert (error.reason, error.metadata["index"], error.metadata["queue"]) == ("SCOPE_MISSING", "1", "r")
+    assert (error.reason, error.metadata["index"], error.metadata["queue"]) == (
+        "SCOPE_MISSING",
+        "1",
+        "r",
+    )
 
 
 @rule("5.1")
 @pytest.mark.parametrize(
     ("name", "request_", "field"),
     [
-        ("AddFlow", {"root": types_pb2.FlowNode(job=spec(), children=[types_pb2.FlowNode(job=spec(queue="r"))])}, 0),
+        (
+            "AddFlow",
+            {
+                "root": types_pb2.FlowNode(
+                    job=spec(), children=[types_pb2.FlowNode(job=spec(queue="r"))]
+                )
+            },
+            0,
+        ),
         ("AddFlowBulk", {"roots": [TREE, types_pb2.FlowNode(job=spec(queue="r"))]}, 1),
-        ("AddFlowMerge", {"lease": LEASE, "children": [types_pb2.FlowNode(job=spec(queue="r"), key="c")]}, 0),
+        (
+            "AddFlowMerge",
+            {"lease": LEASE, "children": [types_pb2.FlowNode(job=spec(queue="r"), key="c")]},
+            0,
+        ),
     ],
 )
-async def test_adding_a_flow_requires_scope_for_every_node(with_scopes, name: str, request_: Any, field: int) -> None:
+async def test_adding_a_flow_requires_scope_for_every_node(
+    with_scopes, name: str, request_: Any, field: int
+) -> None:
     harness = await with_scopes(produce=["q"], work=["q"])
     request = METHODS[f"/anvilmq.v1.FlowService/{name}"].request(**request_)
     error = await harness.rejection(f"FlowService/{name}", request, metadata=BEARER)
@@ -443,7 +542,13 @@ async def test_adding_a_flow_requires_scope_for_every_node(with_scopes, name: st
 
 @rule("5.1")
 @pytest.mark.parametrize(
-    "name", ["JobService/CancelJob", "JobService/DeleteJob", "FlowService/RetryFlow", "FlowService/CancelFlow"]
+    "name",
+    [
+        "JobService/CancelJob",
+        "JobService/DeleteJob",
+        "FlowService/RetryFlow",
+        "FlowService/CancelFlow",
+    ],
 )
 async def test_changing_a_flow_requires_scope_for_every_node(with_scopes, name: str) -> None:
     scope, required = rule_of(name).scopes[0], " or ".join(rule_of(name).scopes)
@@ -452,7 +557,11 @@ async def test_changing_a_flow_requires_scope_for_every_node(with_scopes, name: 
     if name == "FlowService/RetryFlow":
         await harness.admin.call("CancelFlow", flow_id=JOB_ID)
     error = await harness.rejection(name, IN_QUEUE_Q[name], metadata=BEARER)
-    assert (error.code, error.reason, error.metadata) == (7, "SCOPE_MISSING", {"scope": required, "queue": "r"})
+    assert (error.code, error.reason, error.metadata) == (
+        7,
+        "SCOPE_MISSING",
+        {"scope": required, "queue": "r"},
+    )
     assert "token 'shop'" in error.message
 
 
@@ -461,20 +570,29 @@ async def test_get_flow_omits_unauthorized_nodes(with_scopes) -> None:
     for patterns, children in ((["a*", "q"], 0), (["*"], 1)):
         harness = await with_scopes(read=patterns)
         await harness.admin.call("AddFlow", root=TWO_QUEUES)
-        assert len((await harness.call("GetFlow", job_id=JOB_ID, metadata=BEARER)).root.children) == children
+        assert (
+            len((await harness.call("GetFlow", job_id=JOB_ID, metadata=BEARER)).root.children)
+            == children
+        )
 
 
 async def test_unfiltered_listing_is_limited_to_authorized_queues(with_scopes) -> None:
     harness = await with_scopes(read=["a*", "b"], work=["c"])
     await harness.call("JobService/ListJobs", job_service_pb2.ListJobsRequest(), metadata=BEARER)
     assert harness.link.one(ListJobs).filter.allowed == ["a*", "b"]
-    await harness.call("WorkerService/ListWorkers", worker_service_pb2.ListWorkersRequest(), metadata=BEARER)
+    await harness.call(
+        "WorkerService/ListWorkers", worker_service_pb2.ListWorkersRequest(), metadata=BEARER
+    )
     assert harness.link.one(ListWorkers).allowed == ["a*", "b", "c"]
     await harness.call(
-        "SchedulerService/ListSchedulers", scheduler_service_pb2.ListSchedulersRequest(), metadata=BEARER
+        "SchedulerService/ListSchedulers",
+        scheduler_service_pb2.ListSchedulersRequest(),
+        metadata=BEARER,
     )
     assert harness.link.one(ListSchedulers).allowed == ["a*", "b"]
-    await harness.call("FlowService/ListFlows", flow_service_pb2.ListFlowsRequest(), metadata=BEARER)
+    await harness.call(
+        "FlowService/ListFlows", flow_service_pb2.ListFlowsRequest(), metadata=BEARER
+    )
     assert harness.link.one(ListFlows).allowed == ["a*", "b"]
 
 
@@ -488,18 +606,24 @@ async def test_unrestricted_caller_skips_authorization_lookup(with_scopes) -> No
 async def test_job_in_unauthorized_queue_cannot_be_read(with_scopes) -> None:
     harness = await with_scopes(read=["q"])
     await harness.add(queue="r")
-    error = await harness.rejection("JobService/GetJob", job_service_pb2.GetJobRequest(job_id=JOB_ID), metadata=BEARER)
+    error = await harness.rejection(
+        "JobService/GetJob", job_service_pb2.GetJobRequest(job_id=JOB_ID), metadata=BEARER
+    )
     assert error.metadata == {"scope": "produce or read", "queue": "r"}
 
 
 OPENING = worker_service_pb2.WorkRequest(
-    open=worker_service_pb2.WorkRequest.Open(worker=WORKER, pools=[worker_service_pb2.Pool(id=1, queues=["q", "r"])])
+    open=worker_service_pb2.WorkRequest.Open(
+        worker=WORKER, pools=[worker_service_pb2.Pool(id=1, queues=["q", "r"])]
+    )
 )
 
 
 async def test_session_requires_scope_for_every_queue(with_scopes) -> None:
     for queues, error in ((["q"], True), (["q", "r"], False)):
-        async with Streaming(await with_scopes(work=queues), "WorkerService/Work", BEARER) as stream:
+        async with Streaming(
+            await with_scopes(work=queues), "WorkerService/Work", BEARER
+        ) as stream:
             stream.wire.send(OPENING)
             if error:
                 assert (await stream.rejection()).metadata["queue"] == "r"
@@ -538,7 +662,10 @@ async def test_revoking_token_ends_its_streams(start, path: str) -> None:
 async def test_open_streams_use_reloaded_permissions(start) -> None:
     tokens = MutableTokens(work=["*"], produce=["q"])
     harness = await start(authenticator=tokens)
-    async with Streaming(harness, "JobService/AddJobStream") as adds, Streaming(harness, "WorkerService/Work") as work:
+    async with (
+        Streaming(harness, "JobService/AddJobStream") as adds,
+        Streaming(harness, "WorkerService/Work") as work,
+    ):
         work.wire.send(OPENING)
         await work.wire.receive()
         adds.wire.send(job_service_pb2.AddJobStreamRequest(jobs=[spec()]))
@@ -555,7 +682,9 @@ async def test_call_cancelled_during_authorization_sends_no_command(with_scopes)
     await harness.add()
     harness.link.hold()
     call = asyncio.ensure_future(
-        harness.call("JobService/CancelJob", job_service_pb2.CancelJobRequest(job_id=JOB_ID), metadata=BEARER)
+        harness.call(
+            "JobService/CancelJob", job_service_pb2.CancelJobRequest(job_id=JOB_ID), metadata=BEARER
+        )
     )
     await run_loop()
     call.cancel()
@@ -567,11 +696,19 @@ async def test_call_cancelled_during_authorization_sends_no_command(with_scopes)
 @pytest.mark.parametrize("method", ["UpdateQueue", "ApplyQueue"])
 @pytest.mark.parametrize(
     ("grants", "allowed"),
-    [({"produce": ["dead"], "read": ["q"]}, True), ({"produce": ["dead"]}, False), ({"read": ["*"]}, False)],
+    [
+        ({"produce": ["dead"], "read": ["q"]}, True),
+        ({"produce": ["dead"]}, False),
+        ({"read": ["*"]}, False),
+    ],
 )
-async def test_dead_letter_queue_needs_access_to_both_queues(with_scopes, method, grants, allowed) -> None:
+async def test_dead_letter_queue_needs_access_to_both_queues(
+    with_scopes, method, grants, allowed
+) -> None:
     harness = await with_scopes(admin=["q"], **grants)
-    request = getattr(queue_service_pb2, f"{method}Request")(queue="q", config={"dead_letter_queue": "dead"})
+    request = getattr(queue_service_pb2, f"{method}Request")(
+        queue="q", config={"dead_letter_queue": "dead"}
+    )
     call = harness.call(f"QueueService/{method}", request, metadata=BEARER)
     if allowed:
         assert (await call).queue.config.dead_letter_queue == "dead"
@@ -593,7 +730,9 @@ CHANGES = {
 
 @pytest.mark.parametrize("field", queue_service_pb2.QueueConfig.DESCRIPTOR.fields_by_name)
 async def test_partial_update_is_authorized_by_the_settings_that_result(with_scopes, field) -> None:
-    """A token for one queue can change any setting that does not affect the jobs that another queue receives."""
+    """A token for one queue can change any setting that does not affect the jobs that another queue
+    receives.
+    """
     harness = await with_scopes(admin=["q"], produce=["q"], read=["q"])
     await harness.admin.call(
         "UpdateQueue", queue="q", config={"dead_letter_queue": "dead", "dead_letter_job": "notify"}
@@ -609,7 +748,9 @@ async def test_partial_update_is_authorized_by_the_settings_that_result(with_sco
     assert (config.dead_letter_queue, config.dead_letter_job) == ("dead", "notify")
 
 
-async def test_clearing_the_follow_up_name_needs_access_to_the_dead_letter_queue(with_scopes) -> None:
+async def test_clearing_the_follow_up_name_needs_access_to_the_dead_letter_queue(
+    with_scopes,
+) -> None:
     harness = await with_scopes(admin=["q"], produce=["q"], read=["q"])
     await harness.admin.call(
         "UpdateQueue", queue="q", config={"dead_letter_queue": "dead", "dead_letter_job": "notify"}
@@ -618,4 +759,6 @@ async def test_clearing_the_follow_up_name_needs_access_to_the_dead_letter_queue
     with pytest.raises(Failure, match="lacks the produce or admin scope for queue 'dead'"):
         await harness.call("QueueService/UpdateQueue", request, metadata=BEARER)
     request.config.dead_letter_queue = ""
-    assert not (await harness.call("QueueService/UpdateQueue", request, metadata=BEARER)).queue.config.dead_letter_queue
+    assert not (
+        await harness.call("QueueService/UpdateQueue", request, metadata=BEARER)
+    ).queue.config.dead_letter_queue

@@ -33,7 +33,10 @@ async def test_responses_follow_request_order(harness) -> None:
         await run_loop()
         assert stream.wire.unread == 0
         gates[0].set()
-        assert list((await stream.wire.receive()).job_ids) == [ids.encode(START_MS, 1), ids.encode(START_MS, 2)]
+        assert list((await stream.wire.receive()).job_ids) == [
+            ids.encode(START_MS, 1),
+            ids.encode(START_MS, 2),
+        ]
         assert list((await stream.wire.receive()).job_ids) == [ids.encode(START_MS, 3)]
 
 
@@ -66,7 +69,11 @@ async def test_rejected_batch_does_not_end_stream(harness) -> None:
         await harness.admin.call("AddJobBulk", jobs=[spec()], producer_id="p", seq=5)
         stream.wire.send(batch(producer_id="p", seq=1))
         response = await stream.wire.receive()
-        assert (response.refused.reason, response.refused.code, len(response.job_ids)) == ("SEQUENCE_STALE", 9, 0)
+        assert (response.refused.reason, response.refused.code, len(response.job_ids)) == (
+            "SEQUENCE_STALE",
+            9,
+            0,
+        )
         stream.wire.send(batch())
         assert len((await stream.wire.receive()).job_ids) == 1
 
@@ -135,9 +142,13 @@ async def test_shutdown_sends_pending_responses_then_ends_stream(harness) -> Non
 
 async def test_adds_are_attributed_to_their_connection(harness) -> None:
     request = job_service_pb2.AddJobRequest(job=spec()).SerializeToString()
-    await harness.gateway.unary("/anvilmq.v1.JobService/AddJob", request, {}, None, "ipv4:10.0.0.7:1")
+    await harness.gateway.unary(
+        "/anvilmq.v1.JobService/AddJob", request, {}, None, "ipv4:10.0.0.7:1"
+    )
     bulk = job_service_pb2.AddJobBulkRequest(jobs=[spec()]).SerializeToString()
-    await harness.gateway.unary("/anvilmq.v1.JobService/AddJobBulk", bulk, {}, None, "ipv4:10.0.0.7:2")
+    await harness.gateway.unary(
+        "/anvilmq.v1.JobService/AddJobBulk", bulk, {}, None, "ipv4:10.0.0.7:2"
+    )
     wire = FakeWire(job_service_pb2.AddJobStreamResponse)
     wire.send(job_service_pb2.AddJobStreamRequest(jobs=[spec()]))
     wire.close()

@@ -32,14 +32,20 @@ SRE, SHOP = ({"authorization": f"Bearer secret-{name}"} for name in GRANTS)
 TEMPLATE = {
     "name": "release",
     "parameters": [{"name": "key", "default_json": '"secret"'}],
-    "root": {"graph": {"steps": [{"name": "a", "job": spec(data=b'"secret"')}, {"name": "gate", "signal": {}}]}},
+    "root": {
+        "graph": {
+            "steps": [{"name": "a", "job": spec(data=b'"secret"')}, {"name": "gate", "signal": {}}]
+        }
+    },
 }
 
 
 @pytest.fixture
 def lines(harness):
     digests = {name: hashlib.sha256(f"secret-{name}".encode()).digest() for name in GRANTS}
-    tokens = Tokens({digest: Caller(name, digest, GRANTS[name]) for name, digest in digests.items()})
+    tokens = Tokens(
+        {digest: Caller(name, digest, GRANTS[name]) for name, digest in digests.items()}
+    )
     harness.gateway = Gateway(harness.context, tokens, harness.telemetry, audits=True)
     with capture_logs() as entries:
         yield lambda event="audit": [entry for entry in entries if entry["event"] == event]
@@ -47,7 +53,10 @@ def lines(harness):
 
 
 def summary(lines):
-    return [(line["token"], line["method"].partition("/")[2], line["outcome"], line["count"]) for line in lines()]
+    return [
+        (line["token"], line["method"].partition("/")[2], line["outcome"], line["count"])
+        for line in lines()
+    ]
 
 
 def test_every_rpc_is_audited_or_has_a_reason_not_to_be():
@@ -60,10 +69,15 @@ async def test_line_has_the_token_user_target_outcome_and_count(harness, lines):
     job_filter = {"queue": "q", "states": ["JOB_STATE_WAITING"], "search": "secret"}
     await harness.call("DeleteJobs", filter=job_filter | {"search": ""}, dry_run=True, metadata=SRE)
     await harness.call(
-        "CancelJobs", filter=job_filter | {"search": ""}, reason="secret", metadata=SRE | {"anvilmq-user": "ada"}
+        "CancelJobs",
+        filter=job_filter | {"search": ""},
+        reason="secret",
+        metadata=SRE | {"anvilmq-user": "ada"},
     )
     await harness.rejection("DeleteJobs", filter=job_filter, metadata=SHOP)
-    await harness.rejection("PauseQueue", queue="q", metadata={"authorization": "Bearer secret-guess"})
+    await harness.rejection(
+        "PauseQueue", queue="q", metadata={"authorization": "Bearer secret-guess"}
+    )
     assert lines()[0] == {
         "event": "audit",
         "log_level": "info",
@@ -74,15 +88,22 @@ async def test_line_has_the_token_user_target_outcome_and_count(harness, lines):
         "outcome": "OK",
         "count": 3,
     }
-    assert summary(lines)[1:] == [("shop", "DeleteJobs", "SCOPE_MISSING", 0), ("", "PauseQueue", "TOKEN_INVALID", 0)]
+    assert summary(lines)[1:] == [
+        ("shop", "DeleteJobs", "SCOPE_MISSING", 0),
+        ("", "PauseQueue", "TOKEN_INVALID", 0),
+    ]
 
 
 async def test_definitions_runs_and_approvals_are_logged_unless_nothing_changed(harness, lines):
     for _ in range(2):
         await harness.call("UpsertFlowTemplate", template=TEMPLATE, metadata=SHOP)
-    run = await harness.call("RunFlowTemplate", template="release", parameters_json='{"key":"secret"}', metadata=SHOP)
+    run = await harness.call(
+        "RunFlowTemplate", template="release", parameters_json='{"key":"secret"}', metadata=SHOP
+    )
     for _ in range(2):
-        await harness.call("SignalJob", job_id=run.flow_id, name="gate", value=b'"secret"', metadata=SHOP)
+        await harness.call(
+            "SignalJob", job_id=run.flow_id, name="gate", value=b'"secret"', metadata=SHOP
+        )
     assert summary(lines) == [
         ("shop", name, "OK", 1) for name in ("UpsertFlowTemplate", "RunFlowTemplate", "SignalJob")
     ]
@@ -94,9 +115,13 @@ async def test_adds_signals_reads_and_the_calls_of_workers_are_not_logged(harnes
     await harness.call("SignalJob", job_id=job_id, name="go", metadata=SHOP)
     await harness.call("GetJob", job_id=job_id, metadata=SHOP)
     [job] = (
-        await harness.call("ClaimJobs", worker={"worker_id": "w"}, queues=["q"], max_jobs=1, metadata=SRE)
+        await harness.call(
+            "ClaimJobs", worker={"worker_id": "w"}, queues=["q"], max_jobs=1, metadata=SRE
+        )
     ).deliveries
-    await harness.call("UpdateJob", job_id=job_id, lease_token=job.lease_token, data=b'"secret"', metadata=SRE)
+    await harness.call(
+        "UpdateJob", job_id=job_id, lease_token=job.lease_token, data=b'"secret"', metadata=SRE
+    )
     assert lines() == []
 
 
@@ -133,7 +158,11 @@ async def test_client_that_disconnects_before_the_response_is_still_logged(harne
 
 def test_step_that_is_marked_as_done_is_logged_without_its_result():
     request = RetryFlowRequest(flow_id="F", done_step="load", done_result_json='"secret"')
-    assert audit._describe(request) == {"flow_id": "F", "done_step": "load", "done_result_json": "[omitted]"}
+    assert audit._describe(request) == {
+        "flow_id": "F",
+        "done_step": "load",
+        "done_result_json": "[omitted]",
+    }
 
 
 async def start_run(harness):
@@ -145,10 +174,18 @@ async def start_run(harness):
 
 
 async def fail_step(harness):
-    claimed = await harness.call("ClaimJobs", worker={"worker_id": "w"}, queues=["q"], max_jobs=1, metadata=SRE)
+    claimed = await harness.call(
+        "ClaimJobs", worker={"worker_id": "w"}, queues=["q"], max_jobs=1, metadata=SRE
+    )
     (job,) = claimed.deliveries
-    settlement = {"job_id": job.job_id, "lease_token": job.lease_token, "outcome": "SETTLE_OUTCOME_FAIL"}
-    await harness.call("SettleJobs", settlements=[settlement | {"non_retryable": True}], metadata=SRE)
+    settlement = {
+        "job_id": job.job_id,
+        "lease_token": job.lease_token,
+        "outcome": "SETTLE_OUTCOME_FAIL",
+    }
+    await harness.call(
+        "SettleJobs", settlements=[settlement | {"non_retryable": True}], metadata=SRE
+    )
 
 
 @pytest.mark.parametrize(
@@ -161,7 +198,12 @@ async def fail_step(harness):
         ("DecideApproval", "gate", {"reject_reason": "no"}, False),
         ("RetryJob", "a", {}, True),
         ("CancelJobs", "", {"filter": {"queue": "q", "name": spec().name}}, False),
-        ("DeleteJobs", "", {"filter": {"queue": "q", "states": ["JOB_STATE_FAILED"]}, "force": True}, True),
+        (
+            "DeleteJobs",
+            "",
+            {"filter": {"queue": "q", "states": ["JOB_STATE_FAILED"]}, "force": True},
+            True,
+        ),
         ("RetryJobs", "", {"filter": {"queue": "q"}}, True),
         ("DrainQueue", "", {"queue": "q"}, False),
         ("ObliterateQueue", "", {"queue": "q", "force": True, "confirm": "q"}, False),
@@ -203,7 +245,9 @@ async def test_action_on_too_many_runs_to_list_says_so(harness, lines, monkeypat
 async def test_step_that_is_marked_as_done_names_the_person(harness, lines):
     flow_id, steps = await start_run(harness)
     await fail_step(harness)
-    await harness.call("RetryFlow", flow_id=flow_id, done_step="a", metadata=SRE | {"anvilmq-user": "ada"})
+    await harness.call(
+        "RetryFlow", flow_id=flow_id, done_step="a", metadata=SRE | {"anvilmq-user": "ada"}
+    )
     job = (await harness.call("GetJob", job_id=steps["a"], metadata=SRE)).job
     assert job.finish_message.startswith("marked as done by sre for ada")
 

@@ -54,7 +54,13 @@ def test_missing_or_invalid_token_is_rejected(metadata: dict[str, str], reason: 
 
 def test_scope_covers_only_matching_queues() -> None:
     shop = Tokens(parse_tokens(FILE)).authenticate(bearer("s3cret"))
-    for queue, expected in (("images", True), ("mail-", True), ("mail-a.b", True), ("imagesx", False), ("mail", False)):
+    for queue, expected in (
+        ("images", True),
+        ("mail-", True),
+        ("mail-a.b", True),
+        ("imagesx", False),
+        ("mail", False),
+    ):
         assert shop.allows(("produce",), queue) is expected
         assert shop.allows(("produce",), queue) is expected, "cached result"
     assert shop.allows(("work",), "anything")
@@ -65,7 +71,9 @@ def test_scope_covers_only_matching_queues() -> None:
 @pytest.mark.parametrize("pattern", ["*", "a*", "*a", "a*b*c", "**", "a.b", "a*.b", "a"])
 @pytest.mark.parametrize("queue", ["a", "ab", "abc", "axbxc", "a.b", "axb", "b", "ca"])
 def test_gateway_and_store_match_patterns_identically(pattern: str, queue: str) -> None:
-    assert Caller("c", b"", {"read": [pattern]}).allows(("read",), queue) is queue_scope.allowed(queue, [pattern])
+    assert Caller("c", b"", {"read": [pattern]}).allows(("read",), queue) is queue_scope.allowed(
+        queue, [pattern]
+    )
 
 
 def test_patterns_are_combined_across_scopes() -> None:
@@ -85,7 +93,9 @@ def test_authorization_error_names_token_scope_and_queue() -> None:
 
 def test_disabled_authentication_grants_every_scope() -> None:
     caller = Open().authenticate({})
-    assert all(caller.allows((scope,), "q") for scope in ("produce", "work", "read", "operate", "admin"))
+    assert all(
+        caller.allows((scope,), "q") for scope in ("produce", "work", "read", "operate", "admin")
+    )
     assert caller.patterns(("admin",)) is None
 
 
@@ -101,11 +111,23 @@ def test_disabled_authentication_grants_every_scope() -> None:
         ("- {name: a}", "scopes"),
         ("- {name: a, scopes: [], token: x, extra: 1}", "extra"),
         ("- {name: a, scopes: []}", "exactly one of token and token_sha256"),
-        ("- {name: a, scopes: [], token: x, token_sha256: y}", "exactly one of token and token_sha256"),
+        (
+            "- {name: a, scopes: [], token: x, token_sha256: y}",
+            "exactly one of token and token_sha256",
+        ),
         ("- {name: a, scopes: [], token_sha256: xyz}", "64 hexadecimal digits"),
-        ("- {name: a, token: x, scopes: [{scope: produces}]}", "use one of produce, work, read, operate, admin"),
-        ("- {name: a, token: x, scopes: [{scope: read, queues: ['a b']}]}", "not a valid queue name"),
-        ("- {name: a, token: x, scopes: []}\n- {name: b, token: x, scopes: []}", "'a' and 'b' have the same token"),
+        (
+            "- {name: a, token: x, scopes: [{scope: produces}]}",
+            "use one of produce, work, read, operate, admin",
+        ),
+        (
+            "- {name: a, token: x, scopes: [{scope: read, queues: ['a b']}]}",
+            "not a valid queue name",
+        ),
+        (
+            "- {name: a, token: x, scopes: []}\n- {name: b, token: x, scopes: []}",
+            "'a' and 'b' have the same token",
+        ),
         ("- {name: a, token: 5, scopes: []}", "Expected `str`"),
     ],
 )

@@ -19,7 +19,9 @@ async def harness(start):
 
 
 async def report(harness, message, queues=("a",), topic="t"):
-    return (await harness.admin.call("Broadcast", topic=topic, messages=[message], queues=queues)).cursor
+    return (
+        await harness.admin.call("Broadcast", topic=topic, messages=[message], queues=queues)
+    ).cursor
 
 
 async def read(harness, **fields):
@@ -38,9 +40,15 @@ async def test_a_reader_needs_every_queue_of_a_report(harness):
 
 
 async def test_a_command_reaches_only_workers_whose_queues_its_scope_covers(harness):
-    cursor, command = await report(harness, b""), {"topic": "t", "messages": [b"ping"], "metadata": TOKEN}
+    cursor, command = (
+        await report(harness, b""),
+        {"topic": "t", "messages": [b"ping"], "metadata": TOKEN},
+    )
     assert (await harness.call("Broadcast", scopes=["read"], **command)).queue_patterns == ["a"]
-    received = [await read(harness.admin, cursor=cursor, queues=list(queues)) for queues in ("a", "ab", "b", "")]
+    received = [
+        await read(harness.admin, cursor=cursor, queues=list(queues))
+        for queues in ("a", "ab", "b", "")
+    ]
     assert received == [[b"ping"], [], [], []]
     for fields in ({"scopes": ["work"]}, {"queues": ["a"]}):
         assert (await harness.rejection("Broadcast", **fields, **command)).reason == "SCOPE_MISSING"
@@ -50,7 +58,10 @@ async def test_a_command_reaches_only_workers_whose_queues_its_scope_covers(harn
 
 
 async def test_a_poll_ends_with_a_message_or_at_its_timeout(harness):
-    polls = [asyncio.create_task(read(caller, wait_ms=5_000, metadata=TOKEN)) for caller in (harness.admin, harness)]
+    polls = [
+        asyncio.create_task(read(caller, wait_ms=5_000, metadata=TOKEN))
+        for caller in (harness.admin, harness)
+    ]
     await run_loop()
     await harness.engine.settle()
     await report(harness, b"b", ["b"])

@@ -23,11 +23,17 @@ def issue(start, end):
 @pytest.mark.parametrize("year", [1999, 2030, 2049, 2050, 2126])
 def test_expiry_is_the_time_that_the_issuer_wrote(year):
     end = datetime(year, 12, 31, 23, 59, 58, tzinfo=UTC)
-    assert certificate_dates.of_chain(issue(end - DAY, end)).expires_at_ms == end.timestamp() * 1_000
+    assert (
+        certificate_dates.of_chain(issue(end - DAY, end)).expires_at_ms == end.timestamp() * 1_000
+    )
 
 
-@pytest.mark.parametrize(("lifetime_days", "warning_hours"), [(1, 4), (6, 24), (90, 14 * 24), (3_650, 14 * 24)])
-def test_warning_starts_after_the_usual_renewal_at_a_third_of_the_lifetime(lifetime_days, warning_hours):
+@pytest.mark.parametrize(
+    ("lifetime_days", "warning_hours"), [(1, 4), (6, 24), (90, 14 * 24), (3_650, 14 * 24)]
+)
+def test_warning_starts_after_the_usual_renewal_at_a_third_of_the_lifetime(
+    lifetime_days, warning_hours
+):
     expiry = certificate_dates.of_chain(issue(NOW, NOW + lifetime_days * DAY))
     assert expiry.expires_at_ms - expiry.warn_at_ms == warning_hours * 3_600_000
 
@@ -40,20 +46,30 @@ def test_chain_ends_with_its_first_certificate_and_a_bundle_with_its_last():
 
 @pytest.mark.parametrize("text", [b"", b"AAAA", b"MAA=", b"not base64"])
 def test_damaged_certificate_has_no_expiry(text):
-    assert certificate_dates.of_chain(b"-----BEGIN CERTIFICATE-----\n%s\n-----END CERTIFICATE-----" % text) is None
+    assert (
+        certificate_dates.of_chain(
+            b"-----BEGIN CERTIFICATE-----\n%s\n-----END CERTIFICATE-----" % text
+        )
+        is None
+    )
 
 
 def test_late_renewal_is_logged_and_exported_until_the_file_is_replaced():
     clock = FakeClock()
     certificates = Certificates(clock)
-    files = {"link": [issue(NOW, NOW + 90 * DAY), b"key", issue(NOW, NOW + 900 * DAY)], "tokens": [b"tokens"]}
+    files = {
+        "link": [issue(NOW, NOW + 90 * DAY), b"key", issue(NOW, NOW + 900 * DAY)],
+        "tokens": [b"tokens"],
+    }
 
     def after(days):
         clock.advance(round(days * DAY_MS))
         with structlog.testing.capture_logs() as logs:
             certificates.update(dict(files))
         _, expiring = certificates.snapshot("gateway-0")
-        return [log["event"] for log in logs], [sample.labels[0] for sample in expiring.samples if sample.value]
+        return [log["event"] for log in logs], [
+            sample.labels[0] for sample in expiring.samples if sample.value
+        ]
 
     assert after(75) == ([], [])
     assert after(2) == (["certificate_expiring"], ["link"])

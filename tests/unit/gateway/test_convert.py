@@ -143,7 +143,10 @@ OTHER: list[tuple[dict[str, Any], dict[str, Any]]] = [
     ({"delay_ms": 1}, {"run_at_ms": 1}),
     ({}, {"policy": types_pb2.JobPolicy()}),
     ({}, {"policy": types_pb2.JobPolicy(attempt_timeout_ms=0)}),
-    ({"policy": types_pb2.JobPolicy(backoff={})}, {"policy": types_pb2.JobPolicy(backoff={"delay_ms": 1_000})}),
+    (
+        {"policy": types_pb2.JobPolicy(backoff={})},
+        {"policy": types_pb2.JobPolicy(backoff={"delay_ms": 1_000})},
+    ),
     ({"labels": {"a": "b"}}, {"headers": {"a": "b"}}),
     ({"data": b"text/plain"}, {"content_type": "text/plain"}),
 ]
@@ -157,7 +160,9 @@ def test_equivalent_requests_have_equal_digests(one: dict[str, Any], other: dict
 
 @rule("2.1")
 @pytest.mark.parametrize(("one", "other"), OTHER)
-def test_different_requests_have_different_digests(one: dict[str, Any], other: dict[str, Any]) -> None:
+def test_different_requests_have_different_digests(
+    one: dict[str, Any], other: dict[str, Any]
+) -> None:
     assert request_digest(spec(**one)) != request_digest(spec(**other))
 
 
@@ -171,14 +176,22 @@ def test_digest_is_stable_across_releases() -> None:
         headers={"x": "y"},
         policy=types_pb2.JobPolicy(max_attempts=3, backoff=types_pb2.Backoff(jitter=0.25)),
     )
-    assert request_digest(sent).hex() == "2356a5bdcae473af5b269f09de3848a47950835adc62931ea9470d457ffe7d1c"
+    assert (
+        request_digest(sent).hex()
+        == "2356a5bdcae473af5b269f09de3848a47950835adc62931ea9470d457ffe7d1c"
+    )
 
 
 @pytest.mark.parametrize(
     ("sent", "mapped"),
     [
         (
-            {"outcome": 1, "result": b"42", "result_content_type": "application/json", "delay_ms": 9},
+            {
+                "outcome": 1,
+                "result": b"42",
+                "result_content_type": "application/json",
+                "delay_ms": 9,
+            },
             {"outcome": 1, "result": b"42"},
         ),
         (
@@ -188,20 +201,33 @@ def test_digest_is_stable_across_releases() -> None:
                 "retry_after_ms": 0,
                 "error": types_pb2.JobError(type="E", stack="s"),
             },
-            {"outcome": 2, "non_retryable": True, "retry_after_ms": 0, "error": ErrorInfo("E", "", "s")},
+            {
+                "outcome": 2,
+                "non_retryable": True,
+                "retry_after_ms": 0,
+                "error": ErrorInfo("E", "", "s"),
+            },
         ),
         ({"outcome": 2, "result": b"left aside"}, {"outcome": 2}),
-        ({"outcome": 3, "delay_ms": 5, "reason": "shutdown"}, {"outcome": 3, "delay_ms": 5, "reason": "shutdown"}),
+        (
+            {"outcome": 3, "delay_ms": 5, "reason": "shutdown"},
+            {"outcome": 3, "delay_ms": 5, "reason": "shutdown"},
+        ),
     ],
 )
-def test_settlement_keeps_only_fields_of_its_outcome(sent: dict[str, Any], mapped: dict[str, Any]) -> None:
+def test_settlement_keeps_only_fields_of_its_outcome(
+    sent: dict[str, Any], mapped: dict[str, Any]
+) -> None:
     message = worker_service_pb2.Settlement(job_id=JOB_ID, lease_token=TOKEN, **sent)
-    assert SettlementParser(Limits()).parse(message) == Settlement(number=1, created_ms=START_MS, token=TOKEN, **mapped)
+    assert SettlementParser(Limits()).parse(message) == Settlement(
+        number=1, created_ms=START_MS, token=TOKEN, **mapped
+    )
 
 
 @rule("1.4")
 @pytest.mark.parametrize(
-    ("job_id", "token"), [("no id", TOKEN), (JOB_ID.lower(), TOKEN), (JOB_ID, "t" * 65), (JOB_ID, "ü")]
+    ("job_id", "token"),
+    [("no id", TOKEN), (JOB_ID.lower(), TOKEN), (JOB_ID, "t" * 65), (JOB_ID, "ü")],
 )
 def test_malformed_lease_is_reported_as_lost(job_id: str, token: str) -> None:
     with pytest.raises(Rejected) as caught:
@@ -275,16 +301,34 @@ def test_only_full_view_includes_payload_policy_and_attempts() -> None:
         singleton=True,
     )
     full = job_message(stored, START_MS, full=True)
-    assert (full.data, full.content_type, dict(full.headers)) == (b"d", "application/json", {"h": "1"})
-    assert (full.result, full.result_content_type, full.progress_json) == (b"r", "application/json", "1")
+    assert (full.data, full.content_type, dict(full.headers)) == (
+        b"d",
+        "application/json",
+        {"h": "1"},
+    )
+    assert (full.result, full.result_content_type, full.progress_json) == (
+        b"r",
+        "application/json",
+        "1",
+    )
     assert full.policy.max_attempts == 3
     assert full.policy.HasField("retain_failed_ms")
     assert not full.policy.HasField("retain_completed_ms")
     assert full.policy.backoff.jitter == 0.25
-    assert full.attempts[0].error == types_pb2.JobError(type="T", message="m", stack="s", details_json="{}")
+    assert full.attempts[0].error == types_pb2.JobError(
+        type="T", message="m", stack="s", details_json="{}"
+    )
     assert full.idempotency_mode == types_pb2.IDEMPOTENCY_MODE_RELEASE_ON_FINISH
     basic = job_message(stored, START_MS, full=False)
-    for field in ("data", "content_type", "headers", "result", "result_content_type", "progress_json", "attempts"):
+    for field in (
+        "data",
+        "content_type",
+        "headers",
+        "result",
+        "result_content_type",
+        "progress_json",
+        "attempts",
+    ):
         basic_value = getattr(basic, field)
         assert not basic_value, field
     assert not basic.HasField("policy")
@@ -337,6 +381,14 @@ def test_domain_enums_match_protobuf_enums() -> None:
 def test_item_error_path_is_relative_to_item() -> None:
     error = Rejection("QUEUE_FULL", "full", "", {"queue": "q"}, retry_after_ms=9)
     assert status.item_error(error, 4) == types_pb2.ItemError(
-        index=4, code=8, reason="QUEUE_FULL", message="full", metadata={"queue": "q"}, retry_after_ms=9
+        index=4,
+        code=8,
+        reason="QUEUE_FULL",
+        message="full",
+        metadata={"queue": "q"},
+        retry_after_ms=9,
     )
-    assert status.item_error(Rejection("INVALID_FIELD", "bad", "policy.max_attempts"), 1).field == "policy.max_attempts"
+    assert (
+        status.item_error(Rejection("INVALID_FIELD", "bad", "policy.max_attempts"), 1).field
+        == "policy.max_attempts"
+    )

@@ -100,7 +100,9 @@ async def test_watch_follows_the_current_scopes_of_its_token(start, grant):
 async def test_worker_id_is_reported_without_its_identity_tag(start, grant):
     harness = await start(authenticator=TokensFile(grant("q")))
     await harness.add()
-    await harness.call("ClaimJobs", worker={"worker_id": "w1"}, queues=["q"], max_jobs=1, metadata=BEARER)
+    await harness.call(
+        "ClaimJobs", worker={"worker_id": "w1"}, queues=["q"], max_jobs=1, metadata=BEARER
+    )
     async with watch(harness, cursor="oldest", kinds=["EVENT_KIND_STARTED"]) as stream:
         await stream.wire.receive()
         assert [event.worker_id for event in (await stream.wire.receive()).events] == ["w1"]
@@ -110,7 +112,11 @@ async def test_worker_id_is_reported_without_its_identity_tag(start, grant):
     ("fields", "reason", "field"),
     [
         ({"cursor": "12"}, "CURSOR_INVALID", "cursor"),
-        ({"cursor": format_cursor(Position(1, 1)).replace("01", "02", 1)}, "CURSOR_INVALID", "cursor"),
+        (
+            {"cursor": format_cursor(Position(1, 1)).replace("01", "02", 1)},
+            "CURSOR_INVALID",
+            "cursor",
+        ),
         ({"queues": ["q", "a b"]}, "INVALID_FIELD", "queues[1]"),
         ({"kinds": [0]}, "INVALID_FIELD", "kinds[0]"),
         ({"job_id": "x"}, "INVALID_FIELD", "job_id"),

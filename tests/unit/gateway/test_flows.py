@@ -25,7 +25,10 @@ def job_id(number: int) -> str:
 
 @rule("5.1")
 async def test_tree_is_flattened_in_preorder_and_response_mirrors_it(harness) -> None:
-    tree = node(node(node(), key="left", on_failure="CHILD_FAILURE_POLICY_FAIL_PARENT"), node(job=spec(queue="r")))
+    tree = node(
+        node(node(), key="left", on_failure="CHILD_FAILURE_POLICY_FAIL_PARENT"),
+        node(job=spec(queue="r")),
+    )
     response = await harness.call("FlowService/AddFlow", pb.AddFlowRequest(root=tree))
     (nodes,) = harness.link.one(AddFlows).flows
     assert [(item.parent, item.key, item.on_failure, item.job.queue) for item in nodes] == [
@@ -35,8 +38,13 @@ async def test_tree_is_flattened_in_preorder_and_response_mirrors_it(harness) ->
         (0, "1", ChildFailure.IGNORE, "r"),
     ]
     assert response.flow_id == response.root.job_id == job_id(1)
-    assert [(item.key, item.job_id) for item in response.root.children] == [("left", job_id(2)), ("1", job_id(4))]
-    assert [(item.key, item.job_id) for item in response.root.children[0].children] == [("0", job_id(3))]
+    assert [(item.key, item.job_id) for item in response.root.children] == [
+        ("left", job_id(2)),
+        ("1", job_id(4)),
+    ]
+    assert [(item.key, item.job_id) for item in response.root.children[0].children] == [
+        ("0", job_id(3))
+    ]
 
 
 @rule("2.1")
@@ -54,10 +62,13 @@ async def test_keyed_nodes_get_digest_of_whole_request(start) -> None:
 
 @rule("2.1")
 async def test_flow_digest_equals_digest_of_its_message(harness) -> None:
-    # FlowParser hashes a node field by field. Set every field, so that the test fails if the parser omits one.
+    # FlowParser hashes a node field by field. Set every field, so that the test fails if the parser
+    # omits one.
     plain = node(job=spec(data=b"", labels={"b": "2", "a": "1"}, priority=3))
     full = node(plain, node(), key="full", on_failure="CHILD_FAILURE_POLICY_FAIL_PARENT")
-    assert {field.name for field, _ in full.ListFields()} == set(types_pb2.FlowNode.DESCRIPTOR.fields_by_name) - {
+    assert {field.name for field, _ in full.ListFields()} == set(
+        types_pb2.FlowNode.DESCRIPTOR.fields_by_name
+    ) - {
         "call_digest",
         "graph",
         "template",
@@ -72,7 +83,8 @@ async def test_flow_digest_equals_digest_of_its_message(harness) -> None:
         for key in "abc"
     )
     merge = pb.AddFlowMergeRequest(
-        key={"queue": "q", "name": "n", "idempotency_key": "a"}, children=[third, node(full, key="new")]
+        key={"queue": "q", "name": "n", "idempotency_key": "a"},
+        children=[third, node(full, key="new")],
     )
 
     await harness.call("AddFlow", root=first)
@@ -80,14 +92,19 @@ async def test_flow_digest_equals_digest_of_its_message(harness) -> None:
     await harness.call("AddFlowMerge", merge)
 
     receipts = (await harness.call("ListReceipts", queue="q")).receipts
-    assert [stored.digest for stored in receipts] == [request_digest(sent).hex() for sent in (first, second, merge)]
+    assert [stored.digest for stored in receipts] == [
+        request_digest(sent).hex() for sent in (first, second, merge)
+    ]
 
 
 @rule("5.1")
 @pytest.mark.parametrize(
     ("tree", "field"),
     [
-        (node(node(), node(node(job=spec(priority=-1)))), "root.children[1].children[0].job.priority"),
+        (
+            node(node(), node(node(job=spec(priority=-1)))),
+            "root.children[1].children[0].job.priority",
+        ),
         (node(node(job=None)), "root.children[0].job"),
         (node(on_failure="CHILD_FAILURE_POLICY_IGNORE"), "root.on_failure"),
         (node(node(key="a"), node(key="a")), "root.children[1].key"),
@@ -95,10 +112,14 @@ async def test_flow_digest_equals_digest_of_its_message(harness) -> None:
         (node(node(key="a\n")), "root.children[0].key"),
     ],
 )
-async def test_invalid_node_error_has_full_path(harness, tree: types_pb2.FlowNode, field: str) -> None:
+async def test_invalid_node_error_has_full_path(
+    harness, tree: types_pb2.FlowNode, field: str
+) -> None:
     error = await harness.rejection("FlowService/AddFlow", pb.AddFlowRequest(root=tree))
     assert (error.reason, error.field) == ("INVALID_FIELD", field)
-    error = await harness.rejection("FlowService/AddFlowBulk", pb.AddFlowBulkRequest(roots=[node(), tree]))
+    error = await harness.rejection(
+        "FlowService/AddFlowBulk", pb.AddFlowBulkRequest(roots=[node(), tree])
+    )
     assert (error.metadata["index"], error.field) == ("1", field.replace("root", "roots[1]"))
     assert harness.link.sent == []
 
@@ -106,9 +127,13 @@ async def test_invalid_node_error_has_full_path(harness, tree: types_pb2.FlowNod
 async def test_missing_root_and_oversized_bulk_are_rejected(start) -> None:
     harness = await start(limits=Limits(max_flow_bulk=2))
     assert (await harness.rejection("FlowService/AddFlow", pb.AddFlowRequest())).field == "root"
-    error = await harness.rejection("FlowService/AddFlowBulk", pb.AddFlowBulkRequest(roots=[node()] * 3))
+    error = await harness.rejection(
+        "FlowService/AddFlowBulk", pb.AddFlowBulkRequest(roots=[node()] * 3)
+    )
     assert (error.reason, error.metadata["limit"]) == ("BATCH_TOO_LARGE", "2")
-    assert (await harness.rejection("FlowService/AddFlowBulk", pb.AddFlowBulkRequest())).field == "roots"
+    assert (
+        await harness.rejection("FlowService/AddFlowBulk", pb.AddFlowBulkRequest())
+    ).field == "roots"
 
 
 @rule("5.5")
@@ -124,15 +149,30 @@ async def test_bulk_error_has_index_of_rejected_flow(harness) -> None:
 async def test_merge_finds_parent_by_key_or_lease(harness) -> None:
     await harness.call("AddFlow", root=node(job=spec(idempotency_key="k")))
     key = {"queue": "q", "name": "n", "idempotency_key": "k"}
-    response = await harness.call("AddFlowMerge", key=key, children=[node(node(), key="a"), node(key="b")])
-    assert (response.flow_id, response.target_job_id, response.target_state) == (JOB_ID, JOB_ID, State.WAITING_CHILDREN)
-    assert [(child.key, child.job_id) for child in response.children] == [("a", job_id(2)), ("b", job_id(4))]
-    assert [(child.key, child.job_id) for child in response.children[0].children] == [("0", job_id(3))]
+    response = await harness.call(
+        "AddFlowMerge", key=key, children=[node(node(), key="a"), node(key="b")]
+    )
+    assert (response.flow_id, response.target_job_id, response.target_state) == (
+        JOB_ID,
+        JOB_ID,
+        State.WAITING_CHILDREN,
+    )
+    assert [(child.key, child.job_id) for child in response.children] == [
+        ("a", job_id(2)),
+        ("b", job_id(4)),
+    ]
+    assert [(child.key, child.job_id) for child in response.children[0].children] == [
+        ("0", job_id(3))
+    ]
 
     (running,) = await harness.claim()
     lease = {"job_id": running.job_id, "lease_token": running.lease_token}
     response = await harness.call("AddFlowMerge", lease=lease, children=[node(key="c")])
-    assert (response.flow_id, response.target_job_id, response.target_state) == (JOB_ID, running.job_id, State.ACTIVE)
+    assert (response.flow_id, response.target_job_id, response.target_state) == (
+        JOB_ID,
+        running.job_id,
+        State.ACTIVE,
+    )
 
 
 @rule("5.5")
@@ -141,10 +181,15 @@ async def test_merge_finds_parent_by_key_or_lease(harness) -> None:
     [
         ({"children": [node(key="a")]}, "key"),
         ({"lease": LEASE, "children": [node(key="a"), node()]}, "children[1].key"),
-        ({"lease": LEASE, "children": [node(node(job=spec(name="")), key="a")]}, "children[0].children[0].job.name"),
+        (
+            {"lease": LEASE, "children": [node(node(job=spec(name="")), key="a")]},
+            "children[0].children[0].job.name",
+        ),
     ],
 )
-async def test_merge_with_missing_fields_is_rejected(harness, fields: dict[str, Any], field: str) -> None:
+async def test_merge_with_missing_fields_is_rejected(
+    harness, fields: dict[str, Any], field: str
+) -> None:
     error = await harness.rejection("FlowService/AddFlowMerge", pb.AddFlowMergeRequest(**fields))
     assert (error.reason, error.field) == ("INVALID_FIELD", field)
     assert harness.link.sent == []
@@ -160,8 +205,13 @@ async def test_rejected_flows_are_counted_by_reason(harness) -> None:
     await harness.rejection("AddFlowBulk", roots=[too_deep])
     await harness.rejection("FlowService/AddFlowMerge", pb.AddFlowMergeRequest())
     await harness.rejection("FlowService/GetFlow", pb.GetFlowRequest())
-    (family,) = (item for item in harness.telemetry.snapshot() if item.name == "anvilmq_flows_rejected_total")
-    assert {sample.labels[0]: sample.value for sample in family.samples} == {"invalid_field": 2, "flow_too_deep": 2}
+    (family,) = (
+        item for item in harness.telemetry.snapshot() if item.name == "anvilmq_flows_rejected_total"
+    )
+    assert {sample.labels[0]: sample.value for sample in family.samples} == {
+        "invalid_field": 2,
+        "flow_too_deep": 2,
+    }
 
 
 @rule("5.4")
@@ -180,15 +230,27 @@ async def test_children_report_their_result_or_error(harness) -> None:
         "application/json",
         False,
     )
-    assert (failed.finish_reason, failed.error.type, failed.error.message) == (FinishReason.NON_RETRYABLE, "E", "m")
-    assert (cancelled.finish_reason, cancelled.error.message) == (FinishReason.CANCEL_REQUESTED, "late")
-    assert (active.state, active.value_content_type, active.HasField("error")) == (State.ACTIVE, "", False)
+    assert (failed.finish_reason, failed.error.type, failed.error.message) == (
+        FinishReason.NON_RETRYABLE,
+        "E",
+        "m",
+    )
+    assert (cancelled.finish_reason, cancelled.error.message) == (
+        FinishReason.CANCEL_REQUESTED,
+        "late",
+    )
+    assert (active.state, active.value_content_type, active.HasField("error")) == (
+        State.ACTIVE,
+        "",
+        False,
+    )
 
 
 @rule("5.1")
 async def test_get_flow_returns_tree_and_counts(harness) -> None:
     await harness.call(
-        "AddFlow", root=node(node(node(), node(), node(), key="a", on_failure=ChildFailure.BLOCK_PARENT))
+        "AddFlow",
+        root=node(node(node(), node(), node(), key="a", on_failure=ChildFailure.BLOCK_PARENT)),
     )
     await harness.settle(*await harness.claim())
 
@@ -198,7 +260,11 @@ async def test_get_flow_returns_tree_and_counts(harness) -> None:
 
     (child,) = response.root.children
     assert child.truncated
-    assert (child.job.flow_id, child.job.node_key, list(child.job.parent_ids)) == (JOB_ID, "a", [JOB_ID])
+    assert (child.job.flow_id, child.job.node_key, list(child.job.parent_ids)) == (
+        JOB_ID,
+        "a",
+        [JOB_ID],
+    )
     assert (child.job.child_count, child.job.pending_children, child.job.on_failure) == (
         3,
         2,
@@ -264,7 +330,12 @@ async def test_delivery_includes_flow_fields(harness) -> None:
     await harness.add()
 
     parent, plain = await harness.claim(2)
-    assert (parent.flow_id, parent.node_key, parent.child_count, parent.failed_children) == (JOB_ID, "a", 3, 2)
+    assert (parent.flow_id, parent.node_key, parent.child_count, parent.failed_children) == (
+        JOB_ID,
+        "a",
+        3,
+        2,
+    )
     assert plain.flow_id == ""
 
 

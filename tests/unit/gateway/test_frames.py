@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from anvilmq_broker.domain.messages.attempts import Interrupt
 from anvilmq_broker.domain.messages.common import JobRef, Node
-from anvilmq_broker.gateway.convert.deliveries import append_deliveries, count_fitting, max_encoded_size
+from anvilmq_broker.gateway.convert.deliveries import (
+    append_deliveries,
+    count_fitting,
+    max_encoded_size,
+)
 from anvilmq_broker.gateway.limits import KIB, MIB
 from anvilmq_broker.gateway.streams.frames import FrameBuffer
 from anvilmq_proto.v1 import types_pb2
@@ -100,7 +104,11 @@ def test_size_estimate_is_an_upper_bound() -> None:
         progress_json='"' + "€" * 20_000 + '"',
         node=Node(JobRef(1, START_MS), "€" * 42, [], 2, 1_000, 1_000),
     )
-    for one in (heavy, delivery(), delivery(queue="q" * 128, name="n" * 128, content_type="t" * 128, key="k" * 255)):
+    for one in (
+        heavy,
+        delivery(),
+        delivery(queue="q" * 128, name="n" * 128, content_type="t" * 128, key="k" * 255),
+    ):
         box = buffer()
         box.deliveries([one])
         assert len(box.next_frame()[0]) <= max_encoded_size(one)
@@ -158,12 +166,37 @@ def test_count_fitting_respects_size_and_count_limits() -> None:
 def test_frame_preserves_all_delivery_fields() -> None:
     many = [
         delivery(number, created_ms=START_MS + number % 3, data=b"x" * size, **fields)
-        for number, size in ((1, 0), (2, 127), (3, 128), (1_024, 16_383), (1 << 40, 16_384), (7, 3 * MIB))
+        for number, size in (
+            (1, 0),
+            (2, 127),
+            (3, 128),
+            (1_024, 16_383),
+            (1 << 40, 16_384),
+            (7, 3 * MIB),
+        )
         for fields in (
             {},
-            {"content_type": "text/plain", "attempt": 300, "starts": 301, "attempt_timeout_ms": 1 << 40, "priority": 9},
-            {"name": "ä", "lease_ms": 1, "max_attempts": 1_000, "pool": (1 << 32) - 1, "token": "t" * 64},
-            {"headers": {"h": "ü"}, "labels": {"l": ""}, "key": "k", "stalled": 2, "progress_json": "1"},
+            {
+                "content_type": "text/plain",
+                "attempt": 300,
+                "starts": 301,
+                "attempt_timeout_ms": 1 << 40,
+                "priority": 9,
+            },
+            {
+                "name": "ä",
+                "lease_ms": 1,
+                "max_attempts": 1_000,
+                "pool": (1 << 32) - 1,
+                "token": "t" * 64,
+            },
+            {
+                "headers": {"h": "ü"},
+                "labels": {"l": ""},
+                "key": "k",
+                "stalled": 2,
+                "progress_json": "1",
+            },
             {"scheduler": "nightly", "tick_at_ms": START_MS},
             {"node": Node(JobRef(4, START_MS), "ä", [JobRef(5, START_MS)], 2, 3, 1)},
             {"node": Node(JobRef(4, START_MS), "k" * 128, child_count=1_000, failed_children=200)},

@@ -21,7 +21,9 @@ GROUP = {"queue": "q", "group_id": "g"}
         ("RateLimitFor", GROUP | {"duration_ms": 86_400_001}, "duration_ms"),
     ],
 )
-async def test_invalid_field_is_named_and_nothing_is_written(harness, method, request_fields, field):
+async def test_invalid_field_is_named_and_nothing_is_written(
+    harness, method, request_fields, field
+):
     assert (await harness.rejection(method, **request_fields)).field == field
     assert harness.link.sent == []
 
@@ -29,7 +31,9 @@ async def test_invalid_field_is_named_and_nothing_is_written(harness, method, re
 async def test_listing_is_paged_and_the_queue_counts_its_groups(harness):
     heads = {group_id: (await harness.add(2, group_id=group_id))[0] for group_id in "cab"}
     pages = await harness.pages("ListGroups", queue="q")
-    assert [(group.group_id, group.head_job_id) for page in pages for group in page.groups] == sorted(heads.items())
+    assert [
+        (group.group_id, group.head_job_id) for page in pages for group in page.groups
+    ] == sorted(heads.items())
     await harness.claim()
     queue = (await harness.call("GetQueue", queue="q")).queue
     assert (queue.group_count, queue.blocked_group_count) == (3, 1)
@@ -38,10 +42,16 @@ async def test_listing_is_paged_and_the_queue_counts_its_groups(harness):
 async def test_template_parameter_selects_the_group_and_cannot_be_empty(harness):
     parameters = [{"name": "tenant", "type": "PARAMETER_TYPE_STRING"}]
     root = {"job": spec(group_id="$(params.tenant)")}
-    await harness.call("UpsertFlowTemplate", template={"name": "t", "parameters": parameters, "root": root})
+    await harness.call(
+        "UpsertFlowTemplate", template={"name": "t", "parameters": parameters, "root": root}
+    )
     for tenant in "aab":
-        await harness.call("RunFlowTemplate", template="t", parameters_json=f'{{"tenant": "{tenant}"}}')
-    error = await harness.rejection("RunFlowTemplate", template="t", parameters_json='{"tenant": ""}')
+        await harness.call(
+            "RunFlowTemplate", template="t", parameters_json=f'{{"tenant": "{tenant}"}}'
+        )
+    error = await harness.rejection(
+        "RunFlowTemplate", template="t", parameters_json='{"tenant": ""}'
+    )
     assert "group_id: must not be empty" in error.message
     assert [delivery.group_id for delivery in await harness.claim(9)] == ["a", "b"]
 
@@ -57,7 +67,9 @@ async def test_template_parameter_selects_the_group_and_cannot_be_empty(harness)
         ("CleanQueue", lambda _: GROUP | {"states": ["JOB_STATE_DELAYED"]}, "next"),
     ],
 )
-async def test_changing_a_delayed_head_unblocks_only_its_group(harness, method, request_for, starts):
+async def test_changing_a_delayed_head_unblocks_only_its_group(
+    harness, method, request_for, starts
+):
     for group_id in ("other", "g"):
         (head,) = await harness.add(name="head", group_id=group_id, delay_ms=60_000)
         await harness.add(2, name="next", group_id=group_id)

@@ -47,7 +47,10 @@ OPTIONS = {
     "lifo": ({"lifo": True}, lambda job: job.wait.jobs_ahead == 0),
     "run_at_ms": ({"run_at_ms": LATER}, lambda job: job.due_at_ms == LATER),
     "expires_at_ms": stored("expires_at_ms", LATER),
-    "expires_after_ms": ({"expires_after_ms": HOUR}, lambda job: job.expires_at_ms == job.created_at_ms + HOUR),
+    "expires_after_ms": (
+        {"expires_after_ms": HOUR},
+        lambda job: job.expires_at_ms == job.created_at_ms + HOUR,
+    ),
     "custom_id": stored("custom_id", "c"),
     "history": ({"history": {"attempts": 2}}, lambda job: job.attempt == 2),
     "policy.keep_completed": in_policy("keep_completed", 7),
@@ -63,12 +66,19 @@ OPTIONS = {
     "policy.receipt_ttl_ms": in_policy("receipt_ttl_ms", 7),
     "policy.ignore_handler_limits": ({"policy": {"ignore_handler_limits": True}}, None),
 }
-"""The fields to set, and a check of the resulting job. An option that GetJob does not report has its own check."""
+"""The fields to set, and a check of the resulting job. An option that GetJob does not report has
+its own check.
+"""
 
 OF_REPEATS = {"call_digest", "match_key_only"}
-"""These fields affect only a later request. tests/unit/sdk/jobs/test_repeated_calls.py checks them."""
+"""These fields affect only a later request. tests/unit/sdk/jobs/test_repeated_calls.py checks them.
+"""
 FIELDS = [
-    *(field.name for field in types_pb2.JobSpec.DESCRIPTOR.fields if field.name not in {"policy", *OF_REPEATS}),
+    *(
+        field.name
+        for field in types_pb2.JobSpec.DESCRIPTOR.fields
+        if field.name not in {"policy", *OF_REPEATS}
+    ),
     *(f"policy.{field.name}" for field in types_pb2.JobPolicy.DESCRIPTOR.fields),
 ]
 
@@ -82,7 +92,10 @@ async def add_in_bulk(harness, specs):
 
 
 async def add_as_flow(harness, specs):
-    root = {"job": {"queue": "parents", "name": "root"}, "children": [{"job": spec} for spec in specs]}
+    root = {
+        "job": {"queue": "parents", "name": "root"},
+        "children": [{"job": spec} for spec in specs],
+    }
     return [child.job_id for child in (await harness.call("AddFlow", root=root)).root.children]
 
 
@@ -90,7 +103,8 @@ async def add_by_schedule(harness, specs):
     names = [f"s{index}" for index in range(len(specs))]
     for name, spec in zip(names, specs, strict=True):
         await harness.call(
-            "UpsertScheduler", scheduler={"name": name, "spec": {"schedule": {"every_ms": 1_000}, "job": spec}}
+            "UpsertScheduler",
+            scheduler={"name": name, "spec": {"schedule": {"every_ms": 1_000}, "job": spec}},
         )
     await harness.engine.advance(1_000)
     await harness.engine.settle()
@@ -119,7 +133,9 @@ async def takes_effect(harness, field, job_id):
     job, check = await harness.job(job_id), OPTIONS[field][1]
     if check is not None:
         return check(job)
-    ((flags,),) = harness.store.database.execute(f"SELECT traits FROM jobs WHERE id = {ids.decode(job_id)[1]}")
+    ((flags,),) = harness.store.database.execute(
+        f"SELECT traits FROM jobs WHERE id = {ids.decode(job_id)[1]}"
+    )
     return bool(flags & schema.ATTEMPTS_SOURCE and flags & schema.TIMEOUT_SOURCE)
 
 
@@ -134,24 +150,40 @@ async def test_option_affects_only_its_own_job_or_is_rejected(harness, field, ad
         assert ErrorDetails.of(caught.value).fields[0].rpartition(".")[2] in OPTIONS[field][0]
         return
     job_ids = await add(harness, specs)
-    assert [await takes_effect(harness, field, job_id) for job_id in job_ids] == [False, True, False]
+    assert [await takes_effect(harness, field, job_id) for job_id in job_ids] == [
+        False,
+        True,
+        False,
+    ]
 
 
 @pytest.mark.parametrize(
     ("field", "add"),
-    [(field, add) for add in REJECTED for field in FIELDS if field not in {*REJECTED[add], "delay_ms", "run_at_ms"}],
+    [
+        (field, add)
+        for add in REJECTED
+        for field in FIELDS
+        if field not in {*REJECTED[add], "delay_ms", "run_at_ms"}
+    ],
 )
 async def test_idle_worker_gets_the_same_delivery_as_one_that_claims_later(start, field, add):
     spec = BASE | OPTIONS[field][0]
 
     async def deliver(is_idle):
         harness = await start()
-        claim = {"worker": {"worker_id": "w"}, "queues": [spec["queue"]], "max_jobs": 1, "wait_ms": 10_000}
+        claim = {
+            "worker": {"worker_id": "w"},
+            "queues": [spec["queue"]],
+            "max_jobs": 1,
+            "wait_ms": 10_000,
+        }
         if is_idle:
             waiting = asyncio.ensure_future(harness.call("ClaimJobs", **claim))
             await harness.engine.settle()
         await add(harness, [spec])
-        (delivery,) = (await (waiting if is_idle else harness.call("ClaimJobs", **claim))).deliveries
+        (delivery,) = (
+            await (waiting if is_idle else harness.call("ClaimJobs", **claim))
+        ).deliveries
         delivery.ClearField("lease_token")
         return delivery
 

@@ -27,7 +27,9 @@ def bulk(*specs: types_pb2.JobSpec, per_item: bool = False) -> job_service_pb2.A
 
 async def test_add_returns_state_after_commit(harness) -> None:
     claiming = asyncio.ensure_future(
-        harness.call("ClaimJobs", worker={"worker_id": "w"}, queues=["q"], max_jobs=1, wait_ms=9_000)
+        harness.call(
+            "ClaimJobs", worker={"worker_id": "w"}, queues=["q"], max_jobs=1, wait_ms=9_000
+        )
     )
     await harness.engine.settle()
     response = await harness.call("AddJob", job=spec(data=b"1"))
@@ -38,7 +40,9 @@ async def test_add_returns_state_after_commit(harness) -> None:
 @rule("2.1")
 async def test_duplicate_add_returns_existing_job(harness) -> None:
     await harness.settle(*await harness.start_jobs(idempotency_key="k"))
-    assert await harness.call("AddJob", job=spec(idempotency_key="k")) == job_service_pb2.AddJobResponse(
+    assert await harness.call(
+        "AddJob", job=spec(idempotency_key="k")
+    ) == job_service_pb2.AddJobResponse(
         job_id=JOB_ID, state="JOB_STATE_COMPLETED", existing=True, matched_by="MATCHED_BY_RECEIPT"
     )
 
@@ -59,7 +63,9 @@ async def test_bulk_returns_new_and_existing_ids_in_request_order(harness) -> No
         "AddJobBulk", bulk(spec(idempotency_key="a"), spec(), spec(), spec(idempotency_key="b"))
     )
     assert list(response.job_ids) == [ids.encode(START_MS, number) for number in (1, 3, 4, 2)]
-    assert [(item.index, item.existing, item.state, item.matched_by) for item in response.earlier] == [
+    assert [
+        (item.index, item.existing, item.state, item.matched_by) for item in response.earlier
+    ] == [
         (0, True, State.ACTIVE, 1),
         (3, True, State.WAITING, 1),
     ]
@@ -68,14 +74,20 @@ async def test_bulk_returns_new_and_existing_ids_in_request_order(harness) -> No
 @rule("1.10")
 async def test_invalid_item_rejects_atomic_bulk(harness) -> None:
     error = await harness.rejection("JobService/AddJobBulk", bulk(spec(), BAD, BAD))
-    assert (error.reason, error.field, error.metadata["index"]) == ("INVALID_FIELD", "jobs[1].queue", "1")
+    assert (error.reason, error.field, error.metadata["index"]) == (
+        "INVALID_FIELD",
+        "jobs[1].queue",
+        "1",
+    )
     assert harness.link.sent == []
 
 
 @rule("1.10")
 async def test_engine_rejection_has_item_index(harness) -> None:
     await harness.add(idempotency_key="k")
-    error = await harness.rejection("AddJobBulk", bulk(spec(), spec(idempotency_key="k", data=b"1")))
+    error = await harness.rejection(
+        "AddJobBulk", bulk(spec(), spec(idempotency_key="k", data=b"1"))
+    )
     assert (error.code, error.metadata["job_id"], error.metadata["index"]) == (6, JOB_ID, "1")
 
 
@@ -91,9 +103,18 @@ async def test_batch_level_rejection_has_no_item_index(harness, reason: str) -> 
 async def test_per_item_mode_adds_valid_jobs_and_reports_errors(start) -> None:
     harness = await start(max_queue_jobs=2)
     await harness.add(idempotency_key="k")
-    request = bulk(BAD, spec(), spec(idempotency_key="k"), BAD, spec(), spec(queue="r"), per_item=True)
+    request = bulk(
+        BAD, spec(), spec(idempotency_key="k"), BAD, spec(), spec(queue="r"), per_item=True
+    )
     response = await harness.call("AddJobBulk", request)
-    assert list(response.job_ids) == ["", ids.encode(START_MS, 2), JOB_ID, "", "", ids.encode(START_MS, 3)]
+    assert list(response.job_ids) == [
+        "",
+        ids.encode(START_MS, 2),
+        JOB_ID,
+        "",
+        "",
+        ids.encode(START_MS, 3),
+    ]
     assert [item.index for item in response.earlier] == [2]
     assert [(error.index, error.reason, error.retry_after_ms) for error in response.errors] == [
         (0, "INVALID_FIELD", 0),
@@ -126,18 +147,24 @@ async def test_get_job_defaults_to_full_view_and_includes_wait_reason(harness) -
 
 @pytest.mark.parametrize("job_id", ["x", "0" * 27, "!" * 26, JOB_ID.lower()])
 async def test_malformed_job_id_is_not_found(harness, job_id: str) -> None:
-    error = await harness.rejection("JobService/GetJob", job_service_pb2.GetJobRequest(job_id=job_id))
+    error = await harness.rejection(
+        "JobService/GetJob", job_service_pb2.GetJobRequest(job_id=job_id)
+    )
     assert (error.code, error.reason) == (5, "JOB_NOT_FOUND")
     assert harness.link.sent == []
 
 
 async def test_job_id_is_required(harness) -> None:
-    assert (await harness.rejection("JobService/GetJob", job_service_pb2.GetJobRequest())).field == "job_id"
+    assert (
+        await harness.rejection("JobService/GetJob", job_service_pb2.GetJobRequest())
+    ).field == "job_id"
 
 
 async def test_wait_returns_immediately_for_finished_job(harness) -> None:
     await harness.settle(*await harness.start_jobs(), "FAIL", non_retryable=True)
-    response = await harness.call("JobService/WaitJob", job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=9))
+    response = await harness.call(
+        "JobService/WaitJob", job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=9)
+    )
     assert (response.finished, response.job.state) == (True, types_pb2.JOB_STATE_FAILED)
     assert not harness.link.of(WaitJob)
 
@@ -145,7 +172,8 @@ async def test_wait_returns_immediately_for_finished_job(harness) -> None:
 async def test_wait_reports_whether_job_finished_in_time(harness) -> None:
     (running,) = await harness.start_jobs()
     short, long = (
-        asyncio.ensure_future(harness.call("WaitJob", job_id=JOB_ID, wait_ms=wait_ms)) for wait_ms in (9, 9_000)
+        asyncio.ensure_future(harness.call("WaitJob", job_id=JOB_ID, wait_ms=wait_ms))
+        for wait_ms in (9, 9_000)
     )
     await harness.engine.advance(10)
     assert not (await short).finished
@@ -189,7 +217,9 @@ async def test_list_filter_is_forwarded(harness) -> None:
         ({"search": "x" * 256}, "filter.search"),
     ],
 )
-async def test_invalid_filter_error_names_field(harness, fields: dict[str, object], path: str) -> None:
+async def test_invalid_filter_error_names_field(
+    harness, fields: dict[str, object], path: str
+) -> None:
     request = job_service_pb2.ListJobsRequest(filter=job_service_pb2.JobFilter(**fields))
     assert (await harness.rejection("JobService/ListJobs", request)).field == path
 
@@ -203,7 +233,9 @@ async def test_unknown_finish_reason_matches_all_jobs(harness) -> None:
 @rule("1.9")
 async def test_cancel_reports_signalled_and_already_finished_jobs(harness) -> None:
     (running,) = await harness.start_jobs()
-    response = await harness.call("CancelJob", job_id=JOB_ID, reason="no longer wanted", cascade=True)
+    response = await harness.call(
+        "CancelJob", job_id=JOB_ID, reason="no longer wanted", cascade=True
+    )
     assert response == job_service_pb2.CancelJobResponse(state=State.ACTIVE, signalled=True)
     assert harness.link.sent == [CancelJob(JOB_REF, "no longer wanted", True)]
     await harness.settle(running)

@@ -64,14 +64,22 @@ POLICIES: list[tuple[str, types_pb2.JobPolicy, types_pb2.JobPolicy]] = [
     ("max_attempts", POLICY(max_attempts=1), POLICY(max_attempts=0)),
     ("lease_ms", POLICY(lease_ms=3_600_000), POLICY(lease_ms=3_600_001)),
     ("lease_ms", POLICY(lease_ms=1_000), POLICY(lease_ms=999)),
-    ("attempt_timeout_ms", POLICY(attempt_timeout_ms=YEARS_100), POLICY(attempt_timeout_ms=YEARS_100 + 1)),
+    (
+        "attempt_timeout_ms",
+        POLICY(attempt_timeout_ms=YEARS_100),
+        POLICY(attempt_timeout_ms=YEARS_100 + 1),
+    ),
     ("max_stalled", POLICY(max_stalled=100), POLICY(max_stalled=101)),
     ("max_stalled", POLICY(max_stalled=0), POLICY(max_stalled=-1)),
     ("max_starts", POLICY(max_starts=10_000), POLICY(max_starts=10_001)),
     ("max_starts", POLICY(max_starts=3), POLICY(max_starts=2)),
     ("max_starts", POLICY(max_attempts=9, max_starts=9), POLICY(max_attempts=9, max_starts=8)),
     ("retain_completed_ms", POLICY(retain_completed_ms=0), POLICY(retain_completed_ms=-2)),
-    ("retain_failed_ms", POLICY(retain_failed_ms=YEARS_100), POLICY(retain_failed_ms=YEARS_100 + 1)),
+    (
+        "retain_failed_ms",
+        POLICY(retain_failed_ms=YEARS_100),
+        POLICY(retain_failed_ms=YEARS_100 + 1),
+    ),
     ("receipt_ttl_ms", POLICY(receipt_ttl_ms=YEARS_100), POLICY(receipt_ttl_ms=YEARS_100 + 1)),
     (
         "backoff.delay_ms",
@@ -84,14 +92,24 @@ POLICIES: list[tuple[str, types_pb2.JobPolicy, types_pb2.JobPolicy]] = [
         POLICY(backoff=BACKOFF(max_delay_ms=604_800_001)),
     ),
     ("backoff.jitter", POLICY(backoff=BACKOFF(jitter=1.0)), POLICY(backoff=BACKOFF(jitter=1.01))),
-    ("backoff.jitter", POLICY(backoff=BACKOFF(jitter=0.0)), POLICY(backoff=BACKOFF(jitter=float("nan")))),
+    (
+        "backoff.jitter",
+        POLICY(backoff=BACKOFF(jitter=0.0)),
+        POLICY(backoff=BACKOFF(jitter=float("nan"))),
+    ),
 ]
 
 
 @rule("7")
 @pytest.mark.parametrize(
     ("field", "good", "bad"),
-    [*JOB, *((f"policy.{field}", spec(policy=good), spec(policy=bad)) for field, good, bad in POLICIES)],
+    [
+        *JOB,
+        *(
+            (f"policy.{field}", spec(policy=good), spec(policy=bad))
+            for field, good, bad in POLICIES
+        ),
+    ],
 )
 def test_job_field_limits(field: str, good: types_pb2.JobSpec, bad: types_pb2.JobSpec) -> None:
     parse_job_spec(good, Limits())
@@ -110,7 +128,9 @@ def test_payload_error_reports_size_and_limit_in_bytes() -> None:
 
 
 def settlement(**fields: Any) -> worker_service_pb2.Settlement:
-    return worker_service_pb2.Settlement(**{"job_id": JOB_ID, "lease_token": TOKEN, "outcome": 1, **fields})
+    return worker_service_pb2.Settlement(
+        **{"job_id": JOB_ID, "lease_token": TOKEN, "outcome": 1, **fields}
+    )
 
 
 def error(**fields: str) -> worker_service_pb2.Settlement:
@@ -147,7 +167,9 @@ def test_settlement_field_limits(
 @rule("1.8")
 def test_error_strings_are_truncated_on_character_boundaries() -> None:
     mapped = (
-        SettlementParser(Limits()).parse(error(type="ä" * 200, message="€" * 4_096, stack="a" + "€" * 20_000)).error
+        SettlementParser(Limits())
+        .parse(error(type="ä" * 200, message="€" * 4_096, stack="a" + "€" * 20_000))
+        .error
     )
     assert mapped is not None
     assert mapped.type == "ä" * 127
@@ -158,11 +180,21 @@ def test_error_strings_are_truncated_on_character_boundaries() -> None:
 @rule("1.8")
 def test_progress_must_be_json_of_at_most_64_kib() -> None:
     def report(text: str) -> worker_service_pb2.ReportProgressRequest:
-        return worker_service_pb2.ReportProgressRequest(job_id=JOB_ID, lease_token=TOKEN, progress_json=text)
+        return worker_service_pb2.ReportProgressRequest(
+            job_id=JOB_ID, lease_token=TOKEN, progress_json=text
+        )
 
     largest = '"' + "x" * (64 * KIB - 2) + '"'
     assert parse_progress(report(largest)).progress_json == largest
-    for text in (largest[:-1] + 'x"', "", "{", "1 2", '"\0"', "[" * 60_000, "[" * 30_000 + "]" * 30_000):
+    for text in (
+        largest[:-1] + 'x"',
+        "",
+        "{",
+        "1 2",
+        '"\0"',
+        "[" * 60_000,
+        "[" * 30_000 + "]" * 30_000,
+    ):
         with pytest.raises(Rejected):
             parse_progress(report(text))
 
@@ -171,12 +203,20 @@ def test_progress_must_be_json_of_at_most_64_kib() -> None:
 def test_log_line_limits() -> None:
     def lines(count: int, **fields: Any) -> worker_service_pb2.AppendJobLogsRequest:
         line = types_pb2.JobLogLine(**{"line": "x", **fields})
-        return worker_service_pb2.AppendJobLogsRequest(job_id=JOB_ID, lease_token=TOKEN, lines=[line] * count)
+        return worker_service_pb2.AppendJobLogsRequest(
+            job_id=JOB_ID, lease_token=TOKEN, lines=[line] * count
+        )
 
     assert len(parse_log_lines(lines(100)).lines) == 100
     assert len(parse_log_lines(lines(1, line="x" * 5_000)).lines[0].line) == 4 * KIB
     assert parse_log_lines(lines(1, level="l" * 16)).lines[0].level == "l" * 16
-    for bad in (lines(101), lines(0), lines(1, level="l" * 17), lines(1, at_ms=-1), lines(1, line="\0")):
+    for bad in (
+        lines(101),
+        lines(0),
+        lines(1, level="l" * 17),
+        lines(1, at_ms=-1),
+        lines(1, line="\0"),
+    ):
         with pytest.raises(Rejected):
             parse_log_lines(bad)
 
@@ -186,7 +226,11 @@ async def test_bulk_must_have_1_to_1000_jobs(harness) -> None:
     assert len((await harness.call("JobService/AddJobBulk", request)).job_ids) == 1_000
     request.jobs.append(spec())
     refused = await harness.rejection("JobService/AddJobBulk", request)
-    assert (refused.reason, refused.metadata["unit"], refused.metadata["limit"]) == ("BATCH_TOO_LARGE", "items", "1000")
+    assert (refused.reason, refused.metadata["unit"], refused.metadata["limit"]) == (
+        "BATCH_TOO_LARGE",
+        "items",
+        "1000",
+    )
     refused = await harness.rejection("JobService/AddJobBulk", job_service_pb2.AddJobBulkRequest())
     assert (refused.reason, refused.field) == ("INVALID_FIELD", "jobs")
 
@@ -206,9 +250,17 @@ async def test_bulk_is_limited_to_16_mib(harness) -> None:
 
 @pytest.mark.parametrize(
     ("producer_id", "seq", "field"),
-    [("p" * 64, 1, ""), ("p" * 65, 1, "producer_id"), ("p", 0, "seq"), ("", 1, "producer_id"), ("p", 1 << 53, "seq")],
+    [
+        ("p" * 64, 1, ""),
+        ("p" * 65, 1, "producer_id"),
+        ("p", 0, "seq"),
+        ("", 1, "producer_id"),
+        ("p", 1 << 53, "seq"),
+    ],
 )
-async def test_producer_id_and_seq_are_validated_together(harness, producer_id: str, seq: int, field: str) -> None:
+async def test_producer_id_and_seq_are_validated_together(
+    harness, producer_id: str, seq: int, field: str
+) -> None:
     request = job_service_pb2.AddJobBulkRequest(jobs=[spec()], producer_id=producer_id, seq=seq)
     if not field:
         await harness.call("JobService/AddJobBulk", request)
@@ -247,11 +299,17 @@ async def test_page_size_defaults_to_100_and_is_capped_at_1000(harness) -> None:
         await harness.call("JobService/ListJobs", job_service_pb2.ListJobsRequest(page_size=asked))
         query = harness.link.sent[-1]
         assert query.limit == expected
-    refused = await harness.rejection("JobService/ListJobs", job_service_pb2.ListJobsRequest(page_size=-1))
+    refused = await harness.rejection(
+        "JobService/ListJobs", job_service_pb2.ListJobsRequest(page_size=-1)
+    )
     assert refused.field == "page_size"
 
 
-CLAIM: dict[str, Any] = {"worker": worker_service_pb2.WorkerIdentity(worker_id="w"), "queues": ["q"], "max_jobs": 1}
+CLAIM: dict[str, Any] = {
+    "worker": worker_service_pb2.WorkerIdentity(worker_id="w"),
+    "queues": ["q"],
+    "max_jobs": 1,
+}
 
 
 @pytest.mark.parametrize(
@@ -270,19 +328,27 @@ CLAIM: dict[str, Any] = {"worker": worker_service_pb2.WorkerIdentity(worker_id="
         ),
     ],
 )
-async def test_claim_field_limits(harness, field: str, good: dict[str, Any], bad: dict[str, Any]) -> None:
+async def test_claim_field_limits(
+    harness, field: str, good: dict[str, Any], bad: dict[str, Any]
+) -> None:
     await harness.add()
-    await harness.call("WorkerService/ClaimJobs", worker_service_pb2.ClaimJobsRequest(**{**CLAIM, **good}))
+    await harness.call(
+        "WorkerService/ClaimJobs", worker_service_pb2.ClaimJobsRequest(**{**CLAIM, **good})
+    )
     request = worker_service_pb2.ClaimJobsRequest(**{**CLAIM, **bad})
     assert (await harness.rejection("WorkerService/ClaimJobs", request)).field == field
 
 
 async def test_wait_time_and_cancel_reason_limits(harness) -> None:
     await harness.settle(*await harness.start_jobs())
-    await harness.call("JobService/WaitJob", job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=60_000))
+    await harness.call(
+        "JobService/WaitJob", job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=60_000)
+    )
     request = job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=60_001)
     assert (await harness.rejection("JobService/WaitJob", request)).field == "wait_ms"
-    await harness.call("JobService/CancelJob", job_service_pb2.CancelJobRequest(job_id=JOB_ID, reason="r" * KIB))
+    await harness.call(
+        "JobService/CancelJob", job_service_pb2.CancelJobRequest(job_id=JOB_ID, reason="r" * KIB)
+    )
     cancel = job_service_pb2.CancelJobRequest(job_id=JOB_ID, reason="r" * (KIB + 1))
     assert (await harness.rejection("JobService/CancelJob", cancel)).field == "reason"
 
@@ -303,7 +369,11 @@ def test_too_many_entries_on_one_job_suggests_removing_some(field: str) -> None:
         parse_job_spec(spec(**{field: {str(index): "" for index in range(33)}}), Limits())
 
 
-@pytest.mark.parametrize(("payload_kib", "result_kib"), [(2, 256), (1024, 1024), (8192, 8192), (15_360, 1024)])
+@pytest.mark.parametrize(
+    ("payload_kib", "result_kib"), [(2, 256), (1024, 1024), (8192, 8192), (15_360, 1024)]
+)
 async def test_result_limit_follows_the_payload_limit(start, payload_kib, result_kib):
     harness = await start(limits=Limits(max_payload_bytes=payload_kib * KIB))
-    assert (await harness.call("SystemService/GetServerInfo")).limits.max_result_bytes == result_kib * KIB
+    assert (
+        await harness.call("SystemService/GetServerInfo")
+    ).limits.max_result_bytes == result_kib * KIB

@@ -30,20 +30,30 @@ def nested(depth, value="1"):
 def test_brackets_in_strings_and_closed_siblings_do_not_count():
     generator = random.Random(0)
     for _ in range(200):
-        strings = ",".join(json.dumps("".join(generator.choices('[]{}"\\\\ä', k=8))) for _ in range(3))
+        strings = ",".join(
+            json.dumps("".join(generator.choices('[]{}"\\\\ä', k=8))) for _ in range(3)
+        )
         for depth in (MAX_DEPTH, MAX_DEPTH + 1):
             text = f"[{strings},[[]],{nested(depth - 1, strings)},{strings}]"
-            assert nesting.is_too_deep(text) == nesting.is_too_deep(text.encode()) == (depth > MAX_DEPTH)
+            assert (
+                nesting.is_too_deep(text)
+                == nesting.is_too_deep(text.encode())
+                == (depth > MAX_DEPTH)
+            )
     assert not nesting.is_too_deep(json.dumps("[" * 2 * MAX_DEPTH))
 
 
 @pytest.mark.parametrize(
     "check",
     [
-        pytest.param(lambda text: validate.json_text(text, "field", 65_536), id="progress and error details"),
+        pytest.param(
+            lambda text: validate.json_text(text, "field", 65_536), id="progress and error details"
+        ),
         pytest.param(lambda text: graphs.parse_parameters(text, "field"), id="run parameters"),
         pytest.param(
-            lambda text: schedulers._parse_flow_target(FlowTarget(template="t", parameters_json=text), "field"),
+            lambda text: schedulers._parse_flow_target(
+                FlowTarget(template="t", parameters_json=text), "field"
+            ),
             id="scheduler parameters",
         ),
         pytest.param(lambda text: substitution.check_json(text.encode(), ()), id="template data"),
@@ -54,7 +64,9 @@ def test_input_is_accepted_up_to_the_limit(check):
     with pytest.raises((Rejected, SubstitutionError)) as caught:
         check(nested(MAX_DEPTH + 1))
     error = caught.value
-    assert nesting.TOO_DEEP in (error.rejection.message if isinstance(error, Rejected) else str(error))
+    assert nesting.TOO_DEEP in (
+        error.rejection.message if isinstance(error, Rejected) else str(error)
+    )
 
 
 def test_parameter_defaults_are_accepted_up_to_the_limit():

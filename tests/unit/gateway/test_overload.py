@@ -19,7 +19,9 @@ from tests.unit.gateway.samples import spec
 
 
 class Uploads:
-    """Clients whose messages arrive when the test finishes them. `started` lists the sources being read."""
+    """Clients whose messages arrive when the test finishes them. `started` lists the sources being
+    read.
+    """
 
     def __init__(self):
         self.timers = []
@@ -167,7 +169,9 @@ def test_largest_bulk_of_flows_fits_the_expansion_limit():
     assert limit / 2 < 100 * expansion.estimate_overhead(AddFlowBulkRequest, flow, limit) < limit
 
 
-@pytest.mark.parametrize("data", [b"\xff" * 40_000, b"\x0a\xff\xff\x7f" * 10_000], ids=["varint", "length"])
+@pytest.mark.parametrize(
+    "data", [b"\xff" * 40_000, b"\x0a\xff\xff\x7f" * 10_000], ids=["varint", "length"]
+)
 async def test_large_malformed_request_is_reported_like_a_small_one(harness, data):
     reasons = set()
     for request in (data, b"\xff"):

@@ -58,7 +58,9 @@ def test_mismatched_or_tampered_token_is_rejected() -> None:
 async def test_listings_continue_across_pages_and_report_totals(harness) -> None:
     await harness.start_jobs(idempotency_key="a")
     (second,) = await harness.add(idempotency_key="b")
-    await harness.call("AppendJobLogs", job_id=JOB_ID, lease_token=TOKEN, lines=[{"line": "x"}, {"line": "y"}])
+    await harness.call(
+        "AppendJobLogs", job_id=JOB_ID, lease_token=TOKEN, lines=[{"line": "x"}, {"line": "y"}]
+    )
 
     pages = await harness.pages("ListJobs", filter=in_queue("q"))
     assert [job.job_id for page in pages for job in page.jobs] == [second, JOB_ID]
@@ -66,7 +68,10 @@ async def test_listings_continue_across_pages_and_report_totals(harness) -> None
     pages = await harness.pages("ListReceipts", queue="q")
     assert [item.idempotency_key for page in pages for item in page.receipts] == ["a", "b"]
     pages = await harness.pages("ListJobLogs", job_id=JOB_ID)
-    assert [(line.line, line.attempt) for page in pages for line in page.lines] == [("x", 1), ("y", 1)]
+    assert [(line.line, line.attempt) for page in pages for line in page.lines] == [
+        ("x", 1),
+        ("y", 1),
+    ]
 
 
 async def test_total_is_capped_for_large_listings(harness) -> None:

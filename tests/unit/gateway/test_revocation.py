@@ -1,4 +1,6 @@
-"""A call that is waiting follows changes to its token, and `admin` alone does not reveal payloads."""
+"""A call that is waiting follows changes to its token, and `admin` alone does not reveal
+payloads.
+"""
 
 import asyncio
 import json
@@ -13,9 +15,16 @@ from tests.unit.gateway.harness import PATHS, ErrorDetails
 from tests.unit.gateway.samples import spec
 
 BEARER = {"authorization": "Bearer secret"}
-CLAIM = {"worker": {"worker_id": "w"}, "queues": ["q"], "max_jobs": 1, "wait_ms": 50_000, "metadata": BEARER}
+CLAIM = {
+    "worker": {"worker_id": "w"},
+    "queues": ["q"],
+    "max_jobs": 1,
+    "wait_ms": 50_000,
+    "metadata": BEARER,
+}
 CHANGES = pytest.mark.parametrize(
-    ("change", "reason"), [({"token": "other"}, "TOKEN_INVALID"), ({"queue": "other"}, "SCOPE_MISSING")]
+    ("change", "reason"),
+    [({"token": "other"}, "TOKEN_INVALID"), ({"queue": "other"}, "SCOPE_MISSING")],
 )
 
 
@@ -25,7 +34,9 @@ async def secured(start, tmp_path):
 
     def write(token="secret", queue="q", scopes=("produce", "work", "read")):
         grants = [{"scope": scope, "queues": [queue]} for scope in scopes]
-        (tmp_path / "new").write_text(json.dumps([{"name": "app", "token": token, "scopes": grants}]))
+        (tmp_path / "new").write_text(
+            json.dumps([{"name": "app", "token": token, "scopes": grants}])
+        )
         return (tmp_path / "new").replace(tmp_path / "tokens")
 
     def grant(**entry):
@@ -57,7 +68,9 @@ async def test_waiting_claim_ends_and_takes_no_later_job(secured, change, reason
 
 
 @CHANGES
-async def test_job_that_was_claimed_as_the_token_changed_returns_to_its_queue(secured, change, reason):
+async def test_job_that_was_claimed_as_the_token_changed_returns_to_its_queue(
+    secured, change, reason
+):
     await secured.add()
     gates = secured.link.hold()
     claim = await waiting(secured.rejection("ClaimJobs", **CLAIM))
@@ -74,7 +87,9 @@ async def test_job_that_was_claimed_as_the_token_changed_returns_to_its_queue(se
 @CHANGES
 async def test_waiting_for_a_result_ends(secured, change, reason):
     (job_id,) = await secured.add()
-    wait = await waiting(secured.rejection("WaitJob", job_id=job_id, wait_ms=50_000, metadata=BEARER))
+    wait = await waiting(
+        secured.rejection("WaitJob", job_id=job_id, wait_ms=50_000, metadata=BEARER)
+    )
     secured.grant(**change)
     await secured.admin.call("CancelJob", job_id=job_id)
     assert (await wait).reason == reason
@@ -100,7 +115,9 @@ async def test_reload_that_keeps_the_permission_leaves_a_claim_waiting(secured):
 async def test_admin_can_cancel_one_job(secured):
     (job_id,) = await secured.add()
     secured.grant(scopes=["admin"])
-    assert (await secured.call("CancelJob", job_id=job_id, metadata=BEARER)).state == types_pb2.JOB_STATE_CANCELLED
+    assert (
+        await secured.call("CancelJob", job_id=job_id, metadata=BEARER)
+    ).state == types_pb2.JOB_STATE_CANCELLED
 
 
 @pytest.mark.parametrize("may_read", [False, True])

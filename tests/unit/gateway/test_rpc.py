@@ -1,4 +1,6 @@
-"""RPC dispatch: malformed requests, unsupported features, error translation, metrics and shutdown."""
+"""RPC dispatch: malformed requests, unsupported features, error translation, metrics and
+shutdown.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +46,9 @@ def test_every_rpc_has_a_handler() -> None:
 
 VALID: dict[str, Message] = {
     "JobService/AddJob": job_service_pb2.AddJobRequest(job=spec()),
-    "JobService/AddJobBulk": job_service_pb2.AddJobBulkRequest(jobs=[spec()], producer_id="p", seq=1),
+    "JobService/AddJobBulk": job_service_pb2.AddJobBulkRequest(
+        jobs=[spec()], producer_id="p", seq=1
+    ),
     "JobService/WaitJob": job_service_pb2.WaitJobRequest(job_id=JOB_ID),
     "WorkerService/ClaimJobs": worker_service_pb2.ClaimJobsRequest(
         worker=worker_service_pb2.WorkerIdentity(worker_id="w"), queues=["q"], max_jobs=1
@@ -54,8 +58,12 @@ VALID: dict[str, Message] = {
 WIDE = frozenset({FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64})
 
 
-def leaves(descriptor: Any, path: tuple[FieldDescriptor, ...] = ()) -> Iterator[tuple[FieldDescriptor, ...]]:
-    """Yield the path of every string and 64-bit integer field. Recursive messages are expanded once."""
+def leaves(
+    descriptor: Any, path: tuple[FieldDescriptor, ...] = ()
+) -> Iterator[tuple[FieldDescriptor, ...]]:
+    """Yield the path of every string and 64-bit integer field. Recursive messages are expanded
+    once.
+    """
     for field in descriptor.fields:
         if path[:-1].count(field):
             continue
@@ -84,8 +92,12 @@ def put(message: Any, path: tuple[FieldDescriptor, ...], value: object) -> None:
         current.append(value)
 
 
-async def is_rejected(harness, method: str, leaf: tuple[FieldDescriptor, ...], value: object) -> bool:
-    """Return whether a request with this value is rejected, either as a whole or for the affected item."""
+async def is_rejected(
+    harness, method: str, leaf: tuple[FieldDescriptor, ...], value: object
+) -> bool:
+    """Return whether a request with this value is rejected, either as a whole or for the affected
+    item.
+    """
     request = METHODS[f"/anvilmq.v1.{method}"].request()
     request.MergeFrom(VALID.get(method, request))
     put(request, leaf, value)
@@ -100,11 +112,17 @@ async def is_rejected(harness, method: str, leaf: tuple[FieldDescriptor, ...], v
 
 @rule("7")
 @pytest.mark.parametrize(
-    ("kinds", "value"), [({FieldDescriptor.TYPE_STRING}, "a\0b"), (WIDE, 1 << 53)], ids=["string", "int64"]
+    ("kinds", "value"),
+    [({FieldDescriptor.TYPE_STRING}, "a\0b"), (WIDE, 1 << 53)],
+    ids=["string", "int64"],
 )
-async def test_nul_characters_and_unsafe_integers_are_rejected_in_every_field(harness, kinds, value):
+async def test_nul_characters_and_unsafe_integers_are_rejected_in_every_field(
+    harness, kinds, value
+):
     rejected = {
-        (name(path), *(field.name for field in leaf)): await is_rejected(harness, name(path), leaf, value)
+        (name(path), *(field.name for field in leaf)): await is_rejected(
+            harness, name(path), leaf, value
+        )
         for path in HANDLERS
         for leaf in leaves(METHODS[path].request.DESCRIPTOR)
         if leaf[-1].type in kinds
@@ -123,7 +141,10 @@ def test_every_reason_maps_to_status_code_and_details(reason: str, code: int) ->
 
 
 def test_status_includes_retry_delay() -> None:
-    assert ErrorDetails.of(status.failure(Rejection("OVERLOADED", "", retry_after_ms=250))).retry_ms == 250
+    assert (
+        ErrorDetails.of(status.failure(Rejection("OVERLOADED", "", retry_after_ms=250))).retry_ms
+        == 250
+    )
 
 
 async def test_lost_engine_returns_retryable_unavailable(harness) -> None:
@@ -131,7 +152,9 @@ async def test_lost_engine_returns_retryable_unavailable(harness) -> None:
     error = await harness.rejection("JobService/AddJob", job_service_pb2.AddJobRequest(job=spec()))
     assert (error.code, error.reason, error.retry_ms > 0) == (14, "NOT_READY", True)
     harness.context.disconnected()
-    error = await harness.rejection("JobService/GetJob", job_service_pb2.GetJobRequest(job_id=JOB_ID))
+    error = await harness.rejection(
+        "JobService/GetJob", job_service_pb2.GetJobRequest(job_id=JOB_ID)
+    )
     assert error.reason == "NOT_READY"
 
 
@@ -165,7 +188,9 @@ async def test_gauge_tracks_open_streams(harness) -> None:
         stream.wire.close()
         await stream.finished()
     assert counted(harness, "anvilmq_rpc_streams") == {("JobService/AddJobStream", "0"): 0}
-    assert counted(harness, "anvilmq_rpc_requests_total") == {("JobService/AddJobStream", "ok", "0"): 1}
+    assert counted(harness, "anvilmq_rpc_requests_total") == {
+        ("JobService/AddJobStream", "ok", "0"): 1
+    }
 
 
 async def test_shutdown_rejects_new_calls_and_ends_long_polls(harness) -> None:
@@ -190,7 +215,9 @@ async def test_long_poll_propagates_cancellation(harness) -> None:
 
 async def test_long_poll_returns_before_deadline(harness) -> None:
     await harness.add()
-    waiting = asyncio.ensure_future(harness.call("WaitJob", job_id=JOB_ID, wait_ms=60_000, timeout_s=5))
+    waiting = asyncio.ensure_future(
+        harness.call("WaitJob", job_id=JOB_ID, wait_ms=60_000, timeout_s=5)
+    )
     await harness.engine.advance(4_749)
     assert not waiting.done()
     await harness.engine.advance(1)

@@ -39,17 +39,24 @@ async def assert_requeued_and_closed(harness, job_ids):
 
 
 def settle(seq: int = 1, *outcomes: int) -> pb.WorkRequest:
-    items = [pb.Settlement(job_id=JOB_ID, lease_token=TOKEN, outcome=item) for item in outcomes or (1,)]
+    items = [
+        pb.Settlement(job_id=JOB_ID, lease_token=TOKEN, outcome=item) for item in outcomes or (1,)
+    ]
     return Frame(settle=pb.SettleJobsRequest(seq=seq, settlements=items))
 
 
 def renew(seq: int = 1, token: str = TOKEN) -> pb.RenewLeasesRequest:
-    return pb.RenewLeasesRequest(seq=seq, leases=[types_pb2.Lease(job_id=JOB_ID, lease_token=token)])
+    return pb.RenewLeasesRequest(
+        seq=seq, leases=[types_pb2.Lease(job_id=JOB_ID, lease_token=token)]
+    )
 
 
 async def test_open_forwards_worker_pools_and_resumed_leases(harness) -> None:
     await harness.start_jobs()
-    resume = [types_pb2.Lease(job_id=JOB_ID, lease_token=TOKEN), types_pb2.Lease(job_id="x", lease_token="y")]
+    resume = [
+        types_pb2.Lease(job_id=JOB_ID, lease_token=TOKEN),
+        types_pb2.Lease(job_id="x", lease_token="y"),
+    ]
     async with Work(harness, opening(resume=resume)) as work:
         assert harness.link.one(OpenSession) == OpenSession(
             work.number,
@@ -72,7 +79,11 @@ async def test_open_forwards_worker_pools_and_resumed_leases(harness) -> None:
         (Frame(open=Frame.Open()), "INVALID_FIELD", "open.worker"),
         (opening(worker=pb.WorkerIdentity()), "INVALID_FIELD", "open.worker.worker_id"),
         (opening(pools=[]), "INVALID_FIELD", "open.pools"),
-        (opening(pools=[pb.Pool(id=i, queues=[f"q{i}"]) for i in range(1, 34)]), "BATCH_TOO_LARGE", "open.pools"),
+        (
+            opening(pools=[pb.Pool(id=i, queues=[f"q{i}"]) for i in range(1, 34)]),
+            "BATCH_TOO_LARGE",
+            "open.pools",
+        ),
         (opening(pools=[pb.Pool(id=0, queues=["a"])]), "INVALID_FIELD", "open.pools[0].id"),
         (opening(pools=[pb.Pool(id=1)]), "INVALID_FIELD", "open.pools[0].queues"),
         (
@@ -80,7 +91,11 @@ async def test_open_forwards_worker_pools_and_resumed_leases(harness) -> None:
             "BATCH_TOO_LARGE",
             "open.pools[0].queues",
         ),
-        (opening(pools=[pb.Pool(id=1, queues=["a", "!"])]), "INVALID_FIELD", "open.pools[0].queues[1]"),
+        (
+            opening(pools=[pb.Pool(id=1, queues=["a", "!"])]),
+            "INVALID_FIELD",
+            "open.pools[0].queues[1]",
+        ),
         (
             opening(pools=[pb.Pool(id=1, queues=["a"]), pb.Pool(id=1, queues=["b"])]),
             "INVALID_FIELD",
@@ -91,12 +106,22 @@ async def test_open_forwards_worker_pools_and_resumed_leases(harness) -> None:
             "INVALID_FIELD",
             "open.pools[1].queues[1]",
         ),
-        (opening(pools=[pb.Pool(id=1, queues=["a"], concurrency=-1)]), "INVALID_FIELD", "open.pools[0].concurrency"),
-        (opening(resume=[types_pb2.Lease(job_id=JOB_ID)]), "INVALID_FIELD", "open.resume[0].lease_token"),
+        (
+            opening(pools=[pb.Pool(id=1, queues=["a"], concurrency=-1)]),
+            "INVALID_FIELD",
+            "open.pools[0].concurrency",
+        ),
+        (
+            opening(resume=[types_pb2.Lease(job_id=JOB_ID)]),
+            "INVALID_FIELD",
+            "open.resume[0].lease_token",
+        ),
         (opening(max_frame_bytes=1 << 53), "INVALID_FIELD", "open.max_frame_bytes"),
     ],
 )
-async def test_invalid_first_frame_ends_session(harness, frame: pb.WorkRequest, reason: str, field: str | None) -> None:
+async def test_invalid_first_frame_ends_session(
+    harness, frame: pb.WorkRequest, reason: str, field: str | None
+) -> None:
     async with Streaming(harness, "WorkerService/Work") as stream:
         stream.wire.send(frame)
         error = await stream.rejection()
@@ -136,7 +161,11 @@ async def test_settle_response_has_seq_and_per_item_results(harness) -> None:
     async with Work(harness) as work:
         work.wire.send(settle(5, 1, 0, 1))
         (response,) = (await work.wire.receive()).settled
-        assert (response.seq, list(response.states), [item.index for item in response.errors]) == (5, [5, 0, 5], [1])
+        assert (response.seq, list(response.states), [item.index for item in response.errors]) == (
+            5,
+            [5, 0, 5],
+            [1],
+        )
         work.wire.send(settle(6, 0))
         (response,) = (await work.wire.receive()).settled
         assert (response.seq, list(response.states)) == (6, [0])
@@ -148,16 +177,26 @@ async def test_settle_response_has_seq_and_per_item_results(harness) -> None:
     [
         (settle(1, *[1] * 1_001), "BATCH_TOO_LARGE", "settle.settlements"),
         (Frame(settle=pb.SettleJobsRequest(seq=1)), "INVALID_FIELD", "settle.settlements"),
-        (Frame(settle=pb.SettleJobsRequest(seq=1 << 53, settlements=[pb.Settlement()])), "INVALID_FIELD", "settle.seq"),
+        (
+            Frame(settle=pb.SettleJobsRequest(seq=1 << 53, settlements=[pb.Settlement()])),
+            "INVALID_FIELD",
+            "settle.seq",
+        ),
         (Frame(renew=pb.RenewLeasesRequest()), "INVALID_FIELD", "renew.leases"),
         (Frame(renew=renew(token="")), "INVALID_FIELD", "renew.leases[0].lease_token"),
-        (Frame(credits=[pb.Credit(pool=1, jobs=1), pb.Credit(pool=3, jobs=1)]), "INVALID_FIELD", "credits[1].pool"),
+        (
+            Frame(credits=[pb.Credit(pool=1, jobs=1), pb.Credit(pool=3, jobs=1)]),
+            "INVALID_FIELD",
+            "credits[1].pool",
+        ),
         (Frame(credits=[pb.Credit(pool=1, jobs=1_001)]), "INVALID_FIELD", "credits[0].jobs"),
         (Frame(drain=Frame.Drain(pools=[1, 9])), "INVALID_FIELD", "drain.pools[1]"),
         (Frame(ping=Frame.Ping(at_ms=-1)), "INVALID_FIELD", "ping.at_ms"),
     ],
 )
-async def test_invalid_frame_field_ends_session(harness, frame: pb.WorkRequest, reason: str, field: str) -> None:
+async def test_invalid_frame_field_ends_session(
+    harness, frame: pb.WorkRequest, reason: str, field: str
+) -> None:
     async with Work(harness) as work:
         work.wire.send(frame)
         error = await work.rejection()
@@ -204,7 +243,11 @@ async def test_renew_response_has_seq_and_lost_leases(harness) -> None:
     async with Work(harness) as work:
         work.wire.send(Frame(renew=renew(seq=8)))
         renewed = (await work.wire.receive()).renewed
-        assert (renewed.seq, renewed.interrupts[0].job_id, renewed.interrupts[0].cause) == (8, JOB_ID, 2)
+        assert (renewed.seq, renewed.interrupts[0].job_id, renewed.interrupts[0].cause) == (
+            8,
+            JOB_ID,
+            2,
+        )
         assert harness.link.one(Renew) == Renew([LEASE], "w")
 
 
@@ -225,7 +268,11 @@ async def test_invalid_reports_are_dropped_and_counted(harness) -> None:
         work.wire.send(frame)
         await run_loop()
         assert [item.progress_json for item in harness.link.of(Report)] == ["2"]
-    (family,) = [item for item in harness.telemetry.snapshot() if item.name == "anvilmq_reports_dropped_total"]
+    (family,) = [
+        item
+        for item in harness.telemetry.snapshot()
+        if item.name == "anvilmq_reports_dropped_total"
+    ]
     assert family.samples[0].value == 3
 
 
@@ -310,7 +357,11 @@ async def test_half_closed_session_gets_pending_responses_but_no_jobs(harness) -
 async def test_replaced_session_is_aborted_without_close_message(harness) -> None:
     async with Work(harness) as work, Work(harness):
         error = await work.rejection()
-        assert (error.code, error.reason, error.metadata) == (10, "SESSION_REPLACED", {"worker_id": "w"})
+        assert (error.code, error.reason, error.metadata) == (
+            10,
+            "SESSION_REPLACED",
+            {"worker_id": "w"},
+        )
         await run_loop()
         assert not harness.link.of(CloseSession)
 
@@ -340,7 +391,11 @@ async def test_session_times_out_after_three_idle_intervals(harness) -> None:
         assert not work.task.done()
         harness.timers.advance(1)
         error = await work.rejection()
-        assert (error.code, error.reason, error.metadata) == (14, "SESSION_TIMEOUT", {"worker_id": "w"})
+        assert (error.code, error.reason, error.metadata) == (
+            14,
+            "SESSION_TIMEOUT",
+            {"worker_id": "w"},
+        )
         assert error.retry_ms > 0
         await run_loop()
         assert harness.link.one(CloseSession).session == work.number
@@ -414,7 +469,9 @@ async def test_throttled_progress_is_flushed_when_stream_ends(harness) -> None:
     assert [item.progress_json for item in harness.link.of(Report)][-1] == "11"
 
 
-async def test_acknowledged_reports_are_not_merged_and_say_whether_they_were_stored(harness) -> None:
+async def test_acknowledged_reports_are_not_merged_and_say_whether_they_were_stored(
+    harness,
+) -> None:
     await harness.start_jobs()
     lease = {"job_id": JOB_ID, "lease_token": TOKEN}
     reports = [{"progress": lease | {"progress_json": str(number)}} for number in range(12)]
@@ -427,8 +484,16 @@ async def test_acknowledged_reports_are_not_merged_and_say_whether_they_were_sto
     async with Work(harness, opening(resume=[lease])) as work:
         work.wire.send(Frame(reports=[report | {"seq": seq} for seq, report in enumerate(reports)]))
         while len(responses) < len(reports):
-            responses |= {item.seq: (item.stored, item.line_count) for item in (await work.wire.receive()).reported}
-    assert [responses[seq] for seq in range(15)] == [*[(True, 0)] * 12, (True, 2), (False, 0), (False, 0)]
+            responses |= {
+                item.seq: (item.stored, item.line_count)
+                for item in (await work.wire.receive()).reported
+            }
+    assert [responses[seq] for seq in range(15)] == [
+        *[(True, 0)] * 12,
+        (True, 2),
+        (False, 0),
+        (False, 0),
+    ]
     assert (await harness.admin.call("GetJob", job_id=JOB_ID)).job.progress_json == "11"
 
 

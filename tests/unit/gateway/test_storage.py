@@ -8,7 +8,12 @@ from tests.unit.gateway.samples import spec
 async def test_storage_info_counts_rows(harness):
     await harness.call("AddJobBulk", jobs=[spec(), spec(idempotency_key="k")])
     info = await harness.call("GetStorageInfo")
-    assert (info.job_count, info.receipt_count, info.event_count, info.database_bytes) == (2, 1, 2, 0)
+    assert (info.job_count, info.receipt_count, info.event_count, info.database_bytes) == (
+        2,
+        1,
+        2,
+        0,
+    )
 
 
 @pytest.mark.parametrize("label", ["../up", "a/b", "two words", "line\n", "é", "x" * 64])

@@ -18,7 +18,9 @@ from tests.support.rules import rule
 from tests.unit.gateway.harness import Streaming
 from tests.unit.gateway.samples import JOB_ID, TOKEN
 
-WORKER = worker_service_pb2.WorkerIdentity(worker_id="w", name="img", pod="p", node="n", sdk="python", sdk_version="1")
+WORKER = worker_service_pb2.WorkerIdentity(
+    worker_id="w", name="img", pod="p", node="n", sdk="python", sdk_version="1"
+)
 OPENING = worker_service_pb2.WorkRequest(
     open={"worker": WORKER, "pools": [{"id": 1, "queues": ["a"], "concurrency": 4}]}
 )
@@ -26,14 +28,17 @@ IDENTITY = WorkerIdentity("w", "img", "p", "n", "python", "1")
 
 
 def claim(**fields: Any) -> worker_service_pb2.ClaimJobsRequest:
-    return worker_service_pb2.ClaimJobsRequest(worker=WORKER, queues=["a", "b"], **{"max_jobs": 10, **fields})
+    return worker_service_pb2.ClaimJobsRequest(
+        worker=WORKER, queues=["a", "b"], **{"max_jobs": 10, **fields}
+    )
 
 
 async def test_claim_returns_jobs_and_shortens_wait_to_deadline(harness) -> None:
     job_ids = await harness.add(queue="a") + await harness.add(queue="b")
     response = await harness.call("ClaimJobs", claim(wait_ms=5_000), timeout_s=3)
     assert [job.job_id for job in response.deliveries] == job_ids
-    # The wait must end before the deadline, or the client would not receive the jobs that were leased to it.
+    # The wait must end before the deadline, or the client would not receive the jobs that were
+    # leased to it.
     assert harness.link.one(Claim) == Claim(IDENTITY, ["a", "b"], 10, 2_750)
 
 
@@ -52,7 +57,9 @@ async def test_cancelled_claim_stops_waiting_for_jobs(harness) -> None:
     assert await harness.states(await harness.add(queue="a")) == [State.WAITING]
 
 
-def settlement(job_id: str = JOB_ID, token: str = TOKEN, outcome: int = 1) -> worker_service_pb2.Settlement:
+def settlement(
+    job_id: str = JOB_ID, token: str = TOKEN, outcome: int = 1
+) -> worker_service_pb2.Settlement:
     return worker_service_pb2.Settlement(job_id=job_id, lease_token=token, outcome=outcome)
 
 
@@ -85,7 +92,10 @@ async def test_batch_without_valid_settlements_is_not_sent_to_engine(harness) ->
 async def test_renew_reports_cancelled_and_malformed_leases(harness) -> None:
     await harness.start_jobs()
     await harness.admin.call("CancelJob", job_id=JOB_ID, reason="no longer wanted")
-    leases = [types_pb2.Lease(job_id=JOB_ID, lease_token=TOKEN), types_pb2.Lease(job_id="x", lease_token="y")]
+    leases = [
+        types_pb2.Lease(job_id=JOB_ID, lease_token=TOKEN),
+        types_pb2.Lease(job_id="x", lease_token="y"),
+    ]
     response = await harness.call(
         "WorkerService/RenewLeases", worker_service_pb2.RenewLeasesRequest(seq=4, leases=leases)
     )
@@ -93,9 +103,14 @@ async def test_renew_reports_cancelled_and_malformed_leases(harness) -> None:
         seq=4,
         interrupts=[
             worker_service_pb2.Interrupt(
-                job_id=JOB_ID, lease_token=TOKEN, cause="INTERRUPT_CAUSE_CANCEL_REQUESTED", reason="no longer wanted"
+                job_id=JOB_ID,
+                lease_token=TOKEN,
+                cause="INTERRUPT_CAUSE_CANCEL_REQUESTED",
+                reason="no longer wanted",
             ),
-            worker_service_pb2.Interrupt(job_id="x", lease_token="y", cause="INTERRUPT_CAUSE_LEASE_LOST"),
+            worker_service_pb2.Interrupt(
+                job_id="x", lease_token="y", cause="INTERRUPT_CAUSE_LEASE_LOST"
+            ),
         ],
     )
     assert harness.link.one(Renew).leases == [LeaseRef(1, START_MS, TOKEN)]
@@ -109,10 +124,14 @@ async def test_progress_and_logs_are_stored_while_lease_is_valid(harness) -> Non
     await harness.call("ReportProgress", **lease, progress_json="[1, 2]")
     await harness.call("AppendJobLogs", **lease, lines=[line])
     assert (await harness.job(JOB_ID)).progress_json == "[1, 2]"
-    assert list((await harness.call("ListJobLogs", job_id=JOB_ID)).lines) == [types_pb2.JobLogLine(**line, attempt=1)]
+    assert list((await harness.call("ListJobLogs", job_id=JOB_ID)).lines) == [
+        types_pb2.JobLogLine(**line, attempt=1)
+    ]
 
     await harness.settle(running)
-    assert (await harness.rejection("ReportProgress", **lease, progress_json="3")).reason == "LEASE_LOST"
+    assert (
+        await harness.rejection("ReportProgress", **lease, progress_json="3")
+    ).reason == "LEASE_LOST"
 
 
 async def test_list_workers_paginates_and_reports_session_state(harness) -> None:
@@ -123,7 +142,9 @@ async def test_list_workers_paginates_and_reports_session_state(harness) -> None
         stream.wire.send(worker_service_pb2.WorkRequest(credits=[{"pool": 1, "jobs": 5}]))
         await harness.engine.settle()
         polling, streaming = (
-            worker for page in await harness.pages("ListWorkers", queue="a") for worker in page.workers
+            worker
+            for page in await harness.pages("ListWorkers", queue="a")
+            for worker in page.workers
         )
         assert not polling.session
         assert streaming == worker_service_pb2.Worker(
@@ -157,7 +178,11 @@ async def test_worker_details_are_limited_to_255_bytes(harness, field: str) -> N
 
 async def test_only_the_holder_of_a_lease_can_replace_the_payload_through_save_steps(harness):
     (delivery,) = await harness.start_jobs()
-    step = {"job_id": delivery.job_id, "lease_token": delivery.lease_token, "replaces_payload": True}
+    step = {
+        "job_id": delivery.job_id,
+        "lease_token": delivery.lease_token,
+        "replaces_payload": True,
+    }
     assert not (await harness.call("SaveSteps", steps=[step | {"value": b"1"}])).errors
     await harness.settle(delivery, "RELEASE")
     (error,) = (await harness.call("SaveSteps", steps=[step | {"value": b"2"}])).errors

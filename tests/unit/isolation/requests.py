@@ -1,4 +1,6 @@
-"""Builds mostly valid requests for any RPC from its descriptor, mixing the names and IDs of two teams."""
+"""Builds mostly valid requests for any RPC from its descriptor, mixing the names and IDs of two
+teams.
+"""
 
 from google.protobuf.descriptor import FieldDescriptor
 
@@ -34,7 +36,9 @@ PROBABILITIES = {
 
 
 class Requests:
-    """Generates requests for a client that knows all of another team's names and IDs, but not its lease tokens."""
+    """Generates requests for a client that knows all of another team's names and IDs, but not its
+    lease tokens.
+    """
 
     def __init__(self, rng, own, other):
         self._rng = rng
@@ -53,7 +57,11 @@ class Requests:
             for alternative in field.containing_oneof.fields if field.containing_oneof else ():
                 fields.pop(alternative.name, None)
             count = self._rng.choice([1, 1, 1, 2])
-            fields[field.name] = [self._value(field) for _ in range(count)] if field.is_repeated else self._value(field)
+            fields[field.name] = (
+                [self._value(field) for _ in range(count)]
+                if field.is_repeated
+                else self._value(field)
+            )
         if "lease_token" in fields and self._rng.random() < 0.5:
             fields |= self._rng.choice(self._own.leases)
         return fields
@@ -100,7 +108,9 @@ def _probability(field):
         return 0
     if message.startswith("List") and field.name != "filter":
         return 0.05 if field.name == "page_token" else 0.5
-    if field.name in USUAL_FIELDS or (message.endswith("Request") and field.name in USUAL_AT_TOP_LEVEL):
+    if field.name in USUAL_FIELDS or (
+        message.endswith("Request") and field.name in USUAL_AT_TOP_LEVEL
+    ):
         return 0.95
     if field.name == "owner" or field.type == FieldDescriptor.TYPE_BOOL:
         return 0.3

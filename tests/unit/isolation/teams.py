@@ -47,12 +47,17 @@ class Team:
         return {"name": name, "description": self.secret, "root": {"job": self.job()}, **fields}
 
     def scheduler(self, name, every_ms=1_000, **spec):
-        return {"name": name, "spec": {"schedule": {"every_ms": every_ms}, "description": self.secret, **spec}}
+        return {
+            "name": name,
+            "spec": {"schedule": {"every_ms": every_ms}, "description": self.secret, **spec},
+        }
 
     async def schedule_flow(self, name, every_ms=1_000):
         """Create a template and a scheduler that runs it, both with this name."""
         await self.call("UpsertFlowTemplate", template=self.template(name))
-        await self.call("UpsertScheduler", scheduler=self.scheduler(name, every_ms, flow={"template": name}))
+        await self.call(
+            "UpsertScheduler", scheduler=self.scheduler(name, every_ms, flow={"template": name})
+        )
 
     async def populate(self):
         """Create one of everything. Both teams use "shared" for the IDs that clients choose."""
@@ -64,9 +69,16 @@ class Team:
         ]
         await self.call("AddJobBulk", jobs=jobs, producer_id="shared", seq=1)
         child = {"job": self.job(), "key": "shared"}
-        await self.call("AddFlow", root={"job": self.job(idempotency_key="shared"), "children": [child]})
-        steps = [{"name": "shared", "signal": {}}, {"name": "next", "depends_on": ["shared"], "job": self.job()}]
-        await self.call("AddFlow", root={"graph": {"steps": steps, "labels": {"note": self.secret}}})
+        await self.call(
+            "AddFlow", root={"job": self.job(idempotency_key="shared"), "children": [child]}
+        )
+        steps = [
+            {"name": "shared", "signal": {}},
+            {"name": "next", "depends_on": ["shared"], "job": self.job()},
+        ]
+        await self.call(
+            "AddFlow", root={"graph": {"steps": steps, "labels": {"note": self.secret}}}
+        )
         await self._add_definitions()
         self.job_ids = [job.job_id for job in await self.jobs()]
 
@@ -78,9 +90,15 @@ class Team:
             claim = {"worker": {"worker_id": worker_id}, "claim_id": "shared", "max_jobs": 2}
             active, finished = [
                 {"job_id": delivery.job_id, "lease_token": delivery.lease_token}
-                for delivery in (await self.call("ClaimJobs", queues=[self.name], **claim)).deliveries
+                for delivery in (
+                    await self.call("ClaimJobs", queues=[self.name], **claim)
+                ).deliveries
             ]
-            failure = {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True, "error": {"message": self.secret}}
+            failure = {
+                "outcome": "SETTLE_OUTCOME_FAIL",
+                "non_retryable": True,
+                "error": {"message": self.secret},
+            }
             await self.call("SettleJobs", settlements=[finished | failure])
             await self.call("AppendJobLogs", lines=[{"line": self.secret}], **active)
             self.leases.append(active)

@@ -17,7 +17,10 @@ from tests.unit.isolation.teams import Team, authenticator
 async def test_the_flow_records_the_deciding_token(start, method, fields, approved):
     harness = await start(authenticator=authenticator())
     owner, approver = Team(harness, "team-a"), Team(harness, "root")
-    steps = [{"name": "approve", "signal": {}}, {"name": "next", "depends_on": ["approve"], "job": owner.job()}]
+    steps = [
+        {"name": "approve", "signal": {}},
+        {"name": "next", "depends_on": ["approve"], "job": owner.job()},
+    ]
     flow_id = (await owner.call("AddFlow", root={"graph": {"steps": steps}})).flow_id
     assert not (await Team(harness, "team-b").call("ListApprovals")).approvals
     (approval,) = (await approver.call("ListApprovals")).approvals

@@ -1,7 +1,7 @@
 """No sequence of calls with team A's token reads or changes team B's queue.
 
-The calls come from the service descriptors, so a new RPC is covered as soon as it is declared. Set ISOLATION_SEEDS to
-run a longer campaign.
+The calls come from the service descriptors, so a new RPC is covered as soon as it is declared. Set
+ISOLATION_SEEDS to run a longer campaign.
 """
 
 import random
@@ -31,15 +31,24 @@ REACHABLE = {path for path, rule in RULES.items() if rule.queue_check is not Que
 async def session(team):
     async with Streaming(team.harness, "WorkerService/Work", team.metadata) as stream:
         worker = {"worker_id": team.name, "pod": team.secret}
-        stream.wire.send(WorkRequest(open={"worker": worker, "pools": [{"id": 1, "queues": [team.name]}]}))
+        stream.wire.send(
+            WorkRequest(open={"worker": worker, "pools": [{"id": 1, "queues": [team.name]}]})
+        )
         await stream.wire.receive()
         yield stream
 
 
 async def observe(team):
     """Return everything that the team can see of its own queue."""
-    view = [await team.jobs(), await team.call("ListFlowTemplates"), await team.call("ListDefinitions")]
-    view += [await team.call(rpc, queue=team.name) for rpc in ("GetQueue", "ListGroups", "ListReceipts", "ListWorkers")]
+    view = [
+        await team.jobs(),
+        await team.call("ListFlowTemplates"),
+        await team.call("ListDefinitions"),
+    ]
+    view += [
+        await team.call(rpc, queue=team.name)
+        for rpc in ("GetQueue", "ListGroups", "ListReceipts", "ListWorkers")
+    ]
     view += [await team.call("GetScheduler", name=name) for name in team.definitions]
     view += [await team.call("ListJobLogs", job_id=lease["job_id"]) for lease in team.leases]
     return [*view, await team.call("GetDeduplication", queue=team.name, deduplication_id="shared")]
@@ -50,11 +59,15 @@ async def unread(stream):
 
 
 async def exchange(team, method, requests):
-    """Make one call. Return everything that the client received, and the error reason if the call failed."""
+    """Make one call. Return everything that the client received, and the error reason if the call
+    failed.
+    """
     received = []
     try:
         if not method.streams:
-            return [await team.harness.call(method.label, requests[0], metadata=team.metadata)], None
+            return [
+                await team.harness.call(method.label, requests[0], metadata=team.metadata)
+            ], None
         async with Streaming(team.harness, method.label, team.metadata) as stream:
             for request in requests:
                 stream.wire.send(request)
@@ -77,15 +90,21 @@ def random_requests(generator, method):
 
 
 def assert_nothing_disclosed(team, requests, responses):
-    sent, received = (b"".join(message.SerializeToString() for message in side) for side in (requests, responses))
+    sent, received = (
+        b"".join(message.SerializeToString() for message in side) for side in (requests, responses)
+    )
     disclosed = [
-        text for text in (team.secret, *team.job_ids) if text.encode() in received and text.encode() not in sent
+        text
+        for text in (team.secret, *team.job_ids)
+        if text.encode() in received and text.encode() not in sent
     ]
     assert not disclosed, f"{type(requests[0]).__name__} read another queue: {requests}"
 
 
 async def run_sequence(start, seed, untested, token="team-a"):
-    """Call every RPC in a random order and check the property. Remove those that succeed from `untested`."""
+    """Call every RPC in a random order and check the property. Remove those that succeed from
+    `untested`.
+    """
     harness, rng = await start(authenticator=authenticator()), random.Random(seed)
     a, b = Team(harness, "team-a"), Team(harness, "team-b")
     async with Streaming(harness, "EventService/WatchEvents", a.metadata) as events:
@@ -113,7 +132,9 @@ async def run_sequence(start, seed, untested, token="team-a"):
                 if reason is None:
                     untested.discard(method.path)
             assert await observe(b) == before, f"{method.label} changed another queue (seed {seed})"
-            assert not worker.wire.unread, f"{method.label} signalled a worker of another queue (seed {seed})"
+            assert not worker.wire.unread, (
+                f"{method.label} signalled a worker of another queue (seed {seed})"
+            )
     # Let team A's schedulers fire, and check that the broker still accepts team B's jobs.
     await harness.engine.advance(2_000)
     assert await b.jobs() == before[0]
@@ -123,10 +144,12 @@ async def run_sequence(start, seed, untested, token="team-a"):
 async def test_no_sequence_of_calls_reads_or_changes_another_queue(start):
     untested = set(REACHABLE)
     for seed in range(SEEDS + 10):
-        # An early call can remove what a later RPC needs, so continue until every RPC has succeeded.
+        # An early call can remove what a later RPC needs, so continue until every RPC has
+        # succeeded.
         if seed < SEEDS or untested:
             await run_sequence(start, seed, untested)
-    # An RPC that never succeeded was hardly tested. If this fails, teach `Requests` which fields the RPC needs.
+    # An RPC that never succeeded was hardly tested. If this fails, teach `Requests` which fields
+    # the RPC needs.
     assert untested == set()
 
 

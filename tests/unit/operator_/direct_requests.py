@@ -1,7 +1,7 @@
 """Passes the Kubernetes client's requests straight to a FakeApi.
 
-The client still encodes each request and decodes its response. Only the socket and the thread are left out, which would
-take half of the time of an operator test.
+The client still encodes each request and decodes its response. Only the socket and the thread are
+left out, which would take half of the time of an operator test.
 """
 
 from concurrent.futures import Executor, Future
@@ -26,7 +26,9 @@ class _DirectPool(urllib3.PoolManager):
     def request(self, method, url, *, headers, body=None, **_):
         parts = urlsplit(url)
         query = dict(parse_qsl(parts.query, keep_blank_values=True))
-        response = self._api.handle(method, unquote(parts.path), query, urllib3.HTTPHeaderDict(headers), body or "")
+        response = self._api.handle(
+            method, unquote(parts.path), query, urllib3.HTTPHeaderDict(headers), body or ""
+        )
         return urllib3.HTTPResponse(response.body, status=response.status, reason=response.reason)
 
 

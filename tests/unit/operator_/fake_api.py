@@ -1,7 +1,8 @@
 """A fake Kubernetes API server with fault injection, served over HTTP.
 
-It supports UIDs, generations, resource versions, preconditions, pagination, a simplified server-side apply, and watches
-without deletion events. It has no schema validation, field ownership or controllers.
+It supports UIDs, generations, resource versions, preconditions, pagination, a simplified
+server-side apply, and watches without deletion events. It has no schema validation, field ownership
+or controllers.
 """
 
 from __future__ import annotations
@@ -61,7 +62,11 @@ _FIELDS = {
 GROUPS: Object = {
     "versions": ["v1"],
     "groups": [
-        {"name": group, "versions": [{"version": version}], "preferredVersion": {"version": version}}
+        {
+            "name": group,
+            "versions": [{"version": version}],
+            "preferredVersion": {"version": version},
+        }
         for group, version in (("anvilmq.io", "v1alpha1"), ("apps", "v1"))
     ],
 }
@@ -134,7 +139,9 @@ class FakeApi:
         place = (kind, meta["namespace"], meta["name"])
         before = self.objects.get(place)
         body.setdefault("kind", kind)
-        meta.setdefault("uid", before["metadata"]["uid"] if before else f"uid-{next(self._numbers)}")
+        meta.setdefault(
+            "uid", before["metadata"]["uid"] if before else f"uid-{next(self._numbers)}"
+        )
         created = before["metadata"].get("creationTimestamp") if before else None
         meta.setdefault("creationTimestamp", created or conditions.rfc3339(self.clock.wall_ms()))
         generation = before["metadata"].get("generation", 1) if before else 1
@@ -159,7 +166,13 @@ class FakeApi:
         return self.objects.pop((kind, namespace, name))
 
     def fail(
-        self, code: int, message: str = "injected failure", *, cause: str = "", times: int = 1, **match: str
+        self,
+        code: int,
+        message: str = "injected failure",
+        *,
+        cause: str = "",
+        times: int = 1,
+        **match: str,
     ) -> None:
         """Fail the next requests that match the given method, kind, name and subresource."""
 
@@ -197,14 +210,22 @@ class FakeApi:
 
     async def respond(self, request: BaseRequest) -> Response:
         """Serve an HTTP request."""
-        return self.handle(request.method, request.path, request.query, request.headers, await request.text())
+        return self.handle(
+            request.method, request.path, request.query, request.headers, await request.text()
+        )
 
     def handle(
-        self, method: str, path: str, query: Mapping[str, str], headers: Mapping[str, str], text: str
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, str],
+        headers: Mapping[str, str],
+        text: str,
     ) -> Response:
         """Record a request and return its response."""
         call, namespace = _parse(path, method)
-        body = yaml.safe_load(text) if "\\U" in text else json.loads(text or "null")  # The YAML parser is slow.
+        # The YAML parser is slow.
+        body = yaml.safe_load(text) if "\\U" in text else json.loads(text or "null")
         self.calls.append(call)
         self.bodies.append(body)
         self.authorizations.append(headers.get("Authorization"))
@@ -230,14 +251,22 @@ class FakeApi:
     def _discover(self, path: str) -> Object:
         """Build an API discovery response."""
         group = path.removeprefix("/apis/").removeprefix("/api/")
-        kinds = [kind for kind, place in PLURALS.items() if place.rpartition("/")[0] == group and kind in self.served]
+        kinds = [
+            kind
+            for kind, place in PLURALS.items()
+            if place.rpartition("/")[0] == group and kind in self.served
+        ]
         return GROUPS | {"resources": [_described(kind) for kind in kinds]}
 
     def _serve(self, call: Call, namespace: str, body: Any, params: Mapping[str, str]) -> Response:
         if params.get("watch") == "true":
             self.watches.add((call.kind, namespace))
             self.opened_watches += 1
-            return Response(body=self._watch(call.kind, int(params.get("resourceVersion", 0)), self.opened_watches))
+            return Response(
+                body=self._watch(
+                    call.kind, int(params.get("resourceVersion", 0)), self.opened_watches
+                )
+            )
         place = (call.kind, namespace, call.name)
         live = self.objects.get(place)
         if call.method == "GET" and not call.name:
@@ -260,10 +289,16 @@ class FakeApi:
         return self._delete(place, live, body or {})
 
     def _log(self, params: Mapping[str, str]) -> Response:
-        return Response(text=self.pod_log_tail if "tailLines" in params and self.pod_log_tail else self.pod_log)
+        return Response(
+            text=self.pod_log_tail if "tailLines" in params and self.pod_log_tail else self.pod_log
+        )
 
     def _list(self, kind: str, namespace: str, params: Mapping[str, str]) -> Response:
-        result = [item for (k, ns, _), item in sorted(self.objects.items()) if k == kind and namespace in ("", ns)]
+        result = [
+            item
+            for (k, ns, _), item in sorted(self.objects.items())
+            if k == kind and namespace in ("", ns)
+        ]
         for term in params.get("fieldSelector", "").split(","):
             field, _, value = term.partition("=")
             if field in _FIELDS:
@@ -279,7 +314,9 @@ class FakeApi:
         """Yield an event whenever an object of the kind changes."""
         while not self._is_closing:
             result = [
-                copy.deepcopy(item) for (k, _, _), item in self.objects.items() if k == kind and _version(item) > since
+                copy.deepcopy(item)
+                for (k, _, _), item in self.objects.items()
+                if k == kind and _version(item) > since
             ]
             result = result if number > self.silent_watches else []
             for item in sorted(result, key=_version):
@@ -305,17 +342,25 @@ class FakeApi:
             return json_response(self.put(place[0], copy.deepcopy(body), place[1]))
         if wanted_uid and wanted_uid != live["metadata"]["uid"]:
             return _status(409, "the UID precondition failed")
-        if body["metadata"].get("resourceVersion") not in (None, live["metadata"]["resourceVersion"]):
+        if body["metadata"].get("resourceVersion") not in (
+            None,
+            live["metadata"]["resourceVersion"],
+        ):
             return _status(409, "the object has been modified")
         if subresource == "status":
             for name in self.undeclared & body["status"].keys():
                 if not self.prunes:
                     return _status(
-                        500, f"failed to create typed patch object: .status.{name}: field not declared in schema"
+                        500,
+                        f"failed to create typed patch object: .status.{name}: field not declared in schema",
                     )
                 del body["status"][name]
             self.statuses.append((place[0], body["status"]))
-            of_others = {name: value for name, value in live.get("status", {}).items() if name in ("kopf", "notice")}
+            of_others = {
+                name: value
+                for name, value in live.get("status", {}).items()
+                if name in ("kopf", "notice")
+            }
             live["status"] = copy.deepcopy(body["status"]) | of_others
         else:
             self._replace(live, body)
@@ -349,7 +394,9 @@ class FakeApi:
 
 @asynccontextmanager
 async def serving(clock: Clock | None = None) -> AsyncIterator[FakeApi]:
-    """Run the fake API server on a free loopback port. It dates objects by the real time unless it has a clock."""
+    """Run the fake API server on a free loopback port. It dates objects by the real time unless it
+    has a clock.
+    """
     api = FakeApi(clock or SystemClock())
     async with RawTestServer(api.respond) as server:
         api.url = str(server.make_url(""))
@@ -386,7 +433,13 @@ def _version(item: Object) -> int:
 def _described(kind: str) -> Object:
     name = PLURALS[kind].rpartition("/")[2]
     verbs = ["list", "watch", "patch"]
-    return {"kind": kind, "name": name, "singularName": kind.lower(), "namespaced": True, "verbs": verbs}
+    return {
+        "kind": kind,
+        "name": name,
+        "singularName": kind.lower(),
+        "namespaced": True,
+        "verbs": verbs,
+    }
 
 
 def _merge(into: Object, patch: Object) -> None:
@@ -400,8 +453,22 @@ def _merge(into: Object, patch: Object) -> None:
 
 
 def _status(code: int, message: str, cause: str = "") -> Response:
-    reason = {404: "NotFound", 409: "Conflict", 410: "Expired", 422: "Invalid", 429: "TooManyRequests"}.get(code, "")
-    status: Object = {"kind": "Status", "status": "Failure", "code": code, "reason": reason, "message": message}
+    reason = {
+        404: "NotFound",
+        409: "Conflict",
+        410: "Expired",
+        422: "Invalid",
+        429: "TooManyRequests",
+    }.get(code, "")
+    status: Object = {
+        "kind": "Status",
+        "status": "Failure",
+        "code": code,
+        "reason": reason,
+        "message": message,
+    }
     if cause:
-        status["details"] = {"causes": [{"reason": cause, "message": message, "field": "metadata.namespace"}]}
+        status["details"] = {
+            "causes": [{"reason": cause, "message": message, "field": "metadata.namespace"}]
+        }
     return json_response(status, status=code)

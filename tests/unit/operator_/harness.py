@@ -1,4 +1,6 @@
-"""An in-process operator with a fake API server, a real in-memory broker and one manual clock for all three."""
+"""An in-process operator with a fake API server, a real in-memory broker and one manual clock for
+all three.
+"""
 
 from __future__ import annotations
 
@@ -69,8 +71,12 @@ class BrokerLink:
         """Open a transport to the endpoint."""
         return _Connection(self, endpoint)
 
-    async def unary(self, endpoint: Endpoint, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
-        """Record a call, and forward it to the broker unless the test has overridden its outcome."""
+    async def unary(
+        self, endpoint: Endpoint, method: Method[Any, Any], request: Any, timeout_s: float
+    ) -> Any:
+        """Record a call, and forward it to the broker unless the test has overridden its
+        outcome.
+        """
         name = method.path.rpartition("/")[2]
         self.calls.append(name)
         self.requests.append(request)
@@ -106,10 +112,17 @@ class _Connection:
 
 
 class OperatorHarness:
-    """Drives an operator. `deliver` and `delete` simulate watch events, and `settle` runs the queued work."""
+    """Drives an operator. `deliver` and `delete` simulate watch events, and `settle` runs the
+    queued work.
+    """
 
     def __init__(
-        self, api: FakeApi, link: BrokerLink, ctx: Context, reconciler: Reconciler, clock: OperatorClock
+        self,
+        api: FakeApi,
+        link: BrokerLink,
+        ctx: Context,
+        reconciler: Reconciler,
+        clock: OperatorClock,
     ) -> None:
         self.api = api
         self.link = link
@@ -141,7 +154,9 @@ class OperatorHarness:
         self.reconciler.handle_event(kind, "DELETED", self.api.drop(kind, name, NAMESPACE))
 
     async def settle(self, within_s: float = 0.0) -> None:
-        """Run the work that is due within `within_s` seconds, along with any immediate follow-up work."""
+        """Run the work that is due within `within_s` seconds, along with any immediate follow-up
+        work.
+        """
         queue = self.ctx.queue
         queue.release(within_s)
         for _ in range(40):
@@ -170,10 +185,14 @@ class OperatorHarness:
         await self.converge("Broker", "default")
 
     async def broker_status(self) -> dict[str, Any]:
-        """Reconcile the Broker and return its status, with each condition as "status/reason: message" by type."""
+        """Reconcile the Broker and return its status, with each condition as "status/reason:
+        message" by type.
+        """
         await self.converge("Broker", "default")
         status = self.status("Broker", "default")
-        return status | {c["type"]: f"{c['status']}/{c['reason']}: {c['message']}" for c in status["conditions"]}
+        return status | {
+            c["type"]: f"{c['status']}/{c['reason']}: {c['message']}" for c in status["conditions"]
+        }
 
     def waiting(self) -> set[model.Key]:
         """Return the keys that are queued for later."""
@@ -185,11 +204,20 @@ class OperatorHarness:
 
     def reason(self, kind: str, name: str, type: str = "Ready") -> str:
         """Return a condition's reason, or an empty string if the condition is missing."""
-        return next((c["reason"] for c in self.status(kind, name).get("conditions", ()) if c["type"] == type), "")
+        return next(
+            (
+                c["reason"]
+                for c in self.status(kind, name).get("conditions", ())
+                if c["type"] == type
+            ),
+            "",
+        )
 
     def conditions(self, kind: str, name: str) -> dict[str, str]:
         """Map each condition type to "status/reason"."""
-        return {c["type"]: f"{c['status']}/{c['reason']}" for c in self.status(kind, name)["conditions"]}
+        return {
+            c["type"]: f"{c['status']}/{c['reason']}" for c in self.status(kind, name)["conditions"]
+        }
 
     async def broker_ready(self) -> None:
         """Create a Broker if necessary and drive it to the Ready state."""
@@ -242,7 +270,9 @@ def manual_reconciler(ctx: Context) -> Reconciler:
 async def running(
     directory: Path, *, namespaces: tuple[str, ...] = (), over_http: bool = False, **defaults: Any
 ) -> AsyncIterator[OperatorHarness]:
-    """Start an operator, a broker and a fake API server. Only with `over_http` do requests use a socket and threads."""
+    """Start an operator, a broker and a fake API server. Only with `over_http` do requests use a
+    socket and threads.
+    """
     (directory / "token").write_text("operator-token")
     clock, telemetry = OperatorClock(), Telemetry()
     async with _running_broker(clock) as broker, serving(clock) as api:
@@ -264,7 +294,8 @@ async def running(
         finally:
             await ctx.queue.stop()
             await kube.close()
-            # Python aborts if the recursion limit is restored while a thread is still decoding a deep object.
+            # Python aborts if the recursion limit is restored while a thread is still decoding a
+            # deep object.
             await asyncio.to_thread(kube._executor.shutdown)
 
 
@@ -292,11 +323,17 @@ def check_statuses(api: FakeApi) -> None:
         if result["Reconciling"]["reason"] not in ("Paused", "Deleting"):
             optional = {"RunsHealthy", "Overdue", "DatabaseAvailable", "Reachable", "UpToDate"}
             assert set(result) >= types - optional, f"{kind}: {sorted(result)}"
-        both = {name for name in ("Stalled", "Reconciling") if result.get(name, {}).get("status") == "True"}
+        both = {
+            name
+            for name in ("Stalled", "Reconciling")
+            if result.get(name, {}).get("status") == "True"
+        }
         assert len(both) < 2, f"{kind}: {result}"
 
 
-def _settings(url: str, directory: Path, namespaces: tuple[str, ...], defaults: dict[str, Any]) -> Settings:
+def _settings(
+    url: str, directory: Path, namespaces: tuple[str, ...], defaults: dict[str, Any]
+) -> Settings:
     import msgspec
 
     return Settings(

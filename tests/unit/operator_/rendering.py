@@ -17,28 +17,40 @@ FULL = {
     "durability": "Relaxed",
     "resources": {"requests": {"cpu": "2", "memory": "1Gi"}, "limits": {"memory": "2Gi"}},
     "tls": {"enabled": True},
-    "env": [{"name": "ANVILMQ_MAX_FLOW_NODES", "value": "2000"}, {"name": "ANVILMQ_LOCK_WAIT", "value": "90s"}],
+    "env": [
+        {"name": "ANVILMQ_MAX_FLOW_NODES", "value": "2000"},
+        {"name": "ANVILMQ_LOCK_WAIT", "value": "90s"},
+    ],
     "podTemplate": {
         "labels": {"team": "platform", "app.kubernetes.io/name": "not-theirs"},
         "annotations": {"note": "x"},
         "priorityClassName": "high",
         "nodeSelector": {"kubernetes.io/arch": "amd64"},
-        "tolerations": [{"key": "dedicated", "operator": "Equal", "value": "stateful", "effect": "NoSchedule"}],
+        "tolerations": [
+            {"key": "dedicated", "operator": "Equal", "value": "stateful", "effect": "NoSchedule"}
+        ],
         "terminationGracePeriodSeconds": 90,
     },
     "networkPolicy": {
         "enabled": True,
         "from": [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "keda"}}}],
-        "metricsFrom": [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}],
+        "metricsFrom": [
+            {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}
+        ],
     },
     "service": {"annotations": {"note": "y"}},
 }
 
 
-def rendered(spec: dict[str, Any], defaults: dict[str, Any] | None = None, ca: str | None = None) -> list[Any]:
+def rendered(
+    spec: dict[str, Any], defaults: dict[str, Any] | None = None, ca: str | None = None
+) -> list[Any]:
     fallback = msgspec.convert(defaults or {}, model.BrokerDefaults)
     broker = model.effective(
-        model.broker_spec(spec, fallback, "shop"), fallback, "registry.test/broker:1", "anvilmq-system"
+        model.broker_spec(spec, fallback, "shop"),
+        fallback,
+        "registry.test/broker:1",
+        "anvilmq-system",
     )
     volume = Volume(broker.size, broker.access_mode, broker.storage_class_name)
     names = Names("shop", "uid-1")

@@ -11,19 +11,28 @@ STORAGE = {"postgres": POSTGRES}
 def exited(code, reason, container="broker"):
     """Return the status of a pod whose container has exited."""
     terminated = {"exitCode": code, "message": json.dumps({"reason": reason, "message": "details"})}
-    return {"phase": "Running", "containerStatuses": [{"name": container, "state": {"terminated": terminated}}]}
+    return {
+        "phase": "Running",
+        "containerStatuses": [{"name": container, "state": {"terminated": terminated}}],
+    }
 
 
 def add_pod(harness, name, status, revision="1"):
     labels = {**n.LABELS, "pod-template-hash": revision}
-    metadata = {"name": name, "labels": labels, "creationTimestamp": f"2027-01-15T07:00:0{revision}Z"}
+    metadata = {
+        "name": name,
+        "labels": labels,
+        "creationTimestamp": f"2027-01-15T07:00:0{revision}Z",
+    }
     return harness.api.put("Pod", {"metadata": metadata, "status": status})
 
 
 def roll_out(harness, name="anvilmq", **status):
     """Update a Deployment's status as its controller would."""
     live = harness.api.get("Deployment", name)
-    counts = dict.fromkeys(("replicas", "updatedReplicas", "readyReplicas"), live["spec"]["replicas"])
+    counts = dict.fromkeys(
+        ("replicas", "updatedReplicas", "readyReplicas"), live["spec"]["replicas"]
+    )
     live["status"] = {"observedGeneration": live["metadata"]["generation"], **counts, **status}
 
 
@@ -32,4 +41,7 @@ def template(harness, name="anvilmq"):
 
 
 def environment(harness, name="anvilmq"):
-    return {item["name"]: item.get("value") for item in template(harness, name)["spec"]["containers"][0]["env"]}
+    return {
+        item["name"]: item.get("value")
+        for item in template(harness, name)["spec"]["containers"][0]["env"]
+    }

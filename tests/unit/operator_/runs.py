@@ -17,7 +17,9 @@ async def apply(harness, kind, body):
 
 async def work(admin, settlement):
     """Claim the next job and settle it."""
-    claim = worker_service_pb2.ClaimJobsRequest(worker={"worker_id": "w"}, queues=["reports"], max_jobs=1)
+    claim = worker_service_pb2.ClaimJobsRequest(
+        worker={"worker_id": "w"}, queues=["reports"], max_jobs=1
+    )
     (delivery,) = (await admin.claim_jobs(claim)).deliveries
     settlements = [{"job_id": delivery.job_id, "lease_token": delivery.lease_token, **settlement}]
     await admin.settle_jobs(worker_service_pb2.SettleJobsRequest(settlements=settlements))

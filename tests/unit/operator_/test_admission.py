@@ -39,7 +39,12 @@ async def test_denied_write_is_reported_until_it_is_allowed(harness, kind, spec)
     ("method", "code", "message", "reason"),
     [
         ("GET", 403, "cannot get resource", "RequestDenied"),
-        ("DELETE", 422, "ValidatingAdmissionPolicy 'keep' with binding 'keep' denied request", "RequestDenied"),
+        (
+            "DELETE",
+            422,
+            "ValidatingAdmissionPolicy 'keep' with binding 'keep' denied request",
+            "RequestDenied",
+        ),
         ("DELETE", 400, 'admission webhook "keep" denied the request', "RequestDenied"),
         ("DELETE", 500, 'Internal error occurred: failed calling webhook "keep"', "RequestDenied"),
         ("DELETE", 403, "status unknown for quota: new", "OK"),
@@ -66,10 +71,14 @@ async def test_denied_default_broker_is_reported_on_the_resource_that_needs_it(h
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     await harness.settle(within_s=6)
-    assert "cannot create a default Broker: exceeded quota" in str(harness.status("JobScheduler", "nightly"))
+    assert "cannot create a default Broker: exceeded quota" in str(
+        harness.status("JobScheduler", "nightly")
+    )
     await harness.settle(within_s=6)
     await harness.broker_ready()
-    assert harness.api.get("Broker", "default")["metadata"]["labels"] == {"anvilmq.io/implicit": "true"}
+    assert harness.api.get("Broker", "default")["metadata"]["labels"] == {
+        "anvilmq.io/implicit": "true"
+    }
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
@@ -79,8 +88,12 @@ async def test_denied_status_write_is_reported_as_an_event(harness):
     assert "RequestDenied" in harness.api.events()
 
 
-@pytest.mark.parametrize(("method", "spec"), [("PATCH", {}), ("DELETE", {"ttlSecondsAfterFinished": 0})])
-async def test_denied_write_to_a_finished_run_is_reported_until_it_is_allowed(harness, method, spec):
+@pytest.mark.parametrize(
+    ("method", "spec"), [("PATCH", {}), ("DELETE", {"ttlSecondsAfterFinished": 0})]
+)
+async def test_denied_write_to_a_finished_run_is_reported_until_it_is_allowed(
+    harness, method, spec
+):
     await harness.broker_ready()
     harness.api.put("FlowTemplate", make_template())
     await harness.converge("FlowTemplate", "import")
@@ -90,14 +103,24 @@ async def test_denied_write_to_a_finished_run_is_reported_until_it_is_allowed(ha
     assert harness.conditions("FlowRun", "run-1")["Reconciling"] == "False/RequestDenied"
     harness.api.stop_failing()
     await harness.settle(within_s=61)
-    assert not harness.api.has("FlowRun", "run-1") or harness.reason("FlowRun", "run-1", "Reconciling") == "Done"
+    assert (
+        not harness.api.has("FlowRun", "run-1")
+        or harness.reason("FlowRun", "run-1", "Reconciling") == "Done"
+    )
 
 
 async def test_denied_dashboard_pod_is_reported(harness):
     await harness.set_broker(dashboard=ENABLED)
     await harness.broker_ready()
     failure = {"type": "ReplicaFailure", "message": "exceeded quota"}
-    roll_out(harness, "anvilmq-dashboard", replicas=0, updatedReplicas=0, readyReplicas=0, conditions=[failure])
+    roll_out(
+        harness,
+        "anvilmq-dashboard",
+        replicas=0,
+        updatedReplicas=0,
+        readyReplicas=0,
+        conditions=[failure],
+    )
     progress = (await harness.broker_status())["Reconciling"]
     assert progress.startswith("True/RollingOut: the dashboard")
     assert progress.endswith("exceeded quota")
@@ -122,10 +145,16 @@ async def test_common_labels_reach_every_object_and_never_change_the_claim_templ
             await harness.set_broker(commonLabels=labels, networkPolicy=ENABLED, dashboard=ENABLED)
             stateful_set = harness.api.get("StatefulSet", "anvilmq")["spec"]
             created = [
-                live for key, live in harness.api.objects.items() if key[0] not in ("Broker", "Namespace", "Event")
+                live
+                for key, live in harness.api.objects.items()
+                if key[0] not in ("Broker", "Namespace", "Event")
             ]
             expected = {"cost": "it", "team": team, "app.kubernetes.io/name": "anvilmq"}
-            for live in (*created, stateful_set["template"], template(harness, "anvilmq-dashboard")):
+            for live in (
+                *created,
+                stateful_set["template"],
+                template(harness, "anvilmq-dashboard"),
+            ):
                 assert expected.items() <= live["metadata"]["labels"].items()
             assert stateful_set["volumeClaimTemplates"][0]["metadata"]["labels"]["team"] == "shop"
 

@@ -12,7 +12,11 @@ from anvilmq_operator import model
 
 POOL = Pool("shop", "anvilmq-runner", "uid")
 NAME = "$(params.name)"
-TERMS = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "arch", "operator": "In", "values": [NAME]}]}]}
+TERMS = {
+    "nodeSelectorTerms": [
+        {"matchExpressions": [{"key": "arch", "operator": "In", "values": [NAME]}]}
+    ]
+}
 
 
 def pod(container=(), labels=(), **spec):
@@ -44,14 +48,21 @@ FIELDS = [
     ("serviceAccounts", pod(serviceAccountName=NAME)),
     ("nodes", pod(nodeSelector={"kubernetes.io/arch": NAME})),
     ("nodes", pod(tolerations=[{"key": "pool", "value": NAME}])),
-    ("nodes", pod(affinity={"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": TERMS}})),
+    (
+        "nodes",
+        pod(affinity={"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": TERMS}}),
+    ),
     ("labels", pod(labels={"team": NAME})),
 ]
 
 
 def manifest(template, allowed):
     steps = [{"name": "a", "job": {"pod": template}}]
-    return {"params": [{"name": "name"}], "steps": steps, **({"allowedNames": allowed} if allowed else {})}
+    return {
+        "params": [{"name": "name"}],
+        "steps": steps,
+        **({"allowedNames": allowed} if allowed else {}),
+    }
 
 
 def plan(template, allowed):
@@ -60,13 +71,22 @@ def plan(template, allowed):
 
 def handler(template, allowed):
     (item,) = inline.handlers("FlowTemplate", "etl", manifest(template, allowed))
-    return model.parse(item | {"owner": {"kind": "FlowTemplate", "name": "etl", "uid": "uid"}}, Handler)
+    return model.parse(
+        item | {"owner": {"kind": "FlowTemplate", "name": "etl", "uid": "uid"}}, Handler
+    )
 
 
 def render(template, allowed, data):
     """Return the pod as JSON, without the annotation that holds the payload."""
-    options = {"labels": {}, "variables": {}, "payload": json.dumps(data).encode(), "timeout_s": None}
-    rendered = attempt.job(POOL, handler(template, allowed), attempt.AttemptId("J", 1), **options)["spec"]["template"]
+    options = {
+        "labels": {},
+        "variables": {},
+        "payload": json.dumps(data).encode(),
+        "timeout_s": None,
+    }
+    rendered = attempt.job(POOL, handler(template, allowed), attempt.AttemptId("J", 1), **options)[
+        "spec"
+    ]["template"]
     return json.dumps([rendered["metadata"]["labels"], rendered["spec"]])
 
 
@@ -82,7 +102,11 @@ def test_each_field_accepts_only_the_names_in_its_list(list_name, template):
     assert f'"{prefix}a"' in render(template, allowed, chosen(f"{prefix}a"))
     assert NAME not in json.dumps(attempt.sample_pod(POOL, handler(template, allowed)))
     from_data = json.loads(json.dumps(template).replace(NAME, "$(data.name)"))
-    for source, data in ((template, chosen("other")), (template, {}), (from_data, {"name": "other"})):
+    for source, data in (
+        (template, chosen("other")),
+        (template, {}),
+        (from_data, {"name": "other"}),
+    ):
         with pytest.raises(attempt.PayloadUnusable, match=f"allowedNames.{list_name}"):
             render(source, allowed, data)
 
@@ -94,14 +118,18 @@ def test_another_list_does_not_enable_a_field(list_name, template):
     assert NAME in render(template, {"images": ["*"]}, chosen("other"))
 
 
-@pytest.mark.parametrize("name", ["anvilmq-tokens", "data-anvilmq-0", "", "a\n", "A", "$(HOME)", {"a": 1}])
+@pytest.mark.parametrize(
+    "name", ["anvilmq-tokens", "data-anvilmq-0", "", "a\n", "A", "$(HOME)", {"a": 1}]
+)
 @pytest.mark.parametrize("list_name", ["secrets", "configMaps", "claims", "serviceAccounts"])
 def test_wildcard_matches_no_reserved_or_invalid_name(list_name, name):
     with pytest.raises(attempt.PayloadUnusable, match=f"allowedNames.{list_name}"):
         render(dict(FIELDS)[list_name], {list_name: ["*"]}, chosen(name))
 
 
-@pytest.mark.parametrize("image", ["example.com/team/../a", "example.com.example.org/team/a", "exampleXcom/team/a"])
+@pytest.mark.parametrize(
+    "image", ["example.com/team/../a", "example.com.example.org/team/a", "exampleXcom/team/a"]
+)
 def test_image_cannot_leave_its_pattern(image):
     with pytest.raises(attempt.PayloadUnusable, match=r"allowedNames\.images"):
         render(pod({"image": NAME}), {"images": ["example.com/team/*"]}, chosen(image))

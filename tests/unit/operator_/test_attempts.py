@@ -23,20 +23,40 @@ ATTEMPT = AttemptId("01JAAAAAAAAAAAAAAAAAAAAAAA", 2)
 
 
 def job(value, payload, **container):
-    template = {"spec": {"containers": [{"name": "main", "env": [{"name": "V", "value": value}], **container}]}}
-    return render.job(POOL, Handler("dump", template), ATTEMPT, labels={}, variables={}, payload=payload, timeout_s=9)
+    template = {
+        "spec": {
+            "containers": [{"name": "main", "env": [{"name": "V", "value": value}], **container}]
+        }
+    }
+    return render.job(
+        POOL,
+        Handler("dump", template),
+        ATTEMPT,
+        labels={},
+        variables={},
+        payload=payload,
+        timeout_s=9,
+    )
 
 
 def expanded(value, payload):
-    """Return the variable as the kubelet expands it, in a container where every other variable is LEAKED."""
+    """Return the variable as the kubelet expands it, in a container where every other variable is
+    LEAKED.
+    """
     (container,) = job(value, payload)["spec"]["template"]["spec"]["containers"]
     return re.sub(
-        r"\$\$|\$\([^)]*\)", lambda match: "$" if match[0] == "$$" else "LEAKED", container["env"][-1]["value"]
+        r"\$\$|\$\([^)]*\)",
+        lambda match: "$" if match[0] == "$$" else "LEAKED",
+        container["env"][-1]["value"],
     )
 
 
 @settings(derandomize=True, max_examples=200)
-@given(st.lists(st.sampled_from(["$", "(", ")", "$(HOME)", "$(data.a)", "-", "\n", '"', "\\", "é"])).map("".join))
+@given(
+    st.lists(
+        st.sampled_from(["$", "(", ")", "$(HOME)", "$(data.a)", "-", "\n", '"', "\\", "é"])
+    ).map("".join)
+)
 def test_any_text_survives_variable_expansion(text):
     assert expanded("<$(data.a)$(data.a)>", json.dumps({"a": text}).encode()) == f"<{text}{text}>"
 
@@ -109,7 +129,10 @@ def pod(phase, *, init=None, sidecar=None, main=None, **status):
         "initContainers": [{"name": "sidecar", "restartPolicy": "Always"}, {"name": "init"}],
         "containers": [{"name": "main"}],
     }
-    status["initContainerStatuses"] = [{"name": "sidecar", "state": sidecar}, {"name": "init", "state": init}]
+    status["initContainerStatuses"] = [
+        {"name": "sidecar", "state": sidecar},
+        {"name": "init", "state": init},
+    ]
     status["containerStatuses"] = [{"name": "main", "state": main}]
     return {"metadata": {"name": "p"}, "spec": spec, "status": {"phase": phase, **status}}
 
@@ -151,12 +174,20 @@ def test_pod_is_starting_until_its_last_container_has_started():
 
 
 EVICTED = [
-    {"type": "DisruptionTarget", "status": "True", "reason": "Drain", "lastTransitionTime": "2027-01-15T07:00:05Z"}
+    {
+        "type": "DisruptionTarget",
+        "status": "True",
+        "reason": "Drain",
+        "lastTransitionTime": "2027-01-15T07:00:05Z",
+    }
 ]
 
 
 def deleting(live):
-    live["metadata"] |= {"deletionTimestamp": "2027-01-15T07:00:35Z", "deletionGracePeriodSeconds": 30}
+    live["metadata"] |= {
+        "deletionTimestamp": "2027-01-15T07:00:35Z",
+        "deletionGracePeriodSeconds": 30,
+    }
     return live
 
 
@@ -179,7 +210,9 @@ def test_pod_is_disrupted_only_if_it_was_stopped_before_it_had_finished(live, de
     assert attempts.disruption({}, [live]) == description
 
 
-@pytest.mark.parametrize(("timeout_s", "late_s", "must_wait"), [(60, 59, True), (60, 60, False), (0, 86_400, True)])
+@pytest.mark.parametrize(
+    ("timeout_s", "late_s", "must_wait"), [(60, 59, True), (60, 60, False), (0, 86_400, True)]
+)
 def test_pod_is_given_up_after_its_deletion_deadline(timeout_s, late_s, must_wait):
     now_ms = conditions.parse_ms("2027-01-15T07:00:35Z") + late_s * 1_000
     assert attempts.may_be_running(deleting(pod("Running")), timeout_s, now_ms) is must_wait
@@ -195,10 +228,15 @@ def test_pod_is_given_up_after_its_deletion_deadline(timeout_s, late_s, must_wai
         (deleting(pod("Succeeded")), 0, False),
     ],
 )
-def test_only_an_undisturbed_pod_within_its_deadline_succeeds_before_its_job(live, after_s, has_succeeded):
+def test_only_an_undisturbed_pod_within_its_deadline_succeeds_before_its_job(
+    live, after_s, has_succeeded
+):
     started = "2027-01-15T07:00:00Z"
     running = {"metadata": {"creationTimestamp": started}, "spec": {"activeDeadlineSeconds": 60}}
-    assert attempts.has_succeeded(running, live, conditions.parse_ms(started) + after_s * 1_000) is has_succeeded
+    assert (
+        attempts.has_succeeded(running, live, conditions.parse_ms(started) + after_s * 1_000)
+        is has_succeeded
+    )
 
 
 def test_failed_container_beside_a_running_one_and_a_silent_node_are_reported():
@@ -208,7 +246,10 @@ def test_failed_container_beside_a_running_one_and_a_silent_node_are_reported():
     message = "container main of pod p exited with code 3, but proxy is still running"
     assert attempts.running_problem(live) == ("ContainerFailed", message)
     silent = [{"type": "Ready", "status": "False"}, {"type": "ContainersReady", "status": "True"}]
-    assert attempts.running_problem(pod("Running", main={"running": {}}, conditions=silent))[0] == "NodeNotReady"
+    assert (
+        attempts.running_problem(pod("Running", main={"running": {}}, conditions=silent))[0]
+        == "NodeNotReady"
+    )
     assert attempts.running_problem(pod("Running", main={"running": {}})) is None
 
 

@@ -17,14 +17,19 @@ from tests.unit.operator_.rendering import rendered
 def render(**backup):
     """Return the pod, its environment by name, and the settings that the broker reads from it."""
     pod = rendered({"auth": {"mode": "None"}, "backup": backup})[-1]["spec"]["template"]["spec"]
-    env = {item["name"]: item.get("value") or item["valueFrom"] for item in pod["containers"][0]["env"]}
+    env = {
+        item["name"]: item.get("value") or item["valueFrom"] for item in pod["containers"][0]["env"]
+    }
     return pod, env, broker_settings.read([], env)
 
 
 def test_s3_settings_and_credentials_reach_the_broker():
     s3 = {"url": "s3://backups/shop/", "endpoint": "https://s3.example.com"}
     _, env, settings = render(s3=s3, schedule="@hourly", keep=3, restoreFrom="a.db")
-    assert (settings.backup_location, settings.restore_from) == ("s3://backups/shop", "s3://backups/shop/a.db")
+    assert (settings.backup_location, settings.restore_from) == (
+        "s3://backups/shop",
+        "s3://backups/shop/a.db",
+    )
     assert (settings.backup_schedule, settings.backup_keep) == ("@hourly", 3)
     assert env["AWS_ENDPOINT_URL"] == s3["endpoint"]
     assert env["AWS_SECRET_ACCESS_KEY"]["secretKeyRef"]["name"] == "anvilmq-backup"
@@ -33,8 +38,12 @@ def test_s3_settings_and_credentials_reach_the_broker():
 
 def test_claim_is_mounted_at_the_backup_location():
     pod, _, settings = render(claimName="anvilmq-backups", restoreFrom="latest")
-    assert {"name": "backups", "persistentVolumeClaim": {"claimName": "anvilmq-backups"}} in pod["volumes"]
-    assert {"name": "backups", "mountPath": settings.backup_location} in pod["containers"][0]["volumeMounts"]
+    assert {"name": "backups", "persistentVolumeClaim": {"claimName": "anvilmq-backups"}} in pod[
+        "volumes"
+    ]
+    assert {"name": "backups", "mountPath": settings.backup_location} in pod["containers"][0][
+        "volumeMounts"
+    ]
     assert settings.restore_from == f"{settings.backup_location}/"
 
 
@@ -44,9 +53,14 @@ def test_broker_rejects_an_invalid_schedule():
 
 
 async def test_status_shows_the_last_backup_even_while_the_broker_does_not_respond(harness):
-    info = GetStorageInfoResponse(last_backup_at_ms=86_400_000, last_backup_path="a.db", last_backup_error="denied")
+    info = GetStorageInfoResponse(
+        last_backup_at_ms=86_400_000, last_backup_path="a.db", last_backup_error="denied"
+    )
     harness.link.responses["GetStorageInfo"] = info
-    harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"backup": {"claimName": "anvilmq-backups"}}})
+    harness.api.put(
+        "Broker",
+        {"metadata": {"name": "default"}, "spec": {"backup": {"claimName": "anvilmq-backups"}}},
+    )
     await harness.broker_ready()
     success = {"lastSuccessTime": "1970-01-02T00:00:00Z", "lastBackup": "a.db"}
     assert harness.status("Broker", "default")["backup"] == success | {"error": "denied"}
@@ -71,21 +85,33 @@ async def test_invalid_schedule_is_reported_without_restarting_the_broker(harnes
 
 
 def test_private_ca_is_mounted_without_blocking_startup():
-    pod, env, _ = render(s3={"url": "s3://backups/shop", "caSecretRef": {"name": "anvilmq-backup-ca"}})
-    (volume,) = [item for item in pod["volumes"] if item.get("secret", {}).get("secretName") == "anvilmq-backup-ca"]
-    (mount,) = [item for item in pod["containers"][0]["volumeMounts"] if item["name"] == volume["name"]]
+    pod, env, _ = render(
+        s3={"url": "s3://backups/shop", "caSecretRef": {"name": "anvilmq-backup-ca"}}
+    )
+    (volume,) = [
+        item
+        for item in pod["volumes"]
+        if item.get("secret", {}).get("secretName") == "anvilmq-backup-ca"
+    ]
+    (mount,) = [
+        item for item in pod["containers"][0]["volumeMounts"] if item["name"] == volume["name"]
+    ]
     assert env["AWS_CA_BUNDLE"] == f"{mount['mountPath']}/ca.crt"
     assert volume["secret"]["optional"]
 
 
 def test_broker_restores_from_one_prefix_and_backs_up_to_another():
-    _, _, settings = render(s3={"url": "s3://b/drill"}, restoreFrom="a.db", restoreSource={"url": "s3://b/shop/"})
+    _, _, settings = render(
+        s3={"url": "s3://b/drill"}, restoreFrom="a.db", restoreSource={"url": "s3://b/shop/"}
+    )
     assert (settings.backup_location, settings.restore_from) == ("s3://b/drill", "s3://b/shop/a.db")
 
 
 def test_claim_to_restore_from_is_mounted_read_only():
     source = {"claimName": "anvilmq-backups-old"}
-    pod, _, settings = render(claimName="anvilmq-backups", restoreFrom="latest", restoreSource=source)
+    pod, _, settings = render(
+        claimName="anvilmq-backups", restoreFrom="latest", restoreSource=source
+    )
     assert {"name": "restore", "persistentVolumeClaim": source} in pod["volumes"]
     mount = {"name": "restore", "mountPath": settings.restore_from.rstrip("/"), "readOnly": True}
     assert mount in pod["containers"][0]["volumeMounts"]
@@ -98,7 +124,9 @@ async def test_changing_the_cloud_role_replaces_the_pod_and_excludes_the_dashboa
         annotations = {"eks.amazonaws.com/role-arn": role}
         spec = {"backup": {"s3": {"url": "s3://backups"}}, "dashboard": {"enabled": True}}
         await harness.set_broker(serviceAccount={"annotations": annotations}, **spec)
-        assert harness.api.get("ServiceAccount", "anvilmq")["metadata"]["annotations"] == annotations
+        assert (
+            harness.api.get("ServiceAccount", "anvilmq")["metadata"]["annotations"] == annotations
+        )
         templates.append(harness.api.get("StatefulSet", "anvilmq")["spec"]["template"])
     assert templates[0] != templates[1]
     dashboard = harness.api.get("Deployment", "anvilmq-dashboard")["spec"]["template"]
@@ -115,7 +143,9 @@ def test_hold_reaches_the_broker_only_when_it_is_set():
 
 
 async def test_broker_on_hold_is_ready_and_says_so_until_it_resumes(harness):
-    info = GetServerInfoResponse(version="0.5.0", features=["restore_hold"], restore_held_at_ms=86_400_000)
+    info = GetServerInfoResponse(
+        version="0.5.0", features=["restore_hold"], restore_held_at_ms=86_400_000
+    )
     harness.link.responses["GetServerInfo"] = info
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"backup": HOLD}})
     await harness.broker_ready()
@@ -150,9 +180,13 @@ async def test_older_image_that_rejects_the_hold_is_reported_as_too_old(harness)
     harness.pod_ready(ready=False)
     # Version 0.4.0 exits with this report.
     message = "ANVILMQ_RESTORE_HOLD is not a known setting; did you mean ANVILMQ_RESTORE_FROM?"
-    ended = {"terminated": {"message": json.dumps({"reason": "SettingsInvalid", "message": message})}}
+    ended = {
+        "terminated": {"message": json.dumps({"reason": "SettingsInvalid", "message": message})}
+    }
     metadata = {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}
-    harness.api.put("Pod", {"metadata": metadata, "status": {"containerStatuses": [{"lastState": ended}]}})
+    harness.api.put(
+        "Pod", {"metadata": metadata, "status": {"containerStatuses": [{"lastState": ended}]}}
+    )
     await harness.converge("StatefulSet", "anvilmq")
     stalled = conditions.find(harness.status("Broker", "default"), "Stalled")
     assert stalled["reason"] == "BrokerTooOld"

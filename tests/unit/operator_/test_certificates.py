@@ -24,7 +24,9 @@ def handshake(directory, server_files, client_files):
 
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     server = context(ssl.PROTOCOL_TLS_SERVER, server_files).wrap_bio(up, down, server_side=True)
-    client = context(ssl.PROTOCOL_TLS_CLIENT, client_files).wrap_bio(down, up, server_hostname=certificates.HOST)
+    client = context(ssl.PROTOCOL_TLS_CLIENT, client_files).wrap_bio(
+        down, up, server_hostname=certificates.HOST
+    )
     for side in (client, server) * 2:
         with contextlib.suppress(ssl.SSLWantReadError):
             side.do_handshake()

@@ -18,11 +18,18 @@ NOW = 1_800_000_000_000
 
 
 def test_transition_time_changes_only_with_the_status() -> None:
-    first = conditions.merge([], [DesiredCondition(Condition.READY, Status.FALSE, Reason.BROKER_MISSING)], 1, NOW)
-    second = conditions.merge(
-        first, [DesiredCondition(Condition.READY, Status.FALSE, Reason.BROKER_NOT_READY)], 2, NOW + 5_000
+    first = conditions.merge(
+        [], [DesiredCondition(Condition.READY, Status.FALSE, Reason.BROKER_MISSING)], 1, NOW
     )
-    third = conditions.merge(second, [DesiredCondition(Condition.READY, Status.TRUE, Reason.APPLIED)], 2, NOW + 9_000)
+    second = conditions.merge(
+        first,
+        [DesiredCondition(Condition.READY, Status.FALSE, Reason.BROKER_NOT_READY)],
+        2,
+        NOW + 5_000,
+    )
+    third = conditions.merge(
+        second, [DesiredCondition(Condition.READY, Status.TRUE, Reason.APPLIED)], 2, NOW + 9_000
+    )
     assert [item[0]["lastTransitionTime"] for item in (first, second, third)] == [
         "2027-01-15T08:00:00Z",
         "2027-01-15T08:00:00Z",
@@ -51,7 +58,10 @@ def test_timestamps_ignore_the_local_time_zone() -> None:
 
 def test_long_message_is_truncated() -> None:
     (actual,) = conditions.merge(
-        [], [DesiredCondition(Condition.READY, Status.FALSE, Reason.INVALID_SPEC, "x" * 5_000)], 1, NOW
+        [],
+        [DesiredCondition(Condition.READY, Status.FALSE, Reason.INVALID_SPEC, "x" * 5_000)],
+        1,
+        NOW,
     )
     assert len(actual["message"]) == conditions.MAX_MESSAGE
 
@@ -112,8 +122,12 @@ def test_broker_error_maps_to_a_reason(error: errors.AnvilError, reason: Reason)
 
 
 def test_message_includes_the_field_path() -> None:
-    error = errors.InvalidArgument("must be 1 to 1000", fields={"scheduler.spec.max_catch_up_runs": "x"})
-    assert verdicts.from_error(error).message == "scheduler.spec.max_catch_up_runs: must be 1 to 1000"
+    error = errors.InvalidArgument(
+        "must be 1 to 1000", fields={"scheduler.spec.max_catch_up_runs": "x"}
+    )
+    assert (
+        verdicts.from_error(error).message == "scheduler.spec.max_catch_up_runs: must be 1 to 1000"
+    )
 
 
 def test_stored_problem_maps_to_a_reason() -> None:

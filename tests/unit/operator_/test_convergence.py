@@ -1,4 +1,6 @@
-"""The operator's state depends on the resources, and not on the order of their edits or on outages."""
+"""The operator's state depends on the resources, and not on the order of their edits or on
+outages.
+"""
 
 import pytest
 
@@ -27,7 +29,9 @@ async def admin(harness):
 
 
 async def define(harness, name, *steps, **spec):
-    await apply(harness, TEMPLATE, {"metadata": {"name": name}, "spec": {"steps": list(steps), **spec}})
+    await apply(
+        harness, TEMPLATE, {"metadata": {"name": name}, "spec": {"steps": list(steps), **spec}}
+    )
 
 
 async def define_inner(harness, *parameters):
@@ -37,15 +41,22 @@ async def define_inner(harness, *parameters):
 async def define_user(harness, kind, *parameters):
     arguments = dict.fromkeys(parameters, "x")
     if kind == TEMPLATE:
-        await define(harness, "user", {"name": "call", "template": {"name": "inner", "params": arguments}})
+        await define(
+            harness, "user", {"name": "call", "template": {"name": "inner", "params": arguments}}
+        )
     else:
-        spec = {"schedule": "0 2 * * *", "flow": {"templateRef": {"name": "inner"}, "params": arguments}}
+        spec = {
+            "schedule": "0 2 * * *",
+            "flow": {"templateRef": {"name": "inner"}, "params": arguments},
+        }
         await apply(harness, kind, {"metadata": {"name": "user"}, "spec": spec})
 
 
 def put_run(harness, name, template="deploy", second=0, **reference):
     metadata = {"name": name, "creationTimestamp": f"2027-01-15T08:00:{second:02}Z"}
-    return harness.api.put("FlowRun", {"metadata": metadata, "spec": {"templateRef": {"name": template, **reference}}})
+    return harness.api.put(
+        "FlowRun", {"metadata": metadata, "spec": {"templateRef": {"name": template, **reference}}}
+    )
 
 
 def announce(harness, run, event_type="ADDED"):
@@ -109,7 +120,12 @@ async def test_backlog_is_submitted_by_time_and_then_by_name(harness, admin):
     await define(harness, "deploy", WORK, concurrency=DATABASE)
     await define(harness, "outer", {"name": "call", "template": {"name": "deploy"}})
     harness.link.is_down = True
-    for name, template, second in [("z", "deploy", 1), ("y", "outer", 2), ("x", "deploy", 2), ("a", "deploy", 3)]:
+    for name, template, second in [
+        ("z", "deploy", 1),
+        ("y", "outer", 2),
+        ("x", "deploy", 2),
+        ("a", "deploy", 3),
+    ]:
         announce(harness, put_run(harness, name, template, second))
     await harness.settle()
     waiting = conditions.find(harness.status("FlowRun", "a"), "Succeeded")
@@ -127,7 +143,9 @@ async def test_runs_that_arrive_in_one_second_keep_their_order(harness, admin):
     assert await submitted(harness, admin) == ["c", "b", "a"]
 
 
-async def test_restarted_operator_does_not_submit_the_first_run_that_its_watch_lists(harness, admin):
+async def test_restarted_operator_does_not_submit_the_first_run_that_its_watch_lists(
+    harness, admin
+):
     await define(harness, "deploy", WORK, concurrency={})
     put_run(harness, "older", second=1)
     await restart(harness)
@@ -136,7 +154,9 @@ async def test_restarted_operator_does_not_submit_the_first_run_that_its_watch_l
     assert await submitted(harness, admin) == ["older", "newer"]
 
 
-@pytest.mark.parametrize("obstacle", ["template", "version", "parameters", "pause", "policy", "deletion"])
+@pytest.mark.parametrize(
+    "obstacle", ["template", "version", "parameters", "pause", "policy", "deletion"]
+)
 async def test_run_that_cannot_start_is_passed_over(harness, admin, obstacle):
     await define(harness, "deploy", WORK, concurrency=DATABASE)
     await define(harness, "broken", MISSING, concurrency=DATABASE)
@@ -147,7 +167,9 @@ async def test_run_that_cannot_start_is_passed_over(harness, admin, obstacle):
     if obstacle == "pause":
         first["metadata"]["annotations"] = {model.PAUSE: "paused"}
     if obstacle in ("policy", "deletion"):
-        harness.api.fail(403 if obstacle == "policy" else 500, times=100, method="PATCH", name="first")
+        harness.api.fail(
+            403 if obstacle == "policy" else 500, times=100, method="PATCH", name="first"
+        )
     announce(harness, first)
     announce(harness, put_run(harness, "second", second=1))
     await harness.settle()
@@ -160,15 +182,23 @@ async def test_run_that_cannot_start_is_passed_over(harness, admin, obstacle):
 
 def edit_without_reconciling(harness, name, *steps, **spec):
     """Edit a template, and let the operator see that without applying it yet."""
-    edited = harness.api.put(TEMPLATE, {"metadata": {"name": name}, "spec": {"steps": list(steps), **spec}})
+    edited = harness.api.put(
+        TEMPLATE, {"metadata": {"name": name}, "spec": {"steps": list(steps), **spec}}
+    )
     harness.ctx.registry.remember(model.resource(TEMPLATE, edited))
 
 
-@pytest.mark.parametrize(("edited_step", "expected"), [(WORK, ["first", "second"]), (MISSING, ["second"])])
-async def test_run_keeps_its_place_until_the_edit_of_its_template_is_decided(harness, admin, edited_step, expected):
+@pytest.mark.parametrize(
+    ("edited_step", "expected"), [(WORK, ["first", "second"]), (MISSING, ["second"])]
+)
+async def test_run_keeps_its_place_until_the_edit_of_its_template_is_decided(
+    harness, admin, edited_step, expected
+):
     for name in ("deploy", "report"):
         await define(harness, name, WORK, concurrency=DATABASE)
-    edit_without_reconciling(harness, "deploy", edited_step | {"name": "edited"}, concurrency=DATABASE)
+    edit_without_reconciling(
+        harness, "deploy", edited_step | {"name": "edited"}, concurrency=DATABASE
+    )
     announce(harness, put_run(harness, "first", "deploy"))
     announce(harness, put_run(harness, "second", "report", second=1))
     await harness.work(model.Key("FlowRun", "shop", "second"))
@@ -178,7 +208,9 @@ async def test_run_keeps_its_place_until_the_edit_of_its_template_is_decided(har
 
 
 @pytest.mark.parametrize(("edited_step", "expected"), [(WORK, "edited"), (MISSING, "work")])
-async def test_run_waits_until_the_edit_of_a_nested_template_is_decided(harness, admin, edited_step, expected):
+async def test_run_waits_until_the_edit_of_a_nested_template_is_decided(
+    harness, admin, edited_step, expected
+):
     await define_inner(harness)
     await define_user(harness, TEMPLATE)
     await define(harness, "deploy", {"name": "call", "template": {"name": "user"}})
@@ -205,7 +237,9 @@ async def test_template_that_lacked_a_nested_one_is_being_applied_once_that_exis
     assert harness.ctx.registry.find_applying_nested("shop", "deploy") == ""
 
 
-async def test_template_that_is_deleted_during_an_outage_frees_its_slot_after_a_restart(harness, admin):
+async def test_template_that_is_deleted_during_an_outage_frees_its_slot_after_a_restart(
+    harness, admin
+):
     approve = {"name": "approve", "signal": {}}
     await define(harness, "deploy", approve, POD | {"dependsOn": ["approve"]}, concurrency=DATABASE)
     announce(harness, put_run(harness, "holder"))
@@ -226,7 +260,9 @@ async def test_template_that_is_deleted_during_an_outage_frees_its_slot_after_a_
 
 async def test_cancellation_of_a_deleted_schedulers_job_is_repeated(harness, admin):
     await apply(harness, "JobScheduler", make_scheduler(jobTemplate={"pod": pod("v1")}))
-    job_id = (await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))).job_id
+    job_id = (
+        await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))
+    ).job_id
     harness.link.failures["CancelJobs"] = [errors.Unavailable("simulated outage")]
     await harness.delete("JobScheduler", "nightly")
     await harness.settle()
@@ -235,7 +271,9 @@ async def test_cancellation_of_a_deleted_schedulers_job_is_repeated(harness, adm
     assert await state_of(admin, job_id) == "CANCELLED"
 
 
-async def test_cancellation_of_a_run_that_was_deleted_without_a_finalizer_is_repeated(harness, admin):
+async def test_cancellation_of_a_run_that_was_deleted_without_a_finalizer_is_repeated(
+    harness, admin
+):
     await define(harness, "deploy", WORK)
     announce(harness, put_run(harness, "run"))
     await harness.settle()
@@ -250,9 +288,13 @@ async def test_cancellation_of_a_run_that_was_deleted_without_a_finalizer_is_rep
 async def test_denial_of_a_sample_value_is_only_a_warning(harness):
     harness.api.fail(403, "unknown tag", times=100, method="POST", kind="Pod")
     template = pod("registry.example.com/app:$(data.tag)")
-    await apply(harness, "JobScheduler", make_scheduler(jobTemplate={"pod": template, "data": {"tag": "1"}}))
+    await apply(
+        harness, "JobScheduler", make_scheduler(jobTemplate={"pod": template, "data": {"tag": "1"}})
+    )
     pool = {"queues": ["batch"], "handlers": [{"name": "run", "pod": template}]}
     await apply(harness, "WorkerPool", {"metadata": {"name": "batch"}, "spec": pool})
     assert harness.reason("JobScheduler", "nightly", "RunsHealthy") == "NoResult"
-    assert harness.status("JobScheduler", "nightly")["warnings"][-1].endswith("may be refused too: unknown tag")
+    assert harness.status("JobScheduler", "nightly")["warnings"][-1].endswith(
+        "may be refused too: unknown tag"
+    )
     assert harness.reason("WorkerPool", "batch", "Stalled") != "InvalidTemplate"

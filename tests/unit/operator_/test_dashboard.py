@@ -44,9 +44,15 @@ async def test_pod_gets_no_token_and_is_replaced_when_the_ca_changes(harness):
     assert [item["key"] for item in volume["secret"]["items"]] == ["ca.crt"]
 
 
-@pytest.mark.parametrize(("features", "reason"), [(["http_api"], "Available"), ([], "BrokerTooOld")])
-async def test_api_reaches_the_pod_as_a_variable_and_an_older_image_is_reported(harness, features, reason):
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.5.0", features=features)
+@pytest.mark.parametrize(
+    ("features", "reason"), [(["http_api"], "Available"), ([], "BrokerTooOld")]
+)
+async def test_api_reaches_the_pod_as_a_variable_and_an_older_image_is_reported(
+    harness, features, reason
+):
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(
+        version="0.5.0", features=features
+    )
     await harness.broker_ready()
     await harness.set_broker(dashboard=ENABLED | {"api": True})
     roll_out(harness, n.DASHBOARD)
@@ -57,8 +63,13 @@ async def test_api_reaches_the_pod_as_a_variable_and_an_older_image_is_reported(
 
 async def test_log_url_reaches_the_pod_as_a_variable(harness):
     await harness.broker_ready()
-    await harness.set_broker(dashboard=ENABLED | {"logUrl": "https://logs.test/?pod={pod}&q=$(HOME)"})
-    assert environment(harness, n.DASHBOARD)["ANVILMQ_DASHBOARD_LOG_URL"] == "https://logs.test/?pod={pod}&q=$$(HOME)"
+    await harness.set_broker(
+        dashboard=ENABLED | {"logUrl": "https://logs.test/?pod={pod}&q=$(HOME)"}
+    )
+    assert (
+        environment(harness, n.DASHBOARD)["ANVILMQ_DASHBOARD_LOG_URL"]
+        == "https://logs.test/?pod={pod}&q=$$(HOME)"
+    )
 
 
 async def test_pod_has_the_documented_requests(harness):
@@ -70,10 +81,14 @@ async def test_pod_has_the_documented_requests(harness):
 async def test_anonymous_access_is_passed_on_only_if_allowed(harness):
     for allowed in (False, True):
         await harness.set_broker(dashboard=ENABLED | {"allowAnonymous": allowed})
-        assert ("--allow-anonymous" in template(harness, n.DASHBOARD)["spec"]["containers"][0]["args"]) == allowed
+        assert (
+            "--allow-anonymous" in template(harness, n.DASHBOARD)["spec"]["containers"][0]["args"]
+        ) == allowed
 
 
 async def test_pod_inherits_node_affinity_but_not_pod_affinity(harness):
     nodes = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}}
-    await harness.set_broker(dashboard=ENABLED, podTemplate={"affinity": nodes | {"podAntiAffinity": {}}})
+    await harness.set_broker(
+        dashboard=ENABLED, podTemplate={"affinity": nodes | {"podAntiAffinity": {}}}
+    )
     assert template(harness, n.DASHBOARD)["spec"]["affinity"] == nodes

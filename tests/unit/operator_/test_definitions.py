@@ -11,7 +11,11 @@ from tests.unit.operator_.harness import MANAGER, make_scheduler
 
 
 def a_resource(kind: str = "JobScheduler", **spec: Any) -> model.Resource:
-    base = make_scheduler(**spec) if kind == "JobScheduler" else {"metadata": {"name": "x"}, "spec": spec}
+    base = (
+        make_scheduler(**spec)
+        if kind == "JobScheduler"
+        else {"metadata": {"name": "x"}, "spec": spec}
+    )
     base["metadata"] |= {"namespace": "shop", "uid": "u-1", "generation": 4}
     return model.resource(kind, base)
 
@@ -30,7 +34,12 @@ def test_every_job_field_is_converted() -> None:
         "priority": 7,
         "delaySeconds": 2,
         "maxAttempts": 5,
-        "backoff": {"type": "Fixed", "delaySeconds": 10, "maxDelaySeconds": 600, "jitterPercent": 25},
+        "backoff": {
+            "type": "Fixed",
+            "delaySeconds": 10,
+            "maxDelaySeconds": 600,
+            "jitterPercent": 25,
+        },
         "leaseSeconds": 30,
         "attemptTimeoutSeconds": 1800,
         "expiresAfterSeconds": 240,
@@ -38,7 +47,9 @@ def test_every_job_field_is_converted() -> None:
         "groupId": "ecb",
         "ttlSecondsAfterFinished": 60,
     }
-    backoff = types_pb2.Backoff(kind=types_pb2.BACKOFF_KIND_FIXED, delay_ms=10_000, max_delay_ms=600_000, jitter=0.25)
+    backoff = types_pb2.Backoff(
+        kind=types_pb2.BACKOFF_KIND_FIXED, delay_ms=10_000, max_delay_ms=600_000, jitter=0.25
+    )
     assert sent(jobTemplate=job).job == types_pb2.JobSpec(
         queue="reports",
         name="nightly",
@@ -66,7 +77,11 @@ def test_unset_policy_is_omitted() -> None:
 
 
 def test_zero_is_distinct_from_unset() -> None:
-    job = {"maxStalled": 0, "ttlSecondsAfterFinished": 0, "backoff": {"delaySeconds": 0, "jitterPercent": 0}}
+    job = {
+        "maxStalled": 0,
+        "ttlSecondsAfterFinished": 0,
+        "backoff": {"delaySeconds": 0, "jitterPercent": 0},
+    }
     policy = sent(jobTemplate={"queue": "q", "name": "n", **job}).job.policy
     for field in ("max_stalled", "retain_completed_ms", "retain_failed_ms"):
         assert (policy.HasField(field), getattr(policy, field)) == (True, 0)
@@ -91,7 +106,10 @@ def test_every_scheduler_field_is_converted() -> None:
         catchUpPolicy="All",
         maxCatchUpRuns=7,
     )
-    assert (spec.schedule.start_at_ms, spec.schedule.end_at_ms) == (1_798_761_600_000, 1_830_294_000_000)
+    assert (spec.schedule.start_at_ms, spec.schedule.end_at_ms) == (
+        1_798_761_600_000,
+        1_830_294_000_000,
+    )
     assert (spec.schedule.limit, spec.schedule.jitter_ms, spec.suspended) == (9, 30_000, True)
     assert spec.concurrency_policy == scheduler_service_pb2.CONCURRENCY_POLICY_REPLACE
     assert (spec.catch_up, spec.max_catch_up_runs) == (scheduler_service_pb2.CATCH_UP_POLICY_ALL, 7)
@@ -101,7 +119,12 @@ def test_every_scheduler_field_is_converted() -> None:
 def test_interval_omits_the_default_time_zone() -> None:
     resource = a_resource(everySeconds=300, offsetSeconds=15, schedule="", timeZone="Etc/UTC")
     schedule = definitions.scheduler_request(resource, MANAGER).scheduler.spec.schedule
-    assert (schedule.every_ms, schedule.offset_ms, schedule.time_zone, schedule.cron) == (300_000, 15_000, "", "")
+    assert (schedule.every_ms, schedule.offset_ms, schedule.time_zone, schedule.cron) == (
+        300_000,
+        15_000,
+        "",
+        "",
+    )
 
 
 def test_suspended_is_always_set() -> None:
@@ -125,7 +148,9 @@ def test_owner_identifies_the_resource_and_installation() -> None:
 
 
 def test_hash_is_stable_and_ignores_key_order() -> None:
-    assert spec_hash("a", {"x": 1, "y": {"p": 1, "q": 2}}) == spec_hash("a", {"y": {"q": 2, "p": 1}, "x": 1})
+    assert spec_hash("a", {"x": 1, "y": {"p": 1, "q": 2}}) == spec_hash(
+        "a", {"y": {"q": 2, "p": 1}, "x": 1}
+    )
     assert spec_hash("a", {"x": 1}) != spec_hash("b", {"x": 1})
     assert spec_hash("a", {"x": 1}) != spec_hash("a", {"x": 1.5})
     # Changing this hash would make an upgraded operator resend every definition.
@@ -137,7 +162,12 @@ def test_hash_is_stable_and_ignores_key_order() -> None:
 def test_template_tree_preserves_node_order() -> None:
     nodes = [
         {"name": "a", "job": {"queue": "q", "name": "n"}},
-        {"name": "b", "parent": "a", "job": {"queue": "q", "name": "n"}, "onFailure": "BlockParent"},
+        {
+            "name": "b",
+            "parent": "a",
+            "job": {"queue": "q", "name": "n"},
+            "onFailure": "BlockParent",
+        },
         {"name": "c", "parent": "a", "job": {"queue": "q", "name": "n"}},
         {"name": "d", "parent": "b", "job": {"queue": "q", "name": "n"}},
     ]
@@ -146,18 +176,24 @@ def test_template_tree_preserves_node_order() -> None:
         {"name": "parts", "type": "Integer", "default": 2, "enum": [1, 2]},
         {"name": "none", "type": "Object", "default": None},
     ]
-    template = definitions.template_request(a_resource("FlowTemplate", nodes=nodes, params=params), MANAGER).template
+    template = definitions.template_request(
+        a_resource("FlowTemplate", nodes=nodes, params=params), MANAGER
+    ).template
     assert [child.key for child in template.root.children] == ["b", "c"]
     assert template.root.children[0].children[0].key == "d"
     assert template.root.children[0].on_failure == types_pb2.CHILD_FAILURE_POLICY_BLOCK_PARENT
     day, parts, none = template.parameters
-    assert (day.type, day.HasField("default_json")) == (flow_template_service_pb2.PARAMETER_TYPE_STRING, False)
+    assert (day.type, day.HasField("default_json")) == (
+        flow_template_service_pb2.PARAMETER_TYPE_STRING,
+        False,
+    )
     assert (parts.default_json, list(parts.enum_json)) == ("2", ["1", "2"])
     assert none.default_json == "null"
 
 
 @pytest.mark.parametrize(
-    "spec", [{"nodes": []}, {"nodes": [{"name": "a", "parent": "b", "job": {"queue": "q", "name": "n"}}]}]
+    "spec",
+    [{"nodes": []}, {"nodes": [{"name": "a", "parent": "b", "job": {"queue": "q", "name": "n"}}]}],
 )
 def test_template_without_a_root_is_malformed(spec: dict[str, Any]) -> None:
     with pytest.raises(model.Malformed, match=r"spec\.nodes"):

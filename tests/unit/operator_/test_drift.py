@@ -18,14 +18,21 @@ DESIRED: dict[str, Any] = {
 
 
 def live(**changes: Any) -> dict[str, Any]:
-    """Build a live object with server defaults, other managers' fields and differently formatted quantities."""
+    """Build a live object with server defaults, other managers' fields and differently formatted
+    quantities.
+    """
     result: dict[str, Any] = {
         "metadata": {"labels": {"a": "1", "theirs": "2"}, "uid": "u"},
         "spec": {
             "replicas": 1,
             "containers": [
                 {"name": "sidecar"},
-                {"name": "broker", "image": "x:1", "env": [{"name": "A", "value": "1"}], "imagePullPolicy": "Always"},
+                {
+                    "name": "broker",
+                    "image": "x:1",
+                    "env": [{"name": "A", "value": "1"}],
+                    "imagePullPolicy": "Always",
+                },
             ],
             "resources": {"requests": {"cpu": "1000m", "memory": "1Gi"}},
             "dnsPolicy": "ClusterFirst",
@@ -55,9 +62,16 @@ def test_changed_managed_field_is_drift(changes: dict[str, Any]) -> None:
     assert drift.differs(DESIRED, live(**changes))
 
 
-def owned(fields: dict[str, Any], manager: str = "anvilmq-operator", subresource: str = "") -> dict[str, Any]:
+def owned(
+    fields: dict[str, Any], manager: str = "anvilmq-operator", subresource: str = ""
+) -> dict[str, Any]:
     result = live()
-    entry = {"manager": manager, "operation": "Apply", "fieldsV1": fields, "subresource": subresource}
+    entry = {
+        "manager": manager,
+        "operation": "Apply",
+        "fieldsV1": fields,
+        "subresource": subresource,
+    }
     result["metadata"]["managedFields"] = [entry]
     return result
 
@@ -68,21 +82,26 @@ def test_obsolete_managed_field_is_drift() -> None:
     }
     assert drift.differs(DESIRED, owned({"f:spec": {"f:containers": container}}))
     assert drift.differs(DESIRED, owned({"f:metadata": {"f:annotations": {"f:x": {}}}}))
-    assert drift.differs({**DESIRED, "list": ["a"]}, owned({"f:list": {'v:"b"': {}}}) | {"list": ["a"]})
+    assert drift.differs(
+        {**DESIRED, "list": ["a"]}, owned({"f:list": {'v:"b"': {}}}) | {"list": ["a"]}
+    )
 
 
 def test_current_fields_and_other_managers_are_not_drift() -> None:
     container: dict[str, Any] = {
         'k:{"name":"broker"}': {".": {}, "f:env": {'k:{"name":"A"}': {".": {}, "f:value": {}}}}
     }
-    assert not drift.differs(DESIRED, owned({"f:spec": {"f:containers": container, "f:replicas": {}}}))
+    assert not drift.differs(
+        DESIRED, owned({"f:spec": {"f:containers": container, "f:replicas": {}}})
+    )
     gone: dict[str, Any] = {"f:metadata": {"f:annotations": {"f:x": {}}}}
     assert not drift.differs(DESIRED, owned(gone, manager="kubectl"))
     assert not drift.differs(DESIRED, owned(gone, subresource="status"))
 
 
 @pytest.mark.parametrize(
-    ("text", "number"), [("10Gi", 10 * 2**30), ("1.5Gi", 3 * 2**29), ("500m", 0.5), ("7", 7), ("1k", 1000)]
+    ("text", "number"),
+    [("10Gi", 10 * 2**30), ("1.5Gi", 3 * 2**29), ("500m", 0.5), ("7", 7), ("1k", 1000)],
 )
 def test_quantities_are_parsed(text: str, number: float) -> None:
     assert drift.quantity(text) == number

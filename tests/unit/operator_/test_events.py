@@ -11,7 +11,10 @@ from tests.unit.operator_.harness import OperatorHarness, make_scheduler
 
 
 def resource() -> model.Resource:
-    body = {"metadata": {"name": "nightly", "namespace": "shop", "uid": "u", "generation": 1}, "spec": {}}
+    body = {
+        "metadata": {"name": "nightly", "namespace": "shop", "uid": "u", "generation": 1},
+        "spec": {},
+    }
     return model.resource(model.JOB_SCHEDULER, body)
 
 
@@ -68,7 +71,9 @@ async def test_failure_to_post_an_event_is_ignored(harness: OperatorHarness, cod
     assert harness.api.events() == []
 
 
-async def test_event_dropped_in_a_terminating_namespace_is_not_logged(harness: OperatorHarness) -> None:
+async def test_event_dropped_in_a_terminating_namespace_is_not_logged(
+    harness: OperatorHarness,
+) -> None:
     harness.api.fail(403, cause="NamespaceTerminating", kind="Event", method="POST")
     with capture_logs() as lines:
         await harness.ctx.events.post(resource(), "Applied", "example message")

@@ -30,9 +30,17 @@ async def apply(harness: OperatorHarness, name: str) -> list[tuple[str, str]]:
 
 async def test_definition_examples_are_applied(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    for file in ("scheduler.yaml", "flowtemplate.yaml", "scheduler-flow.yaml", "queue.yaml", "graph.yaml"):
+    for file in (
+        "scheduler.yaml",
+        "flowtemplate.yaml",
+        "scheduler-flow.yaml",
+        "queue.yaml",
+        "graph.yaml",
+    ):
         for kind, name in await apply(harness, file):
-            assert kind == "WorkerPool" or harness.reason(kind, name) == "Applied", harness.status(kind, name)
+            assert kind == "WorkerPool" or harness.reason(kind, name) == "Applied", harness.status(
+                kind, name
+            )
     assert (await harness.scheduler("nightly-import")).problem_reason == ""
 
 
@@ -47,7 +55,9 @@ async def test_the_run_starts_a_flow_of_five_jobs(harness: OperatorHarness) -> N
     assert (flow.counts.waiting, flow.counts.waiting_children) == (3, 2)
 
 
-async def test_broker_example_configures_the_stateful_set_and_network_policy(harness: OperatorHarness) -> None:
+async def test_broker_example_configures_the_stateful_set_and_network_policy(
+    harness: OperatorHarness,
+) -> None:
     await apply(harness, "broker.yaml")
     stateful = harness.api.get("StatefulSet", "anvilmq")["spec"]
     (claim,) = stateful["volumeClaimTemplates"]
@@ -57,7 +67,10 @@ async def test_broker_example_configures_the_stateful_set_and_network_policy(har
     (container,) = pod["containers"]
     assert container["image"] == "registry.example.com/anvilmq/broker:1.4.0"
     assert {"name": "ANVILMQ_MAX_FLOW_NODES", "value": "2000"} in container["env"]
-    assert (pod["priorityClassName"], pod["terminationGracePeriodSeconds"]) == ("production-high", 90)
+    assert (pod["priorityClassName"], pod["terminationGracePeriodSeconds"]) == (
+        "production-high",
+        90,
+    )
     assert harness.api.get("NetworkPolicy", "anvilmq")["spec"]
 
 

@@ -7,7 +7,10 @@ import pytest
 from tests.unit.operator_.builders import make_run, make_template
 from tests.unit.operator_.harness import make_scheduler
 
-BAD_NODE = {"name": "only", "job": {"queue": "mail", "name": "send", "data": {"to": "$(params.missing)"}}}
+BAD_NODE = {
+    "name": "only",
+    "job": {"queue": "mail", "name": "send", "data": {"to": "$(params.missing)"}},
+}
 
 
 @pytest.mark.parametrize(

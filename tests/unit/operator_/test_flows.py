@@ -85,7 +85,7 @@ async def poll(harness: OperatorHarness, *result: flow_service_pb2.FlowSummary) 
     await harness.settle()
 
 
-# ------------------------------------------------------------------------------------------- templates
+# ---------------------------------------------------------------------------------------- templates
 
 
 async def test_applied_template_reports_its_size_depth_and_queues(harness: OperatorHarness) -> None:
@@ -131,13 +131,18 @@ async def test_template_is_applied_after_a_broker_upgrade(harness: OperatorHarne
 @pytest.mark.parametrize(
     ("error", "reason"),
     [
-        (errors.from_code(3, "nodes.a: no such parameter", reason="TEMPLATE_INVALID"), "InvalidTemplate"),
+        (
+            errors.from_code(3, "nodes.a: no such parameter", reason="TEMPLATE_INVALID"),
+            "InvalidTemplate",
+        ),
         (errors.from_code(9, "height 12 of 10", reason="FLOW_TOO_DEEP"), "FlowTooDeep"),
         (errors.from_code(9, "2000 nodes of 1000", reason="FLOW_TOO_LARGE"), "FlowTooLarge"),
         (errors.from_code(3, "too large", reason="PAYLOAD_TOO_LARGE"), "PayloadTooLarge"),
     ],
 )
-async def test_rejected_template_is_stalled(flows: OperatorHarness, error: errors.CallError, reason: str) -> None:
+async def test_rejected_template_is_stalled(
+    flows: OperatorHarness, error: errors.CallError, reason: str
+) -> None:
     flows.link.failures["UpsertFlowTemplate"] = [error]
     flows.api.put("FlowTemplate", make_template("other"))
     await flows.converge("FlowTemplate", "other")
@@ -150,13 +155,22 @@ async def test_rejection_names_the_node_and_a_remedy(harness: OperatorHarness, n
     await harness.broker_ready()
     template = make_template()
     nodes = template["spec"]["nodes"]
-    nodes.insert(1, {"name": "thumbnails", "parent": "publish", "job": {"queue": "images", "name": "thumbnails"}})
+    nodes.insert(
+        1,
+        {
+            "name": "thumbnails",
+            "parent": "publish",
+            "job": {"queue": "images", "name": "thumbnails"},
+        },
+    )
     nodes[node]["job"]["data"] = {"bulk": "b" * 1_100_000}
     harness.api.put("FlowTemplate", template)
     await harness.converge("FlowTemplate", "import")
     assert harness.reason("FlowTemplate", "import", "Stalled") == "PayloadTooLarge"
     (status_report,) = [
-        one for one in harness.status("FlowTemplate", "import")["conditions"] if one["type"] == "Stalled"
+        one
+        for one in harness.status("FlowTemplate", "import")["conditions"]
+        if one["type"] == "Stalled"
     ]
     assert status_report["message"].startswith(f"node {nodes[node]['name']}: ")
     assert "raise ANVILMQ_MAX_PAYLOAD_BYTES" in status_report["message"]
@@ -173,18 +187,24 @@ async def test_scheduler_is_applied_once_its_template_is_ready(flows: OperatorHa
     flows.api.put("FlowTemplate", make_template("later"))
     await flows.converge("FlowTemplate", "later")
     assert flows.reason("JobScheduler", "nightly") == "Applied"
-    (sent,) = [item for item in flows.link.requests if isinstance(item, scheduler_service_pb2.UpsertSchedulerRequest)]
+    (sent,) = [
+        item
+        for item in flows.link.requests
+        if isinstance(item, scheduler_service_pb2.UpsertSchedulerRequest)
+    ]
     assert sent.scheduler.spec.flow.parameters_json == '{"day":"$(run.date)"}'
 
 
 async def test_deleted_template_is_removed_from_the_broker(flows: OperatorHarness) -> None:
-    flows.link.responses["DeleteFlowTemplate"] = flow_template_service_pb2.DeleteFlowTemplateResponse(deleted=True)
+    flows.link.responses["DeleteFlowTemplate"] = (
+        flow_template_service_pb2.DeleteFlowTemplateResponse(deleted=True)
+    )
     await flows.delete("FlowTemplate", "import")
     await flows.settle()
     assert flows.link.calls == ["DeleteFlowTemplate"]
 
 
-# ------------------------------------------------------------------------------------------------ runs
+# --------------------------------------------------------------------------------------------- runs
 
 
 async def test_submission_is_recorded_before_the_flow_starts(flows: OperatorHarness) -> None:
@@ -196,7 +216,9 @@ async def test_submission_is_recorded_before_the_flow_starts(flows: OperatorHarn
     assert "flowId" not in first
     assert second["flowId"] == "flow-1"
     (request,) = [
-        item for item in flows.link.requests if isinstance(item, flow_template_service_pb2.RunFlowTemplateRequest)
+        item
+        for item in flows.link.requests
+        if isinstance(item, flow_template_service_pb2.RunFlowTemplateRequest)
     ]
     assert request.run_key == flows.api.get("FlowRun", "run-1")["metadata"]["uid"]
     assert request.parameters_json == '{"n":3}'
@@ -216,7 +238,8 @@ def deep_objects() -> None:
 
 @pytest.mark.usefixtures("deep_objects")
 async def test_deeply_nested_parameters_reach_the_broker(flows: OperatorHarness) -> None:
-    # The API server allows 10,000 levels. Python 3.13 can encode almost as many, less the depth of the C stack.
+    # The API server allows 10,000 levels. Python 3.13 can encode almost as many, less the depth of
+    # the C stack.
     deep = json.loads("[" * 9_500 + "]" * 9_500)
     flows.api.put("FlowRun", make_run(params={"n": deep}))
     rejection = errors.from_code(3, "n: is nested too deep", reason="PARAMETER_INVALID")
@@ -226,20 +249,25 @@ async def test_deeply_nested_parameters_reach_the_broker(flows: OperatorHarness)
     assert flows.reason("FlowRun", "run-1", "Succeeded") == "InvalidParameters"
 
 
-async def test_a_run_whose_submission_cannot_be_written_is_not_started(flows: OperatorHarness) -> None:
+async def test_a_run_whose_submission_cannot_be_written_is_not_started(
+    flows: OperatorHarness,
+) -> None:
     flows.api.put("FlowRun", make_run())
     flows.api.fail(500, method="PATCH", kind="FlowRun", subresource="status")
     await flows.deliver("FlowRun", "run-1")
     assert "RunFlowTemplate" not in flows.link.calls
 
 
-async def test_retry_after_a_lost_response_reuses_the_idempotency_key(flows: OperatorHarness) -> None:
+async def test_retry_after_a_lost_response_reuses_the_idempotency_key(
+    flows: OperatorHarness,
+) -> None:
     flows.api.put("FlowRun", make_run())
     flows.link.failures["RunFlowTemplate"] = [errors.Unavailable("lost")]
     await flows.deliver("FlowRun", "run-1")
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == "Unknown/BrokerNotReady"
     assert "submitTime" in flows.status("FlowRun", "run-1")
-    flows.api.put("FlowTemplate", make_template(params=[]))  # Editing the template must not affect the retry.
+    # Editing the template must not affect the retry.
+    flows.api.put("FlowTemplate", make_template(params=[]))
     await flows.reconciler.resync.sync_namespace("shop")
     await flows.settle()
     assert flows.status("FlowRun", "run-1")["flowId"] == "flow-1"
@@ -251,7 +279,9 @@ async def test_retry_after_a_lost_response_reuses_the_idempotency_key(flows: Ope
     assert len(keys) == 1
 
 
-async def test_a_submission_that_is_older_than_its_receipt_is_never_repeated(flows: OperatorHarness) -> None:
+async def test_a_submission_that_is_older_than_its_receipt_is_never_repeated(
+    flows: OperatorHarness,
+) -> None:
     flows.api.put("FlowRun", make_run())
     flows.link.failures["RunFlowTemplate"] = [errors.Unavailable("lost")]
     await flows.deliver("FlowRun", "run-1")
@@ -263,7 +293,9 @@ async def test_a_submission_that_is_older_than_its_receipt_is_never_repeated(flo
 
 
 async def test_invalid_parameters_fail_the_run(flows: OperatorHarness) -> None:
-    flows.link.failures["RunFlowTemplate"] = [errors.from_code(3, "n: not a number", reason="PARAMETER_INVALID")]
+    flows.link.failures["RunFlowTemplate"] = [
+        errors.from_code(3, "n: not a number", reason="PARAMETER_INVALID")
+    ]
     flows.api.put("FlowRun", make_run())
     await flows.converge("FlowRun", "run-1")
     assert flows.conditions("FlowRun", "run-1") == {
@@ -276,8 +308,12 @@ async def test_invalid_parameters_fail_the_run(flows: OperatorHarness) -> None:
     assert flows.link.calls == []
 
 
-async def test_run_is_retried_if_its_template_changes_during_submission(flows: OperatorHarness) -> None:
-    flows.link.failures["RunFlowTemplate"] = [errors.from_code(10, "another revision", reason="REVISION_MISMATCH")]
+async def test_run_is_retried_if_its_template_changes_during_submission(
+    flows: OperatorHarness,
+) -> None:
+    flows.link.failures["RunFlowTemplate"] = [
+        errors.from_code(10, "another revision", reason="REVISION_MISMATCH")
+    ]
     flows.api.put("FlowRun", make_run())
     await flows.deliver("FlowRun", "run-1")
     assert flows.conditions("FlowRun", "run-1")["Succeeded"] == "Unknown/TemplateNotReady"
@@ -294,11 +330,15 @@ async def test_progress_is_written_on_change_and_rate_limited(flows: OperatorHar
     flows.api.forget()
     await poll(flows, make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=1))
     assert flows.api.writes() == []
-    flows.link.responses["BatchGetFlows"] = poll_response(make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=2))
+    flows.link.responses["BatchGetFlows"] = poll_response(
+        make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=2)
+    )
     await flows.reconciler.poller.poll()
     await flows.settle()
     flows.clock.advance(5_000)
-    flows.link.responses["BatchGetFlows"] = poll_response(make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=3, of=4))
+    flows.link.responses["BatchGetFlows"] = poll_response(
+        make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN, done=3, of=4)
+    )
     await flows.reconciler.poller.poll()
     await flows.settle()
     assert len(flows.api.writes()) <= 1
@@ -336,7 +376,9 @@ async def test_missing_flow_is_reported_and_not_resubmitted(flows: OperatorHarne
     assert "RunFlowTemplate" not in flows.link.calls
 
 
-@pytest.mark.parametrize("before", [[make_flow(types_pb2.JOB_STATE_COMPLETED, done=3)], []], ids=["done", "missing"])
+@pytest.mark.parametrize(
+    "before", [[make_flow(types_pb2.JOB_STATE_COMPLETED, done=3)], []], ids=["done", "missing"]
+)
 async def test_finished_run_follows_its_flow_again_after_a_restore(
     flows: OperatorHarness, before: list[flow_service_pb2.FlowSummary]
 ) -> None:
@@ -392,7 +434,9 @@ async def test_finished_run_is_deleted_after_its_ttl(flows: OperatorHarness) -> 
     assert ("FlowRun", "shop", "run-1") not in flows.api.objects
 
 
-async def test_zero_ttl_deletes_immediately_and_unset_ttl_never_deletes(flows: OperatorHarness) -> None:
+async def test_zero_ttl_deletes_immediately_and_unset_ttl_never_deletes(
+    flows: OperatorHarness,
+) -> None:
     await started(flows, ttlSecondsAfterFinished=0)
     await poll(flows, make_flow(types_pb2.JOB_STATE_COMPLETED, done=3))
     await flows.settle(within_s=1)
@@ -404,7 +448,7 @@ async def test_zero_ttl_deletes_immediately_and_unset_ttl_never_deletes(flows: O
     assert ("FlowRun", "shop", "run-1") in flows.api.objects
 
 
-# -------------------------------------------------------------------------------------------- deletion
+# ----------------------------------------------------------------------------------------- deletion
 
 
 def deleted(harness: OperatorHarness) -> dict[str, Any]:
@@ -419,7 +463,9 @@ async def test_deleting_a_run_cancels_its_flow(flows: OperatorHarness) -> None:
     assert flows.link.calls == ["CancelFlow"]
 
 
-async def test_finalizer_recovers_an_unknown_flow_id_before_cancelling(flows: OperatorHarness) -> None:
+async def test_finalizer_recovers_an_unknown_flow_id_before_cancelling(
+    flows: OperatorHarness,
+) -> None:
     flows.api.put("FlowRun", make_run())
     flows.link.failures["RunFlowTemplate"] = [errors.Unavailable("lost")]
     await flows.deliver("FlowRun", "run-1")
@@ -428,7 +474,9 @@ async def test_finalizer_recovers_an_unknown_flow_id_before_cancelling(flows: Op
     assert flows.link.calls == ["RunFlowTemplate", "CancelFlow"]
 
 
-@pytest.mark.parametrize("scenario", ["never started", "retained", "no broker", "suspended", "namespace terminating"])
+@pytest.mark.parametrize(
+    "scenario", ["never started", "retained", "no broker", "suspended", "namespace terminating"]
+)
 async def test_finalizer_returns_immediately_when_cancellation_can_be_skipped(
     flows: OperatorHarness, scenario: str
 ) -> None:
@@ -451,7 +499,9 @@ async def test_finalizer_returns_immediately_when_cancellation_can_be_skipped(
     assert flows.clock.wall_ms() == before
 
 
-async def test_finalizer_gives_up_after_ten_minutes_with_one_status_write(flows: OperatorHarness) -> None:
+async def test_finalizer_gives_up_after_ten_minutes_with_one_status_write(
+    flows: OperatorHarness,
+) -> None:
     await started(flows)
     flows.link.is_down = True
     began = flows.clock.wall_ms()
@@ -492,7 +542,9 @@ async def test_flow_started_during_deletion_is_cancelled(flows: OperatorHarness)
     assert flows.link.calls == ["CancelFlow"]
 
 
-async def test_flow_is_cancelled_if_the_run_is_deleted_before_it_has_a_finalizer(flows: OperatorHarness) -> None:
+async def test_flow_is_cancelled_if_the_run_is_deleted_before_it_has_a_finalizer(
+    flows: OperatorHarness,
+) -> None:
     await started(flows)
     await flows.delete("FlowRun", "run-1")
     await flows.settle()
@@ -548,11 +600,25 @@ async def test_running_flow_reports_an_outage_once_and_recovers(flows: OperatorH
     [
         ({"annotations": {"argocd.argoproj.io/tracking-id": "shop"}}, True),
         ({"managedFields": [{"manager": "argocd-controller"}]}, True),
-        ({"annotations": {"argocd.argoproj.io/tracking-id": "shop", "argocd.argoproj.io/hook": "PostSync"}}, False),
+        (
+            {
+                "annotations": {
+                    "argocd.argoproj.io/tracking-id": "shop",
+                    "argocd.argoproj.io/hook": "PostSync",
+                }
+            },
+            False,
+        ),
         ({"labels": {"app.kubernetes.io/instance": "shop"}}, False),
         ({"labels": {"kustomize.toolkit.fluxcd.io/name": "shop"}}, True),
         ({"annotations": {"meta.helm.sh/release-name": "shop"}}, True),
-        ({"annotations": {"helm.sh/hook": "post-install"}, "labels": {"helm.toolkit.fluxcd.io/name": "shop"}}, False),
+        (
+            {
+                "annotations": {"helm.sh/hook": "post-install"},
+                "labels": {"helm.toolkit.fluxcd.io/name": "shop"},
+            },
+            False,
+        ),
     ],
 )
 async def test_ttl_does_not_delete_a_run_that_a_deployment_tool_would_recreate(

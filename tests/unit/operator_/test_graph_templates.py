@@ -28,8 +28,15 @@ def graph(steps, name="import", **spec):
 
 
 async def test_an_error_in_a_clean_up_step_names_its_field(harness):
-    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB}], **{"finally": [{"name": "a", "job": JOB}]}))
-    assert "spec.finally[0].name: in step 'a'" in conditions.find(harness.status(*TEMPLATE), "Ready")["message"]
+    await apply(
+        harness,
+        "FlowTemplate",
+        graph([{"name": "a", "job": JOB}], **{"finally": [{"name": "a", "job": JOB}]}),
+    )
+    assert (
+        "spec.finally[0].name: in step 'a'"
+        in conditions.find(harness.status(*TEMPLATE), "Ready")["message"]
+    )
 
 
 @pytest.mark.parametrize(
@@ -43,7 +50,9 @@ async def test_an_error_in_a_clean_up_step_names_its_field(harness):
     ],
 )
 async def test_a_field_that_needs_a_newer_broker_is_reported(harness, feature, step, spec):
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.4", features={*SUPPORTED} - {feature})
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(
+        version="0.4", features={*SUPPORTED} - {feature}
+    )
     await harness.broker_ready()
     await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB, **step}], **spec))
     ready = conditions.find(harness.status(*TEMPLATE), "Ready")
@@ -51,7 +60,9 @@ async def test_a_field_that_needs_a_newer_broker_is_reported(harness, feature, s
     assert feature in ready["message"]
 
 
-async def test_a_new_entry_in_the_table_of_features_needs_no_change_in_the_operator(harness, monkeypatch):
+async def test_a_new_entry_in_the_table_of_features_needs_no_change_in_the_operator(
+    harness, monkeypatch
+):
     monkeypatch.setitem(FEATURE_OF_FIELD, "anvilmq.v1.Step.optional", "future_feature")
     await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB, "optional": True}]))
     ready = conditions.find(harness.status(*TEMPLATE), "Ready")
@@ -61,17 +72,27 @@ async def test_a_new_entry_in_the_table_of_features_needs_no_change_in_the_opera
 
 async def test_a_scheduler_sends_the_history_of_its_flow(harness):
     await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB}]))
-    spec = {"schedule": "@weekly", "history": {"completed": 4}, "flow": {"templateRef": {"name": "import"}}}
+    spec = {
+        "schedule": "@weekly",
+        "history": {"completed": 4},
+        "flow": {"templateRef": {"name": "import"}},
+    }
     await apply(harness, "JobScheduler", {"metadata": {"name": "weekly"}, "spec": spec})
     history = (await harness.scheduler("weekly")).spec.flow.history
     assert (history.completed, history.failed) == (4, 20)
 
 
 async def test_a_template_waits_for_the_template_that_it_runs(harness, admin):
-    await apply(harness, "FlowTemplate", graph([{"name": "a", "template": {"name": "inner", "params": {"n": 1}}}]))
+    await apply(
+        harness,
+        "FlowTemplate",
+        graph([{"name": "a", "template": {"name": "inner", "params": {"n": 1}}}]),
+    )
     ready = conditions.find(harness.status(*TEMPLATE), "Ready")
     assert ready["reason"] == "TemplateNotReady"
-    assert ready["message"].startswith("spec.steps[0].template: in step 'a', flow template 'inner' not found")
+    assert ready["message"].startswith(
+        "spec.steps[0].template: in step 'a', flow template 'inner' not found"
+    )
     await apply(harness, "FlowTemplate", graph([{"name": "b", "job": JOB}], "inner"))
     await resync(harness)
     assert harness.reason(*TEMPLATE) == "Applied"
@@ -81,7 +102,9 @@ async def test_a_template_waits_for_the_template_that_it_runs(harness, admin):
     assert harness.status(*RUN)["steps"][0]["state"] == "Succeeded"
 
 
-async def test_the_status_warns_of_a_condition_that_an_earlier_release_accepted(harness, monkeypatch):
+async def test_the_status_warns_of_a_condition_that_an_earlier_release_accepted(
+    harness, monkeypatch
+):
     steps = [{"name": "a", "job": JOB, "when": {"value": "$(params.n)", "in": [True]}}]
     with monkeypatch.context() as earlier:
         earlier.setattr(broker_conditions, "impossible", lambda _: iter(()))
@@ -97,7 +120,11 @@ async def test_the_status_warns_of_a_condition_that_an_earlier_release_accepted(
 
 
 async def test_a_run_warns_of_a_condition_on_a_step_without_a_result(harness, admin):
-    guarded = {"name": "delete", "job": JOB, "when": {"value": "$(steps.count.result)", "notIn": [0]}}
+    guarded = {
+        "name": "delete",
+        "job": JOB,
+        "when": {"value": "$(steps.count.result)", "notIn": [0]},
+    }
     await apply(harness, "FlowTemplate", graph([{"name": "count", "job": JOB}, guarded]))
     await apply(harness, "FlowRun", make_run())
     await poll(harness)
@@ -114,12 +141,25 @@ async def test_a_run_warns_of_a_condition_on_a_step_without_a_result(harness, ad
     ("size", "affinity", "problem"),
     [
         ("$(params.typo)", {}, "spec.workspace.size: parameter 'typo' is not declared"),
-        ("1Gi", {"requiredDuringSchedulingIgnoredDuringExecution": [{}]}, "the pod of step a: a required podAffinity"),
+        (
+            "1Gi",
+            {"requiredDuringSchedulingIgnoredDuringExecution": [{}]},
+            "the pod of step a: a required podAffinity",
+        ),
     ],
 )
 async def test_an_unusable_workspace_is_rejected(harness, size, affinity, problem):
-    pod = {"spec": {"containers": [{"name": "main", "image": "etl"}], "affinity": {"podAffinity": affinity}}}
-    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": {"pod": pod}}], workspace={"size": size}))
+    pod = {
+        "spec": {
+            "containers": [{"name": "main", "image": "etl"}],
+            "affinity": {"podAffinity": affinity},
+        }
+    }
+    await apply(
+        harness,
+        "FlowTemplate",
+        graph([{"name": "a", "job": {"pod": pod}}], workspace={"size": size}),
+    )
     ready = conditions.find(harness.status(*TEMPLATE), "Ready")
     assert (ready["status"], ready["message"][: len(problem)]) == ("False", problem)
 
@@ -137,7 +177,11 @@ def loop(name):
 
 
 async def put(harness, name, *steps, **spec):
-    await apply(harness, "FlowTemplate", {"metadata": {"name": name}, "spec": {"steps": list(steps), **spec}})
+    await apply(
+        harness,
+        "FlowTemplate",
+        {"metadata": {"name": name}, "spec": {"steps": list(steps), **spec}},
+    )
     await harness.settle()
 
 
@@ -161,16 +205,29 @@ TEMPLATES = {
         ({"steps": [runs("wrapper"), runs("wrapper")]}, "sized"),
         ({"steps": [loop("sharing")]}, "sharing"),
         ({"steps": [runs("sharing")]}, ""),
-        ({"steps": [runs("wrapper"), loop("private"), loop("sizeless"), loop("missing"), runs("recursive")]}, ""),
+        (
+            {
+                "steps": [
+                    runs("wrapper"),
+                    loop("private"),
+                    loop("sizeless"),
+                    loop("missing"),
+                    runs("recursive"),
+                ]
+            },
+            "",
+        ),
         ({"steps": [loop("sized")], "workspace": {}}, ""),
     ],
 )
-def test_sharing_is_reported_only_if_several_runs_ask_for_a_size_and_nothing_encloses_them(spec, names):
+def test_sharing_is_reported_only_if_several_runs_ask_for_a_size_and_nothing_encloses_them(
+    spec, names
+):
     outlines = {name: workspaces.outline(one) for name, one in TEMPLATES.items()}
     warnings = workspaces.sharing_warnings(workspaces.outline(spec), outlines)
-    assert [one.partition(" share ")[0] for one in warnings] == [f"spec.workspace: several runs of {names}"] * bool(
-        names
-    )
+    assert [one.partition(" share ")[0] for one in warnings] == [
+        f"spec.workspace: several runs of {names}"
+    ] * bool(names)
 
 
 async def test_status_of_the_outer_template_follows_an_edit_of_the_nested_one(harness):
@@ -184,9 +241,15 @@ async def test_status_of_the_outer_template_follows_an_edit_of_the_nested_one(ha
 
 
 @pytest.mark.parametrize(("policy", "is_warned"), [("Replace", True), ("Forbid", False)])
-async def test_scheduler_that_replaces_runs_warns_until_the_template_limits_its_claims(harness, policy, is_warned):
+async def test_scheduler_that_replaces_runs_warns_until_the_template_limits_its_claims(
+    harness, policy, is_warned
+):
     await put(harness, "sales", LOAD, workspace=SIZED)
-    spec = {"schedule": "@daily", "concurrencyPolicy": policy, "flow": {"templateRef": {"name": "sales"}}}
+    spec = {
+        "schedule": "@daily",
+        "concurrencyPolicy": policy,
+        "flow": {"templateRef": {"name": "sales"}},
+    }
     await apply(harness, "JobScheduler", {"metadata": {"name": "often"}, "spec": spec})
     warnings = harness.status("JobScheduler", "often").get("warnings", [])
     assert [one.partition("; ")[2] for one in warnings] == [

@@ -1,4 +1,6 @@
-"""Neither the operator nor the example manifests pull an image name that the project does not publish."""
+"""Neither the operator nor the example manifests pull an image name that the project does not
+publish.
+"""
 
 import re
 
@@ -18,13 +20,17 @@ from tests.unit.repository.tree import ROOT
     ],
 )
 def test_unpublished_broker_image_is_never_pulled(image, policy):
-    (container,) = rendered({"imagePullPolicy": "Always"}, {"image": image})[-1]["spec"]["template"]["spec"][
-        "containers"
-    ]
+    (container,) = rendered({"imagePullPolicy": "Always"}, {"image": image})[-1]["spec"][
+        "template"
+    ]["spec"]["containers"]
     assert (container["image"], container["imagePullPolicy"]) == (image, policy)
 
 
 def test_example_manifests_use_a_reserved_registry_name_or_an_official_image():
     paths = [*(ROOT / "examples").rglob("*.yaml"), *(ROOT / "deploy").glob("*/*.yaml")]
-    hosts = {host for path in paths for host in re.findall(r'\b(?:image|repository): "?([\w.-]+)', path.read_text())}
+    hosts = {
+        host
+        for path in paths
+        for host in re.findall(r'\b(?:image|repository): "?([\w.-]+)', path.read_text())
+    }
     assert hosts == {"registry.example.com", "busybox"}

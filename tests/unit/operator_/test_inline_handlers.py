@@ -1,4 +1,6 @@
-"""Pods and HTTP requests inside JobSchedulers and FlowTemplates, and the health that their runs report."""
+"""Pods and HTTP requests inside JobSchedulers and FlowTemplates, and the health that their runs
+report.
+"""
 
 import asyncio
 import copy
@@ -46,18 +48,27 @@ def images(harness):
 
 
 def served(harness, deployment):
-    annotations = harness.api.get("Deployment", deployment)["spec"]["template"]["metadata"]["annotations"]
-    return {item.name: item.queues for item in RunnerConfig.decode(annotations["anvilmq.io/runner-config"]).handlers}
+    annotations = harness.api.get("Deployment", deployment)["spec"]["template"]["metadata"][
+        "annotations"
+    ]
+    return {
+        item.name: item.queues
+        for item in RunnerConfig.decode(annotations["anvilmq.io/runner-config"]).handlers
+    }
 
 
 async def trigger(admin, name):
-    return (await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name=name))).job_id
+    return (
+        await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name=name))
+    ).job_id
 
 
 async def check_health(harness, name):
     await harness.work(model.Key(HEALTH, NAMESPACE, ""))
     await harness.settle(within_s=1.5)
-    return harness.reason(SCHEDULER, name, "RunsHealthy"), harness.status(SCHEDULER, name).get("problem", "")
+    return harness.reason(SCHEDULER, name, "RunsHealthy"), harness.status(SCHEDULER, name).get(
+        "problem", ""
+    )
 
 
 async def resync(harness, name):
@@ -69,7 +80,10 @@ async def resync(harness, name):
 async def test_resources_share_one_runner_that_no_addition_edit_or_deletion_replaces(harness):
     await apply(harness, "a")
     harness.api.forget()
-    steps = [{"name": "load", "job": {"pod": pod("etl")}}, {"name": "mail", "job": {"queue": "mail", "name": "send"}}]
+    steps = [
+        {"name": "load", "job": {"pod": pod("etl")}},
+        {"name": "mail", "job": {"queue": "mail", "name": "send"}},
+    ]
     harness.api.put("FlowTemplate", {"metadata": {"name": "etl"}, "spec": {"steps": steps}})
     await harness.converge("FlowTemplate", "etl")
     await harness.settle(within_s=1.5)
@@ -88,36 +102,55 @@ async def test_resources_share_one_runner_that_no_addition_edit_or_deletion_repl
     await harness.converge(POOL, MANAGED_POOL)
     assert f"PATCH Deployment/{RUNNER}" not in harness.api.writes()
     runner = harness.api.get("Deployment", RUNNER)["spec"]["template"]["spec"]
-    assert (runner["terminationGracePeriodSeconds"], runner["nodeSelector"]) == (130, {"kubernetes.io/os": "linux"})
+    assert (runner["terminationGracePeriodSeconds"], runner["nodeSelector"]) == (
+        130,
+        {"kubernetes.io/os": "linux"},
+    )
 
 
 async def test_invalid_edit_affects_only_its_owner_and_keeps_the_previous_pod(harness):
     await apply(harness, "a")
     await apply(harness, "b")
-    harness.api.fail(422, 'Pod "x" is invalid: spec.containers[0].image: bad', method="POST", kind="Pod")
+    harness.api.fail(
+        422, 'Pod "x" is invalid: spec.containers[0].image: bad', method="POST", kind="Pod"
+    )
     await apply(harness, "a", "broken")
     await harness.reconciler.resync.sync_namespace(NAMESPACE)
     await harness.settle()
     message = conditions.find(harness.status(SCHEDULER, "a"), "Ready")["message"]
-    assert message == "spec.jobTemplate.pod: spec.containers[0].image: bad (generation 1 is still running)"
-    assert (harness.reason(SCHEDULER, "a"), harness.reason(SCHEDULER, "b")) == ("InvalidTemplate", "Applied")
+    assert (
+        message
+        == "spec.jobTemplate.pod: spec.containers[0].image: bad (generation 1 is still running)"
+    )
+    assert (harness.reason(SCHEDULER, "a"), harness.reason(SCHEDULER, "b")) == (
+        "InvalidTemplate",
+        "Applied",
+    )
     assert images(harness) == {"a": "v1", "b": "v1"}
     assert (await check_health(harness, "a"))[1] == message
 
 
 async def test_problem_column_shows_a_rejected_spec_until_it_is_corrected(harness):
-    for schedule, problem in (("0 25 * * *", "spec.schedule: hour '25' must be 0 to 23"), ("0 2 * * *", None)):
+    for schedule, problem in (
+        ("0 25 * * *", "spec.schedule: hour '25' must be 0 to 23"),
+        ("0 2 * * *", None),
+    ):
         spec = {"schedule": schedule, "jobTemplate": {"pod": pod("v1")}}
         harness.api.put(SCHEDULER, {"metadata": {"name": "a"}, "spec": spec})
         await harness.converge(SCHEDULER, "a")
         assert harness.status(SCHEDULER, "a").get("problem") == problem
 
 
-async def test_policy_that_denies_the_pod_is_reported_while_it_applies_and_does_not_stop_the_schedule(harness):
+async def test_policy_that_denies_the_pod_is_reported_while_it_applies_and_does_not_stop_the_schedule(
+    harness,
+):
     refused = ("PodRefused", "spec.jobTemplate.pod: violates PodSecurity")
     harness.api.fail(403, "violates PodSecurity", times=100, method="POST", kind="Pod")
     await apply(harness, "a")
-    assert (harness.reason(SCHEDULER, "a"), harness.status(SCHEDULER, "a")["problem"]) == ("Applied", refused[1])
+    assert (harness.reason(SCHEDULER, "a"), harness.status(SCHEDULER, "a")["problem"]) == (
+        "Applied",
+        refused[1],
+    )
     assert await resync(harness, "a") == refused
     harness.api.stop_failing()
     assert await resync(harness, "a") == ("NoResult", "")
@@ -140,17 +173,30 @@ async def test_scheduler_reports_a_runner_that_cannot_start_before_any_run_is_du
     await apply(harness, "a")
     await harness.converge("WorkerPool", "anvilmq-runner")
     runner = harness.api.get("Deployment", RUNNER)
-    failure = {"type": "ReplicaFailure", "status": "True", "reason": "FailedCreate", "message": "limit of 100Mi"}
+    failure = {
+        "type": "ReplicaFailure",
+        "status": "True",
+        "reason": "FailedCreate",
+        "message": "limit of 100Mi",
+    }
     for failures, reason in (([failure], "NoWorker"), ([], "NoResult")):
-        runner["status"] = {"observedGeneration": runner["metadata"]["generation"], "conditions": failures}
+        runner["status"] = {
+            "observedGeneration": runner["metadata"]["generation"],
+            "conditions": failures,
+        }
         await harness.converge("WorkerPool", "anvilmq-runner")
         assert (await resync(harness, "a"))[0] == reason
-        assert ("limit of 100Mi" in harness.status(SCHEDULER, "a").get("problem", "")) == bool(failures)
+        assert ("limit of 100Mi" in harness.status(SCHEDULER, "a").get("problem", "")) == bool(
+            failures
+        )
 
 
 async def test_runner_of_only_requests_gets_no_access_to_kubernetes(harness):
     await apply(harness, "a", jobTemplate={"http": {"url": "http://shop/"}})
-    assert (served(harness, RUNNER), harness.api.has("RoleBinding", RUNNER)) == ({"a": ("cronjob-a",)}, False)
+    assert (served(harness, RUNNER), harness.api.has("RoleBinding", RUNNER)) == (
+        {"a": ("cronjob-a",)},
+        False,
+    )
 
 
 async def test_malformed_url_is_rejected_with_its_field(harness):
@@ -169,7 +215,8 @@ async def test_resource_that_does_not_fit_in_the_pool_is_rejected_alone(harness,
         await publish(resource)
 
     async def limited(manifest):
-        # The first write lasts until the other resources have arrived, so that they share the next one.
+        # The first write lasts until the other resources have arrived, so that they share the next
+        # one.
         await until(lambda: arrived, set(names))
         if "huge" in str(manifest):
             raise KubeError(500, "", "etcdserver: request is too large")
@@ -181,24 +228,33 @@ async def test_resource_that_does_not_fit_in_the_pool_is_rejected_alone(harness,
         harness.api.put(SCHEDULER, make_scheduler(name, jobTemplate={"pod": pod(name)}))
     await asyncio.gather(*(harness.work(model.Key(SCHEDULER, NAMESPACE, name)) for name in names))
     assert list(images(harness)) == list("abcd")
-    assert harness.status(SCHEDULER, "huge")["problem"].startswith("WorkerPool anvilmq-runner is full")
+    assert harness.status(SCHEDULER, "huge")["problem"].startswith(
+        "WorkerPool anvilmq-runner is full"
+    )
 
 
 async def test_restored_resource_keeps_its_handler_until_it_is_applied(harness):
     await apply(harness, "a")
-    harness.api.put(SCHEDULER, {"metadata": {"name": "a"}, "spec": harness.api.drop(SCHEDULER, "a")["spec"]})
+    harness.api.put(
+        SCHEDULER, {"metadata": {"name": "a"}, "spec": harness.api.drop(SCHEDULER, "a")["spec"]}
+    )
     await harness.ctx.managed_pools.sync(NAMESPACE)
     assert images(harness) == {"a": "v1"}
 
 
-async def test_deleting_a_resource_cancels_its_runs_and_the_last_one_removes_the_pool(harness, admin):
+async def test_deleting_a_resource_cancels_its_runs_and_the_last_one_removes_the_pool(
+    harness, admin
+):
     await apply(harness, "a")
     await apply(harness, "b")
     runs = [await trigger(admin, name) for name in "ab"]
     await harness.delete(SCHEDULER, "a")
     await harness.settle()
     jobs = [(await admin.get_job(job_service_pb2.GetJobRequest(job_id=run))).job for run in runs]
-    assert [job.state for job in jobs] == [types_pb2.JOB_STATE_CANCELLED, types_pb2.JOB_STATE_WAITING]
+    assert [job.state for job in jobs] == [
+        types_pb2.JOB_STATE_CANCELLED,
+        types_pb2.JOB_STATE_WAITING,
+    ]
     assert images(harness) == {"b": "v1"}
     harness.api.drop(SCHEDULER, "b")  # The operator misses this deletion.
     await harness.reconciler.resync.audit()
@@ -245,7 +301,9 @@ async def test_resync_restores_an_edited_pool(harness):
     assert images(harness) == {"a": "v1", "b": "v1"}
 
 
-async def test_managed_pool_reports_a_broker_outage_and_follows_demand_if_its_replicas_can_vary(harness, admin):
+async def test_managed_pool_reports_a_broker_outage_and_follows_demand_if_its_replicas_can_vary(
+    harness, admin
+):
     await apply(harness, "a")
     harness.pod_ready(ready=False)
     await harness.broker_status()
@@ -259,17 +317,27 @@ async def test_managed_pool_reports_a_broker_outage_and_follows_demand_if_its_re
 
 
 async def test_handlers_are_off_without_the_policy_and_a_users_pool_is_not_overwritten(harness):
-    harness.api.put(POOL, {"metadata": {"name": MANAGED_POOL}, "spec": {"queues": ["q"], "image": "i", "app": "a:b"}})
+    harness.api.put(
+        POOL,
+        {"metadata": {"name": MANAGED_POOL}, "spec": {"queues": ["q"], "image": "i", "app": "a:b"}},
+    )
     await apply(harness, "a")
     assert harness.reason(SCHEDULER, "a") == "NameConflict"
-    harness.ctx.managed_pools._settings = msgspec.structs.replace(harness.ctx.settings, inline_handlers=False)
+    harness.ctx.managed_pools._settings = msgspec.structs.replace(
+        harness.ctx.settings, inline_handlers=False
+    )
     await apply(harness, "b")
     assert harness.reason(SCHEDULER, "b") == "HandlersDisabled"
     assert [item.name for item in await harness.definitions()] == ["a"]
 
 
-async def test_earlier_import_is_bound_to_its_queues_and_gives_up_those_that_are_imported_again(harness):
-    spec = {"queues": ["cronjob-a", "cronjob-b"], "handlers": [{"name": name, "pod": pod("old")} for name in "ab"]}
+async def test_earlier_import_is_bound_to_its_queues_and_gives_up_those_that_are_imported_again(
+    harness,
+):
+    spec = {
+        "queues": ["cronjob-a", "cronjob-b"],
+        "handlers": [{"name": name, "pod": pod("old")} for name in "ab"],
+    }
     harness.api.put(POOL, {"metadata": {"name": "cronjobs"}, "spec": spec})
     await harness.converge(POOL, "cronjobs")
     assert served(harness, "anvilmq-pool-cronjobs") == {"a": ("cronjob-a",), "b": ("cronjob-b",)}
@@ -279,7 +347,9 @@ async def test_earlier_import_is_bound_to_its_queues_and_gives_up_those_that_are
     assert harness.api.get("Deployment", "anvilmq-pool-cronjobs")["spec"]["replicas"] == 0
 
 
-async def test_missing_runner_blocked_run_and_broker_outage_are_reported_between_resyncs(harness, admin):
+async def test_missing_runner_blocked_run_and_broker_outage_are_reported_between_resyncs(
+    harness, admin
+):
     await apply(harness, "a")
     await trigger(admin, "a")
     reason, problem = await check_health(harness, "a")
@@ -291,12 +361,21 @@ async def test_missing_runner_blocked_run_and_broker_outage_are_reported_between
     for cause in ("exceeded quota", "secret not found"):
         blocked = types_pb2.Blocked(reason="PodNotStarting", message=cause)
         lease = {"job_id": job.job_id, "lease_token": job.lease_token}
-        await admin.report_progress(worker_service_pb2.ReportProgressRequest(**lease, blocked=blocked))
-        assert await check_health(harness, "a") == ("RunBlocked", f"PodNotStarting: {cause} (job {job.job_id})")
+        await admin.report_progress(
+            worker_service_pb2.ReportProgressRequest(**lease, blocked=blocked)
+        )
+        assert await check_health(harness, "a") == (
+            "RunBlocked",
+            f"PodNotStarting: {cause} (job {job.job_id})",
+        )
     blocked.message = "no such image " * 40
     await admin.report_progress(worker_service_pb2.ReportProgressRequest(**lease, blocked=blocked))
     _, problem = await check_health(harness, "a")
-    assert (len(problem), problem[:14], problem.endswith(f"(job {job.job_id})")) == (240, "PodNotStarting", True)
+    assert (len(problem), problem[:14], problem.endswith(f"(job {job.job_id})")) == (
+        240,
+        "PodNotStarting",
+        True,
+    )
 
     overdue_ms = conditions.parse_ms(harness.status(SCHEDULER, "a")["overdueTime"])
     assert harness.reason(SCHEDULER, "a", "Overdue") == "OnTime"
@@ -307,13 +386,16 @@ async def test_missing_runner_blocked_run_and_broker_outage_are_reported_between
     assert harness.reason(SCHEDULER, "a", "Overdue") == "Overdue"
     harness.reconciler.resync._measure()
     assert (
-        'overdue_timestamp_seconds{scheduler="a",scheduler_namespace="shop"}' in harness.ctx.telemetry.text().decode()
+        'overdue_timestamp_seconds{scheduler="a",scheduler_namespace="shop"}'
+        in harness.ctx.telemetry.text().decode()
     )
 
 
 async def test_viewer_token_can_only_read_and_is_added_without_losing_comments(harness):
     file = "# Ours.\n- {name: admin, token: aaaa, scopes: [{scope: admin}]}\n- {name: binding, token: bbbb, scopes: [{scope: read}]}\n"
-    harness.api.get("Secret", "anvilmq-admin")["data"] = tokens.encoded({"token": "aaaa", "tokens.yaml": file})
+    harness.api.get("Secret", "anvilmq-admin")["data"] = tokens.encoded(
+        {"token": "aaaa", "tokens.yaml": file}
+    )
     harness.api.get("Secret", "anvilmq-binding")["data"] |= tokens.encoded({"token": "bbbb"})
     await harness.broker_status()
     text = tokens.decoded(harness.api.get("Secret", "anvilmq-admin"), "tokens.yaml")

@@ -12,7 +12,9 @@ from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2
 from tests.unit.operator_.harness import MANAGER, OperatorHarness, make_scheduler
 
 
-async def test_scheduler_in_an_empty_namespace_creates_an_implicit_broker(harness: OperatorHarness) -> None:
+async def test_scheduler_in_an_empty_namespace_creates_an_implicit_broker(
+    harness: OperatorHarness,
+) -> None:
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     assert harness.conditions("JobScheduler", "nightly") == {
@@ -28,11 +30,18 @@ async def test_scheduler_in_an_empty_namespace_creates_an_implicit_broker(harnes
     assert "spec" not in actual
 
 
-async def test_implicit_broker_has_no_mark_by_which_a_deployment_tool_would_prune_it(harness: OperatorHarness) -> None:
+async def test_implicit_broker_has_no_mark_by_which_a_deployment_tool_would_prune_it(
+    harness: OperatorHarness,
+) -> None:
     scheduler = make_scheduler()
     scheduler["metadata"] |= {
-        "labels": {"app.kubernetes.io/instance": "shop", "kustomize.toolkit.fluxcd.io/name": "shop"},
-        "annotations": {"argocd.argoproj.io/tracking-id": "shop:anvilmq.io/JobScheduler:shop/nightly"},
+        "labels": {
+            "app.kubernetes.io/instance": "shop",
+            "kustomize.toolkit.fluxcd.io/name": "shop",
+        },
+        "annotations": {
+            "argocd.argoproj.io/tracking-id": "shop:anvilmq.io/JobScheduler:shop/nightly"
+        },
     }
     harness.api.put("JobScheduler", scheduler)
     await harness.converge("JobScheduler", "nightly")
@@ -50,7 +59,9 @@ async def test_implicit_broker_is_skipped_if_the_user_creates_one(harness: Opera
     assert "POST Broker" not in harness.api.writes()
 
 
-async def test_implicit_broker_is_skipped_if_the_definition_is_deleted(harness: OperatorHarness) -> None:
+async def test_implicit_broker_is_skipped_if_the_definition_is_deleted(
+    harness: OperatorHarness,
+) -> None:
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     await harness.delete("JobScheduler", "nightly")
@@ -58,7 +69,9 @@ async def test_implicit_broker_is_skipped_if_the_definition_is_deleted(harness: 
     assert "POST Broker" not in harness.api.writes()
 
 
-async def test_implicit_broker_is_skipped_in_a_terminating_namespace(harness: OperatorHarness) -> None:
+async def test_implicit_broker_is_skipped_in_a_terminating_namespace(
+    harness: OperatorHarness,
+) -> None:
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     harness.api.get("Namespace", "shop")["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
@@ -74,7 +87,9 @@ async def test_concurrent_broker_creation_is_not_an_error(harness: OperatorHarne
     assert harness.ctx.telemetry.reconcile_errors.labels("Grace")._value.get() == 0
 
 
-async def test_a_definition_waits_for_the_broker_and_is_sent_when_it_is_ready(harness: OperatorHarness) -> None:
+async def test_a_definition_waits_for_the_broker_and_is_sent_when_it_is_ready(
+    harness: OperatorHarness,
+) -> None:
     harness.api.put("Broker", {"metadata": {"name": "default"}})
     await harness.converge("Broker", "default")
     harness.api.put("JobScheduler", make_scheduler())
@@ -84,9 +99,16 @@ async def test_a_definition_waits_for_the_broker_and_is_sent_when_it_is_ready(ha
     await harness.broker_ready()
     assert harness.conditions("JobScheduler", "nightly")["Ready"] == "True/Applied"
     stored = await harness.scheduler("nightly")
-    assert (stored.spec.schedule.cron, stored.spec.schedule.time_zone) == ("30 2 * * *", "Europe/Berlin")
+    assert (stored.spec.schedule.cron, stored.spec.schedule.time_zone) == (
+        "30 2 * * *",
+        "Europe/Berlin",
+    )
     assert stored.spec.job.data == b'{"format":"pdf"}'
-    assert (stored.owner.manager, stored.owner.kind, stored.owner.generation) == (MANAGER, "JobScheduler", 1)
+    assert (stored.owner.manager, stored.owner.kind, stored.owner.generation) == (
+        MANAGER,
+        "JobScheduler",
+        1,
+    )
 
 
 async def test_first_status_write_includes_the_next_schedule_time(harness: OperatorHarness) -> None:
@@ -97,7 +119,9 @@ async def test_first_status_write_includes_the_next_schedule_time(harness: Opera
     assert status["nextScheduleTime"].endswith(("T00:30:00Z", "T01:30:00Z"))
     assert len(status["appliedHash"]) == 64
     assert status["observedGeneration"] == 1
-    assert [call for call in harness.api.writes() if "JobScheduler" in call] == ["PATCH JobScheduler/nightly/status"]
+    assert [call for call in harness.api.writes() if "JobScheduler" in call] == [
+        "PATCH JobScheduler/nightly/status"
+    ]
 
 
 async def test_applied_definition_causes_no_requests(harness: OperatorHarness) -> None:
@@ -145,7 +169,9 @@ async def test_rejected_schedule_stalls_and_is_not_resent(harness: OperatorHarne
         "Stalled": "True/InvalidSchedule",
         "Suspended": "False/Active",
     }
-    (stalled,) = [c for c in harness.status("JobScheduler", "nightly")["conditions"] if c["type"] == "Stalled"]
+    (stalled,) = [
+        c for c in harness.status("JobScheduler", "nightly")["conditions"] if c["type"] == "Stalled"
+    ]
     assert stalled["message"].startswith("spec.schedule: ")
     assert harness.api.events() == ["Invalid"]
     harness.link.calls.clear()
@@ -267,7 +293,9 @@ async def test_waiting_scheduler_reports_a_suspended_broker(harness: OperatorHar
     }
 
 
-async def test_suspended_scheduler_is_applied_and_reports_suspension(harness: OperatorHarness) -> None:
+async def test_suspended_scheduler_is_applied_and_reports_suspension(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler(suspend=True))
     await harness.converge("JobScheduler", "nightly")
@@ -287,7 +315,9 @@ async def test_scheduler_past_its_end_time_is_completed(harness: OperatorHarness
     assert harness.api.writes() == []
 
 
-async def test_paused_resource_is_skipped_until_the_annotation_is_removed(harness: OperatorHarness) -> None:
+async def test_paused_resource_is_skipped_until_the_annotation_is_removed(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
     body = make_scheduler()
     body["metadata"]["annotations"] = {"anvilmq.io/reconcile": "paused"}
@@ -304,7 +334,9 @@ async def test_deleting_a_paused_resource_removes_its_definition(harness: Operat
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
-    harness.api.get("JobScheduler", "nightly")["metadata"]["annotations"] = {"anvilmq.io/reconcile": "paused"}
+    harness.api.get("JobScheduler", "nightly")["metadata"]["annotations"] = {
+        "anvilmq.io/reconcile": "paused"
+    }
     await harness.converge("JobScheduler", "nightly")
     await harness.delete("JobScheduler", "nightly")
     await harness.settle()
@@ -320,7 +352,9 @@ async def test_deleted_scheduler_is_removed_from_the_broker(harness: OperatorHar
     assert await harness.definitions() == []
 
 
-async def test_a_retained_scheduler_stays_in_the_broker_without_an_owner(harness: OperatorHarness) -> None:
+async def test_a_retained_scheduler_stays_in_the_broker_without_an_owner(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler(deletionPolicy="Retain"))
     await harness.converge("JobScheduler", "nightly")
@@ -346,14 +380,20 @@ async def test_deletion_during_an_outage_is_cleaned_up_by_resync(harness: Operat
     assert await harness.definitions() == []
 
 
-async def test_cleanup_includes_earlier_releases_but_skips_live_resources(harness: OperatorHarness) -> None:
+async def test_cleanup_includes_earlier_releases_but_skips_live_resources(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
     admin = Admin(harness.link._loopback)
     ours = harness.api.put("JobScheduler", make_scheduler("unseen"))
-    await admin.upsert_scheduler(definitions.scheduler_request(model.resource("JobScheduler", ours), MANAGER))
+    await admin.upsert_scheduler(
+        definitions.scheduler_request(model.resource("JobScheduler", ours), MANAGER)
+    )
     theirs = make_scheduler("theirs")
     theirs["metadata"] |= {"namespace": "shop", "uid": "other"}
-    await admin.upsert_scheduler(definitions.scheduler_request(model.resource("JobScheduler", theirs), "other/anvilmq"))
+    await admin.upsert_scheduler(
+        definitions.scheduler_request(model.resource("JobScheduler", theirs), "other/anvilmq")
+    )
     harness.reconciler.resync.is_listed = True
     await harness.reconciler.resync.sync_namespace("shop")
     assert {item.name for item in await harness.definitions()} == {"unseen"}
@@ -363,7 +403,9 @@ async def test_resync_restores_a_missing_definition(harness: OperatorHarness) ->
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
-    owner = definitions.owner(model.resource("JobScheduler", harness.api.get("JobScheduler", "nightly")), MANAGER)
+    owner = definitions.owner(
+        model.resource("JobScheduler", harness.api.get("JobScheduler", "nightly")), MANAGER
+    )
     request = scheduler_service_pb2.DeleteSchedulerRequest(name="nightly", owner=owner)
     await Admin(harness.link._loopback).delete_scheduler(request)
     await harness.reconciler.resync.sync_namespace("shop")
@@ -391,7 +433,9 @@ async def test_resync_updates_schedule_times(harness: OperatorHarness) -> None:
     await harness.converge("JobScheduler", "nightly")
     listed = (await harness.definitions())[0]
     listed.last_tick_at_ms, listed.last_job_id = 1_800_000_000_000, "job-7"
-    harness.link.responses["ListDefinitions"] = system_service_pb2.ListDefinitionsResponse(definitions=[listed])
+    harness.link.responses["ListDefinitions"] = system_service_pb2.ListDefinitionsResponse(
+        definitions=[listed]
+    )
     harness.api.forget()
     await harness.reconciler.resync.sync_namespace("shop")
     await harness.settle(within_s=1)
@@ -401,13 +445,20 @@ async def test_resync_updates_schedule_times(harness: OperatorHarness) -> None:
     assert times_of(Stored("", 0, "", 1_800_000_000_000))[0] == "2027-01-15T08:00:00Z"
 
 
-async def test_scheduler_is_stalled_while_the_broker_reports_a_problem(harness: OperatorHarness) -> None:
+async def test_scheduler_is_stalled_while_the_broker_reports_a_problem(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     listed = (await harness.definitions())[0]
-    listed.problem_reason, listed.problem_message = "TIME_ZONE_UNKNOWN", "there is no zone Europe/Berlin"
-    harness.link.responses["ListDefinitions"] = system_service_pb2.ListDefinitionsResponse(definitions=[listed])
+    listed.problem_reason, listed.problem_message = (
+        "TIME_ZONE_UNKNOWN",
+        "there is no zone Europe/Berlin",
+    )
+    harness.link.responses["ListDefinitions"] = system_service_pb2.ListDefinitionsResponse(
+        definitions=[listed]
+    )
     await harness.reconciler.resync.sync_namespace("shop")
     await harness.settle(within_s=1)
     assert harness.reason("JobScheduler", "nightly", "Stalled") == "UnknownTimeZone"
@@ -423,7 +474,9 @@ async def test_scheduler_is_stalled_while_the_broker_reports_a_problem(harness: 
 
 async def test_unsupported_feature_is_reported_without_an_upsert(harness: OperatorHarness) -> None:
     harness.ctx.registry.features["shop"] = frozenset()
-    harness.link.responses["GetServerInfo"] = system_service_pb2.GetServerInfoResponse(version="0.0.1")
+    harness.link.responses["GetServerInfo"] = system_service_pb2.GetServerInfoResponse(
+        version="0.0.1"
+    )
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
@@ -433,7 +486,9 @@ async def test_unsupported_feature_is_reported_without_an_upsert(harness: Operat
 
 async def test_unsupported_field_reports_broker_too_old(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.link.failures["UpsertScheduler"] = [errors.FeatureNotBuilt(fields={"scheduler.spec.job.group_id": ""})]
+    harness.link.failures["UpsertScheduler"] = [
+        errors.FeatureNotBuilt(fields={"scheduler.spec.job.group_id": ""})
+    ]
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     assert harness.reason("JobScheduler", "nightly", "Stalled") == "BrokerTooOld"
@@ -451,7 +506,9 @@ async def test_throttled_status_write_is_retried(harness: OperatorHarness) -> No
     assert harness.ctx.telemetry.reconcile_errors.labels("JobScheduler")._value.get() == 2
 
 
-async def test_status_write_to_a_deleted_or_replaced_resource_is_ignored(harness: OperatorHarness) -> None:
+async def test_status_write_to_a_deleted_or_replaced_resource_is_ignored(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
     for code in (404, 410, 409):
         harness.api.put("JobScheduler", make_scheduler(f"gone-{code}"))
@@ -462,7 +519,9 @@ async def test_status_write_to_a_deleted_or_replaced_resource_is_ignored(harness
 
 async def test_unexpected_exception_does_not_propagate_to_kopf(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", {"metadata": {"name": "odd"}, "spec": {"flow": {"templateRef": 7}}})
+    harness.api.put(
+        "JobScheduler", {"metadata": {"name": "odd"}, "spec": {"flow": {"templateRef": 7}}}
+    )
     await harness.deliver("JobScheduler", "odd")
     assert harness.ctx.telemetry.reconcile_errors.labels("JobScheduler")._value.get() >= 2
 

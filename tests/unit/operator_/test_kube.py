@@ -1,4 +1,6 @@
-"""The Kubernetes client's requests. `make e2e-lowest` repeats these tests with its lowest supported version."""
+"""The Kubernetes client's requests. `make e2e-lowest` repeats these tests with its lowest supported
+version.
+"""
 
 import pytest
 
@@ -17,7 +19,9 @@ async def harness(tmp_path):
 )
 async def test_server_side_apply_preserves_text(harness, text):
     kube, metadata = harness.ctx.kube, {"name": "a", "namespace": NAMESPACE}
-    pool = await kube.apply({"kind": "WorkerPool", "metadata": metadata, "spec": {"command": [text]}})
+    pool = await kube.apply(
+        {"kind": "WorkerPool", "metadata": metadata, "spec": {"command": [text]}}
+    )
     await kube.apply_status(model.resource("WorkerPool", pool), {"workers": text})
     harness.api.statuses.clear()  # This status is not a complete one.
     stored = harness.api.get("WorkerPool", "a")

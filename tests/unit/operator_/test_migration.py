@@ -25,7 +25,9 @@ def running(harness):
     """Return the kinds of the broker's workloads, and the arguments of the migration pod."""
     result = [kind for kind in ("StatefulSet", "Deployment") if harness.api.has(kind, "anvilmq")]
     if harness.api.has("Pod", n.MIGRATION):
-        result.append(" ".join(harness.api.get("Pod", n.MIGRATION)["spec"]["containers"][0]["args"]))
+        result.append(
+            " ".join(harness.api.get("Pod", n.MIGRATION)["spec"]["containers"][0]["args"])
+        )
     return result
 
 
@@ -52,8 +54,12 @@ async def test_broker_is_checked_stopped_copied_and_started_in_order(on_volume):
     on_volume.api.drop("Pod", n.POD)
     await on_volume.broker_status()
     assert running(on_volume) == ["migrate --to postgres"]
-    on_volume.api.get("Pod", n.MIGRATION)["status"] = {"conditions": [{"type": "Ready", "status": "True"}]}
-    on_volume.api.pod_log = json.dumps({"event": "migration_progress", "phase": "copy", "done": 5, "total": 20})
+    on_volume.api.get("Pod", n.MIGRATION)["status"] = {
+        "conditions": [{"type": "Ready", "status": "True"}]
+    }
+    on_volume.api.pod_log = json.dumps(
+        {"event": "migration_progress", "phase": "copy", "done": 5, "total": 20}
+    )
     on_volume.clock.advance(3_600_000)
     status = await on_volume.broker_status()
     assert status["migration"] == {"target": "Postgres", "phase": "Copying", "progress": "5/20"}

@@ -38,7 +38,8 @@ def test_namespace_pods_and_the_operator_can_access_only_the_grpc_port() -> None
     (rule,) = ingress()
     own, operator = rule["from"]
     assert own == {"podSelector": {}}
-    # Separate peers would allow every pod in the operator's namespace, as well as pods that copy its label.
+    # Separate peers would allow every pod in the operator's namespace, as well as pods that copy
+    # its label.
     assert operator == {
         "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "anvilmq-system"}},
         "podSelector": {"matchLabels": {"app.kubernetes.io/name": "anvilmq-operator"}},
@@ -61,4 +62,6 @@ def test_policy_ports_match_the_container_ports() -> None:
     (container,) = rendered(FULL)[-1]["spec"]["template"]["spec"]["containers"]
     port_names = {item["name"] for item in container["ports"]}
     (policy,) = policies(FULL)
-    assert {port["port"] for rule in policy["spec"]["ingress"] for port in rule["ports"]} == port_names
+    assert {
+        port["port"] for rule in policy["spec"]["ingress"] for port in rule["ports"]
+    } == port_names

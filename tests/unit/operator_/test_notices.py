@@ -26,7 +26,11 @@ from tests.unit.operator_.harness import make_scheduler
 from tests.unit.operator_.runs import COMPLETE, RUN, apply, make_graph, poll, resync, work
 
 PATH = "/hooks/T0PSECRET"
-FAIL = {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True, "error": {"message": "<!channel> no such table"}}
+FAIL = {
+    "outcome": "SETTLE_OUTCOME_FAIL",
+    "non_retryable": True,
+    "error": {"message": "<!channel> no such table"},
+}
 STEPS = [{"name": "load", "job": {"queue": "reports", "name": "load"}}]
 MINUTE_MS = 60_000
 CHRISTMAS_EVE_MS = 1_577_188_800_000
@@ -43,7 +47,11 @@ class Team:
 
     async def receive(self, request):
         authorization = request.headers.get("authorization")
-        self.requests.append(SimpleNamespace(path=request.path, authorization=authorization, body=await request.json()))
+        self.requests.append(
+            SimpleNamespace(
+                path=request.path, authorization=authorization, body=await request.json()
+            )
+        )
         await self.gate.wait()
         return web.Response(**self.response)
 
@@ -62,7 +70,11 @@ class Team:
         before = len(self.requests)
         await self.harness.ctx.notices.send("shop")
         await self.harness.settle()
-        changes = [change for request in self.requests[before:] for change in request.body.get("changes", ())]
+        changes = [
+            change
+            for request in self.requests[before:]
+            for change in request.body.get("changes", ())
+        ]
         return [(change["name"], change["reason"]) for change in changes]
 
     def last_line(self):
@@ -87,13 +99,18 @@ class Team:
     async def fail_flow_run(self, **spec):
         await apply(self.harness, "FlowTemplate", make_graph(STEPS))
         await apply(
-            self.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": {"templateRef": {"name": "import"}} | spec}
+            self.harness,
+            "FlowRun",
+            {"metadata": {"name": "run-1"}, "spec": {"templateRef": {"name": "import"}} | spec},
         )
         await work(self.admin, FAIL)
         await poll(self.harness)
 
     async def request_test(self, value):
-        broker = {"metadata": {"name": "default", "annotations": {"anvilmq.io/test-notice": value}}, "spec": {}}
+        broker = {
+            "metadata": {"name": "default", "annotations": {"anvilmq.io/test-notice": value}},
+            "spec": {},
+        }
         await apply(self.harness, "Broker", broker)
 
     def error(self):
@@ -114,7 +131,9 @@ async def team(harness, tmp_path):
         team.restart()
         with capture_logs() as logs:
             yield team
-    assert "T0PSECRET" not in str([logs, [body for key, body in harness.api.objects.items() if key[0] != "Secret"]])
+    assert "T0PSECRET" not in str(
+        [logs, [body for key, body in harness.api.objects.items() if key[0] != "Secret"]]
+    )
 
 
 async def test_failing_schedule_gives_one_notice_and_a_lasting_recovery_gives_another(team):
@@ -168,7 +187,9 @@ async def test_many_failures_share_one_request(team):
     body = team.requests[0].body
     assert body["omitted"] == 3
     assert len(body["text"]) <= 2_000
-    assert team.last_line().startswith(f"There are {23 - body['text'].count('is unhealthy')} more changes.")
+    assert team.last_line().startswith(
+        f"There are {23 - body['text'].count('is unhealthy')} more changes."
+    )
     team.restart()
     assert await team.after(2) == []
 
@@ -191,7 +212,9 @@ async def test_stopped_broker_is_reported_once_and_its_schedulers_stay_silent(te
         team.harness.pod_ready(ready=ready)
         await team.harness.converge("StatefulSet", "anvilmq")
 
-    await apply(team.harness, "JobScheduler", make_scheduler(overdueAfterSeconds=1, schedule="* * * * *"))
+    await apply(
+        team.harness, "JobScheduler", make_scheduler(overdueAfterSeconds=1, schedule="* * * * *")
+    )
     await set_ready(ready=False)
     assert await team.after(4.9) == []
     await resync(team.harness)
@@ -273,9 +296,24 @@ async def test_template_reports_the_failed_runs_that_nothing_else_started(team):
     [
         (("localhost",), "http://LOCALHOST:{}/own", ["/own"], None),
         ((), "http://localhost:{}/own", [PATH], None),
-        (("*.localhost",), "http://localhost:{}/own", [], "is not in the chart's notices.allowedHosts"),
-        (("localhost",), "http://localhost@127.0.0.1:{}/own", [], "is not in the chart's notices.allowedHosts"),
-        (("localhost",), "http://127.0.0.1:{}/own#@localhost/", [], "is not in the chart's notices.allowedHosts"),
+        (
+            ("*.localhost",),
+            "http://localhost:{}/own",
+            [],
+            "is not in the chart's notices.allowedHosts",
+        ),
+        (
+            ("localhost",),
+            "http://localhost@127.0.0.1:{}/own",
+            [],
+            "is not in the chart's notices.allowedHosts",
+        ),
+        (
+            ("localhost",),
+            "http://127.0.0.1:{}/own#@localhost/",
+            [],
+            "is not in the chart's notices.allowedHosts",
+        ),
         (("localhost",), "localhost:{}/T0PSECRET", [], "have an HTTP or HTTPS URL"),
         (("localhost",), "https://localhost:{}/T0PSECRET", [], "TLS"),
     ],
@@ -283,11 +321,14 @@ async def test_template_reports_the_failed_runs_that_nothing_else_started(team):
 async def test_namespace_can_use_only_an_allowed_host(team, hosts, url, paths, error):
     team.restart(notice_hosts=hosts)
     team.harness.api.put(
-        "Secret", {"metadata": {"name": "anvilmq-notices"}, "data": encoded({"url": url.format(team.port)})}
+        "Secret",
+        {"metadata": {"name": "anvilmq-notices"}, "data": encoded({"url": url.format(team.port)})},
     )
     await team.request_test("1")
     await team.after(0)
-    assert [(one.path, one.authorization is not None) for one in team.requests] == [(one, one == PATH) for one in paths]
+    assert [(one.path, one.authorization is not None) for one in team.requests] == [
+        (one, one == PATH) for one in paths
+    ]
     assert error in team.error() if error else team.error() is None
     assert any(call.name == "anvilmq-notices" for call in team.harness.api.calls) == bool(hosts)
 
@@ -334,7 +375,9 @@ async def test_failure_between_two_successes_is_reported_once_even_across_a_rest
 
 async def test_each_stopped_repair_is_reported_once(team):
     await apply(team.harness, "FlowTemplate", make_graph(STEPS))
-    await apply(team.harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": RUNS_IMPORT})
+    await apply(
+        team.harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": RUNS_IMPORT}
+    )
     await team.trigger(FAIL, tick_at_ms=CHRISTMAS_EVE_MS)
     for count in (1, 2):
         await team.admin.repair_scheduler(RepairSchedulerRequest(name="nightly"))
@@ -345,7 +388,11 @@ async def test_each_stopped_repair_is_reported_once(team):
             await team.check_health()
         team.restart()
         await team.after(60)
-        texts = [request.body["text"] for request in team.requests if "(RepairStopped)" in request.body["text"]]
+        texts = [
+            request.body["text"]
+            for request in team.requests
+            if "(RepairStopped)" in request.body["text"]
+        ]
         assert len(texts) == count
     assert texts[-1].splitlines()[-1] == (
         "JobScheduler `nightly` has a repair that stopped before every tick was done (RepairStopped). "
@@ -354,12 +401,16 @@ async def test_each_stopped_repair_is_reported_once(team):
 
 
 async def test_failed_backfill_names_its_day_and_step_and_never_counts_as_recovered(team):
-    team.restart(notice_cluster="eu-prod", notice_dashboard_url="https://{namespace}.example.com/jobs-ui/")
+    team.restart(
+        notice_cluster="eu-prod", notice_dashboard_url="https://{namespace}.example.com/jobs-ui/"
+    )
     inner = make_graph(STEPS) | {"metadata": {"name": "inner"}}
     await apply(team.harness, "FlowTemplate", inner)
     steps = [{"name": "each", "forEach": ["<!channel>"], "template": {"name": "inner"}}]
     await apply(team.harness, "FlowTemplate", make_graph(steps))
-    await apply(team.harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": RUNS_IMPORT})
+    await apply(
+        team.harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": RUNS_IMPORT}
+    )
     flow_id = await team.trigger(FAIL, tick_at_ms=CHRISTMAS_EVE_MS)
     await team.check_health()
     assert await team.after(0) == [("nightly", "BackfillFailed")]
@@ -377,7 +428,9 @@ async def test_failed_backfill_names_its_day_and_step_and_never_counts_as_recove
 
 async def test_work_with_a_misspelled_template_is_reported_after_the_settling_time(team):
     await apply(team.harness, "JobScheduler", {"metadata": {"name": "daily"}, "spec": RUNS_IMPORT})
-    await apply(team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]})
+    await apply(
+        team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
+    )
     assert await team.after(4.9) == []
     assert await team.after(0.2) == [("run-1", "TemplateNotReady"), ("daily", "TemplateNotReady")]
     team.restart()
@@ -393,7 +446,9 @@ async def test_work_with_a_misspelled_template_is_reported_after_the_settling_ti
 async def test_wait_of_a_long_run_is_timed_from_its_start(team, restarts_operator):
     steps = [{"name": "load", "job": {"queue": "reports", "name": "load", "delaySeconds": 7_200}}]
     await apply(team.harness, "FlowTemplate", make_graph(steps))
-    await apply(team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]})
+    await apply(
+        team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
+    )
     assert await team.after(30) == []
     team.harness.link.is_down = True
     await poll(team.harness)
@@ -405,7 +460,9 @@ async def test_wait_of_a_long_run_is_timed_from_its_start(team, restarts_operato
 
 async def test_runs_without_a_worker_are_reported_under_whatever_started_them(team):
     await apply(team.harness, "FlowTemplate", make_graph(STEPS))
-    await apply(team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]})
+    await apply(
+        team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
+    )
     direct = await team.admin.run_flow_template(RunFlowTemplateRequest(template="import"))
     assert await team.after(0) == []
     assert await team.after(4) == []
@@ -421,13 +478,19 @@ async def test_runs_without_a_worker_are_reported_under_whatever_started_them(te
 
 async def test_runs_with_a_pod_that_cannot_start_are_reported_without_the_cause_in_the_text(team):
     await apply(team.harness, "FlowTemplate", make_graph(STEPS))
-    await apply(team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]})
+    await apply(
+        team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
+    )
     direct = await team.admin.run_flow_template(RunFlowTemplateRequest(template="import"))
-    claim = ClaimJobsRequest(worker={"worker_id": "w"}, queues=["reports"], max_jobs=2, lease_ms=10 * MINUTE_MS)
+    claim = ClaimJobsRequest(
+        worker={"worker_id": "w"}, queues=["reports"], max_jobs=2, lease_ms=10 * MINUTE_MS
+    )
     deliveries = (await team.admin.claim_jobs(claim)).deliveries
     blocked = {"reason": "PodNotStarting", "message": "<!channel> no such image"}
     for job in deliveries:
-        report = ReportProgressRequest(job_id=job.job_id, lease_token=job.lease_token, blocked=blocked)
+        report = ReportProgressRequest(
+            job_id=job.job_id, lease_token=job.lease_token, blocked=blocked
+        )
         await team.admin.report_progress(report)
     assert await team.after(0) == []
     assert await team.after(4) == []
@@ -437,7 +500,9 @@ async def test_runs_with_a_pod_that_cannot_start_are_reported_without_the_cause_
 
 
 async def test_lasting_hazard_does_not_hide_a_later_failure(team):
-    team.harness.api.put("CronJob", {"metadata": {"name": "nightly"}, "spec": {"schedule": "0 0 * * *"}})
+    team.harness.api.put(
+        "CronJob", {"metadata": {"name": "nightly"}, "spec": {"schedule": "0 0 * * *"}}
+    )
     imported = make_scheduler(schedule="0 0 1 1 *")
     await apply(team.harness, "JobScheduler", imported)
     await team.tick(COMPLETE)
@@ -517,7 +582,8 @@ async def test_unknown_format_is_shown_in_the_status(team):
 
 
 @pytest.mark.parametrize(
-    ("header", "quiet_minutes"), [("900", 14), ("date", 14), ("99999999", 59), ("soon", 0), ("-5", 0), ("nan", 0)]
+    ("header", "quiet_minutes"),
+    [("900", 14), ("date", 14), ("99999999", 59), ("soon", 0), ("-5", 0), ("nan", 0)],
 )
 async def test_retry_after_is_honoured(team, header, quiet_minutes):
     if header == "date":
@@ -539,14 +605,18 @@ async def test_namespaces_take_turns_at_a_shared_receiver(team, monkeypatch):
     monkeypatch.setattr(receivers, "asyncio", SimpleNamespace(sleep=sleep))
     sender = receivers.Sender(team.harness.clock, interval_s=60)
     for path in ("shared", "shared", "own", "shared"):
-        await sender.post(receivers.Receiver(URL(f"http://127.0.0.1:{team.port}/{path}"), "", Format.TEXT), {})
+        await sender.post(
+            receivers.Receiver(URL(f"http://127.0.0.1:{team.port}/{path}"), "", Format.TEXT), {}
+        )
     assert waits == [0, 1, 0, 2]
 
 
 @pytest.mark.parametrize(
     "error", [errors.Unavailable("down", outcome="not_sent"), KubeError(503, "Unavailable", "down")]
 )
-async def test_notice_is_sent_without_details_if_the_broker_cannot_be_called(team, monkeypatch, error):
+async def test_notice_is_sent_without_details_if_the_broker_cannot_be_called(
+    team, monkeypatch, error
+):
     async def call(*_):
         raise error
 
@@ -558,11 +628,20 @@ async def test_notice_is_sent_without_details_if_the_broker_cannot_be_called(tea
 
 async def test_failed_trial_of_a_runner_is_reported_once(team):
     def fail(cause):
-        condition = {"type": "UpToDate", "status": "False", "reason": "UpgradeFailed", "message": cause}
-        pool["status"] |= {"conditions": [condition | {"lastTransitionTime": "2020-01-01T00:00:00Z"}]}
+        condition = {
+            "type": "UpToDate",
+            "status": "False",
+            "reason": "UpgradeFailed",
+            "message": cause,
+        }
+        pool["status"] |= {
+            "conditions": [condition | {"lastTransitionTime": "2020-01-01T00:00:00Z"}]
+        }
         team.restart()
 
-    team.harness.api.put("WorkerPool", {"metadata": {"name": "anvilmq-runner"}, "spec": {}, "status": {}})
+    team.harness.api.put(
+        "WorkerPool", {"metadata": {"name": "anvilmq-runner"}, "spec": {}, "status": {}}
+    )
     pool = team.harness.api.get("WorkerPool", "anvilmq-runner")
     fail("pod one was OOMKilled")
     assert await team.after(0) == [("anvilmq-runner", "UpgradeFailed")]

@@ -1,4 +1,6 @@
-"""References in the pods of steps, and pod defaults, from the manifest through the broker to the rendered Job."""
+"""References in the pods of steps, and pod defaults, from the manifest through the broker to the
+rendered Job.
+"""
 
 import json
 
@@ -24,27 +26,46 @@ async def admin(harness):
 
 
 def step(name, value="", *, container=(), job=(), **fields):
-    main = {"name": "main", "image": "etl:1", "env": [{"name": "V", "value": value}], **dict(container)}
+    main = {
+        "name": "main",
+        "image": "etl:1",
+        "env": [{"name": "V", "value": value}],
+        **dict(container),
+    }
     return {"name": name, "job": {"pod": {"spec": {"containers": [main]}}, **dict(job)}, **fields}
 
 
 async def store(harness, *steps, **spec):
     params = [{"name": "day", "default": "monday"}]
-    await apply(harness, TEMPLATE[0], {"metadata": {"name": "etl"}, "spec": {"params": params, "steps": steps, **spec}})
+    await apply(
+        harness,
+        TEMPLATE[0],
+        {"metadata": {"name": "etl"}, "spec": {"params": params, "steps": steps, **spec}},
+    )
     return conditions.find(harness.status(*TEMPLATE), "Ready")
 
 
 async def start(admin, **params):
-    request = flow_template_service_pb2.RunFlowTemplateRequest(template="etl", parameters_json=json.dumps(params))
+    request = flow_template_service_pb2.RunFlowTemplateRequest(
+        template="etl", parameters_json=json.dumps(params)
+    )
     return (await admin.run_flow_template(request)).flow_id
 
 
 async def claim(harness, admin, result=None):
     """Complete the only job that can run, and return its handler and its payload."""
-    request = worker_service_pb2.ClaimJobsRequest(worker={"worker_id": "w"}, queues=["flowtemplate-etl"], max_jobs=9)
+    request = worker_service_pb2.ClaimJobsRequest(
+        worker={"worker_id": "w"}, queues=["flowtemplate-etl"], max_jobs=9
+    )
     (job,) = (await admin.claim_jobs(request)).deliveries
-    settlement = {"job_id": job.job_id, "lease_token": job.lease_token, "result": json.dumps(result).encode()}
-    await admin.settle_jobs(worker_service_pb2.SettleJobsRequest(settlements=[settlement | COMPLETE]))
+    settlement = {
+        "job_id": job.job_id,
+        "lease_token": job.lease_token,
+        "result": json.dumps(result).encode(),
+    }
+    await admin.settle_jobs(
+        worker_service_pb2.SettleJobsRequest(settlements=[settlement | COMPLETE])
+    )
     return handler_of(harness, job.name), job.data
 
 
@@ -55,7 +76,15 @@ def handler_of(harness, name):
 
 def render(handler, payload):
     """Return the first container of a job's pod, and the payload that it sees."""
-    job = attempt.job(POOL, handler, attempt.AttemptId("J", 1), labels={}, variables={}, payload=payload, timeout_s=9)
+    job = attempt.job(
+        POOL,
+        handler,
+        attempt.AttemptId("J", 1),
+        labels={},
+        variables={},
+        payload=payload,
+        timeout_s=9,
+    )
     pod = job["spec"]["template"]
     return pod["spec"]["containers"][0], pod["metadata"]["annotations"]["anvilmq.io/payload"]
 
@@ -68,7 +97,9 @@ async def test_each_kind_of_reference_reaches_the_pod_and_implies_its_dependency
     item = {"file": "a$$(HOME)", "range": {"to": 2}}
     ready = await store(
         harness,
-        step("load", "$(item.file) $(item?.size) $(item.range) $(steps.list.state)", forEach=[item]),
+        step(
+            "load", "$(item.file) $(item?.size) $(item.range) $(steps.list.state)", forEach=[item]
+        ),
         step("list", "$(params.day)/$(run.id) $$(params.day) $(HOME)"),
         step("sum", "$(steps.load.result) $(data.n)", job={"data": {"n": 1}}),
         **{"finally": [step("report", "$(flow.state)")]},
@@ -83,7 +114,12 @@ async def test_each_kind_of_reference_reaches_the_pod_and_implies_its_dependency
 
 async def test_a_step_is_skipped_with_the_step_whose_result_its_pod_uses(harness, admin):
     skipped = step("check", when={"value": "$(params.day)", "in": ["sunday"]})
-    await store(harness, skipped, step("load", "$(steps.check.result)"), step("join", "$(steps.load.result?)"))
+    await store(
+        harness,
+        skipped,
+        step("load", "$(steps.check.result)"),
+        step("join", "$(steps.load.result?)"),
+    )
     await start(admin)
     assert await next_value(harness, admin) == "null"
 
@@ -129,9 +165,13 @@ def test_the_reserved_object_is_removed_from_an_edited_payload():
     ],
 )
 @pytest.mark.parametrize("other", ["", "$(params.day)"])
-async def test_a_reference_that_cannot_be_resolved_stays_as_text(harness, admin, reference, job, cause, other):
+async def test_a_reference_that_cannot_be_resolved_stays_as_text(
+    harness, admin, reference, job, cause, other
+):
     later = step("later", job={"data": {"after": "$(steps.load.state)"}})
-    ready = await store(harness, step("load", reference + other, job=job), later, **{"finally": [step("report")]})
+    ready = await store(
+        harness, step("load", reference + other, job=job), later, **{"finally": [step("report")]}
+    )
     (warning,) = harness.status(*TEMPLATE)["warnings"]
     field = "spec.steps[0].job.pod.spec.containers[main].env[V].value"
     assert warning.startswith(f"{field}: {reference} stays as text, because {cause}")
@@ -142,7 +182,11 @@ async def test_a_reference_that_cannot_be_resolved_stays_as_text(harness, admin,
 
 async def test_a_variable_of_the_same_name_and_shell_syntax_are_left_alone(harness, admin):
     env = [{"name": "item", "value": "own"}, {"name": "V", "value": "$(item) $(params.day)"}]
-    command = ["sh", "-c", "echo $(V) $(item) $(date +%s) $((1 + 2)) $(run.sh) $(run all) $$(params.day)"]
+    command = [
+        "sh",
+        "-c",
+        "echo $(V) $(item) $(date +%s) $((1 + 2)) $(run.sh) $(run all) $$(params.day)",
+    ]
     await store(harness, step("load", container={"env": env, "command": command}, forEach=[1]))
     assert "warnings" not in harness.status(*TEMPLATE)
     await start(admin)
@@ -152,8 +196,12 @@ async def test_a_variable_of_the_same_name_and_shell_syntax_are_left_alone(harne
 async def test_a_reference_in_any_other_field_gets_a_warning_with_the_form_that_works(harness):
     mounts = [{"name": "in", "mountPath": "/in", "subPath": "$(run.id)"}]
     load = step("load", container={"args": ["$(params.day)"], "volumeMounts": mounts})
-    load["job"]["pod"]["spec"]["volumes"] = [{"name": "in", "persistentVolumeClaim": {"claimName": "$(data.pvc)"}}]
-    await store(harness, load, {"name": "tell", "job": {"http": {"url": "http://chat/$(params.day)"}}})
+    load["job"]["pod"]["spec"]["volumes"] = [
+        {"name": "in", "persistentVolumeClaim": {"claimName": "$(data.pvc)"}}
+    ]
+    await store(
+        harness, load, {"name": "tell", "job": {"http": {"url": "http://chat/$(params.day)"}}}
+    )
     args, mount, volume, url = harness.status(*TEMPLATE)["warnings"]
     assert args == (
         "spec.steps[0].job.pod.spec.containers[main].args[0]: $(params.day) stays as text; "
@@ -165,51 +213,92 @@ async def test_a_reference_in_any_other_field_gets_a_warning_with_the_form_that_
     assert url.startswith("spec.steps[1].job.http.url: $(params.day) stays as text")
 
 
-async def test_names_of_secrets_and_service_accounts_are_not_replaced_without_their_lists(harness, admin):
+async def test_names_of_secrets_and_service_accounts_are_not_replaced_without_their_lists(
+    harness, admin
+):
     name = "$(params.day)"
-    variables = [{"name": "V", "value": name}, {"name": "S", "valueFrom": {"secretKeyRef": {"name": name, "key": "a"}}}]
+    variables = [
+        {"name": "V", "value": name},
+        {"name": "S", "valueFrom": {"secretKeyRef": {"name": name, "key": "a"}}},
+    ]
     load = step("load", container={"env": variables, "envFrom": [{"secretRef": {"name": name}}]})
     load["job"]["pod"]["spec"]["serviceAccountName"] = name
     await store(harness, load)
     await start(admin)
     handler, payload = await claim(harness, admin)
-    job = attempt.job(POOL, handler, attempt.AttemptId("J", 1), labels={}, variables={}, payload=payload, timeout_s=9)
+    job = attempt.job(
+        POOL,
+        handler,
+        attempt.AttemptId("J", 1),
+        labels={},
+        variables={},
+        payload=payload,
+        timeout_s=9,
+    )
     pod = json.dumps(job["spec"]["template"]["spec"])
-    assert (pod.count('"monday"'), pod.count(f'"{name}"'), len(harness.status(*TEMPLATE)["warnings"])) == (1, 3, 3)
+    assert (
+        pod.count('"monday"'),
+        pod.count(f'"{name}"'),
+        len(harness.status(*TEMPLATE)["warnings"]),
+    ) == (1, 3, 3)
 
 
 async def test_values_of_references_count_toward_the_payloads_limit(harness, admin):
     await store(harness, step("load", "$(params.day)"), step("plain"))
     await start(admin, day="x" * 1_000)
-    request = worker_service_pb2.ClaimJobsRequest(worker={"worker_id": "w"}, queues=["flowtemplate-etl"], max_jobs=9)
+    request = worker_service_pb2.ClaimJobsRequest(
+        worker={"worker_id": "w"}, queues=["flowtemplate-etl"], max_jobs=9
+    )
     deliveries = (await admin.claim_jobs(request)).deliveries
-    assert {job.name: len(job.data) > 1_000 for job in deliveries} == {"etl/load": True, "etl/plain": False}
+    assert {job.name: len(job.data) > 1_000 for job in deliveries} == {
+        "etl/load": True,
+        "etl/plain": False,
+    }
 
 
 async def test_a_scheduler_warns_of_references_that_only_steps_can_use(harness):
     spec = {"schedule": "@daily", "jobTemplate": step("load", "$(run.date) $(data.a)")["job"]}
     await apply(harness, "JobScheduler", {"metadata": {"name": "load"}, "spec": spec})
     (warning,) = harness.status("JobScheduler", "load")["warnings"]
-    assert warning.endswith("$(run.date) stays as text, because only the steps of a FlowTemplate can use it")
+    assert warning.endswith(
+        "$(run.date) stays as text, because only the steps of a FlowTemplate can use it"
+    )
 
 
 VALIDATED = {
     "image": "etl:$(params.tag)",
-    "resources": {"requests": {"memory": "$(params.gb)Gi", "cpu": "$(params.gb)"}, "limits": {"cpu": "50m"}},
-    "env": [{"name": "V", "valueFrom": {"secretKeyRef": {"name": "tokens", "key": "$(params.key)"}}}],
+    "resources": {
+        "requests": {"memory": "$(params.gb)Gi", "cpu": "$(params.gb)"},
+        "limits": {"cpu": "50m"},
+    },
+    "env": [
+        {"name": "V", "valueFrom": {"secretKeyRef": {"name": "tokens", "key": "$(params.key)"}}}
+    ],
 }
 VALID = {"tag": "2", "gb": "1.5", "key": "eu.token"}
 
 
-async def test_references_fill_in_tags_quantities_and_keys_and_the_dry_run_gets_samples(harness, admin):
-    await store(harness, step("load", container=VALIDATED), params=[{"name": name} for name in VALID])
+async def test_references_fill_in_tags_quantities_and_keys_and_the_dry_run_gets_samples(
+    harness, admin
+):
+    await store(
+        harness, step("load", container=VALIDATED), params=[{"name": name} for name in VALID]
+    )
     await start(admin, **VALID)
     handler, payload = await claim(harness, admin)
 
     def values(one):
-        return one["image"], one["resources"]["requests"], one["env"][-1]["valueFrom"]["secretKeyRef"]["key"]
+        return (
+            one["image"],
+            one["resources"]["requests"],
+            one["env"][-1]["valueFrom"]["secretKeyRef"]["key"],
+        )
 
-    assert values(render(handler, payload)[0]) == ("etl:2", {"memory": "1.5Gi", "cpu": "1.5"}, "eu.token")
+    assert values(render(handler, payload)[0]) == (
+        "etl:2",
+        {"memory": "1.5Gi", "cpu": "1.5"},
+        "eu.token",
+    )
     (sample,) = attempt.sample_pod(POOL, handler)["spec"]["containers"]
     assert values(sample) == ("etl:sample", {"memory": "128Mi", "cpu": "50m"}, "sample")
 
@@ -225,23 +314,34 @@ async def test_references_fill_in_tags_quantities_and_keys_and_the_dry_run_gets_
     ],
 )
 async def test_an_invalid_value_fails_the_job(harness, admin, name, value, problem):
-    await store(harness, step("load", container=VALIDATED), params=[{"name": name} for name in VALID])
+    await store(
+        harness, step("load", container=VALIDATED), params=[{"name": name} for name in VALID]
+    )
     await start(admin, **VALID | {name: value})
-    with pytest.raises(attempt.PayloadUnusable, match=f"params.{name}.* is not a valid {problem}; correct the value"):
+    with pytest.raises(
+        attempt.PayloadUnusable,
+        match=f"params.{name}.* is not a valid {problem}; correct the value",
+    ):
         render(*await claim(harness, admin))
 
 
 async def test_an_undeclared_reference_in_an_image_is_an_error(harness):
     ready = await store(harness, step("load", container={"image": "etl:$(params.tag)"}))
     assert ready["status"] == "False"
-    assert "image: $(params.tag) cannot be replaced, because there is no parameter named 'tag'" in ready["message"]
+    assert (
+        "image: $(params.tag) cannot be replaced, because there is no parameter named 'tag'"
+        in ready["message"]
+    )
 
 
 async def test_a_reference_that_an_edit_adds_fails_a_run_that_has_no_value_for_it(harness, admin):
     await store(harness, step("load", "$(params.day)"))
     await start(admin)
     await store(harness, step("load", "$(run.date)"))
-    with pytest.raises(attempt.PayloadUnusable, match=r"variable V needs \$\(run.date\), which is newer than this run"):
+    with pytest.raises(
+        attempt.PayloadUnusable,
+        match=r"variable V needs \$\(run.date\), which is newer than this run",
+    ):
         render(*await claim(harness, admin))
 
 
@@ -251,7 +351,9 @@ def test_only_a_step_takes_values_from_the_reserved_object():
     assert (container["env"][-1]["value"], seen) == ("$(item)", payload.decode())
 
 
-async def test_a_template_that_an_earlier_release_stored_is_applied_again(harness, admin, monkeypatch):
+async def test_a_template_that_an_earlier_release_stored_is_applied_again(
+    harness, admin, monkeypatch
+):
     with monkeypatch.context() as earlier:
         earlier.setattr(pod_references.planning, "strings_in", lambda *_, **_options: iter(()))
         await store(harness, step("load", "$(params.day)"), updatePolicy="NewRuns")
@@ -264,11 +366,19 @@ async def test_a_template_that_an_earlier_release_stored_is_applied_again(harnes
     assert attempt.unreplaced(handler, payload) == ["$(params.day)"]
     await start(admin)
     handler, payload = await claim(harness, admin)
-    assert (render(handler, payload)[0]["env"][-1]["value"], attempt.unreplaced(handler, payload)) == ("monday", [])
+    assert (
+        render(handler, payload)[0]["env"][-1]["value"],
+        attempt.unreplaced(handler, payload),
+    ) == ("monday", [])
 
 
-async def test_a_condition_that_an_earlier_release_accepted_does_not_prevent_that(harness, admin, monkeypatch):
-    steps = step("load", "$(params.day)"), step("never", when={"value": "$(params.day)", "in": [True]})
+async def test_a_condition_that_an_earlier_release_accepted_does_not_prevent_that(
+    harness, admin, monkeypatch
+):
+    steps = (
+        step("load", "$(params.day)"),
+        step("never", when={"value": "$(params.day)", "in": [True]}),
+    )
     with monkeypatch.context() as earlier:
         earlier.setattr(pod_references.planning, "strings_in", lambda *_, **_options: iter(()))
         earlier.setattr(broker_conditions, "impossible", lambda _: iter(()))
@@ -287,7 +397,9 @@ async def test_a_template_is_applied_again_after_its_broker_was_down(harness, ad
     restored = (await admin.get_flow_template(request)).template
     restored.root.graph.steps[0].job.data = b""
     await harness.set_broker(suspend=True)
-    await admin.upsert_flow_template(flow_template_service_pb2.UpsertFlowTemplateRequest(template=restored))
+    await admin.upsert_flow_template(
+        flow_template_service_pb2.UpsertFlowTemplateRequest(template=restored)
+    )
     await harness.set_broker(suspend=False)
     await harness.broker_ready()
     await resync(harness)
@@ -297,10 +409,17 @@ async def test_a_template_is_applied_again_after_its_broker_was_down(harness, ad
 
 async def test_the_defaults_are_validated_pinned_and_can_contain_references(harness, admin):
     default = {"name": "main", "image": "etl:1", "env": [{"name": "DAY", "value": "$(params.day)"}]}
-    load = {"name": "load", "job": {"pod": {"spec": {"containers": [{"name": "main", "args": ["load"]}]}}}}
+    load = {
+        "name": "load",
+        "job": {"pod": {"spec": {"containers": [{"name": "main", "args": ["load"]}]}}},
+    }
     await store(harness, load, podDefaults={"spec": {"containers": [default]}})
-    (revision,) = (body for (kind, *_), body in harness.api.objects.items() if kind == "ControllerRevision")
-    assert revision["data"]["handlers"][0]["pod"] == {"spec": {"containers": [default | {"args": ["load"]}]}}
+    (revision,) = (
+        body for (kind, *_), body in harness.api.objects.items() if kind == "ControllerRevision"
+    )
+    assert revision["data"]["handlers"][0]["pod"] == {
+        "spec": {"containers": [default | {"args": ["load"]}]}
+    }
     await start(admin)
     assert await next_value(harness, admin) == "monday"
     ready = await store(harness, load, podDefaults={"spec": {"volumes": "scratch"}})
@@ -308,9 +427,13 @@ async def test_the_defaults_are_validated_pinned_and_can_contain_references(harn
 
 
 async def test_a_nested_template_does_not_inherit_the_defaults(harness, admin):
-    await apply(harness, TEMPLATE[0], {"metadata": {"name": "inner"}, "spec": {"steps": [step("parse")]}})
+    await apply(
+        harness, TEMPLATE[0], {"metadata": {"name": "inner"}, "spec": {"steps": [step("parse")]}}
+    )
     nested = {"name": "nested", "template": {"name": "inner"}}
-    await store(harness, step("load"), nested, podDefaults={"spec": {"serviceAccountName": "importer"}})
+    await store(
+        harness, step("load"), nested, podDefaults={"spec": {"serviceAccountName": "importer"}}
+    )
     pods = [handler_of(harness, name).pod["spec"] for name in ("etl/load", "inner/parse")]
     assert [pod.get("serviceAccountName") for pod in pods] == ["importer", None]
 
@@ -324,7 +447,10 @@ def test_a_pod_is_merged_over_the_defaults():
         "args": ["a", "b"],
         "env": [secret, url],
         "resources": {"limits": {"cpu": 1, "memory": "1Gi"}},
-        "volumeMounts": [{"name": "a", "mountPath": "/in", "readOnly": True}, {"name": "a", "mountPath": "/out"}],
+        "volumeMounts": [
+            {"name": "a", "mountPath": "/in", "readOnly": True},
+            {"name": "a", "mountPath": "/out"},
+        ],
     }
     own_main = {
         "name": "main",
@@ -333,7 +459,11 @@ def test_a_pod_is_merged_over_the_defaults():
         "resources": {"limits": {"cpu": 2}},
         "volumeMounts": [{"name": "b", "mountPath": "/in"}],
     }
-    default = {"containers": [proxy, default_main], "volumes": [{"name": "a", "emptyDir": {}}], "hostname": "etl"}
+    default = {
+        "containers": [proxy, default_main],
+        "volumes": [{"name": "a", "emptyDir": {}}],
+        "hostname": "etl",
+    }
     own = {"containers": [own_main], "volumes": [{"name": "a", "configMap": {"name": "c"}}]}
     main = {
         "name": "main",
@@ -343,7 +473,9 @@ def test_a_pod_is_merged_over_the_defaults():
         "resources": {"limits": {"cpu": 2, "memory": "1Gi"}},
         "volumeMounts": [{"name": "b", "mountPath": "/in"}, {"name": "a", "mountPath": "/out"}],
     }
-    assert pod_defaults.merge({"spec": own}, {"metadata": {"labels": {"team": "data"}}, "spec": default}) == {
+    assert pod_defaults.merge(
+        {"spec": own}, {"metadata": {"labels": {"team": "data"}}, "spec": default}
+    ) == {
         "metadata": {"labels": {"team": "data"}},
         "spec": {
             "containers": [main, proxy],
@@ -370,20 +502,28 @@ def test_a_merged_variable_follows_the_variables_that_it_refers_to():
 )  # fmt: skip
 def test_default_init_containers_keep_their_order(own, expected):
     default = {"initContainers": [{"name": name, "image": "base"} for name in ("clone", "install")]}
-    merged = pod_defaults.merge({"initContainers": [{"name": name, "tty": True} for name in own]}, default)
-    assert [(item["name"], "image" in item, "tty" in item) for item in merged["initContainers"]] == [
-        (name, name in ("clone", "install"), name in own) for name in expected.split()
-    ]
+    merged = pod_defaults.merge(
+        {"initContainers": [{"name": name, "tty": True} for name in own]}, default
+    )
+    assert [
+        (item["name"], "image" in item, "tty" in item) for item in merged["initContainers"]
+    ] == [(name, name in ("clone", "install"), name in own) for name in expected.split()]
 
 
 @pytest.mark.parametrize(
     ("value", "is_warned"), [("$(steps.build.result.tag)", True), ("$(steps.build.result?)", False)]
 )
-async def test_steps_that_handle_failure_are_warned_of_an_inherited_result(harness, value, is_warned):
+async def test_steps_that_handle_failure_are_warned_of_an_inherited_result(
+    harness, value, is_warned
+):
     defaults = {"spec": {"containers": [{"name": "main", "env": [{"name": "V", "value": value}]}]}}
     bare = {"container": {"env": []}}
     cleanups = [step("destroy", **bare), step("overridden"), step("own", value)]
-    steps = step("build"), step("test", **bare), step("alert", runIf="Failed", dependsOn=["test"], **bare)
+    steps = (
+        step("build"),
+        step("test", **bare),
+        step("alert", runIf="Failed", dependsOn=["test"], **bare),
+    )
     await store(harness, *steps, podDefaults=defaults, **{"finally": cleanups})
     expected = [
         f"spec.{field}.job.pod.spec.containers[main].env[V].value: step {name!r} inherits $(steps.build.result.tag) "
@@ -395,12 +535,20 @@ async def test_steps_that_handle_failure_are_warned_of_an_inherited_result(harne
 
 
 @pytest.mark.parametrize(
-    ("fields", "path"), [({}, "/dev/termination-log"), ({"terminationMessagePath": "/tmp/out"}, "/tmp/out")]
+    ("fields", "path"),
+    [({}, "/dev/termination-log"), ({"terminationMessagePath": "/tmp/out"}, "/tmp/out")],
 )
 def test_only_the_first_container_gets_the_result_file(fields, path):
-    pod = {"spec": {"initContainers": [{"name": "init"}], "containers": [{"name": "a", **fields}, {"name": "b"}]}}
+    pod = {
+        "spec": {
+            "initContainers": [{"name": "init"}],
+            "containers": [{"name": "a", **fields}, {"name": "b"}],
+        }
+    }
     options = {"labels": {}, "variables": {}, "payload": b"", "timeout_s": 9}
-    spec = attempt.job(POOL, Handler("work", pod), attempt.AttemptId("J", 1), **options)["spec"]["template"]["spec"]
+    spec = attempt.job(POOL, Handler("work", pod), attempt.AttemptId("J", 1), **options)["spec"][
+        "template"
+    ]["spec"]
     assert [
         (container["name"], variable["value"])
         for container in (*spec["initContainers"], *spec["containers"])
@@ -410,7 +558,9 @@ def test_only_the_first_container_gets_the_result_file(fields, path):
 
 
 async def test_a_field_of_a_parameter_reaches_the_pod(harness, admin):
-    await store(harness, step("load", "$(params.db.hosts.0)"), params=[{"name": "db", "type": "Object"}])
+    await store(
+        harness, step("load", "$(params.db.hosts.0)"), params=[{"name": "db", "type": "Object"}]
+    )
     assert "warnings" not in harness.status(*TEMPLATE)
     await start(admin, db={"hosts": ["eu"]})
     assert await next_value(harness, admin) == "eu"
@@ -442,7 +592,9 @@ async def test_a_policy_that_denies_a_pod_is_a_warning_of_its_template(harness):
 async def test_reference_that_was_left_from_argo_or_tekton_gives_a_warning(harness, text):
     await store(harness, step("a", "$(params.day)", container={"args": [f"cd {text}"]}))
     (warning,) = harness.status(*TEMPLATE)["warnings"]
-    assert warning.startswith(f"spec.steps[0].job.pod.spec.containers[main].args[0]: {text} stays as text")
+    assert warning.startswith(
+        f"spec.steps[0].job.pod.spec.containers[main].args[0]: {text} stays as text"
+    )
     assert ("Argo Workflows" if text.startswith("{") else "Tekton") in warning
 
 
@@ -464,7 +616,9 @@ async def test_status_warns_of_a_tag_that_escapes_the_allowed_images(harness):
 async def test_status_warns_of_a_nested_template_with_the_same_slot(harness):
     inner = {"concurrency": {"name": "database"}, "steps": [step("a")]}
     await apply(harness, TEMPLATE[0], {"metadata": {"name": "inner"}, "spec": inner})
-    await store(harness, {"name": "a", "template": {"name": "inner"}}, concurrency={"name": "database"})
+    await store(
+        harness, {"name": "a", "template": {"name": "inner"}}, concurrency={"name": "database"}
+    )
     (warning,) = harness.status(*TEMPLATE)["warnings"]
     assert warning.startswith("spec.concurrency.name: the nested template inner needs the slot")
 
@@ -484,6 +638,8 @@ async def test_text_that_resembles_a_reference_of_another_tool_gives_no_warning(
 @pytest.mark.parametrize(("value", "is_named"), [("db-$(params.day)", True), ("Other", False)])
 async def test_rejected_pod_names_the_list_that_its_reference_needs(harness, value, is_named):
     harness.api.fail(422, f'name: Invalid value: "{value}"', times=100, method="POST", kind="Pod")
-    ready = await store(harness, step("load", container={"envFrom": [{"secretRef": {"name": "db-$(params.day)"}}]}))
+    ready = await store(
+        harness, step("load", container={"envFrom": [{"secretRef": {"name": "db-$(params.day)"}}]})
+    )
     assert ready["reason"] == "InvalidTemplate"
     assert ("allowedNames.secrets" in ready["message"]) == is_named

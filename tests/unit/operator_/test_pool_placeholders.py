@@ -54,7 +54,9 @@ async def test_failed_cancellation_is_repeated_after_a_restart(harness):
     await remove_step_of_active_run(harness, errors.Unavailable("simulated outage"))
     harness.link.responses.clear()
     ctx = harness.ctx
-    restarted = ManagedPools(ctx.settings, ctx.kube, ctx.brokers, ctx.registry, ctx.clock, ctx.events)
+    restarted = ManagedPools(
+        ctx.settings, ctx.kube, ctx.brokers, ctx.registry, ctx.clock, ctx.events
+    )
     await restarted.sync(NAMESPACE)
     assert await state(harness, "load") == "JOB_STATE_CANCELLED"
     assert handler_names(harness) == ["etl/extract"]
@@ -87,4 +89,7 @@ async def test_scheduler_and_template_with_one_name_get_different_placeholders(m
         {"name": "etl/load", "queues": ["steps"], "owner": {"kind": "FlowTemplate", "name": "etl"}},
     ]
     placeholders = await pools._cancel_removed("shop", before, [], has_kube_access=True)
-    assert [item["name"] for item in placeholders] == ["etl/.removed-jobscheduler", "etl/.removed-flowtemplate"]
+    assert [item["name"] for item in placeholders] == [
+        "etl/.removed-jobscheduler",
+        "etl/.removed-flowtemplate",
+    ]

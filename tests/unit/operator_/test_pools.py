@@ -14,7 +14,10 @@ from tests.unit.operator_.harness import NAMESPACE, make_scheduler, running
 
 POOL, NAME = "WorkerPool", "anvilmq-pool-reports"
 APP = {"image": "registry.test/reports:1", "app": "shop:app"}
-POD = {"name": "dump", "pod": {"spec": {"containers": [{"name": "main", "image": "registry.test/dump:1"}]}}}
+POD = {
+    "name": "dump",
+    "pod": {"spec": {"containers": [{"name": "main", "image": "registry.test/dump:1"}]}},
+}
 HTTP = {"name": "warm", "http": {"url": "http://shop/warm", "headersFrom": {"secretName": "tasks"}}}
 ELASTIC = {**APP, "concurrency": 2, "replicas": {"min": 0, "max": 4}}
 
@@ -26,7 +29,9 @@ async def ready(harness):
 
 
 async def apply(harness, **spec):
-    harness.api.put(POOL, {"metadata": {"name": "reports"}, "spec": {"queues": ["reports", "mail"], **spec}})
+    harness.api.put(
+        POOL, {"metadata": {"name": "reports"}, "spec": {"queues": ["reports", "mail"], **spec}}
+    )
     await harness.converge(POOL, "reports")
 
 
@@ -50,12 +55,16 @@ def message(harness):
 
 
 async def add_jobs(harness, count, queue="reports"):
-    request = job_service_pb2.AddJobBulkRequest(jobs=[types_pb2.JobSpec(queue=queue, name="build")] * count)
+    request = job_service_pb2.AddJobBulkRequest(
+        jobs=[types_pb2.JobSpec(queue=queue, name="build")] * count
+    )
     await Admin(harness.link._loopback).add_job_bulk(request)
 
 
 async def pause(harness, queue="reports"):
-    await Admin(harness.link._loopback).pause_queue(queue_service_pb2.PauseQueueRequest(queue=queue))
+    await Admin(harness.link._loopback).pause_queue(
+        queue_service_pb2.PauseQueueRequest(queue=queue)
+    )
 
 
 async def roll_out(harness, **counts):
@@ -74,13 +83,29 @@ def put_worker(harness, age_s=0, **container):
 
 
 async def test_app_runs_with_the_broker_address_a_token_and_its_grace_period(ready):
-    await apply(ready, **APP, graceSeconds=120, tokenSecretName="narrow", env=[{"name": "MODE", "value": "fast"}])
+    await apply(
+        ready,
+        **APP,
+        graceSeconds=120,
+        tokenSecretName="narrow",
+        env=[{"name": "MODE", "value": "fast"}],
+    )
     spec = pod_spec(ready)
     (container,) = spec["containers"]
     variables = {item["name"]: item["value"] for item in container["env"]}
-    assert container["command"][:5] == ["anvilmq", "worker", "run", "shop:app", "--queues=reports,mail"]
+    assert container["command"][:5] == [
+        "anvilmq",
+        "worker",
+        "run",
+        "shop:app",
+        "--queues=reports,mail",
+    ]
     assert variables["ANVILMQ_URL"] == "anvilmq://anvilmq.shop.svc:50051"
-    assert (variables["ANVILMQ_GRACE"], spec["terminationGracePeriodSeconds"], variables["MODE"]) == (
+    assert (
+        variables["ANVILMQ_GRACE"],
+        spec["terminationGracePeriodSeconds"],
+        variables["MODE"],
+    ) == (
         "120s",
         130,
         "fast",
@@ -106,7 +131,12 @@ async def test_overlay_merges_named_items_and_cannot_change_the_selector(ready):
     mounts = [{"name": "data", "mountPath": path} for path in ("/a", "/b")]
     overlay = {
         "metadata": {"labels": {"team": "a", "anvilmq.io/pool": "other"}},
-        "spec": {"containers": [{"name": "worker", "volumeMounts": mounts}, {"name": "proxy", "image": "proxy"}]},
+        "spec": {
+            "containers": [
+                {"name": "worker", "volumeMounts": mounts},
+                {"name": "proxy", "image": "proxy"},
+            ]
+        },
     }
     await apply(ready, **APP, podTemplate=overlay, env=[source])
     worker, proxy = pod_spec(ready)["containers"]
@@ -156,7 +186,9 @@ async def test_restarted_operator_waits_before_scaling_down(ready):
 
 
 async def test_idle_pool_causes_no_writes_even_if_the_server_changes_its_template(ready):
-    ready.api.mutate = lambda body: body["kind"] == "Deployment" and body["spec"].pop("revisionHistoryLimit")
+    ready.api.mutate = lambda body: (
+        body["kind"] == "Deployment" and body["spec"].pop("revisionHistoryLimit")
+    )
     await apply(ready, handlers=[POD])
     await roll_out(ready)
     ready.api.forget()
@@ -170,7 +202,10 @@ async def test_idle_pool_causes_no_writes_even_if_the_server_changes_its_templat
 async def test_manual_changes_to_the_deployment_are_reverted(ready):
     await apply(ready, **APP)
     live = ready.api.get("Deployment", NAME)
-    ready.api.put("Deployment", live | {"metadata": dict(live["metadata"]), "spec": live["spec"] | {"replicas": 9}})
+    ready.api.put(
+        "Deployment",
+        live | {"metadata": dict(live["metadata"]), "spec": live["spec"] | {"replicas": 9}},
+    )
     await ready.converge("Deployment", NAME)
     assert replicas(ready) == 1
 
@@ -199,7 +234,10 @@ async def test_namespaced_operator_binds_a_role(tmp_path):
 
 async def test_invalid_template_is_reported_until_it_passes_while_the_runner_keeps_running(ready):
     ready.api.fail(
-        422, 'Pod "reports-x7k2p" is invalid: spec.containers[0].image: Required value', kind="Pod", times=99
+        422,
+        'Pod "reports-x7k2p" is invalid: spec.containers[0].image: Required value',
+        kind="Pod",
+        times=99,
     )
     await apply(ready, handlers=[POD, HTTP])
     assert ready.reason(POOL, "reports", "Stalled") == "InvalidTemplate"
@@ -233,8 +271,16 @@ async def test_old_broker_is_reported(ready):
 @pytest.mark.parametrize(
     ("container", "age_s", "text"),
     [
-        ({"state": {"waiting": {"reason": "ErrImagePull", "message": "not found"}}}, 0, "ErrImagePull: not found"),
-        ({"lastState": {"terminated": {"exitCode": 1, "message": "ImportError:\n x"}}}, 0, "code 1: ImportError: x"),
+        (
+            {"state": {"waiting": {"reason": "ErrImagePull", "message": "not found"}}},
+            0,
+            "ErrImagePull: not found",
+        ),
+        (
+            {"lastState": {"terminated": {"exitCode": 1, "message": "ImportError:\n x"}}},
+            0,
+            "code 1: ImportError: x",
+        ),
         ({"state": {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}}, 0, "was OOMKilled"),
         ({"state": {"waiting": {"reason": "CrashLoopBackOff"}}}, 0, "keeps exiting"),
         ({"state": {"waiting": {"reason": "ContainerCreating"}}}, 301, "no worker is ready"),
@@ -265,7 +311,9 @@ async def test_scheduler_reports_no_worker_only_if_its_pool_has_failed(ready):
     await apply(ready, **APP)
     ready.api.put("JobScheduler", make_scheduler())
     await ready.converge("JobScheduler", "nightly")
-    await Admin(ready.link._loopback).trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))
+    await Admin(ready.link._loopback).trigger_scheduler(
+        scheduler_service_pb2.TriggerSchedulerRequest(name="nightly")
+    )
     assert await health() == "NoResult"
     put_worker(ready, state={"waiting": {"reason": "ErrImagePull"}})
     await roll_out(ready, readyReplicas=0)
@@ -282,12 +330,17 @@ async def test_deleted_pool_is_no_longer_polled(ready):
 
 async def test_runner_has_the_documented_requests(ready):
     await apply(ready, handlers=[POD])
-    assert pod_spec(ready)["containers"][0]["resources"]["requests"] == {"cpu": "50m", "memory": "128Mi"}
+    assert pod_spec(ready)["containers"][0]["resources"]["requests"] == {
+        "cpu": "50m",
+        "memory": "128Mi",
+    }
 
 
 async def test_runner_takes_the_charts_defaults_unless_the_pool_overrides_them(ready):
     limits = {"limits": {"memory": "256Mi"}}
-    defaults = model.RunnerDefaults(resources=limits, node_selector={"pool": "system"}, tolerations=[{"key": "system"}])
+    defaults = model.RunnerDefaults(
+        resources=limits, node_selector={"pool": "system"}, tolerations=[{"key": "system"}]
+    )
     ready.ctx.settings = msgspec.structs.replace(ready.ctx.settings, runner_defaults=defaults)
     await apply(ready, handlers=[POD], podTemplate={"spec": {"nodeSelector": {"pool": "jobs"}}})
     spec = pod_spec(ready)

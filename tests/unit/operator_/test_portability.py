@@ -27,7 +27,9 @@ from tests.unit.operator_.reading_settings import read
 async def test_both_clients_verify_certificates_without_strict_mode(tmp_path, fault):
     pair = self_signed("cluster", "other" if fault == "host name" else "localhost")
     (tmp_path / "server.pem").write_bytes(pair.key + pair.certificate)
-    (tmp_path / "ca.crt").write_bytes((self_signed("other", "localhost") if fault == "CA" else pair).certificate)
+    (tmp_path / "ca.crt").write_bytes(
+        (self_signed("other", "localhost") if fault == "CA" else pair).certificate
+    )
     (tmp_path / "token").write_text("token")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(tmp_path / "server.pem")
@@ -48,7 +50,10 @@ async def test_both_clients_verify_certificates_without_strict_mode(tmp_path, fa
         else:
             assert await kube.served_kinds() == {"Broker"}
             assert (await session.head(access.server)).ok
-        for context in (session.connector._ssl, kube._api.rest_client.pool_manager.connection_pool_kw["ssl_context"]):
+        for context in (
+            session.connector._ssl,
+            kube._api.rest_client.pool_manager.connection_pool_kw["ssl_context"],
+        ):
             assert not context.verify_flags & ssl.VERIFY_X509_STRICT
         await kube.close()
 
@@ -84,5 +89,6 @@ def test_json_beyond_the_c_scanners_depth_limit_is_decoded(monkeypatch, request)
     request.addfinalizer(lambda: sys.setrecursionlimit(limit))
     monkeypatch.setattr(json, "_default_decoder", None)
     deep_json.install()
-    json._default_decoder.scan_once = overflow  # The C scanner has no limit of its own in Python 3.11.
+    # The C scanner has no limit of its own in Python 3.11.
+    json._default_decoder.scan_once = overflow
     assert len(json.loads("[" * 10_002 + "]" * 10_002)) == 1

@@ -37,7 +37,9 @@ def test_namespaces_accept_repeated_flags_or_a_list() -> None:
 
 def test_api_access_defaults_to_the_in_cluster_configuration() -> None:
     directory = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-    assert read().access == Access("https://10.0.0.1:443", directory / "token", directory / "ca.crt")
+    assert read().access == Access(
+        "https://10.0.0.1:443", directory / "token", directory / "ca.crt"
+    )
     assert read(KUBERNETES_SERVICE_HOST="fd00::1").access.server == "https://[fd00::1]:443"
 
 
@@ -52,7 +54,9 @@ def test_api_access_defaults_to_the_in_cluster_configuration() -> None:
         (NEEDED, {}, "KUBERNETES_SERVICE_HOST"),
     ],
 )
-def test_invalid_setting_is_named_in_the_error(flags: list[str], environ: dict[str, str], word: str) -> None:
+def test_invalid_setting_is_named_in_the_error(
+    flags: list[str], environ: dict[str, str], word: str
+) -> None:
     with pytest.raises(SettingsInvalid, match=word):
         settings.read(flags, environ)
 
@@ -90,7 +94,11 @@ def test_kopf_settings_have_the_required_values() -> None:
     assert (actual.watching.server_timeout, actual.watching.client_timeout) == (300, 310)
     assert (actual.watching.inactivity_timeout, actual.watching.chunk_size) == (70, 500)
     assert actual.process.ultimate_exiting_timeout == 25
-    assert len(list(actual.networking.error_backoffs)) == len(list(actual.networking.error_backoffs)) > 3  # type: ignore[arg-type]
+    assert (
+        len(list(actual.networking.error_backoffs))
+        == len(list(actual.networking.error_backoffs))
+        > 3
+    )
 
 
 async def test_login_waits_for_a_rejected_token_to_be_renewed(tmp_path: Path) -> None:
@@ -121,7 +129,9 @@ def status_of(port: int, path: str) -> int:
 
 async def test_probes_return_503_while_their_check_fails() -> None:
     why = {"ready": "not yet", "healthy": ""}
-    probes = Probes(("127.0.0.1", 0), Telemetry(), OperatorClock(), lambda: why["ready"], lambda: why["healthy"])
+    probes = Probes(
+        ("127.0.0.1", 0), Telemetry(), OperatorClock(), lambda: why["ready"], lambda: why["healthy"]
+    )
     port = await probes.start()
     try:
         assert await asyncio.to_thread(status_of, port, "/readyz") == 503
@@ -161,7 +171,12 @@ def test_sustained_event_loop_lag_is_unhealthy() -> None:
 def test_no_metric_has_a_name_or_a_namespace_in_its_labels() -> None:
     telemetry = Telemetry()
     telemetry.reconcile_seconds.labels("Broker")
-    labels = {label for metric in telemetry.registry.collect() for sample in metric.samples for label in sample.labels}
+    labels = {
+        label
+        for metric in telemetry.registry.collect()
+        for sample in metric.samples
+        for label in sample.labels
+    }
     assert not labels & {"name", "namespace", "uid"}
 
 
@@ -185,8 +200,11 @@ async def test_crashed_background_task_stops_the_operator(tmp_path: Path) -> Non
 
 async def test_requests_carry_the_current_service_account_token(tmp_path):
     async with running(tmp_path, over_http=True) as harness:
-        # kubernetes 35 and older look up the token under a different key, and silently omit the header.
+        # kubernetes 35 and older look up the token under a different key, and silently omit the
+        # header.
         await harness.ctx.kube.find("Namespace", "", "shop")
         harness.ctx.settings.access.token_file.write_text("renewed-token\n")
-        await harness.ctx.kube.create("Broker", {"metadata": {"name": "default", "namespace": "shop"}})
+        await harness.ctx.kube.create(
+            "Broker", {"metadata": {"name": "default", "namespace": "shop"}}
+        )
         assert harness.api.authorizations == ["Bearer operator-token", "Bearer renewed-token"]

@@ -14,7 +14,9 @@ async def admin(harness):
 
 
 async def apply(harness, name="mail", annotations=None, **spec):
-    harness.api.put("Queue", {"metadata": {"name": name, "annotations": annotations or {}}, "spec": spec})
+    harness.api.put(
+        "Queue", {"metadata": {"name": name, "annotations": annotations or {}}, "spec": spec}
+    )
     await harness.converge("Queue", name)
     return harness.reason("Queue", name)
 

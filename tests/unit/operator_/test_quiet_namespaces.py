@@ -1,4 +1,6 @@
-"""The manual's totals for quiet namespaces equal the requests of the objects that the operator creates."""
+"""The manual's totals for quiet namespaces equal the requests of the objects that the operator
+creates.
+"""
 
 import msgspec
 import yaml
@@ -13,15 +15,23 @@ from tests.unit.operator_.runs import apply
 
 
 async def reserved(directory, values):
-    """Return the CPU, memory and storage that a namespace with one scheduled pod reserves between runs."""
+    """Return the CPU, memory and storage that a namespace with one scheduled pod reserves between
+    runs.
+    """
     async with running(directory, **values["brokerDefaults"]) as harness:
         runner = msgspec.convert(values["runnerDefaults"], model.RunnerDefaults)
         harness.ctx.settings = msgspec.structs.replace(harness.ctx.settings, runner_defaults=runner)
         await harness.broker_ready()
         await apply(harness, "JobScheduler", make_scheduler(jobTemplate={"pod": pod("report")}))
         await harness.converge("WorkerPool", MANAGED_POOL)
-        workloads = [item["spec"] for (kind, _, _), item in harness.api.objects.items() if kind in model.WORKLOADS]
-    parts = [container for spec in workloads for container in spec["template"]["spec"]["containers"]]
+        workloads = [
+            item["spec"]
+            for (kind, _, _), item in harness.api.objects.items()
+            if kind in model.WORKLOADS
+        ]
+    parts = [
+        container for spec in workloads for container in spec["template"]["spec"]["containers"]
+    ]
     parts += [claim["spec"] for spec in workloads for claim in spec.get("volumeClaimTemplates", ())]
     return [
         sum(quantity(part["resources"]["requests"].get(name, "0")) for part in parts)
@@ -36,11 +46,15 @@ def documented(row):
 
 async def test_documented_totals_and_quota_follow_from_the_values(tmp_path):
     chart = ROOT / "charts" / "anvilmq"
-    defaults, values = (yaml.safe_load(path.read_text()) for path in (chart / "values.yaml", VALUES))
+    defaults, values = (
+        yaml.safe_load(path.read_text()) for path in (chart / "values.yaml", VALUES)
+    )
     cpu, memory, storage = await reserved(tmp_path, values)
     assert documented("One namespace") == [cpu, memory, storage]
     assert documented("60 namespaces") == [60 * cpu, 60 * memory, 60 * storage]
-    assert documented("60 namespaces with the defaults") == [60 * one for one in await reserved(tmp_path, defaults)]
+    assert documented("60 namespaces with the defaults") == [
+        60 * one for one in await reserved(tmp_path, defaults)
+    ]
     assert {name: quantity(limit) for name, limit in QUOTA["spec"]["hard"].items()} == {
         "requests.cpu": cpu + quantity(JOB_REQUESTS["cpu"]),
         "requests.memory": memory + quantity(JOB_REQUESTS["memory"]),

@@ -1,4 +1,6 @@
-"""FlowRuns that belong to a release, on a real broker: versions, retries, deletion and the event stream."""
+"""FlowRuns that belong to a release, on a real broker: versions, retries, deletion and the event
+stream.
+"""
 
 import asyncio
 import contextlib
@@ -44,7 +46,11 @@ async def put_template(harness, *steps, name="import", **spec):
 
 
 async def put_run(harness, version=None, annotations=None, **spec):
-    run = make_run(params={}, templateRef={"name": "import"} | ({"version": version} if version else {}), **spec)
+    run = make_run(
+        params={},
+        templateRef={"name": "import"} | ({"version": version} if version else {}),
+        **spec,
+    )
     run["metadata"] |= {
         "creationTimestamp": conditions.rfc3339(harness.clock.wall_ms()),
         "annotations": annotations or {},
@@ -69,12 +75,20 @@ async def retry(admin, flow_id):
 async def test_run_waits_for_its_version_and_is_not_retried_under_another(harness, admin):
     await put_template(harness, version="1")
     assert await put_run(harness, "2") is None
-    assert outcome(harness) == ("TemplateNotReady", "waiting for version 2 of FlowTemplate import, which has version 1")
+    assert outcome(harness) == (
+        "TemplateNotReady",
+        "waiting for version 2 of FlowTemplate import, which has version 1",
+    )
     await put_template(harness, version="2")
-    assert harness.status(*RUN)["templateHash"] == harness.status("FlowTemplate", "import")["appliedHash"]
+    assert (
+        harness.status(*RUN)["templateHash"]
+        == harness.status("FlowTemplate", "import")["appliedHash"]
+    )
     await work(admin, FAIL)
     await put_template(harness, version="3")
-    with pytest.raises(Exception, match="requires version '2' of template 'import', which has version '3'"):
+    with pytest.raises(
+        Exception, match="requires version '2' of template 'import', which has version '3'"
+    ):
         await retry(admin, harness.status(*RUN)["flowId"])
 
 
@@ -115,10 +129,15 @@ async def test_run_fails_if_its_version_is_not_applied_in_time(harness, admin, s
     harness.clock.advance(2_000)
     await harness.settle(within_s=3)
     assert harness.conditions(*RUN)["Stalled"] == "True/VersionNotApplied"
-    assert f"waited 600 seconds for version 2 of FlowTemplate import, which {problem};" in outcome(harness)[1]
+    assert (
+        f"waited 600 seconds for version 2 of FlowTemplate import, which {problem};"
+        in outcome(harness)[1]
+    )
 
 
-async def test_outage_of_the_operator_does_not_fail_a_run_whose_version_is_about_to_be_applied(harness, admin):
+async def test_outage_of_the_operator_does_not_fail_a_run_whose_version_is_about_to_be_applied(
+    harness, admin
+):
     await put_run(harness, "2", versionTimeoutSeconds=5)
     harness.clock.advance(60_000)
     spec = {"updatePolicy": "NewRuns", "version": "2", "steps": [step("schema")]}
@@ -129,12 +148,16 @@ async def test_outage_of_the_operator_does_not_fail_a_run_whose_version_is_about
 
 
 async def test_version_needs_a_broker_that_enforces_it(harness, monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"template_versions"}))
+    monkeypatch.setattr(
+        features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"template_versions"})
+    )
     await harness.broker_ready()
     await put_template(harness, version="1")
     assert harness.reason("FlowTemplate", "import") == "BrokerTooOld"
     await put_run(harness, "1")
-    assert outcome(harness)[1].endswith("FlowTemplate import, which has version 1 and needs a newer broker")
+    assert outcome(harness)[1].endswith(
+        "FlowTemplate import, which has version 1 and needs a newer broker"
+    )
 
 
 @pytest.mark.parametrize(
@@ -147,9 +170,13 @@ async def test_version_needs_a_broker_that_enforces_it(harness, monkeypatch):
         ({"argocd.argoproj.io/hook": "PostSync"}, None, False, 0),
     ],
 )
-async def test_early_hook_without_a_version_gets_one_warning(harness, admin, hook, version, template_is_hook, warnings):
+async def test_early_hook_without_a_version_gets_one_warning(
+    harness, admin, hook, version, template_is_hook, warnings
+):
     await put_template(harness, version="1")
-    harness.api.get("FlowTemplate", "import")["metadata"]["annotations"] = hook if template_is_hook else {}
+    harness.api.get("FlowTemplate", "import")["metadata"]["annotations"] = (
+        hook if template_is_hook else {}
+    )
     await harness.converge("FlowTemplate", "import")
     assert await put_run(harness, version, hook)
     await harness.converge(*RUN)
@@ -182,12 +209,16 @@ async def test_retried_run_ends_with_the_new_outcome(harness, admin, is_seen_run
 
 async def test_failed_run_succeeds_when_its_step_is_marked_as_done(harness, admin):
     flow_id = await fail_run(harness, admin)
-    await admin.retry_flow(flow_service_pb2.RetryFlowRequest(flow_id=flow_id, done_step="schema", done_result_json="1"))
+    await admin.retry_flow(
+        flow_service_pb2.RetryFlowRequest(flow_id=flow_id, done_step="schema", done_result_json="1")
+    )
     assert (await poll(harness))["status"] == "True"
     assert [item["state"] for item in harness.status(*RUN)["steps"]] == ["Succeeded"]
 
 
-async def test_failed_run_keeps_its_outcome_during_an_outage_and_after_its_flow_is_deleted(harness, admin):
+async def test_failed_run_keeps_its_outcome_during_an_outage_and_after_its_flow_is_deleted(
+    harness, admin
+):
     await fail_run(harness, admin)
     harness.link.is_down = True
     assert (await poll(harness))["reason"] == "Failed"
@@ -207,7 +238,9 @@ async def test_ttl_does_not_delete_a_run_that_has_just_been_retried(harness, adm
 
 
 @pytest.mark.parametrize(("policy", "is_cancelled"), [("Cancel", True), ("Retain", False)])
-async def test_deletion_policy_applies_to_a_run_that_has_just_been_retried(harness, admin, policy, is_cancelled):
+async def test_deletion_policy_applies_to_a_run_that_has_just_been_retried(
+    harness, admin, policy, is_cancelled
+):
     flow_id = await fail_run(harness, admin, deletionPolicy=policy)
     await retry(admin, flow_id)
     await harness.delete(*RUN)
@@ -220,12 +253,17 @@ async def delete_during_run(harness, **spec):
     await put_template(harness, **{name: value for name, value in spec.items() if value})
     flow_id = await put_run(harness, deletionPolicy="CancelAndWait")
     metadata = harness.api.get(*RUN)["metadata"]
-    metadata |= {"deletionTimestamp": conditions.rfc3339(harness.clock.wall_ms()), "finalizers": [model.FINALIZER]}
+    metadata |= {
+        "deletionTimestamp": conditions.rfc3339(harness.clock.wall_ms()),
+        "finalizers": [model.FINALIZER],
+    }
     return flow_id
 
 
 async def finalize(harness, monkeypatch, during_wait):
-    """Run the finalizer, and return the minutes that it took. Each of its pauses lasts ten minutes."""
+    """Run the finalizer, and return the minutes that it took. Each of its pauses lasts ten
+    minutes.
+    """
     began = harness.clock.wall_ms()
 
     async def sleep(_):
@@ -238,13 +276,18 @@ async def finalize(harness, monkeypatch, during_wait):
     return (harness.clock.wall_ms() - began) // 60_000
 
 
-async def test_deletion_waits_for_a_long_clean_up_through_an_outage_and_an_audit(harness, admin, monkeypatch):
+async def test_deletion_waits_for_a_long_clean_up_through_an_outage_and_an_audit(
+    harness, admin, monkeypatch
+):
     async def during_wait(minutes):
         harness.link.is_down = minutes == 20
         await harness.reconciler.resync.audit()
         assert harness.api.get(*RUN)["metadata"]["finalizers"] == [model.FINALIZER]
         if minutes == 40:
-            assert "waiting for the flow's clean-up" in conditions.find(harness.status(*RUN), "Reconciling")["message"]
+            assert (
+                "waiting for the flow's clean-up"
+                in conditions.find(harness.status(*RUN), "Reconciling")["message"]
+            )
             await work(admin, COMPLETE)
 
     flow_id = await delete_during_run(harness)
@@ -252,12 +295,16 @@ async def test_deletion_waits_for_a_long_clean_up_through_an_outage_and_an_audit
     assert (await root(admin, flow_id)).state == types_pb2.JOB_STATE_CANCELLED
 
 
-@pytest.mark.parametrize(("event", "minutes"), [("namespace", 10), ("suspension", 10), ("outage", 70), ("nothing", 60)])
+@pytest.mark.parametrize(
+    ("event", "minutes"), [("namespace", 10), ("suspension", 10), ("outage", 70), ("nothing", 60)]
+)
 async def test_wait_for_clean_up_always_ends(harness, admin, monkeypatch, event, minutes):
     async def during_wait(_):
         harness.link.is_down = event == "outage"
         if event == "namespace":
-            harness.api.get("Namespace", NAMESPACE)["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
+            harness.api.get("Namespace", NAMESPACE)["metadata"]["deletionTimestamp"] = (
+                "2027-01-15T08:00:00Z"
+            )
         elif event == "suspension":
             await harness.set_broker(suspend=True)
 
@@ -271,13 +318,19 @@ async def test_deletion_waits_for_a_terminating_pod_of_a_flow_without_clean_up(
     harness, admin, monkeypatch, is_lost, minutes
 ):
     async def during_wait(elapsed):
-        assert "pod migrate to stop" in conditions.find(harness.status(*RUN), "Reconciling")["message"]
+        assert (
+            "pod migrate to stop" in conditions.find(harness.status(*RUN), "Reconciling")["message"]
+        )
         if elapsed == 20 and not is_lost:
             harness.api.drop("Pod", "migrate")
 
     flow_id = await delete_during_run(harness, **{"finally": [], "finallyTimeoutSeconds": None})
     deadline = conditions.rfc3339(harness.clock.wall_ms() + 35 * 60_000)
-    metadata = {"name": "migrate", "labels": {"anvilmq.io/flow-id": flow_id}, "deletionTimestamp": deadline}
+    metadata = {
+        "name": "migrate",
+        "labels": {"anvilmq.io/flow-id": flow_id},
+        "deletionTimestamp": deadline,
+    }
     harness.api.put("Pod", {"metadata": metadata, "status": {"phase": "Running"}})
     assert await finalize(harness, monkeypatch, during_wait) == minutes
 
@@ -301,39 +354,58 @@ async def test_namespaced_installation_cancels_without_waiting(tmp_path):
         (step("scan", POD, forEach=[1, 2], dependsOn=["build"]), "import"),
         (step("scan", template={"name": "inner"}), "inner"),
         (step("scan", template={"name": "inner"}, dependsOn=["build"]), "inner"),
-        (step("scan", template={"name": "inner"}, forEach=[1, 2], parallelism=1, maxFailures=2), "inner"),
+        (
+            step("scan", template={"name": "inner"}, forEach=[1, 2], parallelism=1, maxFailures=2),
+            "inner",
+        ),
     ],
     ids=["step", "loop", "later loop", "nested", "later nested", "loop of nested"],
 )
 async def test_deleting_a_template_fails_the_runs_that_need_its_pods(harness, admin, scan, deleted):
     await put_template(harness, step("tool", POD), name="inner")
-    await put_template(harness, step("build"), scan | {"optional": True}, step("deploy", dependsOn=["build", "scan"]))
+    await put_template(
+        harness,
+        step("build"),
+        scan | {"optional": True},
+        step("deploy", dependsOn=["build", "scan"]),
+    )
     await put_run(harness)
     await harness.delete("FlowTemplate", deleted)
     await harness.settle()
     await work(admin, COMPLETE)
     await poll(harness)
-    assert (outcome(harness)[0], harness.status(*RUN)["steps"][-1]["state"]) == ("Failed", "Skipped")
+    assert (outcome(harness)[0], harness.status(*RUN)["steps"][-1]["state"]) == (
+        "Failed",
+        "Skipped",
+    )
     assert f"FlowTemplate {deleted} no longer defines" in outcome(harness)[1]
     assert "CleanupPrevented" not in harness.api.events()
 
 
 async def test_deleting_a_template_reports_the_clean_up_that_it_prevents(harness, admin):
-    await put_template(harness, step("test", POD), **{"finally": [step("destroy", POD), step("alert")]})
+    await put_template(
+        harness, step("test", POD), **{"finally": [step("destroy", POD), step("alert")]}
+    )
     await put_run(harness)
     await harness.delete("FlowTemplate", "import")
     await harness.settle()
     await work(admin, COMPLETE)
     await poll(harness)
     assert "clean-up step 'destroy'" in outcome(harness)[1]
-    assert [item["state"] for item in harness.status(*RUN)["steps"]] == ["Cancelled", "Cancelled", "Succeeded"]
+    assert [item["state"] for item in harness.status(*RUN)["steps"]] == [
+        "Cancelled",
+        "Cancelled",
+        "Succeeded",
+    ]
     assert harness.api.events().count("CleanupPrevented") == 1
 
 
 async def test_deleting_a_template_leaves_a_run_that_does_not_need_its_pods(harness, admin):
     await put_template(harness, step("build"))
     flow_id = (
-        await admin.run_flow_template(flow_template_service_pb2.RunFlowTemplateRequest(template="import"))
+        await admin.run_flow_template(
+            flow_template_service_pb2.RunFlowTemplateRequest(template="import")
+        )
     ).flow_id
     await put_template(harness, step("build", POD))
     await harness.delete("FlowTemplate", "import")
@@ -342,14 +414,20 @@ async def test_deleting_a_template_leaves_a_run_that_does_not_need_its_pods(harn
     assert (await root(admin, flow_id)).state == types_pb2.JOB_STATE_COMPLETED
 
 
-async def test_events_report_an_outcome_and_a_retry_without_waiting_for_a_poll(harness, admin, monkeypatch):
+async def test_events_report_an_outcome_and_a_retry_without_waiting_for_a_poll(
+    harness, admin, monkeypatch
+):
     async def reason():
         await harness.settle()
         return outcome(harness)[0]
 
     def is_succeeded_run_checked():
         """Return whether the poller has handled the first response of the stream of retries."""
-        return is_watching_retries.is_set() and not events._changed and key in harness.reconciler.poller._checked_ms
+        return (
+            is_watching_retries.is_set()
+            and not events._changed
+            and key in harness.reconciler.poller._checked_ms
+        )
 
     async def watch_events(self, request):
         async with contextlib.aclosing(real_watch_events(self, request)) as responses:
@@ -365,7 +443,8 @@ async def test_events_report_an_outcome_and_a_retry_without_waiting_for_a_poll(h
     monkeypatch.setattr(type(admin), "watch_events", watch_events)
     await put_template(harness)
     flow_id = await put_run(harness)
-    # The operator's clock stands still, so a flow of this age is never due for a second periodic poll.
+    # The operator's clock stands still, so a flow of this age is never due for a second periodic
+    # poll.
     harness.clock.advance(60_000)
     harness.ctx.settings = replace(harness.ctx.settings, poll_seconds=0.01)
     poller = asyncio.create_task(harness.reconciler.poller.run())
@@ -406,9 +485,13 @@ async def test_a_stream_that_is_reopened_for_a_new_run_reports_only_that_flow(ha
 
 async def test_waiting_run_gives_its_place_in_line_until_it_starts(harness, admin):
     await put_template(harness, concurrency={})
-    holder = await admin.run_flow_template(flow_template_service_pb2.RunFlowTemplateRequest(template="import"))
+    holder = await admin.run_flow_template(
+        flow_template_service_pb2.RunFlowTemplateRequest(template="import")
+    )
     await put_run(harness)
-    message = f"the run is waiting for a concurrency slot (number 1 in line, held by {holder.flow_id})"
+    message = (
+        f"the run is waiting for a concurrency slot (number 1 in line, held by {holder.flow_id})"
+    )
     assert (await poll(harness))["message"] == message
     assert "startTime" not in harness.status(*RUN)
     await admin.cancel_flow(flow_service_pb2.CancelFlowRequest(flow_id=holder.flow_id))
@@ -443,10 +526,17 @@ async def test_paused_run_is_reconciling_until_it_has_finished(harness, admin):
     assert harness.conditions(*RUN)["Reconciling"] == "False/Done"
 
 
-@pytest.mark.parametrize(("ending", "version", "warnings"), [(COMPLETE, "1", 1), (COMPLETE, "2", 0), (FAIL, "1", 0)])
-async def test_edit_under_a_version_that_has_run_gives_a_warning(harness, admin, ending, version, warnings):
+@pytest.mark.parametrize(
+    ("ending", "version", "warnings"), [(COMPLETE, "1", 1), (COMPLETE, "2", 0), (FAIL, "1", 0)]
+)
+async def test_edit_under_a_version_that_has_run_gives_a_warning(
+    harness, admin, ending, version, warnings
+):
     def count():
-        return sum("had run version 1" in one for one in harness.status("FlowTemplate", "import").get("warnings", ()))
+        return sum(
+            "had run version 1" in one
+            for one in harness.status("FlowTemplate", "import").get("warnings", ())
+        )
 
     await put_template(harness, version="1")
     await put_run(harness, "1")
@@ -460,7 +550,9 @@ async def test_edit_under_a_version_that_has_run_gives_a_warning(harness, admin,
 
 
 async def test_run_names_a_clean_up_step_that_was_skipped_for_a_missing_result(harness, admin):
-    destroy = step("destroy", {"queue": "reports", "name": "destroy", "data": "$(steps.build.result)"})
+    destroy = step(
+        "destroy", {"queue": "reports", "name": "destroy", "data": "$(steps.build.result)"}
+    )
     await put_template(harness, step("build"), **{"finally": [destroy]})
     await put_run(harness)
     await work(admin, FAIL)
@@ -473,7 +565,10 @@ async def test_run_names_a_clean_up_step_that_was_skipped_for_a_missing_result(h
 async def test_waiting_run_names_the_flow_run_that_holds_its_slot(harness, admin):
     await put_template(harness, concurrency={})
     holder = make_run(params={}, templateRef={"name": "import"})
-    holder["metadata"] |= {"name": "earlier", "creationTimestamp": conditions.rfc3339(harness.clock.wall_ms())}
+    holder["metadata"] |= {
+        "name": "earlier",
+        "creationTimestamp": conditions.rfc3339(harness.clock.wall_ms()),
+    }
     await apply(harness, "FlowRun", holder)
     await put_run(harness)
     assert (await poll(harness))["message"].endswith("(number 1 in line, held by FlowRun earlier)")

@@ -33,9 +33,13 @@ def test_broker_accepts_the_rendered_environment() -> None:
             broker_settings.read([], environ)
 
 
-@pytest.mark.parametrize(("spec", "is_kept"), [({}, False), ({"image": "registry.test/pinned:1"}, True)])
+@pytest.mark.parametrize(
+    ("spec", "is_kept"), [({}, False), ({"image": "registry.test/pinned:1"}, True)]
+)
 def test_only_a_broker_without_an_image_follows_the_operators_default(spec, is_kept):
-    before, after = (rendered(spec, {"image": f"registry.test/default:{tag}"})[-1] for tag in (1, 2))
+    before, after = (
+        rendered(spec, {"image": f"registry.test/default:{tag}"})[-1] for tag in (1, 2)
+    )
     assert (before == after) == is_kept
 
 
@@ -53,11 +57,17 @@ def test_unset_fields_use_the_chart_defaults() -> None:
     }
     stateful_set = rendered({"podTemplate": {"priorityClassName": "high"}}, defaults)[-1]["spec"]
     pod = stateful_set["template"]["spec"]
-    assert (pod["priorityClassName"], pod["nodeSelector"]) == ("high", {"disk": "ssd", "kubernetes.io/os": "linux"})
+    assert (pod["priorityClassName"], pod["nodeSelector"]) == (
+        "high",
+        {"disk": "ssd", "kubernetes.io/os": "linux"},
+    )
     assert pod["containers"][0]["image"] == "registry.test/mirror:1"
     assert pod["containers"][0]["imagePullPolicy"] == "Always"
     claim = stateful_set["volumeClaimTemplates"][0]["spec"]
-    assert (claim["resources"]["requests"]["storage"], claim["storageClassName"]) == ("20Gi", "slow")
+    assert (claim["resources"]["requests"]["storage"], claim["storageClassName"]) == (
+        "20Gi",
+        "slow",
+    )
 
 
 def test_stateful_set_always_retains_its_claim() -> None:
@@ -80,11 +90,19 @@ def test_empty_token_file_is_rebuilt_from_the_published_tokens() -> None:
     binding = {"metadata": {}, "data": t.encoded({"token": "old-binding"})}
     actual = t.decide(empty, binding, "", t.NewTokens("a", "b"))
     assert (actual.admin, actual.binding, actual.is_rotating) == ("old-admin", "old-binding", False)
-    assert {item["name"] for item in yaml.safe_load(actual.file)} == {"admin", "binding", "anvilmq-viewer"}
+    assert {item["name"] for item in yaml.safe_load(actual.file)} == {
+        "admin",
+        "binding",
+        "anvilmq-viewer",
+    }
 
 
 @pytest.mark.parametrize("ids", [{}, {"runAsUser": 1234, "fsGroup": 5678}])
 def test_security_context_replaces_the_default_ids(ids):
-    context = rendered({"podTemplate": {"securityContext": ids}})[-1]["spec"]["template"]["spec"]["securityContext"]
-    assert {name: context[name] for name in context.keys() & {"runAsUser", "runAsGroup", "fsGroup"}} == ids
+    context = rendered({"podTemplate": {"securityContext": ids}})[-1]["spec"]["template"]["spec"][
+        "securityContext"
+    ]
+    assert {
+        name: context[name] for name in context.keys() & {"runAsUser", "runAsGroup", "fsGroup"}
+    } == ids
     assert context["runAsNonRoot"]

@@ -57,7 +57,9 @@ async def test_frequent_edits_are_not_mistaken_for_a_dead_watch(harness: Operato
     assert harness.reconciler.resync.dead_watches == 0
 
 
-async def test_waiting_definition_that_changes_during_resync_is_sent(harness: OperatorHarness) -> None:
+async def test_waiting_definition_that_changes_during_resync_is_sent(
+    harness: OperatorHarness,
+) -> None:
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {}})
     await harness.converge("Broker", "default")
     harness.api.put("JobScheduler", make_scheduler())
@@ -65,7 +67,9 @@ async def test_waiting_definition_that_changes_during_resync_is_sent(harness: Op
     assert harness.reason("JobScheduler", "nightly") == "BrokerNotReady"
 
     def listed(_: object) -> system_service_pb2.ListDefinitionsResponse:
-        harness.reconciler.handle_event("JobScheduler", "MODIFIED", harness.api.get("JobScheduler", "nightly"))
+        harness.reconciler.handle_event(
+            "JobScheduler", "MODIFIED", harness.api.get("JobScheduler", "nightly")
+        )
         return system_service_pb2.ListDefinitionsResponse()
 
     harness.link.responses["ListDefinitions"] = listed
@@ -97,7 +101,11 @@ async def test_broker_is_recreated_after_a_missed_deletion(harness: OperatorHarn
 
 
 async def test_audit_removes_an_overdue_finalizer(harness: OperatorHarness) -> None:
-    meta = {"name": "run-1", "deletionTimestamp": "2027-01-15T08:00:00Z", "finalizers": ["theirs", model.FINALIZER]}
+    meta = {
+        "name": "run-1",
+        "deletionTimestamp": "2027-01-15T08:00:00Z",
+        "finalizers": ["theirs", model.FINALIZER],
+    }
     harness.api.put("FlowRun", {"metadata": meta, "spec": {"templateRef": {"name": "import"}}})
     harness.clock.advance(600_000)
     await harness.reconciler.resync.audit()
@@ -116,13 +124,17 @@ async def test_repeated_resyncs_do_not_accumulate_write_delays(harness: Operator
         await harness.converge("JobScheduler", name)
     for name in ("a", "b"):
         harness.api.get("JobScheduler", name)["status"]["nextScheduleTime"] = "2027-01-15T08:00:00Z"
-        harness.reconciler.handle_event("JobScheduler", "MODIFIED", harness.api.get("JobScheduler", name))
+        harness.reconciler.handle_event(
+            "JobScheduler", "MODIFIED", harness.api.get("JobScheduler", name)
+        )
     for _ in range(100):
         await harness.reconciler.resync.sync_namespace("shop")
     assert harness.reconciler.resync._slot_s() < 1
 
 
-async def test_list_follows_pagination(harness: OperatorHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_list_follows_pagination(
+    harness: OperatorHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(kube, "PAGE", 3)
     for number in range(7):
         harness.api.put("JobScheduler", make_scheduler(f"s-{number}"))
@@ -151,7 +163,9 @@ async def test_recreated_resource_takes_over_the_definition(harness: OperatorHar
     assert stored.owner.uid == harness.api.get("JobScheduler", "nightly")["metadata"]["uid"] != old
 
 
-async def test_broker_lane_is_available_when_the_bulk_lane_is_full(harness: OperatorHarness) -> None:
+async def test_broker_lane_is_available_when_the_bulk_lane_is_full(
+    harness: OperatorHarness,
+) -> None:
     full = [harness.ctx.kube._lanes["bulk"].acquire() for _ in range(10)]
     await asyncio.gather(*full)
     with kube.broker_lane():
@@ -173,7 +187,7 @@ async def test_audit_and_resync_run_when_the_bulk_lane_is_full(harness: Operator
     assert await harness.definitions() == []
 
 
-# ------------------------------------------------------------------------------------------- the queue
+# ---------------------------------------------------------------------------------------- the queue
 
 
 class Work:

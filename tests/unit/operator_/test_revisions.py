@@ -31,7 +31,9 @@ class Release:
         await self.harness.broker_ready()
         self.admin = Admin(self.harness.link._loopback)
         await self.apply("test", **job)
-        self.flow_id = (await self.admin.run_flow_template(RunFlowTemplateRequest(template="release"))).flow_id
+        self.flow_id = (
+            await self.admin.run_flow_template(RunFlowTemplateRequest(template="release"))
+        ).flow_id
         return self
 
     async def apply(self, step, /, **job):
@@ -40,14 +42,19 @@ class Release:
         await self.harness.converge(KIND, "release")
 
     async def job(self):
-        return (await self.admin.list_jobs(ListJobsRequest(filter={"name": "release/test"}))).jobs[0]
+        return (await self.admin.list_jobs(ListJobsRequest(filter={"name": "release/test"}))).jobs[
+            0
+        ]
 
     def pooled(self):
         return self.harness.api.get("WorkerPool", MANAGED_POOL)["spec"]["handlers"]
 
     async def handler(self):
         """Return the handler that the runner chooses for the step."""
-        job, handlers = await self.job(), {(item["queues"][0], item["name"]): item for item in self.pooled()}
+        job, handlers = (
+            await self.job(),
+            {(item["queues"][0], item["name"]): item for item in self.pooled()},
+        )
         kube = self.harness.ctx.kube
         cluster = SimpleNamespace(
             pool=POOL,
@@ -56,14 +63,18 @@ class Release:
             handlers=handlers,
             find_shared=lambda kind, name, since: kube.find(kind, NAMESPACE, name),
         )
-        app = SimpleNamespace(client=SimpleNamespace(call=lambda _, request: self.admin.get_job(request)))
+        app = SimpleNamespace(
+            client=SimpleNamespace(call=lambda _, request: self.admin.get_job(request))
+        )
         owner = revisions.template_of(cluster, job.queue, job.name)
         return await revisions.find_handler(
             app, cluster, SimpleNamespace(id=job.job_id, queue=job.queue, name=job.name), owner
         )
 
     async def revisions(self):
-        return sorted([item["revision"] async for item in self.harness.ctx.kube.list(REVISION, NAMESPACE)])
+        return sorted(
+            [item["revision"] async for item in self.harness.ctx.kube.list(REVISION, NAMESPACE)]
+        )
 
 
 async def test_pinned_run_keeps_its_pod_until_it_ends(harness):
@@ -79,7 +90,10 @@ async def test_pinned_run_keeps_its_pod_until_it_ends(harness):
     assert not harness.api.has("WorkerPool", MANAGED_POOL)
     harness.ctx.registry.forget(model.Key("WorkerPool", NAMESPACE, MANAGED_POOL))
     await harness.converge(KIND, "release")
-    assert (await release.revisions(), harness.status(KIND, "release").get("outdatedRuns")) == ([], None)
+    assert (await release.revisions(), harness.status(KIND, "release").get("outdatedRuns")) == (
+        [],
+        None,
+    )
 
 
 async def test_pinned_run_keeps_its_pod_after_a_restore_has_changed_the_uids(harness):
@@ -89,10 +103,16 @@ async def test_pinned_run_keeps_its_pod_after_a_restore_has_changed_the_uids(har
     async for item in harness.ctx.kube.list(REVISION, NAMESPACE):
         del harness.api.get(REVISION, item["metadata"]["name"])["metadata"]["ownerReferences"]
     foreign = {"name": "other", "labels": {"anvilmq.io/template-uid": "gone"}}
-    harness.api.put(REVISION, {"metadata": foreign, "revision": 7, "data": {"handlers": [{"name": "releases/test"}]}})
+    harness.api.put(
+        REVISION,
+        {"metadata": foreign, "revision": 7, "data": {"handlers": [{"name": "releases/test"}]}},
+    )
     await release.apply("test", pod=pod("v2"))
     assert (await release.handler())["pod"] == pod("v1")
-    owners = [item["metadata"].get("ownerReferences") async for item in harness.ctx.kube.list(REVISION, NAMESPACE)]
+    owners = [
+        item["metadata"].get("ownerReferences")
+        async for item in harness.ctx.kube.list(REVISION, NAMESPACE)
+    ]
     uid = harness.api.get(KIND, "release")["metadata"]["uid"]
     assert [owner and owner[0]["uid"] for owner in owners] == [uid, uid, None]
 
@@ -119,16 +139,26 @@ async def test_removing_the_last_pod_removes_the_runner_but_not_a_workspace(harn
     release = await Release(harness, "AllRuns").start(pod=pod("v1"))
     await release.admin.cancel_flow(CancelFlowRequest(flow_id=release.flow_id))
     name = workspace.name(release.flow_id)
-    harness.api.put("Job", {"metadata": {"name": name, "labels": {workspace.SCOPE: release.flow_id}}})
+    harness.api.put(
+        "Job", {"metadata": {"name": name, "labels": {workspace.SCOPE: release.flow_id}}}
+    )
     await release.apply("mail", queue="mail", name="send")
-    assert (harness.api.has("WorkerPool", MANAGED_POOL), harness.api.has("Job", name)) == (False, True)
+    assert (harness.api.has("WorkerPool", MANAGED_POOL), harness.api.has("Job", name)) == (
+        False,
+        True,
+    )
 
 
 async def test_secret_of_a_pinned_request_stays_in_the_pool(harness):
-    old, new = ({"url": "http://shop/", "headersFrom": {"secretName": name}} for name in ("old", "new"))
+    old, new = (
+        {"url": "http://shop/", "headersFrom": {"secretName": name}} for name in ("old", "new")
+    )
     release = await Release(harness, "NewRuns").start(http=old)
     await release.apply("test", http=new)
-    assert ([item["http"] for item in release.pooled()], (await release.handler())["http"]) == ([old, new], old)
+    assert ([item["http"] for item in release.pooled()], (await release.handler())["http"]) == (
+        [old, new],
+        old,
+    )
     assert model.parse(harness.api.get("WorkerPool", MANAGED_POOL)["spec"], PoolSpec).needs_account
 
 
@@ -175,23 +205,34 @@ async def test_unpinned_run_follows_an_edit_and_fails_when_its_pod_is_removed(ha
 
 
 def rendered_image(image, value):
-    options = {"labels": {}, "variables": {}, "payload": b'{"v": "%s"}' % value.encode(), "timeout_s": None}
+    options = {
+        "labels": {},
+        "variables": {},
+        "payload": b'{"v": "%s"}' % value.encode(),
+        "timeout_s": None,
+    }
     job = attempt.job(POOL, Handler("test", pod(image)), attempt.AttemptId("id", 1), **options)
     return job["spec"]["template"]["spec"]["containers"][0]["image"]
 
 
-@pytest.mark.parametrize(("prefix", "value"), [("host:5000/api:v", "1.2"), ("api@", DIGEST), ("api:", f"1@{DIGEST}")])
+@pytest.mark.parametrize(
+    ("prefix", "value"), [("host:5000/api:v", "1.2"), ("api@", DIGEST), ("api:", f"1@{DIGEST}")]
+)
 def test_image_takes_its_tag_or_digest_from_the_payload(prefix, value):
     assert rendered_image(f"{prefix}$(data.v)", value) == prefix + value
 
 
-@pytest.mark.parametrize("value", ["5000/other", "", "-x", "a b", "1\\n", "é", "x" * 129, "1@sha256:short"])
+@pytest.mark.parametrize(
+    "value", ["5000/other", "", "-x", "a b", "1\\n", "é", "x" * 129, "1@sha256:short"]
+)
 def test_value_that_is_not_a_tag_is_rejected(value):
     with pytest.raises(attempt.PayloadUnusable, match="not a valid tag or digest"):
         rendered_image("api:$(data.v)", value)
 
 
-@pytest.mark.parametrize("image", ["$(data.v)", "api$(data.v):1", "host:$(data.v)/api", "api:$(params.v)"])
+@pytest.mark.parametrize(
+    "image", ["$(data.v)", "api$(data.v):1", "host:$(data.v)/api", "api:$(params.v)"]
+)
 def test_only_the_tag_or_digest_can_be_a_reference(image):
     with pytest.raises(model.Malformed, match="only the tag or digest"):
         attempt.sample_pod(POOL, Handler("test", pod(image)))
@@ -204,7 +245,10 @@ def test_pod_of_a_dry_run_belongs_to_a_job_as_a_real_one_does():
     assert owner["controller"]
     assert "blockOwnerDeletion" not in owner
     for prefix in ("", "batch.kubernetes.io/"):
-        assert (metadata["labels"][f"{prefix}job-name"], metadata["labels"][f"{prefix}controller-uid"]) == (
+        assert (
+            metadata["labels"][f"{prefix}job-name"],
+            metadata["labels"][f"{prefix}controller-uid"],
+        ) == (
             owner["name"],
             owner["uid"],
         )

@@ -33,7 +33,9 @@ CHILD = {"name": "load", "parent": "publish", "job": {"queue": "reports", "name"
 @pytest.fixture(autouse=True)
 async def admin(harness):
     await harness.broker_ready()
-    await apply(harness, "FlowTemplate", make_template(nodes=[ROOT, CHILD | {"onFailure": "BlockParent"}]))
+    await apply(
+        harness, "FlowTemplate", make_template(nodes=[ROOT, CHILD | {"onFailure": "BlockParent"}])
+    )
     return Admin(harness.link._loopback)
 
 
@@ -73,10 +75,17 @@ async def test_run_names_the_failed_child_that_blocks_it(harness, admin):
 
 @pytest.mark.parametrize(
     ("target", "name"),
-    [({"jobTemplate": ROOT["job"]}, "publish"), ({"flow": {"templateRef": {"name": "import"}}}, "load")],
+    [
+        ({"jobTemplate": ROOT["job"]}, "publish"),
+        ({"flow": {"templateRef": {"name": "import"}}}, "load"),
+    ],
 )
 async def test_scheduler_names_the_missing_handler_within_one_resync(harness, admin, target, name):
-    await apply(harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": {"schedule": "@manual", **target}})
+    await apply(
+        harness,
+        "JobScheduler",
+        {"metadata": {"name": "nightly"}, "spec": {"schedule": "@manual", **target}},
+    )
     await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))
     await work(admin, NO_HANDLER)
     await resync(harness)
@@ -85,9 +94,13 @@ async def test_scheduler_names_the_missing_handler_within_one_resync(harness, ad
     assert f"no handler for job {name}" in health["message"]
 
 
-async def test_scheduler_names_a_wait_for_a_slot_without_sending_a_notice_or_hiding_a_failure(harness, admin):
+async def test_scheduler_names_a_wait_for_a_slot_without_sending_a_notice_or_hiding_a_failure(
+    harness, admin
+):
     async def run_behind_another():
-        holder = await admin.run_flow_template(flow_template_service_pb2.RunFlowTemplateRequest(template="import"))
+        holder = await admin.run_flow_template(
+            flow_template_service_pb2.RunFlowTemplateRequest(template="import")
+        )
         await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))
         return f"the run is waiting for a concurrency slot (number 1 in line, held by {holder.flow_id})"
 
@@ -95,7 +108,11 @@ async def test_scheduler_names_a_wait_for_a_slot_without_sending_a_notice_or_hid
         await resync(harness)
         reading = notice_subjects.read(model.resource("JobScheduler", harness.api.get(*NIGHTLY)))
         reasons = [problem.reason for problem in reading.problems]
-        return harness.conditions(*NIGHTLY)["RunsHealthy"], harness.status(*NIGHTLY).get("problem"), reasons
+        return (
+            harness.conditions(*NIGHTLY)["RunsHealthy"],
+            harness.status(*NIGHTLY).get("problem"),
+            reasons,
+        )
 
     template = make_graph([{"name": "publish", "job": ROOT["job"]}])
     template["spec"]["concurrency"] = {}
@@ -113,7 +130,11 @@ async def test_scheduler_names_a_wait_for_a_slot_without_sending_a_notice_or_hid
     await work(admin, FAIL)
     wait = await run_behind_another()
     condition, problem, notice = await health()
-    assert (condition, problem.endswith(f"; {wait}"), notice) == ("False/RunFailed", True, ["RunFailed"])
+    assert (condition, problem.endswith(f"; {wait}"), notice) == (
+        "False/RunFailed",
+        True,
+        ["RunFailed"],
+    )
 
 
 async def edit_template(harness):
@@ -161,7 +182,15 @@ async def test_no_event_causes_a_read_for_a_finished_run(harness, admin, last):
     await work(admin, last)
     await poll(harness)
     await harness.settle()
-    events = (edit_template, restart_broker, edit_broker, add_and_delete_pool, audit, delete_template, edit_template)
+    events = (
+        edit_template,
+        restart_broker,
+        edit_broker,
+        add_and_delete_pool,
+        audit,
+        delete_template,
+        edit_template,
+    )
     for event in (*events, restart_operator_without_template):
         harness.api.forget()
         await event(harness)
@@ -192,7 +221,9 @@ async def test_failed_run_is_stalled_even_if_it_finished_before_the_upgrade(harn
 
 
 @pytest.mark.parametrize(
-    "settlements", [[], [COMPLETE, COMPLETE], [COMPLETE, FAIL]], ids=["running", "succeeded", "failed"]
+    "settlements",
+    [[], [COMPLETE, COMPLETE], [COMPLETE, FAIL]],
+    ids=["running", "succeeded", "failed"],
 )
 async def test_restored_run_is_not_repeated(harness, admin, settlements):
     await apply(harness, "FlowRun", make_run())
@@ -204,7 +235,9 @@ async def test_restored_run_is_not_repeated(harness, admin, settlements):
     await restore(harness, *RUN)
     assert await count_flows(admin) == 1
     assert harness.conditions(*RUN) == states
-    assert all(harness.status(*RUN).get(name) == before.get(name) for name in ("flowId", "completionTime"))
+    assert all(
+        harness.status(*RUN).get(name) == before.get(name) for name in ("flowId", "completionTime")
+    )
 
 
 async def test_renamed_copy_of_a_run_starts_a_new_flow(harness, admin):
@@ -216,7 +249,9 @@ async def test_renamed_copy_of_a_run_starts_a_new_flow(harness, admin):
 async def test_definition_from_another_namespace_is_taken_over_only_on_request(harness, admin):
     original = make_scheduler()
     original["metadata"] |= {"namespace": "production", "uid": "other"}
-    await admin.upsert_scheduler(definitions.scheduler_request(model.resource("JobScheduler", original), MANAGER))
+    await admin.upsert_scheduler(
+        definitions.scheduler_request(model.resource("JobScheduler", original), MANAGER)
+    )
     await apply(harness, "JobScheduler", make_scheduler())
     assert harness.reason(*NIGHTLY) == "NameConflict"
     harness.api.get(*NIGHTLY)["metadata"]["annotations"] = {"anvilmq.io/adopt": "true"}
@@ -226,7 +261,12 @@ async def test_definition_from_another_namespace_is_taken_over_only_on_request(h
 
 
 STEPS = [
-    {"name": "alert", "dependsOn": ["approve"], "runIf": "Failed", "job": {"queue": "mail", "name": "alert"}},
+    {
+        "name": "alert",
+        "dependsOn": ["approve"],
+        "runIf": "Failed",
+        "job": {"queue": "mail", "name": "alert"},
+    },
     {"name": "approve", "dependsOn": ["load"], "signal": {}},
     {"name": "load", "forEach": ["$(params.n)"], "job": {"queue": "reports", "name": "load"}},
 ]
@@ -234,18 +274,27 @@ STEPS = [
 
 async def test_status_lists_the_steps_of_a_graph_in_running_order(harness, admin):
     def states():
-        return [(step["name"], step["state"], step.get("message")) for step in harness.status(*RUN)["steps"]]
+        return [
+            (step["name"], step["state"], step.get("message"))
+            for step in harness.status(*RUN)["steps"]
+        ]
 
     await apply(harness, "FlowTemplate", make_graph(STEPS))
     template = harness.status("FlowTemplate", "import")
     assert (template["nodeCount"], template["queues"]) == (3, ["mail", "reports"])
     await apply(harness, "FlowRun", make_run())
     await poll(harness)
-    assert states() == [("load", "Running", "1 unfinished"), ("approve", "Pending", None), ("alert", "Pending", None)]
+    assert states() == [
+        ("load", "Running", "1 unfinished"),
+        ("approve", "Pending", None),
+        ("alert", "Pending", None),
+    ]
 
     await work(admin, COMPLETE)
     flow_id = harness.status(*RUN)["flowId"]
-    assert (await poll(harness))["message"].endswith(f"kubectl anvilmq flow approve {flow_id} approve")
+    assert (await poll(harness))["message"].endswith(
+        f"kubectl anvilmq flow approve {flow_id} approve"
+    )
     assert states()[1] == ("approve", "AwaitingSignal", None)
     harness.api.forget()
     await poll(harness)
@@ -260,6 +309,11 @@ async def test_status_lists_the_steps_of_a_graph_in_running_order(harness, admin
 
 
 async def test_a_cycle_is_reported_with_the_field_of_the_manifest(harness):
-    await apply(harness, "FlowTemplate", make_graph([*STEPS[:2], STEPS[2] | {"dependsOn": ["alert"]}]))
+    await apply(
+        harness, "FlowTemplate", make_graph([*STEPS[:2], STEPS[2] | {"dependsOn": ["alert"]}])
+    )
     message = conditions.find(harness.status("FlowTemplate", "import"), "Ready")["message"]
-    assert "spec.steps[0].dependsOn: the dependencies form a cycle (alert -> approve -> load -> alert)" in message
+    assert (
+        "spec.steps[0].dependsOn: the dependencies form a cycle (alert -> approve -> load -> alert)"
+        in message
+    )

@@ -36,11 +36,17 @@ async def assert_resync_is_idle(harness):
     assert [call for call in harness.api.calls if call.kind == "JobScheduler"] == []
 
 
-@pytest.mark.parametrize(("schedule", "reason"), [("0 3 * * *", "Applied"), ("0 24 * * *", "InvalidSchedule")])
-async def test_run_without_a_worker_is_reported_even_after_an_invalid_edit(harness, schedule, reason):
+@pytest.mark.parametrize(
+    ("schedule", "reason"), [("0 3 * * *", "Applied"), ("0 24 * * *", "InvalidSchedule")]
+)
+async def test_run_without_a_worker_is_reported_even_after_an_invalid_edit(
+    harness, schedule, reason
+):
     await apply(harness)
     await apply(harness, schedule=schedule)
-    await Admin(harness.link._loopback).trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))
+    await Admin(harness.link._loopback).trigger_scheduler(
+        scheduler_service_pb2.TriggerSchedulerRequest(name="nightly")
+    )
     assert "queue reports" in conditions.find(await resync(harness), "RunsHealthy")["message"]
     await assert_resync_is_idle(harness)
     assert harness.reason(*NIGHTLY) == reason
@@ -53,11 +59,15 @@ async def test_failures_and_recovery_each_post_one_event(harness):
     harness.link.responses["ListDefinitions"] = listing
     health = listing.definitions[0].health
     for failures in (1, 2):
-        health.CopyFrom(types_pb2.RunHealth(last_result="JOB_STATE_FAILED", consecutive_failures=failures))
+        health.CopyFrom(
+            types_pb2.RunHealth(last_result="JOB_STATE_FAILED", consecutive_failures=failures)
+        )
         status = await resync(harness)
         assert (status["lastResult"], status["consecutiveFailures"]) == ("Failed", failures)
         assert harness.conditions(*NIGHTLY)["Ready"] == "True/Applied"
-    health.CopyFrom(types_pb2.RunHealth(last_result="JOB_STATE_COMPLETED", last_success_at_ms=86_400_000))
+    health.CopyFrom(
+        types_pb2.RunHealth(last_result="JOB_STATE_COMPLETED", last_success_at_ms=86_400_000)
+    )
     assert (await resync(harness))["lastSuccessfulTime"] == "1970-01-02T00:00:00Z"
     assert harness.api.events() == ["Applied", "RunFailed", "RunSucceeded"]
 
@@ -96,7 +106,9 @@ async def test_warnings_are_kept_if_they_cannot_be_refreshed(harness):
     assert await apply(harness, schedule="*/90 * * * *") == before
 
 
-@pytest.mark.parametrize(("before", "condition"), [(False, "False/Active"), (True, "True/SpecSuspended")])
+@pytest.mark.parametrize(
+    ("before", "condition"), [(False, "False/Active"), (True, "True/SpecSuspended")]
+)
 async def test_suspended_changes_only_when_the_broker_has_stored_it(harness, before, condition):
     await apply(harness, suspend=before)
     harness.link.is_down = True
@@ -109,7 +121,9 @@ async def test_suspended_changes_only_when_the_broker_has_stored_it(harness, bef
 
 async def test_template_shows_its_failed_run_and_stays_ready(harness):
     key = ("FlowTemplate", "import")
-    harness.api.put(key[0], make_template(nodes=[{"name": "load", "job": {"queue": "files", "name": "load"}}]))
+    harness.api.put(
+        key[0], make_template(nodes=[{"name": "load", "job": {"queue": "files", "name": "load"}}])
+    )
     await harness.converge(*key)
     before, shop = harness.conditions(*key), Shop(Admin(harness.link._loopback))
     await shop.run_template("import")
@@ -119,4 +133,7 @@ async def test_template_shows_its_failed_run_and_stays_ready(harness):
         await harness.reconciler.resync.sync_namespace("shop")
         await harness.settle(within_s=2)
     assert [call for call in harness.api.calls if call.kind == key[0]] == []
-    assert (harness.status(*key)["lastRun"]["result"], harness.conditions(*key)) == ("Failed", before)
+    assert (harness.status(*key)["lastRun"]["result"], harness.conditions(*key)) == (
+        "Failed",
+        before,
+    )

@@ -1,4 +1,6 @@
-"""An HTTP handler reads its URL from a Secret for each attempt, and its errors do not show that URL."""
+"""An HTTP handler reads its URL from a Secret for each attempt, and its errors do not show that
+URL.
+"""
 
 import pytest
 from aiohttp import web
@@ -23,8 +25,14 @@ async def test_runner_mounts_the_secret(harness):
     await apply(harness, "JobScheduler", make_scheduler(jobTemplate={"http": HTTP}))
     assert harness.reason("JobScheduler", "nightly") == "Applied"
     await harness.converge("WorkerPool", MANAGED_POOL)
-    [spec] = [body["spec"]["template"]["spec"] for key, body in harness.api.objects.items() if key[0] == "Deployment"]
-    [volume] = [one["name"] for one in spec["volumes"] if one.get("secret", {}).get("secretName") == "chat"]
+    [spec] = [
+        body["spec"]["template"]["spec"]
+        for key, body in harness.api.objects.items()
+        if key[0] == "Deployment"
+    ]
+    [volume] = [
+        one["name"] for one in spec["volumes"] if one.get("secret", {}).get("secretName") == "chat"
+    ]
     assert {one["name"]: one["mountPath"] for one in spec["containers"][0]["volumeMounts"]}[
         volume
     ] == pool.headers_directory("chat")
@@ -32,7 +40,9 @@ async def test_runner_mounts_the_secret(harness):
 
 async def test_each_attempt_reads_the_url_and_errors_hide_it(tmp_path, monkeypatch):
     async def respond(request):
-        return web.json_response(request.path_qs, status=200 if request.path == "/T0PSECRET" else 404)
+        return web.json_response(
+            request.path_qs, status=200 if request.path == "/T0PSECRET" else 404
+        )
 
     monkeypatch.setattr(pool, "headers_directory", lambda _: str(tmp_path))
     (site := web.Application()).router.add_post("/{path:.*}", respond)
@@ -43,13 +53,21 @@ async def test_each_attempt_reads_the_url_and_errors_hide_it(tmp_path, monkeypat
 
         async def send(url):
             (tmp_path / "url").write_text(url)
-            return await (await app.ref("chat", "post").add({}, max_attempts=1)).result(timeout="60s")
+            return await (await app.ref("chat", "post").add({}, max_attempts=1)).result(
+                timeout="60s"
+            )
 
         async with app, app.worker():
             assert await send(f"http://127.0.0.1:{server.port}/T0PSECRET\n") == "/T0PSECRET"
             for url, cause in (
-                (f"http://127.0.0.1:{server.port}/T0PSECRET/old", "POST to a secret URL returned 404"),
-                (f"http://127.0.0.1:{server.port}/old?key=T0PSECRET", "POST to a secret URL returned 404"),
+                (
+                    f"http://127.0.0.1:{server.port}/T0PSECRET/old",
+                    "POST to a secret URL returned 404",
+                ),
+                (
+                    f"http://127.0.0.1:{server.port}/old?key=T0PSECRET",
+                    "POST to a secret URL returned 404",
+                ),
                 (f"http://127.0.0.1:{free_ports(1)[0]}/T0PSECRET", "POST to a secret URL failed"),
                 ("T0PSECRET", "Secret chat must exist, and have an HTTP or HTTPS URL"),
             ):

@@ -27,7 +27,9 @@ async def request(harness, request_id):
 
 
 async def jobs(harness):
-    return (await Admin(harness.link._loopback).list_jobs(ListJobsRequest(filter={"queue": "reports"}))).jobs
+    return (
+        await Admin(harness.link._loopback).list_jobs(ListJobsRequest(filter={"queue": "reports"}))
+    ).jobs
 
 
 async def test_each_request_starts_one_run(harness):
@@ -37,7 +39,10 @@ async def test_each_request_starts_one_run(harness):
         await harness.converge(*NIGHTLY)
         await resync(harness)
         assert harness.status(*NIGHTLY)["trigger"]["jobId"] == (await jobs(harness))[0].job_id
-        assert (len(await jobs(harness)), harness.link.calls.count("TriggerScheduler")) == (count, count)
+        assert (len(await jobs(harness)), harness.link.calls.count("TriggerScheduler")) == (
+            count,
+            count,
+        )
 
 
 async def test_copy_or_restore_starts_no_run(harness):
@@ -46,7 +51,9 @@ async def test_copy_or_restore_starts_no_run(harness):
     await harness.delete(*NIGHTLY)
     for name in ("nightly", "copy"):
         metadata = {"name": name, "annotations": live["metadata"]["annotations"]}
-        await apply(harness, "JobScheduler", {"metadata": metadata, "spec": copy.deepcopy(live["spec"])})
+        await apply(
+            harness, "JobScheduler", {"metadata": metadata, "spec": copy.deepcopy(live["spec"])}
+        )
     assert len(await jobs(harness)) == 1
 
 
@@ -63,7 +70,9 @@ async def test_lost_response_starts_no_second_run(harness):
     await request(harness, "1")
     assert "jobId" not in harness.status(*NIGHTLY)["trigger"]
     await harness.settle(within_s=6)
-    assert [job.job_id for job in await jobs(harness)] == [harness.status(*NIGHTLY)["trigger"]["jobId"]]
+    assert [job.job_id for job in await jobs(harness)] == [
+        harness.status(*NIGHTLY)["trigger"]["jobId"]
+    ]
 
 
 async def test_request_waits_for_a_valid_spec_for_an_hour(harness):
@@ -81,7 +90,9 @@ async def test_request_that_cannot_start_gets_a_warning(harness, cause):
     if cause == "outdated CRD":
         harness.api.undeclared.add("trigger")
     elif cause == "rejection":
-        harness.link.failures["TriggerScheduler"] = [errors.InvalidArgument("the payload is too large")]
+        harness.link.failures["TriggerScheduler"] = [
+            errors.InvalidArgument("the payload is too large")
+        ]
     await request(harness, "a b" if cause == "invalid ID" else "1")
     await harness.settle(within_s=6)
     assert list(await jobs(harness)) == []

@@ -17,7 +17,9 @@ ENTRY = "- {name: importer, token: s3cret, scopes: [{scope: read}]}\n"
 
 def write_file(harness, content):
     live = harness.api.get(*ADMIN)
-    live["data"]["tokens.yaml"] = base64.b64encode(content if isinstance(content, bytes) else content.encode()).decode()
+    live["data"]["tokens.yaml"] = base64.b64encode(
+        content if isinstance(content, bytes) else content.encode()
+    ).decode()
     harness.api.put("Secret", live)
 
 
@@ -26,12 +28,16 @@ def read_file(harness):
 
 
 async def rotate(harness):
-    harness.api.get("Broker", "default")["metadata"]["annotations"] = {"anvilmq.io/rotate-token": "1"}
+    harness.api.get("Broker", "default")["metadata"]["annotations"] = {
+        "anvilmq.io/rotate-token": "1"
+    }
     return await harness.broker_status()
 
 
 async def delete_broker(harness):
-    """Delete the Broker and the objects that it owns, and give the operator time to create a default one."""
+    """Delete the Broker and the objects that it owns, and give the operator time to create a
+    default one.
+    """
     for (kind, _, name), live in list(harness.api.objects.items()):
         if live["metadata"].get("ownerReferences"):
             harness.api.drop(kind, name)
@@ -155,18 +161,24 @@ async def test_default_brokers_can_be_turned_off(harness):
 
 async def test_chart_defaults_protect_a_broker_unless_it_overrides_them(tmp_path):
     enabled = {"enabled": True}
-    async with running(tmp_path, tls=enabled, networkPolicy=enabled, backup={"s3": {"url": "s3://b/"}}) as harness:
+    async with running(
+        tmp_path, tls=enabled, networkPolicy=enabled, backup={"s3": {"url": "s3://b/"}}
+    ) as harness:
         await harness.set_broker(networkPolicy={"from": [{"namespaceSelector": {}}]})
         assert harness.api.has("NetworkPolicy", "anvilmq")
         assert secret(harness, "anvilmq-binding", "uri").startswith("anvilmqs:")
-        (container,) = harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]["containers"]
+        (container,) = harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"][
+            "containers"
+        ]
         assert {"name": "ANVILMQ_BACKUP_LOCATION", "value": "s3://b/shop"} in container["env"]
         await harness.set_broker(networkPolicy={"enabled": False})
         assert not harness.api.has("NetworkPolicy", "anvilmq")
 
 
 async def test_claim_that_is_being_restored_from_a_snapshot_is_not_replaced(harness):
-    claim = make_claim(dataSource={"kind": "VolumeSnapshot", "name": "nightly"}) | {"status": {"phase": "Pending"}}
+    claim = make_claim(dataSource={"kind": "VolumeSnapshot", "name": "nightly"}) | {
+        "status": {"phase": "Pending"}
+    }
     claim["metadata"]["labels"] = {"app.kubernetes.io/managed-by": "anvilmq-operator"}
     harness.api.put("PersistentVolumeClaim", claim)
     await harness.set_broker(storage={"storageClassName": "other"})

@@ -47,14 +47,18 @@ async def test_own_status_write_does_not_trigger_reconciliation(harness: Operato
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.deliver("JobScheduler", "nightly")
-    harness.reconciler.handle_event("JobScheduler", "MODIFIED", harness.api.get("JobScheduler", "nightly"))
+    harness.reconciler.handle_event(
+        "JobScheduler", "MODIFIED", harness.api.get("JobScheduler", "nightly")
+    )
     assert harness.waiting() == set()
 
 
 async def test_new_resource_is_reconciled_without_a_get_request(harness: OperatorHarness) -> None:
     await harness.broker_ready()
     harness.api.forget()
-    harness.reconciler.handle_event("JobScheduler", "ADDED", harness.api.put("JobScheduler", make_scheduler()))
+    harness.reconciler.handle_event(
+        "JobScheduler", "ADDED", harness.api.put("JobScheduler", make_scheduler())
+    )
     await harness.settle()
     assert [str(call) for call in harness.api.calls if call.kind == "JobScheduler"] == [
         "PATCH JobScheduler/nightly/status"
@@ -73,7 +77,9 @@ async def test_stale_event_does_not_repeat_a_status_write(harness: OperatorHarne
     assert harness.api.writes() == ["PATCH JobScheduler/nightly/status"]
 
 
-async def test_broker_deleted_before_reconciliation_creates_no_objects(harness: OperatorHarness) -> None:
+async def test_broker_deleted_before_reconciliation_creates_no_objects(
+    harness: OperatorHarness,
+) -> None:
     body = harness.api.put("Broker", {"metadata": {"name": "default"}})
     harness.reconciler.handle_event("Broker", "ADDED", body)
     harness.reconciler.handle_event("Broker", "DELETED", harness.api.drop("Broker", "default"))
@@ -84,7 +90,9 @@ async def test_broker_deleted_before_reconciliation_creates_no_objects(harness: 
 async def test_edit_before_the_first_reconciliation_is_applied(harness: OperatorHarness) -> None:
     await harness.broker_ready()
     for hour in (3, 4):
-        body = copy.deepcopy(harness.api.put("JobScheduler", make_scheduler(schedule=f"0 {hour} * * *")))
+        body = copy.deepcopy(
+            harness.api.put("JobScheduler", make_scheduler(schedule=f"0 {hour} * * *"))
+        )
         harness.reconciler.handle_event("JobScheduler", "MODIFIED", body)
     await harness.settle()
     assert (await harness.scheduler("nightly")).spec.schedule.cron == "0 4 * * *"

@@ -16,7 +16,10 @@ from tools.cluster.offline import OfflineEngine
 def test_build_context_contains_every_package_in_the_wheel(tmp_path):
     images.copy_context(tmp_path)
     project = tomllib.loads((tmp_path / "pyproject.toml").read_text())
-    needed = [project["project"]["readme"], *project["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]]
+    needed = [
+        project["project"]["readme"],
+        *project["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"],
+    ]
     assert [path for path in needed if not (tmp_path / path).exists()] == []
 
 
@@ -54,7 +57,8 @@ def test_unknown_engine_is_rejected(monkeypatch):
 @pytest.mark.parametrize("directory", ["broker", "operator", "worker"])
 def test_separate_image_compiles_the_standard_library_like_the_main_image(directory):
     main, separate = (
-        (settings.ROOT / "images" / name / "Dockerfile").read_text().split("\nFROM ")[-1] for name in (".", directory)
+        (settings.ROOT / "images" / name / "Dockerfile").read_text().split("\nFROM ")[-1]
+        for name in (".", directory)
     )
     step = main.partition("\nARG ")[0]
     assert "compileall" in step
@@ -64,13 +68,21 @@ def test_separate_image_compiles_the_standard_library_like_the_main_image(direct
 @pytest.mark.parametrize("name", ["docker", "podman", "offline"])
 @pytest.mark.parametrize(
     ("caller", "variable", "is_skipped"),
-    [("make", "", True), ("make", "1", False), ("tests", "", False), ("tests", "0", True), ("release", "0", False)],
+    [
+        ("make", "", True),
+        ("make", "1", False),
+        ("tests", "", False),
+        ("tests", "0", True),
+        ("release", "0", False),
+    ],
 )
 def test_libsql_is_skipped_with_every_engine(name, caller, variable, is_skipped, monkeypatch):
     def stop_at_build(*command, **_):
         raise CommandError(" ".join(command))
 
-    monkeypatch.setattr(os, "environ", os.environ | {"CLUSTER_LIBSQL": variable, "CLUSTER_BUILD_FLAGS": ""})
+    monkeypatch.setattr(
+        os, "environ", os.environ | {"CLUSTER_LIBSQL": variable, "CLUSTER_BUILD_FLAGS": ""}
+    )
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     selected = OfflineEngine() if name == "offline" else engine.Engine(name)
     monkeypatch.setattr(selected, "base_image", lambda: "python")
@@ -79,7 +91,11 @@ def test_libsql_is_skipped_with_every_engine(name, caller, variable, is_skipped,
     monkeypatch.setattr(lifecycle, "locked", lambda: nullcontext(selected))
     monkeypatch.setattr("signal.signal", lambda *_: None)
     monkeypatch.setattr(sys, "argv", ["cluster", "up"])
-    callers = {"make": cli.main, "tests": lambda: lifecycle.up(selected), "release": lambda: images.export(selected)}
+    callers = {
+        "make": cli.main,
+        "tests": lambda: lifecycle.up(selected),
+        "release": lambda: images.export(selected),
+    }
     with pytest.raises(CommandError, match="images/Dockerfile") as raised:
         callers[caller]()
     assert ("--build-arg=LIBSQL_LIBRARY=" in str(raised.value).split()) == is_skipped
@@ -93,10 +109,14 @@ def test_invalid_libsql_setting_is_rejected(monkeypatch):
 
 @pytest.mark.parametrize("name", ["docker", "podman", "offline"])
 @pytest.mark.parametrize(("variable", "workers"), [("", 0), ("2", 2)])
-def test_workers_use_the_control_planes_image_and_share_its_volumes(name, variable, workers, monkeypatch):
+def test_workers_use_the_control_planes_image_and_share_its_volumes(
+    name, variable, workers, monkeypatch
+):
     monkeypatch.setenv("CLUSTER_WORKERS", variable)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    nodes = (OfflineEngine() if name == "offline" else engine.Engine(name)).cluster_config()["nodes"]
+    nodes = (OfflineEngine() if name == "offline" else engine.Engine(name)).cluster_config()[
+        "nodes"
+    ]
     assert [node["role"] for node in nodes] == ["control-plane"] + ["worker"] * workers
     assert len({node["image"] for node in nodes}) == 1
     for node in nodes:
@@ -110,7 +130,9 @@ def test_running_cluster_with_another_number_of_workers_is_refused(monkeypatch, 
     monkeypatch.setattr(lifecycle, "_CREATED", tmp_path / "created")
     monkeypatch.setattr(lifecycle, "is_running", lambda _: True)
     monkeypatch.delenv("CLUSTER_WORKERS", raising=False)
-    with pytest.raises(CommandError, match="has 2 worker nodes instead of 0; set CLUSTER_WORKERS=2"):
+    with pytest.raises(
+        CommandError, match="has 2 worker nodes instead of 0; set CLUSTER_WORKERS=2"
+    ):
         lifecycle.up(engine.Engine("docker"))
     monkeypatch.setenv("CLUSTER_WORKERS", "two")
     with pytest.raises(SystemExit, match="CLUSTER_WORKERS must be a number such as 2, got 'two'"):

@@ -20,11 +20,18 @@ from anvilmq_common.install import install_command
     ],
 )
 def test_a_command_without_its_extra_names_it(
-    module: str, args: list[str], missing: str, extra: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    module: str,
+    args: list[str],
+    missing: str,
+    extra: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("ANVILMQ_AUTH", "none")
     monkeypatch.setenv("ANVILMQ_DATA_DIR", str(tmp_path))
     code = f"import sys; sys.modules[{missing!r}] = None; from {module} import main; main()"
-    done = subprocess.run([sys.executable, "-c", code, *args], capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [sys.executable, "-c", code, *args], capture_output=True, text=True, check=False
+    )
     remedy = f"install it with: {install_command(extra)}"
     assert (done.returncode, done.stderr) == (1, f"error: {missing} is not installed; {remedy}\n")

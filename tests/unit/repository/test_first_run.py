@@ -1,4 +1,6 @@
-"""The checks, progress messages and port relay of `make demo`, and the portability of the Makefile."""
+"""The checks, progress messages and port relay of `make demo`, and the portability of the
+Makefile.
+"""
 
 import os
 import re
@@ -17,7 +19,9 @@ from tools.cluster.engine import Engine
 
 @pytest.fixture
 def install(tmp_path, monkeypatch):
-    """Empty the PATH, and return a function that adds a program, which records its calls in `calls`."""
+    """Empty the PATH, and return a function that adds a program, which records its calls in
+    `calls`.
+    """
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("CLUSTER_ENGINE", "docker")
     monkeypatch.setattr(settings, "CACHE", tmp_path / "cache")
@@ -34,7 +38,10 @@ def install(tmp_path, monkeypatch):
 def test_every_missing_prerequisite_is_reported_at_once(install):
     install("docker", "exit 1")
     install("kubectl")
-    with pytest.raises(CommandError, match=r"(?s)docker is not running.*install kind, helm, or"), lifecycle.locked():
+    with (
+        pytest.raises(CommandError, match=r"(?s)docker is not running.*install kind, helm, or"),
+        lifecycle.locked(),
+    ):
         pass
 
 
@@ -56,13 +63,18 @@ def test_images_need_no_clients(install, tmp_path, monkeypatch):
         assert set((tmp_path / "calls").read_text().splitlines()) == {"docker info"}
 
 
-def test_offline_engine_checks_the_cgroup_version_before_it_installs_anything(install, tmp_path, monkeypatch):
+def test_offline_engine_checks_the_cgroup_version_before_it_installs_anything(
+    install, tmp_path, monkeypatch
+):
     monkeypatch.setenv("CLUSTER_ENGINE", "offline")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     for name in ("apt-get", "micromamba", "env"):
         install(name)
     settings.CGROUP_V2.touch()
-    with pytest.raises(CommandError, match="requires cgroup v1; install Docker or Podman"), lifecycle.locked():
+    with (
+        pytest.raises(CommandError, match="requires cgroup v1; install Docker or Podman"),
+        lifecycle.locked(),
+    ):
         pass
     assert not (tmp_path / "calls").exists()
 
@@ -74,14 +86,18 @@ def test_prerequisites_are_checked_without_any_installed_package(install):
     assert "docker is not installed; install Docker or Podman" in result.stderr
 
 
-@pytest.mark.parametrize(("version", "program"), [("Podman Engine", "podman"), ("Docker Engine", "docker")])
+@pytest.mark.parametrize(
+    ("version", "program"), [("Podman Engine", "podman"), ("Docker Engine", "docker")]
+)
 def test_podman_behind_the_docker_command_is_detected(version, program, install):
     install("docker", f"echo Client: {version}")
     install("podman")
     assert lifecycle.select_engine().program == program
 
 
-@pytest.mark.parametrize("prefix", ["[1/2] STEP 5/8: ", "STEP 5/8: ", "Step 5/8 : ", "#9 [build 5/8] "])
+@pytest.mark.parametrize(
+    "prefix", ["[1/2] STEP 5/8: ", "STEP 5/8: ", "Step 5/8 : ", "#9 [build 5/8] "]
+)
 def test_build_reports_its_slow_steps_and_keeps_the_rest_for_the_error(prefix, install, capsys):
     install("docker", f"echo '{prefix}RUN make'; echo 'no space left' >&2; exit 1")
     with pytest.raises(CommandError, match="no space left"):
@@ -99,9 +115,15 @@ def test_silent_work_is_reported(monkeypatch, capsys):
 
 
 def test_relay_uses_a_free_port_and_forwards_both_directions():
-    with socket.create_server(("127.0.0.1", 0)) as server, relay.listen(server.getsockname()[1]) as listener:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        relay.listen(server.getsockname()[1]) as listener,
+    ):
         relay.start(listener, server.getsockname()[1])
-        with socket.create_connection(listener.getsockname(), timeout=60) as client, server.accept()[0] as accepted:
+        with (
+            socket.create_connection(listener.getsockname(), timeout=60) as client,
+            server.accept()[0] as accepted,
+        ):
             client.sendall(b"?")
             client.shutdown(socket.SHUT_WR)
             assert (accepted.recv(1), accepted.recv(1)) == (b"?", b"")
@@ -125,14 +147,20 @@ def test_environment_of_a_moved_or_copied_checkout_is_rejected(created_in, code,
     (checkout / ".venv").mkdir()
     (checkout / ".venv/.ready").write_text(f"{tmp_path / created_in}\n")
     environment = os.environ | {"MAKEFLAGS": ""}
-    result = subprocess.run(["make", "help"], cwd=checkout, env=environment, capture_output=True, text=True)
+    result = subprocess.run(
+        ["make", "help"], cwd=checkout, env=environment, capture_output=True, text=True
+    )
     assert result.returncode == code
     assert ("remedy: rm -r .venv" in result.stderr) == bool(code)
 
 
 def test_makefile_waits_for_the_dpkg_lock_and_suits_macos():
-    makefile = "".join((settings.ROOT / name).read_text() for name in ("Makefile", "tools/suites.mk"))
+    makefile = "".join(
+        (settings.ROOT / name).read_text() for name in ("Makefile", "tools/suites.mk")
+    )
     assert re.findall(r"(?<!remedy: )apt-get install (?!-o DPkg::Lock::Timeout).*", makefile) == []
-    newer_than_make_3_81 = r"^\.(ONESHELL|SHELLFLAGS|RECIPEPREFIX)|^\w+ *(!=|::=)|&:|\$\((file|let|intcmp) |^undefine"
+    newer_than_make_3_81 = (
+        r"^\.(ONESHELL|SHELLFLAGS|RECIPEPREFIX)|^\w+ *(!=|::=)|&:|\$\((file|let|intcmp) |^undefine"
+    )
     gnu_only = r"sed -i|readlink -f|grep -\w*P|stat -c|date -d|\bnproc\b"
     assert re.search(f"{newer_than_make_3_81}|{gnu_only}", makefile, re.MULTILINE) is None

@@ -1,6 +1,7 @@
 """deploy/install.sh names its target first, and changes nothing if a check fails.
 
-The programs that it calls only record their arguments here. `make release-cluster` runs it on a real cluster.
+The programs that it calls only record their arguments here. `make release-cluster` runs it on a
+real cluster.
 """
 
 import os
@@ -32,11 +33,18 @@ def install(tmp_path):
     log.touch()
 
     def run(*args, **variables):
-        defaults = {"CONTEXT": "staging", "FAILING": "no call", "CLASSES": "standard (default)", "TAG": "v1"}
+        defaults = {
+            "CONTEXT": "staging",
+            "FAILING": "no call",
+            "CLASSES": "standard (default)",
+            "TAG": "v1",
+        }
         defaults["NODES"] = "arm64 \namd64 PreferNoSchedule\narm64 "
         environment = {"PATH": f"{tmp_path}:{os.defpath}", "LOG": str(log)} | defaults | variables
         command = [ROOT / "deploy/install.sh", *args]
-        result = subprocess.run(command, env=environment, cwd=tmp_path, capture_output=True, text=True, check=False)
+        result = subprocess.run(
+            command, env=environment, cwd=tmp_path, capture_output=True, text=True, check=False
+        )
         return result, log.read_text().splitlines()
 
     return run
@@ -56,12 +64,18 @@ def test_image_is_pushed_for_each_node_architecture_before_the_chart_is_installe
 
 @pytest.mark.parametrize(
     "flags",
-    ["--kube-context=kind-dev --namespace=ops", "--kube-context kind-dev -n ops", "-nops --kube-context=kind-dev"],
+    [
+        "--kube-context=kind-dev --namespace=ops",
+        "--kube-context kind-dev -n ops",
+        "-nops --kube-context=kind-dev",
+    ],
 )
 def test_every_call_uses_the_context_that_was_printed(install, flags):
     result, calls = install(*flags.split())
     assert "in context 'kind-dev', namespace 'ops'" in result.stdout.splitlines()[0]
-    assert all("context kind-dev " in call for call in calls if call.startswith(("kubectl", "helm")))
+    assert all(
+        "context kind-dev " in call for call in calls if call.startswith(("kubectl", "helm"))
+    )
     assert calls[-2].startswith("kind load")
     assert calls[-2].endswith("--name dev")
     assert "--namespace ops" in calls[-1]
@@ -89,7 +103,9 @@ def test_failed_check_changes_nothing(install, args, failing, message):
 
 
 def test_tainted_nodes_do_not_decide_the_architecture(install):
-    result, calls = install("registry.test", NODES="arm64 NoSchedule\narm64 PreferNoSchedule NoExecute")
+    result, calls = install(
+        "registry.test", NODES="arm64 NoSchedule\narm64 PreferNoSchedule NoExecute"
+    )
     assert result.returncode == 2
     assert "set ARCHITECTURES" in result.stderr
     assert not [call for call in calls if call.startswith(CHANGES)]

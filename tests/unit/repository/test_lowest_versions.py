@@ -13,8 +13,16 @@ def test_handlers_of_decoding_errors_do_not_rely_on_value_error() -> None:
             continue
         for node in ast.walk(tree.parse(path)):
             if isinstance(node, (ast.Try, ast.With)):
-                caught = [one.type for one in node.handlers if one.type] if isinstance(node, ast.Try) else node.items
+                caught = (
+                    [one.type for one in node.handlers if one.type]
+                    if isinstance(node, ast.Try)
+                    else node.items
+                )
                 names, body = (" ".join(map(ast.unparse, part)) for part in (caught, node.body))
-                if "msgspec.json.decode" in body and "ValueError" in names and "msgspec." not in names:
+                if (
+                    "msgspec.json.decode" in body
+                    and "ValueError" in names
+                    and "msgspec." not in names
+                ):
                     places.append(f"{path.relative_to(tree.ROOT)}:{node.lineno}")
     assert places == []

@@ -1,4 +1,6 @@
-"""The shell steps of the release workflow work in a clean checkout. Stand-ins read and write the programs' files."""
+"""The shell steps of the release workflow work in a clean checkout. Stand-ins read and write the
+programs' files.
+"""
 
 import os
 import shutil
@@ -13,7 +15,8 @@ from tools import release
 
 WORKFLOW = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())
 IMAGE = f"ghcr.io/shop/anvilmq:{release.VERSION}"
-# An archive holds an image's name and its architecture. Each tag is a file that holds the architecture.
+# An archive holds an image's name and its architecture. Each tag is a file that holds the
+# architecture.
 PROGRAMS = {
     "make": """case $1 in
         e2e-images) echo "$ARCHITECTURE" > "$TAGS/${TESTED_IMAGE//\\//_}" ;;
@@ -33,7 +36,11 @@ PROGRAMS = {
 
 
 def run_job(name, architecture, directory):
-    checkout, programs, variables = directory / f"{name}-checkout", directory / f"{name}-bin", directory / f"{name}.env"
+    checkout, programs, variables = (
+        directory / f"{name}-checkout",
+        directory / f"{name}-bin",
+        directory / f"{name}.env",
+    )
     for path in (checkout, programs):
         path.mkdir()
     for file in ("pyproject.toml", "CHANGELOG.md"):
@@ -43,7 +50,9 @@ def run_job(name, architecture, directory):
         (programs / program).chmod(0o755)
     variables.touch()
     environment = WORKFLOW["env"] | {
-        "PATH": os.pathsep.join([str(programs), str(Path(sys.executable).parent), os.environ["PATH"]]),
+        "PATH": os.pathsep.join(
+            [str(programs), str(Path(sys.executable).parent), os.environ["PATH"]]
+        ),
         "ARCHITECTURE": architecture,
         "TAGS": str(programs),
         "GITHUB_ENV": str(variables),
@@ -53,11 +62,19 @@ def run_job(name, architecture, directory):
     for step in WORKFLOW["jobs"][name]["steps"]:
         if "run" in step:
             added = dict(line.split("=", 1) for line in variables.read_text().splitlines())
-            subprocess.run(["bash", "-ec", step["run"]], cwd=checkout, env=environment | added, check=True)
+            subprocess.run(
+                ["bash", "-ec", step["run"]], cwd=checkout, env=environment | added, check=True
+            )
         elif "upload-artifact" in step["uses"]:
-            shutil.copytree((checkout / step["with"]["path"]).parent, directory / step["with"]["name"])
+            shutil.copytree(
+                (checkout / step["with"]["path"]).parent, directory / step["with"]["name"]
+            )
         elif "download-artifact" in step["uses"]:
-            shutil.copytree(directory / step["with"]["name"], checkout / step["with"]["path"], dirs_exist_ok=True)
+            shutil.copytree(
+                directory / step["with"]["name"],
+                checkout / step["with"]["path"],
+                dirs_exist_ok=True,
+            )
     return checkout
 
 
@@ -65,8 +82,13 @@ def test_release_publishes_the_tested_image_of_each_architecture(tmp_path):
     run_job("arm-image", "arm64", tmp_path)
     checkout = run_job("publish", "amd64", tmp_path)
 
-    assert (checkout / "pushed").read_text().splitlines() == [f"{IMAGE}-amd64 amd64", f"{IMAGE}-arm64 arm64"]
-    checked = subprocess.check_output(["sha256sum", "--check", "SHA256SUMS"], cwd=checkout / "dist", text=True)
+    assert (checkout / "pushed").read_text().splitlines() == [
+        f"{IMAGE}-amd64 amd64",
+        f"{IMAGE}-arm64 arm64",
+    ]
+    checked = subprocess.check_output(
+        ["sha256sum", "--check", "SHA256SUMS"], cwd=checkout / "dist", text=True
+    )
     for architecture in ("amd64", "arm64"):
         archive = f"anvilmq-image-{release.VERSION}-{architecture}.tar"
         assert (checkout / "dist" / archive).read_text() == f"{IMAGE} {architecture}\n"

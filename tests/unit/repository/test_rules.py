@@ -29,14 +29,21 @@ def rules_above_tests(module: ast.Module) -> Iterator[str]:
         match node:
             case ast.ClassDef(decorator_list=decorators):
                 yield from itertools.chain.from_iterable(map(rules_of, decorators))
-            case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) if name.startswith("test_"):
+            case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) if name.startswith(
+                "test_"
+            ):
                 yield from itertools.chain.from_iterable(map(rules_of, node.decorator_list))
 
 
 def rules_of(decorator: ast.expr) -> Iterator[str]:
-    """Yield the number of a `rule` mark. Hypothesis's decorator of the same name takes only keywords."""
+    """Yield the number of a `rule` mark. Hypothesis's decorator of the same name takes only
+    keywords.
+    """
     match decorator:
-        case ast.Call(func=ast.Name(id="rule") | ast.Attribute(attr="rule"), args=[ast.Constant(value=str(number))]):
+        case ast.Call(
+            func=ast.Name(id="rule") | ast.Attribute(attr="rule"),
+            args=[ast.Constant(value=str(number))],
+        ):
             yield number
 
 
@@ -70,9 +77,13 @@ def helper(): ...
 
 
 def cited_rules(text: str) -> list[str]:
-    """Return the numbers in citations such as "rules 1.4, 1.5 and 2.1", which can continue on the next line."""
+    """Return the numbers in citations such as "rules 1.4, 1.5 and 2.1", which can continue on the
+    next line.
+    """
     space = r"[\s#*/-]+"
-    citations = re.findall(rf"\b[Rr]ules?{space}(\d+\.\d+(?:,?{space}(?:(?:and|or|to){space})?\d+\.\d+)*)", text)
+    citations = re.findall(
+        rf"\b[Rr]ules?{space}(\d+\.\d+(?:,?{space}(?:(?:and|or|to){space})?\d+\.\d+)*)", text
+    )
     return [number for citation in citations for number in re.findall(r"\d+\.\d+", citation)]
 
 
@@ -83,11 +94,15 @@ def test_citations_are_found_in_lists_and_across_lines() -> None:
 
 def test_every_cited_rule_exists() -> None:
     directories = (*tree.SOURCE_DIRECTORIES, "docs", "tools", "clients/node/src")
-    paths = [*tree.ROOT.glob("*.md"), *(path for name in directories for path in (tree.ROOT / name).rglob("*"))]
+    paths = [
+        *tree.ROOT.glob("*.md"),
+        *(path for name in directories for path in (tree.ROOT / name).rglob("*")),
+    ]
     unknown = [
         f"{path.relative_to(tree.ROOT)}: {number}"
         for path in paths
-        if path.suffix in {".py", ".sql", ".md", ".proto", ".ts"} and "node_modules" not in path.parts
+        if path.suffix in {".py", ".sql", ".md", ".proto", ".ts"}
+        and "node_modules" not in path.parts
         for number in cited_rules(path.read_text(encoding="utf-8"))
         if number not in rules.RULES
     ]

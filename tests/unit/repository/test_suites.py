@@ -34,7 +34,11 @@ def make(target):
 
 
 def listed_suites():
-    return [name for group in ("ALONE", "HOST", "CONTAINERS") for name in make(f"list-E2E_{group}").split()]
+    return [
+        name
+        for group in ("ALONE", "HOST", "CONTAINERS")
+        for name in make(f"list-E2E_{group}").split()
+    ]
 
 
 def test_suites_continue_after_a_failure_and_end_with_the_failed_tests(tmp_path):
@@ -55,9 +59,17 @@ def test_ci_waits_for_the_container_suites_and_reports_their_failure(tmp_path):
         shutil.copy(ROOT / name, tmp_path / name)
     (tmp_path / "Makefile").write_text(CI_MAKEFILE)
     (tmp_path / "micromamba").symlink_to(shutil.which("true"))
-    environment = os.environ | {"PATH": f"{tmp_path}:{os.environ['PATH']}", "MAKEFLAGS": "--no-print-directory"}
-    result = subprocess.run(["bash", ".ci/run"], cwd=tmp_path, env=environment, capture_output=True, text=True)
-    assert (result.returncode, result.stdout.splitlines()[-1]) == (1, "cluster: see its output above")
+    environment = os.environ | {
+        "PATH": f"{tmp_path}:{os.environ['PATH']}",
+        "MAKEFLAGS": "--no-print-directory",
+    }
+    result = subprocess.run(
+        ["bash", ".ci/run"], cwd=tmp_path, env=environment, capture_output=True, text=True
+    )
+    assert (result.returncode, result.stdout.splitlines()[-1]) == (
+        1,
+        "cluster: see its output above",
+    )
 
 
 def test_help_fits_on_one_screen_and_each_target_is_in_one_list():

@@ -1,4 +1,6 @@
-"""How `make thorough` runs its parts, and which runs include the tests with the `thorough` marker."""
+"""How `make thorough` runs its parts, and which runs include the tests with the `thorough`
+marker.
+"""
 
 import os
 import re
@@ -42,7 +44,12 @@ def test_parts_continue_after_a_failure_and_name_the_failed_command(tmp_path, ca
     assert not thorough.run_parts(parts)
     assert (tmp_path / "ran").exists()
     output = capsys.readouterr().out
-    assert summary(output) == ["first FAILED", "    exit 3", "    This part needs: root.", "second passed"]
+    assert summary(output) == [
+        "first FAILED",
+        "    exit 3",
+        "    This part needs: root.",
+        "second passed",
+    ]
 
 
 def test_ctrl_c_lets_the_command_clean_up_and_prints_the_summary(tmp_path):
@@ -68,7 +75,8 @@ def test_ctrl_c_lets_the_command_clean_up_and_prints_the_summary(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("variable", "message"), [("PART=", "PART is empty"), ("ARGS=soak", "make thorough does not take ARGS")]
+    ("variable", "message"),
+    [("PART=", "PART is empty"), ("ARGS=soak", "make thorough does not take ARGS")],
 )
 def test_mistaken_selection_is_rejected_instead_of_running_every_part(variable, message):
     environment = os.environ | {"MAKEFLAGS": "", "ARGS": ""}
@@ -80,13 +88,32 @@ def test_mistaken_selection_is_rejected_instead_of_running_every_part(variable, 
 
 @pytest.mark.parametrize(
     ("arguments", "expected"),
-    [(["-o", "testpaths=test_marked.py"], ["test_quick"]), (["test_marked.py"], ["test_quick", "test_long"])],
+    [
+        (["-o", "testpaths=test_marked.py"], ["test_quick"]),
+        (["test_marked.py"], ["test_quick", "test_long"]),
+    ],
     ids=["listed by a suite", "named on the command line"],
 )
 def test_marked_test_runs_only_if_the_command_line_names_its_file(arguments, expected, tmp_path):
     (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = thorough\n")
     (tmp_path / "test_marked.py").write_text(MARKED_TESTS)
-    settings = {"ANVILMQ_TEST_THOROUGH": "0", "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-p", "pytest_timeout", "-p", "tests.conftest", "--collect-only", "-q"]
-    output = subprocess.check_output([*command, *arguments], cwd=tmp_path, env=os.environ | settings, text=True)
+    settings = {
+        "ANVILMQ_TEST_THOROUGH": "0",
+        "PYTHONPATH": str(ROOT),
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+    }
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-p",
+        "pytest_timeout",
+        "-p",
+        "tests.conftest",
+        "--collect-only",
+        "-q",
+    ]
+    output = subprocess.check_output(
+        [*command, *arguments], cwd=tmp_path, env=os.environ | settings, text=True
+    )
     assert re.findall(r"::(\w+)", output) == expected

@@ -17,7 +17,9 @@ RUN_BY_BEHAVIOUR_SUITE = {"tests/compatibility/programs_b93a2b5.py"}
 
 
 class Selection(NamedTuple):
-    """The files and directories that one run of pytest collects. A sample runs only some of their tests."""
+    """The files and directories that one run of pytest collects. A sample runs only some of their
+    tests.
+    """
 
     paths: list[str]
     ignored: list[str]
@@ -38,7 +40,9 @@ def expand(command, *, is_part=False):
     # The make that runs this test exports its own ARGS.
     environment = os.environ | {"MAKEFLAGS": "--dry-run --no-print-directory", "ARGS": ""}
     environment["ANVILMQ_TEST_THOROUGH"] = "1" if is_part else "0"
-    result = subprocess.run(["bash", "-c", command], cwd=ROOT, env=environment, capture_output=True, text=True)
+    result = subprocess.run(
+        ["bash", "-c", command], cwd=ROOT, env=environment, capture_output=True, text=True
+    )
     if result.returncode:
         pytest.fail(f"a tier cannot run `{command}`: {result.stderr}", pytrace=False)
     return result.stdout.replace("\\\n", " ").splitlines()
@@ -51,9 +55,16 @@ def selections(command, *, is_part=False):
             continue
         words = shlex.split(line)
         named = [word.partition("::")[0] for word in words if word.startswith("tests/")]
-        defaults = [word.removeprefix("testpaths=") for word in words if word.startswith("testpaths=")]
+        defaults = [
+            word.removeprefix("testpaths=") for word in words if word.startswith("testpaths=")
+        ]
         ignored = [word.removeprefix("--ignore=") for word in words if word.startswith("--ignore=")]
-        yield Selection(named or " ".join(defaults).split(), ignored, runs_thorough_tests, is_sample="-k" in words)
+        yield Selection(
+            named or " ".join(defaults).split(),
+            ignored,
+            runs_thorough_tests,
+            is_sample="-k" in words,
+        )
 
 
 def ci_targets():
@@ -83,7 +94,9 @@ def tiers():
 def is_in_a_tier(file, source, tiers):
     is_marked = "mark.thorough" in source
     whole_runs = [run for run in tiers if not run.is_sample]
-    return any(run.includes(file) and (run.runs_thorough_tests or not is_marked) for run in whole_runs)
+    return any(
+        run.includes(file) and (run.runs_thorough_tests or not is_marked) for run in whole_runs
+    )
 
 
 def test_every_test_file_is_in_a_tier(tiers):
@@ -119,11 +132,17 @@ def test_check_ignores_the_arguments_of_the_make_that_runs_it(monkeypatch):
 
 def test_make_test_collects_no_end_to_end_test():
     (quick,) = selections("make test")
-    collected = [file for file in all_test_files() if file.startswith("tests/e2e/") and quick.includes(file)]
-    assert collected == [], "remedy: add the directory to SEPARATE_SUITES in the Makefile, and to a suite or a part"
+    collected = [
+        file for file in all_test_files() if file.startswith("tests/e2e/") and quick.includes(file)
+    ]
+    assert collected == [], (
+        "remedy: add the directory to SEPARATE_SUITES in the Makefile, and to a suite or a part"
+    )
 
 
-@pytest.mark.parametrize(("setting", "is_sample"), [("", False), ("ANVILMQ_TEST_THOROUGH=0 ", True)])
+@pytest.mark.parametrize(
+    ("setting", "is_sample"), [("", False), ("ANVILMQ_TEST_THOROUGH=0 ", True)]
+)
 def test_part_can_select_the_postgres_sample(setting, is_sample):
     (run,) = selections(f"{setting}make e2e-postgres", is_part=True)
     assert run.is_sample == is_sample
@@ -131,23 +150,37 @@ def test_part_can_select_the_postgres_sample(setting, is_sample):
 
 def test_every_test_is_in_a_file_that_pytest_collects():
     others = [path for path in tree.python_files("tests") if not path.name.startswith("test_")]
-    with_tests = [path for path in others if re.search(r"(?m)^ *(async )?def test_", path.read_text(encoding="utf-8"))]
-    assert set(tree.relative(with_tests)) == RUN_BY_BEHAVIOUR_SUITE, "remedy: name each file test_*.py"
+    with_tests = [
+        path
+        for path in others
+        if re.search(r"(?m)^ *(async )?def test_", path.read_text(encoding="utf-8"))
+    ]
+    assert set(tree.relative(with_tests)) == RUN_BY_BEHAVIOUR_SUITE, (
+        "remedy: name each file test_*.py"
+    )
 
 
 def test_every_path_that_a_tier_names_exists(tiers):
     paths = {path for run in tiers for path in (*run.paths, *run.ignored) if "{" not in path}
     missing = sorted(path for path in paths if not (ROOT / path).exists())
-    assert missing == [], "remedy: correct these paths in tests/slow.txt, tests/thorough.yaml or the make target"
+    assert missing == [], (
+        "remedy: correct these paths in tests/slow.txt, tests/thorough.yaml or the make target"
+    )
 
 
 def test_every_module_that_a_part_runs_exists():
     modules = re.findall(r"python -m ([\w.]+)", "\n".join(part_commands()))
     paths = {module: ROOT / module.replace(".", "/") for module in modules}
-    missing = [module for module, path in paths.items() if not path.is_dir() and not path.with_suffix(".py").exists()]
+    missing = [
+        module
+        for module, path in paths.items()
+        if not path.is_dir() and not path.with_suffix(".py").exists()
+    ]
     assert missing == [], "remedy: correct these modules in tests/thorough.yaml"
 
 
 def test_no_part_replaces_another_of_the_same_name():
     names = re.findall(r"(?m)^([\w-]+):", thorough.TABLE.read_text(encoding="utf-8"))
-    assert names == list(thorough.read_parts()), "remedy: rename the repeated part in tests/thorough.yaml"
+    assert names == list(thorough.read_parts()), (
+        "remedy: rename the repeated part in tests/thorough.yaml"
+    )

@@ -1,4 +1,6 @@
-"""Layout checks. In particular, the operator/ directory must not shadow the standard library module."""
+"""Layout checks. In particular, the operator/ directory must not shadow the standard library
+module.
+"""
 
 import ast
 import operator
@@ -21,10 +23,18 @@ def test_top_level_source_directories_are_not_packages() -> None:
 def test_every_test_directory_is_a_package() -> None:
     top = tree.ROOT / "tests"
     directories = {
-        directory for path in tree.python_files("tests") for directory in path.parents if directory.is_relative_to(top)
+        directory
+        for path in tree.python_files("tests")
+        for directory in path.parents
+        if directory.is_relative_to(top)
     }
     assert (
-        tree.relative(sorted(directory for directory in directories if not (directory / "__init__.py").exists())) == []
+        tree.relative(
+            sorted(
+                directory for directory in directories if not (directory / "__init__.py").exists()
+            )
+        )
+        == []
     )
 
 
@@ -38,18 +48,31 @@ def test_operator_is_the_standard_module() -> None:
 
 
 def test_no_module_is_imported_under_a_second_name() -> None:
-    second_name = re.compile(rf"(from|import) ({'|'.join(tree.PACKAGE_DIRECTORIES)})(\.| import [(\s]*)anvilmq")
+    second_name = re.compile(
+        rf"(from|import) ({'|'.join(tree.PACKAGE_DIRECTORIES)})(\.| import [(\s]*)anvilmq"
+    )
     files = tree.python_files(*tree.SOURCE_DIRECTORIES)
-    assert tree.relative([path for path in files if second_name.search(path.read_text(encoding="utf-8"))]) == []
+    assert (
+        tree.relative(
+            [path for path in files if second_name.search(path.read_text(encoding="utf-8"))]
+        )
+        == []
+    )
 
 
 def test_every_module_has_a_docstring() -> None:
-    files = [path for path in tree.python_files(*tree.SOURCE_DIRECTORIES) if not path.read_bytes().startswith(b'"""')]
+    files = [
+        path
+        for path in tree.python_files(*tree.SOURCE_DIRECTORIES)
+        if not path.read_bytes().startswith(b'"""')
+    ]
     assert tree.relative([path for path in files if not ast.get_docstring(tree.parse(path))]) == []
 
 
 def test_no_directory_has_too_many_test_files() -> None:
-    counts = Counter(path.parent for path in tree.python_files("tests") if path.name.startswith("test_"))
+    counts = Counter(
+        path.parent for path in tree.python_files("tests") if path.name.startswith("test_")
+    )
     assert tree.relative([path for path, count in counts.items() if count > MAX_TEST_FILES]) == []
 
 

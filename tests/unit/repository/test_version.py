@@ -28,16 +28,24 @@ def test_node_client_has_the_version(name):
 
 @pytest.mark.parametrize("directory", [".", "broker", "operator", "worker"])
 def test_image_is_labelled_with_the_version(directory):
-    assert f'org.opencontainers.image.version="{VERSION}"' in (ROOT / "images" / directory / "Dockerfile").read_text()
+    assert (
+        f'org.opencontainers.image.version="{VERSION}"'
+        in (ROOT / "images" / directory / "Dockerfile").read_text()
+    )
 
 
 def test_changelog_has_a_section_for_the_version():
-    assert re.search(rf"^## {re.escape(VERSION)}( |$)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    assert re.search(
+        rf"^## {re.escape(VERSION)}( |$)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE
+    )
 
 
 @pytest.mark.parametrize("directory", ["broker", "operator"])
 def test_separate_image_shares_the_build_stage(directory):
-    stages = [(ROOT / "images" / name / "Dockerfile").read_text().split("\nFROM ")[1] for name in (".", directory)]
+    stages = [
+        (ROOT / "images" / name / "Dockerfile").read_text().split("\nFROM ")[1]
+        for name in (".", directory)
+    ]
     assert stages[0] == stages[1]
 
 

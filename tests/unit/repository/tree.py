@@ -19,7 +19,8 @@ def python_files(*directories: str) -> list[Path]:
 def parse(path: Path) -> ast.Module:
     """Parse a file with garbage collection disabled.
 
-    On CPython 3.11, a finalizer that compiles code during parsing causes "AST constructor recursion depth mismatch".
+    On CPython 3.11, a finalizer that compiles code during parsing causes "AST constructor recursion
+    depth mismatch".
     """
     gc.disable()
     try:

@@ -11,8 +11,12 @@ from tests.unit.sdk.harness import SdkHarness
 
 @pytest.fixture(autouse=True)
 def fixed_start(monkeypatch):
-    """Give every test environment the same `start`, so that schedules do not depend on the time of day."""
-    monkeypatch.setattr(testing, "_current_time", lambda: datetime.fromtimestamp(testing.START_MS / 1_000, UTC))
+    """Give every test environment the same `start`, so that schedules do not depend on the time of
+    day.
+    """
+    monkeypatch.setattr(
+        testing, "_current_time", lambda: datetime.fromtimestamp(testing.START_MS / 1_000, UTC)
+    )
 
 
 @pytest.fixture

@@ -19,12 +19,21 @@ class SdkHarness:
         self.clock = transport.clock
         self.advance = transport.advance
         self.app = Anvil()
-        self.client = Client(Settings(address="test:1"), io or InlineIo(self.clock), lambda: transport, rng=lambda: 0.5)
+        self.client = Client(
+            Settings(address="test:1"),
+            io or InlineIo(self.clock),
+            lambda: transport,
+            rng=lambda: 0.5,
+        )
         self.app.use_client(self.client)
 
     @property
     def batches(self):
-        return [call.request for call in self.transport.calls if call.name in ("AddJobStream", "AddJobBulk")]
+        return [
+            call.request
+            for call in self.transport.calls
+            if call.name in ("AddJobStream", "AddJobBulk")
+        ]
 
     async def jobs(self):
         """Return all stored jobs, oldest first."""
@@ -44,7 +53,9 @@ class SdkHarness:
         return [job.job_id for job in await self.jobs()]
 
     async def claim(self, queue="images"):
-        request = workers.ClaimJobsRequest(worker={"worker_id": "claimer"}, queues=[queue], max_jobs=1)
+        request = workers.ClaimJobsRequest(
+            worker={"worker_id": "claimer"}, queues=[queue], max_jobs=1
+        )
         (delivery,) = (await self.admin.claim_jobs(request)).deliveries
         return delivery
 
@@ -53,13 +64,18 @@ class SdkHarness:
         delivery = await self.claim()
         request = workers.SettleJobsRequest()
         request.settlements.add(
-            job_id=delivery.job_id, lease_token=delivery.lease_token, outcome=f"SETTLE_OUTCOME_{outcome}", **fields
+            job_id=delivery.job_id,
+            lease_token=delivery.lease_token,
+            outcome=f"SETTLE_OUTCOME_{outcome}",
+            **fields,
         )
         assert not (await self.admin.settle_jobs(request)).errors
 
 
 class WorkHarness(SdkHarness):
-    """Adds jobs for a worker and inspects its stream. Tests refer to jobs by short tags instead of IDs."""
+    """Adds jobs for a worker and inspects its stream. Tests refer to jobs by short tags instead of
+    IDs.
+    """
 
     def __init__(self, transport):
         super().__init__(transport)
@@ -82,7 +98,10 @@ class WorkHarness(SdkHarness):
         return [by_id[message.job_id] for message in messages]
 
     async def add(self, *tags, name="resize", **policy):
-        specs = [types.JobSpec(queue="images", name=name, labels={"tag": tag}, policy=policy) for tag in tags]
+        specs = [
+            types.JobSpec(queue="images", name=name, labels={"tag": tag}, policy=policy)
+            for tag in tags
+        ]
         response = await self.admin.add_job_bulk(jobs.AddJobBulkRequest(jobs=specs))
         self.job_ids.update(zip(tags, response.job_ids, strict=True))
         await run_until_idle()

@@ -20,7 +20,11 @@ outbox = Outbox(metadata)
 
 @pytest.fixture(scope="module")
 def mysql_url():
-    with mysql.serve() if os.environ.get("ANVILMQ_TEST_OUTBOX") == "mysql" else contextlib.nullcontext() as url:
+    with (
+        mysql.serve()
+        if os.environ.get("ANVILMQ_TEST_OUTBOX") == "mysql"
+        else contextlib.nullcontext() as url
+    ):
         yield url
 
 

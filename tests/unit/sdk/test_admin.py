@@ -88,7 +88,11 @@ def test_method_annotations_match_its_rpc(module: Any, name: str) -> None:
 
 
 def test_every_public_method_is_an_rpc() -> None:
-    public = {name for name, _ in inspect.getmembers(Admin, inspect.isfunction) if not name.startswith("_")}
+    public = {
+        name
+        for name, _ in inspect.getmembers(Admin, inspect.isfunction)
+        if not name.startswith("_")
+    }
     assert public == {method_of(name).__name__ for _, name in RPCS} | {"watch_events"}
 
 
@@ -110,4 +114,6 @@ async def test_call_timeout_overrides_client_timeout(transport) -> None:
 
 async def test_broker_errors_propagate(transport) -> None:
     with pytest.raises(errors.JobNotFound):
-        await Admin(transport).get_job(job_service_pb2.GetJobRequest(job_id="01MCC5RM000000000000000001"))
+        await Admin(transport).get_job(
+            job_service_pb2.GetJobRequest(job_id="01MCC5RM000000000000000001")
+        )

@@ -9,14 +9,21 @@ def test_configure_replaces_only_the_given_settings(monkeypatch, tmp_path):
     monkeypatch.setenv("ANVILMQ_URL", "from-environment:1")
     with Anvil(token="first") as app:
         app.configure("from-factory:2")
-        assert (app.client.settings.address, app.client.settings.token) == ("from-factory:2", "first")
+        assert (app.client.settings.address, app.client.settings.token) == (
+            "from-factory:2",
+            "first",
+        )
         app.configure("anvilmq://from-factory:2")
         with pytest.raises(RuntimeError, match="already connected to from-factory:2"):
             app.configure("other:3")
         app.close_sync()
         app.configure(token_file=tmp_path / "token")
         settings = app.client.settings
-        assert (settings.address, settings.token, settings.token_file) == ("from-factory:2", "", tmp_path / "token")
+        assert (settings.address, settings.token, settings.token_file) == (
+            "from-factory:2",
+            "",
+            tmp_path / "token",
+        )
 
 
 async def test_factory_cannot_take_an_app_out_of_its_test_environment():
@@ -70,5 +77,7 @@ async def test_unserializable_result_is_called_a_result():
         return {"file": object()}
 
     async with testing.env(app):
-        with pytest.raises(errors.JobFailed, match="in the handler's result, dict cannot be encoded"):
+        with pytest.raises(
+            errors.JobFailed, match="in the handler's result, dict cannot be encoded"
+        ):
             await (await render.add()).result()

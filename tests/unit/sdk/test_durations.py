@@ -37,7 +37,21 @@ def test_a_bare_number_is_a_type_error(number: Any) -> None:
 
 @pytest.mark.parametrize(
     "text",
-    ["", "5", "five", "5x", "-5s", "s", "1h-30m", "5 s x", "1 30m", "1. 5s", "٥s", "300000000000d", "9" * 400 + "s"],
+    [
+        "",
+        "5",
+        "five",
+        "5x",
+        "-5s",
+        "s",
+        "1h-30m",
+        "5 s x",
+        "1 30m",
+        "1. 5s",
+        "٥s",
+        "300000000000d",
+        "9" * 400 + "s",
+    ],
 )
 def test_malformed_duration_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="a duration"):

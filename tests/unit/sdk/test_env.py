@@ -169,7 +169,9 @@ async def test_sync_handler_runs_in_a_thread_and_can_add_jobs(shop: Shop) -> Non
         assert shop.seen == [False, ("resize", 1, 1)]
 
 
-async def test_run_until_idle_waits_for_sync_settlements(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_run_until_idle_waits_for_sync_settlements(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     @shop.app.job(queue="images", max_attempts=2, backoff=exponential("1s", jitter=0))
     def fragile(job: Job, args: None) -> None:
         raise ValueError(f"attempt {job.attempt}")
@@ -191,7 +193,9 @@ async def test_run_until_idle_waits_for_sync_settlements(shop: Shop, monkeypatch
 
 
 @rule("1.8")
-async def test_oversized_result_fails_the_job_and_is_logged(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+async def test_oversized_result_fails_the_job_and_is_logged(
+    shop: Shop, caplog: pytest.LogCaptureFixture
+) -> None:
     @shop.app.job(queue="images", max_attempts=3)
     async def large(job: Job, args: None) -> str:
         return "x" * (1 << 20)
@@ -202,7 +206,10 @@ async def test_oversized_result_fails_the_job_and_is_logged(shop: Shop, caplog: 
             await handle.result()
     [line] = [record for record in caplog.records if "attempt_failed" in record.msg]
     assert line.levelname == "ERROR"
-    assert "(images/large), attempt 1 of 3, will not be retried: anvilmq.errors.PayloadTooLarge" in line.getMessage()
+    assert (
+        "(images/large), attempt 1 of 3, will not be retried: anvilmq.errors.PayloadTooLarge"
+        in line.getMessage()
+    )
 
 
 @rule("2.1")
@@ -264,7 +271,9 @@ async def test_repeated_release_stops_at_max_starts(shop: Shop) -> None:
         assert len(shop.seen) <= 10
 
 
-async def test_many_scheduled_runs_are_not_a_runaway(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_many_scheduled_runs_are_not_a_runaway(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(testing, "MAX_RUNS", 10)
 
     @shop.app.job(queue="polls")
@@ -342,7 +351,9 @@ async def test_advancing_a_day_runs_a_delayed_job(shop: Shop) -> None:
 @rule("1.12")
 async def test_advance_applies_retention(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
-        await shop.app.add_bulk(shop.resize.spec(Resize("u"), retain_completed="30m") for _ in range(500))
+        await shop.app.add_bulk(
+            shop.resize.spec(Resize("u"), retain_completed="30m") for _ in range(500)
+        )
         await env.advance("29m")
         assert len(await env.jobs()) == 500
         await env.advance("2m")
@@ -363,7 +374,12 @@ async def test_handler_can_be_called_with_a_stub(shop: Shop) -> None:
 
 def test_stub_accepts_fields_and_records_reports() -> None:
     job = Job.stub(id="j1", attempt=4, max_attempts=4, labels={"a": "b"}, last_progress=[1])
-    assert (job.id, job.is_last, dict(job.labels), job.last_progress) == ("j1", True, {"a": "b"}, [1])
+    assert (job.id, job.is_last, dict(job.labels), job.last_progress) == (
+        "j1",
+        True,
+        {"a": "b"},
+        [1],
+    )
     job.progress({"n": 1})
     job.log("line")
     assert testing.reports(job).progress == [{"n": 1}]
@@ -384,7 +400,9 @@ async def test_waiting_for_a_delayed_job_suggests_advance(
     monkeypatch.setattr(testing, "REAL_WAIT_S", 0.01)
     async with testing.env(shop.app) as env:
         handle = await shop.resize.add(Resize("u"), delay="5m")
-        with pytest.raises(RuntimeError, match=r"is delayed until 08:05:00 and no handler is running.*env\.advance"):
+        with pytest.raises(
+            RuntimeError, match=r"is delayed until 08:05:00 and no handler is running.*env\.advance"
+        ):
             await handle.result(timeout=timeout)
         monkeypatch.undo()
         waiting = asyncio.create_task(handle.result(timeout=timeout))

@@ -59,10 +59,15 @@ def test_clock_starts_at_a_time_that_time_machine_froze():
 
 
 @pytest.mark.parametrize(
-    "check", ["check_frozen_start(freezegun.freeze_time(FROZEN))", "asyncio.run(check_frozen_async_start())"]
+    "check",
+    [
+        "check_frozen_start(freezegun.freeze_time(FROZEN))",
+        "asyncio.run(check_frozen_async_start())",
+    ],
 )
 def test_clock_starts_at_a_time_that_freezegun_froze(check):
-    # freezegun reads every attribute of every loaded module, which breaks the Kubernetes client's lazy imports.
+    # freezegun reads every attribute of every loaded module, which breaks the Kubernetes client's
+    # lazy imports.
     program = f"import asyncio; from {Path(__file__).stem} import *; {check}"
     environment = os.environ | {"PYTHONPATH": str(Path(__file__).parent)}
     subprocess.run([sys.executable, "-c", program], env=environment, check=True, timeout=100)

@@ -1,4 +1,6 @@
-"""The blocking test environment, with the test clients of web frameworks, and waiting for real I/O."""
+"""The blocking test environment, with the test clients of web frameworks, and waiting for real
+I/O.
+"""
 
 import asyncio
 import contextlib
@@ -82,7 +84,10 @@ def test_crashed_job_runs_again(anvil):
     handle = welcome.add_sync("ada")
     anvil.advance("31s")
     info = handle.info_sync()
-    assert (info.state, [attempt.outcome for attempt in info.attempts]) == ("completed", ["stalled"])
+    assert (info.state, [attempt.outcome for attempt in info.attempts]) == (
+        "completed",
+        ["stalled"],
+    )
 
 
 def test_handler_that_never_returns_reaches_its_timeout(anvil, monkeypatch, caplog):
@@ -125,7 +130,9 @@ def test_flask_view_adds_a_job(anvil):
     web.post("/<user>")(lambda user: welcome.add_sync(user).id)
     job_id = web.test_client().post("/ada").text
     anvil.run_until_idle()
-    assert [(job.id, job.payload, job.state) for job in welcome.jobs_sync()] == [(job_id, "ada", "completed")]
+    assert [(job.id, job.payload, job.state) for job in welcome.jobs_sync()] == [
+        (job_id, "ada", "completed")
+    ]
 
 
 def fastapi_app():

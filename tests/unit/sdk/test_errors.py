@@ -12,10 +12,14 @@ from anvilmq_proto.v1 import types_pb2 as types
 from tests.support.rules import rule
 
 
-def status(code: int, reason: str = "", *, retry_s: int | None = None, **metadata: str) -> status_pb2.Status:
+def status(
+    code: int, reason: str = "", *, retry_s: int | None = None, **metadata: str
+) -> status_pb2.Status:
     message = status_pb2.Status(code=code, message="what happened")
     if reason:
-        message.details.add().Pack(error_details_pb2.ErrorInfo(reason=reason, domain="anvilmq.io", metadata=metadata))
+        message.details.add().Pack(
+            error_details_pb2.ErrorInfo(reason=reason, domain="anvilmq.io", metadata=metadata)
+        )
     if retry_s is not None:
         retry = error_details_pb2.RetryInfo()
         retry.retry_delay.seconds = retry_s
@@ -55,21 +59,33 @@ def test_field_violations_are_exposed() -> None:
     message = status(3, "INVALID_FIELD", field="job.priority")
     message.details.add().Pack(
         error_details_pb2.BadRequest(
-            field_violations=[error_details_pb2.BadRequest.FieldViolation(field="job.priority", description="too low")]
+            field_violations=[
+                error_details_pb2.BadRequest.FieldViolation(
+                    field="job.priority", description="too low"
+                )
+            ]
         )
     )
     assert errors.from_status(message).fields == {"job.priority": "too low"}
 
 
 def test_retry_after_is_a_timedelta_or_none() -> None:
-    assert errors.from_status(status(8, "OVERLOADED", retry_s=2)).retry_after == timedelta(seconds=2)
+    assert errors.from_status(status(8, "OVERLOADED", retry_s=2)).retry_after == timedelta(
+        seconds=2
+    )
     assert errors.from_status(status(8, "OVERLOADED", retry_s=0)).retry_after == timedelta(0)
     assert errors.from_status(status(8, "OVERLOADED")).retry_after is None
 
 
 def test_item_error_converts_to_a_call_error() -> None:
     item = types.ItemError(
-        index=7, code=8, reason="QUEUE_FULL", message="full", field="queue", metadata={"queue": "a"}, retry_after_ms=250
+        index=7,
+        code=8,
+        reason="QUEUE_FULL",
+        message="full",
+        field="queue",
+        metadata={"queue": "a"},
+        retry_after_ms=250,
     )
     error = errors.from_item_error(item)
     assert type(error) is errors.QueueFull
@@ -95,7 +111,9 @@ def test_default_message_comes_from_the_docstring() -> None:
         errors.Unreachable("b:1", "Connection refused"),
         errors.PayloadInvalid("$.a", "is no int"),
         errors.SettingInvalid("ANVILMQ_URL", "is wrong"),
-        errors.JobFailed("failed", job_id="1", finish_reason="stalled", attempts=2, error_type="ValueError"),
+        errors.JobFailed(
+            "failed", job_id="1", finish_reason="stalled", attempts=2, error_type="ValueError"
+        ),
     ],
 )
 def test_errors_can_be_copied_and_pickled(error: errors.AnvilError) -> None:
@@ -108,7 +126,10 @@ def test_errors_can_be_copied_and_pickled(error: errors.AnvilError) -> None:
 def test_missing_token_error_names_the_settings() -> None:
     error = errors.from_status(status(16, "TOKEN_MISSING"))
     assert isinstance(error, errors.Unauthenticated)
-    assert str(error) == "TOKEN_MISSING: the broker requires a token. Set ANVILMQ_TOKEN or ANVILMQ_TOKEN_FILE"
+    assert (
+        str(error)
+        == "TOKEN_MISSING: the broker requires a token. Set ANVILMQ_TOKEN or ANVILMQ_TOKEN_FILE"
+    )
 
 
 def test_default_message_is_the_whole_summary_of_the_class():

@@ -14,18 +14,28 @@ def resize(harness):
 
 
 @pytest.mark.parametrize(
-    ("stored", "include_payload", "result"), [(b"[1]", True, [1]), (b"[1]", False, None), (b"\xff", True, b"\xff")]
+    ("stored", "include_payload", "result"),
+    [(b"[1]", True, [1]), (b"[1]", False, None), (b"\xff", True, b"\xff")],
 )
-async def test_completed_event_has_the_result_if_requested(harness, resize, stored, include_payload, result):
+async def test_completed_event_has_the_result_if_requested(
+    harness, resize, stored, include_payload, result
+):
     async with harness.app.events(kinds=["completed"], include_payload=include_payload) as events:
         handle = await resize.add(1)
         await harness.settle_next(result=stored)
         event = await anext(events)
-    assert (event.job_id, event.previous_state, event.state, event.result) == (handle.id, "active", "completed", result)
+    assert (event.job_id, event.previous_state, event.state, event.result) == (
+        handle.id,
+        "active",
+        "completed",
+        result,
+    )
     assert events.cursor == event.cursor
 
 
-@pytest.mark.parametrize("ending", [DROP_REQUEST, None, errors.Unauthenticated("the token was rotated")])
+@pytest.mark.parametrize(
+    "ending", [DROP_REQUEST, None, errors.Unauthenticated("the token was rotated")]
+)
 async def test_lost_stream_resumes_from_its_cursor(harness, transport, resize, ending):
     async with harness.app.events() as events:
         transport.streams[0].inject(ending)
@@ -36,7 +46,9 @@ async def test_lost_stream_resumes_from_its_cursor(harness, transport, resize, e
     assert len(transport.requests("WatchEvents")) == 2
 
 
-async def test_cancelled_read_loses_nothing_and_close_ends_a_waiting_read(harness, transport, resize):
+async def test_cancelled_read_loses_nothing_and_close_ends_a_waiting_read(
+    harness, transport, resize
+):
     async with harness.app.events() as events:
         reading = asyncio.ensure_future(anext(events))
         await run_until_idle()

@@ -40,7 +40,9 @@ async def test_every_attempt_is_linked_to_its_enqueue(handler, mode, traces):
         await handle.result()
     [enqueue], attempts = spans(SpanKind.PRODUCER), spans(SpanKind.CONSUMER)
     assert enqueue.name == "add mail"
-    assert [(span.name, span.attributes["anvilmq.outcome"], span.status.is_ok) for span in attempts] == [
+    assert [
+        (span.name, span.attributes["anvilmq.outcome"], span.status.is_ok) for span in attempts
+    ] == [
         ("process mail", "released", True),
         ("process mail", "failed", False),
         ("process mail", "completed", True),
@@ -64,7 +66,9 @@ async def test_baggage_reaches_a_flow_unless_it_is_too_large(size, delivered):
         context.detach(tokens[0])
         assert await flow.result() == delivered
     [enqueue] = spans(SpanKind.PRODUCER)
-    assert [span.parent.span_id for span in spans(SpanKind.CONSUMER)] == [enqueue.context.span_id] * 2
+    assert [span.parent.span_id for span in spans(SpanKind.CONSUMER)] == [
+        enqueue.context.span_id
+    ] * 2
 
 
 async def test_rejected_add_is_recorded_and_trace_headers_do_not_affect_idempotency():

@@ -16,7 +16,12 @@ from anvilmq_proto.v1.types_pb2 import JobSpec
 from tests.unit.sdk import outbox_app
 from tests.unit.sdk.outbox_app import app, commit, mail, outbox, payloads, ship
 
-anvil, engine, mysql_url, relay = outbox_app.anvil, outbox_app.engine, outbox_app.mysql_url, outbox_app.relay
+anvil, engine, mysql_url, relay = (
+    outbox_app.anvil,
+    outbox_app.engine,
+    outbox_app.mysql_url,
+    outbox_app.relay,
+)
 
 
 def test_only_committed_rows_become_jobs(engine, relay):
@@ -26,7 +31,9 @@ def test_only_committed_rows_become_jobs(engine, relay):
         session.execute(outbox.insert(ship, 2, priority=4, labels={"a": "b"}))
         session.commit()
     assert (relay.flush(), relay.flush()) == (1, 0)
-    assert [(job.payload, job.priority, job.labels) for job in ship.jobs_sync()] == [(2, 4, {"a": "b"})]
+    assert [(job.payload, job.priority, job.labels) for job in ship.jobs_sync()] == [
+        (2, 4, {"a": "b"})
+    ]
 
 
 def test_row_that_is_sent_again_adds_no_second_job(engine, relay, monkeypatch):
@@ -71,10 +78,14 @@ def test_rows_for_a_full_queue_do_not_block_other_queues(engine, relay):
 def copy_rows(engine, statement, count, **changes):
     values = statement.compile().params | {"error": "", "retry_at_ms": 0}
     with engine.begin() as connection:
-        connection.execute(outbox.table.insert(), [values | {"lane": str(n)} | changes for n in range(count)])
+        connection.execute(
+            outbox.table.insert(), [values | {"lane": str(n)} | changes for n in range(count)]
+        )
 
 
-@pytest.mark.parametrize("damage", [{}, {"job": b"\xff\xff"}, {"job": b""}], ids=["full", "garbled", "empty"])
+@pytest.mark.parametrize(
+    "damage", [{}, {"job": b"\xff\xff"}, {"job": b""}], ids=["full", "garbled", "empty"]
+)
 def test_healthy_rows_do_not_wait_for_a_long_run_of_bad_rows(engine, relay, caplog, damage):
     app.queue("mail").update_sync(max_jobs=1)
     mail.add_sync(0)
@@ -85,7 +96,11 @@ def test_healthy_rows_do_not_wait_for_a_long_run_of_bad_rows(engine, relay, capl
     sa.event.listen(engine, "before_cursor_execute", lambda *event: statements.append(event[2]))
 
     assert (relay._relay_new(), payloads(ship)) == (1, [1])
-    assert (relay.flush(), relay.failures, caplog.text.count("outbox_row_rejected")) == (0, 2_000, 1)
+    assert (relay.flush(), relay.failures, caplog.text.count("outbox_row_rejected")) == (
+        0,
+        2_000,
+        1,
+    )
     assert len(statements) < 40
 
 
@@ -98,7 +113,9 @@ def test_newest_row_passes_damaged_rows_of_its_own_queue_but_not_its_group(engin
     assert (relay.flush(), payloads(ship)) == (2, [3, 1, 2])
 
 
-def test_group_behind_a_rejected_row_resumes_at_once_and_in_order(engine, relay, anvil, monkeypatch):
+def test_group_behind_a_rejected_row_resumes_at_once_and_in_order(
+    engine, relay, anvil, monkeypatch
+):
     monkeypatch.setattr(relaying, "_BATCH_ROWS", 3)
     app.queue("mail").update_sync(max_jobs=1)
     for number in range(20):
@@ -127,7 +144,12 @@ def test_row_that_fails_a_whole_request_is_singled_out(engine, relay, monkeypatc
         if features:
             raise Unimplemented("the broker is too old")
 
-    commit(engine, outbox.insert(ship, 1), outbox.insert(ship, 2, custom_id="new"), outbox.insert(ship, 3))
+    commit(
+        engine,
+        outbox.insert(ship, 1),
+        outbox.insert(ship, 2, custom_id="new"),
+        outbox.insert(ship, 3),
+    )
     with monkeypatch.context() as patch:
         patch.setattr(app.client, "require", require)
         assert relay.flush() == 2
@@ -151,7 +173,9 @@ def test_metrics_report_the_size_and_the_oldest_row(engine, relay, anvil):
     commit(engine, outbox.insert(ship, 1))
     relay._measure()
     lines = RelayMetrics([relay], app.client.clock.now_ms).text().decode().splitlines()
-    assert [line.removeprefix("anvilmq_outbox_") for line in lines if line.startswith("anvilmq_outbox_")] == [
+    assert [
+        line.removeprefix("anvilmq_outbox_") for line in lines if line.startswith("anvilmq_outbox_")
+    ] == [
         "rows 2.0",
         "postponed_rows 1.0",
         "oldest_row_age_seconds 90.0",
@@ -187,7 +211,9 @@ with testing.env_sync(ship.app), Session(sa.create_engine("sqlite://")) as sessi
     assert subprocess.check_output([sys.executable, "-c", program], text=True).endswith("\n17\n")
 
 
-@pytest.mark.parametrize("options", [{"idempotency_mode": "release_on_finish"}, {"receipt_ttl": "1m"}])
+@pytest.mark.parametrize(
+    "options", [{"idempotency_mode": "release_on_finish"}, {"receipt_ttl": "1m"}]
+)
 def test_options_that_could_add_a_job_twice_are_rejected(options):
     with pytest.raises(ValueError, match=f"^{next(iter(options))}: an outbox needs"):
         outbox.insert(ship, 1, idempotency_key="k", **options)

@@ -36,13 +36,18 @@ def test_every_export_can_be_imported() -> None:
 
 
 def test_version_matches_the_project_metadata() -> None:
-    assert anvilmq.__version__ == tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    assert (
+        anvilmq.__version__
+        == tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    )
 
 
 def loaded_after(statement: str) -> set[str]:
     """Run a statement in a new interpreter and return the loaded modules."""
     program = f"{statement}\nimport sys; print(*sys.modules)"
-    done = subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True)
+    done = subprocess.run(
+        [sys.executable, "-c", program], check=True, capture_output=True, text=True
+    )
     return set(done.stdout.split())
 
 
@@ -66,7 +71,9 @@ assert threading.active_count() == 1
 
 
 def mypy_errors(file: Path) -> set[tuple[int, str]]:
-    text, stderr, _ = api.run(["--config-file", str(ROOT / "pyproject.toml"), "--no-error-summary", str(file)])
+    text, stderr, _ = api.run(
+        ["--config-file", str(ROOT / "pyproject.toml"), "--no-error-summary", str(file)]
+    )
     assert not stderr
     errors = re.findall(rf"^(?:.*/)?{file.name}:(\d+): error: .*\[([a-z-]+)\]$", text, re.MULTILINE)
     assert len(errors) == text.count(": error: "), text
@@ -82,5 +89,9 @@ def test_mypy_rejects_invalid_usage(tmp_path: Path) -> None:
     file = tmp_path / "wrong.py"
     file.write_text((TYPED / "wrong.py.txt").read_text(encoding="utf-8"), encoding="utf-8")
     lines = enumerate(file.read_text(encoding="utf-8").splitlines(), start=1)
-    expected = {(number, match[1]) for number, line in lines if (match := re.search(r"# wrong: ([a-z-]+)$", line))}
+    expected = {
+        (number, match[1])
+        for number, line in lines
+        if (match := re.search(r"# wrong: ([a-z-]+)$", line))
+    }
     assert mypy_errors(file) == expected

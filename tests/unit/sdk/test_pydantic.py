@@ -5,7 +5,16 @@ from datetime import UTC, datetime
 from uuid import UUID
 
 import pytest
-from pydantic import AliasPath, BaseModel, Field, Json, SecretBytes, SecretStr, computed_field, field_serializer
+from pydantic import (
+    AliasPath,
+    BaseModel,
+    Field,
+    Json,
+    SecretBytes,
+    SecretStr,
+    computed_field,
+    field_serializer,
+)
 from pydantic.alias_generators import to_camel
 
 from anvilmq import Anvil, PayloadInvalid, _codec, testing

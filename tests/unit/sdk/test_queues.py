@@ -14,7 +14,11 @@ async def test_settings_round_trip_and_can_be_cleared(harness):
         "max_active": 1,
         "rate_limit": RateLimit(2, timedelta(minutes=1)),
         "max_jobs": 3,
-        "defaults": {"max_stalled": 0, "lease": timedelta(seconds=5), "backoff": exponential("1s", max="2s", jitter=0)},
+        "defaults": {
+            "max_stalled": 0,
+            "lease": timedelta(seconds=5),
+            "backoff": exponential("1s", max="2s", jitter=0),
+        },
         "max_completed": 0,
         "max_failed": 6,
         "group_concurrency": 7,
@@ -56,7 +60,11 @@ async def test_blocking_methods(harness):
         queue.reset_sync()
         until = queue.rate_limit_for_sync("1m")
         info = queue.info_sync()
-        assert (info.pause_reason, info.settings["max_active"], info.rate_limited_until) == ("outage", 0, until)
+        assert (info.pause_reason, info.settings["max_active"], info.rate_limited_until) == (
+            "outage",
+            0,
+            until,
+        )
         queue.resume_sync()
         assert [info.paused for info in harness.app.queues_sync()] == [False]
         assert [point.added for point in queue.metrics_sync()] == [0]

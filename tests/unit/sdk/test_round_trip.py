@@ -8,7 +8,17 @@ from collections import OrderedDict
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, NamedTuple, NotRequired, TypedDict, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Annotated,
+    Any,
+    Generic,
+    Literal,
+    NamedTuple,
+    NotRequired,
+    TypedDict,
+    TypeVar,
+)
 from uuid import UUID
 
 import msgspec
@@ -25,7 +35,9 @@ if TYPE_CHECKING:
     from anvilmq import Job
 
 T = TypeVar("T")
-seeded = settings(derandomize=True, deadline=None, max_examples=150, suppress_health_check=list(HealthCheck))
+seeded = settings(
+    derandomize=True, deadline=None, max_examples=150, suppress_health_check=list(HealthCheck)
+)
 
 
 class Card(BaseModel):
@@ -100,20 +112,28 @@ scalars = (
     | finite.map(Number)
     | st.just(Level.HIGH)
 )
-json_values = st.recursive(scalars, lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner), max_leaves=8)
+json_values = st.recursive(
+    scalars, lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner), max_leaves=8
+)
 any_scalars = scalars | st.sampled_from([math.nan, math.inf, "\ud800", 10**400, 2**53 + 1])
 dumpable = st.recursive(
-    any_scalars, lambda inner: st.lists(inner) | st.tuples(inner) | st.dictionaries(any_scalars, inner), max_leaves=6
+    any_scalars,
+    lambda inner: st.lists(inner) | st.tuples(inner) | st.dictionaries(any_scalars, inner),
+    max_leaves=6,
 )
 payments = st.builds(Card, number=st.integers()) | st.builds(Cash, amount=finite)
 TYPED = {
     Order: st.builds(Order, payments, st.none() | st.builds(Order, payments)),
     Basket | Order | Card: st.builds(Basket, st.tuples(payments)) | st.builds(Order, payments),
-    dict[int, Invoice]: st.dictionaries(st.integers(-9, 9), st.fixed_dictionaries({"payment": payments})),
+    dict[int, Invoice]: st.dictionaries(
+        st.integers(-9, 9), st.fixed_dictionaries({"payment": payments})
+    ),
     Pair: st.builds(Pair, st.builds(Cheque, amount=finite)),
     Box[Card | Cash]: st.builds(Box, st.lists(payments)),
     RootModel[set[int]]: st.sets(st.integers()).map(RootModel[set[int]]),
-    tuple[UUID, datetime, Decimal]: st.tuples(st.uuids(), st.datetimes(timezones=st.just(UTC)), st.decimals(-9, 9)),
+    tuple[UUID, datetime, Decimal]: st.tuples(
+        st.uuids(), st.datetimes(timezones=st.just(UTC)), st.decimals(-9, 9)
+    ),
     bytes | None: st.binary() | st.none(),
     OrderedDict: st.dictionaries(st.text(), st.integers()).map(OrderedDict),
 }
@@ -152,7 +172,11 @@ def test_strict_mode_delivers_an_equal_value_or_rejects_it(value, annotation):
         (Order(Cash(amount=math.nan)), Order, r"\$\.payment\.amount: JSON cannot"),
         (Basket((Cash(amount=-math.inf),)), Any, r"\$\.all_payments\[0\]\.amount: JSON cannot"),
         ({"a": {1: "x", "1": "y"}}, Any, r"\$\.a: two keys"),
-        (Box([Card(number=1), Voucher(number=1)]), Box[Card | Voucher], r"\$\.items\[.\]: .* Add a Literal field"),
+        (
+            Box([Card(number=1), Voucher(number=1)]),
+            Box[Card | Voucher],
+            r"\$\.items\[.\]: .* Add a Literal field",
+        ),
         (Card.model_construct(), Card, "number"),
     ],
 )
@@ -171,7 +195,9 @@ def test_json_conversion_is_logged_once_without_the_value(value, caplog):
     assert "private" not in message
 
 
-@pytest.mark.parametrize("item", [math.nan, {1: "x", "1": "y"}, {UUID(int=1): "x", str(UUID(int=1)): "y"}])
+@pytest.mark.parametrize(
+    "item", [math.nan, {1: "x", "1": "y"}, {UUID(int=1): "x", str(UUID(int=1)): "y"}]
+)
 def test_loss_is_still_rejected_after_an_accepted_conversion(item):
     job = Anvil().ref("q", "n")
     job.spec(Box([1]))

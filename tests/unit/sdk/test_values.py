@@ -8,7 +8,22 @@ from anvilmq._codec import option_values
 from anvilmq_broker.gateway import validate
 from anvilmq_broker.gateway.errors import Rejected
 
-NAMES = ["a", "", "a b", "_a.b:c-d", ".a", "-a", "a\n", "ä", "a" * 128, "a" * 129, "ä" * 64, "ä" * 65, "\x7f", "\x85"]
+NAMES = [
+    "a",
+    "",
+    "a b",
+    "_a.b:c-d",
+    ".a",
+    "-a",
+    "a\n",
+    "ä",
+    "a" * 128,
+    "a" * 129,
+    "ä" * 64,
+    "ä" * 65,
+    "\x7f",
+    "\x85",
+]
 
 
 @pytest.mark.parametrize("name", [*NAMES, "\u2028"], ids=ascii)

@@ -19,7 +19,9 @@ collect_ignore = [] if libsql_package.EXPECTED else ["test_driver_quirks.py"]
 
 def pytest_collection_modifyitems(config, items):
     if not libsql_package.EXPECTED:
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("libsql_package")])
+        config.hook.pytest_deselected(
+            items=[item for item in items if item.get_closest_marker("libsql_package")]
+        )
         items[:] = [item for item in items if not item.get_closest_marker("libsql_package")]
 
 

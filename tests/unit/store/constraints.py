@@ -2,7 +2,12 @@
 
 from typing import Final
 
-from anvilmq_broker.domain.messages.schedulers import FireDue, SchedulerSpec, TriggerScheduler, UpsertScheduler
+from anvilmq_broker.domain.messages.schedulers import (
+    FireDue,
+    SchedulerSpec,
+    TriggerScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.store.store import SqlStore
 from tests.support import bundles
 from tests.support.bundles import complete, fail, new_job
@@ -55,7 +60,9 @@ OTHERS: Final = {
 
 
 def populate(store: StoreDriver) -> SqlStore:
-    """Create jobs in various states, with receipts, attempts and results, and a scheduler that has fired."""
+    """Create jobs in various states, with receipts, attempts and results, and a scheduler that has
+    fired.
+    """
     store.add(*(new_job(key=f"k{n}") for n in range(6)))
     first, second, third, fourth, _ = store.claim(5)
     store.settle(complete(first, b"r"), fail(second), fail(third, non_retryable=True))
@@ -63,7 +70,9 @@ def populate(store: StoreDriver) -> SqlStore:
     store.settle(complete(fourth))
     store.add(new_job(delay_ms=5), new_job(priority=3))
     store.start()
-    defined = store.send(UpsertScheduler("hourly", SchedulerSpec(every_ms=3_600_000, job=new_job())))
+    defined = store.send(
+        UpsertScheduler("hourly", SchedulerSpec(every_ms=3_600_000, job=new_job()))
+    )
     store.send(TriggerScheduler("hourly", "key"))
     store.clock.advance(3_600_000)
     store.send(FireDue([defined.scheduler.uid], store.now_ms))

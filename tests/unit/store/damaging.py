@@ -31,7 +31,9 @@ def crash(data_dir: Path) -> None:
     """Leave a data directory as a killed broker would, with its WAL file still present."""
     # PYTHONSAFEPATH keeps the tests package off the child's import path.
     environ = os.environ | {"PYTHONPATH": str(Path(__file__).resolve().parents[3])}
-    ended = subprocess.run([sys.executable, "-c", CRASH, str(data_dir)], env=environ, timeout=60, check=False)
+    ended = subprocess.run(
+        [sys.executable, "-c", CRASH, str(data_dir)], env=environ, timeout=60, check=False
+    )
     assert ended.returncode == 9
     assert volume.was_left_open(data_dir)
 
@@ -40,7 +42,9 @@ def damage(data_dir: Path) -> None:
     """Overwrite payload pages, which startup does not read."""
     file = data_dir / volume.DATABASE
     data = file.read_bytes()
-    pages = [start for start in range(0, len(data), 4096) if b"x" * 2_000 in data[start : start + 4096]]
+    pages = [
+        start for start in range(0, len(data), 4096) if b"x" * 2_000 in data[start : start + 4096]
+    ]
     with file.open("r+b") as damaged:
         for start in pages[len(pages) // 2 :][:16]:
             damaged.seek(start)

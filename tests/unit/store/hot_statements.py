@@ -14,9 +14,13 @@ COLD: Final = {
     "rewind_waits",
     "templates_mentioning",
 }
-"""Statements for startup, shutdown, storage, clock steps and new templates, which may scan a table, as checks and exports do."""
+"""Statements for startup, shutdown, storage, clock steps and new templates, which may scan a table,
+as checks and exports do.
+"""
 
 
 def hot(name: str) -> bool:
     """Return whether the statement runs while the broker is serving."""
-    return name not in COLD and not name.startswith(("structural_", "lost_", "derived_", "recount_", "export_"))
+    return name not in COLD and not name.startswith(
+        ("structural_", "lost_", "derived_", "recount_", "export_")
+    )

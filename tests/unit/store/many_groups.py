@@ -9,7 +9,8 @@ from tests.support.clock import START_MS, FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver
 
-# The groups are paused, halted, busy or waiting for a delayed head. Each has a first job and one behind it.
+# The groups are paused, halted, busy or waiting for a delayed head. Each has a first job and one
+# behind it.
 BLOCKED_GROUPS = (
     f"INSERT INTO queues (id, name, created_ms) VALUES (1, '{QUEUE}', 0)",
     f"""INSERT INTO groups (queue_id, group_id, members, state, paused_at, halted_at)

@@ -19,7 +19,9 @@ def plans(connect=drivers.connect) -> dict[str, list[str]]:
     """Return the plan of each statement on an empty database."""
     connection = connect(":memory:")
     migrations.migrate(SqliteDatabase(connection), migrations.load("sqlite"))
-    result = {name: _plan(connection, statement) for name, statement in sorted(dialect.load().items())}
+    result = {
+        name: _plan(connection, statement) for name, statement in sorted(dialect.load().items())
+    }
     connection.close()
     return result
 
@@ -29,12 +31,17 @@ def read_snapshot() -> str:
 
 
 def format_plans(result: dict[str, list[str]]) -> str:
-    return "\n".join("\n".join([name, *(f"    {step}" for step in steps), ""]) for name, steps in result.items())
+    return "\n".join(
+        "\n".join([name, *(f"    {step}" for step in steps), ""]) for name, steps in result.items()
+    )
 
 
 def _plan(connection: Connection, statement: dialect.Rendered) -> list[str]:
     places = len(statement.source.params) + bool(statement.source.row) + bool(statement.blobs)
-    return [row[3] for row in connection.execute(f"EXPLAIN QUERY PLAN {statement.text}", (None,) * places)]
+    return [
+        row[3]
+        for row in connection.execute(f"EXPLAIN QUERY PLAN {statement.text}", (None,) * places)
+    ]
 
 
 if __name__ == "__main__":

@@ -12,7 +12,14 @@ from anvilmq_broker.domain import errors
 from anvilmq_broker.domain.commands import Command
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs
-from anvilmq_broker.domain.messages.attempts import Claim, ErrorInfo, LogLine, Report, Settle, Settled
+from anvilmq_broker.domain.messages.attempts import (
+    Claim,
+    ErrorInfo,
+    LogLine,
+    Report,
+    Settle,
+    Settled,
+)
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.jobs import CancelJob, JobFilter, ListJobLogs, ListJobs
 from anvilmq_broker.domain.messages.receipts import GetReceipt
@@ -77,7 +84,9 @@ def test_replayed_commands_reuse_their_worker_slots(store: StoreDriver) -> None:
     batch = store.store.begin(store.now_ms)
     applied = batch.apply([good(), bad(), good()], take)
     batch.commit()
-    started = [effect for one in applied for effect in one.effects if isinstance(effect, protocol.Started)]
+    started = [
+        effect for one in applied for effect in one.effects if isinstance(effect, protocol.Started)
+    ]
     assert [one.delivery.number for one in started] == [1, 2]
     assert taken == 3
     assert store.store.violations() == []
@@ -96,7 +105,9 @@ def test_unstorable_string_rejects_only_that_command(store: StoreDriver, text: s
     named = AddJobs([new_job(name=text)])
     result = outcomes(store, good(), named, good())
     assert [isinstance(outcome, Rejection) for outcome in result] == [False, True, False]
-    rejection, done = (one.outcome for one in store.batch(CancelJob(JobRef(1, store.now_ms), text), good()))
+    rejection, done = (
+        one.outcome for one in store.batch(CancelJob(JobRef(1, store.now_ms), text), good())
+    )
     assert isinstance(rejection, Rejection)
     assert isinstance(done, AddedJobs)
     assert store.state(JobRef(1, store.now_ms)) is State.WAITING
@@ -221,14 +232,25 @@ UNUSUAL_STRINGS = [
 @rule("1.2")
 @pytest.mark.parametrize("text", UNUSUAL_STRINGS)
 def test_strings_round_trip(store: StoreDriver, text: str) -> None:
-    job = store.add_one(name=text, key=text, headers={"h": text}, labels={"l": text}, content_type=text)
+    job = store.add_one(
+        name=text, key=text, headers={"h": text}, labels={"l": text}, content_type=text
+    )
     running = store.start(worker_id=text)
     store.send(Report(bundles.lease(running), f'"{text}"', [LogLine(1, text, text)]))
     store.settle(bundles.fail(running, ErrorInfo(text, text, text, text), non_retryable=True))
     store.reopen()
     result = store.job(job)
-    assert (result.name, result.key, result.content_type, result.worker_id) == (text, text, text, text)
-    assert (result.headers, result.labels, result.progress_json) == ({"h": text}, {"l": text}, f'"{text}"')
+    assert (result.name, result.key, result.content_type, result.worker_id) == (
+        text,
+        text,
+        text,
+        text,
+    )
+    assert (result.headers, result.labels, result.progress_json) == (
+        {"h": text},
+        {"l": text},
+        f'"{text}"',
+    )
     assert result.attempts[0].error == ErrorInfo(text, text, text, text)
     assert store.query(ListJobLogs(job)).lines == [LogLine(1, text, text, 1)]
     assert store.query(GetReceipt("mail", text, text)).receipt.ref == job
@@ -237,11 +259,17 @@ def test_strings_round_trip(store: StoreDriver, text: str) -> None:
 @rule("1.2")
 @pytest.mark.parametrize("last", [253_402_300_799_999, 2**53 - 1 - 2**43])
 def test_distant_timestamps_round_trip(store: StoreDriver, last: int) -> None:
-    far = bundles.policy(lease_ms=3_600_000, attempt_timeout_ms=last, retain_failed_ms=last, receipt_ttl_ms=last)
+    far = bundles.policy(
+        lease_ms=3_600_000, attempt_timeout_ms=last, retain_failed_ms=last, receipt_ttl_ms=last
+    )
     job = store.add_one(run_at_ms=last, expires_at_ms=last - 1, key="k", policy=far)
     store.reopen()
     result = store.job(job)
-    assert (result.due_at_ms, result.expires_at_ms, result.policy and result.policy.receipt_ttl_ms) == (
+    assert (
+        result.due_at_ms,
+        result.expires_at_ms,
+        result.policy and result.policy.receipt_ttl_ms,
+    ) == (
         last,
         last - 1,
         last,
@@ -250,9 +278,13 @@ def test_distant_timestamps_round_trip(store: StoreDriver, last: int) -> None:
 
 
 @rule("1.2")
-@pytest.mark.parametrize("data", [b"", b"\0", b"\0" * 100, bytes(range(256)), b"x" * (15 << 20)], ids=len)
+@pytest.mark.parametrize(
+    "data", [b"", b"\0", b"\0" * 100, bytes(range(256)), b"x" * (15 << 20)], ids=len
+)
 def test_payloads_and_results_round_trip(store: StoreDriver, data: bytes) -> None:
-    jobs = store.add(new_job(data=data), new_job(data=b"between", headers={"a": "b"}), new_job(data=data))
+    jobs = store.add(
+        new_job(data=data), new_job(data=b"between", headers={"a": "b"}), new_job(data=data)
+    )
     running = [store.start() for _ in jobs]
     assert [one.data for one in running] == [data, b"between", data]
     store.settle(*(complete(one, data) for one in running))
@@ -271,7 +303,9 @@ def test_bulk_add_preserves_every_payload(store: StoreDriver) -> None:
 
 
 def test_claim_is_limited_by_total_payload_size(store: StoreDriver) -> None:
-    store.add(*(new_job(queue, data=b"x" * (256 << 10)) for queue in ("mail", "post") for _ in range(40)))
+    store.add(
+        *(new_job(queue, data=b"x" * (256 << 10)) for queue in ("mail", "post") for _ in range(40))
+    )
     first = store.claim(40)
     assert len(first) == 32
     assert store.next_ready_at() == 0

@@ -72,7 +72,9 @@ def test_other_violations_report_their_columns_or_kind(connection: Connection, n
 
 
 def test_every_check_constraint_has_a_test_case(connection: Connection) -> None:
-    schema = "\n".join(row[0] for row in connection.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL"))
+    schema = "\n".join(
+        row[0] for row in connection.execute("SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL")
+    )
     assert sorted(re.findall(r"CONSTRAINT (\w+) CHECK", schema)) == sorted(CHECKS)
 
 
@@ -111,7 +113,9 @@ def test_every_invariant_has_a_test_case() -> None:
     ) == sorted(INVARIANT_VIOLATIONS)
 
 
-@pytest.mark.parametrize("name", [name for name in INVARIANT_VIOLATIONS if name.startswith("structural_")])
+@pytest.mark.parametrize(
+    "name", [name for name in INVARIANT_VIOLATIONS if name.startswith("structural_")]
+)
 def test_structural_violation_prevents_startup(
     full: SqlStore, connection: Connection, open_store: OpenStore, name: str
 ) -> None:
@@ -122,7 +126,9 @@ def test_structural_violation_prevents_startup(
     assert caught.value.reason == "invariant_broken"
 
 
-@pytest.mark.parametrize("name", [name for name in INVARIANT_VIOLATIONS if not name.startswith("structural_")])
+@pytest.mark.parametrize(
+    "name", [name for name in INVARIANT_VIOLATIONS if not name.startswith("structural_")]
+)
 def test_wrong_derived_value_does_not_prevent_startup(
     full: SqlStore, connection: Connection, open_store: OpenStore, name: str
 ) -> None:
@@ -143,7 +149,9 @@ def test_structural_check_ignores_derived_values(full: SqlStore, connection: Con
 
 @rule("1.12")
 def test_per_job_retention_preserves_invariants(store: StoreDriver) -> None:
-    store.add(*(new_job(policy=policy(retain_completed_ms=5, retain_failed_ms=9)) for _ in range(4)))
+    store.add(
+        *(new_job(policy=policy(retain_completed_ms=5, retain_failed_ms=9)) for _ in range(4))
+    )
     running = store.claim(3)
     store.settle(complete(running[0]), fail(running[1], non_retryable=True), complete(running[2]))
     assert store.store.violations() == []

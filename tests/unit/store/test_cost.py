@@ -1,6 +1,7 @@
 """The cost of a command does not depend on the number of stored jobs.
 
-Cost is measured in SQLite virtual machine steps, which count the rows visited but not the depth of an index.
+Cost is measured in SQLite virtual machine steps, which count the rows visited but not the depth of
+an index.
 """
 
 from __future__ import annotations
@@ -29,7 +30,9 @@ Steps = dict[str, list[tuple[str, int]]]
 
 
 def create_database(data_dir: Path, jobs: int) -> None:
-    """Create a database in which half of the jobs are delayed, 5% are completed, and a few rows have expired."""
+    """Create a database in which half of the jobs are delayed, 5% are completed, and a few rows
+    have expired.
+    """
     (data_dir / "db").mkdir(parents=True)
     connection = drivers.connect(data_dir / "db" / "anvilmq.db")
     connection.execute("PRAGMA journal_mode = OFF")
@@ -75,20 +78,31 @@ def test_cost_is_the_same_with_1000_and_100000_jobs(steps: tuple[Steps, Steps]) 
     }
     # Setting the clock far back is rare, and has to visit every delayed and finished job.
     followed = {small[0] for small, _ in differing.pop("set the clock back")}
-    assert followed <= {"rewind_delays", "rewind_finish_times", "rewind_ready_times", "rewind_waiting_jobs"}
+    assert followed <= {
+        "rewind_delays",
+        "rewind_finish_times",
+        "rewind_ready_times",
+        "rewind_waiting_jobs",
+    }
     assert differing == {}
 
 
 def test_every_hot_statement_was_measured(steps: tuple[Steps, Steps]) -> None:
     measured_names = {name for recorded in steps[0].values() for name, _ in recorded}
-    assert sorted(name for name in statements.load() if hot(name) and name not in measured_names) == []
+    assert (
+        sorted(name for name in statements.load() if hot(name) and name not in measured_names) == []
+    )
 
 
 def test_no_operation_pins_the_wal(tmp_path: Path) -> None:
     create_database(tmp_path, 1_000)
     driver = StoreDriver(lambda: file_store(tmp_path, rng=SeededRandom()), FakeClock())
     connection = driver.store.database.connection
-    pinned = [did for did in workload(driver) if connection.execute("PRAGMA wal_checkpoint(TRUNCATE)") != [(0, 0, 0)]]
+    pinned = [
+        did
+        for did in workload(driver)
+        if connection.execute("PRAGMA wal_checkpoint(TRUNCATE)") != [(0, 0, 0)]
+    ]
     driver.store.stop()
     assert pinned == []
 
@@ -107,7 +121,9 @@ def test_step_counts_detect_a_table_scan(tmp_path: Path) -> None:
 
 def test_steps_do_not_grow_with_the_number_of_priorities(tmp_path, monkeypatch):
     def steps_by_operation(count):
-        driver = StoreDriver(lambda: file_store(tmp_path / str(count), rng=SeededRandom()), FakeClock())
+        driver = StoreDriver(
+            lambda: file_store(tmp_path / str(count), rng=SeededRandom()), FakeClock()
+        )
         priorities.fill(driver, count)
         recorder = driver.store.database.connection = StepRecorder(driver.store.database.connection)
         totals = {}
@@ -120,5 +136,7 @@ def test_steps_do_not_grow_with_the_number_of_priorities(tmp_path, monkeypatch):
     few, many = steps_by_operation(1_000), steps_by_operation(20_000)
     # A search visits up to 128 blocks, but 1,000 priorities fill only 8.
     assert {
-        operation: (few[operation], steps) for operation, steps in many.items() if steps > 2.5 * few[operation]
+        operation: (few[operation], steps)
+        for operation, steps in many.items()
+        if steps > 2.5 * few[operation]
     } == {}

@@ -121,7 +121,10 @@ def test_known_messages_are_classified(text: str, kind: type[errors.StoreError])
 
 
 def test_unknown_message_is_a_generic_store_error() -> None:
-    assert type(translate(ValueError("cannot rollback - no transaction is active"))) is errors.StoreError
+    assert (
+        type(translate(ValueError("cannot rollback - no transaction is active")))
+        is errors.StoreError
+    )
 
 
 def test_enum_arguments_are_bound_as_integers(connection):

@@ -61,7 +61,8 @@ def safe(tmp_path: Path) -> Iterator[Connection]:
 
 def loaded(connection: Connection, text: str) -> SqliteDatabase:
     return SqliteDatabase(
-        connection, {result.name: dialect.render(result) for result in statements.parse(text, "test.sql")}
+        connection,
+        {result.name: dialect.render(result) for result in statements.parse(text, "test.sql")},
     )
 
 
@@ -94,9 +95,12 @@ def test_integer_that_would_be_rounded_is_rejected(safe: Connection, number: int
 
 
 @pytest.mark.parametrize(
-    ("value", "becomes"), [(True, ("integer", 1)), (Decimal("1.5"), ("real", 1.5)), (math.nan, ("null", None))]
+    ("value", "becomes"),
+    [(True, ("integer", 1)), (Decimal("1.5"), ("real", 1.5)), (math.nan, ("null", None))],
 )
-def test_libsql_silently_converts_other_types(raw: Any, value: object, becomes: tuple[str, object]) -> None:
+def test_libsql_silently_converts_other_types(
+    raw: Any, value: object, becomes: tuple[str, object]
+) -> None:
     assert raw.execute("SELECT typeof(?1), ?1", (value,)).fetchall() == [becomes]
 
 
@@ -106,7 +110,9 @@ def test_libsql_rejects_bytearray_and_memoryview(raw: Any, value: object) -> Non
         raw.execute("SELECT ?", (value,))
 
 
-@pytest.mark.parametrize("value", [True, 1.5, Decimal(1), math.nan, bytearray(b"x"), memoryview(b"x"), ["x"]])
+@pytest.mark.parametrize(
+    "value", [True, 1.5, Decimal(1), math.nan, bytearray(b"x"), memoryview(b"x"), ["x"]]
+)
 def test_only_exact_types_are_bound(safe: Connection, value: Any) -> None:
     with pytest.raises(TypeError, match="expected int, str, bytes or None"):
         safe.execute("SELECT ?", (value,))
@@ -165,7 +171,9 @@ def test_wrong_argument_count_is_rejected(safe: Connection) -> None:
 
 
 def test_wrong_field_count_is_rejected(safe: Connection) -> None:
-    sql = loaded(safe, "-- name: two\n-- Test.\n-- rows: a small, b small\nSELECT :b, :a FROM rows;")
+    sql = loaded(
+        safe, "-- name: two\n-- Test.\n-- rows: a small, b small\nSELECT :b, :a FROM rows;"
+    )
     assert sql.run_rows("two", [(1, 2), (3, 4)]) == [(2, 1), (4, 3)]
     for rows in ([], [(1,)], [(1, 2, 3)]):
         with pytest.raises(TypeError, match="rows of 2 fields"):
@@ -234,7 +242,10 @@ def test_libsql_unfetched_returning_blocks_commit(raw_file: Any) -> None:
 
 def test_results_do_not_block_commits_or_checkpoints(safe: Connection) -> None:
     safe.execute("BEGIN IMMEDIATE")
-    delivered = safe.execute("INSERT INTO t (a) VALUES (7) RETURNING a"), safe.execute("SELECT a FROM t")
+    delivered = (
+        safe.execute("INSERT INTO t (a) VALUES (7) RETURNING a"),
+        safe.execute("SELECT a FROM t"),
+    )
     safe.execute("COMMIT")
     assert safe.execute("PRAGMA wal_checkpoint(TRUNCATE)") == [(0, 0, 0)]
     assert delivered[0] == [(7,)]
@@ -322,7 +333,10 @@ def test_connection_rejects_other_threads(safe: Connection) -> None:
 
 
 def test_close_does_not_use_freed_memory():
-    # glibc then fills freed memory with SQLite's "connection is open" marker, so a second close crashes reliably.
-    environ = os.environ | {"GLIBC_TUNABLES": "glibc.malloc.tcache_count=0:glibc.malloc.perturb=118"}
+    # glibc then fills freed memory with SQLite's "connection is open" marker, so a second close
+    # crashes reliably.
+    environ = os.environ | {
+        "GLIBC_TUNABLES": "glibc.malloc.tcache_count=0:glibc.malloc.perturb=118"
+    }
     program = f"from {LibsqlConnection.__module__} import LibsqlConnection; LibsqlConnection(':memory:').close()"
     assert subprocess.run([sys.executable, "-c", program], env=environ).returncode == 0

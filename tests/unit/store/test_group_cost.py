@@ -26,15 +26,23 @@ class ProgressRecorder(StepRecorder):
 
 
 def steps(*, blocked, runnable, concurrency=1, connect=drivers.connect):
-    """Run three rounds of jobs in each runnable group, and return the statements with their step counts."""
+    """Run three rounds of jobs in each runnable group, and return the statements with their step
+    counts.
+    """
     store, database = store_with_groups(blocked, connect)
     store.send(UpdateGroup(QUEUE, "runnable-0", concurrency))
     if blocked < 100:
         assert store.store.violations() == []
-    recorder = database.connection = (ProgressRecorder if connect is StdlibConnection else StepRecorder)(
-        database.connection
+    recorder = database.connection = (
+        ProgressRecorder if connect is StdlibConnection else StepRecorder
+    )(database.connection)
+    store.add(
+        *(
+            new_job(group_id=f"runnable-{n}")
+            for n in range(runnable)
+            for _ in range(3 * concurrency)
+        )
     )
-    store.add(*(new_job(group_id=f"runnable-{n}") for n in range(runnable) for _ in range(3 * concurrency)))
     store.query(GetGroup(QUEUE, "runnable-0"))
     for outcome in (complete, lambda job: fail(job, non_retryable=True), complete):
         claimed = store.claim(250)
@@ -47,7 +55,9 @@ def steps(*, blocked, runnable, concurrency=1, connect=drivers.connect):
 @rule("3.4")
 @pytest.mark.parametrize("connect", [drivers.connect, StdlibConnection])
 def test_steps_are_equal_with_10_and_100000_groups(connect):
-    assert steps(blocked=8, runnable=2, connect=connect) == steps(blocked=99_998, runnable=2, connect=connect)
+    assert steps(blocked=8, runnable=2, connect=connect) == steps(
+        blocked=99_998, runnable=2, connect=connect
+    )
 
 
 def test_batches_of_2_and_200_jobs_run_the_same_statements():
@@ -56,7 +66,9 @@ def test_batches_of_2_and_200_jobs_run_the_same_statements():
 
 
 def test_statements_do_not_grow_with_a_groups_concurrency():
-    small, large = ([name for name, _ in steps(blocked=8, runnable=1, concurrency=jobs)] for jobs in (3, 200))
+    small, large = (
+        [name for name, _ in steps(blocked=8, runnable=1, concurrency=jobs)] for jobs in (3, 200)
+    )
     assert small == large
 
 
@@ -71,13 +83,19 @@ def test_statements_do_not_grow_with_a_groups_concurrency():
 def test_changing_settings_costs_the_same_with_1200_and_4000_groups(settings):
     def statements(blocked):
         # Token buckets are refilled at once, with one pass over the groups table.
-        return [step for step in settings_steps(blocked, **settings) if step[0] != "refill_group_buckets"]
+        return [
+            step
+            for step in settings_steps(blocked, **settings)
+            if step[0] != "refill_group_buckets"
+        ]
 
     assert statements(1_200) == statements(4_000)
 
 
 def test_changing_concurrency_runs_the_same_statements_with_8_and_2000_groups():
-    small, large = ([name for name, _ in settings_steps(blocked, group_concurrency=2)] for blocked in (8, 2_000))
+    small, large = (
+        [name for name, _ in settings_steps(blocked, group_concurrency=2)] for blocked in (8, 2_000)
+    )
     assert small == large
 
 

@@ -1,4 +1,6 @@
-"""The guard blocks access to the open database. The tests use subprocesses, because audit hooks are permanent."""
+"""The guard blocks access to the open database. The tests use subprocesses, because audit hooks are
+permanent.
+"""
 
 import json
 import os
@@ -79,14 +81,20 @@ def play(data_dir: Path, snippets: Sequence[str]) -> dict[str, str]:
     command = [sys.executable, "-c", PROGRAM, str(data_dir), *snippets]
     # PYTHONSAFEPATH keeps the tests package off the child's import path.
     environ = os.environ | {"PYTHONPATH": str(ROOT)}
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=100, env=environ)
+    done = subprocess.run(
+        command, capture_output=True, text=True, check=False, timeout=100, env=environ
+    )
     assert done.returncode == 0, done.stderr
     return dict(zip(snippets, json.loads(done.stdout), strict=True))
 
 
 def test_access_to_database_files_is_blocked(tmp_path: Path) -> None:
     outcomes = play(tmp_path / "data", BLOCKED)
-    assert [snippet for snippet in BLOCKED if outcomes[snippet] != "only the driver may access the open database"] == []
+    assert [
+        snippet
+        for snippet in BLOCKED
+        if outcomes[snippet] != "only the driver may access the open database"
+    ] == []
 
 
 def test_other_file_access_is_allowed(tmp_path: Path) -> None:

@@ -33,7 +33,9 @@ def _until_checked(store: SqlStore) -> None:
         time.sleep(0.02)
 
 
-def test_no_check_runs_after_a_clean_shutdown(store: StoreDriver, open_store: OpenStore, data_dir: Path) -> None:
+def test_no_check_runs_after_a_clean_shutdown(
+    store: StoreDriver, open_store: OpenStore, data_dir: Path
+) -> None:
     store.add_one()
     store.store.stop()
     assert not volume.was_left_open(data_dir)
@@ -42,7 +44,9 @@ def test_no_check_runs_after_a_clean_shutdown(store: StoreDriver, open_store: Op
     assert again.maintain(idle=True) is False
 
 
-def test_store_accepts_writes_during_the_background_check(crashed: Path, open_store: OpenStore) -> None:
+def test_store_accepts_writes_during_the_background_check(
+    crashed: Path, open_store: OpenStore
+) -> None:
     warnings: list[str] = []
     store = open_store(background_check=True, warn=warnings.append)
     store.start()
@@ -53,7 +57,9 @@ def test_store_accepts_writes_during_the_background_check(crashed: Path, open_st
     assert warnings == []
 
 
-def test_corruption_stops_the_engine_and_prevents_the_next_start(crashed: Path, open_store: OpenStore) -> None:
+def test_corruption_stops_the_engine_and_prevents_the_next_start(
+    crashed: Path, open_store: OpenStore
+) -> None:
     damage(crashed)
     store = open_store(background_check=True)
     store.start()
@@ -106,7 +112,9 @@ def test_healthy_database_passes_the_check(store: StoreDriver, data_dir: Path) -
 
 @pytest.mark.parametrize("connect", [drivers.connect, StdlibConnection])
 @pytest.mark.parametrize("name", ["a#b", "a?b", "a%41 é"])
-def test_corruption_is_found_when_the_path_needs_uri_escaping(open_store, clock, tmp_path, monkeypatch, name, connect):
+def test_corruption_is_found_when_the_path_needs_uri_escaping(
+    open_store, clock, tmp_path, monkeypatch, name, connect
+):
     monkeypatch.setattr(drivers, "connect", connect)
     store = StoreDriver(lambda: open_store(data_dir=tmp_path / name, connect=connect), clock)
     store.add(*(new_job(data=b"x" * 2_000) for _ in range(200)))

@@ -46,7 +46,9 @@ def space() -> Space:
 
 
 @pytest.fixture
-def store_with_ballast(open_store: OpenStore, clock: FakeClock, space: Space) -> Iterator[StoreDriver]:
+def store_with_ballast(
+    open_store: OpenStore, clock: FakeClock, space: Space
+) -> Iterator[StoreDriver]:
     driver = StoreDriver(lambda: open_store(free_space=space, ballast_bytes=MIB), clock)
     yield driver
     assert driver.store.violations() == []
@@ -60,11 +62,14 @@ def test_wal_size_is_bounded_under_load(store: StoreDriver, data_dir: Path) -> N
         store.store.maintain(idle=False)
         sizes.append(log_bytes(data_dir))
     assert max(sizes) < maintenance.PASSIVE_AT + maintenance.PASSIVE_AT
-    assert sizes[-1] <= 1.02 * max(sizes[:75])  # The page count varies slightly between checkpoints.
+    # The page count varies slightly between checkpoints.
+    assert sizes[-1] <= 1.02 * max(sizes[:75])
     assert store.store.counts() == {("mail", State.COMPLETED): 10_000}
 
 
-def test_oversized_wal_is_truncated(store: StoreDriver, data_dir: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_wal_is_truncated(
+    store: StoreDriver, data_dir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(maintenance, "TRUNCATE_AT", 4 * MIB)
     for _ in range(20):
         store.add_one(data=b"x" * MIB)
@@ -87,7 +92,9 @@ def test_idle_store_truncates_an_unusually_large_wal_once_its_reader_has_finishe
     assert log_bytes(data_dir) == 0
 
 
-def test_idle_store_keeps_its_wal_and_runs_no_statements(store: StoreDriver, data_dir: Path, clock: FakeClock) -> None:
+def test_idle_store_keeps_its_wal_and_runs_no_statements(
+    store: StoreDriver, data_dir: Path, clock: FakeClock
+) -> None:
     store.add_one()
     size = log_bytes(data_dir)
     clock.advance(60_000)
@@ -122,7 +129,9 @@ def test_adds_require_minimum_free_space(store_with_ballast: StoreDriver, space:
     assert store_with_ballast.store.accepts_adds()
 
 
-def test_free_space_is_checked_every_second_and_every_16_mib(store_with_ballast: StoreDriver, space: Space) -> None:
+def test_free_space_is_checked_every_second_and_every_16_mib(
+    store_with_ballast: StoreDriver, space: Space
+) -> None:
     store_with_ballast.store.accepts_adds()
     asked = space.asked
     store_with_ballast.clock.advance(999)
@@ -192,7 +201,9 @@ def test_full_volume_releases_the_ballast(
     open_store: OpenStore, clock: FakeClock, space: Space, data_dir: Path
 ) -> None:
     warnings: list[str] = []
-    store = StoreDriver(lambda: open_store(free_space=space, ballast_bytes=MIB, warn=warnings.append), clock)
+    store = StoreDriver(
+        lambda: open_store(free_space=space, ballast_bytes=MIB, warn=warnings.append), clock
+    )
     store.store.accepts_adds()
     assert (data_dir / volume.BALLAST_FILE).exists()
     fill_up(store.store)
@@ -205,7 +216,9 @@ def test_full_volume_releases_the_ballast(
     assert not store.store.accepts_adds()
 
 
-def test_ballast_is_created_when_space_allows(store_with_ballast: StoreDriver, space: Space, data_dir: Path) -> None:
+def test_ballast_is_created_when_space_allows(
+    store_with_ballast: StoreDriver, space: Space, data_dir: Path
+) -> None:
     space.free = volume.floor_bytes(space.total) + volume.MIN_FREE_FOR_BALLAST - 1
     store_with_ballast.store.accepts_adds()
     assert not (data_dir / volume.BALLAST_FILE).exists()

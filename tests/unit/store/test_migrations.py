@@ -18,7 +18,9 @@ SCHEMA = "SELECT type, name, sql FROM sqlite_schema ORDER BY type, name"
 FIRST = Step(1, "first", ("CREATE TABLE a (x INTEGER) STRICT", "INSERT INTO a VALUES (1)"))
 SECOND = Step(2, "second", ("ALTER TABLE a ADD COLUMN y INTEGER", "UPDATE a SET y = x + 1"))
 FAILING = Step(
-    3, "failing", ("UPDATE a SET y = 7", "CREATE TABLE b (x INTEGER)", "INSERT INTO a VALUES ('no', 'number')")
+    3,
+    "failing",
+    ("UPDATE a SET y = 7", "CREATE TABLE b (x INTEGER)", "INSERT INTO a VALUES ('no', 'number')"),
 )
 
 
@@ -49,7 +51,9 @@ def test_incremental_migration_matches_a_new_database(
 
 def test_every_table_is_strict_with_a_named_key_and_named_checks(connection: Connection) -> None:
     migrations.migrate(SqliteDatabase(connection), migrations.load("sqlite"))
-    tables = connection.execute("SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite%'")
+    tables = connection.execute(
+        "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND name NOT LIKE 'sqlite%'"
+    )
     assert len(tables) > 10
     for name, sql in tables:
         assert sql.endswith("STRICT"), name
@@ -79,13 +83,17 @@ def test_failed_migration_is_rolled_back(connection: Connection) -> None:
 def test_newer_schema_is_rejected_and_left_unchanged(connection: Connection) -> None:
     connection.execute("CREATE TABLE future (x)")
     connection.execute("PRAGMA user_version = 9")
-    with pytest.raises(StartupError, match="has schema 9, but this broker supports up to 2") as caught:
+    with pytest.raises(
+        StartupError, match="has schema 9, but this broker supports up to 2"
+    ) as caught:
         migrations.migrate(SqliteDatabase(connection), [FIRST, SECOND])
     assert caught.value.reason == "schema_too_new"
     assert connection.execute("SELECT name FROM sqlite_schema") == [("future",)]
 
 
-def test_rejecting_a_newer_schema_preserves_jobs(open_store: OpenStore, store: StoreDriver, data_dir: Path) -> None:
+def test_rejecting_a_newer_schema_preserves_jobs(
+    open_store: OpenStore, store: StoreDriver, data_dir: Path
+) -> None:
     job = store.add_one()
     store.store.stop()
     set_version(data_dir, 77)

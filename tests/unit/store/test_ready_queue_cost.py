@@ -19,7 +19,10 @@ def recorded(store: StoreDriver) -> StepRecorder:
 
 def test_wait_times_for_all_queues_take_one_statement(tmp_path: Path) -> None:
     store = StoreDriver(lambda: file_store(tmp_path, rng=SeededRandom()), FakeClock())
-    store.add(*(new_job(f"q{n}") for n in range(50)), *(new_job(f"later{n}", delay_ms=5_000) for n in range(50)))
+    store.add(
+        *(new_job(f"q{n}") for n in range(50)),
+        *(new_job(f"later{n}", delay_ms=5_000) for n in range(50)),
+    )
     recorder = recorded(store)
     assert len(store.store.waiting_since_ms(store.now_ms)) == 50
     assert [name for name, _ in recorder.recorded] == ["waiting_since_by_priority"]
@@ -27,7 +30,9 @@ def test_wait_times_for_all_queues_take_one_statement(tmp_path: Path) -> None:
 
 
 def workload_statements(data_dir: Path, priorities: int) -> list[str]:
-    """Return the statements run by adds and claims while delayed jobs occupy the given number of priorities."""
+    """Return the statements run by adds and claims while delayed jobs occupy the given number of
+    priorities.
+    """
     store = StoreDriver(lambda: file_store(data_dir, rng=SeededRandom()), FakeClock())
     store.add(*(new_job(priority=10 + n, delay_ms=5_000) for n in range(priorities)))
     recorder = recorded(store)
@@ -42,5 +47,7 @@ def workload_statements(data_dir: Path, priorities: int) -> list[str]:
 
 
 def test_delayed_priorities_add_no_statements(tmp_path: Path) -> None:
-    few, many = (workload_statements(tmp_path / str(priorities), priorities) for priorities in (3, 60))
+    few, many = (
+        workload_statements(tmp_path / str(priorities), priorities) for priorities in (3, 60)
+    )
     assert few == many

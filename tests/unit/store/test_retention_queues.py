@@ -61,7 +61,9 @@ def statements(data_dir: Path, queues: int, due: Callable[[StoreDriver], None]) 
 @rule("1.12")
 def test_queues_that_are_not_due_add_no_statements(tmp_path: Path) -> None:
     for due in (expire_by_job_retention, expire_by_queue_retention):
-        few, many = (statements(tmp_path / f"{due.__name__}-{queues}", queues, due) for queues in (3, 200))
+        few, many = (
+            statements(tmp_path / f"{due.__name__}-{queues}", queues, due) for queues in (3, 200)
+        )
         assert few == many
 
 
@@ -118,7 +120,9 @@ def test_pruning_is_due_again_after_a_rollback(tmp_path: Path) -> None:
 
 
 def steps_beside_kept_items(data_dir: Path, items: int) -> list[tuple[str, int]]:
-    """Return the statements and step counts of a pass that removes one job from a queue with kept items."""
+    """Return the statements and step counts of a pass that removes one job from a queue with kept
+    items.
+    """
     store = opened(data_dir)
     add_graph(store, step("load", for_each=list(range(items))), step("approve", "load", signal=0))
     run_deferred_work(store)
@@ -137,4 +141,6 @@ def steps_beside_kept_items(data_dir: Path, items: int) -> list[tuple[str, int]]
 
 @rule("1.12")
 def test_pass_costs_the_same_however_many_jobs_are_kept_for_graphs(tmp_path: Path) -> None:
-    assert steps_beside_kept_items(tmp_path / "many", 900) == steps_beside_kept_items(tmp_path / "few", 10)
+    assert steps_beside_kept_items(tmp_path / "many", 900) == steps_beside_kept_items(
+        tmp_path / "few", 10
+    )

@@ -62,19 +62,32 @@ def test_undecodable_spec_stops_only_its_scheduler(store: StoreDriver, blob: str
     assert len(store.query(ListSchedulers()).schedulers) == 2
     assert isinstance(store.send(TriggerScheduler("bad")).reason, str)
     define(store, "bad")
-    assert (get(store, "bad").problem_reason, get(store, "bad").next_tick_at_ms) == ("", START_MS + 2 * SECOND)
+    assert (get(store, "bad").problem_reason, get(store, "bad").next_tick_at_ms) == (
+        "",
+        START_MS + 2 * SECOND,
+    )
 
 
 @rule("6.4")
 def test_constraint_violation_skips_only_that_scheduler(store: StoreDriver) -> None:
-    uids = [define(store, "a"), define(store, "bad", job=new_job(priority=INVALID_PRIORITY)), define(store, "b")]
+    uids = [
+        define(store, "a"),
+        define(store, "bad", job=new_job(priority=INVALID_PRIORITY)),
+        define(store, "b"),
+    ]
     store.clock.advance(2 * SECOND)
     store.batch(FireDue(uids, START_MS), idle=bundles.slots(3))
     assert [get(store, name).run_count for name in ("a", "bad", "b")] == [2, 0, 2]
     bad = get(store, "bad")
-    assert (bad.skipped_count, bad.problem_reason, bad.next_tick_at_ms) == (2, "INVALID_FIELD", START_MS + 3 * SECOND)
+    assert (bad.skipped_count, bad.problem_reason, bad.next_tick_at_ms) == (
+        2,
+        "INVALID_FIELD",
+        START_MS + 3 * SECOND,
+    )
     assert "jobs_priority_range" in bad.problem_message
-    effects_seen = {item.uid: item.due_ms for item in store.effects if isinstance(item, protocol.Ticks)}
+    effects_seen = {
+        item.uid: item.due_ms for item in store.effects if isinstance(item, protocol.Ticks)
+    }
     assert effects_seen == dict.fromkeys(uids, START_MS + 3 * SECOND)
     assert len([item for item in store.effects if isinstance(item, protocol.Started)]) == 3
     assert store.store.violations() == []
@@ -82,7 +95,9 @@ def test_constraint_violation_skips_only_that_scheduler(store: StoreDriver) -> N
 
 
 @rule("6.2")
-def test_two_hundred_ticks_cost_as_many_statements_as_two(store: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_two_hundred_ticks_cost_as_many_statements_as_two(
+    store: StoreDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     uids = [define(store, f"s{n}", concurrency_policy=1 + n % 2) for n in range(200)]
     names: list[str] = []
     for method in ("run", "run_rows", "insert"):
@@ -97,11 +112,15 @@ def test_two_hundred_ticks_cost_as_many_statements_as_two(store: StoreDriver, mo
     store.send(FireDue(uids[:2], START_MS))
     few, names[:] = list(names), []
     store.send(FireDue(uids[2:], START_MS))
-    assert [name for name in names if name != "insert_queue"] == [name for name in few if name != "insert_queue"]
+    assert [name for name in names if name != "insert_queue"] == [
+        name for name in few if name != "insert_queue"
+    ]
 
 
 @rule("6.6")
-def test_replacing_runs_takes_linear_work(store: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replacing_runs_takes_linear_work(
+    store: StoreDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     counted: list[int] = []
     run, cost = SqliteDatabase.run_each, dict[int, int]()
 

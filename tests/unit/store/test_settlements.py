@@ -28,7 +28,12 @@ def model(clock: FakeClock) -> StoreDriver:
 def freed(store: StoreDriver) -> list[int]:
     """Return the jobs whose lease ended in the last batch."""
     one_by_one = [effect.number for effect in store.effects if isinstance(effect, protocol.Freed)]
-    in_sets = [job[0] for effect in store.effects if isinstance(effect, protocol.Completed) for job in effect.jobs]
+    in_sets = [
+        job[0]
+        for effect in store.effects
+        if isinstance(effect, protocol.Completed)
+        for job in effect.jobs
+    ]
     return one_by_one + in_sets
 
 
@@ -65,7 +70,9 @@ def test_failure_wins_over_a_later_completion(store: StoreDriver, split: bool) -
 def test_settlement_with_the_wrong_creation_time_is_rejected(store: StoreDriver) -> None:
     store.add_one()
     running = store.start()
-    settled = store.settle(msgspec.structs.replace(complete(running), created_ms=running.created_ms + 1))
+    settled = store.settle(
+        msgspec.structs.replace(complete(running), created_ms=running.created_ms + 1)
+    )
     assert [rejection.reason for rejection in settled.rejected] == ["LEASE_LOST"]
     assert store.state(bundles.ref(running)) is State.ACTIVE
 
@@ -119,7 +126,9 @@ def test_bulk_completion_releases_singleton_keys(store: StoreDriver) -> None:
 
 @rule("2.1")
 @pytest.mark.parametrize("singleton", [False, True])
-def test_bulk_completion_does_not_affect_a_reassigned_key(store: StoreDriver, singleton: bool) -> None:
+def test_bulk_completion_does_not_affect_a_reassigned_key(
+    store: StoreDriver, singleton: bool
+) -> None:
     store.add_one(key="k", singleton=singleton)
     running = store.start()
     store.send(DeleteReceipt("mail", "send", "k"))
@@ -138,7 +147,9 @@ def difference(ours: Rows, theirs: Rows) -> object:
 
 
 @rule("2.1")
-def test_bulk_and_individual_completion_store_the_same_rows(store: StoreDriver, model: StoreDriver) -> None:
+def test_bulk_and_individual_completion_store_the_same_rows(
+    store: StoreDriver, model: StoreDriver
+) -> None:
     for driver in (store, model):
         driver.add(
             *(
@@ -159,7 +170,9 @@ def test_bulk_and_individual_completion_store_the_same_rows(store: StoreDriver, 
         running = driver.claim(20) + driver.claim(20, "post")
         driver.cancel(bundles.ref(running[3]))
         model.store.cache.running.clear()  # Disables bulk completion in the reference store.
-        driver.settle(*(fail(one) if one.number % 7 == 0 else complete(one, b"r") for one in running[:-2]))
+        driver.settle(
+            *(fail(one) if one.number % 7 == 0 else complete(one, b"r") for one in running[:-2])
+        )
         driver.settle(*(release(one) for one in running[-2:]))
     assert difference(store.rows(), model.rows()) is None
     assert store.store.counts() == model.store.counts()

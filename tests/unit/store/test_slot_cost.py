@@ -1,4 +1,6 @@
-"""The cost of a slot does not depend on the length of its line, and other templates do not pay for it."""
+"""The cost of a slot does not depend on the length of its line, and other templates do not pay for
+it.
+"""
 
 from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, RetryJob
@@ -14,7 +16,9 @@ from tests.unit.store.step_recorder import StepRecorder
 
 def store_with_line(data_dir, waiters):
     # sqlite3 fills the line faster, because it compiles each statement only once.
-    store = StoreDriver(lambda: file_store(data_dir, rng=SeededRandom(), connect=StdlibConnection), FakeClock())
+    store = StoreDriver(
+        lambda: file_store(data_dir, rng=SeededRandom(), connect=StdlibConnection), FakeClock()
+    )
     nodes = graphs.template_nodes(graphs.step("work"))
     store.send(UpsertTemplate("limited", TemplateSpec(nodes, concurrency=RunLimit("limited"))))
     for start in range(0, waiters + 1, 100):
@@ -49,7 +53,9 @@ def test_freeing_a_slot_costs_the_same_for_50_and_10000_waiters(tmp_path):
 
 def test_template_without_a_limit_runs_a_statement_for_slots_only_when_it_restarts(tmp_path):
     store, job = store_with_line(tmp_path, 1), {"queue": "free"}
-    graphs.store_template(store, "inner", graphs.step("work", job=job), finally_steps=[graphs.step("last", job=job)])
+    graphs.store_template(
+        store, "inner", graphs.step("work", job=job), finally_steps=[graphs.step("last", job=job)]
+    )
     graphs.store_template(store, "outer", graphs.step("nested", template="inner"))
     recorded = record(store)
     run = graphs.RunningGraph(store, store.send(RunTemplate("outer")).flow)
@@ -61,5 +67,7 @@ def test_template_without_a_limit_runs_a_statement_for_slots_only_when_it_restar
     assert run.states()[""] == "completed"
     store.send(DeleteJob(run.ref))
     store.store.stop()
-    assert {name for name, _ in recorded} & {name for name in statements.load() if "slot" in name} == {"delete_slots"}
+    assert {name for name, _ in recorded} & {
+        name for name in statements.load() if "slot" in name
+    } == {"delete_slots"}
     assert [name for name, _ in recorded].count("delete_slots") == 1

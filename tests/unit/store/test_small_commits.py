@@ -26,19 +26,24 @@ def store(tmp_path):
 def statements(store, monkeypatch):
     connection, executed = store.store.database.connection, []
     execute = connection.execute
-    monkeypatch.setattr(connection, "execute", lambda *args: executed.append(args[0]) or execute(*args))
+    monkeypatch.setattr(
+        connection, "execute", lambda *args: executed.append(args[0]) or execute(*args)
+    )
     return executed
 
 
 def test_statements_and_pages_per_job(store, statements, tmp_path):
-    job = bundles.new_job(data=bytes(1_024), policy=bundles.policy(max_attempts=5), headers={"traceparent": "0" * 55})
+    job = bundles.new_job(
+        data=bytes(1_024), policy=bundles.policy(max_attempts=5), headers={"traceparent": "0" * 55}
+    )
     store.add(job, idle=bundles.slots(1))
     statements.clear()
     log = tmp_path / "db/anvilmq.db-wal"
     size = log.stat().st_size
     for seq in range(1, JOBS + 1):
         store.send(AddJobs([job], producer_id="p", seq=seq), idle=bundles.slots(1))
-    # These are BEGIN, the epoch check, the job, its payload, the events and COMMIT, with an occasional fold.
+    # These are BEGIN, the epoch check, the job, its payload, the events and COMMIT, with an
+    # occasional fold.
     assert len(statements) / JOBS < 6.05
     assert (log.stat().st_size - size) / WAL_FRAME_BYTES / JOBS < 7
 
@@ -55,10 +60,16 @@ def test_updates_in_one_batch_apply_in_order_and_fail_separately(store):
     first, second = store.add(*[bundles.new_job()] * 2)
     missing = JobRef(second.number, second.created_ms + 1)
     updates = [(first, b"1", 5), (missing, b"2", 6), (second, b"3", 7), (first, b"4", None)]
-    applied = store.batch(*[UpdateJob(job, data=data, priority=priority) for job, data, priority in updates])
+    applied = store.batch(
+        *[UpdateJob(job, data=data, priority=priority) for job, data, priority in updates]
+    )
     one, rejected, three, four = (outcome for outcome, _ in applied)
     assert rejected.reason == "JOB_NOT_FOUND"
-    assert [(edit.job.data, edit.job.priority) for edit in (one, three, four)] == [(b"1", 5), (b"3", 7), (b"4", 5)]
+    assert [(edit.job.data, edit.job.priority) for edit in (one, three, four)] == [
+        (b"1", 5),
+        (b"3", 7),
+        (b"4", 5),
+    ]
     assert store.store.violations() == []
 
 

@@ -18,7 +18,9 @@ from tests.support.store_driver import StoreDriver
 @pytest.mark.libsql_package
 def test_both_drivers_read_and_write_the_same_file(open_store, clock):
     connections = iter([StdlibConnection, drivers.connect, StdlibConnection])
-    store = StoreDriver(lambda: open_store(connect=next(connections), startup_check="always"), clock)
+    store = StoreDriver(
+        lambda: open_store(connect=next(connections), startup_check="always"), clock
+    )
     job = store.add_one(data=b"payload")
     store.reopen()
     store.settle(complete(store.start(), b"result"))

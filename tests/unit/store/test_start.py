@@ -53,13 +53,21 @@ def test_pragmas_are_applied_including_fullfsync(
     store = open_store(durability=durability, connect=connect)
     store.start()
     sql = store.database
-    for name, _, expected in (*file_database.PRAGMAS, ("fullfsync", 0, 1), ("synchronous", 0, synchronous)):
+    for name, _, expected in (
+        *file_database.PRAGMAS,
+        ("fullfsync", 0, 1),
+        ("synchronous", 0, synchronous),
+    ):
         assert sql.connection.execute(f"PRAGMA {name}") == [(expected,)], name
 
 
 @pytest.mark.parametrize("connect", [drivers.connect, StdlibConnection])
 def test_only_migrations_may_use_temporary_files(connect, open_store, monkeypatch):
-    store, migrate, during_migration = open_store(connect=connect), file_database.SqliteDatabase.open, []
+    store, migrate, during_migration = (
+        open_store(connect=connect),
+        file_database.SqliteDatabase.open,
+        [],
+    )
 
     def observed(database):
         during_migration.extend(database.execute("PRAGMA temp_store"))
@@ -68,16 +76,23 @@ def test_only_migrations_may_use_temporary_files(connect, open_store, monkeypatc
     monkeypatch.setattr(file_database.SqliteDatabase, "open", observed)
     store.start()
     build_default, memory = [(0,)], [(2,)]
-    assert (during_migration, store.database.execute("PRAGMA temp_store")) == (build_default, memory)
+    assert (during_migration, store.database.execute("PRAGMA temp_store")) == (
+        build_default,
+        memory,
+    )
 
 
-def test_ineffective_pragma_prevents_startup(open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ineffective_pragma_prevents_startup(
+    open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(file_database, "PRAGMAS", (("mmap_size", 0, 4096),))
     assert "PRAGMA mmap_size is 0" in startup_error(open_store()).message
 
 
 @pytest.mark.libsql_package
-def test_untested_libsql_build_is_rejected(open_store: OpenStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_untested_libsql_build_is_rejected(
+    open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     from anvilmq_broker.store.db.libsql import driver
 
     monkeypatch.setattr(driver, "KNOWN_SOURCE_IDS", frozenset({"another"}))
@@ -165,7 +180,9 @@ def test_lifo_order_survives_a_restart(store: StoreDriver) -> None:
     assert [one.number for one in store.claim(2)] == [second.number, first.number]
 
 
-def test_successful_check_removes_the_marker(store: StoreDriver, open_store: OpenStore, data_dir: Path) -> None:
+def test_successful_check_removes_the_marker(
+    store: StoreDriver, open_store: OpenStore, data_dir: Path
+) -> None:
     job = store.add_one()
     store.store.abandon()
     assert (data_dir / file_database.CHECK_NEEDED).exists()
@@ -174,7 +191,9 @@ def test_successful_check_removes_the_marker(store: StoreDriver, open_store: Ope
     assert store.exists(job)
 
 
-def test_requested_check_detects_corruption(store: StoreDriver, open_store: OpenStore, data_dir: Path) -> None:
+def test_requested_check_detects_corruption(
+    store: StoreDriver, open_store: OpenStore, data_dir: Path
+) -> None:
     damage(store, data_dir)
     (data_dir / file_database.CHECK_NEEDED).touch()
     rejection = startup_error(open_store())
@@ -183,9 +202,14 @@ def test_requested_check_detects_corruption(store: StoreDriver, open_store: Open
     assert (data_dir / file_database.CHECK_NEEDED).exists()
 
 
-def test_startup_check_always_detects_corruption(store: StoreDriver, open_store: OpenStore, data_dir: Path) -> None:
+def test_startup_check_always_detects_corruption(
+    store: StoreDriver, open_store: OpenStore, data_dir: Path
+) -> None:
     damage(store, data_dir)
-    assert startup_error(open_store(startup_check="always")).reason in ("database_damaged", "database_unusable")
+    assert startup_error(open_store(startup_check="always")).reason in (
+        "database_damaged",
+        "database_unusable",
+    )
 
 
 def damage(store: StoreDriver, data_dir: Path) -> None:
@@ -207,7 +231,9 @@ def test_invalid_file_prevents_startup(open_store: OpenStore, data_dir: Path) ->
 
 
 @pytest.mark.parametrize("left", ["empty", "missing"])
-def test_lost_database_is_not_recreated(store: StoreDriver, open_store: OpenStore, data_dir: Path, left: str) -> None:
+def test_lost_database_is_not_recreated(
+    store: StoreDriver, open_store: OpenStore, data_dir: Path, left: str
+) -> None:
     store.add_one()
     store.store.stop()
     path = data_dir / volume.DATABASE
@@ -235,7 +261,8 @@ def test_file_locked_by_another_program_prevents_startup(
 ) -> None:
     store.store.stop()
     quick = tuple(
-        (name, 0, 0) if name == "busy_timeout" else (name, value, got) for name, value, got in file_database.PRAGMAS
+        (name, 0, 0) if name == "busy_timeout" else (name, value, got)
+        for name, value, got in file_database.PRAGMAS
     )
     monkeypatch.setattr(file_database, "PRAGMAS", quick)
     with opened(data_dir) as other:

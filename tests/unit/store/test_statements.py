@@ -23,9 +23,15 @@ def parsed(text: str) -> dialect.Rendered:
 
 
 def test_only_int_parameters_are_cast() -> None:
-    result = parsed("-- name: a\n-- Test.\n-- params: n int, s small, t text, b blob\nSELECT :b, :n, :s, :t;")
+    result = parsed(
+        "-- name: a\n-- Test.\n-- params: n int, s small, t text, b blob\nSELECT :b, :n, :s, :t;"
+    )
     assert result.text == "SELECT ?4, CAST(?1 AS INTEGER), ?2, ?3;"
-    assert (tuple(result.source.params), tuple(result.source.row), result.blobs) == (("n", "s", "t", "b"), (), ())
+    assert (tuple(result.source.params), tuple(result.source.row), result.blobs) == (
+        ("n", "s", "t", "b"),
+        (),
+        (),
+    )
 
 
 def test_rows_are_bound_as_json_with_separate_blobs() -> None:
@@ -39,12 +45,16 @@ def test_rows_are_bound_as_json_with_separate_blobs() -> None:
 
 
 def test_each_is_bound_as_a_json_array() -> None:
-    result = parsed("-- name: a\n-- Test.\n-- params: n int\n-- each: id int\nSELECT :id, :n FROM rows;")
+    result = parsed(
+        "-- name: a\n-- Test.\n-- params: n int\n-- each: id int\nSELECT :id, :n FROM rows;"
+    )
     assert result.text == "SELECT rows.value, CAST(?1 AS INTEGER) FROM json_each(?2) AS rows;"
     assert (tuple(result.source.row), result.source.shape) == (("id",), "each")
 
 
-@pytest.mark.parametrize(("kind", "key"), [("text", "rows.key"), ("int", "CAST(rows.key AS INTEGER)")])
+@pytest.mark.parametrize(
+    ("kind", "key"), [("text", "rows.key"), ("int", "CAST(rows.key AS INTEGER)")]
+)
 def test_pairs_are_bound_as_a_json_object(kind: str, key: str) -> None:
     result = parsed(f"-- name: a\n-- Test.\n-- pairs: k {kind}, v int\nSELECT :k, :v FROM rows;")
     assert result.text == f"SELECT {key}, rows.value FROM json_each(?1) AS rows;"
@@ -62,24 +72,30 @@ def test_pairs_are_bound_as_a_json_object(kind: str, key: str) -> None:
             "INSERT INTO t SELECT :k, :v, :n FROM rows WHERE true ON CONFLICT DO NOTHING;",
             "INSERT INTO t VALUES (?2, {v}, ?1) ON CONFLICT DO NOTHING;",
         ),
-        ("UPDATE t SET a = :v, b = :n FROM rows WHERE k = :k;", "UPDATE t SET a = {v}, b = ?1 WHERE k = ?2;"),
+        (
+            "UPDATE t SET a = :v, b = :n FROM rows WHERE k = :k;",
+            "UPDATE t SET a = {v}, b = ?1 WHERE k = ?2;",
+        ),
         (
             "DELETE FROM t WHERE a IN (SELECT :k FROM rows) AND b = :n OR :v;",
             "DELETE FROM t WHERE a = ?2 AND b = ?1 OR {v};",
         ),
         ("SELECT :k, :v, :n FROM rows CROSS JOIN t;", ""),
-        ("UPDATE t SET a = :n WHERE b IN (SELECT t.b FROM rows CROSS JOIN t ON t.k = :k AND t.v = :v);", ""),
+        (
+            "UPDATE t SET a = :n WHERE b IN (SELECT t.b FROM rows CROSS JOIN t ON t.k = :k AND t.v = :v);",
+            "",
+        ),
     ],
 )
 def test_single_row_variant_is_derived_where_possible(over_rows: str, for_one: str) -> None:
-    result = parsed(f"-- name: a\n-- Test.\n-- params: n small\n-- pairs: k text, v int\n{over_rows}")
+    result = parsed(
+        f"-- name: a\n-- Test.\n-- params: n small\n-- pairs: k text, v int\n{over_rows}"
+    )
     assert result.single == for_one.format(v="CAST(?3 AS INTEGER)")
 
 
 def test_multiple_statements_and_multiline_declarations_are_parsed() -> None:
-    text = (
-        "-- name: a\n-- Test.\nSELECT 1;\n\n-- name: b\n-- Test.\n-- params: x int\n-- params: y int\nSELECT :x, :y;\n"
-    )
+    text = "-- name: a\n-- Test.\nSELECT 1;\n\n-- name: b\n-- Test.\n-- params: x int\n-- params: y int\nSELECT :x, :y;\n"
     assert [(result.name, (*result.params,)) for result in statements.parse(text, "t")] == [
         ("a", ()),
         ("b", ("x", "y")),
@@ -103,19 +119,37 @@ def test_colon_in_a_time_literal_is_not_a_parameter() -> None:
         ("-- name: a\n-- Test.\nSELECT ?1;", "a parameter without a name"),
         ("-- name: a\nSELECT 1;", "has no description"),
         ("-- name: a\n-- params: n int\nSELECT :n;", "has no description"),
-        ("-- name: a\n-- Test.\n-- params: n int\nSELECT 1;", r"declares \['n'\] but does not use it"),
-        ("-- name: a\n-- Test.\n-- rows: n int\nSELECT 1 FROM rows;", r"declares \['n'\] but does not use it"),
+        (
+            "-- name: a\n-- Test.\n-- params: n int\nSELECT 1;",
+            r"declares \['n'\] but does not use it",
+        ),
+        (
+            "-- name: a\n-- Test.\n-- rows: n int\nSELECT 1 FROM rows;",
+            r"declares \['n'\] but does not use it",
+        ),
         ("-- name: a\n-- Test.\nSELECT :n;", r"uses \['n'\] but does not declare it"),
         ("-- name: a\n-- Test.\n-- params: n int, n int\nSELECT :n;", "expected a unique name"),
         ("-- name: a\n-- Test.\n-- params: n real\nSELECT :n;", "one of the types"),
         ("-- name: a\n-- Test.\n-- params: n\nSELECT :n;", "one of the types"),
         ("-- name: a\n-- Test.\n-- params: n int\n-- rows: n int\nSELECT :n FROM rows;", "twice"),
         ("-- name: a\n-- Test.\n-- rows: n int\nSELECT :n;", "FROM rows once"),
-        ("-- name: a\n-- Test.\n-- rows: n int\nSELECT :n FROM rows, (SELECT 1 FROM rows);", "FROM rows once"),
+        (
+            "-- name: a\n-- Test.\n-- rows: n int\nSELECT :n FROM rows, (SELECT 1 FROM rows);",
+            "FROM rows once",
+        ),
         ("-- name: a\n-- Test.\nSELECT 1 FROM rows;", "FROM rows once"),
-        ("-- name: a\n-- Test.\n-- each: n int, m int\nSELECT :n, :m FROM rows;", "2 fields as each, which takes 1"),
-        ("-- name: a\n-- Test.\n-- pairs: n int\nSELECT :n FROM rows;", "1 fields as pairs, which takes 2"),
-        ("-- name: a\n-- Test.\n-- pairs: n int, b blob\nSELECT :n, :b FROM rows;", "only rows carry blobs"),
+        (
+            "-- name: a\n-- Test.\n-- each: n int, m int\nSELECT :n, :m FROM rows;",
+            "2 fields as each, which takes 1",
+        ),
+        (
+            "-- name: a\n-- Test.\n-- pairs: n int\nSELECT :n FROM rows;",
+            "1 fields as pairs, which takes 2",
+        ),
+        (
+            "-- name: a\n-- Test.\n-- pairs: n int, b blob\nSELECT :n, :b FROM rows;",
+            "only rows carry blobs",
+        ),
     ],
 )
 def test_malformed_statement_is_rejected(text: str, message: str) -> None:
@@ -146,7 +180,9 @@ def string_literals() -> list[tuple[str, str]]:
 def test_every_statement_is_used() -> None:
     used = {text for _, text in string_literals()}
     assert [
-        name for name in statements.load() if name not in used and not name.startswith(("struct", "lost", "derived"))
+        name
+        for name in statements.load()
+        if name not in used and not name.startswith(("struct", "lost", "derived"))
     ] == []
 
 
@@ -169,13 +205,20 @@ def test_query_plans_match_the_snapshot(plans: dict[str, list[str]]) -> None:
 @pytest.mark.parametrize("connect", [drivers.connect, StdlibConnection])
 def test_no_hot_statement_scans_a_table_or_sorts(connect):
     plans = query_plans.plans(connect)
-    own = ("SCAN rows", "SCAN json_each VIRTUAL TABLE", "SCAN (subquery", "SCAN CONSTANT ROW", "SCAN reached")
+    own = (
+        "SCAN rows",
+        "SCAN json_each VIRTUAL TABLE",
+        "SCAN (subquery",
+        "SCAN CONSTANT ROW",
+        "SCAN reached",
+    )
     own += ("SCAN checked",)  # This subquery has a limit.
     bad = [
         (name, step)
         for name, steps in plans.items()
         for step in steps
-        if hot(name) and ("TEMP B-TREE" in step or (step.startswith("SCAN") and not step.startswith(own)))
+        if hot(name)
+        and ("TEMP B-TREE" in step or (step.startswith("SCAN") and not step.startswith(own)))
     ]
     assert bad == []
 

@@ -1,4 +1,6 @@
-"""Schema 1 did not record which limits a job set, so its jobs keep the stored ones instead of their handler's."""
+"""Schema 1 did not record which limits a job set, so its jobs keep the stored ones instead of their
+handler's.
+"""
 
 import subprocess
 
@@ -17,7 +19,9 @@ def test_handler_limits_do_not_change_jobs_that_were_stored_before_they_existed(
     store.start()
     batch = store.begin(RECORDED_AT_MS + 2 * HOUR_MS)
     started = batch.claim("order", slots(5))
-    limited = batch.apply_handler_limits([(one, HandlerLimits("order", one.delivery.name, 1, 9)) for one in started])
+    limited = batch.apply_handler_limits(
+        [(one, HandlerLimits("order", one.delivery.name, 1, 9)) for one in started]
+    )
     batch.commit()
     store.stop()
     limits = [(one.delivery.max_attempts, one.delivery.attempt_timeout_ms) for one in limited]

@@ -38,7 +38,9 @@ malformed line
 @contextmanager
 def held_by_another_process(data_dir: Path) -> Iterator[subprocess.Popen[str]]:
     command = [sys.executable, "-c", HOLDER, str(data_dir)]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "held\n"
         try:
@@ -152,7 +154,12 @@ def test_local_file_system_is_accepted(path: str) -> None:
 
 @pytest.mark.parametrize(
     ("path", "kind"),
-    [("/srv/data", "nfs4"), ("/srv", "nfs4"), ("/mnt/a b\tc/data", "fuse.sshfs"), ("/over/data", "cifs")],
+    [
+        ("/srv/data", "nfs4"),
+        ("/srv", "nfs4"),
+        ("/mnt/a b\tc/data", "fuse.sshfs"),
+        ("/over/data", "cifs"),
+    ],
 )
 def test_network_file_system_is_rejected_unless_allowed(path: str, kind: str) -> None:
     with pytest.raises(StartupError, match=f"ANVILMQ_ALLOW_FILESYSTEM={kind}") as caught:

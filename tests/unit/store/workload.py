@@ -10,7 +10,13 @@ import pytest
 from anvilmq_broker.domain.commands import Query
 from anvilmq_broker.domain.messages import groups
 from anvilmq_broker.domain.messages.adding import AddJobs
-from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, PromoteJob, RedriveJob, UpdateJob
+from anvilmq_broker.domain.messages.admin import (
+    BulkAction,
+    BulkBatch,
+    PromoteJob,
+    RedriveJob,
+    UpdateJob,
+)
 from anvilmq_broker.domain.messages.attempts import Claim, LogLine, Report, Retention, Settle
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.deduplication import Deduplication
@@ -26,13 +32,32 @@ from anvilmq_broker.domain.messages.flows import (
     ListFlows,
     RetryFlow,
 )
-from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, GetJob, JobFilter, ListJobLogs, ListJobs, RetryJob
+from anvilmq_broker.domain.messages.jobs import (
+    CancelJob,
+    DeleteJob,
+    GetJob,
+    JobFilter,
+    ListJobLogs,
+    ListJobs,
+    RetryJob,
+)
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
-from anvilmq_broker.domain.messages.maintenance import EndRestartGraces, FollowClock, Prune, StoreRestartGraces, Trim
+from anvilmq_broker.domain.messages.maintenance import (
+    EndRestartGraces,
+    FollowClock,
+    Prune,
+    StoreRestartGraces,
+    Trim,
+)
 from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleaseDefinition
 from anvilmq_broker.domain.messages.queues import GetQueue, ListQueues, QueueSettings, UpdateQueue
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, GetReceipt, ListReceipts
-from anvilmq_broker.domain.messages.repairs import CancelRepair, Inclusion, RepairOptions, RepairScheduler
+from anvilmq_broker.domain.messages.repairs import (
+    CancelRepair,
+    Inclusion,
+    RepairOptions,
+    RepairScheduler,
+)
 from anvilmq_broker.domain.messages.schedulers import (
     DeleteScheduler,
     FireDue,
@@ -100,10 +125,18 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.store.database.run("delete_history", 1)
     store.store.database.commit()
     post = new_job("post")
-    store.add(*(new_job() for _ in range(10)), post, new_job(delay_ms=50), new_job(lifo=True), new_job(priority=5))
+    store.add(
+        *(new_job() for _ in range(10)),
+        post,
+        new_job(delay_ms=50),
+        new_job(lifo=True),
+        new_job(priority=5),
+    )
     yield "add plain jobs"
     store.add(*(new_job("post", key=f"new{n}", policy=policy(max_attempts=5)) for n in range(5)))
-    store.send(AddJobs([new_job("post", key="s", singleton=True, headers={"h": "v"}, labels={"l": "v"})]))
+    store.send(
+        AddJobs([new_job("post", key="s", singleton=True, headers={"h": "v"}, labels={"l": "v"})])
+    )
     yield "add jobs with keys and options"
     store.send(AddJobs([post], producer_id="me", seq=1))
     store.send(AddJobs([post], producer_id="me", seq=1))
@@ -118,7 +151,12 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.settle(*(complete(one, b"r") for one in running[:8]), *map(complete, claimed.deliveries))
     yield "complete"
     store.settle(*map(fail, running[8:10]))
-    store.settle(release(running[10]), release(running[11], delay_ms=5), complete(running[0]), fail(running[0]))
+    store.settle(
+        release(running[10]),
+        release(running[11], delay_ms=5),
+        complete(running[0]),
+        fail(running[0]),
+    )
     yield "fail, release, repeat"
     store.add(new_job("often", policy=policy(max_starts=20)))
     for _ in range(11):
@@ -135,7 +173,11 @@ def workload(store: StoreDriver) -> Iterator[str]:
     yield "skip a repeatedly stalled job"
     parked = bundles.ref(running[11])
     store.clock.advance(10)
-    store.reap(stalled=[bundles.lease(running[13])], undelivered=[bundles.lease(running[14])], parked=[parked])
+    store.reap(
+        stalled=[bundles.lease(running[13])],
+        undelivered=[bundles.lease(running[14])],
+        parked=[parked],
+    )
     yield "reap"
     store.cancel(bundles.ref(running[15]))
     store.cancel(parked)
@@ -148,7 +190,9 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.store.restore_origin()
     store.store.database.run("clear_store_id")
     yield "identify the data"
-    store.store.database.run("set_restore_origin", '{"restored_at_ms": 2, "backup": "", "backup_at_ms": 1}')
+    store.store.database.run(
+        "set_restore_origin", '{"restored_at_ms": 2, "backup": "", "backup_at_ms": 1}'
+    )
     store.store.database.run("set_restore_hold", "1")
     store.store.database.run("clear_restore_hold")
     store.store.database.run("restart_held_expiries", store.now_ms, store.now_ms)
@@ -160,7 +204,9 @@ def workload(store: StoreDriver) -> Iterator[str]:
     yield "look for the next due time"
     for query in queries(parked):
         store.query(query)
-    store.query(GetJob(store.add(*(new_job("few", priority=n % 2) for n in range(9)))[7], wait=True))
+    store.query(
+        GetJob(store.add(*(new_job("few", priority=n % 2) for n in range(9)))[7], wait=True)
+    )
     yield "query"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("anvilmq_broker.store.queries.storage_queries.RECEIPTS_PER_QUERY", 20)
@@ -221,7 +267,9 @@ def admin_workload(store: StoreDriver) -> Iterator[str]:
     store.send(UpdateJob(job, b"x", "text/plain", priority=3, delay_ms=HOUR))
     store.send(PromoteJob(job))
     yield "update, promote"
-    store.send(UpdateQueue("doomed", QueueSettings(dead_letter_queue="dead"), ["dead_letter_queue"]))
+    store.send(
+        UpdateQueue("doomed", QueueSettings(dead_letter_queue="dead"), ["dead_letter_queue"])
+    )
     store.add(new_job("doomed"))
     doomed = store.start("doomed")
     store.send(Report(bundles.lease(doomed), blocked=("QuotaExceeded", "no room")))
@@ -263,7 +311,9 @@ def group_workload(store: StoreDriver) -> Iterator[str]:
     store.job(last)
     first, second = store.claim(2, "grouped")
     store.query(groups.ListGroups("grouped"))
-    store.store.database.execute("UPDATE queues SET group_failure_policy = 2 WHERE name = 'grouped'")
+    store.store.database.execute(
+        "UPDATE queues SET group_failure_policy = 2 WHERE name = 'grouped'"
+    )
     store.settle(complete(first), fail(second, non_retryable=True))
     store.send(groups.PauseGroup("grouped", "a"))
     store.query(groups.GetGroup("grouped", "b"))
@@ -301,7 +351,13 @@ def group_workload(store: StoreDriver) -> Iterator[str]:
 
 def flow_workload(store: StoreDriver) -> Iterator[str]:
     at: dict[str, Any] = {"queue": "flows"}
-    keyed = node("parent", node("a", key="fa", **at), node("b", lifo=True, headers={"h": "v"}, **at), key="fp", **at)
+    keyed = node(
+        "parent",
+        node("a", key="fa", **at),
+        node("b", lifo=True, headers={"h": "v"}, **at),
+        key="fp",
+        **at,
+    )
     flow = add_flow(store, node("root", keyed, node("c", on_failure=3, **at), lifo=True, **at))
     store.send(AddFlows([flat(keyed)]))
     yield "add flows"
@@ -310,20 +366,31 @@ def flow_workload(store: StoreDriver) -> Iterator[str]:
         store.send(AddFlows([flat(node("root", queue="bulk"))] * 2))
     store.send(RunDeferred())
     yield "add flows in steps"
-    merge(store, node("d", node("e", **at), on_failure=4, **at), key=FlowKey("flows", "parent", "fp"))
+    merge(
+        store, node("d", node("e", **at), on_failure=4, **at), key=FlowKey("flows", "parent", "fp")
+    )
     merge(store, node("d", **at), key=FlowKey("flows", "parent", "fp"))
     yield "merge, repeat"
     running = {item.name: item for item in store.claim(9, "flows")}
-    store.settle(complete(running["b"]), fail(running["a"], non_retryable=True), complete(running["e"]))
+    store.settle(
+        complete(running["b"]), fail(running["a"], non_retryable=True), complete(running["e"])
+    )
     store.settle(fail(running["c"], non_retryable=True))
     (root,) = store.claim(1, "flows")
     merge(store, node("f", **at), lease=bundles.lease(root))
     store.settle(complete(root), bundles.await_children(root))
     yield "work on flows"
-    add_flow(store, node("wide", *(node(f"leaf-{n}", name="leaf", queue="wide") for n in range(14)), queue="wide"))
+    add_flow(
+        store,
+        node(
+            "wide", *(node(f"leaf-{n}", name="leaf", queue="wide") for n in range(14)), queue="wide"
+        ),
+    )
     store.settle(*map(complete, store.claim(14, "wide")))
     store.settle(*map(complete, store.claim(1, "wide")))
-    store.send(AddFlows([flat(node("idle", node("leaf", queue="idle"), queue="idle"))]), bundles.slots(1))
+    store.send(
+        AddFlows([flat(node("idle", node("leaf", queue="idle"), queue="idle"))]), bundles.slots(1)
+    )
     yield "run a wide flow and start a leaf immediately"
     store.add_one(queue="large", data=bytes(64 << 10))
     store.settle(complete(store.start("large")))
@@ -379,8 +446,15 @@ def custom_id_workload(store: StoreDriver) -> Iterator[str]:
     for count in (0, 0, 1, 1):
         job = store.add_one(queue="named", custom_id=f"id{count and store.now_ms}")
         running = store.start("named")
-        store.send(Report(bundles.lease(running), None, [LogLine(1, "info", "x")], count_lines=True))
-        store.send(Settle([complete(running, bytes(5_000))], retention={State.COMPLETED: Retention(count=count)}))
+        store.send(
+            Report(bundles.lease(running), None, [LogLine(1, "info", "x")], count_lines=True)
+        )
+        store.send(
+            Settle(
+                [complete(running, bytes(5_000))],
+                retention={State.COMPLETED: Retention(count=count)},
+            )
+        )
         store.clock.advance(1)
     store.send(Trim([("named", State.COMPLETED, 1)], list(range(job.number - 3, job.number))))
     store.send(Trim(runs=[("named", State.COMPLETED, 1, "nightly")]))
@@ -524,7 +598,9 @@ def history_workload(store: StoreDriver) -> Iterator[str]:
 
 
 def queries(job: JobRef) -> Iterator[Query]:
-    """Yield each kind of query. Lists start from a cursor, because the first page also counts its matches."""
+    """Yield each kind of query. Lists start from a cursor, because the first page also counts its
+    matches.
+    """
     yield GetJob(job, full=True, wait=True)
     yield GetJob(job, full=False)
     yield ListJobLogs(job)
@@ -533,8 +609,14 @@ def queries(job: JobRef) -> Iterator[Query]:
     yield ListReceipts("mail", limit=5)
     yield ListReceipts("mail", "send", "k1", limit=5)
     for oldest_first, after in ((True, 0), (False, 1 << 50)):
-        for wanted in (JobFilter(), JobFilter(states=[5], allowed=["mail"]), JobFilter(queue="mail", states=[5])):
+        for wanted in (
+            JobFilter(),
+            JobFilter(states=[5], allowed=["mail"]),
+            JobFilter(queue="mail", states=[5]),
+        ):
             yield ListJobs(wanted, 5, after, oldest_first)
         finished = JobFilter(queue="mail", states=[State.COMPLETED, State.FAILED])
-        yield ListJobs(finished, 5, None, oldest_first, skip_total=True, by_finish_time=True, previews=True)
+        yield ListJobs(
+            finished, 5, None, oldest_first, skip_total=True, by_finish_time=True, previews=True
+        )
     yield ListJobs(JobFilter(queue="mail"), group_errors=True, scan_limit=5)

@@ -1,4 +1,6 @@
-"""The group history checker reports each kind of violation, and nothing that timing could explain."""
+"""The group history checker reports each kind of violation, and nothing that timing could
+explain.
+"""
 
 import pytest
 

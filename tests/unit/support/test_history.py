@@ -13,7 +13,12 @@ ACKNOWLEDGED = AddOutcome.ACKNOWLEDGED
 
 
 def ran(
-    history: History, payload: str, began_s: float, ended_s: float, starts: int = 1, completed: bool = True
+    history: History,
+    payload: str,
+    began_s: float,
+    ended_s: float,
+    starts: int = 1,
+    completed: bool = True,
 ) -> None:
     """Record one run of the job with this payload."""
     history.starts.append(Start(payload, f"id-{payload}", starts, 1, began_s))
@@ -25,7 +30,9 @@ def ended(history: History, payload: str, state: str = "completed", stalled_coun
     history.finals.append(Final(payload, f"id-{payload}", state, 1, 3, stalled_count))
 
 
-def flow(on_failure: str = "ignore", child: str = "completed", parent: str = "completed") -> History:
+def flow(
+    on_failure: str = "ignore", child: str = "completed", parent: str = "completed"
+) -> History:
     """Create a history for a parent with children `a` and `b`, with final states but no runs."""
     history = History()
     for payload, ends in (("p", parent), ("a", child), ("b", "completed")):
@@ -62,7 +69,9 @@ def test_missing_acknowledged_job_is_reported_as_lost() -> None:
 
 
 def test_partially_stored_flow_is_reported_as_lost() -> None:
-    history = History([Add("p", AddOutcome.UNKNOWN, unit="flow"), Add("a", AddOutcome.UNKNOWN, unit="flow")])
+    history = History(
+        [Add("p", AddOutcome.UNKNOWN, unit="flow"), Add("a", AddOutcome.UNKNOWN, unit="flow")]
+    )
     assert broken(history) == []
     ended(history, "p")
     assert broken(history) == ["lost"]
@@ -135,7 +144,9 @@ def test_parent_that_starts_without_its_child_running_is_reported() -> None:
 
 
 @pytest.mark.parametrize(("parent_s", "rules"), [(2.5, []), (1.5, ["parent"])])
-def test_continue_parent_policy_releases_the_parent_on_failure(parent_s: float, rules: list[str]) -> None:
+def test_continue_parent_policy_releases_the_parent_on_failure(
+    parent_s: float, rules: list[str]
+) -> None:
     history = flow("continue_parent", child="failed")
     ran(history, "a", 1, 2, completed=False)
     ran(history, "b", 1, 8)
@@ -153,7 +164,9 @@ def test_fail_parent_policy_forbids_starting_the_parent() -> None:
 
 
 @pytest.mark.parametrize(("top_s", "rules"), [(2.5, []), (1.5, ["parent"])])
-def test_failed_parent_finishes_at_the_same_time_as_its_child(top_s: float, rules: list[str]) -> None:
+def test_failed_parent_finishes_at_the_same_time_as_its_child(
+    top_s: float, rules: list[str]
+) -> None:
     history = flow("fail_parent", child="failed", parent="failed")
     history.adds.append(Add("top", ACKNOWLEDGED))
     history.edges.append(Edge("top", "p"))
@@ -192,5 +205,7 @@ def test_discarding_a_result_that_was_in_time_is_reported(ended_s, expected, run
     ran(history, "p", 1, ended_s)
     if runs_again:
         ran(history, "p", 10, 11, starts=2)
-    history.finals.append(Final("p", "id-p", "completed", 1, 3, 1, timeout_s=5, timeouts=int(not runs_again)))
+    history.finals.append(
+        Final("p", "id-p", "completed", 1, 3, 1, timeout_s=5, timeouts=int(not runs_again))
+    )
     assert broken(history) == expected

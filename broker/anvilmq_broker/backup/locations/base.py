@@ -39,7 +39,9 @@ class Location(ABC):
 
     @abstractmethod
     def put(self, source: Path, on_progress: OnProgress) -> None:
-        """Store a local file under its own name, atomically and durably. The source may be moved."""
+        """Store a local file under its own name, atomically and durably. The source may be
+        moved.
+        """
 
     @abstractmethod
     def delete(self, file_name: str) -> None:
@@ -68,7 +70,9 @@ class Location(ABC):
         return sorted(listed, reverse=True)
 
     def delete_backup(self, name: str) -> None:
-        """Delete the manifest first, so that an interruption cannot leave a backup that only appears complete."""
+        """Delete the manifest first, so that an interruption cannot leave a backup that only
+        appears complete.
+        """
         self.delete(f"{name}.json")
         self.delete(f"{name}.db")
 
@@ -92,7 +96,9 @@ class Location(ABC):
     def read_database(
         self, manifest: Manifest, on_progress: OnProgress, output: IO[bytes] | None = None
     ) -> None:
-        """Read a backup's database, optionally into `output`. Raise BackupError if it differs from the manifest."""
+        """Read a backup's database, optionally into `output`. Raise BackupError if it differs from
+        the manifest.
+        """
         digest, size = hashlib.sha256(), 0
         with self.open(f"{manifest.name}.db") as file:
             while size <= manifest.size_bytes and (chunk := file.read(_CHUNK_BYTES)):

@@ -1,4 +1,6 @@
-"""Stores backups in S3-compatible storage. boto3 reads the endpoint and credentials from the usual AWS settings."""
+"""Stores backups in S3-compatible storage. boto3 reads the endpoint and credentials from the usual
+AWS settings.
+"""
 
 from __future__ import annotations
 
@@ -91,7 +93,9 @@ class S3Location(Location):
 
 
 def _add_content_md5(params: dict[str, Any], **_: object) -> None:
-    """Add the one checksum that every server accepts. A bucket with Object Lock rejects uploads that have none."""
+    """Add the one checksum that every server accepts. A bucket with Object Lock rejects uploads
+    that have none.
+    """
     if "ChecksumAlgorithm" not in params:
         body, digest = params["Body"], hashlib.md5(usedforsecurity=False)
         start = body.tell()

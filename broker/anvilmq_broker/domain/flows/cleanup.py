@@ -23,7 +23,9 @@ DEADLINE_EXCEEDED = "the flow exceeded its time limit"
 CLEANUP_TIMED_OUT = "clean-up exceeded its time limit"
 CLEANUP_TIMED_OUT_IN_LINE = f"{CLEANUP_TIMED_OUT} while it was waiting for a concurrency slot"
 DEFERRED = "CleanupDeferred"
-"""The reason that a worker reports while a clean-up step waits for the work of an earlier step to stop."""
+"""The reason that a worker reports while a clean-up step waits for the work of an earlier step to
+stop.
+"""
 
 
 def spare(
@@ -134,7 +136,8 @@ def begin(job: Job, limit_ms: int, now_ms: int) -> Change:
 
 
 class Clock(NamedTuple):
-    """The time limit of a graph's clean-up, which is paused while that clean-up only waits for slots (rule 9.11).
+    """The time limit of a graph's clean-up, which is paused while that clean-up only waits for
+    slots (rule 9.11).
 
     The total time of its pauses is limited too. Pausing adds all of the remaining pause time to the
     deadline, and resuming takes back the unused part. The deadline therefore also ends a pause that
@@ -150,7 +153,8 @@ class Clock(NamedTuple):
     pause_left_ms: int | None
 
     def paused(self, longest_pause_ms: int, now_ms: int) -> Clock:
-        """Return this running clock, paused now. Its deadline is postponed by all of the remaining pause time.
+        """Return this running clock, paused now. Its deadline is postponed by all of the remaining
+        pause time.
 
         `longest_pause_ms` is the total pause time allowed. It applies only the first time that the
         clock is paused.
@@ -160,20 +164,26 @@ class Clock(NamedTuple):
         return Clock(self.expires_at_ms + pause_left_ms, left_ms, pause_left_ms)
 
     def resumed(self, now_ms: int) -> Clock:
-        """Return this clock, running again. Unused pause time is taken off the deadline and kept for later."""
+        """Return this clock, running again. Unused pause time is taken off the deadline and kept
+        for later.
+        """
         assert self.left_ms is not None
         unused_pause_ms = max(self.expires_at_ms - now_ms - self.left_ms, 0)
         return Clock(self.expires_at_ms - unused_pause_ms, None, unused_pause_ms)
 
 
 def failures(owner: Job, steps: Sequence[Outcome]) -> list[Outcome]:
-    """Return the steps that explain a graph's outcome before clean-up. Stopping the graph is not their failure."""
+    """Return the steps that explain a graph's outcome before clean-up. Stopping the graph is not
+    their failure.
+    """
     causes = step_rules.root_causes([step for step in steps if not step.cleanup])
     return [step for step in causes if step.state == State.FAILED] if owner.is_stopping else causes
 
 
 def outcome(owner: Job, failed: Sequence[Outcome], first: Job | None) -> tuple[str, str | None]:
-    """Return `$(flow.state)` and `$(flow.error)`. `failed` is the result of `failures`, and `first` is its first job."""
+    """Return `$(flow.state)` and `$(flow.error)`. `failed` is the result of `failures`, and `first`
+    is its first job.
+    """
     if owner.is_stopping:
         return (
             "failed" if owner.timed_out else "cancelled",
@@ -187,7 +197,9 @@ def outcome(owner: Job, failed: Sequence[Outcome], first: Job | None) -> tuple[s
 
 
 def failed_cleanups(owner: Job, children: Sequence[Outcome]) -> list[Outcome]:
-    """Return a node's clean-up steps that count as failed and, if it is stopping, the children whose clean-up failed."""
+    """Return a node's clean-up steps that count as failed and, if it is stopping, the children
+    whose clean-up failed.
+    """
     nested = [
         child
         for child in children

@@ -71,7 +71,9 @@ def _why_never_matches(comparison: Condition, operand: Parameter) -> str | None:
 
 
 def impossible_states(nodes: list[NewNode], prefix: str) -> Iterator[Rejection]:
-    """Yield a rejection for each comparison of a state, in a graph that is not a template, that can never match."""
+    """Yield a rejection for each comparison of a state, in a graph that is not a template, that can
+    never match.
+    """
     for rejection in impossible(TemplateSpec(nodes), states_only=True):
         message, field = (
             text.replace("root", prefix, 1) for text in (rejection.message, rejection.field)
@@ -80,7 +82,9 @@ def impossible_states(nodes: list[NewNode], prefix: str) -> Iterator[Rejection]:
 
 
 def _source(document: bytes, declared: Sequence[Parameter]) -> Parameter | None:
-    """Describe the values that a field of a condition can have as a parameter, or return None if they are not known."""
+    """Describe the values that a field of a condition can have as a parameter, or return None if
+    they are not known.
+    """
     names = list(substitution.json_names(document))
     if not names or not document.lstrip().startswith(b'"'):
         return None

@@ -300,7 +300,8 @@ def _with_documents(when: Condition, path: str, changed: dict[str, bytes]) -> Co
 def compile_step(
     node: NewNode, values: substitution.Values, budget: substitution.Budget | None = None
 ) -> NewNode:
-    """Substitute the placeholders of a valid step, mark its references and add the dependencies that they imply.
+    """Substitute the placeholders of a valid step, mark its references and add the dependencies
+    that they imply.
 
     Raises:
         SubstitutionError: An object or an array is combined with text.

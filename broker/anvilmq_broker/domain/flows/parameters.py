@@ -1,4 +1,6 @@
-"""Validate the parameter declarations of a flow template, and the values that a run passes for them."""
+"""Validate the parameter declarations of a flow template, and the values that a run passes for
+them.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +54,9 @@ class Parameter(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
 
 
 def check(parameters: Sequence[Parameter], field: str = "parameters") -> Rejection | None:
-    """Return a TEMPLATE_INVALID rejection for the first invalid declaration, or None if all are valid."""
+    """Return a TEMPLATE_INVALID rejection for the first invalid declaration, or None if all are
+    valid.
+    """
     seen: set[str] = set()
     for index, parameter in enumerate(parameters):
         path = f"{field}[{index}]"
@@ -82,7 +86,9 @@ def check(parameters: Sequence[Parameter], field: str = "parameters") -> Rejecti
 
 
 def without_nulls(parameters: Sequence[Parameter], given_json: bytes) -> bytes:
-    """Remove the nulls of parameters that have a default, so that it applies. No type of parameter accepts null."""
+    """Remove the nulls of parameters that have a default, so that it applies. No type of parameter
+    accepts null.
+    """
     try:
         given = msgspec.json.decode(given_json, type=dict[str, msgspec.Raw])
     except (msgspec.DecodeError, RecursionError):
@@ -162,7 +168,9 @@ def defaults_used(parameters: Sequence[Parameter], given_json: str) -> str:
 def check_names(
     parameters: Sequence[Parameter], given: Collection[str], field: str
 ) -> Rejection | None:
-    """Return a PARAMETER_INVALID rejection for an unknown parameter, or for a required one that is not given."""
+    """Return a PARAMETER_INVALID rejection for an unknown parameter, or for a required one that is
+    not given.
+    """
     declared = {parameter.name: parameter for parameter in parameters}
     for name in (name for name in given if name not in declared):
         similar = difflib.get_close_matches(name, declared, 1)
@@ -191,7 +199,9 @@ def expects_string(rejection: Rejection) -> bool:
 
 
 def excludes(parameter: Parameter, options: Sequence[str]) -> str:
-    """Describe a parameter's values if none of them equals any of these JSON scalars, or else return ""."""
+    """Describe a parameter's values if none of them equals any of these JSON scalars, or else
+    return "".
+    """
     values = [
         int(value) if isinstance(value, float) and value.is_integer() else value
         for value in map(_decode, options)
@@ -234,7 +244,9 @@ def _allowed_values(parameter: Parameter) -> str:
 
 
 def _decode(text: str) -> Any:
-    """Decode JSON. If it is invalid or too deeply nested, return a sentinel that matches no type."""
+    """Decode JSON. If it is invalid or too deeply nested, return a sentinel that matches no
+    type.
+    """
     try:
         return msgspec.json.decode(text)
     except (msgspec.DecodeError, UnicodeDecodeError, UnicodeEncodeError, RecursionError):

@@ -1,4 +1,6 @@
-"""Propagates job changes through flows in memory, so that a store can save any number of them together."""
+"""Propagates job changes through flows in memory, so that a store can save any number of them
+together.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,8 @@ ParentEdges = Mapping[int, Mapping[int, flow.Edge]]
 
 
 class JobGraph:
-    """A set of jobs and the ancestors that they can affect. Use separate graphs to finish jobs and to retry them.
+    """A set of jobs and the ancestors that they can affect. Use separate graphs to finish jobs and
+    to retry them.
 
     Attributes:
         jobs: The current state of each job, by number.
@@ -36,7 +39,9 @@ class JobGraph:
         self._context = context
 
     def apply(self, change: Change) -> None:
-        """Record a transition and its consequences for the job's ancestors (rules 5.2, 5.3 and 5.7)."""
+        """Record a transition and its consequences for the job's ancestors (rules 5.2, 5.3 and
+        5.7).
+        """
         job = change.job
         self.jobs[job.number] = job
         self.changes.append(change)
@@ -55,7 +60,9 @@ class JobGraph:
                     self._set_pending(replace(parent, pending=parent.pending + 1))
 
     def detach(self, jobs: Mapping[int, Job]) -> None:
-        """Stop the remaining parents from waiting for jobs that are about to be deleted (rule 5.7)."""
+        """Stop the remaining parents from waiting for jobs that are about to be deleted (rule
+        5.7).
+        """
         for job in jobs.values():
             for parent, _ in self._parents(job, held=True):
                 if parent.number not in jobs:

@@ -1,4 +1,5 @@
-"""Resolves references to results and items, such as `$(steps.list.result.files)` and `$(item)` (rule 9.5).
+"""Resolves references to results and items, such as `$(steps.list.result.files)` and `$(item)`
+(rule 9.5).
 
 References are found once, in the source of a step. Compiling encloses each one in a byte that valid
 JSON cannot contain, so no parameter, result or item can ever be mistaken for a reference.
@@ -22,7 +23,9 @@ from anvilmq_common.references import Reference, SubstitutionError, parse, quote
 
 JSON_TYPES: Final = ("", "application/json")
 INCOMPLETE: Final = "application/json; omitted="
-"""Starts the stored content type of a result that lacks some fields. A JSON object follows, with a reason for each path."""
+"""Starts the stored content type of a result that lacks some fields. A JSON object follows, with a
+reason for each path.
+"""
 _FIELDS_REMEDY: Final = (
     ", because it is a string; to return fields from a pod, set resultFrom: Fields"
 )
@@ -82,7 +85,9 @@ def to_source(document: bytes) -> bytes:
 
 
 class Source:
-    """A result or an item. Each object or array in it is parsed at most once, and values keep their original bytes."""
+    """A result or an item. Each object or array in it is parsed at most once, and values keep their
+    original bytes.
+    """
 
     def __init__(self, data: bytes, content_type: str = "") -> None:
         self._given = data
@@ -99,7 +104,9 @@ class Source:
 
     @property
     def is_json(self) -> bool:
-        """Whether the value is valid JSON. The broker does not check results when it stores them."""
+        """Whether the value is valid JSON. The broker does not check results when it stores
+        them.
+        """
         if self._is_valid is None:
             is_json_type = self._content_type in JSON_TYPES or bool(self.omitted)
             self._is_valid = is_json_type and substitution.is_json(self._data)
@@ -111,7 +118,9 @@ class Source:
         return self._data
 
     def problem(self, path: tuple[str, ...] = ()) -> str:
-        """Return why the value at a path cannot be used, even by an optional reference, or an empty string."""
+        """Return why the value at a path cannot be used, even by an optional reference, or an empty
+        string.
+        """
         if self._content_type == UNAVAILABLE:
             return f"is not available, because {self._data.decode(errors='replace')}"
         for omitted, reason in self.omitted.items():
@@ -120,7 +129,9 @@ class Source:
         return "" if self.is_json else "is not JSON"
 
     def get(self, path: tuple[str, ...] = ()) -> bytes:
-        """Return the JSON value at a path. Raise LookupError with an explanation if there is none."""
+        """Return the JSON value at a path. Raise LookupError with an explanation if there is
+        none.
+        """
         if problem := self.problem(path):
             raise LookupError(problem)
         value: bytes | msgspec.Raw = self._data

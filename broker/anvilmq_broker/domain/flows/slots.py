@@ -22,7 +22,9 @@ _NO_SLOT: Final = "no slot became free within the template's concurrency timeout
 TIMED_OUT: Final = f"{_NO_SLOT}, so no step has run"
 RETRY_TIMED_OUT: Final = f"the retry did not start, because {_NO_SLOT}"
 HANDLER_STOP_MS: Final = 30_000
-"""How long an attempt that has timed out keeps its run's slot, unless its worker reports that it has stopped."""
+"""How long an attempt that has timed out keeps its run's slot, unless its worker reports that it
+has stopped.
+"""
 
 
 def digest(limit: RunLimit) -> str:
@@ -62,7 +64,9 @@ def with_header(nodes: Sequence[NewNode], limit: RunLimit, holder: JobRef) -> li
 def renew_headers(
     headers: Mapping[str, str] | None, changes: Mapping[str, str | None]
 ) -> dict[str, str] | None:
-    """Return a job's headers with the changes applied, or None if none remain. A change to None removes a header."""
+    """Return a job's headers with the changes applied, or None if none remain. A change to None
+    removes a header.
+    """
     merged = {**(headers or {}), **changes}
     return {name: value for name, value in merged.items() if value is not None} or None
 

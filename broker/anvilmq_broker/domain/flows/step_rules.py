@@ -1,4 +1,6 @@
-"""Decides what happens to a node of a graph once its dependencies have finished (rules 9.2 to 9.7)."""
+"""Decides what happens to a node of a graph once its dependencies have finished (rules 9.2 to
+9.7).
+"""
 
 from __future__ import annotations
 
@@ -70,7 +72,9 @@ class Outcome(NamedTuple):
 
     @property
     def counts_as_failed(self) -> bool:
-        """Whether this outcome fails the flow and skips the steps that need a success (rule 9.3)."""
+        """Whether this outcome fails the flow and skips the steps that need a success (rule
+        9.3).
+        """
         if self.reason in SKIPPED:
             return self.reason == FinishReason.DEPENDENCY_FAILED
         return not self.optional and self.state in (None, State.FAILED, State.CANCELLED)
@@ -90,7 +94,9 @@ class Outcome(NamedTuple):
         return "completed" if self.completed else self.verb.removeprefix("was ")
 
     def error(self, job: Job | None) -> str | None:
-        """The value of `$(steps.NAME.error)` for a finished step. `job` is its job, unless that was removed."""
+        """The value of `$(steps.NAME.error)` for a finished step. `job` is its job, unless that was
+        removed.
+        """
         return (
             None
             if self.completed
@@ -182,7 +188,9 @@ def check_inputs(job: Job, used: Sequence[Outcome], now_ms: int) -> Change | Non
 def skip_for_condition(
     job: Job, when: Condition, sources: Mapping[str, Source], now_ms: int, *, is_approval: bool
 ) -> Change | None:
-    """Skip a step if its condition is not met. Raise SubstitutionError if the value cannot be resolved."""
+    """Skip a step if its condition is not met. Raise SubstitutionError if the value cannot be
+    resolved.
+    """
     causes = []
     for one in when.comparisons.values():
         cause = (
@@ -267,7 +275,9 @@ def missing_result_warning(name: str, when: Condition, sources: Mapping[str, Sou
 
 
 def _comparable(text: bytes) -> object:
-    """Decode a scalar so that, unlike in Python, true differs from 1. Any other value equals nothing."""
+    """Decode a scalar so that, unlike in Python, true differs from 1. Any other value equals
+    nothing.
+    """
     try:
         value = msgspec.json.decode(text, type=str | int | float | bool | None)
     except (msgspec.DecodeError, RecursionError):
@@ -276,7 +286,9 @@ def _comparable(text: bytes) -> object:
 
 
 def _is_comparable(text: bytes, options: Sequence[str]) -> bool:
-    """Return whether a value has the JSON type of one of the options. Any value can be compared with null."""
+    """Return whether a value has the JSON type of one of the options. Any value can be compared
+    with null.
+    """
 
     def kind(document: bytes) -> bytes:
         first = document.lstrip()[:1]
@@ -296,7 +308,9 @@ def items_of(step: Step, sources: Mapping[str, Source]) -> list[msgspec.Raw]:
 
 
 def release(job: Job, context: Context) -> Change:
-    """Let a step or an item run. It may still have to wait for children that an earlier run added."""
+    """Let a step or an item run. It may still have to wait for children that an earlier run
+    added.
+    """
     released = replace(
         job, graph_flags=job.graph_flags & ~(HELD | UNRESOLVED), pending=job.pending - 1
     )
@@ -319,7 +333,9 @@ def start(job: Job, now_ms: int, *, new_items: int = 0, timeout_ms: int = 0) -> 
 
 
 def admit(item: Job, now_ms: int) -> Change:
-    """Give an item that runs a template its place among the running items. It starts when it is next examined."""
+    """Give an item that runs a template its place among the running items. It starts when it is
+    next examined.
+    """
     return Change(item, replace(item, started_at_ms=now_ms), events.Kind.AWAITS_CHILDREN)
 
 
@@ -381,13 +397,16 @@ def fail(job: Job, problem: str, now_ms: int) -> Change:
 def fail_by_outcomes(
     job: Job, noun: str, failed: Sequence[Outcome], first: Job | None, context: Context
 ) -> Change:
-    """Fail a root or a FOR_EACH step. `first` is the job of the first failed outcome, unless it was removed."""
+    """Fail a root or a FOR_EACH step. `first` is the job of the first failed outcome, unless it was
+    removed.
+    """
     cause: JobRef | None = first.ref if first is not None else None
     return lifecycle.fail_by_child(job, cause, describe_failures(noun, failed, first), context)
 
 
 def describe_failures(noun: str, failed: Sequence[Outcome], first: Job | None) -> str:
-    """Summarize one or more failed steps or items in a sentence, such as "step 'load' failed (and 2 more): timeout".
+    """Summarize one or more failed steps or items in a sentence, such as "step 'load' failed (and 2
+    more): timeout".
 
     `first` is the job of `failed[0]`, which supplies the cause, or None if that job is gone.
     """
@@ -405,7 +424,9 @@ def failed_items(items: Sequence[Outcome]) -> list[Outcome]:
 
 
 def root_causes(steps: Sequence[Outcome]) -> list[Outcome]:
-    """Return the steps that fail a flow. Skipped steps are listed only if nothing else explains the failure."""
+    """Return the steps that fail a flow. Skipped steps are listed only if nothing else explains the
+    failure.
+    """
     failed = [step for step in steps if step.counts_as_failed]
     return [step for step in failed if step.reason not in SKIPPED] or failed
 
@@ -510,7 +531,8 @@ def array_bytes(items: Sequence[Outcome]) -> int:
 
 
 def array_result(items: Sequence[Outcome], sources: Mapping[str, Source]) -> tuple[bytes, str]:
-    """Return the result of a FOR_EACH step and its content type. `sources` has each item's name after a dot.
+    """Return the result of a FOR_EACH step and its content type. `sources` has each item's name
+    after a dot.
 
     If there can be no array, the result is the reason, which fails only the steps that refer to it.
     """

@@ -32,7 +32,9 @@ Values = Mapping[str, Any]
 """Maps a placeholder name, such as `params.day`, to its decoded JSON value."""
 
 DEFERRED: Final = object()
-"""The value of a placeholder that `references.resolve` replaces later. `render_json` encloses it in DEFERRED_MARK."""
+"""The value of a placeholder that `references.resolve` replaces later. `render_json` encloses it in
+DEFERRED_MARK.
+"""
 DEFERRED_MARK: Final = b"\x05"
 INDEX: Final = re.compile(r"0|[1-9][0-9]{0,8}")
 
@@ -65,14 +67,18 @@ _MASKS: Final = (
     (b"\\u0028", b"\x03"),
     (b"\\u0029", b"\x04"),
 )
-"""Hides escapes behind bytes that valid JSON cannot contain, so that every remaining quote delimits a string."""
+"""Hides escapes behind bytes that valid JSON cannot contain, so that every remaining quote delimits
+a string.
+"""
 COMPOSITE: Final = (
     "'$({})' is {}, so it must be the whole value of a JSON string and cannot be combined with text"
 )
 
 
 class InvalidJson(SubstitutionError):
-    """A document is not valid JSON, or is nested too deeply. The message continues a sentence about the document."""
+    """A document is not valid JSON, or is nested too deeply. The message continues a sentence about
+    the document.
+    """
 
 
 class BudgetExceeded(Exception):
@@ -80,7 +86,9 @@ class BudgetExceeded(Exception):
 
 
 class Budget:
-    """Limits the total size of inserted values. Without it, a few KiB of placeholders could expand to gigabytes."""
+    """Limits the total size of inserted values. Without it, a few KiB of placeholders could expand
+    to gigabytes.
+    """
 
     __slots__ = ("_remaining",)
 
@@ -100,7 +108,9 @@ def has_placeholder(text: str) -> bool:
 
 
 def names(text: str) -> Iterator[str]:
-    """Yield the distinct placeholder names in a string. Raise SubstitutionError if a placeholder is not closed."""
+    """Yield the distinct placeholder names in a string. Raise SubstitutionError if a placeholder is
+    not closed.
+    """
     for token in dict.fromkeys(_PLACEHOLDER.findall(text)):
         if (name := _name(token)) is not None:
             yield name
@@ -120,13 +130,17 @@ def check(text: str, known: Collection[str]) -> None:
 
 
 def check_json(data: bytes, known: Collection[str]) -> None:
-    """Apply `check` to every string value in a JSON document. Invalid JSON also raises SubstitutionError."""
+    """Apply `check` to every string value in a JSON document. Invalid JSON also raises
+    SubstitutionError.
+    """
     for name in json_names(data):
         check(f"$({name})", known)
 
 
 def json_names(data: bytes) -> Iterator[str]:
-    """Apply `names` to every string value in a JSON document. Invalid JSON also raises SubstitutionError."""
+    """Apply `names` to every string value in a JSON document. Invalid JSON also raises
+    SubstitutionError.
+    """
     if nesting.is_too_deep(data):
         raise InvalidJson(nesting.TOO_DEEP)
     for token in dict.fromkeys(_split_json(data)[1::2]):
@@ -164,7 +178,8 @@ def render(text: str, values: Values, budget: Budget | None = None) -> str:
 
 
 def render_json(data: bytes, values: Values, budget: Budget | None = None) -> bytes:
-    """Substitute the placeholders in the string values of a JSON document, preserving all other bytes.
+    """Substitute the placeholders in the string values of a JSON document, preserving all other
+    bytes.
 
     Raises:
         SubstitutionError: A placeholder cannot be substituted, or `data` is not valid JSON.
@@ -179,7 +194,9 @@ def render_json(data: bytes, values: Values, budget: Budget | None = None) -> by
 def _substitute(
     pieces: list[AnyStr], replace: Callable[[AnyStr], AnyStr], budget: Budget | None
 ) -> list[AnyStr]:
-    """Replace the placeholders, which are at the odd indexes. The size budget is checked before building the output."""
+    """Replace the placeholders, which are at the odd indexes. The size budget is checked before
+    building the output.
+    """
     tokens = pieces[1::2]
     replacements: dict[AnyStr, AnyStr] = {}
     for token, count in Counter(tokens).items():
@@ -191,7 +208,9 @@ def _substitute(
 
 
 def _split_json(data: bytes) -> list[bytes]:
-    """Split JSON into alternating text and placeholders, with escape sequences replaced using `_MASKS`."""
+    """Split JSON into alternating text and placeholders, with escape sequences replaced using
+    `_MASKS`.
+    """
     _validate_json(data)
     if b"$" not in data and b"\\u0024" not in data:
         return [data]
@@ -284,7 +303,9 @@ def _validate_json(data: bytes) -> None:
 
 
 def _encode(value: Any) -> bytes:
-    """Encode a value. It can hit the recursion limit here even though it was decoded higher up the stack."""
+    """Encode a value. It can hit the recursion limit here even though it was decoded higher up the
+    stack.
+    """
     try:
         return msgspec.json.encode(value)
     except RecursionError:

@@ -1,4 +1,6 @@
-"""Flow templates are stored job trees with parameters. They are validated on save and rendered per run (rule 5.9)."""
+"""Flow templates are stored job trees with parameters. They are validated on save and rendered per
+run (rule 5.9).
+"""
 
 from __future__ import annotations
 
@@ -44,7 +46,8 @@ DRY_RUN: Final = "dry-run"
 MAX_BYTES: Final = 16 << 20
 """Maximum size of a stored template or a rendered flow. Each must fit in one IPC frame."""
 PAGE_BYTES: Final = 4 << 20
-"""Maximum total size of the parameters in a page of templates. A larger template gets its own page."""
+"""Maximum total size of the parameters in a page of templates. A larger template gets its own page.
+"""
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _MAX_KEY: Final = 255
 _MAX_SLOT_KEY: Final = 1 << 10
@@ -69,19 +72,25 @@ class Template(msgspec.Struct, frozen=True):
 
     @property
     def revision(self) -> str:
-        """Identifies the spec together with the pods of its resource, which the broker does not store."""
+        """Identifies the spec together with the pods of its resource, which the broker does not
+        store.
+        """
         return f"{self.content_hash}/{self.owner.spec_hash if self.owner else ''}"
 
 
 class Upserted(msgspec.Struct, frozen=True):
-    """The result of an upsert. If nothing needs to be written, `after` is the same object as the stored template."""
+    """The result of an upsert. If nothing needs to be written, `after` is the same object as the
+    stored template.
+    """
 
     outcome: UpsertOutcome
     after: Template
 
 
 class Run(msgspec.Struct, frozen=True):
-    """The source of the `$(run.*)` placeholders. `id` is the flow ID, and `zone` is the time zone for `run.date`."""
+    """The source of the `$(run.*)` placeholders. `id` is the flow ID, and `zone` is the time zone
+    for `run.date`.
+    """
 
     id: str
     at_ms: int
@@ -102,7 +111,9 @@ class Run(msgspec.Struct, frozen=True):
 
 
 def content_hash(spec: TemplateSpec) -> str:
-    """Identify a version of a spec for clients. Compare specs by value instead, because new fields change the hash."""
+    """Identify a version of a spec for clients. Compare specs by value instead, because new fields
+    change the hash.
+    """
     return hashlib.sha256(_canonical(spec)).hexdigest()[:32]
 
 
@@ -235,7 +246,9 @@ def upsert(stored: Template | None, command: UpsertTemplate, now_ms: int) -> Ups
 
 
 def _is_same_source(stored: Template | None, command: UpsertTemplate) -> bool:
-    """Return whether the author has changed nothing. A newer operator may convert the same resource differently."""
+    """Return whether the author has changed nothing. A newer operator may convert the same resource
+    differently.
+    """
     if stored is None:
         return False
     spec_hash = stored.owner and stored.owner.spec_hash
@@ -280,7 +293,8 @@ def run_key(name: str, key: str) -> str:
 
 
 def digest(command: RunTemplate, template: Template | None) -> bytes:
-    """Return two concatenated hashes: one of the supplied parameters, and one with defaults applied.
+    """Return two concatenated hashes: one of the supplied parameters, and one with defaults
+    applied.
 
     A match on either hash identifies a repeated request, even if the template's defaults have
     changed since.
@@ -318,7 +332,9 @@ def reused(command: RunTemplate, root: NewJob, holder: JobRef) -> Rejection:
 
 
 def check_run(template: Template | None, command: RunTemplate) -> Rejection | None:
-    """Return a rejection if the template is missing or does not have the expected spec hash and version."""
+    """Return a rejection if the template is missing or does not have the expected spec hash and
+    version.
+    """
     if template is None:
         return rejections.template_not_found(command.name, "template")
     stored = template.owner.spec_hash if template.owner else ""
@@ -358,7 +374,9 @@ def target_parameters(target: FlowTarget, run: Run) -> str | Rejection:
 
 
 def check_target(target: FlowTarget, find: Callable[[str], Template | None]) -> Rejection | None:
-    """Return a rejection if a scheduler refers to a missing template or passes invalid parameters."""
+    """Return a rejection if a scheduler refers to a missing template or passes invalid
+    parameters.
+    """
     template = find(target.template)
     if template is None:
         return rejections.template_not_found(target.template, "scheduler.spec.flow.template")
@@ -376,7 +394,8 @@ def render(
     bounds: limits.Limits,
     headers: Mapping[str, str] | None = None,
 ) -> list[NewNode] | Rejection:
-    """Render the nodes for a run, or return a rejection if the parameters or the resulting jobs are invalid.
+    """Render the nodes for a run, or return a rejection if the parameters or the resulting jobs are
+    invalid.
 
     Rendering stops as soon as the output exceeds MAX_BYTES.
     """
@@ -448,7 +467,9 @@ def limit_for_run(
 
 
 def _render_limit(limit: RunLimit, values: substitution.Values) -> RunLimit | Rejection:
-    """Fill in the placeholders of a concurrency limit's key, or return a rejection if that fails."""
+    """Fill in the placeholders of a concurrency limit's key, or return a rejection if that
+    fails.
+    """
     try:
         key = substitution.render(limit.key, values, substitution.Budget(_MAX_SLOT_KEY))
     except (SubstitutionError, substitution.BudgetExceeded) as error:
@@ -512,7 +533,9 @@ def with_digest(job: NewJob) -> NewJob:
 
 
 def _digest_content(value: object) -> object:
-    """Leave out the newer fields that a job does not set, so that they do not change the digests in stored receipts."""
+    """Leave out the newer fields that a job does not set, so that they do not change the digests in
+    stored receipts.
+    """
     if not isinstance(value, NewJob | PolicyPatch):
         return value
     fields, count = msgspec.structs.astuple(value), _ALWAYS_IN_DIGEST[type(value)]

@@ -1,4 +1,6 @@
-"""Limits on a job's checkpoints, and the rules that decide when its waits end (rules 10.1 to 10.10)."""
+"""Limits on a job's checkpoints, and the rules that decide when its waits end (rules 10.1 to
+10.10).
+"""
 
 from __future__ import annotations
 
@@ -52,7 +54,9 @@ class Usage(NamedTuple):
 # largest payload.
 CHECKPOINT_LIMIT: Final = Usage(2_500, 2 << 20)
 SIGNAL_LIMIT: Final = Usage(1_000, 512 << 10)
-"""Signals and messages have their own limit, so that a sender cannot use up the space for a handler's steps."""
+"""Signals and messages have their own limit, so that a sender cannot use up the space for a
+handler's steps.
+"""
 ENCODED_OVERHEAD_BYTES: Final = 144
 """An upper bound on what a checkpoint adds to a delivery beside its size."""
 
@@ -117,7 +121,9 @@ def with_details(checkpoint: Checkpoint, **changes: object) -> Checkpoint:
 
 
 def begin(wait: NewWait, inbox: Iterable[Checkpoint], now_ms: int) -> Checkpoint:
-    """Record a wait for the first time. A wait for a signal has already ended if that signal arrived earlier."""
+    """Record a wait for the first time. A wait for a signal has already ended if that signal
+    arrived earlier.
+    """
     due_at_ms = wait.until_at_ms or (0 if wait.duration_ms is None else now_ms + wait.duration_ms)
     begun = Checkpoint(wait.kind, wait.name, Status.PENDING, now_ms, due_at_ms, signal=wait.signal)
     begun = with_details(renew(begun, wait), dated=bool(wait.until_at_ms))
@@ -127,7 +133,9 @@ def begin(wait: NewWait, inbox: Iterable[Checkpoint], now_ms: int) -> Checkpoint
 
 
 def renew(stored: Checkpoint, wait: NewWait) -> Checkpoint:
-    """Record that a job suspends for a wait. A deployment may have changed the names that it accepts."""
+    """Record that a job suspends for a wait. A deployment may have changed the names that it
+    accepts.
+    """
     return with_details(
         stored, abandoned=False, signals=wait.signals, required_after_turn=wait.required_after_turn
     )
@@ -148,7 +156,9 @@ def accepts(wait: Checkpoint, sent: Checkpoint) -> bool:
 
 
 def unread(stored: Sequence[Checkpoint]) -> list[str]:
-    """Return the names of the signals that no wait has asked for, and of the messages that none has consumed."""
+    """Return the names of the signals that no wait has asked for, and of the messages that none has
+    consumed.
+    """
     awaited = {wait.signal for wait in stored if wait.kind in (Kind.SIGNAL_WAIT, Kind.ANY_WAIT)}
     signals = (
         sent.name for sent in stored if sent.kind is Kind.SIGNAL and sent.name not in awaited
@@ -162,7 +172,9 @@ def unread(stored: Sequence[Checkpoint]) -> list[str]:
 
 
 def is_awaited(checkpoint: Checkpoint) -> bool:
-    """Return whether this is a wait that has not ended, and that the handler still had when it last suspended."""
+    """Return whether this is a wait that has not ended, and that the handler still had when it last
+    suspended.
+    """
     return (
         checkpoint.kind in WAITS
         and checkpoint.status is Status.PENDING
@@ -171,7 +183,9 @@ def is_awaited(checkpoint: Checkpoint) -> bool:
 
 
 def wake_at_ms(waits: Sequence[Checkpoint], stored: Iterable[Checkpoint], now_ms: int) -> int:
-    """Return when a job that suspends now must run again, which is when the first of its waits ends."""
+    """Return when a job that suspends now must run again, which is when the first of its waits
+    ends.
+    """
     receiving = [wait for wait in waits if wait.details.signals]
     after_calls_ms = now_ms + wake_delay_ms(
         sum(wait.kind is Kind.CALL and is_awaited(wait) for wait in waits)
@@ -206,7 +220,9 @@ def wake_delay_ms(unfinished_calls: int) -> int:
 
 
 def as_of(checkpoint: Checkpoint, now_ms: int) -> Checkpoint:
-    """End a pending wait if its time has come. A signal that arrives from then on is too late for it."""
+    """End a pending wait if its time has come. A signal that arrives from then on is too late for
+    it.
+    """
     if checkpoint.status is not Status.PENDING or not 0 < checkpoint.due_at_ms <= now_ms:
         return checkpoint
     return end(
@@ -217,7 +233,9 @@ def as_of(checkpoint: Checkpoint, now_ms: int) -> Checkpoint:
 
 
 def before_deadlines(stored: Iterable[Checkpoint], now_ms: int) -> int:
-    """Return the latest time, up to now, at which none of a job's pending sleeps and timeouts had ended (rule 8.7)."""
+    """Return the latest time, up to now, at which none of a job's pending sleeps and timeouts had
+    ended (rule 8.7).
+    """
     return min(
         (now_ms, *(wait.due_at_ms - 1 for wait in stored if wait.due_at_ms and is_awaited(wait)))
     )

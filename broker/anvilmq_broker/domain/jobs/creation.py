@@ -21,7 +21,8 @@ from anvilmq_broker.domain.state import State
 
 
 def start_in_order(jobs: Sequence[NewJob]) -> bool:
-    """Return whether a batch is already in priority order, so that its jobs can go straight to idle workers.
+    """Return whether a batch is already in priority order, so that its jobs can go straight to idle
+    workers.
 
     Otherwise the whole batch must be queued first, so that the most urgent job starts first (rule
     1.3).
@@ -64,7 +65,9 @@ def create(
 
 
 def _with_history(job: Job, history: History) -> Job:
-    """Count the attempts of a copied job (rule 1.21). A failed one stays out of the ready queue until it is failed."""
+    """Count the attempts of a copied job (rule 1.21). A failed one stays out of the ready queue
+    until it is failed.
+    """
     starts = max(history.attempts, int(history.failure is not None))
     job = replace(job, attempt=starts, starts=starts, past_starts=starts)
     if history.failure is None:

@@ -15,7 +15,9 @@ from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.state import State
 
 NextPosition = Callable[[], int]
-"""Returns a sequence number (`ready_seq`) that sorts after that of every existing job in the ready queue."""
+"""Returns a sequence number (`ready_seq`) that sorts after that of every existing job in the ready
+queue.
+"""
 
 
 def check(job: Job, command: UpdateJob, now_ms: int) -> Rejection | None:
@@ -60,7 +62,9 @@ def check(job: Job, command: UpdateJob, now_ms: int) -> Rejection | None:
 
 
 def update(job: Job, command: UpdateJob, context: Context, next_position: NextPosition) -> Change:
-    """Apply an update that has passed `check`. A new priority or due time moves the job in the ready queue."""
+    """Apply an update that has passed `check`. A new priority or due time moves the job in the
+    ready queue.
+    """
     now, due_ms = context.now_ms, _new_due_time(command, context.now_ms)
     priority = job.priority if command.priority is None else command.priority
     after = replace(job, priority=priority, revision=job.revision + 1)

@@ -72,7 +72,8 @@ def group_of(error: str, job_name: str) -> str:
 
 @lru_cache(maxsize=256)
 def pattern_of(error: str) -> str:
-    """Return the first line of an error with * in place of quoted text, addresses, paths, identifiers and numbers.
+    """Return the first line of an error with * in place of quoted text, addresses, paths,
+    identifiers and numbers.
 
     Exception types and the names of things in a schema are kept. So are error codes, because a 404
     and a 503 call for different actions.

@@ -75,7 +75,9 @@ def settle(job: Job, item: Settlement, context: Context) -> Change:
 
 
 def must_await(job: Job, item: Settlement) -> bool:
-    """Return whether a completion must be rejected because the job has unfinished children (rule 5.5)."""
+    """Return whether a completion must be rejected because the job has unfinished children (rule
+    5.5).
+    """
     return (
         job.pending > 0
         and item.outcome == SettleOutcome.COMPLETE
@@ -84,14 +86,18 @@ def must_await(job: Job, item: Settlement) -> bool:
 
 
 def replayed_state(job: Job, item: Settlement) -> int | None:
-    """If a worker repeats the last outcome that it reported, return the same job state as before (rule 1.4)."""
+    """If a worker repeats the last outcome that it reported, return the same job state as before
+    (rule 1.4).
+    """
     if job.last_token == item.token and job.last_outcome == item.outcome:
         return job.last_state
     return None
 
 
 def stall(job: Job, context: Context, worker_limit: int | None = None) -> Change:
-    """Handle an expired lease. Requeue the job without using an attempt, unless it stalled too often (rule 1.5)."""
+    """Handle an expired lease. Requeue the job without using an attempt, unless it stalled too
+    often (rule 1.5).
+    """
     limit = policies.stall_limit(job.policy.max_stalled, worker_limit)
     refunded = replace(job, attempt=job.attempt - 1, stalled=job.stalled + 1)
     if job.cancel_requested:
@@ -107,7 +113,9 @@ def stall(job: Job, context: Context, worker_limit: int | None = None) -> Change
 
 
 def time_out(job: Job, context: Context) -> Change:
-    """Fail an attempt that exceeded its timeout, even if the worker is still renewing the lease (rule 1.4)."""
+    """Fail an attempt that exceeded its timeout, even if the worker is still renewing the lease
+    (rule 1.4).
+    """
     # The flag means that the attempt is waiting for its handler to stop, and that wait ends here.
     stopped = replace(job, timed_out=False)
     if job.cancel_requested:
@@ -133,12 +141,15 @@ def fail_copy(job: Job, error: ErrorInfo, context: Context) -> Change:
 
 
 def undeliver(job: Job, context: Context) -> Change:
-    """Undo a claim that never reached its worker, and requeue the job ahead of others with the same priority."""
+    """Undo a claim that never reached its worker, and requeue the job ahead of others with the same
+    priority.
+    """
     return _take_back(job, replace(job, attempt=job.attempt - 1, starts=job.starts - 1), context)
 
 
 def abandon(job: Job, context: Context) -> Change:
-    """Release a job whose worker reconnected without it (rule 1.7), or that was active in a restored backup.
+    """Release a job whose worker reconnected without it (rule 1.7), or that was active in a
+    restored backup.
 
     The delivery may have been lost, so it does not use an attempt. The job may also have crashed
     the worker, so it does count toward `max_starts`.
@@ -212,7 +223,9 @@ def _release(job: Job, item: Settlement, context: Context) -> Change:
 
 
 def _hold(job: Job, item: Settlement, context: Context) -> Change:
-    """Delay a job whose code does not fit its checkpoints, without using an attempt or a start (rule 10.11)."""
+    """Delay a job whose code does not fit its checkpoints, without using an attempt or a start
+    (rule 10.11).
+    """
     held = replace(
         _record_settlement(job, item),
         attempt=job.attempt - 1,

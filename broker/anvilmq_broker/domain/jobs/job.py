@@ -1,4 +1,6 @@
-"""The job model. A store loads a `Job`, passes it to a rule in this package, and saves the resulting `Change`."""
+"""The job model. A store loads a `Job`, passes it to a rule in this package, and saves the
+resulting `Change`.
+"""
 
 from __future__ import annotations
 
@@ -32,14 +34,17 @@ Such jobs get decreasing `ready_seq` values, so the one that was moved last star
 IN_GRAPH: Final = 1
 """The job is the root of a graph, a step or an item."""
 HELD: Final = 2
-"""The graph decides when the job proceeds. The hold counts as one pending child, so real children cannot end it."""
+"""The graph decides when the job proceeds. The hold counts as one pending child, so real children
+cannot end it.
+"""
 JOBLESS: Final = 4
 """The broker completes this node. It stays held until then, so it is never delivered."""
 UNRESOLVED: Final = 8
 """The results or the item that the node refers to have not been applied yet."""
 OWNER: Final = 16
-"""The node's children wait until it has started and is no longer UNRESOLVED. A graph's root is an owner only if it is
-nested, or has a deadline, clean-up steps or a concurrency limit."""
+"""The node's children wait until it has started and is no longer UNRESOLVED. A graph's root is an
+owner only if it is nested, or has a deadline, clean-up steps or a concurrency limit.
+"""
 CLEANING: Final = 32
 """The owner has let its clean-up steps start."""
 CLEANUP: Final = 64
@@ -61,11 +66,15 @@ class Context(msgspec.Struct, frozen=True):
 
 
 NO_SCHEDULER: Final = 0
-"""The number in a backfill's Origin. Results and open runs are matched by row ID, whereas listings use the name."""
+"""The number in a backfill's Origin. Results and open runs are matched by row ID, whereas listings
+use the name.
+"""
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """The scheduler and fire time that created a job. `number` is the scheduler's row ID, which is never reused."""
+    """The scheduler and fire time that created a job. `number` is the scheduler's row ID, which is
+    never reused.
+    """
 
     number: int
     scheduler: str
@@ -73,7 +82,9 @@ class Origin(msgspec.Struct, frozen=True):
 
 
 class FlowPosition(msgspec.Struct, frozen=True, gc=False):
-    """The position of a new job in its flow. The root is at level 1, and `children` counts direct children."""
+    """The position of a new job in its flow. The root is at level 1, and `children` counts direct
+    children.
+    """
 
     flow: JobRef
     level: int
@@ -180,7 +191,9 @@ class Job(msgspec.Struct, frozen=True):
 
     @property
     def links(self) -> events.Links | None:
-        """The job's scheduler, fire time, group and flow, for events that may outlive the job's row."""
+        """The job's scheduler, fire time, group and flow, for events that may outlive the job's
+        row.
+        """
         if self.origin is None and self.flow is None and not self.group_id:
             return None
         return self.scheduler, self.origin.tick_ms if self.origin else 0, self.group_id, self.flow
@@ -192,11 +205,15 @@ class Job(msgspec.Struct, frozen=True):
 
     @property
     def undoes_cancellation(self) -> bool:
-        """Whether a manual retry goes back to before the cancellation. After a failed compensation, it continues that."""
+        """Whether a manual retry goes back to before the cancellation. After a failed compensation,
+        it continues that.
+        """
         return self.compensating and self.state is State.CANCELLED
 
     def is_suspended(self, now_ms: int) -> bool:
-        """Return whether the handler suspended the job in its last run, and nothing has woken it yet (rule 10.2)."""
+        """Return whether the handler suspended the job in its last run, and nothing has woken it
+        yet (rule 10.2).
+        """
         was_suspended = (
             self.last_outcome == SettleOutcome.SUSPEND and self.starts == self.past_starts
         )
@@ -214,7 +231,9 @@ class Job(msgspec.Struct, frozen=True):
 
     @property
     def is_graph_root(self) -> bool:
-        """Whether this is the root of a graph that is a flow of its own, or that a handler called."""
+        """Whether this is the root of a graph that is a flow of its own, or that a handler
+        called.
+        """
         return bool(self.graph_flags) and (self.level == 1 or self.called)
 
     @property
@@ -224,7 +243,9 @@ class Job(msgspec.Struct, frozen=True):
 
     @property
     def is_stopping(self) -> bool:
-        """Whether this node without a job was cancelled or timed out, and is waiting for the clean-up below it."""
+        """Whether this node without a job was cancelled or timed out, and is waiting for the
+        clean-up below it.
+        """
         return self.is_jobless and not self.terminal and (self.cancel_requested or self.timed_out)
 
     @property
@@ -234,7 +255,9 @@ class Job(msgspec.Struct, frozen=True):
 
     @property
     def awaits_slot(self) -> bool:
-        """Whether this graph is waiting for a slot. Only that wait and stopping give an unopened owner a timer."""
+        """Whether this graph is waiting for a slot. Only that wait and stopping give an unopened
+        owner a timer.
+        """
         return self.is_unopened and bool(self.expires_at_ms) and not self.is_stopping
 
     @property
@@ -263,7 +286,9 @@ class AttemptEnd(msgspec.Struct, frozen=True):
 
 
 class Change(msgspec.Struct, frozen=True):
-    """The result of a transition: the job before and after, the event to log, and any attempt that ended."""
+    """The result of a transition: the job before and after, the event to log, and any attempt that
+    ended.
+    """
 
     before: Job
     job: Job
@@ -308,5 +333,7 @@ def log_removal(job: Job, log: events.Log) -> None:
 
 
 def truncate_message(message: str) -> str:
-    """Shorten an error to 1,000 characters for `finish_message`. The attempt record keeps the full text."""
+    """Shorten an error to 1,000 characters for `finish_message`. The attempt record keeps the full
+    text.
+    """
     return message if len(message) <= 1_000 else f"{message[:999]}…"

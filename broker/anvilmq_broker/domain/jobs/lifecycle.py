@@ -26,7 +26,9 @@ from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 
 
 def unpark(job: Job, context: Context) -> Change | None:
-    """Requeue a job that its worker returned with a delay (rule 1.7). Return None if the timer no longer applies."""
+    """Requeue a job that its worker returned with a delay (rule 1.7). Return None if the timer no
+    longer applies.
+    """
     if (
         job.group_id
         or job.state is not State.DELAYED
@@ -40,7 +42,9 @@ def unpark(job: Job, context: Context) -> Change | None:
 
 
 def wake(job: Job, context: Context, delay_ms: int = 0) -> Change:
-    """Make a suspended job due (rule 10.3). It still waits for any children that it added without calling them."""
+    """Make a suspended job due (rule 10.3). It still waits for any children that it added without
+    calling them.
+    """
     return Change(
         job,
         requeue(job, delay_ms, context),
@@ -54,7 +58,9 @@ def has_expired(starts: int, expires_at_ms: int, now_ms: int) -> bool:
 
 
 def expire(job: Job, now_ms: int) -> Change | None:
-    """Cancel a job that did not start before its expiry time (rule 1.9). Return None if the timer no longer applies."""
+    """Cancel a job that did not start before its expiry time (rule 1.9). Return None if the timer
+    no longer applies.
+    """
     if job.terminal or not has_expired(job.starts, job.expires_at_ms, now_ms):
         return None
     if job.is_jobless:
@@ -70,7 +76,8 @@ def expire(job: Job, now_ms: int) -> Change | None:
 
 
 def cancel(job: Job, reason: str, now_ms: int, caused_by: JobRef | None = None) -> Change | None:
-    """Cancel a job, or request cancellation if it is active (rule 1.9). Return None if nothing changes.
+    """Cancel a job, or request cancellation if it is active (rule 1.9). Return None if nothing
+    changes.
 
     Args:
         caused_by: The scheduled run that replaces this job, which makes the finish reason REPLACED
@@ -90,7 +97,9 @@ def cancel(job: Job, reason: str, now_ms: int, caused_by: JobRef | None = None) 
 def cancel_gracefully(
     job: Job, reason: str, context: Context, caused_by: JobRef | None = None
 ) -> Change | None:
-    """Like `cancel`, but let a handler that compensates run again before its job is cancelled (rule 10.10)."""
+    """Like `cancel`, but let a handler that compensates run again before its job is cancelled (rule
+    10.10).
+    """
     if not job.compensates or job.terminal or job.is_held:
         return cancel(job, reason, context.now_ms, caused_by)
     if job.cancel_requested or job.compensating:
@@ -106,7 +115,9 @@ def cancel_gracefully(
 
 
 def open_gate(job: Job, context: Context) -> Change:
-    """Make a parent runnable after its last child finishes. Its delay and expiry are measured from now (rule 5.2)."""
+    """Make a parent runnable after its last child finishes. Its delay and expiry are measured from
+    now (rule 5.2).
+    """
     now, gate = context.now_ms, job.gate or Gate()
     run_at = max(job.run_at_ms, now + gate.delay_ms)
     after = transition(
@@ -123,7 +134,9 @@ def open_gate(job: Job, context: Context) -> Change:
 
 
 def close_gate(job: Job, flow: JobRef, level: int, children: int) -> Job:
-    """Make an unfinished job wait for additional children. An active job keeps running (rule 5.5)."""
+    """Make an unfinished job wait for additional children. An active job keeps running (rule
+    5.5).
+    """
     joined = replace(job, flow=flow, level=level, pending=job.pending + children)
     if job.state is State.ACTIVE:
         return joined
@@ -131,7 +144,9 @@ def close_gate(job: Job, flow: JobRef, level: int, children: int) -> Job:
 
 
 def fail_by_child(job: Job, child: JobRef | None, message: str, context: Context) -> Change:
-    """Fail a parent because of its child, revoking the parent's lease if it is active (rule 5.3)."""
+    """Fail a parent because of its child, revoking the parent's lease if it is active (rule
+    5.3).
+    """
     with_cause = replace(job, caused_by=child, finish_message=message)
     after = finish(with_cause, State.FAILED, FinishReason.CHILD_FAILED, context.now_ms)
     if job.token is None:
@@ -204,6 +219,8 @@ def retry(
 
 
 def prune_at_ms(job: Job) -> int | None:
-    """Return when a finished job's own retention expires, or None if the queue's retention applies (rule 1.12)."""
+    """Return when a finished job's own retention expires, or None if the queue's retention applies
+    (rule 1.12).
+    """
     retain_ms = job.policy.retention(job.state).prune_after_ms
     return None if retain_ms is None else job.finished_at_ms + retain_ms

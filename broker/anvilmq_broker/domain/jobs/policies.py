@@ -15,7 +15,9 @@ from anvilmq_broker.domain.queues.retention import HISTORY_MS, QueueRules
 
 DEFAULT: Final = Policy()
 QUEUE_DEFAULT: Final = -1
-"""Use this as the attempt limit or timeout in a PolicyPatch to prefer the queue's default to the job handler's."""
+"""Use this as the attempt limit or timeout in a PolicyPatch to prefer the queue's default to the
+job handler's.
+"""
 
 
 @lru_cache(maxsize=256)
@@ -72,12 +74,16 @@ def with_handler_limits(policy: Policy, limits: HandlerLimits, attempt: int) -> 
 
 
 def stall_limit(own: int, worker_limit: int | None) -> int:
-    """Return how often a job may stall. A worker's limit applies if the job has the default (rule 1.19)."""
+    """Return how often a job may stall. A worker's limit applies if the job has the default (rule
+    1.19).
+    """
     return worker_limit if worker_limit is not None and own == DEFAULT.max_stalled else own
 
 
 def to_patch(policy: Policy) -> PolicyPatch:
-    """Return the options that give a new job this policy. Limits that the job inherited are inherited again."""
+    """Return the options that give a new job this policy. Limits that the job inherited are
+    inherited again.
+    """
     own_attempts, own_timeout = _own_limits(policy)
     return replace(
         PolicyPatch(**{name: getattr(policy, name) for name in PolicyPatch.__struct_fields__}),

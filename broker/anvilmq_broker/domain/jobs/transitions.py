@@ -61,7 +61,9 @@ def cancel_reason(job: Job) -> FinishReason:
 
 
 def stop_cancelled(job: Job, context: Context) -> Job:
-    """Finish a job that was cancelled, or queue it so that its handler can compensate (rule 10.10)."""
+    """Finish a job that was cancelled, or queue it so that its handler can compensate (rule
+    10.10).
+    """
     if not job.compensates:
         return finish(job, State.CANCELLED, cancel_reason(job), context.now_ms)
     fresh = replace(
@@ -98,7 +100,9 @@ def _wait_for_children(job: Job, due_ms: int) -> Job:
 
 
 def park(job: Job, until_ms: int) -> Job:
-    """Delay a job that its worker returned. A timer moves it to the front of the ready queue at `until_ms`."""
+    """Delay a job that its worker returned. A timer moves it to the front of the ready queue at
+    `until_ms`.
+    """
     if job.pending:
         return _wait_for_children(job, until_ms)
     return _drop_lease(job, State.DELAYED, run_at_ms=until_ms, ready_at_ms=None, ready_seq=None)

@@ -68,7 +68,9 @@ class Body(msgspec.Struct, frozen=True):
 
 
 def reported_state(job: Listed, now_ms: int) -> State:
-    """Return the state that clients see. A delayed job is reported as waiting once it is due (rule 1.3)."""
+    """Return the state that clients see. A delayed job is reported as waiting once it is due (rule
+    1.3).
+    """
     return effective_state(job.state, job.run_at_ms, now_ms)
 
 
@@ -80,7 +82,9 @@ def effective_state(state: State, run_at_ms: int, now_ms: int) -> State:
 
 
 def with_ordering_delay(job: Job, settings: QueueSettings) -> Job:
-    """Include the queue's ordering delay in a job's due time. It is not stored, because it can change (rule 3.3)."""
+    """Include the queue's ordering delay in a job's due time. It is not stored, because it can
+    change (rule 3.3).
+    """
     if job.group_id and job.state in (State.WAITING, State.DELAYED):
         due_at_ms = groups.due_at(settings, job.run_at_ms, job.order_key)
         if due_at_ms > job.run_at_ms:

@@ -15,7 +15,9 @@ from anvilmq_broker.domain.state import StateOrZero
 
 
 class PolicyPatch(Value, frozen=True):
-    """Job options as the producer sent them. None falls back to the queue's value, then to the broker's default."""
+    """Job options as the producer sent them. None falls back to the queue's value, then to the
+    broker's default.
+    """
 
     max_attempts: int | None = None
     backoff: Backoff | None = None
@@ -31,7 +33,9 @@ class PolicyPatch(Value, frozen=True):
 
 
 class History(Value, frozen=True):
-    """The attempts that a job used in the system that it was copied from, and its error if it failed there."""
+    """The attempts that a job used in the system that it was copied from, and its error if it
+    failed there.
+    """
 
     attempts: int = 0
     failure: ErrorInfo | None = None

@@ -12,7 +12,8 @@ from anvilmq_broker.domain.state import State
 
 
 class UpdateJob(msgspec.Struct, frozen=True, array_like=True, tag=400):
-    """Edit an unfinished job. Fields left as None are unchanged. Editing an active job requires its lease token.
+    """Edit an unfinished job. Fields left as None are unchanged. Editing an active job requires its
+    lease token.
 
     Returns EditedJob, or rejects with JOB_NOT_FOUND, JOB_STATE, LEASE_LOST, REVISION_MISMATCH or
     INVALID_FIELD.
@@ -36,14 +37,18 @@ class PromoteJob(msgspec.Struct, frozen=True, array_like=True, tag=401):
 
 
 class RedriveJob(msgspec.Struct, frozen=True, array_like=True, tag=403):
-    """Send a follow-up job back to the queue in which its cause failed (rule 1.22). Returns RedrivenJob."""
+    """Send a follow-up job back to the queue in which its cause failed (rule 1.22). Returns
+    RedrivenJob.
+    """
 
     ref: JobRef
     allowed: list[str] | None = None
 
 
 class RedrivenJob(msgspec.Struct, frozen=True, array_like=True, tag=412):
-    """The job that was retried or added in place of a follow-up job. `later_steps` is as in RetriedJob."""
+    """The job that was retried or added in place of a follow-up job. `later_steps` is as in
+    RetriedJob.
+    """
 
     ref: JobRef
     queue: str
@@ -89,7 +94,8 @@ class BulkCursor(Value, frozen=True):
 
 
 class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
-    """Apply an action to at most `limit` matching jobs, oldest first. The store may process fewer to bound its work.
+    """Apply an action to at most `limit` matching jobs, oldest first. The store may process fewer
+    to bound its work.
 
     Returns BulkResult. The three queue actions can reject with QUEUE_NOT_FOUND, and OBLITERATE can
     also reject with JOB_ACTIVE, OWNED_BY_CRD or SCOPE_MISSING.

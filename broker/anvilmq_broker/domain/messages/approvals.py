@@ -1,4 +1,6 @@
-"""Messages for listing and deciding approvals, which are the steps of a graph that wait for a signal."""
+"""Messages for listing and deciding approvals, which are the steps of a graph that wait for a
+signal.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,9 @@ from anvilmq_broker.domain.state import State
 
 
 class Decision(Value, frozen=True):
-    """Which token approved or rejected a step, and when. It is stored, so a new field must come last."""
+    """Which token approved or rejected a step, and when. It is stored, so a new field must come
+    last.
+    """
 
     approved: bool
     token_name: str
@@ -18,7 +22,8 @@ class Decision(Value, frozen=True):
 
 
 class DecideApproval(msgspec.Struct, frozen=True, array_like=True, tag=660):
-    """Approve or reject a step. Returns Decided, or rejects with JOB_NOT_FOUND, INVALID_FIELD or JOB_STATE.
+    """Approve or reject a step. Returns Decided, or rejects with JOB_NOT_FOUND, INVALID_FIELD or
+    JOB_STATE.
 
     Attributes:
         ref: The flow or the step.
@@ -37,14 +42,17 @@ class DecideApproval(msgspec.Struct, frozen=True, array_like=True, tag=660):
 
 
 class Decided(msgspec.Struct, frozen=True, array_like=True, tag=661):
-    """The result of DecideApproval. `existing` is true if the same decision had already been made."""
+    """The result of DecideApproval. `existing` is true if the same decision had already been
+    made.
+    """
 
     decision: Decision
     existing: bool = False
 
 
 class ListApprovals(msgspec.Struct, frozen=True, array_like=True, tag=662):
-    """List the waiting approvals, newest flow first, scanning at most 10,000 of them. Returns ApprovalPage.
+    """List the waiting approvals, newest flow first, scanning at most 10,000 of them. Returns
+    ApprovalPage.
 
     `ref` limits the list to one flow or one step.
     """
@@ -58,7 +66,9 @@ class ListApprovals(msgspec.Struct, frozen=True, array_like=True, tag=662):
 
 
 class StepData(Value, frozen=True):
-    """The result or payload of a step. `data` is None if it is too large or its queue is not authorized."""
+    """The result or payload of a step. `data` is None if it is too large or its queue is not
+    authorized.
+    """
 
     name: str
     ref: JobRef
@@ -68,7 +78,8 @@ class StepData(Value, frozen=True):
 
 
 class Approval(Value, frozen=True):
-    """A waiting step and its flow's root, with the results of its dependencies and the payloads of its dependents.
+    """A waiting step and its flow's root, with the results of its dependencies and the payloads of
+    its dependents.
 
     `path` leads from the root to the step, and `item` is the value of the innermost item of a loop
     on that path.

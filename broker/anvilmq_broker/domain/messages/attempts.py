@@ -12,7 +12,9 @@ from anvilmq_broker.domain.state import InterruptCause, SettleOutcome
 
 
 class WorkerIdentity(Value, frozen=True):
-    """Describes a worker. `worker_id` changes when the process restarts, but not when it reconnects."""
+    """Describes a worker. `worker_id` changes when the process restarts, but not when it
+    reconnects.
+    """
 
     worker_id: str
     name: str = ""
@@ -64,14 +66,17 @@ class Delivery(Value, frozen=True):
 
 
 class LeaseOptions(Value, frozen=True):
-    """The lease duration and stall limit that a worker declares for jobs that have the defaults (rule 1.19)."""
+    """The lease duration and stall limit that a worker declares for jobs that have the defaults
+    (rule 1.19).
+    """
 
     lease_ms: int | None = None
     max_stalled: int | None = None
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Start up to `max_jobs` jobs (1 to 256) for a worker that has no session (rule 1.4). Returns Claimed.
+    """Start up to `max_jobs` jobs (1 to 256) for a worker that has no session (rule 1.4). Returns
+    Claimed.
 
     Attributes:
         wait_ms: How long the engine waits for a job to become available.
@@ -94,7 +99,9 @@ class Claimed(msgspec.Struct, frozen=True, array_like=True, tag=102):
 
 
 class Settlement(Value, frozen=True):
-    """A worker's report of how an attempt ended. If `retry_after_ms` is None, the backoff policy applies."""
+    """A worker's report of how an attempt ended. If `retry_after_ms` is None, the backoff policy
+    applies.
+    """
 
     number: int
     created_ms: int
@@ -119,7 +126,9 @@ class Settlement(Value, frozen=True):
 
 
 class Retention(Value, frozen=True):
-    """How long to keep a job that has finished, and how many such jobs to keep. None means that there is no rule."""
+    """How long to keep a job that has finished, and how many such jobs to keep. None means that
+    there is no rule.
+    """
 
     age_ms: int | None = None
     count: int | None = None
@@ -154,7 +163,9 @@ class Settled(msgspec.Struct, frozen=True, array_like=True, tag=103):
 
 
 class Renew(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Extend each lease by its full duration from now. This changes only the engine's memory. Returns Renewed."""
+    """Extend each lease by its full duration from now. This changes only the engine's memory.
+    Returns Renewed.
+    """
 
     leases: list[LeaseRef]
     worker_id: str = ""
@@ -171,7 +182,9 @@ class Interrupt(Value, frozen=True):
 
 
 class Renewed(msgspec.Struct, frozen=True, array_like=True, tag=104):
-    """Lists the leases that were lost or whose jobs are being cancelled. The latter are still renewed."""
+    """Lists the leases that were lost or whose jobs are being cancelled. The latter are still
+    renewed.
+    """
 
     interrupts: list[Interrupt]
 
@@ -186,7 +199,8 @@ class LogLine(Value, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Save progress and up to 1,000 log lines for a running attempt. Returns Done, or rejects with LEASE_LOST.
+    """Save progress and up to 1,000 log lines for a running attempt. Returns Done, or rejects with
+    LEASE_LOST.
 
     If `progress_json` is None, the stored progress is unchanged. If the lease has no token, the job
     can be in any state. `blocked` is a reason and a message. An empty reason clears the earlier
@@ -202,6 +216,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class Reported(msgspec.Struct, frozen=True, array_like=True, tag=1_100):
-    """The number of a job's stored log lines. It replaces Done if a report about the log sets `count_lines`."""
+    """The number of a job's stored log lines. It replaces Done if a report about the log sets
+    `count_lines`.
+    """
 
     line_count: int = 0

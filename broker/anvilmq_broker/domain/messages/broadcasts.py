@@ -6,7 +6,9 @@ import msgspec
 
 
 class Broadcast(msgspec.Struct, frozen=True, array_like=True, tag=720):
-    """Send a report about `queues`, or a command to the workers of the `allowed` queues. Returns an empty page."""
+    """Send a report about `queues`, or a command to the workers of the `allowed` queues. Returns an
+    empty page.
+    """
 
     topic: str
     messages: list[bytes]
@@ -16,7 +18,9 @@ class Broadcast(msgspec.Struct, frozen=True, array_like=True, tag=720):
 
 
 class ReadBroadcasts(msgspec.Struct, frozen=True, array_like=True, tag=721):
-    """Read the commands for a worker of `queues`, or the reports about the `allowed` queues. Returns BroadcastPage."""
+    """Read the commands for a worker of `queues`, or the reports about the `allowed` queues.
+    Returns BroadcastPage.
+    """
 
     topic: str
     after: int

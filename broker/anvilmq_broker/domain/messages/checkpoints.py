@@ -30,7 +30,9 @@ class Kind(IntEnum):
 
 
 class Status(IntEnum):
-    """Whether a wait has ended. Steps and signals are always DONE. The values match the gRPC API."""
+    """Whether a wait has ended. Steps and signals are always DONE. The values match the gRPC
+    API.
+    """
 
     PENDING = 1
     DONE = 2
@@ -47,7 +49,8 @@ class FailedTry(Value, frozen=True):
 
 
 class Details(Value, frozen=True):
-    """The parts of a checkpoint that SQL never examines. They are stored by position, so only append fields.
+    """The parts of a checkpoint that SQL never examines. They are stored by position, so only
+    append fields.
 
     Attributes:
         duration_ms: How long a step ran, or the time limit of a compensation.
@@ -105,7 +108,9 @@ class Checkpoint(Value, frozen=True):
 
 
 class NewWait(Value, frozen=True):
-    """One of the things that a suspended job waits for. `duration_ms` is None if the wait has no time limit."""
+    """One of the things that a suspended job waits for. `duration_ms` is None if the wait has no
+    time limit.
+    """
 
     kind: Kind
     name: str
@@ -117,7 +122,9 @@ class NewWait(Value, frozen=True):
 
 
 class NewStep(Value, frozen=True):
-    """The result of a step, or another outcome, sent by the worker that holds the lease. See StepResult in the API."""
+    """The result of a step, or another outcome, sent by the worker that holds the lease. See
+    StepResult in the API.
+    """
 
     lease: LeaseRef
     name: str
@@ -133,20 +140,25 @@ class NewStep(Value, frozen=True):
 
 
 class SaveSteps(msgspec.Struct, frozen=True, array_like=True, tag=650):
-    """Save 1 to 1,000 step results independently. The first value for a name wins. Returns SavedSteps."""
+    """Save 1 to 1,000 step results independently. The first value for a name wins. Returns
+    SavedSteps.
+    """
 
     items: list[NewStep]
 
 
 class SavedSteps(msgspec.Struct, frozen=True, array_like=True, tag=651):
-    """The items that were rejected with LEASE_LOST or CHECKPOINT_LIMIT, and the backoffs of steps by item index."""
+    """The items that were rejected with LEASE_LOST or CHECKPOINT_LIMIT, and the backoffs of steps
+    by item index.
+    """
 
     rejected: list[Rejection] = []
     backoffs_ms: dict[int, int] = {}
 
 
 class SendSignal(msgspec.Struct, frozen=True, array_like=True, tag=652):
-    """Store a signal, or a message if it has an ID, with an unfinished job. Wake the job if it is waiting for it.
+    """Store a signal, or a message if it has an ID, with an unfinished job. Wake the job if it is
+    waiting for it.
 
     Returns SentSignal, or rejects with JOB_NOT_FOUND, JOB_STATE, SIGNAL_EXISTS or CHECKPOINT_LIMIT.
     """

@@ -44,7 +44,9 @@ class Node(Value, frozen=True):
 
 
 class Blocked(Value, frozen=True):
-    """A running job that its worker reports as making no progress (rule 1.23), or a held job (rule 10.11)."""
+    """A running job that its worker reports as making no progress (rule 1.23), or a held job (rule
+    10.11).
+    """
 
     job: JobRef
     queue: str

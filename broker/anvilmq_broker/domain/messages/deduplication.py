@@ -10,7 +10,9 @@ from anvilmq_broker.domain.messages.common import JobRef, Value
 
 
 class Mode(IntEnum):
-    """How to treat a new job whose deduplication ID is already in use. The values match the gRPC API."""
+    """How to treat a new job whose deduplication ID is already in use. The values match the gRPC
+    API.
+    """
 
     SIMPLE = 1
     THROTTLE = 2
@@ -49,7 +51,9 @@ class GetDeduplication(msgspec.Struct, frozen=True, array_like=True, tag=711):
 
 
 class ReleaseDeduplication(msgspec.Struct, frozen=True, array_like=True, tag=712):
-    """Release a deduplication ID. If `expected` is set, that job must hold the ID. Returns ReleasedDeduplication."""
+    """Release a deduplication ID. If `expected` is set, that job must hold the ID. Returns
+    ReleasedDeduplication.
+    """
 
     queue: str
     id: str

@@ -4,13 +4,17 @@ import msgspec
 
 
 class GetDemand(msgspec.Struct, frozen=True, array_like=True, tag=900):
-    """Count the jobs in a queue that need a worker now. Returns Demand, which is zero for an unknown queue."""
+    """Count the jobs in a queue that need a worker now. Returns Demand, which is zero for an
+    unknown queue.
+    """
 
     queue: str
 
 
 class Demand(msgspec.Struct, frozen=True, array_like=True, tag=901):
-    """The number of jobs that additional workers could start, and the number that are already running."""
+    """The number of jobs that additional workers could start, and the number that are already
+    running.
+    """
 
     runnable: int = 0
     active: int = 0

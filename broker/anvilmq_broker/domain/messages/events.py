@@ -32,7 +32,9 @@ class EventFilter(Value, frozen=True):
 
 
 class EventRecord(msgspec.Struct, array_like=True, gc=False):
-    """One event. `details.jobs` is empty, and `result` is None unless it was requested and is still stored."""
+    """One event. `details.jobs` is empty, and `result` is None unless it was requested and is still
+    stored.
+    """
 
     position: Position
     job: JobRef | None
@@ -44,14 +46,18 @@ class EventRecord(msgspec.Struct, array_like=True, gc=False):
 
 
 class SeekEvents(msgspec.Struct, frozen=True, array_like=True, tag=700):
-    """Find where a watch starts: at `after`, at the oldest event, or else at the end. Returns an empty EventPage."""
+    """Find where a watch starts: at `after`, at the oldest event, or else at the end. Returns an
+    empty EventPage.
+    """
 
     after: Position | None = None
     oldest: bool = False
 
 
 class ReadEvents(msgspec.Struct, frozen=True, array_like=True, tag=701):
-    """Read the events after a position. At the end of the log, wait up to `wait_ms` for a commit. Returns EventPage."""
+    """Read the events after a position. At the end of the log, wait up to `wait_ms` for a commit.
+    Returns EventPage.
+    """
 
     after: Position
     filter: EventFilter = EventFilter()
@@ -60,7 +66,9 @@ class ReadEvents(msgspec.Struct, frozen=True, array_like=True, tag=701):
 
 
 class EventPage(msgspec.Struct, frozen=True, array_like=True, tag=702):
-    """The matching events, and the position to continue from. With `gap`, the events before that position were lost."""
+    """The matching events, and the position to continue from. With `gap`, the events before that
+    position were lost.
+    """
 
     events: list[EventRecord]
     position: Position

@@ -62,7 +62,8 @@ class FlowKey(Value, frozen=True):
 
 
 class MergeFlow(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """Attach subtrees to an existing job, which is identified by its key, its lease or its ID (rule 5.5).
+    """Attach subtrees to an existing job, which is identified by its key, its lease or its ID (rule
+    5.5).
 
     Returns MergedFlow. In addition to the errors of AddFlows, it rejects with
     FLOW_TARGET_NOT_FOUND, FLOW_TARGET_TERMINAL, FLOW_TARGET_ACTIVE, LEASE_LOST or
@@ -112,7 +113,9 @@ class CancelledFlow(msgspec.Struct, frozen=True, array_like=True, tag=117):
 
 
 class DoneSteps(Value, frozen=True):
-    """Steps to record as completed, each by its path or job ID, and the results of some by those names."""
+    """Steps to record as completed, each by its path or job ID, and the results of some by those
+    names.
+    """
 
     names: tuple[str, ...]
     results: dict[str, bytes] = {}
@@ -150,13 +153,17 @@ class RetriedFlow(msgspec.Struct, frozen=True, array_like=True, tag=119):
 
 
 class PlanRetry(msgspec.Struct, frozen=True, array_like=True, tag=670):
-    """Describe a retry without applying it. Returns PlannedRetry, or the rejection that the retry would get."""
+    """Describe a retry without applying it. Returns PlannedRetry, or the rejection that the retry
+    would get.
+    """
 
     retry: RetryFlow | RetryJob
 
 
 class PlannedStep(Value, frozen=True):
-    """A job that a retry resets, marks as done or removes. `state` is its state before the retry."""
+    """A job that a retry resets, marks as done or removes. `state` is its state before the
+    retry.
+    """
 
     ref: JobRef
     path: str
@@ -206,7 +213,9 @@ class FlowTree(Value, frozen=True):
 
 
 class RunSource(Value, frozen=True):
-    """The inputs of a template's run. `time_zone` is empty if an earlier release did not record it."""
+    """The inputs of a template's run. `time_zone` is empty if an earlier release did not record
+    it.
+    """
 
     template: str = ""
     parameters_json: str = ""
@@ -238,7 +247,9 @@ class GetFlows(msgspec.Struct, frozen=True, array_like=True, tag=62):
 
 
 class FlowSummary(Value, frozen=True):
-    """A flow's root job and its counts by state. `started_at_ms` is the earliest start among its remaining jobs."""
+    """A flow's root job and its counts by state. `started_at_ms` is the earliest start among its
+    remaining jobs.
+    """
 
     root: JobRecord
     started_at_ms: int
@@ -258,7 +269,9 @@ class FlowsFound(msgspec.Struct, frozen=True, array_like=True, tag=162):
 
 
 class GetChildren(msgspec.Struct, frozen=True, array_like=True, tag=63):
-    """List a job's direct children with up to 4 MiB of results. Returns ChildPage, or rejects with JOB_NOT_FOUND."""
+    """List a job's direct children with up to 4 MiB of results. Returns ChildPage, or rejects with
+    JOB_NOT_FOUND.
+    """
 
     ref: JobRef
     limit: int = 100
@@ -266,7 +279,9 @@ class GetChildren(msgspec.Struct, frozen=True, array_like=True, tag=63):
 
 
 class Child(Value, frozen=True):
-    """A direct child. `value` is its result if it completed, and `error` is its last error if it failed."""
+    """A direct child. `value` is its result if it completed, and `error` is its last error if it
+    failed.
+    """
 
     key: str
     ref: JobRef

@@ -1,4 +1,6 @@
-"""Values that describe the steps of a graph. They are stored, so a new field must come last and have a default."""
+"""Values that describe the steps of a graph. They are stored, so a new field must come last and
+have a default.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,9 @@ MAX_COMPARISONS: Final = 16
 
 
 class StepKind(IntEnum):
-    """The kind of a graph's node. The broker completes every kind except JOB. The values match the gRPC API."""
+    """The kind of a graph's node. The broker completes every kind except JOB. The values match the
+    gRPC API.
+    """
 
     JOB = 1
     FOR_EACH = 2
@@ -114,7 +118,8 @@ class RunLimit(Value, frozen=True):
 
 
 class Step(Value, frozen=True):
-    """The options of a step. The node's key is the step's name, and the job of a FOR_EACH step describes its items.
+    """The options of a step. The node's key is the step's name, and the job of a FOR_EACH step
+    describes its items.
 
     Attributes:
         depends_on: The steps that must finish first. Compiling adds those in `uses`.

@@ -1,4 +1,6 @@
-"""Messages for inspecting and controlling groups (rule 3.5). The commands also work on a group that has no jobs."""
+"""Messages for inspecting and controlling groups (rule 3.5). The commands also work on a group that
+has no jobs.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +47,9 @@ class ResumeGroup(msgspec.Struct, frozen=True, array_like=True, tag=301):
 
 
 class UpdateGroup(msgspec.Struct, frozen=True, array_like=True, tag=302):
-    """Override the queue's group limits. None keeps a limit, and 0 restores the queue's. Returns GroupFound."""
+    """Override the queue's group limits. None keeps a limit, and 0 restores the queue's. Returns
+    GroupFound.
+    """
 
     queue: str
     group_id: str
@@ -54,7 +58,9 @@ class UpdateGroup(msgspec.Struct, frozen=True, array_like=True, tag=302):
 
 
 class LimitGroup(msgspec.Struct, frozen=True, array_like=True, tag=303):
-    """Start none of the group's jobs for `duration_ms`, which replaces any earlier duration. Returns LimitedGroup."""
+    """Start none of the group's jobs for `duration_ms`, which replaces any earlier duration.
+    Returns LimitedGroup.
+    """
 
     queue: str
     group_id: str

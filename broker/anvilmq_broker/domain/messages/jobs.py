@@ -69,7 +69,9 @@ class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):
 
 
 class RetriedJob(msgspec.Struct, frozen=True, array_like=True, tag=118):
-    """The job's state after RetryJob, and the steps that had run after a failure that it discarded (rule 10.6)."""
+    """The job's state after RetryJob, and the steps that had run after a failure that it discarded
+    (rule 10.6).
+    """
 
     state: State
     later_steps: tuple[str, ...] = ()
@@ -78,7 +80,8 @@ class RetriedJob(msgspec.Struct, frozen=True, array_like=True, tag=118):
 
 
 class DeleteJob(msgspec.Struct, frozen=True, array_like=True, tag=23):
-    """Delete a job and its descendants. Unless `force` is set, none of them can be active (rule 5.7).
+    """Delete a job and its descendants. Unless `force` is set, none of them can be active (rule
+    5.7).
 
     Returns DeletedJobs, or rejects with JOB_ACTIVE, JOB_NOT_FOUND or SCOPE_MISSING.
     """
@@ -258,7 +261,9 @@ class JobFound(msgspec.Struct, frozen=True, array_like=True, tag=150):
 
 
 class WaitJob(msgspec.Struct, frozen=True, array_like=True, tag=51):
-    """Return JobFound when the job finishes or after `wait_ms` (at most 60,000), whichever comes first."""
+    """Return JobFound when the job finishes or after `wait_ms` (at most 60,000), whichever comes
+    first.
+    """
 
     ref: JobRef
     wait_ms: int
@@ -302,7 +307,8 @@ class JobFilter(Value, frozen=True):
 
 
 class ListJobs(msgspec.Struct, frozen=True, array_like=True, tag=52):
-    """List up to `limit` jobs by number, scanning at most `scan_limit` rows, or 10,000. Returns JobPage.
+    """List up to `limit` jobs by number, scanning at most `scan_limit` rows, or 10,000. Returns
+    JobPage.
 
     Attributes:
         after_finished_ms: When the job numbered `after` finished, or 0 if it had not. Orders by

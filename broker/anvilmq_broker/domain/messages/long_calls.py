@@ -1,4 +1,6 @@
-"""Messages for commands that take more than one transaction. Only the engine and the store exchange them."""
+"""Messages for commands that take more than one transaction. Only the engine and the store exchange
+them.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,9 @@ class RunDeferred(msgspec.Struct, frozen=True, array_like=True, tag=950):
 
 
 class BulkAccepted(msgspec.Struct, frozen=True, array_like=True, tag=951):
-    """A large AddFlows command is valid and has been stored. RunDeferred commands create its jobs."""
+    """A large AddFlows command is valid and has been stored. RunDeferred commands create its
+    jobs.
+    """
 
 
 class BulkFinished(msgspec.Struct, frozen=True, array_like=True, tag=952):
@@ -23,7 +27,9 @@ class BulkFinished(msgspec.Struct, frozen=True, array_like=True, tag=952):
 
 
 class AwaitingRender(msgspec.Struct, frozen=True, array_like=True, tag=953):
-    """The command must be repeated once its template is rendered. For FireDue, this applies only to `uids`."""
+    """The command must be repeated once its template is rendered. For FireDue, this applies only to
+    `uids`.
+    """
 
     uids: list[str] = []
 

@@ -8,7 +8,8 @@ from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
 
 
 class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Apply expired timers. Each entry is checked against the stored job, so stale ones are ignored. Returns Done.
+    """Apply expired timers. Each entry is checked against the stored job, so stale ones are
+    ignored. Returns Done.
 
     Attributes:
         stalled: Leases that expired (rule 1.5).
@@ -56,9 +57,11 @@ class Prune(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class Pruned(msgspec.Struct, frozen=True, array_like=True, tag=107):
-    """The number of jobs and of rows that were deleted. `more` is true if another Prune has work to do.
+    """The number of jobs and of rows that were deleted. `more` is true if another Prune has work to
+    do.
 
-    `rows` also counts the jobs that were pinned for their graphs. `early` is the number of additional jobs that were deleted to free space.
+    `rows` also counts the jobs that were pinned for their graphs. `early` is the number of
+    additional jobs that were deleted to free space.
     """
 
     jobs: int
@@ -84,7 +87,9 @@ class ResumedBroker(msgspec.Struct, frozen=True, array_like=True, tag=511):
 
 
 class StoreRestartGraces(msgspec.Struct, frozen=True, array_like=True, tag=1_210):
-    """Replace the stored grace periods, which are given by lease token (rule 1.24). Returns Done."""
+    """Replace the stored grace periods, which are given by lease token (rule 1.24). Returns
+    Done.
+    """
 
     periods_ms: dict[str, int]
 

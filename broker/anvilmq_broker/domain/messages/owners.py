@@ -1,4 +1,6 @@
-"""Messages about definitions (schedulers, flow templates and queue settings) that custom resources manage."""
+"""Messages about definitions (schedulers, flow templates and queue settings) that custom resources
+manage.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,9 @@ from anvilmq_broker.domain.state import DefinitionType, StateOrZero
 
 
 class Owner(Value, frozen=True):
-    """The custom resource that manages a definition. Generations are comparable only for the same uid."""
+    """The custom resource that manages a definition. Generations are comparable only for the same
+    uid.
+    """
 
     kind: str
     namespace: str
@@ -23,7 +27,9 @@ class Owner(Value, frozen=True):
 
 
 class ReleaseDefinition(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """Remove a definition's owner if the uid matches, and keep the definition. Returns ReleasedDefinition."""
+    """Remove a definition's owner if the uid matches, and keep the definition. Returns
+    ReleasedDefinition.
+    """
 
     name: str
     owner: Owner
@@ -69,7 +75,9 @@ class RunHealth(Value, frozen=True):
 
 
 class LastRun(Value, frozen=True):
-    """The run of a template that finished most recently, and the failures of the runs that nothing else reports."""
+    """The run of a template that finished most recently, and the failures of the runs that nothing
+    else reports.
+    """
 
     state: int
     finished_at_ms: int
@@ -96,7 +104,8 @@ class DefinitionRecord(Value, frozen=True):
 
 
 class ListDefinitions(msgspec.Struct, frozen=True, array_like=True, tag=60):
-    """List owned definitions, so that the operator can compare them with their resources. Returns DefinitionPage.
+    """List owned definitions, so that the operator can compare them with their resources. Returns
+    DefinitionPage.
 
     Results are ordered by the owner's kind, namespace and name, and then by the definition's type
     and name. Filters match exactly.

@@ -115,7 +115,8 @@ class QueueRecord(Value, frozen=True):
 
 
 class UpdateQueue(msgspec.Struct, frozen=True, array_like=True, tag=800):
-    """Change the settings named in `fields`, and pause or resume the queue if `paused` is set. Returns QueueChanged.
+    """Change the settings named in `fields`, and pause or resume the queue if `paused` is set.
+    Returns QueueChanged.
 
     Attributes:
         dead_letter_queues: Patterns of the other queues to which the caller may send follow-up

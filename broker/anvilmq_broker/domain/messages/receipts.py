@@ -18,7 +18,9 @@ class ReleaseReceipt(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class DeleteReceipt(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """Release a key regardless of which job holds it. A missing key is not an error. Returns FreedReceipt."""
+    """Release a key regardless of which job holds it. A missing key is not an error. Returns
+    FreedReceipt.
+    """
 
     queue: str
     name: str
@@ -26,7 +28,9 @@ class DeleteReceipt(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 class FreedReceipt(msgspec.Struct, frozen=True, array_like=True, tag=109):
-    """Whether the key was released. `holder` is the job that held it when the command ran, if any."""
+    """Whether the key was released. `holder` is the job that held it when the command ran, if
+    any.
+    """
 
     freed: bool
     holder: JobRef | None = None

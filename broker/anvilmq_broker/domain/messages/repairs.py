@@ -14,7 +14,9 @@ MAX_TICKS: Final = 10_000
 
 
 class Inclusion(IntEnum):
-    """Ticks that a repair runs only on request. The values are stored, and equal those of the API."""
+    """Ticks that a repair runs only on request. The values are stored, and equal those of the
+    API.
+    """
 
     MISSED = 1
     SKIPPED = 2

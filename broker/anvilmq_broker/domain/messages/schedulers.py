@@ -18,7 +18,8 @@ from anvilmq_broker.domain.state import CatchUp, Concurrency, StateOrZero, Upser
 
 
 class FlowTarget(Value, frozen=True):
-    """The flow template that a scheduler runs. `parameters_json` can contain `$(run.*)` placeholders.
+    """The flow template that a scheduler runs. `parameters_json` can contain `$(run.*)`
+    placeholders.
 
     If `history` is set, it has the numbers of completed and failed runs to keep.
     """
@@ -114,7 +115,8 @@ class UpsertedScheduler(msgspec.Struct, frozen=True, array_like=True, tag=110):
 
 
 class DeleteScheduler(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """Delete a scheduler and keep its jobs. An owned scheduler is deleted only if the owner's uid matches.
+    """Delete a scheduler and keep its jobs. An owned scheduler is deleted only if the owner's uid
+    matches.
 
     Returns DeletedScheduler, or rejects with SCHEDULER_NOT_FOUND or OWNED_BY_CRD.
     """
@@ -167,7 +169,8 @@ class TriggeredScheduler(msgspec.Struct, frozen=True, array_like=True, tag=112):
 
 
 class FireDue(msgspec.Struct, frozen=True, array_like=True, tag=15):
-    """Fire the due ticks of these schedulers, ignoring any that are missing or not due (rule 6.2). Returns Done.
+    """Fire the due ticks of these schedulers, ignoring any that are missing or not due (rule 6.2).
+    Returns Done.
 
     Ticks that were due before `serving_since_ms` follow the catch-up policy.
     """
@@ -177,7 +180,9 @@ class FireDue(msgspec.Struct, frozen=True, array_like=True, tag=15):
 
 
 class ReanchorSchedulers(msgspec.Struct, frozen=True, array_like=True, tag=16):
-    """Recalculate next ticks for one page of schedulers after a backward clock step (rule 6.4). Returns Reanchored."""
+    """Recalculate next ticks for one page of schedulers after a backward clock step (rule 6.4).
+    Returns Reanchored.
+    """
 
     after: str = ""
     limit: int = 500
@@ -205,7 +210,8 @@ class GetScheduler(msgspec.Struct, frozen=True, array_like=True, tag=58):
 
 
 class ListSchedulers(msgspec.Struct, frozen=True, array_like=True, tag=59):
-    """List the schedulers that match every filter, in code point order of their names. Returns SchedulerPage.
+    """List the schedulers that match every filter, in code point order of their names. Returns
+    SchedulerPage.
 
     `name_prefix` is literal, and the other filters match exactly. A page ends at `limit` results,
     10,000 scanned rows or 3 MiB of job data, so it can be empty even when more pages follow.
@@ -221,7 +227,9 @@ class ListSchedulers(msgspec.Struct, frozen=True, array_like=True, tag=59):
 
 
 class SchedulerPage(msgspec.Struct, frozen=True, array_like=True, tag=159):
-    """A page of schedulers. With `ticks_only`, it has each one's name, next tick and whether its last run is waiting."""
+    """A page of schedulers. With `ticks_only`, it has each one's name, next tick and whether its
+    last run is waiting.
+    """
 
     schedulers: list[SchedulerRecord]
     next: str = ""

@@ -18,7 +18,9 @@ from anvilmq_broker.domain.state import UpsertOutcome
 
 
 class TemplateSpec(Value, frozen=True):
-    """A template's specification. The nodes are ordered as in AddFlows and can contain placeholders."""
+    """A template's specification. The nodes are ordered as in AddFlows and can contain
+    placeholders.
+    """
 
     nodes: list[NewNode]
     parameters: list[Parameter] = []
@@ -145,7 +147,9 @@ class RunTemplate(msgspec.Struct, frozen=True, array_like=True, tag=26):
 
 
 class RanTemplate(msgspec.Struct, frozen=True, array_like=True, tag=123):
-    """The flow and the hash of the template that produced it. A dry run returns `nodes` instead of `flow`."""
+    """The flow and the hash of the template that produced it. A dry run returns `nodes` instead of
+    `flow`.
+    """
 
     flow: JobRef | None
     content_hash: str

@@ -59,7 +59,8 @@ class DayCounts(Value, frozen=True):
 
 
 class ListTicks(msgspec.Struct, frozen=True, array_like=True, tag=960):
-    """List the ticks from `from_ms` up to but excluding `to_ms`, newest first. A `to_ms` of 0 is no limit.
+    """List the ticks from `from_ms` up to but excluding `to_ms`, newest first. A `to_ms` of 0 is no
+    limit.
 
     Returns TickPage, or rejects with SCHEDULER_NOT_FOUND.
     """

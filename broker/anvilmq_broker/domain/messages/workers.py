@@ -20,7 +20,9 @@ from anvilmq_broker.domain.queues.token_bucket import RateLimit
 
 
 class ListWorkers(msgspec.Struct, frozen=True, array_like=True, tag=56):
-    """List connected workers and recent callers of Claim, ordered by worker ID. Returns WorkerPage."""
+    """List connected workers and recent callers of Claim, ordered by worker ID. Returns
+    WorkerPage.
+    """
 
     queue: str = ""
     limit: int = 100
@@ -70,7 +72,8 @@ class WorkerPage(msgspec.Struct, frozen=True, array_like=True, tag=156):
 
 
 class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=70):
-    """Start a worker session. The engine responds with Opened, and ends any older session of the same worker.
+    """Start a worker session. The engine responds with Opened, and ends any older session of the
+    same worker.
 
     Attributes:
         session: A number that is unique within the gateway's connection.
@@ -86,7 +89,8 @@ class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=70):
 
 
 class AddCredit(msgspec.Struct, frozen=True, array_like=True, tag=71):
-    """Allow more deliveries, given as (pool, jobs) pairs. A pool can have at most 1,000 unused credits.
+    """Allow more deliveries, given as (pool, jobs) pairs. A pool can have at most 1,000 unused
+    credits.
 
     Attributes:
         prefetch: By pool, how much of its credit is for jobs beyond its free slots, if any is.
@@ -98,7 +102,8 @@ class AddCredit(msgspec.Struct, frozen=True, array_like=True, tag=71):
 
 
 class DrainSession(msgspec.Struct, frozen=True, array_like=True, tag=72):
-    """Stop deliveries to these worker pools, or drain the whole worker if none are listed. The response is Drained.
+    """Stop deliveries to these worker pools, or drain the whole worker if none are listed. The
+    response is Drained.
 
     Attributes:
         is_stopping: Whether the worker is shutting down, and must get no restart grace period.
@@ -117,13 +122,17 @@ class WaiveRestartGrace(msgspec.Struct, frozen=True, array_like=True, tag=1_212)
 
 
 class CloseSession(msgspec.Struct, frozen=True, array_like=True, tag=73):
-    """Report that a worker's stream has closed. Deliveries stop, but the worker keeps its leases and can reconnect."""
+    """Report that a worker's stream has closed. Deliveries stop, but the worker keeps its leases
+    and can reconnect.
+    """
 
     session: int
 
 
 class Undeliver(msgspec.Struct, frozen=True, array_like=True, tag=74):
-    """Report deliveries that could not be written to the stream. They are requeued without counting an attempt."""
+    """Report deliveries that could not be written to the stream. They are requeued without counting
+    an attempt.
+    """
 
     session: int
     leases: list[LeaseRef]
@@ -164,7 +173,9 @@ class Interrupts(msgspec.Struct, frozen=True, array_like=True, tag=172):
 
 
 class Setbacks(msgspec.Struct, frozen=True, array_like=True, tag=1_102):
-    """Jobs that the broker failed, or requeued after a stall, without a report from a worker (rule 1.20)."""
+    """Jobs that the broker failed, or requeued after a stall, without a report from a worker (rule
+    1.20).
+    """
 
     session: int
     jobs: list[JobRecord]
@@ -178,7 +189,9 @@ class Drained(msgspec.Struct, frozen=True, array_like=True, tag=173):
 
 
 class GoAway(msgspec.Struct, frozen=True, array_like=True, tag=174):
-    """Asks a worker to close its stream. If `drain` is set, it should also finish its jobs and exit."""
+    """Asks a worker to close its stream. If `drain` is set, it should also finish its jobs and
+    exit.
+    """
 
     session: int
     reason: str

@@ -58,7 +58,9 @@ def pause(current: QueueControls, reason: str, now_ms: int) -> QueueControls:
 
 
 def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueControls | Rejection:
-    """Replace everything that a manifest declares. Manual pauses and temporary limits stay in effect."""
+    """Replace everything that a manifest declares. Manual pauses and temporary limits stay in
+    effect.
+    """
     if rejection := dead_letters.check(command.queue, command.settings):
         return rejection
     # A manifest can take over a queue without `command.adopt` if no settings would be lost. This
@@ -83,7 +85,9 @@ def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueCont
 
 
 def reset(current: QueueControls, command: ResetQueue) -> QueueControls | Rejection:
-    """Remove everything that a manifest can declare. A request from a former owner changes nothing."""
+    """Remove everything that a manifest can declare. A request from a former owner changes
+    nothing.
+    """
     if rejection := ownership.check_delete("queue", command.queue, current.owner, command.owner):
         return rejection
     if command.owner and not ownership.is_owner(current.owner, command.owner):
@@ -92,7 +96,9 @@ def reset(current: QueueControls, command: ResetQueue) -> QueueControls | Reject
 
 
 def job_defaults(settings: QueueSettings) -> PolicyPatch | None:
-    """Return the options to copy to new jobs. Retention is left out, so that changing it affects existing jobs."""
+    """Return the options to copy to new jobs. Retention is left out, so that changing it affects
+    existing jobs.
+    """
     defaults = replace(settings.defaults, retain_completed_ms=None, retain_failed_ms=None)
     return None if defaults == DEFAULT.settings.defaults else defaults
 

@@ -1,4 +1,6 @@
-"""Rules for the follow-up job that a queue adds when one of its jobs fails, and for sending it back (rule 1.16)."""
+"""Rules for the follow-up job that a queue adds when one of its jobs fails, and for sending it back
+(rule 1.16).
+"""
 
 from __future__ import annotations
 
@@ -33,7 +35,8 @@ class FailedTick(Value, frozen=True):
 
 
 class FailedJob(Value, frozen=True):
-    """The job that caused a follow-up job. It is stored, so a new field must come last and have a default.
+    """The job that caused a follow-up job. It is stored, so a new field must come last and have a
+    default.
 
     Attributes:
         options: The job without the payload, labels and headers that the follow-up job has.
@@ -48,7 +51,9 @@ class FailedJob(Value, frozen=True):
 
 
 Chain = tuple[FailedJob, ...]
-"""The failures that led to a follow-up job, oldest first. It is empty for one that an earlier release stored."""
+"""The failures that led to a follow-up job, oldest first. It is empty for one that an earlier
+release stored.
+"""
 
 encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Chain).decode
@@ -68,7 +73,9 @@ def applies(job: Job, settings: QueueSettings) -> bool:
 
 
 def check(queue: str, settings: QueueSettings) -> Rejection | None:
-    """Reject incomplete settings, and those whose follow-up job would be a copy of the failed job in the same queue."""
+    """Reject incomplete settings, and those whose follow-up job would be a copy of the failed job
+    in the same queue.
+    """
     has_destination = settings.dead_letter_queue or settings.dead_letter_job
     if settings.dead_letter_expired and not has_destination:
         field = "config.dead_letter_expired"
@@ -86,7 +93,9 @@ def check(queue: str, settings: QueueSettings) -> Rejection | None:
 def check_access(
     queue: str, before: QueueSettings, after: QueueSettings, allowed: Sequence[str] | None
 ) -> Rejection | None:
-    """Reject a change to the jobs that another queue receives, unless the caller may send jobs to that queue."""
+    """Reject a change to the jobs that another queue receives, unless the caller may send jobs to
+    that queue.
+    """
     target = after.dead_letter_queue
     if (
         target in ("", queue)
@@ -108,7 +117,8 @@ def follow_up(
     settings: QueueSettings,
     tick: FailedTick | None = None,
 ) -> tuple[NewJob, Chain] | None:
-    """Return the job to add for a failed job, and its chain. `chain` is None unless that is a follow-up job itself.
+    """Return the job to add for a failed job, and its chain. `chain` is None unless that is a
+    follow-up job itself.
 
     A chain never returns to a queue, so queues cannot pass a job around forever.
     """

@@ -22,7 +22,9 @@ from anvilmq_broker.domain.state import State
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """The outcome of an add: the ID's new reservation, whether the job is dropped, and which job it replaces."""
+    """The outcome of an add: the ID's new reservation, whether the job is dropped, and which job it
+    replaces.
+    """
 
     reservation: Reservation
     duplicate: bool = False
@@ -66,7 +68,9 @@ def decide(
 
 
 def without(current: Reservation, job: Job) -> Reservation | None:
-    """Return what remains of a reservation after a job finished, or was deleted while it was unfinished."""
+    """Return what remains of a reservation after a job finished, or was deleted while it was
+    unfinished.
+    """
     if job.ref == current.pending:
         return replace(current, pending=None)
     if job.ref != current.holder:
@@ -82,7 +86,9 @@ def make_successor(job: Job) -> Job:
 
 
 def keep_as_successor(change: Change) -> Change:
-    """Keep a job that is waiting for its deduplication ID out of the ready queue after an edit or a promotion."""
+    """Keep a job that is waiting for its deduplication ID out of the ready queue after an edit or a
+    promotion.
+    """
     job = change.job
     return replace(
         change, job=replace(job, successor=False) if job.terminal else make_successor(job)

@@ -18,7 +18,9 @@ MAX_CONCURRENCY: Final = 10_000
 
 
 class GroupState(IntEnum):
-    """A group's state as of its last change. The values are stored, and are used for counting and listing only."""
+    """A group's state as of its last change. The values are stored, and are used for counting and
+    listing only.
+    """
 
     EMPTY = 0
     """The group has no unfinished jobs and no settings, so clients do not see it."""
@@ -36,7 +38,9 @@ BLOCKED: Final = frozenset(
 
 
 def due_at(settings: QueueSettings, run_at: int, order_key: int) -> int:
-    """Return when a grouped job's own delay and the queue's `ordering_delay_ms` have both passed (rule 3.3)."""
+    """Return when a grouped job's own delay and the queue's `ordering_delay_ms` have both passed
+    (rule 3.3).
+    """
     delay_ms = settings.ordering_delay_ms
     return max(run_at, order_key + delay_ms) if delay_ms else run_at
 
@@ -99,7 +103,9 @@ class Group(msgspec.Struct, gc=False):
         return until
 
     def allowance(self, now_ms: int) -> int:
-        """Return how many more jobs the group's concurrency limit and token bucket allow to start now."""
+        """Return how many more jobs the group's concurrency limit and token bucket allow to start
+        now.
+        """
         free, limit = self.concurrency - self.active, self.rate_limit
         return min(free, limit.tokens(self.rate_level, self.rate_at, now_ms)) if limit.max else free
 
@@ -121,7 +127,9 @@ class Group(msgspec.Struct, gc=False):
             )
 
     def evaluate(self, now_ms: int) -> tuple[GroupState, tuple[int, int] | None]:
-        """Return the group's state, and the position that its next job must have in the ready queue, if any."""
+        """Return the group's state, and the position that its next job must have in the ready
+        queue, if any.
+        """
         if self.halted_at is not None:
             return GroupState.HALTED, None
         if self.paused_at is not None:

@@ -50,7 +50,8 @@ def digests_match(stored: bytes, requested: bytes) -> bool:
 
 
 def deduplicate(receipt: Receipt, new: NewJob) -> JobRef | Rejection:
-    """Return the job that holds the key, or a rejection if the new request differs from the original.
+    """Return the job that holds the key, or a rejection if the new request differs from the
+    original.
 
     A singleton receipt matches any request (rule 2.1).
     """

@@ -12,10 +12,14 @@ _MINUTE: Final = 60_000
 _DAY: Final = 24 * 60 * _MINUTE
 
 PRODUCER_IDLE_MS: Final = 10 * _MINUTE
-"""How long the last response to a producer is kept, so that a retried request gets the same response."""
+"""How long the last response to a producer is kept, so that a retried request gets the same
+response.
+"""
 EVENTS_MAX_AGE_MS: Final = _DAY
 TICKS_MS: Final = 8 * _DAY
-"""How long a tick is remembered after both its scheduled and actual time, so that it cannot fire twice (rule 6.2)."""
+"""How long a tick is remembered after both its scheduled and actual time, so that it cannot fire
+twice (rule 6.2).
+"""
 OLD_TICKS_KEPT: Final = 1_000
 """How many records of ticks each scheduler keeps beyond TICKS_MS (rule 6.15)."""
 TICK_DAYS_KEPT: Final = 400
@@ -33,7 +37,8 @@ TRIGGERS_MS: Final = _DAY
 FOREVER_MS: Final = 1 << 52
 """The retention of a job that is kept indefinitely. Adding a timestamp to it stays below 2^53."""
 HISTORY_MS: Final = 3 << 51
-"""The retention of the root of a flow that its scheduler keeps by count (rule 6.14). Clients see it as indefinite.
+"""The retention of the root of a flow that its scheduler keeps by count (rule 6.14). Clients see it
+as indefinite.
 
 It is far above FOREVER_MS, so that the time at which a finished job expires also identifies such a
 root.
@@ -41,7 +46,8 @@ root.
 MAX_COUNT: Final = 100_000
 """The largest retention count. Applying a count reads that many index entries."""
 SMALL_RESULT_BYTES: Final = 4 << 10
-"""If a job has a retention count, a result of up to this size is kept as long as the job's events."""
+"""If a job has a retention count, a result of up to this size is kept as long as the job's events.
+"""
 LARGE_RESULT_MS: Final = _MINUTE
 """How long a larger result outlives such a job."""
 ATTEMPTS_KEPT: Final = 10

@@ -1,4 +1,6 @@
-"""Decide how many jobs a queue's pause, concurrency limit and rate limits allow to start (rules 4.1 and 4.2)."""
+"""Decide how many jobs a queue's pause, concurrency limit and rate limits allow to start (rules 4.1
+and 4.2).
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,9 @@ def counts_starts(controls: QueueControls) -> bool:
 
 
 def allowance(controls: QueueControls, active: int, requested: int, now_ms: int) -> int:
-    """Return how many of the requested jobs can start now, given the number that are already active."""
+    """Return how many of the requested jobs can start now, given the number that are already
+    active.
+    """
     if is_blocked(controls, active) or controls.limited_until_ms > now_ms:
         return 0
     settings, allowed = controls.settings, requested
@@ -38,7 +42,9 @@ def allowance(controls: QueueControls, active: int, requested: int, now_ms: int)
 
 
 def is_blocked(controls: QueueControls, active: int) -> bool:
-    """Return whether the queue is paused or at its concurrency limit. Neither ends at a known time."""
+    """Return whether the queue is paused or at its concurrency limit. Neither ends at a known
+    time.
+    """
     return controls.paused or 0 < controls.settings.max_active <= active
 
 
@@ -86,7 +92,9 @@ def refund_start(controls: QueueControls, started_ms: int, now_ms: int) -> Queue
 
 
 def starts_in_bucket(controls: QueueControls) -> tuple[Window, ...]:
-    """Return the tokens that the queue's bucket was missing at its last start, as starts at that time."""
+    """Return the tokens that the queue's bucket was missing at its last start, as starts at that
+    time.
+    """
     if not controls.rate_level:
         return ()
     window_ms = controls.settings.rate_limit.window_ms
@@ -120,7 +128,9 @@ def rewind(controls: QueueControls, back_ms: int) -> QueueControls:
 
 
 def explain(wait: Wait, controls: QueueControls, active: int, now_ms: int) -> Wait:
-    """Report the queue's restriction as a job's wait reason, unless its current reason takes precedence."""
+    """Report the queue's restriction as a job's wait reason, unless its current reason takes
+    precedence.
+    """
     if controls.paused and wait.reason in (WaitReason.NEXT, WaitReason.RATE_LIMITED):
         since_ms = min(
             at_ms

@@ -17,7 +17,8 @@ MAX_WINDOW_MS: Final = 86_400_000
 
 
 class RateLimit(msgspec.Struct, frozen=True, array_like=True):
-    """Allows `max` starts per window. A `max` of 0 means no limit, and the methods must not be called then.
+    """Allows `max` starts per window. A `max` of 0 means no limit, and the methods must not be
+    called then.
 
     A strict limit uses `sliding_window` instead of these methods.
     """
@@ -31,7 +32,9 @@ class RateLimit(msgspec.Struct, frozen=True, array_like=True):
         return max(0, level - max(0, now_ms - at_ms) * self.max) + starts * self.window_ms
 
     def level_without(self, level: int, started_ms: int, now_ms: int) -> int:
-        """Return the level without one earlier start. After a whole window, its token has been replaced anyway."""
+        """Return the level without one earlier start. After a whole window, its token has been
+        replaced anyway.
+        """
         return max(0, level - self.window_ms) if now_ms - started_ms < self.window_ms else level
 
     def tokens(self, level: int, at_ms: int, now_ms: int) -> int:

@@ -74,7 +74,9 @@ class Fields(msgspec.Struct, frozen=True):
 
     @property
     def matches_any_date(self) -> bool:
-        """Whether a matching date exists. Any weekday occurs eventually, even a fifth one in February."""
+        """Whether a matching date exists. Any weekday occurs eventually, even a fifth one in
+        February.
+        """
         return self.weekday_given or any(self.days_of(_LEAP_YEAR, month) for month in self.months)
 
     def days_of(self, year: int, month: int) -> Sequence[int]:
@@ -104,7 +106,9 @@ class Fields(msgspec.Struct, frozen=True):
 
 
 class _Field(msgspec.Struct, frozen=True):
-    """The bounds of one cron field. `names` holds the names of `low` and `high`, if the field has names."""
+    """The bounds of one cron field. `names` holds the names of `low` and `high`, if the field has
+    names.
+    """
 
     label: str
     low: int
@@ -129,7 +133,9 @@ _FIELDS: Final = (_SECOND, _MINUTE, _HOUR, _DAY, _MONTH, _WEEKDAY)
 
 
 def normalize(text: str) -> str:
-    """Strip an expression and convert it to upper case. Raise Invalid if it is too long or is not ASCII."""
+    """Strip an expression and convert it to upper case. Raise Invalid if it is too long or is not
+    ASCII.
+    """
     if len(text) > MAX_BYTES:
         raise Invalid("cron", f"the expression must be at most {MAX_BYTES} bytes")
     if not text.isascii():
@@ -139,7 +145,9 @@ def normalize(text: str) -> str:
 
 
 def parse(text: str) -> Fields:
-    """Parse a five-field or six-field expression, or a macro such as `@daily`. Raise Invalid if it is malformed."""
+    """Parse a five-field or six-field expression, or a macro such as `@daily`. Raise Invalid if it
+    is malformed.
+    """
     seconds, minutes, hours, days, months, weekdays = _split(text)
     try:
         return Fields(
@@ -164,7 +172,9 @@ def parse(text: str) -> Fields:
 
 
 def warnings(text: str) -> list[str]:
-    """Return warnings about parts of a valid expression that probably do not mean what the author intended."""
+    """Return warnings about parts of a valid expression that probably do not mean what the author
+    intended.
+    """
     messages = [_AWS_ADVICE] if _is_aws_style(text) else []
     messages += [
         f"The step in {item!r} is larger than the {field.label} field, so it matches only {field.label} "

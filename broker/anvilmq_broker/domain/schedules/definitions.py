@@ -24,7 +24,9 @@ DRY_RUN_UID: Final = "dry-run"
 
 
 class Upserted(msgspec.Struct, frozen=True):
-    """The result of an upsert. If nothing needs to be written, `after` is the same object as the stored scheduler."""
+    """The result of an upsert. If nothing needs to be written, `after` is the same object as the
+    stored scheduler.
+    """
 
     outcome: UpsertOutcome
     after: Scheduler
@@ -33,7 +35,9 @@ class Upserted(msgspec.Struct, frozen=True):
 def upsert(
     stored: Scheduler | None, command: UpsertScheduler, new_uid: Callable[[], str], now_ms: int
 ) -> Upserted | Rejection:
-    """Create or update a scheduler idempotently (rule 6.7). `new_uid` is called only if one is actually created."""
+    """Create or update a scheduler idempotently (rule 6.7). `new_uid` is called only if one is
+    actually created.
+    """
     if stored is None:
         uid = DRY_RUN_UID if command.dry_run else new_uid()
         return Upserted(UpsertOutcome.CREATED, _create(command, uid, now_ms))
@@ -63,7 +67,9 @@ def upsert(
 
 
 def suspend(stored: Scheduler, suspended: bool, now_ms: int) -> Scheduler | Rejection:
-    """Suspend or resume a scheduler, returning `stored` if nothing changes. Resuming restarts it from now."""
+    """Suspend or resume a scheduler, returning `stored` if nothing changes. Resuming restarts it
+    from now.
+    """
     if stored.owner is not None:
         return rejections.owned_by_crd(
             stored.name, stored.owner, "suspend" if suspended else "resume"
@@ -74,7 +80,9 @@ def suspend(stored: Scheduler, suspended: bool, now_ms: int) -> Scheduler | Reje
 
 
 def reanchored(stored: Scheduler, now_ms: int) -> Scheduler:
-    """Restart the schedule after a large backward clock step, if that makes the next tick earlier (rule 6.4)."""
+    """Restart the schedule after a large backward clock step, if that makes the next tick earlier
+    (rule 6.4).
+    """
     after = scheduler.anchored(stored, now_ms)
     if after.next_tick_ms is None:
         return stored
@@ -94,7 +102,9 @@ def listed_size(spec: SchedulerSpec) -> int:
 
 
 def record(stored: Scheduler, last_state: int) -> SchedulerRecord:
-    """Convert a scheduler to its query result. `last_state` is the last run's state, or 0 if it was removed."""
+    """Convert a scheduler to its query result. `last_state` is the last run's state, or 0 if it was
+    removed.
+    """
     return SchedulerRecord(
         name=stored.name,
         spec=replace(stored.spec, suspended=stored.suspended),

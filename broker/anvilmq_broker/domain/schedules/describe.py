@@ -63,7 +63,9 @@ def preview(spec: SchedulerSpec, after_ms: int, count: int) -> Preview:
 
 
 def description(timing: schedule.Schedule) -> str:
-    """Describe a schedule in English, such as "Every 15 minutes from 09:00 to 17:59, Monday to Friday"."""
+    """Describe a schedule in English, such as "Every 15 minutes from 09:00 to 17:59, Monday to
+    Friday".
+    """
     if isinstance(timing, schedule.Every):
         shift = f", shifted by {_duration(timing.offset_ms)}" if timing.offset_ms else ""
         return f"Every {_duration(timing.every_ms).removeprefix('1 ')}{shift}"
@@ -251,7 +253,9 @@ def _is_consecutive(values: Sequence[int]) -> bool:
 
 
 def _format_ranges(values: Iterable[int], name: Callable[[int], str]) -> str:
-    """Format sorted values, collapsing three or more consecutive ones into a range such as "1 to 3"."""
+    """Format sorted values, collapsing three or more consecutive ones into a range such as "1 to
+    3".
+    """
     parts: list[str] = []
     for _, group in groupby(enumerate(values), lambda pair: pair[1] - pair[0]):
         run = [value for _, value in group]

@@ -21,11 +21,14 @@ DEFAULT_ZONE: Final = "Etc/UTC"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SAMPLE_INTERVAL_S: Final = 3 * DAY_S
 _LAST_SAMPLE_S: Final = (date.max.toordinal() - 2 - EPOCH_ORDINAL) * DAY_S
-"""Later times overflow `datetime` east of Greenwich. No zone changes its offset in the last days of 9999."""
+"""Later times overflow `datetime` east of Greenwich. No zone changes its offset in the last days
+of 9999.
+"""
 _MAX_NAME_LENGTH: Final = 64
 _LONGEST_ABBREVIATION: Final = 5
 _NOT_ZONES: Final = frozenset({"localtime", "Factory"})
-"""Files in some zone databases that are not real zones: the machine's local zone and a placeholder."""
+"""Files in some zone databases that are not real zones: the machine's local zone and a placeholder.
+"""
 
 
 class UnknownZone(ValueError):
@@ -37,7 +40,9 @@ class UnknownZone(ValueError):
 
 
 def get_zone(name: str) -> ZoneInfo:
-    """Return the zone with this IANA name, or UTC if the name is empty. Raise UnknownZone if it does not exist."""
+    """Return the zone with this IANA name, or UTC if the name is empty. Raise UnknownZone if it
+    does not exist.
+    """
     name = name or DEFAULT_ZONE
     # ZoneInfo alone would also accept "posixrules", "right/UTC" and, on some systems, names in the
     # wrong case.
@@ -121,7 +126,9 @@ def _year(at_s: int) -> int:
 
 @lru_cache(maxsize=4096)
 def _periods_in_year(zone_name: str, year: int) -> tuple[tuple[int, int, int], ...]:
-    """Split a UTC year into periods. Sampling every third day is enough, as no zone has changed twice in six days."""
+    """Split a UTC year into periods. Sampling every third day is enough, as no zone has changed
+    twice in six days.
+    """
     zone = get_zone(zone_name)
     begin = (date(year, 1, 1).toordinal() - EPOCH_ORDINAL) * DAY_S
     end = (date(year, 12, 31).toordinal() + 1 - EPOCH_ORDINAL) * DAY_S

@@ -1,4 +1,6 @@
-"""Decides how long after a tick a scheduler can go without a successful run before it is overdue (rule 6.12)."""
+"""Decides how long after a tick a scheduler can go without a successful run before it is overdue
+(rule 6.12).
+"""
 
 from __future__ import annotations
 
@@ -12,7 +14,9 @@ from anvilmq_broker.domain.schedules import schedule
 MIN_DEFAULT_MS: Final = 3_600_000
 MAX_DEFAULT_MS: Final = 86_400_000
 _SAMPLE_START_MS: Final = 1_893_456_000_000
-"""The start of 2030. Sampling from a fixed time keeps the allowance of an irregular schedule constant."""
+"""The start of 2030. Sampling from a fixed time keeps the allowance of an irregular schedule
+constant.
+"""
 _SAMPLE_TICKS: Final = 8
 
 

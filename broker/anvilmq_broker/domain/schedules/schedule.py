@@ -1,4 +1,5 @@
-"""Calculate the ticks (scheduled fire times) of cron, interval and manual schedules (rules 6.1, 6.4 and 6.5).
+"""Calculate the ticks (scheduled fire times) of cron, interval and manual schedules (rules 6.1, 6.4
+and 6.5).
 
 For cron schedules, time is divided into periods with a constant UTC offset. Ticks within a period
 are counted arithmetically, so the cost depends on the number of days and not on the number of
@@ -35,7 +36,9 @@ _FIRST_MS: Final = -86_400_000
 _DAY_S: Final = localtime.DAY_S
 _YEAR_S: Final = 366 * _DAY_S
 _SEARCH_S: Final = 41 * _YEAR_S
-"""How far ahead to search. The rarest date, a fifth Monday in February, can take 40 years (2088 to 2128)."""
+"""How far ahead to search. The rarest date, a fifth Monday in February, can take 40 years (2088 to
+2128).
+"""
 _LOOK_BACK_S: Final = 3 * _DAY_S
 _LAST_DAY: Final = date.max.toordinal() - localtime.EPOCH_ORDINAL
 
@@ -54,7 +57,9 @@ class Timing(Protocol):
 
 
 class Every(msgspec.Struct, frozen=True):
-    """A fixed interval that ticks at `offset_ms + n * every_ms` after the Unix epoch, regardless of the time zone."""
+    """A fixed interval that ticks at `offset_ms + n * every_ms` after the Unix epoch, regardless of
+    the time zone.
+    """
 
     every_ms: int
     offset_ms: int = 0
@@ -145,7 +150,8 @@ class Cron(msgspec.Struct, frozen=True):
         )
 
     def matches_in_gap(self, end_ms: int) -> tuple[int, int] | None:
-        """Return the first and last scheduled times that were skipped by a daylight saving gap ending at `end_ms`.
+        """Return the first and last scheduled times that were skipped by a daylight saving gap
+        ending at `end_ms`.
 
         Return None if no gap ends then, the gap contains no scheduled time, or the hour is a
         wildcard.
@@ -182,7 +188,9 @@ class Cron(msgspec.Struct, frozen=True):
                 yield _WallRange(low, high, offset)
 
     def _days(self, first: int, last: int) -> Iterator[int]:
-        """Yield the matching days from `first` to `last`, in either direction, as days since the epoch."""
+        """Yield the matching days from `first` to `last`, in either direction, as days since the
+        epoch.
+        """
         step = 1 if first <= last else -1
         low, high = min(first, last), min(max(first, last), _LAST_DAY)
         if low > high:
@@ -239,7 +247,9 @@ class Cron(msgspec.Struct, frozen=True):
         return total
 
     def _match(self, index: int) -> int | None:
-        """Return the second of the day for the match with this index, or None if the index is out of range."""
+        """Return the second of the day for the match with this index, or None if the index is out
+        of range.
+        """
         fields = self.fields
         in_hour = len(fields.minutes) * len(fields.seconds)
         if not 0 <= index < len(fields.hours) * in_hour:

@@ -1,4 +1,5 @@
-"""Decide which ticks of a scheduler fire, which are missed, and how edits affect the next tick (rules 6.2 to 6.5).
+"""Decide which ticks of a scheduler fire, which are missed, and how edits affect the next tick
+(rules 6.2 to 6.5).
 
 Ticks that became due while the broker was down follow the scheduler's catch-up policy. All later
 ticks fire. If a schedule becomes invalid, for example because its time zone was removed, only that
@@ -22,7 +23,9 @@ from anvilmq_broker.domain.schedules import localtime, schedule
 from anvilmq_broker.domain.state import CatchUp
 
 MAX_LIVE_RUNS: Final = 1_000
-"""Maximum ticks that a scheduler fires per loop iteration, excluding catch-up. The rest fire in later iterations."""
+"""Maximum ticks that a scheduler fires per loop iteration, excluding catch-up. The rest fire in
+later iterations.
+"""
 _JUST_DUE_MS: Final = 1_000
 _MAX_ZONE_SHIFT_MS: Final = 86_400_000
 _MAX_CACHED_TIMINGS: Final = 16_384
@@ -80,13 +83,17 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 def timing(spec: SchedulerSpec) -> schedule.Schedule:
-    """Return the parsed schedule of a spec from the cache. Raise schedule.Invalid if it cannot be parsed."""
+    """Return the parsed schedule of a spec from the cache. Raise schedule.Invalid if it cannot be
+    parsed.
+    """
     cached = _cached_timing(spec)
     return cached.timing if isinstance(cached, _CachedTiming) else cached
 
 
 def content_hash(spec: SchedulerSpec, suspended: bool) -> str:
-    """Identify a version of a spec for clients. Compare specs by value instead, because new fields change the hash."""
+    """Identify a version of a spec for clients. Compare specs by value instead, because new fields
+    change the hash.
+    """
     canonical = msgspec.msgpack.Encoder(order="deterministic").encode(
         replace(spec, suspended=suspended)
     )
@@ -94,7 +101,9 @@ def content_hash(spec: SchedulerSpec, suspended: bool) -> str:
 
 
 def edited(scheduler: Scheduler, spec: SchedulerSpec, suspended: bool, now_ms: int) -> Scheduler:
-    """Apply a new spec. If the timing changed or the scheduler was resumed, restart it from now (rule 6.5)."""
+    """Apply a new spec. If the timing changed or the scheduler was resumed, restart it from now
+    (rule 6.5).
+    """
     after = replace(
         scheduler,
         spec=spec,
@@ -127,7 +136,8 @@ def _same_timing(one: SchedulerSpec, other: SchedulerSpec) -> bool:
 
 
 def next_tick(scheduler: Scheduler, after_ms: int) -> int | None:
-    """Return the first tick after `after_ms` that the start time, end time, run limit and suspension allow.
+    """Return the first tick after `after_ms` that the start time, end time, run limit and
+    suspension allow.
 
     Raises:
         schedule.Invalid: The schedule cannot be parsed.
@@ -201,7 +211,8 @@ def plan(scheduler: Scheduler, now_ms: int, serving_since_ms: int) -> Plan:
 
 
 def realigned(scheduler: Scheduler) -> Scheduler:
-    """Move the next tick earlier if new time zone data has done so, or return `scheduler` (rule 6.4).
+    """Move the next tick earlier if new time zone data has done so, or return `scheduler` (rule
+    6.4).
 
     The nearest tick stands for the stored one. A farther one may already have run under the old
     data. A tick that has moved later needs no change, because `plan` finds it after the stored one.
@@ -240,7 +251,9 @@ def fired(scheduler: Scheduler, tick_ms: int, run: JobRef) -> Scheduler:
 
 
 def skipped(scheduler: Scheduler, problem_reason: str = "", problem_message: str = "") -> Scheduler:
-    """Record that a tick created no run, because of either the concurrency policy or the given problem."""
+    """Record that a tick created no run, because of either the concurrency policy or the given
+    problem.
+    """
     after = replace(scheduler, skipped_count=scheduler.skipped_count + 1)
     if problem_reason:
         return replace(after, problem_reason=problem_reason, problem_message=problem_message)
@@ -300,7 +313,9 @@ def _plan(
 def _last_due(
     scheduler: Scheduler, timing: schedule.Timing, first_ms: int, by_ms: int
 ) -> int | None:
-    """Return the last tick that is due by `by_ms`. Jitter preserves order, so all earlier ticks are due too."""
+    """Return the last tick that is due by `by_ms`. Jitter preserves order, so all earlier ticks are
+    due too.
+    """
     last = timing.last_until(min(by_ms, scheduler.spec.end_at_ms or by_ms), first_ms - 1)
     if last is not None and _due_ms(scheduler, timing, last) > by_ms:
         last = timing.last_until(last - 1, first_ms - 1)
@@ -310,7 +325,9 @@ def _last_due(
 def _catch_up(
     scheduler: Scheduler, timing: schedule.Timing, first_ms: int, last_ms: int
 ) -> tuple[list[int], int]:
-    """Apply the catch-up policy to a period of downtime. Return the ticks to fire and the number missed."""
+    """Apply the catch-up policy to a period of downtime. Return the ticks to fire and the number
+    missed.
+    """
     total = timing.count(first_ms - 1, last_ms)
     max_runs = {CatchUp.LATEST: 1, CatchUp.NONE: 0, CatchUp.ALL: scheduler.spec.max_catch_up_runs}[
         scheduler.spec.catch_up
@@ -354,7 +371,9 @@ def _parse_timing(
 
 
 class _CachedTiming:
-    """Caches recent results, because schedulers that share an expression make identical calls at each tick."""
+    """Caches recent results, because schedulers that share an expression make identical calls at
+    each tick.
+    """
 
     __slots__ = ("_last_cache", "_next_cache", "count", "timing")
 
@@ -391,7 +410,9 @@ def _next_after(timing: schedule.Timing, after_ms: int) -> int | None:
 
 
 def _try_recover(scheduler: Scheduler, now_ms: int) -> Scheduler:
-    """Restart a scheduler that was stopped by an invalid schedule, if the schedule has become valid."""
+    """Restart a scheduler that was stopped by an invalid schedule, if the schedule has become
+    valid.
+    """
     if scheduler.problem_reason in _SCHEDULE_PROBLEMS and not scheduler.suspended:
         after = anchored(scheduler, now_ms)
         return scheduler if after.next_tick_ms is None else after

@@ -169,7 +169,9 @@ def skipped(record: TickRecord, cause: str) -> TickRecord:
 def of_period(
     scheduler_id: int, spec: SchedulerSpec, first_ms: int, last_ms: int, cause: str | None = None
 ) -> TickRecord:
-    """Return a range of missed ticks, or of skipped ones if it has a cause. Pass it through `clip`."""
+    """Return a range of missed ticks, or of skipped ones if it has a cause. Pass it through
+    `clip`.
+    """
     timing = (spec.cron, spec.time_zone, spec.every_ms, spec.offset_ms)
     return TickRecord(
         scheduler_id,
@@ -296,7 +298,9 @@ def _start_of(day: int, zone_name: str) -> int:
 
 
 def _decode_timing(encoded: str) -> schedule.Schedule:
-    """Return a range's schedule. It has no ticks if it has become invalid, as after its zone is removed."""
+    """Return a range's schedule. It has no ticks if it has become invalid, as after its zone is
+    removed.
+    """
     cron, time_zone, every_ms, offset_ms = msgspec.json.decode(encoded)
     spec = SchedulerSpec(cron=cron, time_zone=time_zone, every_ms=every_ms, offset_ms=offset_ms)
     try:

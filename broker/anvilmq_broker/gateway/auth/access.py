@@ -183,7 +183,8 @@ RULES: Final[Mapping[str, Rule]] = {
 
 
 def check(rule: Rule, caller: Caller, request: Message | None) -> None:
-    """Run the authorization checks that need no stored data. Pass None as the request of a streaming call.
+    """Run the authorization checks that need no stored data. Pass None as the request of a
+    streaming call.
 
     Raises:
         Rejected: The caller lacks a required scope.

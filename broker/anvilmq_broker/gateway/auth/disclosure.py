@@ -11,7 +11,9 @@ from anvilmq_common.tokens_file import SCOPES
 
 
 def for_caller(rejection: Rejection, caller: Caller, scopes: tuple[str, ...]) -> Rejection:
-    """Name the token in an authorization error, and hide the details of a job in an unauthorized queue."""
+    """Name the token in an authorization error, and hide the details of a job in an unauthorized
+    queue.
+    """
     metadata = dict(rejection.metadata or {})
     if (queue := metadata.pop("queue", None)) is None:
         return rejection

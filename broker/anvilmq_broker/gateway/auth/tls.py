@@ -1,4 +1,6 @@
-"""TLS credentials that reload when their files change, so renewing a certificate needs no restart."""
+"""TLS credentials that reload when their files change, so renewing a certificate needs no
+restart.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,9 @@ _FILES: Final = Kind("tls", "tls_files_reloaded", "tls_files_unreadable")
 
 
 class TlsFiles(msgspec.Struct, frozen=True):
-    """Paths of the PEM files. If `client_ca` is set, clients must present a certificate signed by that CA."""
+    """Paths of the PEM files. If `client_ca` is set, clients must present a certificate signed by
+    that CA.
+    """
 
     cert: Path
     key: Path

@@ -41,7 +41,9 @@ class Caller:
         self._decisions: dict[tuple[tuple[str, ...], str], bool] = {}
 
     def scoped(self, client_id: str) -> str:
-        """Append this caller's identity tag to a producer ID or worker ID. An empty ID stays empty."""
+        """Append this caller's identity tag to a producer ID or worker ID. An empty ID stays
+        empty.
+        """
         return client_id and client_id + self._identity_tag
 
     def allows(self, scopes: tuple[str, ...], queue: str) -> bool:
@@ -61,7 +63,9 @@ class Caller:
         return allowed
 
     def patterns(self, scopes: tuple[str, ...]) -> list[str] | None:
-        """Return the queue patterns for which any of the scopes is granted, or None if they cover every queue."""
+        """Return the queue patterns for which any of the scopes is granted, or None if they cover
+        every queue.
+        """
         patterns = sorted({pattern for scope in scopes for pattern in self.grants.get(scope, ())})
         return None if any(not pattern.strip("*") for pattern in patterns) else patterns
 
@@ -80,7 +84,9 @@ class Authenticator(Protocol):
     """Identifies the caller of an RPC."""
 
     def authenticate(self, metadata: Mapping[str, str]) -> Caller:
-        """Return the caller for the request metadata, or raise Rejected if the token is missing or invalid."""
+        """Return the caller for the request metadata, or raise Rejected if the token is missing or
+        invalid.
+        """
 
     def current(self, caller: Caller) -> Caller | None:
         """Return the caller with its current permissions, or None if its token has been revoked."""
@@ -100,7 +106,9 @@ class Open:
 
 
 class Tokens:
-    """Authenticates against a fixed set of tokens. They are looked up by SHA-256 to prevent timing attacks."""
+    """Authenticates against a fixed set of tokens. They are looked up by SHA-256 to prevent timing
+    attacks.
+    """
 
     def __init__(self, callers: Mapping[bytes, Caller]) -> None:
         self._callers = callers
@@ -118,7 +126,9 @@ class Tokens:
 
 
 class TokensFile:
-    """Authenticates against a reloadable file. If the file becomes invalid, the previous tokens stay in effect."""
+    """Authenticates against a reloadable file. If the file becomes invalid, the previous tokens
+    stay in effect.
+    """
 
     def __init__(self, path: Path, files: ReloadedFiles | None = None) -> None:
         """Load the file, or raise TokensInvalid."""
@@ -139,7 +149,9 @@ class TokensFile:
         return self._tokens.current(caller)
 
     def reload_if_changed(self, on_reload: Callable[[], None]) -> None:
-        """Reload the file if it has changed, and call `on_reload` once the new tokens are in effect."""
+        """Reload the file if it has changed, and call `on_reload` once the new tokens are in
+        effect.
+        """
         if (tokens := self._file.current()) is not self._tokens:
             self._tokens = tokens
             on_reload()
@@ -150,7 +162,9 @@ def _parse_file(contents: Contents) -> Tokens:
 
 
 def parse_tokens(text: str) -> dict[bytes, Caller]:
-    """Parse the YAML of a tokens file and return its callers by token digest, or raise TokensInvalid."""
+    """Parse the YAML of a tokens file and return its callers by token digest, or raise
+    TokensInvalid.
+    """
     return {entry.digest: _caller(entry) for entry in tokens_file.parse(text)}
 
 

@@ -16,7 +16,9 @@ MAX_TTL_MS: Final = 30 * 86_400_000
 
 
 def parse_deduplication(spec: types_pb2.JobSpec) -> Deduplication:
-    """Validate a JobSpec's `deduplication` field, which must be set. Field paths in errors are relative to the spec."""
+    """Validate a JobSpec's `deduplication` field, which must be set. Field paths in errors are
+    relative to the spec.
+    """
     option = spec.deduplication
     validate.key(option.id, "deduplication.id")
     try:

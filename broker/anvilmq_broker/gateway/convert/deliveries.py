@@ -19,7 +19,9 @@ DELIVERY_OVERHEAD_BYTES: Final = 1_024
 _SHARED: Final = (
     "queue", "name", "content_type", "attempt", "max_attempts", "lease_ms", "attempt_timeout_ms", "pool", "starts"
 )  # fmt: skip
-"""Fields that most deliveries have in common. Merging them as bytes is faster than setting each one."""
+"""Fields that most deliveries have in common. Merging them as bytes is faster than setting each
+one.
+"""
 _shared_fields: Final = attrgetter(*_SHARED)
 
 
@@ -95,7 +97,9 @@ def max_encoded_size(delivery: Delivery) -> int:
 
 
 def count_fitting(deliveries: Sequence[Delivery], max_bytes: int, max_count: int) -> int:
-    """Return how many leading deliveries fit in one response. The first one always counts, whatever its size."""
+    """Return how many leading deliveries fit in one response. The first one always counts, whatever
+    its size.
+    """
     remaining = max_bytes
     for index, delivery in enumerate(deliveries):
         remaining -= max_encoded_size(delivery)

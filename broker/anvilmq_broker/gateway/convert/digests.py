@@ -1,4 +1,5 @@
-"""Request digests, which detect an idempotency key that is reused for a different request (rule 2.1).
+"""Request digests, which detect an idempotency key that is reused for a different request (rule
+2.1).
 
 Digests are stored, so their encoding must not change between releases.
 """
@@ -39,7 +40,9 @@ def call_digest(
 
 
 def content_digest(content: Content) -> bytes:
-    """Hash canonical content. It is encoded with msgpack because protobuf's encoding can vary between versions."""
+    """Hash canonical content. It is encoded with msgpack because protobuf's encoding can vary
+    between versions.
+    """
     return hashlib.sha256(msgspec.msgpack.encode(content)).digest()
 
 
@@ -59,7 +62,9 @@ def canonical_content(message: Message) -> Content:
 
 
 def with_payload(job: Content, data: bytes) -> Content:
-    """Return the canonical content of a validated job spec, given its content without the payload."""
+    """Return the canonical content of a validated job spec, given its content without the
+    payload.
+    """
     # The payload follows the queue and name, which every valid job has.
     return [*job[:4], _DATA, data, *job[4:]] if data else job
 

@@ -26,7 +26,9 @@ _CURSOR: Final = re.compile(r"e([0-9a-f]{13})([0-9a-f]{12})[0-9a-f]{4}")
 
 
 def format_cursor(position: Position) -> str:
-    """Encode a position with a checksum. Clients store cursors, so every release must be able to read this format."""
+    """Encode a position with a checksum. Clients store cursors, so every release must be able to
+    read this format.
+    """
     text = f"e{position.number:013x}{position.at_ms:012x}"
     return f"{text}{zlib.crc32(text.encode()) & 0xFFFF:04x}"
 

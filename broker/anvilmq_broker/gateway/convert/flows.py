@@ -1,4 +1,6 @@
-"""Conversion between protobuf flow trees and the flat, pre-order node lists that the engine uses."""
+"""Conversion between protobuf flow trees and the flat, pre-order node lists that the engine
+uses.
+"""
 
 from __future__ import annotations
 
@@ -43,11 +45,15 @@ _MERGED: Final = pb.AddFlowMergeRequest.CHILDREN_FIELD_NUMBER
 _validate_key: Final = lru_cache(maxsize=1_024)(validate.name)
 
 Path = tuple["Path | str", int]
-"""A node's location, as its parent's path and its index among its siblings. It is formatted only for errors."""
+"""A node's location, as its parent's path and its index among its siblings. It is formatted only
+for errors.
+"""
 
 
 class FlowParser:
-    """Validates, authorizes and flattens the nodes of one flow. Parsing clears the payloads in the request."""
+    """Validates, authorizes and flattens the nodes of one flow. Parsing clears the payloads in the
+    request.
+    """
 
     def __init__(self, bounds: Limits, cache: ShapeCache, authorize: Callable[[str], None]) -> None:
         self._bounds = bounds
@@ -68,7 +74,9 @@ class FlowParser:
         return self._with_digest(content, call_digest(root, f"{path}.call_digest"))
 
     def read_template(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
-        """Parse the tree of a template. Its nodes get no digest, because each run computes its own."""
+        """Parse the tree of a template. Its nodes get no digest, because each run computes its
+        own.
+        """
         if root.HasField("graph"):
             self._nodes = self._parse_graph(root, path)
         else:
@@ -77,7 +85,9 @@ class FlowParser:
         return self._nodes
 
     def read_merge(self, request: pb.AddFlowMergeRequest) -> list[NewNode]:
-        """Parse the subtrees to attach to an existing job. Each needs a key so that a retry can be recognized."""
+        """Parse the subtrees to attach to an existing job. Each needs a key so that a retry can be
+        recognized.
+        """
         for index, child in enumerate(request.children):
             if not child.key:
                 raise required(f"children[{index}].key")
@@ -175,7 +185,9 @@ class FlowParser:
         return canonical_content(node)
 
     def _read_job(self, spec: types_pb2.JobSpec) -> tuple[NewJob, Content]:
-        """Return a job and its canonical content. Jobs that differ only in their payload are validated once."""
+        """Return a job and its canonical content. Jobs that differ only in their payload are
+        validated once.
+        """
         data, bounds = spec.data, self._bounds
         if len(data) > bounds.max_payload_bytes:
             raise data_too_large(data, bounds)

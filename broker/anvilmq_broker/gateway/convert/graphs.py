@@ -39,11 +39,14 @@ MAX_PARALLELISM: Final = 1_000_000
 MAX_CONDITION_BYTES: Final = 16 * limits.KIB
 _DEFAULT_NAME: Final = "flow"
 _NO_QUEUE: Final = "flow"
-"""A placeholder for the queue of a graph that has only templates. The engine looks up the real one."""
+"""A placeholder for the queue of a graph that has only templates. The engine looks up the real one.
+"""
 
 
 class ReadJob(Protocol):
-    """Validates and authorizes a job. It raises Rejected with a field path that is relative to the job."""
+    """Validates and authorizes a job. It raises Rejected with a field path that is relative to the
+    job.
+    """
 
     def __call__(self, spec: types_pb2.JobSpec, *, authorize: bool = True) -> NewJob: ...
 
@@ -51,7 +54,9 @@ class ReadJob(Protocol):
 def parse_graph(
     root: types_pb2.FlowNode, path: str, read_job: ReadJob, bounds: limits.Limits
 ) -> list[NewNode]:
-    """Return the root and the steps of a graph. `graph.check` validates how the steps refer to each other."""
+    """Return the root and the steps of a graph. `graph.check` validates how the steps refer to each
+    other.
+    """
     if root.HasField("job") or root.children or root.HasField("template"):
         raise invalid(
             f"{path}.graph", "cannot be combined with job or children; set either a graph or a tree"

@@ -16,7 +16,9 @@ _MAX_ZONE_BYTES: Final = 256
 
 
 def parse_run_time(at_ms: int) -> int:
-    """Validate and return the time that a run is for, in epoch milliseconds. 0 means that it is unset."""
+    """Validate and return the time that a run is for, in epoch milliseconds. 0 means that it is
+    unset.
+    """
     return validate.number(at_ms, "run_time_ms", 0, _MAX_TIME_MS)
 
 
@@ -32,7 +34,9 @@ def parse_time_zone(name: str) -> str:
 
 
 def run_time_message(at_ms: int, time_zone: str) -> flow_service_pb2.RunTime | None:
-    """Convert the time that a run is for to protobuf, or return None if `at_ms` is 0 because the flow has none."""
+    """Convert the time that a run is for to protobuf, or return None if `at_ms` is 0 because the
+    flow has none.
+    """
     if not at_ms:
         return None
     return flow_service_pb2.RunTime(
@@ -41,7 +45,9 @@ def run_time_message(at_ms: int, time_zone: str) -> flow_service_pb2.RunTime | N
 
 
 def _local_date(at_ms: int, time_zone: str) -> str:
-    """Return the ISO date of an instant in a time zone, or an empty string if the zone is missing or unknown."""
+    """Return the ISO date of an instant in a time zone, or an empty string if the zone is missing
+    or unknown.
+    """
     if not time_zone:
         return ""
     try:

@@ -18,7 +18,9 @@ _COMPLETE: Final = SettleOutcome.COMPLETE
 
 
 def parse_lease(item: Any) -> LeaseRef:
-    """Parse the `job_id` and `lease_token` fields of a message. A malformed lease is rejected as LEASE_LOST."""
+    """Parse the `job_id` and `lease_token` fields of a message. A malformed lease is rejected as
+    LEASE_LOST.
+    """
     job_id, token = item.job_id, item.lease_token
     if not job_id:
         raise required("job_id")
@@ -111,7 +113,9 @@ def _parse_other_outcome(
 
 
 def _check_result(result: bytes, content_type: str, max_bytes: int) -> str:
-    """Validate a result and return its content type, which is stored as an empty string for JSON."""
+    """Validate a result and return its content type, which is stored as an empty string for
+    JSON.
+    """
     if len(result) > max_bytes:
         raise payload_too_large(
             "result",

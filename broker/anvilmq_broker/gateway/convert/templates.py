@@ -39,7 +39,9 @@ _PER_RUN: Final = {
 
 
 def parse_template(parser: FlowParser, template: pb.FlowTemplate) -> TemplateSpec:
-    """Parse a template and authorize the queue of each node. An invalid node is reported as TEMPLATE_INVALID."""
+    """Parse a template and authorize the queue of each node. An invalid node is reported as
+    TEMPLATE_INVALID.
+    """
     validate.queue(template.name, "template.name")
     if not template.HasField("root"):
         raise required("template.root")
@@ -119,7 +121,9 @@ def _reject_per_run_fields(node: types_pb2.FlowNode, path: str) -> None:
 
 
 def template_message(record: TemplateRecord) -> pb.FlowTemplate:
-    """Convert a stored template. Records from a listing have no nodes, so their root is left unset."""
+    """Convert a stored template. Records from a listing have no nodes, so their root is left
+    unset.
+    """
     message = pb.FlowTemplate(
         name=record.name,
         description=record.spec.description,

@@ -13,12 +13,16 @@ from anvilmq_broker.ipc.fair_share import MAX_OVERSHOOT, FairShare
 SMALL_REQUEST_BYTES: Final = 32 * KIB
 """Requests up to this size are not counted, so large ones cannot crowd them out."""
 SHARED_BYTES: Final = 6 * MIB
-"""Above this many bytes in flight, each connection gets an equal share. The hard limit is four times this value."""
+"""Above this many bytes in flight, each connection gets an equal share. The hard limit is four
+times this value.
+"""
 _BYTES_PER_FLOW_NODE: Final = 600
 
 
 class RequestBudget:
-    """Admits large requests before they are parsed. Workers have their own budget, so adds cannot block settlements."""
+    """Admits large requests before they are parsed. Workers have their own budget, so adds cannot
+    block settlements.
+    """
 
     def __init__(self, limits: Limits) -> None:
         self._workers = FairShare(SHARED_BYTES)
@@ -29,7 +33,9 @@ class RequestBudget:
         )
 
     def take(self, method: Method, data: bytes, source: str) -> int:
-        """Count a request and return the amount to release afterwards. Raises Rejected if it does not fit."""
+        """Count a request and return the amount to release afterwards. Raises Rejected if it does
+        not fit.
+        """
         if len(data) <= SMALL_REQUEST_BYTES:
             return 0
         share = self._share(method)

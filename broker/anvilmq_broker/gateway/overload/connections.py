@@ -1,4 +1,6 @@
-"""Counts client connections and reports when they reach the limit, which gRPC enforces without telling the gateway."""
+"""Counts client connections and reports when they reach the limit, which gRPC enforces without
+telling the gateway.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,9 @@ _INTERVAL_MS: Final = 30_000
 
 
 class Connections:
-    """The client connections of one gateway. Creating this fits `usage.max_connections` to the limit on open files."""
+    """The client connections of one gateway. Creating this fits `usage.max_connections` to the
+    limit on open files.
+    """
 
     def __init__(self, usage: Usage, port: int) -> None:
         self._port = port
@@ -79,7 +83,9 @@ class Connections:
 
 
 def _raise_descriptor_limit(wanted: int) -> int:
-    """Raise the soft limit on open files, which is often only 1,024. Return how many of `wanted` are available."""
+    """Raise the soft limit on open files, which is often only 1,024. Return how many of `wanted`
+    are available.
+    """
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     soft, hard = (
         wanted if limit == resource.RLIM_INFINITY else min(limit, wanted) for limit in limits

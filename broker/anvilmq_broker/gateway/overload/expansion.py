@@ -19,7 +19,9 @@ from anvilmq_broker.gateway.errors import batch_too_large
 from anvilmq_broker.gateway.limits import KIB, MIB
 
 MAX_OVERHEAD_BYTES: Final = 64 * MIB
-"""Maximum memory that parsing may add to a request. An AddFlowBulk request with 100,000 jobs needs about 60% of it."""
+"""Maximum memory that parsing may add to a request. An AddFlowBulk request with 100,000 jobs needs
+about 60% of it.
+"""
 _MESSAGE_BYTES: Final = 200
 _ENTRY_BYTES: Final = 32
 _SMALL_FRAME_BYTES: Final = 512 * KIB
@@ -30,7 +32,9 @@ _FIXED_SIZES: Final = {1: 8, 5: 4}
 
 
 class _Field(NamedTuple):
-    """The memory overhead of one occurrence of a field. Its `message` is scanned if it exceeds `skip_bytes`."""
+    """The memory overhead of one occurrence of a field. Its `message` is scanned if it exceeds
+    `skip_bytes`.
+    """
 
     overhead: int
     message: Descriptor | None = None
@@ -41,7 +45,9 @@ _SCALAR: Final = _Field(_ENTRY_BYTES)
 
 
 def check_frame(message_type: type[Message], data: bytes) -> None:
-    """Raise Rejected if a stream's message has far more entries than a valid one. Small messages are not scanned."""
+    """Raise Rejected if a stream's message has far more entries than a valid one. Small messages
+    are not scanned.
+    """
     if len(data) > _SMALL_FRAME_BYTES:
         check(estimate_overhead(message_type, data, MAX_OVERHEAD_BYTES), MAX_OVERHEAD_BYTES)
 
@@ -59,7 +65,9 @@ def check(overhead: int, limit: int) -> None:
 
 
 def estimate_overhead(message_type: type[Message], data: bytes, limit: int) -> int:
-    """Estimate how many bytes parsing adds to the message. The scan stops once the result exceeds `limit`."""
+    """Estimate how many bytes parsing adds to the message. The scan stops once the result exceeds
+    `limit`.
+    """
     overhead = position = 0
     stack = [(len(data), _fields(message_type.DESCRIPTOR))]
     # The parser stops at the same malformed byte, and reports it.

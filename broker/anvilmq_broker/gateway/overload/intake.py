@@ -1,4 +1,5 @@
-"""Decides when to read a client's next message. Until then, HTTP/2 flow control keeps the message at the client.
+"""Decides when to read a client's next message. Until then, HTTP/2 flow control keeps the message
+at the client.
 
 A slot is permission to transfer one message. RPCs are divided by type into lanes, each with its own
 read slots.
@@ -21,7 +22,9 @@ from anvilmq_broker.gateway.overload.usage import Usage
 LARGE_MESSAGE_BYTES: Final = 512 * KIB
 RESPONSE_SLOTS: Final = 8
 MAX_WAITING_UNDER_PRESSURE: Final = 64
-"""While memory use is high and this many calls wait to be read, each connection may queue only one call."""
+"""While memory use is high and this many calls wait to be read, each connection may queue only one
+call.
+"""
 MIN_PAUSE_S: Final = 0.01
 MAX_PAUSE_S: Final = 0.5
 
@@ -29,7 +32,9 @@ Read = Callable[[], Awaitable[bytes | None]]
 
 
 class Lane(IntEnum):
-    """A class of requests with its own slots, so that bulk uploads cannot delay workers or health checks."""
+    """A class of requests with its own slots, so that bulk uploads cannot delay workers or health
+    checks.
+    """
 
     BULK = auto()
     ADD_STREAM = auto()
@@ -39,12 +44,16 @@ class Lane(IntEnum):
     OTHER = auto()
 
     def rejection(self) -> Rejected:
-        """Build the error for a call that does not fit. Workers and streams expect NOT_READY, and then reconnect."""
+        """Build the error for a call that does not fit. Workers and streams expect NOT_READY, and
+        then reconnect.
+        """
         return overloaded() if self in (Lane.BULK, Lane.OTHER) else low_memory()
 
 
 class _Sender(IntEnum):
-    """Classifies a connection by its previous request, which is the only clue to the size of its next one."""
+    """Classifies a connection by its previous request, which is the only clue to the size of its
+    next one.
+    """
 
     NEW = auto()
     SMALL = auto()
@@ -52,7 +61,9 @@ class _Sender(IntEnum):
 
 
 class Intake:
-    """Schedules the reads and queries of one gateway, so that large messages do not delay small ones."""
+    """Schedules the reads and queries of one gateway, so that large messages do not delay small
+    ones.
+    """
 
     def __init__(self, usage: Usage, call_later: CallLater) -> None:
         self.usage = usage
@@ -84,7 +95,9 @@ class Intake:
             slots.release(permit)
 
     async def accept(self, size: int, lane: Lane, source: str) -> None:
-        """Wait until a message that has been read may be parsed. Only large messages from producers wait."""
+        """Wait until a message that has been read may be parsed. Only large messages from producers
+        wait.
+        """
         if size > LARGE_MESSAGE_BYTES and lane not in (Lane.SESSION, Lane.WORKER):
             if source in self.usage.disconnected:
                 raise low_memory()
@@ -95,11 +108,14 @@ class Intake:
         self.usage.consumed[source] += size
 
     def join_convoy(self, lane: Lane) -> Awaitable[None]:
-        """Wait briefly for the small requests that are being read in this lane, so that the engine gets them together."""
+        """Wait briefly for the small requests that are being read in this lane, so that the engine
+        gets them together.
+        """
         return self._convoys[lane].join(is_last=self._slots[lane, _Sender.SMALL].is_idle)
 
     async def reserve_response(self, source: str) -> Callable[[], None]:
-        """Wait for a response slot and hold it until the current task, which also sends the response, finishes.
+        """Wait for a response slot and hold it until the current task, which also sends the
+        response, finishes.
 
         Returns:
             A function to call when the response is ready to be sent.
@@ -111,7 +127,9 @@ class Intake:
         return lambda: self._responses.start_transfer(permit)
 
     def _pause_parser(self, started_s: float) -> None:
-        """Give other calls as much time as the last large message took. Each needs several loop iterations."""
+        """Give other calls as much time as the last large message took. Each needs several loop
+        iterations.
+        """
         elapsed_s = time.perf_counter() - started_s
         if elapsed_s < MIN_PAUSE_S:
             self._parser.release()

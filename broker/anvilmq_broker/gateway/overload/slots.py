@@ -11,7 +11,9 @@ from anvilmq_broker.gateway.overload.usage import Usage
 
 CHECK_MS: Final = 100
 SLOW_MS: Final = 400
-"""A transfer gives up its slot after others have waited this long, so that a slow client cannot block them."""
+"""A transfer gives up its slot after others have waited this long, so that a slow client cannot
+block them.
+"""
 SLOW_UNDER_PRESSURE_MS: Final = 2_000
 
 Permit = asyncio.Future[None]

@@ -16,7 +16,9 @@ _BYTES_RECEIVED: Final = struct.Struct("128xQ")
 
 
 def bytes_received(port: int) -> dict[str, int]:
-    """Return the total bytes received on each connection to a local port, keyed by gRPC's name for the peer."""
+    """Return the total bytes received on each connection to a local port, keyed by gRPC's name for
+    the peer.
+    """
     totals = {}
     for source, connection in _connections(port):
         with suppress(OSError, struct.error):
@@ -39,7 +41,9 @@ def count_connections(port: int) -> int:
 
 
 def disconnect(port: int, sources: Collection[str]) -> None:
-    """Shut down the named connections to a local port. gRPC then cancels their calls and frees their buffers."""
+    """Shut down the named connections to a local port. gRPC then cancels their calls and frees
+    their buffers.
+    """
     for source, connection in _connections(port):
         if source in sources:
             with suppress(OSError):

@@ -11,7 +11,9 @@ from anvilmq_broker.gateway.limits import KIB, MIB
 
 DEFAULT_MEMORY_BYTES: Final = 256 * MIB
 CONNECTION_BYTES: Final = 56 * KIB
-"""The memory that an idle worker needs in the gateway, as measured by `make bench ARGS=connections`."""
+"""The memory that an idle worker needs in the gateway, as measured by
+`make bench ARGS=connections`.
+"""
 TLS_CONNECTION_BYTES: Final = 112 * KIB
 MAX_GROWING_CONNECTIONS: Final = 16_384
 MIN_REQUEST_BYTES: Final = 128 * MIB
@@ -24,7 +26,8 @@ STALLED_S: Final = 10.0
 
 
 class Usage:
-    """The resources that clients hold in one gateway. Its limits are proportional to `memory_bytes`.
+    """The resources that clients hold in one gateway. Its limits are proportional to
+    `memory_bytes`.
 
     If `grows` is set, the memory for connections is added to `memory_bytes`. Otherwise it is taken
     out of it.
@@ -99,7 +102,9 @@ class Usage:
         _subtract(self._calls, source, 1)
 
     def admits_response(self, source: str, size: int) -> bool:
-        """Return whether a response fits. If it does not, disconnect the clients that have stopped reading."""
+        """Return whether a response fits. If it does not, disconnect the clients that have stopped
+        reading.
+        """
         # Reserve half of the capacity for the connections that have read all of their responses.
         limit = self.max_unread_bytes // 2 if source in self.unread else self.max_unread_bytes
         if size <= SMALL_RESPONSE_BYTES or self.unread.total() < limit:

@@ -1,4 +1,6 @@
-"""Enforces a gateway's memory limit, which includes the buffers that gRPC fills on its own threads."""
+"""Enforces a gateway's memory limit, which includes the buffers that gRPC fills on its own
+threads.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +36,9 @@ _TRANSPORT_NICE: Final = 10
 
 
 class Watchdog:
-    """Compares resident memory with the HIGH and CRITICAL fractions of the limit, and with the limit itself."""
+    """Compares resident memory with the HIGH and CRITICAL fractions of the limit, and with the
+    limit itself.
+    """
 
     def __init__(self, usage: Usage, port: int) -> None:
         self._usage = usage
@@ -134,7 +138,9 @@ class Watchdog:
 
 @cache
 def _deprioritize_transport() -> None:
-    """Lower the priority of gRPC's threads, once. When CPU is scarce, they would fill memory between two checks."""
+    """Lower the priority of gRPC's threads, once. When CPU is scarce, they would fill memory
+    between two checks.
+    """
     nice = os.nice(0) + _TRANSPORT_NICE
     for thread in Path("/proc/self/task").iterdir():
         with suppress(OSError):

@@ -262,7 +262,9 @@ def _skip_fields(result: BulkResult) -> dict[str, Any]:
 
 
 def _retry_skip_fields(result: BulkResult) -> dict[str, Any]:
-    """Return the response fields that list the jobs skipped by a bulk retry or redrive, and its warnings."""
+    """Return the response fields that list the jobs skipped by a bulk retry or redrive, and its
+    warnings.
+    """
     return {
         **_skip_fields(result),
         # `ids` has the jobs that were skipped because their compensation may have undone their

@@ -124,7 +124,9 @@ def _added(root: types_pb2.FlowNode, nodes: list[NewNode], first: JobRef) -> dic
 
 
 def _bulk_error(rejection: Rejection) -> Exception:
-    """Attribute an engine rejection to the flow that caused it, unless it applies to the whole request."""
+    """Attribute an engine rejection to the flow that caused it, unless it applies to the whole
+    request.
+    """
     if rejection.reason in jobs.BATCH_LEVEL_REASONS:
         return Rejected(rejection)
     field = (
@@ -338,7 +340,9 @@ async def cancel_flow(
 
 
 async def find_flow(context: Context, call: Call, flow_id: str) -> JobRef:
-    """Resolve a flow ID, which is the job ID of the flow's root, and check that the caller may access that queue."""
+    """Resolve a flow ID, which is the job ID of the flow's root, and check that the caller may
+    access that queue.
+    """
     if not flow_id:
         raise required("flow_id")
     try:

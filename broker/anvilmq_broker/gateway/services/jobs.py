@@ -64,7 +64,9 @@ BULK_FIELD: Final = "jobs"
 
 
 class BatchRejected(Exception):
-    """A batch was rejected and nothing was written. `index` is the offending item, or None for the whole batch."""
+    """A batch was rejected and nothing was written. `index` is the offending item, or None for the
+    whole batch.
+    """
 
     def __init__(self, rejection: Rejection, index: int | None) -> None:
         super().__init__(rejection.message)
@@ -132,7 +134,9 @@ async def add_job_bulk(
 
 
 def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
-    """Validate an AddJobBulkRequest or AddJobStreamRequest of `size` bytes, or raise BatchRejected."""
+    """Validate an AddJobBulkRequest or AddJobStreamRequest of `size` bytes, or raise
+    BatchRejected.
+    """
     specs, producer_id, seq = request.jobs, request.producer_id, request.seq
     atomic = request.atomic != pb.ATOMICITY_PER_ITEM
     try:
@@ -168,7 +172,9 @@ def prepare(context: Context, call: Call, request: Any, size: int) -> Batch:
 
 
 def batch_rejection(batch: Batch, rejection: Rejection) -> BatchRejected:
-    """Translate an engine rejection to request indexes. NOT_READY is raised instead, because it fails the call."""
+    """Translate an engine rejection to request indexes. NOT_READY is raised instead, because it
+    fails the call.
+    """
     if rejection.reason == "NOT_READY":
         raise Rejected(rejection)
     if rejection.reason in BATCH_LEVEL_REASONS:
@@ -178,7 +184,9 @@ def batch_rejection(batch: Batch, rejection: Rejection) -> BatchRejected:
 
 
 def fill(response: Any, batch: Batch, added: AddedJobs) -> None:
-    """Write job IDs, duplicates and item errors to an AddJobBulkResponse or AddJobStreamResponse."""
+    """Write job IDs, duplicates and item errors to an AddJobBulkResponse or
+    AddJobStreamResponse.
+    """
     if not (added.earlier or added.rejected or added.replaced or batch.rejections):
         response.job_ids.extend(ids.encode_run(added.created_ms, added.first_number, batch.count))
         return
@@ -395,7 +403,9 @@ async def find_ref(context: Context, call: Call, job_id: str, *, notes_flow: boo
 
 
 async def note_flow(context: Context, call: Call, ref: JobRef) -> None:
-    """Add a job's flow to the call's line in the audit log. A failure to find it does not affect the call."""
+    """Add a job's flow to the call's line in the audit log. A failure to find it does not affect
+    the call.
+    """
     if call.audited_flows is None:
         return
     with suppress(Rejected):

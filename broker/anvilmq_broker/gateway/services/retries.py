@@ -108,7 +108,9 @@ async def _parse_job_retry(
 async def _parse_flow_retry(
     context: Context, call: Call, request: flow_pb.RetryFlowRequest
 ) -> RetryFlow:
-    """Validate a request to retry a flow, including any steps that it marks as done, and return the command."""
+    """Validate a request to retry a flow, including any steps that it marks as done, and return the
+    command.
+    """
     names = _parse_done_steps(request)
     results = _parse_done_results(request, names)
     flow = await flows.find_flow(context, call, request.flow_id)
@@ -119,7 +121,9 @@ async def _parse_flow_retry(
 def _parse_done_results(
     request: flow_pb.RetryFlowRequest, names: tuple[str, ...]
 ) -> dict[str, bytes]:
-    """Return the results of the named steps, from either `done_result_json` or `done_results_json`."""
+    """Return the results of the named steps, from either `done_result_json` or
+    `done_results_json`.
+    """
     if result_json := request.done_result_json:
         if request.done_results_json:
             raise invalid(
@@ -150,7 +154,9 @@ def _parse_done_results(
 
 
 def _parse_done_steps(request: flow_pb.RetryFlowRequest) -> tuple[str, ...]:
-    """Return the distinct names of the steps to mark as done, from either `done_step` or `done_steps`."""
+    """Return the distinct names of the steps to mark as done, from either `done_step` or
+    `done_steps`.
+    """
     if request.done_step:
         if request.done_steps:
             raise invalid(
@@ -166,7 +172,8 @@ def _parse_done_steps(request: flow_pb.RetryFlowRequest) -> tuple[str, ...]:
 
 
 def _actor(call: Call) -> str:
-    """Return "TOKEN for USER", or only the token's name, for the note that says who marked a step as done.
+    """Return "TOKEN for USER", or only the token's name, for the note that says who marked a step
+    as done.
 
     The user is included because many people can share one token behind a proxy.
     """

@@ -1,4 +1,6 @@
-"""SchedulerService handlers. The caller must be authorized for every queue that a scheduler adds jobs to."""
+"""SchedulerService handlers. The caller must be authorized for every queue that a scheduler adds
+jobs to.
+"""
 
 from __future__ import annotations
 

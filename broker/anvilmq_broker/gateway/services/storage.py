@@ -1,4 +1,6 @@
-"""Handlers of SystemService's storage RPCs. The broker's settings alone decide where a backup is written."""
+"""Handlers of SystemService's storage RPCs. The broker's settings alone decide where a backup is
+written.
+"""
 
 from __future__ import annotations
 

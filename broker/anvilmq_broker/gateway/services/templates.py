@@ -1,4 +1,6 @@
-"""FlowTemplateService handlers. The caller must be authorized for the queue of every node in a template."""
+"""FlowTemplateService handlers. The caller must be authorized for the queue of every node in a
+template.
+"""
 
 from __future__ import annotations
 

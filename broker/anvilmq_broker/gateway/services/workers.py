@@ -163,7 +163,9 @@ async def claim_jobs(
 async def settle_jobs(
     context: Context, call: Call, request: pb.SettleJobsRequest
 ) -> pb.SettleJobsResponse:
-    """Record the outcomes of up to 1,000 attempts. Each settlement succeeds or fails independently."""
+    """Record the outcomes of up to 1,000 attempts. Each settlement succeeds or fails
+    independently.
+    """
     batch = settle_batch(request, context.limits)
     if batch.command is None:
         return batch.response(Settled(b""), call)
@@ -227,7 +229,9 @@ async def list_workers(
 async def drain_worker(
     context: Context, call: Call, request: pb.DrainWorkerRequest
 ) -> pb.DrainWorkerResponse:
-    """Ask a worker to finish its jobs and exit. The caller must be authorized for every queue that it serves."""
+    """Ask a worker to finish its jobs and exit. The caller must be authorized for every queue that
+    it serves.
+    """
     worker_id = validate.name(request.worker_id, "worker_id")
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     # The engine reports WORKER_NOT_FOUND if there is no such session.
@@ -243,7 +247,8 @@ def settle_batch(
     *,
     may_linger: bool = False,
 ) -> SettleBatch:
-    """Validate each settlement independently. Raises Rejected only if the request as a whole is invalid.
+    """Validate each settlement independently. Raises Rejected only if the request as a whole is
+    invalid.
 
     With `may_linger`, the engine may delay the commit briefly to combine it with other writes.
     """
@@ -283,7 +288,9 @@ def renew_batch(request: pb.RenewLeasesRequest, worker_id: str = "", path: str =
 def parse_leases(
     items: Iterable[types_pb2.Lease], path: str
 ) -> tuple[list[LeaseRef], list[types_pb2.Lease]]:
-    """Split leases into well-formed and malformed ones. Raises Rejected for an empty job ID or token."""
+    """Split leases into well-formed and malformed ones. Raises Rejected for an empty job ID or
+    token.
+    """
     valid: list[LeaseRef] = []
     malformed: list[types_pb2.Lease] = []
     for index, item in enumerate(items):

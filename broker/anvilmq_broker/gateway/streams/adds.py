@@ -1,4 +1,6 @@
-"""The AddJobStream RPC. Batches are forwarded as they arrive, and responses are sent in request order."""
+"""The AddJobStream RPC. Batches are forwarded as they arrive, and responses are sent in request
+order.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,9 @@ MAX_IN_FLIGHT: Final = 64
 
 
 class _Pending(msgspec.Struct):
-    """A request that is awaiting its response. `rejected` fails only this batch, whereas `error` ends the stream."""
+    """A request that is awaiting its response. `rejected` fails only this batch, whereas `error`
+    ends the stream.
+    """
 
     batch: jobs.Batch | None = None
     outcome: asyncio.Future[Outcome] | None = None
@@ -50,7 +54,9 @@ class AddStream:
         self._closing = False
 
     async def run(self) -> None:
-        """Serve the stream. Raises Rejected on a malformed request, a lost engine connection or shutdown."""
+        """Serve the stream. Raises Rejected on a malformed request, a lost engine connection or
+        shutdown.
+        """
         writing = asyncio.create_task(self._write())
         reading = self._reading = asyncio.create_task(self._read())
         try:
@@ -133,7 +139,9 @@ class AddStream:
         return response
 
     async def _abandon(self, *tasks: asyncio.Task[None]) -> None:
-        """Stop waiting for results. The engine may still execute the batches that it has received."""
+        """Stop waiting for results. The engine may still execute the batches that it has
+        received.
+        """
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

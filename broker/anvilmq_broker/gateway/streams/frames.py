@@ -24,7 +24,9 @@ _MAX_INTERRUPTS: Final = 1_000
 
 
 class FrameBuffer:
-    """The unsent messages of one session. Messages that are ready at the same time share a frame."""
+    """The unsent messages of one session. Messages that are ready at the same time share a
+    frame.
+    """
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
@@ -95,7 +97,9 @@ class FrameBuffer:
         self.backlog_bytes += sum(job.ByteSize() for job in jobs)
 
     def drained(self, pools: Iterable[int]) -> None:
-        """Queue a confirmation that these pools will receive no jobs after those already buffered."""
+        """Queue a confirmation that these pools will receive no jobs after those already
+        buffered.
+        """
         self._drained = sorted({*(self._drained or ()), *pools})
 
     def go_away(self, message: pb.WorkResponse.GoAway) -> None:

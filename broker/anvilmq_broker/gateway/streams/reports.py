@@ -34,7 +34,9 @@ class _Attempt:
 
 
 class Reports:
-    """Forwards the reports of one session, and calls `on_lease_lost` when a report's lease is no longer valid."""
+    """Forwards the reports of one session, and calls `on_lease_lost` when a report's lease is no
+    longer valid.
+    """
 
     def __init__(self, context: Context, on_lease_lost: Callable[[Interrupt], None]) -> None:
         self._context = context
@@ -55,7 +57,9 @@ class Reports:
             self._timer = self._context.timers.call_later(_WINDOW_S, self._next_window)
 
     def settling(self, items: Iterable[Settlement]) -> None:
-        """Flush the buffered reports of these attempts. The engine would reject them after the settlement."""
+        """Flush the buffered reports of these attempts. The engine would reject them after the
+        settlement.
+        """
         if self._attempts:
             for item in items:
                 attempt = self._attempts.pop(item.token, None)

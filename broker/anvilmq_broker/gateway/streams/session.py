@@ -76,10 +76,14 @@ MAX_IDLE_INTERVALS: Final = 3
 MAX_IN_FLIGHT: Final = 64
 """Reading pauses while this many settle, save and renew requests are awaiting a result."""
 MAX_BACKLOG_BYTES: Final = 16 << 20
-"""Dispatch to a worker pauses above this many bytes of unsent deliveries, and resumes at half that amount."""
+"""Dispatch to a worker pauses above this many bytes of unsent deliveries, and resumes at half that
+amount.
+"""
 LOW_MEMORY_BACKLOG_BYTES: Final = 64 << 10
 MAX_RESUME: Final = limits.MAX_POOLS * limits.MAX_CREDIT
-"""Maximum number of leases that a reconnecting worker can resume. It equals the most jobs it can request at once."""
+"""Maximum number of leases that a reconnecting worker can resume. It equals the most jobs it can
+request at once.
+"""
 
 
 class Session:
@@ -137,7 +141,9 @@ class Session:
                     await asyncio.shield(closing)
 
     def shut_down(self, within_ms: int, restart_graces_ms: Mapping[str, int]) -> None:
-        """Ask the worker to reconnect because the broker is shutting down, and announce its grace period."""
+        """Ask the worker to reconnect because the broker is shutting down, and announce its grace
+        period.
+        """
         go_away = pb.WorkResponse.GoAway(
             within_ms=within_ms,
             reason="the broker is shutting down",
@@ -294,7 +300,9 @@ class Session:
         self._buffer.renewed(batch.response(unwrap(outcome, Renewed)))
 
     async def _submit(self, command: Command, on_result: Callable[[Outcome], None]) -> None:
-        """Send a command without waiting for its result. Blocks only while too many commands are in flight."""
+        """Send a command without waiting for its result. Blocks only while too many commands are in
+        flight.
+        """
         if len(self._in_flight) >= MAX_IN_FLIGHT:
             await self._wait_for_capacity(MAX_IN_FLIGHT)
         future = self._context.broker.ask(command)

@@ -1,4 +1,6 @@
-"""The transport interface of a streaming call, implemented for gRPC and for the in-process broker."""
+"""The transport interface of a streaming call, implemented for gRPC and for the in-process
+broker.
+"""
 
 from __future__ import annotations
 
@@ -16,4 +18,6 @@ class Wire(Protocol):
         """Return the next message, or None when the client has finished sending."""
 
     async def write(self, message: bytes) -> None:
-        """Send a message, waiting if the client is slow. Raises Broken if the client has disconnected."""
+        """Send a message, waiting if the client is slow. Raises Broken if the client has
+        disconnected.
+        """

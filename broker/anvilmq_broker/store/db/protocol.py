@@ -15,7 +15,9 @@ Scalar = int | str | bytes | None
 Row = tuple[Any, ...]
 Pairs = Mapping[int, int | str] | Mapping[str, int | str]
 MAX_CACHED_INSERTS: Final = 256
-"""Limits the generated statements that an adapter keeps, because jobs can combine their options in many ways."""
+"""Limits the generated statements that an adapter keeps, because jobs can combine their options in
+many ways.
+"""
 Durability = Literal["full", "relaxed"]
 
 
@@ -40,7 +42,9 @@ class Database(ABC):
 
     @abstractmethod
     def close(self) -> None:
-        """Discard any open transaction and release ownership. Safe to call twice, or after `open` has failed."""
+        """Discard any open transaction and release ownership. Safe to call twice, or after `open`
+        has failed.
+        """
 
     def abandon(self) -> None:
         """Stop using the database after a fatal error, without writing to it again."""
@@ -129,7 +133,9 @@ class Database(ABC):
         """Record a migration in the open transaction."""
 
     def maintain(self, idle: bool) -> bool:
-        """Do a bounded amount of maintenance between transactions. Return True to be called again soon."""
+        """Do a bounded amount of maintenance between transactions. Return True to be called again
+        soon.
+        """
         return False
 
     def has_capacity(self) -> bool:
@@ -137,7 +143,9 @@ class Database(ABC):
         return True
 
     def bytes_to_free(self, *, refresh: bool = False) -> int:
-        """Return how much data to delete to stay clear of rejecting jobs. `refresh` takes recent deletions into account."""
+        """Return how much data to delete to stay clear of rejecting jobs. `refresh` takes recent
+        deletions into account.
+        """
         return 0
 
     def metrics(self) -> Snapshot:

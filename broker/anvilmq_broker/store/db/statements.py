@@ -48,7 +48,9 @@ class Statement(msgspec.Struct, frozen=True):
     shape: str
 
     def check_call(self, shape: str, args: int, fields: int) -> None:
-        """Raise TypeError unless a call matches the declaration. libsql would silently bind NULL instead."""
+        """Raise TypeError unless a call matches the declaration. libsql would silently bind NULL
+        instead.
+        """
         if shape != self.shape or args != len(self.params) or fields != len(self.row):
             rows = f" and {self.shape} of {len(self.row)} fields" if self.shape else ""
             raise TypeError(f"{self.name} takes {len(self.params)} arguments{rows}")

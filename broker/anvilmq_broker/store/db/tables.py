@@ -23,7 +23,9 @@ class Table(NamedTuple):
 
     @property
     def from_clause(self) -> str:
-        """The SQL that selects the table's data. Each database keeps its own migration and election state."""
+        """The SQL that selects the table's data. Each database keeps its own migration and election
+        state.
+        """
         return (
             f"FROM meta WHERE key NOT IN ({_LOCAL_META_KEYS})"
             if self.name == "meta"
@@ -32,7 +34,9 @@ class Table(NamedTuple):
 
 
 class TableAccess(Protocol):
-    """Streams the tables of an open database without holding them in memory. Failures are raised as StoreError."""
+    """Streams the tables of an open database without holding them in memory. Failures are raised as
+    StoreError.
+    """
 
     db: Database
 
@@ -46,7 +50,9 @@ class TableAccess(Protocol):
         """Insert and commit the rows."""
 
     def last_scheduler_id(self) -> int:
-        """Return the highest scheduler ID ever assigned, which each dialect stores outside the shared tables."""
+        """Return the highest scheduler ID ever assigned, which each dialect stores outside the
+        shared tables.
+        """
 
     def restore_id_generators(self, last_scheduler_id: int) -> None:
         """Ensure that new rows get IDs above those that the source assigned."""

@@ -26,7 +26,9 @@ def get(
 
 
 def explain(cache: Cache, db: Database, job: Job, now_ms: int) -> Wait:
-    """Return the wait reason of a job that is waiting for another job with the same deduplication ID."""
+    """Return the wait reason of a job that is waiting for another job with the same deduplication
+    ID.
+    """
     assert job.deduplication is not None
     reservation = reservation_rows.find(
         db, (cache.queues[job.queue].id, job.deduplication.id), now_ms

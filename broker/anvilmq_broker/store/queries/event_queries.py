@@ -65,7 +65,9 @@ def read(cache: Cache, db: Database, query: ReadEvents) -> EventPage:
 
 
 def _find_gap(cache: Cache, db: Database, after: Position) -> EventPage | None:
-    """Return a page that reports missing events after the position, or None if no events are missing."""
+    """Return a page that reports missing events after the position, or None if no events are
+    missing.
+    """
     at_ms, last = _commit_of(db, after.number)
     if after.number >= cache.next_event or at_ms not in (0, after.at_ms):
         # The position is from before a restore or from another database, so only its time is
@@ -81,7 +83,9 @@ def _find_gap(cache: Cache, db: Database, after: Position) -> EventPage | None:
 
 
 def _commit_of(db: Database, number: int) -> tuple[int, int]:
-    """Return the time and last event number of the commit that contains an event, or zeros if it is not stored."""
+    """Return the time and last event number of the commit that contains an event, or zeros if it is
+    not stored.
+    """
     for first, at_ms, count in db.run("commit_at_event", number):
         if number < first + count:
             return at_ms, first + count - 1

@@ -89,7 +89,9 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
 
 
 def _jobs(cache: Cache, db: Database, numbers: list[int]) -> Rows:
-    """Return the exported row of each job, with its payload and result, in the order of `numbers`."""
+    """Return the exported row of each job, with its payload and result, in the order of
+    `numbers`.
+    """
     jobs = [
         job_rows.to_job(row, cache.queue_names.__getitem__)
         for row in db.run_each("get_jobs", numbers)
@@ -100,7 +102,9 @@ def _jobs(cache: Cache, db: Database, numbers: list[int]) -> Rows:
 
 
 def _attempt(number: int, *rest: Any) -> tuple[object, ...]:
-    """Return the exported row of an attempt: its job's number, its decoded record, its lease token and its settlement."""
+    """Return the exported row of an attempt: its job's number, its decoded record, its lease token
+    and its settlement.
+    """
     *row, token, settle_outcome, settled_state = rest
     return (
         number,

@@ -57,7 +57,9 @@ def execute(cache: Cache, db: Database, query: FlowQuery, now_ms: int) -> QueryR
 
 
 def held_child(cache: Cache, db: Database, job: Job) -> Job | None:
-    """Return the first child that the job is waiting for, preferring a failed child that blocks it."""
+    """Return the first child that the job is waiting for, preferring a failed child that blocks
+    it.
+    """
     rows = db.run("blocking_child", job.number) or db.run("held_child", job.number)
     return records.find_job(cache, db, JobRef(*rows[0])) if rows else None
 
@@ -188,7 +190,9 @@ def _progress(db: Database, refs: list[JobRef], now_ms: int) -> dict[JobRef, _Pr
 
 
 def _summaries(cache: Cache, db: Database, query: GetFlows, now_ms: int) -> FlowsFound:
-    """Return a summary of each requested flow, in order. Flows that no longer exist are left out."""
+    """Return a summary of each requested flow, in order. Flows that no longer exist are left
+    out.
+    """
     progress = _progress(db, query.flows, now_ms)
     loaded = records.summaries(cache, db, [ref.number for ref in progress])
     loaded = graph_queries.roots_with_slot_waits(cache, db, loaded, query.allowed)
@@ -279,7 +283,9 @@ class _Root(msgspec.Struct):
 
 
 def _list(cache: Cache, db: Database, query: ListFlows, now_ms: int) -> JobPage:
-    """Return one page of the roots of matching flows, with their waits for slots and their approval counts."""
+    """Return one page of the roots of matching flows, with their waits for slots and their approval
+    counts.
+    """
     numbers, cursor = _select_roots(cache, db, query, now_ms)
     roots = graph_queries.roots_with_slot_waits(
         cache, db, records.summaries(cache, db, numbers), query.allowed

@@ -121,7 +121,9 @@ def explain_slot(cache: Cache, db: Database, job: Job, allowed: list[str] | None
 def with_slot_waits(
     cache: Cache, db: Database, tree: FlowTree, allowed: list[str] | None
 ) -> FlowTree:
-    """Return the tree with `wait` filled in for each graph that is waiting for a concurrency slot."""
+    """Return the tree with `wait` filled in for each graph that is waiting for a concurrency
+    slot.
+    """
     # Every graph that waits for a slot is in `run_slot_watches`, so the other nodes need no query.
     watched = [
         node.job.number
@@ -140,7 +142,9 @@ def with_slot_waits(
 def roots_with_slot_waits(
     cache: Cache, db: Database, roots: list[JobRecord], allowed: list[str] | None
 ) -> list[JobRecord]:
-    """Return the roots of flows, with `wait` filled in for each one that is waiting for a concurrency slot."""
+    """Return the roots of flows, with `wait` filled in for each one that is waiting for a
+    concurrency slot.
+    """
     # Every run that waits for a slot is in `run_slot_watches`, so the others need no query.
     watched = [root.number for root in roots if root.number in cache.run_slot_watches]
     waits = _slot_waits(cache, db, watched, allowed)

@@ -22,7 +22,9 @@ from anvilmq_broker.store.rows import group_rows
 from anvilmq_broker.store.schema import count_key, counter_of, queue_of
 
 _MAX_CHECKED_WAITS: Final = 10_000
-"""Number of jobs that `longest_waits` examines, shared between the queues. A job that is stuck becomes one of the oldest."""
+"""Number of jobs that `longest_waits` examines, shared between the queues. A job that is stuck
+becomes one of the oldest.
+"""
 _CHECKED_MEMBERS: Final = 5
 _HELD: Final = (int(GroupState.BUSY), int(GroupState.DELAYED))
 
@@ -165,7 +167,9 @@ def to_record(db: Database, queue_id: int, group: Group, now_ms: int) -> message
 def explain(
     db: Database, queue_id: int, group: Group, member: JobRef, due_at: int, now_ms: int
 ) -> Wait | None:
-    """Return why a job that is due at `due_at` is blocked by its group, or None if it is not blocked."""
+    """Return why a job that is due at `due_at` is blocked by its group, or None if it is not
+    blocked.
+    """
     if due_at > now_ms:
         return Wait(WaitReason.DELAY, since_at_ms=member.created_ms, until_at_ms=due_at)
     state, _ = group.evaluate(now_ms)

@@ -139,7 +139,9 @@ def _wait(
 
 
 def _with_suspects(cache: Cache, db: Database, job: Job, head: Job, wait: Wait) -> Wait:
-    """List the running suspects if `head`, which is the job itself or the head of its group, is a suspect too."""
+    """List the running suspects if `head`, which is the job itself or the head of its group, is a
+    suspect too.
+    """
     rows = (
         db.run_each("suspects_among", sorted({head.number, *cache.suspects}))
         if head.stalled

@@ -169,7 +169,9 @@ def _merge(
     scans: dict[str, list[Scope]],
     start: Key | None = None,
 ) -> Iterator[Candidate]:
-    """Yield the jobs that each statement finds in its scopes. Without `start`, they are ordered by number."""
+    """Yield the jobs that each statement finds in its scopes. Without `start`, they are ordered by
+    number.
+    """
     start, size = start or (0, _first_number(query)), min(query.limit + 1, ROWS)
     sources = [
         merged_scans.keys(db, *scan, start, query.limit, ascending=query.oldest_first)
@@ -270,4 +272,6 @@ _FAILURES: Final[dict[int, str]] = {
     FinishReason.ATTEMPT_TIMEOUT: "the attempt timed out",
     FinishReason.STALLED: "the worker stopped responding",
 }
-"""The errors of failed jobs that have no message. They match LAST_ERROR, so retrying jobs fall in the same group."""
+"""The errors of failed jobs that have no message. They match LAST_ERROR, so retrying jobs fall in
+the same group.
+"""

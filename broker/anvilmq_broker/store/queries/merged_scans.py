@@ -28,7 +28,9 @@ def keys(
     *,
     ascending: bool,
 ) -> Iterator[Key]:
-    """Yield the keys after `start` in order. `limit` is the number that the caller expects to need."""
+    """Yield the keys after `start` in order. `limit` is the number that the caller expects to
+    need.
+    """
     sign, loaded, unfinished = 1 if ascending else -1, list[Key](), list[tuple[Key, Scope]]()
 
     def read(positions: Sequence[tuple[Key, Scope]], size: int) -> None:

@@ -28,7 +28,9 @@ from anvilmq_broker.store.queries import group_queries, job_scans
 from anvilmq_broker.store.schema import count_key
 
 MAX_CHECKED_DELAYS: Final = 5_000
-"""Maximum number of delayed jobs that one query reads, so that its cost does not grow with the backlog."""
+"""Maximum number of delayed jobs that one query reads, so that its cost does not grow with the
+backlog.
+"""
 _MAX_CHECKED_RETRIES: Final = 5_000
 _MAX_COUNTED_PRIORITIZED: Final = 100_000
 
@@ -98,7 +100,9 @@ def _records(cache: Cache, db: Database, names: list[str], now_ms: int) -> list[
 def _adjust_counts(
     cache: Cache, db: Database, records: list[QueueRecord], now_ms: int, *, count_due: bool
 ) -> None:
-    """Count jobs in an ordering delay as delayed, and optionally due jobs as waiting. This changes the records."""
+    """Count jobs in an ordering delay as delayed, and optionally due jobs as waiting. This changes
+    the records.
+    """
     ordered = [record for record in records if record.controls.settings.ordering_delay_ms]
     for statement, checked, stored, reported in (
         ("count_due_delayed_jobs", records if count_due else [], State.DELAYED, State.WAITING),
@@ -141,7 +145,9 @@ def _with_retrying(cache: Cache, db: Database, records: list[QueueRecord]) -> li
 
 
 def _limit_per_queue(sizes: list[int]) -> int:
-    """Divide MAX_CHECKED_DELAYS evenly. Larger queues get the share that smaller ones do not need."""
+    """Divide MAX_CHECKED_DELAYS evenly. Larger queues get the share that smaller ones do not
+    need.
+    """
     remaining = MAX_CHECKED_DELAYS
     for index, size in enumerate(sorted(sizes)):
         if size > (share := remaining // (len(sizes) - index)):

@@ -68,7 +68,9 @@ def nodes_of(db: Database, jobs: Iterable[Job]) -> dict[int, Node]:
 
 
 def summaries(cache: Cache, db: Database, numbers: list[int]) -> list[JobRecord]:
-    """Load the records of the jobs that exist, in the given order and without payloads, using two statements."""
+    """Load the records of the jobs that exist, in the given order and without payloads, using two
+    statements.
+    """
     by_number = {
         job.number: view.record(job, view.Body(labels=job_rows.unpack_strings(labels)), node)
         for job, labels, node in load_jobs(cache, db, numbers)
@@ -77,7 +79,9 @@ def summaries(cache: Cache, db: Database, numbers: list[int]) -> list[JobRecord]
 
 
 def full_records(cache: Cache, db: Database, numbers: list[int], max_bytes: int) -> list[JobRecord]:
-    """Load existing jobs with their payloads and attempts, in order, until their size reaches `max_bytes`."""
+    """Load existing jobs with their payloads and attempts, in order, until their size reaches
+    `max_bytes`.
+    """
     sizes: dict[int, int] = dict(db.run_each("get_body_sizes", numbers))
     totals = list(accumulate(sizes[number] for number in numbers))
     numbers = numbers[: bisect_left(totals, max_bytes) + 1]

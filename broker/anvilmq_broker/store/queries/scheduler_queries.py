@@ -1,4 +1,6 @@
-"""Queries about schedulers, and about the Kubernetes resources that own schedulers, templates and queues."""
+"""Queries about schedulers, and about the Kubernetes resources that own schedulers, templates and
+queues.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +41,8 @@ from anvilmq_broker.store.queries import name_scans, records
 from anvilmq_broker.store.rows import definition_scopes, scheduler_results, scheduler_rows
 
 PAGE_BYTES: Final = 3 << 20
-"""Maximum size of the payloads and parameters on a page. A larger scheduler gets a page to itself."""
+"""Maximum size of the payloads and parameters on a page. A larger scheduler gets a page to itself.
+"""
 _ROWS: Final = 500
 _RECENT_RUNS: Final = 20
 
@@ -155,7 +158,9 @@ def _list_ticks(db: Database, query: ListSchedulers, now_ms: int) -> SchedulerPa
 def list_definitions(
     cache: Cache, db: Database, query: ListDefinitions, now_ms: int
 ) -> DefinitionPage:
-    """Return a page of the schedulers, templates and queues that have an owner, ordered by owner."""
+    """Return a page of the schedulers, templates and queues that have an owner, ordered by
+    owner.
+    """
     page: list[DefinitionRecord] = []
     last: Cursor = ("", "", "", 0, "")
     rows = heapq.merge(

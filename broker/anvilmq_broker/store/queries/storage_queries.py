@@ -15,7 +15,9 @@ RECEIPTS_PER_QUERY: Final = 50_000
 
 
 def count_rows(cache: Cache, db: Database, query: GetStorageInfo) -> StorageInfo:
-    """Count the jobs, the events and one page of the receipts. A stored total would slow down every keyed add."""
+    """Count the jobs, the events and one page of the receipts. A stored total would slow down every
+    keyed add.
+    """
     lost = msgspec.json.decode(db.scalar("get_lost_writes") or "{}", type=LostWrites)
     info = StorageInfo(lost_writes_at_ms=lost.at_ms, lost_transactions=lost.batches)
     if query.skip_counts:

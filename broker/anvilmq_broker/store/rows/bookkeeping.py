@@ -15,11 +15,15 @@ from anvilmq_broker.store.db.protocol import Database
 
 MAX_COMMITS: Final = 256
 MAX_ENTRIES: Final = 1_000
-"""Fold after this many commits or entries. This is below the size of the cache, which must hold unfolded responses."""
+"""Fold after this many commits or entries. This is below the size of the cache, which must hold
+unfolded responses.
+"""
 
 
 class Response(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A producer's latest sequence number, the encoded response to it, and the time of the request."""
+    """A producer's latest sequence number, the encoded response to it, and the time of the
+    request.
+    """
 
     seq: int
     answer: bytes
@@ -27,7 +31,8 @@ class Response(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Entry(msgspec.Struct, array_like=True):
-    """The values that one commit changed, or the latest values from several. Its encoding is part of the stored format.
+    """The values that one commit changed, or the latest values from several. Its encoding is part
+    of the stored format.
 
     Attributes:
         counts: The number of jobs, by (queue, state) key.

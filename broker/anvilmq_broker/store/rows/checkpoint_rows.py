@@ -24,7 +24,9 @@ _decode_details: Final = msgspec.msgpack.Decoder(Details).decode
 def load(
     db: Database, numbers: Sequence[int], *, steps: bool = True
 ) -> defaultdict[int, list[Checkpoint]]:
-    """Return each job's checkpoints and signals, oldest first. Step results are omitted unless `steps` is true."""
+    """Return each job's checkpoints and signals, oldest first. Step results are omitted unless
+    `steps` is true.
+    """
     by_job = defaultdict[int, list[Checkpoint]](list)
     rows = (
         db.run_each("get_checkpoints", numbers, int(Kind.STEP if steps else Kind.SLEEP))

@@ -21,13 +21,17 @@ _MAX_PREFETCHED_BYTES: Final = 16 << 10
 """Larger templates are loaded one at a time, because a command can run only a few of them."""
 _MAX_CHECKED_RUNS: Final = 1_000
 _EVERY_QUEUE: Final = "*"
-"""A placeholder for queue names that are unknown. Only a token that is authorized for every queue matches it."""
+"""A placeholder for queue names that are unknown. Only a token that is authorized for every queue
+matches it.
+"""
 
 
 def check_definition(
     db: Database, kind: int, name: str, allowed: list[str] | None
 ) -> Rejection | None:
-    """Return a rejection if the caller may not access the scheduler, template or queue with this name."""
+    """Return a rejection if the caller may not access the scheduler, template or queue with this
+    name.
+    """
     if kind == DefinitionType.QUEUE:
         return queue_scope.check_queues([name], allowed)
     return (check_template if kind == DefinitionType.TEMPLATE else check_scheduler)(
@@ -93,7 +97,9 @@ def _has_missing_nested_template(db: Database, template: Template) -> bool:
 
 
 class RunInputs:
-    """Loads the authorized queues and templates that some schedulers need for their runs, reading each only once."""
+    """Loads the authorized queues and templates that some schedulers need for their runs, reading
+    each only once.
+    """
 
     def __init__(self, db: Database, schedulers: list[Scheduler]) -> None:
         self._db = db
@@ -128,7 +134,9 @@ def record_author(db: Database, command: UpsertScheduler) -> None:
 
 
 def record_template(db: Database, name: str) -> None:
-    """Copy a template's queue names to its schedulers, so that access can be checked after the template is deleted."""
+    """Copy a template's queue names to its schedulers, so that access can be checked after the
+    template is deleted.
+    """
     queues = _template_queues(db, name)
     text = " ".join(queues)
     users = db.run("scopes_of_template_users", name)

@@ -17,7 +17,9 @@ from anvilmq_broker.store.db.protocol import Database, Row
 
 BYTES_PER_UNIT: Final = 8 << 10
 ROWS_PER_UNIT: Final = 20
-"""Work on graphs is measured in units. Saving one job, handling BYTES_PER_UNIT or reading ROWS_PER_UNIT is one unit."""
+"""Work on graphs is measured in units. Saving one job, handling BYTES_PER_UNIT or reading
+ROWS_PER_UNIT is one unit.
+"""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_definition: Final = msgspec.msgpack.Decoder(NewNode).decode
@@ -28,7 +30,8 @@ decode_info: Final = msgspec.msgpack.Decoder(StepInfo).decode
 def to_rows(
     nodes: Sequence[NewNode], first: int, flow: int, owner: int
 ) -> tuple[list[Row], list[Row]]:
-    """Return the `graph_steps` and `graph_dependencies` rows of compiled nodes that are numbered from `first`.
+    """Return the `graph_steps` and `graph_dependencies` rows of compiled nodes that are numbered
+    from `first`.
 
     `owner` is the node whose steps the top-level nodes are, or 0 if they are not steps.
     """
@@ -87,7 +90,9 @@ def make_failure_fatal(db: Database, number: int) -> None:
 
 
 def infos(db: Database, root: int) -> dict[int, tuple[str, StepInfo]]:
-    """Return the name and summary of each node of a graph in listing order, including steps that were removed."""
+    """Return the name and summary of each node of a graph in listing order, including steps that
+    were removed.
+    """
     return {
         number: (name, decode_info(blob))
         for number, name, blob, _ in sorted(db.run("graph_infos", root))
@@ -95,13 +100,17 @@ def infos(db: Database, root: int) -> dict[int, tuple[str, StepInfo]]:
 
 
 def items(db: Database, loops: Sequence[int]) -> dict[int, list[msgspec.Raw]]:
-    """Return the items of these loops. A loop has none until it starts, or if an earlier release started it."""
+    """Return the items of these loops. A loop has none until it starts, or if an earlier release
+    started it.
+    """
     payloads = db.run_each("get_payloads", loops)
     return {number: _decode_items(data) if data[:1] == b"[" else [] for number, data in payloads}
 
 
 def outcomes(rows: Iterable[Row]) -> dict[int, list[Outcome]]:
-    """Group the rows of an `*_outcomes` statement by the node that they were loaded for, in listing order."""
+    """Group the rows of an `*_outcomes` statement by the node that they were loaded for, in listing
+    order.
+    """
     grouped: defaultdict[int, list[Outcome]] = defaultdict(list)
     by_number = sorted(rows, key=lambda row: row[1])
     for owner, number, name, optional, state, reason, result_bytes, cleanup, *_ in by_number:

@@ -1,4 +1,6 @@
-"""Converts between job rows and domain values. Field order must match `job_columns` and the statements in `sql/`."""
+"""Converts between job rows and domain values. Field order must match `job_columns` and the
+statements in `sql/`.
+"""
 
 from __future__ import annotations
 
@@ -115,7 +117,9 @@ def pack_backoff(own: backoff.Backoff) -> bytes | None:
 
 
 def to_columns(job: Job, queue_id: int, flags: int) -> dict[str, Scalar]:
-    """Return the columns of a new job that differ from their defaults. `flags` is the result of `job_flags`."""
+    """Return the columns of a new job that differ from their defaults. `flags` is the result of
+    `job_flags`.
+    """
     columns = {
         name: value
         for (name, unset), value in zip(_UNSET, _get_fields(job), strict=True)
@@ -204,7 +208,9 @@ _COUNT: Final = (1 << 32) - 1
 
 
 def to_nodes(rows: list[Row]) -> dict[int, Node]:
-    """Build flow nodes, keyed by job number, from the `nodes_of` query. A node has one row for each of its parents."""
+    """Build flow nodes, keyed by job number, from the `nodes_of` query. A node has one row for each
+    of its parents.
+    """
     nodes: dict[int, Node] = {}
     for number, flow, flow_created, key, policy, parent, parent_created, children in rows:
         earlier = nodes[number].parents if number in nodes else []
@@ -315,7 +321,9 @@ def to_receipt(
 
 
 class DeliveryRow(msgspec.Struct, gc=False):
-    """The columns needed to deliver a job to a worker. `data` is None until a large payload has been fetched."""
+    """The columns needed to deliver a job to a worker. `data` is None until a large payload has
+    been fetched.
+    """
 
     number: int
     created_ms: int

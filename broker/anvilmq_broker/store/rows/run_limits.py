@@ -60,7 +60,9 @@ class CurrentLimits:
 
 
 class RunCounts(NamedTuple):
-    """The runs of a template that its limit does not count, and those that are waiting for a slot."""
+    """The runs of a template that its limit does not count, and those that are waiting for a
+    slot.
+    """
 
     uncounted: int = 0
     waiting: int = 0
@@ -102,7 +104,9 @@ def render(
 
 
 def _zone_of(db: Database, scheduler: str) -> str:
-    """Return a scheduler's time zone, or an empty string, which means UTC, if the scheduler no longer exists."""
+    """Return a scheduler's time zone, or an empty string, which means UTC, if the scheduler no
+    longer exists.
+    """
     stored = scheduler_rows.find(db, scheduler)
     return stored.definition.spec.time_zone if stored else ""
 

@@ -14,7 +14,9 @@ from anvilmq_broker.store.protocol import Effect, TemplateRunEnded
 def record(
     db: Database, states: dict[int, int], now_ms: int, failed: Sequence[Job] = ()
 ) -> list[Effect]:
-    """Record the runs of templates among the jobs that have just finished. `states` has their states by number."""
+    """Record the runs of templates among the jobs that have just finished. `states` has their
+    states by number.
+    """
     rows = sorted(db.run_each("templates_of_roots", list(states))) if states else []
     for name, state in {name: states[number] for number, name, _ in rows}.items():
         db.run("record_template_result", name, state, now_ms)

@@ -1,4 +1,5 @@
-"""Records the templates that unfinished graphs use, and keeps the revisions that they are pinned to (rule 9.13).
+"""Records the templates that unfinished graphs use, and keeps the revisions that they are pinned to
+(rule 9.13).
 
 A revision is copied only when its template changes, and is deleted when its last graph ends.
 """
@@ -21,7 +22,9 @@ _MAX_COUNTED: Final = 1_000
 
 
 def begin(db: Database, graph: int, stored: template.Template) -> None:
-    """Record that a graph runs a template, and pin it to the current revisions if the template asks for that."""
+    """Record that a graph runs a template, and pin it to the current revisions if the template asks
+    for that.
+    """
     rows = [
         (one.name, one.revision if stored.spec.pins_runs else "")
         for one in template_rows.with_nested(db, stored)
@@ -47,7 +50,9 @@ def end(db: Database, graphs: Sequence[int]) -> None:
 
 
 def inherited(db: Database, node: int) -> dict[str, str]:
-    """Return the revision of each template that the graphs around a node use. It is empty if they are not pinned."""
+    """Return the revision of each template that the graphs around a node use. It is empty if they
+    are not pinned.
+    """
     return {name: revision for _, name, revision in sorted(db.run("inherited_template_uses", node))}
 
 
@@ -60,7 +65,9 @@ def find_spec(db: Database, name: str, revision: str) -> TemplateSpec | None:
 
 
 def pinned_spec_hashes(db: Database, step: int) -> dict[str, str]:
-    """Return the spec hash that the resource of each template had when a step's run was pinned to it."""
+    """Return the spec hash that the resource of each template had when a step's run was pinned to
+    it.
+    """
     return {
         name: spec_hash
         for name, revision in inherited(db, step).items()

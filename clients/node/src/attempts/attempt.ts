@@ -41,7 +41,10 @@ export interface Holder {
   onError(error: unknown): void;
 }
 
-/** How a run ended: with a result, with something thrown, or with a settlement that suspends or holds the job. */
+/**
+ * How a run ended: with a result, with something thrown, or with a settlement that suspends or
+ * holds the job.
+ */
 export interface Outcome {
   result?: unknown;
   failure?: { thrown: unknown };
@@ -50,7 +53,10 @@ export interface Outcome {
 
 /** Lets the run of a durable processor take part in the attempt's outcome. */
 export interface DurableHooks {
-  /** Receives the processor's outcome. The run calls `endRun` when its other branches have ended too. */
+  /**
+   * Receives the processor's outcome. The run calls `endRun` when its other branches have ended
+   * too.
+   */
   onProcessorEnd(outcome: Outcome): void;
   /** Returns the fields that say how a failure relates to the saved failures of steps. */
   amendFailure(thrown: unknown, nonRetryable: boolean): Init<api.Settlement>;
@@ -61,7 +67,10 @@ export interface DurableHooks {
 type Retry = Pick<Init<api.Settlement>, "nonRetryable" | "retryAfterMs">;
 export const NO_RETRY: Retry = { nonRetryable: true };
 
-/** The attempts that this process claimed with `getNextJob`, by job ID. Any object for the job can finish one. */
+/**
+ * The attempts that this process claimed with `getNextJob`, by job ID. Any object for the job can
+ * finish one.
+ */
 export const claimedAttempts = new Map<string, Attempt>();
 
 /** Fraction of a lease's duration after which it is renewed. */
@@ -91,7 +100,10 @@ export class Attempt implements Sized {
   history: api.Job | undefined;
   /** The outcome to report. */
   settlement: Init<api.Settlement> | undefined;
-  /** Set once the user's code has started to report the outcome itself. It resolves to whether that succeeded. */
+  /**
+   * Set once the user's code has started to report the outcome itself. It resolves to whether that
+   * succeeded.
+   */
   moved: Promise<boolean> | undefined;
   size = OVERHEAD_BYTES;
   error: Error | undefined;
@@ -100,7 +112,10 @@ export class Attempt implements Sized {
   /** Ends the run of a processor. It is set while a worker's processor is running. */
   endRun: ((outcome: Outcome) => void) | undefined;
   durable: DurableHooks | undefined;
-  /** Creates `durable` for a job with checkpoints, which apply even if the processor makes no durable call. */
+  /**
+   * Creates `durable` for a job with checkpoints, which apply even if the processor makes no
+   * durable call.
+   */
   resume: (() => void) | undefined;
   #controller: AbortController | undefined;
 
@@ -118,7 +133,9 @@ export class Attempt implements Sized {
 
   /** Whether the attempt has no outcome yet, and its lease is not known to be lost. */
   get isHeld(): boolean {
-    return !this.settlement && (!this.interruption || this.interruption.reason === "CANCEL_REQUESTED");
+    return (
+      !this.settlement && (!this.interruption || this.interruption.reason === "CANCEL_REQUESTED")
+    );
   }
 
   /** Whether the lease has expired without a renewal. */
@@ -126,7 +143,10 @@ export class Attempt implements Sized {
     return now >= Math.max(this.expiresAt, this.restartGraceUntil);
   }
 
-  /** Makes a call that is safe to repeat, and repeats it if it times out during a planned restart of the broker. */
+  /**
+   * Makes a call that is safe to repeat, and repeats it if it times out during a planned restart of
+   * the broker.
+   */
   async outlastRestart<T>(send: () => Promise<T>): Promise<T> {
     for (;;) {
       const startedAt = performance.now();
@@ -153,23 +173,32 @@ export class Attempt implements Sized {
   }
 
   interrupt(reason: string, message: string): void {
-    this.interruption ??= new AnvilError({ code: status.ABORTED, reason, message: message || reason });
+    this.interruption ??= new AnvilError({
+      code: status.ABORTED,
+      reason,
+      message: message || reason,
+    });
     this.#controller?.abort(this.interruption);
   }
 
-  /** Calls a processor, and resolves to its result, or to undefined as soon as it has suspended the job. */
+  /**
+   * Calls a processor, and resolves to its result, or to undefined as soon as it has suspended the
+   * job.
+   */
   run(processor: () => unknown): Promise<unknown> {
     return new Promise((resolve, reject) => {
       this.endRun = ({ result, failure, suspension }) => {
         if (suspension && !this.settlement) this.#record(api.SettleOutcome.SUSPEND, suspension);
-        for (const { signals } of suspension?.waits ?? []) this.size += OVERHEAD_BYTES * (2 + (signals?.length ?? 0));
+        for (const { signals } of suspension?.waits ?? [])
+          this.size += OVERHEAD_BYTES * (2 + (signals?.length ?? 0));
         if (failure) reject(failure.thrown);
         else resolve(result);
       };
       this.resume?.();
       Promise.resolve(processor()).then(
         (result) => (this.durable ? this.durable.onProcessorEnd({ result }) : resolve(result)),
-        (thrown) => (this.durable ? this.durable.onProcessorEnd({ failure: { thrown } }) : reject(thrown)),
+        (thrown) =>
+          this.durable ? this.durable.onProcessorEnd({ failure: { thrown } }) : reject(thrown),
       );
     });
   }
@@ -190,7 +219,10 @@ export class Attempt implements Sized {
     return this.holder.report(report);
   }
 
-  /** Records a result. An unusable result fails the job permanently, because a retry would repeat its side effects. */
+  /**
+   * Records a result. An unusable result fails the job permanently, because a retry would repeat
+   * its side effects.
+   */
   complete(value: unknown): void {
     try {
       this.succeed(value);
@@ -206,13 +238,22 @@ export class Attempt implements Sized {
     if (this.size > this.holder.maxResultBytes()) {
       throw new RangeError("result: too large. Store it elsewhere and return a reference");
     }
-    this.settlement = { jobId: this.jobId, leaseToken: this.leaseToken, outcome: api.SettleOutcome.COMPLETE, result };
+    this.settlement = {
+      jobId: this.jobId,
+      leaseToken: this.leaseToken,
+      outcome: api.SettleOutcome.COMPLETE,
+      result,
+    };
   }
 
   /** Records what a processor threw. Returns false if there is no outcome to report. */
   async recordThrown(thrown: unknown): Promise<boolean> {
     // If the job was not moved after all, it stalls, as it does in BullMQ.
-    if (thrown instanceof DelayedError || thrown instanceof WaitingError || thrown instanceof WaitingChildrenError) {
+    if (
+      thrown instanceof DelayedError ||
+      thrown instanceof WaitingError ||
+      thrown instanceof WaitingChildrenError
+    ) {
       return false;
     }
     // The name is not enough, because API clients have errors of the same name.
@@ -221,19 +262,28 @@ export class Attempt implements Sized {
     return true;
   }
 
-  /** Decides whether and when a failed attempt is retried, as far as that is not up to the broker. */
+  /**
+   * Decides whether and when a failed attempt is retried, as far as that is not up to the broker.
+   */
   async planRetry(thrown: unknown, job: unknown): Promise<Retry> {
     const { attempt, maxAttempts, starts, headers } = this.delivery;
     if (this.holder.maxStarts && starts >= this.holder.maxStarts) return NO_RETRY;
-    if ((job as { [internal.isDiscarded]?: boolean } | undefined)?.[internal.isDiscarded]) return NO_RETRY;
+    if ((job as { [internal.isDiscarded]?: boolean } | undefined)?.[internal.isDiscarded])
+      return NO_RETRY;
     return this.planTry(thrown, job, { attempt, maxAttempts, strategy: headers[BACKOFF_HEADER] });
   }
 
-  /** Like `planRetry`, for anything that counts its own tries. `strategy` names a custom backoff. */
+  /**
+   * Like `planRetry`, for anything that counts its own tries. `strategy` names a custom backoff.
+   */
   async planTry(
     thrown: unknown,
     job: unknown,
-    { attempt, maxAttempts, strategy: type }: { attempt: number; maxAttempts: number; strategy: string | undefined },
+    {
+      attempt,
+      maxAttempts,
+      strategy: type,
+    }: { attempt: number; maxAttempts: number; strategy: string | undefined },
   ): Promise<Retry> {
     const { backoffStrategy } = this.holder;
     const error = toError(thrown);
@@ -242,7 +292,9 @@ export class Attempt implements Sized {
     if (!type || attempt >= maxAttempts) return {};
     try {
       if (!backoffStrategy)
-        throw new Error(`Unknown backoff strategy ${type}. Set the worker's settings.backoffStrategy.`);
+        throw new Error(
+          `Unknown backoff strategy ${type}. Set the worker's settings.backoffStrategy.`,
+        );
       const delay = (await backoffStrategy(attempt, type, error, job)) || 0;
       delayMs(delay, "the result of backoffStrategy");
       return delay === -1 ? NO_RETRY : { retryAfterMs: Math.min(toDelay(delay), MAX_BACKOFF_MS) };
@@ -261,7 +313,10 @@ export class Attempt implements Sized {
     this.#record(api.SettleOutcome.FAIL, { error, ...retry, ...amended });
   }
 
-  /** Returns the job to its queue without using an attempt. A worker has one processor for every job name. */
+  /**
+   * Returns the job to its queue without using an attempt. A worker has one processor for every job
+   * name.
+   */
   release(reason: string): void {
     this.#record(api.SettleOutcome.RELEASE, { reason, noHandler: false });
   }
@@ -281,7 +336,10 @@ export class Attempt implements Sized {
     this.#record(api.SettleOutcome.AWAIT_CHILDREN, {});
   }
 
-  /** Reports the outcome that `record` sets in a request of its own. If that fails, the attempt continues. */
+  /**
+   * Reports the outcome that `record` sets in a request of its own. If that fails, the attempt
+   * continues.
+   */
   settleNow(record: () => void): Promise<api.JobState> {
     const settled = this.#settle(record);
     this.moved = settled.then(
@@ -306,7 +364,9 @@ export class Attempt implements Sized {
     record();
     try {
       const request = { settlements: [this.settlement ?? {}], retention: this.holder.retention };
-      const { states, errors } = await this.outlastRestart(() => this.holder.connection.call("SettleJobs", request));
+      const { states, errors } = await this.outlastRestart(() =>
+        this.holder.connection.call("SettleJobs", request),
+      );
       if (errors[0]) throw new AnvilError(errors[0]);
       this.holder.forget(this);
       return states[0] as api.JobState;
@@ -340,19 +400,28 @@ function isError(value: unknown): value is Error {
   return value instanceof Error || types.isNativeError(value);
 }
 
-/** Includes nested errors but no other properties, because those of HTTP errors often contain credentials. */
+/**
+ * Includes nested errors but no other properties, because those of HTTP errors often contain
+ * credentials.
+ */
 function stackWithCauses(error: Error): string {
   // The loop also visits the errors that it adds, and the set prevents cycles.
   const chain = new Set([error]);
   for (const current of chain) {
-    for (const cause of [current.cause, current instanceof AggregateError ? current.errors : []].flat()) {
+    for (const cause of [
+      current.cause,
+      current instanceof AggregateError ? current.errors : [],
+    ].flat()) {
       if (isError(cause) && chain.size <= MAX_CAUSES) chain.add(cause);
     }
   }
   return [...chain].map(({ stack = "" }) => toText(stack)).join("\nCaused by: ");
 }
 
-/** Adds the code of the error's cause, because `fetch` reports every network problem as "fetch failed". */
+/**
+ * Adds the code of the error's cause, because `fetch` reports every network problem as "fetch
+ * failed".
+ */
 function typeOf(error: Error): string {
   const code = (error.cause as { code?: unknown } | null | undefined)?.code;
   return typeof code === "string" ? `${toText(error.name)} [${code}]` : toText(error.name);

@@ -1,4 +1,5 @@
-// What all of the layer's classes have in common: their connection, their names and their handling of listeners.
+// What all of the layer's classes have in common: their connection, their names and their handling
+// of listeners.
 
 import { createHash } from "node:crypto";
 import { EventEmitter } from "node:events";
@@ -33,7 +34,10 @@ export interface QueueBaseOptions {
   telemetry?: Telemetry;
 }
 
-/** A map of listeners, as BullMQ declares it, converted to the map of arguments that Node's types use. */
+/**
+ * A map of listeners, as BullMQ declares it, converted to the map of arguments that Node's types
+ * use.
+ */
 export type EventsOf<Listeners> = {
   [Name in keyof Listeners]: Listeners[Name] extends (...args: infer Args) => void ? Args : never;
 };
@@ -61,7 +65,9 @@ export const checkSettings = openShape(
   { repeatStrategy: "Use a cron pattern or an interval" },
 );
 
-export function toConnection(connection: QueueBaseOptions["connection"]): settings.BaseOptions["connection"] {
+export function toConnection(
+  connection: QueueBaseOptions["connection"],
+): settings.BaseOptions["connection"] {
   if (typeof connection !== "object" || connection === null) return connection;
   if (isRedisClient(connection)) {
     checkRedisClient();
@@ -71,9 +77,13 @@ export function toConnection(connection: QueueBaseOptions["connection"]): settin
   // An application's settings often include empty credentials and the default database.
   const isUnused = (name: string, value: unknown) =>
     REDIS_TUNING.has(name) || value === "" || value === false || (name === "db" && !Number(value));
-  const options = Object.fromEntries(Object.entries(others).filter(([name, value]) => !isUnused(name, value)));
+  const options = Object.fromEntries(
+    Object.entries(others).filter(([name, value]) => !isUnused(name, value)),
+  );
   if (tls && (Object.keys(tls).length || !host || others.url)) {
-    throw new TypeError("connection.tls: unsupported option. Use an anvilmqs:// URL, with caFile for your own CA.");
+    throw new TypeError(
+      "connection.tls: unsupported option. Use an anvilmqs:// URL, with caFile for your own CA.",
+    );
   }
   if (!host && !port) return options;
   const address = host?.includes(":") ? `[${host}]` : host || "localhost";
@@ -81,7 +91,9 @@ export function toConnection(connection: QueueBaseOptions["connection"]): settin
 }
 
 /** Like `toConnection`, and also applies the ioredis options that limit how long a call waits. */
-export function toProducerConnection(connection: QueueBaseOptions["connection"]): settings.BaseOptions["connection"] {
+export function toProducerConnection(
+  connection: QueueBaseOptions["connection"],
+): settings.BaseOptions["connection"] {
   const options = toConnection(connection);
   if (typeof connection !== "object" || typeof options !== "object" || !options)
     return settings.withLongTimeout(options);
@@ -91,7 +103,10 @@ export function toProducerConnection(connection: QueueBaseOptions["connection"])
   return givesUp ? limited : settings.withLongTimeout(limited);
 }
 
-/** Returns a name that the broker accepts. If characters had to be replaced, a hash keeps it distinct from others. */
+/**
+ * Returns a name that the broker accepts. If characters had to be replaced, a hash keeps it
+ * distinct from others.
+ */
 export function escapeName(name: string): string {
   const escaped = name.replace(/^\W|[^\w.:-]/g, "_");
   if (escaped === name && name.length <= MAX_NAME_LENGTH) return name;
@@ -121,11 +136,16 @@ export class QueueName {
   /** Parses a qualified name, or a name in the broker. */
   static parse(qualifiedName: string): QueueName {
     const separator = qualifiedName.lastIndexOf(":");
-    return new QueueName(qualifiedName.slice(separator + 1), qualifiedName.slice(0, Math.max(0, separator)));
+    return new QueueName(
+      qualifiedName.slice(separator + 1),
+      qualifiedName.slice(0, Math.max(0, separator)),
+    );
   }
 }
 
-/** Emits an event without ever throwing. An exception that no `error` listener handles is printed. */
+/**
+ * Emits an event without ever throwing. An exception that no `error` listener handles is printed.
+ */
 export function emitSafely(emitter: object, event: Untyped, args: Untyped[]): boolean {
   try {
     return EventEmitter.prototype.emit.call(emitter, event, ...args);

@@ -62,7 +62,8 @@ export function toTimeZone(name: string): string {
   } catch {
     return name;
   }
-  // The canonical name can be an older one, such as Europe/Kiev, so it replaces only a name whose case is wrong.
+  // The canonical name can be an older one, such as Europe/Kiev, so it replaces only a name whose
+  // case is wrong.
   const differsInCase = canonical.toLowerCase() === name.toLowerCase();
   const hasLowerCaseWord = /(?:^|\/)[a-z]/.test(name);
   return differsInCase || hasLowerCaseWord ? canonical : name;

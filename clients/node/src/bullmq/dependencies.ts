@@ -29,7 +29,10 @@ export function childKey({ key, queue, jobId, customId }: ChildValue): string {
   return key.endsWith(`:${id}`) ? key : `${QueueName.parse(queue).qualifiedName}:${id}`;
 }
 
-export async function readDependencies(connection: Connection, children: ChildValue[]): Promise<Dependencies> {
+export async function readDependencies(
+  connection: Connection,
+  children: ChildValue[],
+): Promise<Dependencies> {
   const dependencies: Dependencies = { processed: {}, unprocessed: [], ignored: {}, failed: [] };
   for (const child of children) {
     const key = childKey(child);
@@ -39,7 +42,8 @@ export async function readDependencies(connection: Connection, children: ChildVa
     }
     // Only the child's own record says what its failure means.
     const job = isFinished(child) ? await readJob(connection, child.jobId) : undefined;
-    if (!isFinished(child) || job?.onFailure === ChildFailurePolicy.BLOCK_PARENT) dependencies.unprocessed.push(key);
+    if (!isFinished(child) || job?.onFailure === ChildFailurePolicy.BLOCK_PARENT)
+      dependencies.unprocessed.push(key);
     else if (job?.onFailure === ChildFailurePolicy.FAIL_PARENT) dependencies.failed.push(key);
     else if (!job || !readOptions(job).removeDependencyOnFailure) {
       dependencies.ignored[key] = child.error?.message ?? describeReason(child.finishReason);
@@ -57,7 +61,11 @@ export async function countDependencies(
   connection: Connection,
   jobId: string,
 ): Promise<Record<DependencyType, number>> {
-  const total = await new ChildList(connection, jobId, [...UNFINISHED, ...COMPLETED, ...FAILED]).count();
+  const total = await new ChildList(connection, jobId, [
+    ...UNFINISHED,
+    ...COMPLETED,
+    ...FAILED,
+  ]).count();
   const processed = await new ChildList(connection, jobId, COMPLETED).count();
   const failures = await new ChildList(connection, jobId, FAILED).read();
   const { unprocessed, ignored, failed } = await readDependencies(connection, failures);
@@ -88,13 +96,20 @@ export async function readPages(
     const entries = failed.slice(cursor);
     if (type === "processed" || type === "unprocessed") {
       const list = new ChildList(connection, jobId, type === "processed" ? COMPLETED : UNFINISHED);
-      const children = await list.read(Math.max(0, cursor - failed.length), count + 1 - entries.length, false);
+      const children = await list.read(
+        Math.max(0, cursor - failed.length),
+        count + 1 - entries.length,
+        false,
+      );
       entries.push(...Object.entries((await readDependencies(connection, children))[type]));
     }
     const selected = entries.slice(0, count);
     pages[type] =
-      type === "unprocessed" || type === "failed" ? selected.map(([, key]) => key) : Object.fromEntries(selected);
-    pages[`next${type[0]?.toUpperCase()}${type.slice(1)}Cursor`] = entries.length > count ? cursor + count : 0;
+      type === "unprocessed" || type === "failed"
+        ? selected.map(([, key]) => key)
+        : Object.fromEntries(selected);
+    pages[`next${type[0]?.toUpperCase()}${type.slice(1)}Cursor`] =
+      entries.length > count ? cursor + count : 0;
   }
   return pages;
 }

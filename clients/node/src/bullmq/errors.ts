@@ -11,7 +11,9 @@ export const WAITING_ERROR = "bullmq:movedToWait";
 /** Returns BullMQ's wording for the failures that the broker decides. */
 export function toFailedReason(reason: FinishReason | undefined, message: string): string {
   if (reason === FinishReason.STALLED) return "job stalled more than allowable limit";
-  return reason === FinishReason.CHILD_FAILED ? message.replace(/^child '(.*?)' \(.*/s, "child $1 failed") : message;
+  return reason === FinishReason.CHILD_FAILED
+    ? message.replace(/^child '(.*?)' \(.*/s, "child $1 failed")
+    : message;
 }
 
 export class DelayedError extends client.DelayedError {

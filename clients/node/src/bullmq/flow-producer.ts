@@ -12,10 +12,22 @@ import { estimateSize, toFailurePolicy } from "../producer/job-options";
 import { type FlowQuery, readFlow } from "../queries/flows";
 import { Connection } from "../transport/connection";
 import { readSettings } from "../transport/settings";
-import { BASE_FIELDS, emitSafely, type QueueBaseOptions, QueueName, toProducerConnection } from "./client";
+import {
+  BASE_FIELDS,
+  emitSafely,
+  type QueueBaseOptions,
+  QueueName,
+  toProducerConnection,
+} from "./client";
 import { openShape } from "./input";
 import { Job } from "./job";
-import { type JobsOptions, type ParentOptions, toFailureOptions, toNodeKey, toSpec } from "./job-options";
+import {
+  type JobsOptions,
+  type ParentOptions,
+  toFailureOptions,
+  toNodeKey,
+  toSpec,
+} from "./job-options";
 import { defineRedisMembers } from "./redis";
 
 export interface FlowJob {
@@ -80,7 +92,9 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     super();
     checkOptions(options, "options");
     this.#options = options;
-    this[internal.connection] = new Connection(readSettings(toProducerConnection(options.connection)));
+    this[internal.connection] = new Connection(
+      readSettings(toProducerConnection(options.connection)),
+    );
     this.#writer = new FlowWriter(this[internal.connection]);
     this.#jobs = new JobProducer(this[internal.connection]);
   }
@@ -95,7 +109,12 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
 
   async add(flow: FlowJob, options?: FlowOpts): Promise<JobNode> {
     const attributes = { "bullmq.flow.name": flow?.name };
-    const operation = { queue: flow?.queueName, name: "addFlow", destination: flow?.queueName, attributes };
+    const operation = {
+      queue: flow?.queueName,
+      name: "addFlow",
+      destination: flow?.queueName,
+      attributes,
+    };
     const root = await traceAdd(this.opts.telemetry, operation, (propagate) =>
       this.#addRoot(this.#toRoot(flow, "flow", { ...options, propagate })),
     );
@@ -107,7 +126,9 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     const attributes = { "bullmq.job.bulk.count": flows.length };
     const operation = { queue: "", name: "addBulkFlows", destination: "", attributes };
     const roots = await traceAdd(this.opts.telemetry, operation, (propagate) =>
-      this.#addRoots(flows.map((flow, index) => this.#toRoot(flow, `flows[${index}]`, { propagate }))),
+      this.#addRoots(
+        flows.map((flow, index) => this.#toRoot(flow, `flows[${index}]`, { propagate })),
+      ),
     );
     return roots.map((root) => this.#toJobNode(root));
   }
@@ -141,7 +162,10 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     return { jobId: await this.#jobs.add(root.job), node: root, children: [] };
   }
 
-  /** Libraries add ordinary jobs to several queues in this way, so the limits of flows must not apply to them. */
+  /**
+   * Libraries add ordinary jobs to several queues in this way, so the limits of flows must not
+   * apply to them.
+   */
   async #addRoots(roots: FlowNode[]): Promise<StoredNode[]> {
     if (!roots.every(isOrdinaryJob)) return this.#writer.addBulk(roots);
     const jobIds = await this.#jobs.addBulk(roots.map(({ job }) => job));
@@ -157,8 +181,15 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     return root;
   }
 
-  /** Every node gets an ID before it is stored, so that its children can name it in their options. */
-  #toNode(flow: FlowJob, path: string, parent: ParentOptions | undefined, shared: Shared): FlowNode {
+  /**
+   * Every node gets an ID before it is stored, so that its children can name it in their options.
+   */
+  #toNode(
+    flow: FlowJob,
+    path: string,
+    parent: ParentOptions | undefined,
+    shared: Shared,
+  ): FlowNode {
     checkNode(flow, path);
     text(flow.queueName, `${path}.queueName`);
     const queue = new QueueName(flow.queueName, flow.prefix || this.opts.prefix);
@@ -171,7 +202,9 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     job.customId ??= randomUUID();
     const self = { id: job.customId, queue: queue.qualifiedName };
     const children =
-      flow.children?.map((child, index) => this.#toNode(child, `${path}.children[${index}]`, self, shared)) ?? [];
+      flow.children?.map((child, index) =>
+        this.#toNode(child, `${path}.children[${index}]`, self, shared),
+      ) ?? [];
     const size = children.reduce((total, child) => total + child.size, estimateSize(job));
     const onFailure = toFailurePolicy(toFailureOptions(options), `${path}.opts`);
     const node = { job, children, size, key: toNodeKey(queue, job.customId), onFailure };
@@ -182,7 +215,9 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   #toJobNode({ jobId, node, children }: StoredNode): JobNode {
     const job = Job[internal.load](this.#owner(this.#queues.get(node)), jobId, node.job);
     countAdded(this.opts, [job], (error) => this.emit("error", error));
-    return node.children.length ? { job, children: children.map((child) => this.#toJobNode(child)) } : { job };
+    return node.children.length
+      ? { job, children: children.map((child) => this.#toJobNode(child)) }
+      : { job };
   }
 
   #owner(queueName: QueueName | undefined) {

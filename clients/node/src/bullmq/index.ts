@@ -19,7 +19,11 @@ export type { FinishedState as FinishedStatus, JobProgress, RetryOptions } from 
 export type { BackoffOptions, DeduplicationOptions } from "../producer/job-options";
 export type { FlowQuery as NodeOpts } from "../queries/flows";
 export type { Metrics } from "../queues/getters";
-export type { ConnectionOptions, ConnectionOptions as RedisOptions, QueueBaseOptions } from "./client";
+export type {
+  ConnectionOptions,
+  ConnectionOptions as RedisOptions,
+  QueueBaseOptions,
+} from "./client";
 export type { DependenciesOpts } from "./dependencies";
 export {
   DELAYED_ERROR,
@@ -51,7 +55,13 @@ export { QueueEvents, type QueueEventsListener, type QueueEventsOptions } from "
 export type { RepeatableJob } from "./repeatables";
 export type { SandboxedJob, SandboxedOptions } from "./sandbox";
 export type { JobSchedulerJson, JobSchedulerTemplateOptions } from "./schedulers";
-export { type BackoffStrategy, type Processor, Worker, type WorkerListener, type WorkerOptions } from "./worker";
+export {
+  type BackoffStrategy,
+  type Processor,
+  Worker,
+  type WorkerListener,
+  type WorkerOptions,
+} from "./worker";
 
 export type BaseJobOptions = JobsOptions;
 export type BulkJobOptions = JobsOptions;

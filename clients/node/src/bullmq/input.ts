@@ -1,10 +1,14 @@
-// BullMQ checks little of its input. These helpers accept the values whose meaning is clear, and leave the rest to be rejected.
+// BullMQ checks little of its input. These helpers accept the values whose meaning is clear, and
+// leave the rest to be rejected.
 import { type Check, shape } from "../common/validation";
 
 const MAX_WARNINGS = 100;
 const warned = new Set<string>();
 
-/** Converts a numeric string, such as the value of an environment variable. NaN means that it was not set. */
+/**
+ * Converts a numeric string, such as the value of an environment variable. NaN means that it was
+ * not set.
+ */
 export function toNumber<T>(value: T): T | number | undefined {
   const number = typeof value === "string" && value.trim() ? Number(value) : Number.NaN;
   if (!Number.isNaN(number)) return number;
@@ -28,8 +32,14 @@ export function warnOnce(subject: string, message: string): void {
   process.emitWarning(message, "AnvilMQWarning");
 }
 
-/** Like `shape`, but an option that has neither a check nor a hint causes only a warning, because BullMQ ignores it. */
-export function openShape<T>(fields: Record<keyof T, Check>, hints: Record<string, string> = {}): Check {
+/**
+ * Like `shape`, but an option that has neither a check nor a hint causes only a warning, because
+ * BullMQ ignores it.
+ */
+export function openShape<T>(
+  fields: Record<keyof T, Check>,
+  hints: Record<string, string> = {},
+): Check {
   return shape(fields, {
     hints,
     onUnknown: (name, path) => warnOnce(name, `${path}: unknown option, which has no effect`),

@@ -42,12 +42,16 @@ const ALL_TYPES: JobState[] = [
 ];
 const checkType = oneOf(...ALL_TYPES, "wait", "paused", "repeat");
 
-/** Returns the filter for one of BullMQ's lists. Jobs in a paused queue are waiting, so that list is always empty. */
+/**
+ * Returns the filter for one of BullMQ's lists. Jobs in a paused queue are waiting, so that list is
+ * always empty.
+ */
 export function toFilter(type: JobType): Init<api.JobFilter> | undefined {
   checkType(type, "type");
   if (type === "paused" || type === "repeat") return undefined;
   if (type === "failed") return { states: [STATES.failed, STATES.cancelled] };
-  if (type !== "wait" && type !== "waiting" && type !== "prioritized") return { states: [STATES[type]] };
+  if (type !== "wait" && type !== "waiting" && type !== "prioritized")
+    return { states: [STATES[type]] };
   return { states: [STATES.waiting], prioritized: type === "prioritized" };
 }
 
@@ -57,7 +61,12 @@ export function toTypes(types: JobType | JobType[] | undefined): JobType[] {
 }
 
 /** Returns an inclusive range. Negative positions count from the end. */
-export async function readRange(list: JobList, start: number, end: number, asc: boolean): Promise<Entry[]> {
+export async function readRange(
+  list: JobList,
+  start: number,
+  end: number,
+  asc: boolean,
+): Promise<Entry[]> {
   if (start < 0 && end < 0) return (await readRange(list, -end - 1, -start - 1, !asc)).reverse();
   const { connection, type, view } = list;
   const filter = toFilter(type);
@@ -71,29 +80,47 @@ export async function readRange(list: JobList, start: number, end: number, asc: 
   const [first, last] = resolveRange(start, end, length);
   if (end >= 0 && last < first) return [];
 
-  // The broker lists unfinished jobs by creation time, so only a list that is read whole can be put in run order.
+  // The broker lists unfinished jobs by creation time, so only a list that is read whole can be put
+  // in run order.
   const isMostOfList = 2 * (Math.min(last + 1, length) - first) >= length;
   if (needsSorting && (isMostOfList || length <= MAX_SORTED_JOBS)) {
     const omitPayloads = !isMostOfList || view === api.JobView.BASIC;
-    const jobs = await listJobs(connection, { ...query, view: api.JobView.FULL, omitPayloads, oldestFirst: true });
+    const jobs = await listJobs(connection, {
+      ...query,
+      view: api.JobView.FULL,
+      omitPayloads,
+      oldestFirst: true,
+    });
     const sorted = isWaiting
       ? inRunOrder(jobs)
       : [...jobs, ...(await readNextRuns(list))].sort((a, b) => a.dueAtMs - b.dueAtMs);
     const selected = selectRange<Entry>(sorted, start, end, asc);
-    return omitPayloads && view === api.JobView.FULL ? loadPayloads(connection, selected) : selected;
+    return omitPayloads && view === api.JobView.FULL
+      ? loadPayloads(connection, selected)
+      : selected;
   }
 
   // The next runs count as the oldest entries.
   const runCount = (await list.nextRuns?.count()) ?? 0;
   const [runsAt, jobsAt] = asc ? [0, runCount] : [length - runCount, 0];
   const runs =
-    runCount && last >= runsAt ? await readNextRuns(list, Math.max(0, first - runsAt), last - runsAt, asc) : [];
+    runCount && last >= runsAt
+      ? await readNextRuns(list, Math.max(0, first - runsAt), last - runsAt, asc)
+      : [];
   const [from, to] = [Math.max(0, first - jobsAt), last - jobsAt];
-  const jobs = to < from ? [] : await listJobs(connection, { ...query, oldestFirst: asc }, from, end === -1 ? -1 : to);
+  const jobs =
+    to < from
+      ? []
+      : await listJobs(connection, { ...query, oldestFirst: asc }, from, end === -1 ? -1 : to);
   return asc ? [...runs, ...jobs] : [...jobs, ...runs];
 }
 
-async function readNextRuns({ nextRuns }: JobList, start?: number, end?: number, asc?: boolean): Promise<Upcoming[]> {
+async function readNextRuns(
+  { nextRuns }: JobList,
+  start?: number,
+  end?: number,
+  asc?: boolean,
+): Promise<Upcoming[]> {
   return ((await nextRuns?.read(start, end, asc)) ?? []).map((scheduler) => ({
     scheduler,
     dueAtMs: scheduler.nextTickAtMs,
@@ -109,6 +136,7 @@ function inRunOrder(jobs: api.Job[]): api.Job[] {
 
 async function loadPayloads(connection: Connection, entries: Entry[]): Promise<Entry[]> {
   const reads = new Semaphore(16);
-  const load = (entry: Entry) => ("jobId" in entry ? reads.run(() => readJob(connection, entry.jobId)) : entry);
+  const load = (entry: Entry) =>
+    "jobId" in entry ? reads.run(() => readJob(connection, entry.jobId)) : entry;
   return (await Promise.all(entries.map(load))).flatMap((entry) => entry ?? []);
 }

@@ -1,6 +1,14 @@
 import { randomUUID } from "node:crypto";
 import type { Untyped } from "../common/payloads";
-import { anything, boolean, ignored, integer, milliseconds, shape, text } from "../common/validation";
+import {
+  anything,
+  boolean,
+  ignored,
+  integer,
+  milliseconds,
+  shape,
+  text,
+} from "../common/validation";
 import type { JobFields } from "../jobs/base";
 import { jobDigest } from "../producer/call-digests";
 import { type FlowNode, MAX_KEY_BYTES, withParent } from "../producer/flow-nodes";
@@ -11,7 +19,10 @@ import { escapeName, MAX_NAME_LENGTH, QueueName } from "./client";
 import { openShape, toCount, toFlag, toNumber } from "./input";
 
 export interface RepeatOptions extends schedulers.RepeatOptions {
-  /** Also run once when the scheduler is created or its schedule changes. Intervals do so by default. */
+  /**
+   * Also run once when the scheduler is created or its schedule changes. Intervals do so by
+   * default.
+   */
   immediately?: boolean;
   /** An older name for `pattern`. */
   cron?: string;
@@ -40,7 +51,10 @@ export interface ParentOptions {
 export interface JobsOptions extends Omit<client.JobsOptions, "removeOnComplete" | "removeOnFail"> {
   removeOnComplete?: boolean | number | KeepJobs;
   removeOnFail?: boolean | number | KeepJobs;
-  /** Let the parent run without this job if it fails, and do not list it among the parent's dependencies. */
+  /**
+   * Let the parent run without this job if it fails, and do not list it among the parent's
+   * dependencies.
+   */
   removeDependencyOnFailure?: boolean;
   /** The time from which `delay` is measured. Defaults to the current time. */
   timestamp?: number;
@@ -62,7 +76,10 @@ export interface JobsOptions extends Omit<client.JobsOptions, "removeOnComplete"
   telemetry?: { metadata?: string; omitContext?: boolean };
 }
 
-/** The header that stores a job's options as they were given, because workers read them back from `job.opts`. */
+/**
+ * The header that stores a job's options as they were given, because workers read them back from
+ * `job.opts`.
+ */
 const OPTIONS_HEADER = "anvilmq-options";
 /** The header that stores a name that the broker does not accept, as JSON. */
 const NAME_HEADER = "anvilmq-name";
@@ -101,7 +118,8 @@ const CONVERSIONS = new Map<string, (value: Untyped) => unknown>(
     delay: toNumber,
     timestamp: toWholeMs,
     timeout: toWholeMs,
-    // In BullMQ, a job with a negative priority runs after those without one, and before all others.
+    // In BullMQ, a job with a negative priority runs after those without one, and before all
+    // others.
     priority: (value: unknown) => (Number(value) < 0 ? 1 : toNumber(value)),
     keepLogs: toSize,
     stackTraceLimit: toSize,
@@ -112,7 +130,11 @@ const CONVERSIONS = new Map<string, (value: Untyped) => unknown>(
         : toWholeMs(value === false ? undefined : value),
     deduplication: (value: Untyped) =>
       value instanceof Object
-        ? { ...value, id: typeof value.id === "number" ? String(value.id) : value.id, ttl: toWholeMs(value.ttl) }
+        ? {
+            ...value,
+            id: typeof value.id === "number" ? String(value.id) : value.id,
+            ttl: toWholeMs(value.ttl),
+          }
         : value || undefined,
     ...Object.fromEntries(["lifo", ...FAILURE_OPTIONS].map((name) => [name, toFlag])),
   }),
@@ -131,12 +153,17 @@ function normalize(given: JobsOptions): JobsOptions {
   return options;
 }
 
-export function toRetention(option: JobsOptions["removeOnComplete"], path: string): client.Retention | undefined {
+export function toRetention(
+  option: JobsOptions["removeOnComplete"],
+  path: string,
+): client.Retention | undefined {
   if (option === undefined || option === null) return undefined;
   // A count of 0 removes the job like an age of 0, but it keeps the result in the event log.
-  const given: Untyped = typeof option === "object" ? option : { count: option === true ? 0 : option };
+  const given: Untyped =
+    typeof option === "object" ? option : { count: option === true ? 0 : option };
   const { limit: _, age, count, ...unknown } = given;
-  const isUnlimited = (value: unknown) => value === false || Number(value) < 0 || value === Infinity;
+  const isUnlimited = (value: unknown) =>
+    value === false || Number(value) < 0 || value === Infinity;
   const keep = {
     ...unknown,
     age: isUnlimited(age) ? undefined : toNumber(age),
@@ -146,14 +173,18 @@ export function toRetention(option: JobsOptions["removeOnComplete"], path: strin
   return keep;
 }
 
-/** Drops the settings that have no effect in BullMQ, and chooses the nearest mode for the others. */
+/**
+ * Drops the settings that have no effect in BullMQ, and chooses the nearest mode for the others.
+ */
 function toDeduplication(option: client.DeduplicationOptions): client.DeduplicationOptions {
   const { id, ttl, replace, keepLastIfActive } = option;
   if (keepLastIfActive || (replace && !ttl)) return { id, keepLastIfActive: true };
   return ttl ? option : { id };
 }
 
-/** Builds the message for a job, with BullMQ's defaults. `extras` are stored along with the options. */
+/**
+ * Builds the message for a job, with BullMQ's defaults. `extras` are stored along with the options.
+ */
 export function toSpec(
   queue: QueueName,
   givenName: string,
@@ -176,10 +207,14 @@ export function toSpec(
   if (!isStorable) headers = { ...headers, [NAME_HEADER]: JSON.stringify({ name }) };
   const failure = options.parent && toFailureOptions(options);
   // BullMQ removes a failed child like any other job, and its parent then runs without it.
-  if (failure && !Object.values(failure).some(Boolean)) headers = { ...headers, [EXPENDABLE_HEADER]: "true" };
+  if (failure && !Object.values(failure).some(Boolean))
+    headers = { ...headers, [EXPENDABLE_HEADER]: "true" };
   // Without a delay of its own, a debounced job would wait for its `ttl`.
   const shortestDelay = deduplication?.replace ? 1 : 0;
-  const remainingDelay = Math.max(shortestDelay, timestamp && delay ? timestamp + delay - Date.now() : (delay ?? 0));
+  const remainingDelay = Math.max(
+    shortestDelay,
+    timestamp && delay ? timestamp + delay - Date.now() : (delay ?? 0),
+  );
   const brokerName = isStorable ? name : escapeName(name) || UNNAMED;
   const spec = client.toSpec(queue.brokerName, brokerName, data === undefined ? {} : data, {
     ...options,
@@ -187,8 +222,10 @@ export function toSpec(
     attempts: attempts ?? 1,
     backoff: backoff ?? (attempts ? 0 : undefined),
     delay: remainingDelay || undefined,
-    // BullMQ keeps prioritized and delayed jobs in order. The broker does the same for a job that can be replaced.
-    lifo: priority || remainingDelay > 0 || deduplication?.keepLastIfActive ? undefined : options.lifo,
+    // BullMQ keeps prioritized and delayed jobs in order. The broker does the same for a job that
+    // can be replaced.
+    lifo:
+      priority || remainingDelay > 0 || deduplication?.keepLastIfActive ? undefined : options.lifo,
     deduplication,
     removeOnComplete: toRetention(options.removeOnComplete, `${path}.removeOnComplete`),
     removeOnFail: toRetention(options.removeOnFail, `${path}.removeOnFail`),
@@ -201,7 +238,9 @@ export function toSpec(
   return spec;
 }
 
-/** Returns the message for a job, or for a child of an existing job if the options name a parent. */
+/**
+ * Returns the message for a job, or for a child of an existing job if the options name a parent.
+ */
 export function toRequest(
   queue: QueueName,
   name: string,
@@ -214,7 +253,8 @@ export function toRequest(
   if (spec.idempotencyKey) spec.callDigest = jobDigest(spec.data, ownOptions);
   const failure = toFailureOptions(options);
   if (!options.parent) return spec;
-  if (spec.deduplication) throw new TypeError("Deduplication and parent options cannot be used together");
+  if (spec.deduplication)
+    throw new TypeError("Deduplication and parent options cannot be used together");
   spec.customId ??= randomUUID();
   const parent = { id: options.parent.id, queue: QueueName.parse(options.parent.queue).brokerName };
   return withParent(spec, { ...failure, parent }, path, { key: toNodeKey(queue, spec.customId) });
@@ -223,9 +263,14 @@ export function toRequest(
 /** By default, a failed child keeps its parent waiting. */
 export function toFailureOptions(options: JobsOptions): client.FailureOptions {
   const enabled = FAILURE_OPTIONS.filter((name) => options[name]);
-  if (enabled.length > 1) throw new TypeError(`The following options cannot be used together: ${enabled.join(", ")}`);
-  const { failParentOnFailure, continueParentOnFailure, ignoreDependencyOnFailure, removeDependencyOnFailure } =
-    options;
+  if (enabled.length > 1)
+    throw new TypeError(`The following options cannot be used together: ${enabled.join(", ")}`);
+  const {
+    failParentOnFailure,
+    continueParentOnFailure,
+    ignoreDependencyOnFailure,
+    removeDependencyOnFailure,
+  } = options;
   const isIgnored = Boolean(ignoreDependencyOnFailure || removeDependencyOnFailure);
   return { failParentOnFailure, continueParentOnFailure, ignoreDependencyOnFailure: isIgnored };
 }
@@ -236,8 +281,18 @@ export function toNodeKey(queue: QueueName, id: string): string {
   return Buffer.byteLength(key) <= MAX_KEY_BYTES ? key : escapeName(key);
 }
 
-/** Returns the options that a job was added with. Jobs from other clients have only those that the broker reports. */
-export function readOptions({ headers, labels, maxAttempts, policy, priority, customId }: JobFields): JobsOptions {
+/**
+ * Returns the options that a job was added with. Jobs from other clients have only those that the
+ * broker reports.
+ */
+export function readOptions({
+  headers,
+  labels,
+  maxAttempts,
+  policy,
+  priority,
+  customId,
+}: JobFields): JobsOptions {
   const {
     [OPTIONS_HEADER]: json,
     [NAME_HEADER]: _name,
@@ -273,10 +328,15 @@ function parseObject(json: string | undefined): Untyped {
 /** Applies BullMQ's rules, but allows colons, as it did before 5.58.7. */
 function checkJobId(jobId: string, path: string): void {
   client.JOB_FIELDS.jobId(jobId, `${path}.jobId`);
-  if (jobId === "0" || jobId.startsWith("0:")) throw new TypeError("JobId cannot be '0' or start with '0:'");
-  if (String(Number.parseInt(jobId, 10)) === jobId) throw new TypeError("Custom Id cannot be integers");
-  // The ID of a scheduler's run has three parts, and can be passed back along with the run's other options.
+  if (jobId === "0" || jobId.startsWith("0:"))
+    throw new TypeError("JobId cannot be '0' or start with '0:'");
+  if (String(Number.parseInt(jobId, 10)) === jobId)
+    throw new TypeError("Custom Id cannot be integers");
+  // The ID of a scheduler's run has three parts, and can be passed back along with the run's other
+  // options.
   if (jobId.startsWith("repeat:") && jobId.split(":").length !== 3) {
-    throw new TypeError(`${path}.jobId: cannot start with "repeat:", which is reserved for schedulers`);
+    throw new TypeError(
+      `${path}.jobId: cannot start with "repeat:", which is reserved for schedulers`,
+    );
   }
 }

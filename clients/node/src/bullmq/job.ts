@@ -38,7 +38,8 @@ import { toFailedReason } from "./errors";
 import { type JobsOptions, readName, readOptions } from "./job-options";
 import type { QueueEvents } from "./queue-events";
 
-export type JobState = FinishedState | "active" | "delayed" | "prioritized" | "waiting" | "waiting-children";
+export type JobState =
+  FinishedState | "active" | "delayed" | "prioritized" | "waiting" | "waiting-children";
 
 export interface ParentKeys {
   id?: string;
@@ -97,17 +98,24 @@ interface Stored {
   attempt?: Attempt;
 }
 
-/** Separates a worker's name from the rest of its ID, which is all that the broker stores with a job. */
+/**
+ * Separates a worker's name from the rest of its ID, which is all that the broker stores with a
+ * job.
+ */
 export const WORKER_NAME_SEPARATOR = ":w:";
 /** How long an event can take to arrive after its job has been removed. */
 const EVENT_GRACE_MS = 1000;
 const checkRetry = shape<RetryOptions>(
   { resetAttemptsMade: boolean, restart: boolean },
-  { hints: { resetAttemptsStarted: "The number of starts cannot be reset. Use resetAttemptsMade" } },
+  {
+    hints: { resetAttemptsStarted: "The number of starts cannot be reset. Use resetAttemptsMade" },
+  },
 );
 
 /** Cancelled jobs count as failed, and waiting jobs with a priority as prioritized. */
-export function toJobState(job: Pick<api.Job, "state" | "priority"> | undefined): JobState | "unknown" {
+export function toJobState(
+  job: Pick<api.Job, "state" | "priority"> | undefined,
+): JobState | "unknown" {
   const state = toStateName(job?.state) ?? "unknown";
   if (state === "waiting" && job?.priority) return "prioritized";
   return state === "cancelled" ? "failed" : state;
@@ -135,7 +143,14 @@ export class Job<
   #isDiscarded = false;
 
   /** Creates an object without storing a job. Use `queue.add` or `Job.create` to store one. */
-  constructor(queue: JobQueue, name: Name, data: Data, options: JobsOptions = {}, id?: string, stored?: Stored) {
+  constructor(
+    queue: JobQueue,
+    name: Name,
+    data: Data,
+    options: JobsOptions = {},
+    id?: string,
+    stored?: Stored,
+  ) {
     const {
       brokerId = id ?? "",
       fields = { name, queue: queue[internal.queueName]?.brokerName },
@@ -143,31 +158,41 @@ export class Job<
     } = stored ?? {};
     super(queue, brokerId, fields, attempt);
     const own = queue[internal.queueName];
-    this.#queue = own && own.brokerName === fields.queue ? own : QueueName.parse(fields.queue as string);
+    this.#queue =
+      own && own.brokerName === fields.queue ? own : QueueName.parse(fields.queue as string);
     this.queueQualifiedName = this.#queue.qualifiedName;
     const { repeatJobKey, backoff, ...others } = options;
     this.opts = { attempts: 0, ...others };
     if (backoff !== undefined)
       this.opts.backoff = typeof backoff === "number" ? { type: "fixed", delay: backoff } : backoff;
     // A scheduled job's options can be passed to `add`, which must not create a schedule from them.
-    if (stored && "repeat" in others) Object.defineProperty(this.opts, "repeat", { enumerable: false });
+    if (stored && "repeat" in others)
+      Object.defineProperty(this.opts, "repeat", { enumerable: false });
     this.repeatJobKey = repeatJobKey ?? (fields.scheduler || undefined);
     this.timestamp = options.timestamp || this.timestamp;
     this.name = name;
-    this.processedBy = attempt ? queue.opts?.name : fields.workerId?.split(WORKER_NAME_SEPARATOR)[1];
+    this.processedBy = attempt
+      ? queue.opts?.name
+      : fields.workerId?.split(WORKER_NAME_SEPARATOR)[1];
     // A delivery does not include the ID.
     this.deduplicationId ??= options.deduplication?.id;
     if (fields.tickAtMs) {
       this.opts.prevMillis = fields.tickAtMs;
-      // Like `repeat`, these describe this run and must not pass to a job that is added with its options.
-      for (const [name, value] of Object.entries({ jobId: this.id, timestamp: fields.tickAtMs, delay: 0 })) {
+      // Like `repeat`, these describe this run and must not pass to a job that is added with its
+      // options.
+      for (const [name, value] of Object.entries({
+        jobId: this.id,
+        timestamp: fields.tickAtMs,
+        delay: 0,
+      })) {
         Object.defineProperty(this.opts, name, { value, writable: true, configurable: true });
       }
     }
     if (options.parent) this.#setParent(options.parent, options);
     if (fields.state || attempt) {
       if (fields.state !== api.JobState.DELAYED) this.delay = 0;
-      else if (fields.startedAtMs) this.delay = (fields.dueAtMs ?? 0) - (fields.attempts?.at(-1)?.endedAtMs ?? 0);
+      else if (fields.startedAtMs)
+        this.delay = (fields.dueAtMs ?? 0) - (fields.attempts?.at(-1)?.endedAtMs ?? 0);
       else if (!fields.revision) this.delay = options.delay ?? this.delay;
     } else {
       this.data = data;
@@ -175,20 +200,29 @@ export class Job<
       this.priority = options.priority ?? 0;
     }
     // In BullMQ, a worker fails such a job in an attempt of its own.
-    if (fields.finishReason === api.FinishReason.STALLED || fields.finishReason === api.FinishReason.CHILD_FAILED) {
+    if (
+      fields.finishReason === api.FinishReason.STALLED ||
+      fields.finishReason === api.FinishReason.CHILD_FAILED
+    ) {
       this.attemptsMade++;
       this.attemptsStarted++;
     }
     const history = attempt?.history ?? fields;
-    if (history.state === STATES.completed) this.failedReason = describeFailure({ attempts: history.attempts });
+    if (history.state === STATES.completed)
+      this.failedReason = describeFailure({ attempts: history.attempts });
     // A manual retry clears the traces of the earlier run.
     const startsSinceRetry = (history.starts ?? 0) - (history.startsBeforeRetry ?? 0);
     if (history.startsBeforeRetry && !startsSinceRetry) this.processedOn = undefined;
     const ownStarts = history.state === STATES.active || history.state === STATES.completed ? 1 : 0;
-    if (history.startsBeforeRetry && startsSinceRetry <= ownStarts && !(history.finishReason && !ownStarts)) {
+    if (
+      history.startsBeforeRetry &&
+      startsSinceRetry <= ownStarts &&
+      !(history.finishReason && !ownStarts)
+    ) {
       this.failedReason = "";
     }
-    this.failedReason = toFailedReason(fields.finishReason, this.failedReason) || (undefined as Untyped);
+    this.failedReason =
+      toFailedReason(fields.finishReason, this.failedReason) || (undefined as Untyped);
     this.#limitStacktrace();
   }
 
@@ -216,7 +250,10 @@ export class Job<
     return queue.getJob(id) as Promise<Job<T, R, N> | undefined>;
   }
 
-  /** Returns the job that `moveToCompleted` or `moveToFailed` took next. Other JSON gives an object that is not stored. */
+  /**
+   * Returns the job that `moveToCompleted` or `moveToFailed` took next. Other JSON gives an object
+   * that is not stored.
+   */
   static fromJSON<T = Untyped, R = Untyped, N extends string = string>(
     queue: JobQueue,
     json: JobJson,
@@ -228,8 +265,8 @@ export class Job<
     const claimed = attempts.find(({ job }) => job?.id === id)?.job;
     if (claimed) return claimed;
     const { data, returnvalue, failedReason, stacktrace, opts, ...fields } = json;
-    const decoded = Object.entries({ returnvalue, failedReason, stacktrace }).flatMap(([name, text]) =>
-      text ? [[name, JSON.parse(text)]] : [],
+    const decoded = Object.entries({ returnvalue, failedReason, stacktrace }).flatMap(
+      ([name, text]) => (text ? [[name, JSON.parse(text)]] : []),
     );
     return Object.assign(
       new Job(queue, json.name, JSON.parse(data || "{}"), opts, id),
@@ -249,8 +286,13 @@ export class Job<
     fields: JobFields,
     attempt?: Attempt,
   ): Job<Untyped, Untyped, Untyped, Untyped> {
-    const data = fields.state || attempt ? undefined : decodeLeniently(fields.data, fields.contentType);
-    return new Job(queue, readName(fields), data, readOptions(fields), undefined, { brokerId, fields, attempt });
+    const data =
+      fields.state || attempt ? undefined : decodeLeniently(fields.data, fields.contentType);
+    return new Job(queue, readName(fields), data, readOptions(fields), undefined, {
+      brokerId,
+      fields,
+      attempt,
+    });
   }
 
   get queueName(): string {
@@ -288,7 +330,10 @@ export class Job<
   /** Deletes the job's log, except for its last `keepLogs` lines. */
   async clearLogs(keepLogs = 0): Promise<void> {
     integer(0)(keepLogs, "keepLogs");
-    await Promise.all([this[internal.connection].require("job_controls"), this[internal.reporter].pending]);
+    await Promise.all([
+      this[internal.connection].require("job_controls"),
+      this[internal.reporter].pending,
+    ]);
     const keepLines = Math.min(keepLogs, MAX_STORED_LINES);
     await this[internal.connection].call("AppendJobLogs", {
       jobId: this[internal.brokerId],
@@ -310,7 +355,11 @@ export class Job<
     try {
       await super.promote();
     } catch (error) {
-      if (!hasReason(error, "JOB_STATE") || !this.#isDue(await this[internal.read](api.JobView.BASIC))) throw error;
+      if (
+        !hasReason(error, "JOB_STATE") ||
+        !this.#isDue(await this[internal.read](api.JobView.BASIC))
+      )
+        throw error;
       this.delay = 0;
     }
   }
@@ -325,27 +374,48 @@ export class Job<
     }
   }
 
-  /** Runs the job again if it is in this state. Its count of attempts continues unless it is reset. */
+  /**
+   * Runs the job again if it is in this state. Its count of attempts continues unless it is reset.
+   */
   async retry(state: FinishedState = "failed", options: RetryOptions = {}): Promise<void> {
     checkFinishedState(state, "state");
     checkRetry(options, "options");
     const { resetAttemptsMade: resetAttempts, restart } = options;
     const isCancelled =
-      state === "failed" && (await this[internal.read](api.JobView.BASIC))?.state === STATES.cancelled;
+      state === "failed" &&
+      (await this[internal.read](api.JobView.BASIC))?.state === STATES.cancelled;
     const ifState = STATES[isCancelled ? "cancelled" : state];
-    const request = { ifState, resetAttempts, restart, keepAttempts: !resetAttempts, lifo: this.opts.lifo };
+    const request = {
+      ifState,
+      resetAttempts,
+      restart,
+      keepAttempts: !resetAttempts,
+      lifo: this.opts.lifo,
+    };
     try {
-      await retryDespiteDuplicate(this[internal.connection], this.#queue.brokerName, this.deduplicationId, () =>
-        this[internal.requeue](request),
+      await retryDespiteDuplicate(
+        this[internal.connection],
+        this.#queue.brokerName,
+        this.deduplicationId,
+        () => this[internal.requeue](request),
       );
     } catch (error) {
-      if (hasReason(error, "JOB_STATE")) error.message = `Job ${this.id} is not in the ${state} state. reprocessJob`;
+      if (hasReason(error, "JOB_STATE"))
+        error.message = `Job ${this.id} is not in the ${state} state. reprocessJob`;
       throw error;
     }
-    Object.assign(this, { failedReason: null, finishedOn: null, processedOn: null, returnvalue: null });
+    Object.assign(this, {
+      failedReason: null,
+      finishedOn: null,
+      processedOn: null,
+      returnvalue: null,
+    });
   }
 
-  /** Completes the job. Unless `fetchNext` is false, it also takes the next one and returns its JSON and its ID. */
+  /**
+   * Completes the job. Unless `fetchNext` is false, it also takes the next one and returns its JSON
+   * and its ID.
+   */
   async moveToCompleted(result: Result, token: string, fetchNext = true): Promise<Untyped> {
     const claimed: Job = this[internal.lock](token).job;
     await this[internal.complete](result, token);
@@ -358,19 +428,28 @@ export class Job<
     return fetchNext ? claimed.#fetchNext(token) : undefined;
   }
 
-  /** With `child`, the job is suspended only if that child is pending. It then waits for all of its children. */
+  /**
+   * With `child`, the job is suspended only if that child is pending. It then waits for all of its
+   * children.
+   */
   override async moveToWaitingChildren(
     token?: string,
     { child }: { child?: { id: string; queue: string } } = {},
   ): Promise<boolean> {
-    if (child && !(await this.#dependencies()).unprocessed.includes(`${child.queue}:${child.id}`)) return false;
+    if (child && !(await this.#dependencies()).unprocessed.includes(`${child.queue}:${child.id}`))
+      return false;
     return super.moveToWaitingChildren(token);
   }
 
-  /** Returns the children by status. With `options`, it returns one page of each status that they name. */
+  /**
+   * Returns the children by status. With `options`, it returns one page of each status that they
+   * name.
+   */
   async getDependencies(
     options: DependenciesOpts = {},
-  ): Promise<Partial<Dependencies> & Partial<Record<`next${Capitalize<DependencyType>}Cursor`, number>>> {
+  ): Promise<
+    Partial<Dependencies> & Partial<Record<`next${Capitalize<DependencyType>}Cursor`, number>>
+  > {
     const pages = await readPages(this[internal.connection], this[internal.brokerId], options);
     return Object.keys(pages).length ? pages : this.#dependencies(false);
   }
@@ -378,7 +457,9 @@ export class Job<
   async getDependenciesCount(
     options: Partial<Record<DependencyType, boolean>> = {},
   ): Promise<Partial<Record<DependencyType, number>>> {
-    const all = Object.entries(await countDependencies(this[internal.connection], this[internal.brokerId]));
+    const all = Object.entries(
+      await countDependencies(this[internal.connection], this[internal.brokerId]),
+    );
     const selected = all.filter(([type]) => options[type as DependencyType]);
     return Object.fromEntries(selected.length ? selected : all);
   }
@@ -391,16 +472,26 @@ export class Job<
     return this.getIgnoredChildrenFailures();
   }
 
-  /** Deletes the children that have not finished, except for those that are running or have a running descendant. */
+  /**
+   * Deletes the children that have not finished, except for those that are running or have a
+   * running descendant.
+   */
   async removeUnprocessedChildren(): Promise<void> {
-    for (const { jobId } of (await this[internal.children](true)).filter((child) => !isFinished(child))) {
-      await this[internal.connection].call("DeleteJob", { jobId, allowMissing: true }).catch((error) => {
-        if (!hasReason(error, "JOB_ACTIVE")) throw error;
-      });
+    for (const { jobId } of (await this[internal.children](true)).filter(
+      (child) => !isFinished(child),
+    )) {
+      await this[internal.connection]
+        .call("DeleteJob", { jobId, allowMissing: true })
+        .catch((error) => {
+          if (!hasReason(error, "JOB_ACTIVE")) throw error;
+        });
     }
   }
 
-  /** Resolves to the job's result, or rejects with its error. `ttl` limits the wait, in milliseconds. */
+  /**
+   * Resolves to the job's result, or rejects with its error. `ttl` limits the wait, in
+   * milliseconds.
+   */
   waitUntilFinished(queueEvents: QueueEvents, ttl?: number): Promise<Result> {
     const events: NodeJS.EventEmitter = queueEvents;
     const listeners: Record<string, (event: Untyped) => void> = {};
@@ -408,11 +499,17 @@ export class Job<
     return new Promise<Result>((resolve, reject) => {
       const check = async () => {
         await queueEvents.waitUntilReady();
-        const job = await checkJob(this[internal.connection], this[internal.brokerId]).catch(ignoreNotFound);
-        if (job?.state === STATES.completed) resolve(decodeLeniently(job.result, job.resultContentType) as Result);
-        else if (job && isFinished(job)) reject(new Error(toFailedReason(job.finishReason, describeFailure(job))));
+        const job = await checkJob(this[internal.connection], this[internal.brokerId]).catch(
+          ignoreNotFound,
+        );
+        if (job?.state === STATES.completed)
+          resolve(decodeLeniently(job.result, job.resultContentType) as Result);
+        else if (job && isFinished(job))
+          reject(new Error(toFailedReason(job.finishReason, describeFailure(job))));
         else if (!job)
-          await sleep(EVENT_GRACE_MS).then(() => reject(new Error(`Missing key for job ${this.id}. isFinished`)));
+          await sleep(EVENT_GRACE_MS).then(() =>
+            reject(new Error(`Missing key for job ${this.id}. isFinished`)),
+          );
       };
       listeners[`completed:${this.id}`] = ({ returnvalue }) => resolve(returnvalue);
       listeners[`failed:${this.id}`] = ({ failedReason }) => reject(new Error(failedReason));
@@ -433,13 +530,22 @@ export class Job<
 
   /** Returns the job's fields, with its payload, result and errors as JSON text. */
   asJSON(): JobJson {
-    const { token, queueQualifiedName, processedBy, data, returnvalue, failedReason, stacktrace, ...fields } =
-      this.toJSON();
-    const encoded = Object.entries({ data: data ?? {}, returnvalue, failedReason, stacktrace }).map(([name, value]) => [
-      name,
-      JSON.stringify(value),
-    ]);
-    return Object.fromEntries([...Object.entries(fields), ...encoded].filter(([, value]) => value !== undefined));
+    const {
+      token,
+      queueQualifiedName,
+      processedBy,
+      data,
+      returnvalue,
+      failedReason,
+      stacktrace,
+      ...fields
+    } = this.toJSON();
+    const encoded = Object.entries({ data: data ?? {}, returnvalue, failedReason, stacktrace }).map(
+      ([name, value]) => [name, JSON.stringify(value)],
+    );
+    return Object.fromEntries(
+      [...Object.entries(fields), ...encoded].filter(([, value]) => value !== undefined),
+    );
   }
 
   /** @internal */
@@ -448,10 +554,16 @@ export class Job<
     const { type, delay = 0 } = (this.opts.backoff ?? {}) as BackoffOptions;
     // The broker applies any jitter, so this is the upper limit.
     if (state === STATES.delayed && type === "fixed") this.delay = delay;
-    if (state === STATES.delayed && type === "exponential") this.delay = delay * 2 ** (this.attemptsMade - 1);
+    if (state === STATES.delayed && type === "exponential")
+      this.delay = delay * 2 ** (this.attemptsMade - 1);
     this.#limitStacktrace();
     const meter = (this[internal.owner] as JobQueue).opts?.telemetry?.meter;
-    if (meter) countOutcome(meter, this, state === STATES.waiting ? "retried" : toJobState({ state, priority: 0 }));
+    if (meter)
+      countOutcome(
+        meter,
+        this,
+        state === STATES.waiting ? "retried" : toJobState({ state, priority: 0 }),
+      );
   }
 
   protected override get [internal.keepsOutcomeForParent](): boolean {
@@ -477,7 +589,10 @@ export class Job<
     return childKey(child);
   }
 
-  /** Returns whether a job's delay has run out. In BullMQ, it then stays delayed until a worker is free. */
+  /**
+   * Returns whether a job's delay has run out. In BullMQ, it then stays delayed until a worker is
+   * free.
+   */
   #isDue(job: api.Job | undefined): boolean {
     const delay = Number(this.opts.delay);
     // A promotion makes a job due earlier than its options say.

@@ -1,4 +1,6 @@
-/** Formats a queue's counts under BullMQ's metric names, so that existing dashboards keep working. */
+/**
+ * Formats a queue's counts under BullMQ's metric names, so that existing dashboards keep working.
+ */
 export function toPrometheusText(
   queue: string,
   extraLabels: Record<string, string>,
@@ -7,7 +9,8 @@ export function toPrometheusText(
 ): string {
   const sample = (metric: string, labels: object, value: number) => {
     const pairs = Object.entries({ queue, ...labels, ...extraLabels }).map(
-      ([name, text]) => `${name}="${String(text).replace(/["\\]/g, "\\$&").replaceAll("\n", "\\n")}"`,
+      ([name, text]) =>
+        `${name}="${String(text).replace(/["\\]/g, "\\$&").replaceAll("\n", "\\n")}"`,
     );
     return `${metric}{${pairs.join(", ")}} ${value}`;
   };

@@ -6,7 +6,14 @@ import type { JobProgress } from "../jobs/base";
 import { toStateName } from "../jobs/job";
 import { readJob } from "../queries/lookup";
 import { QueueEventsBase } from "../queues/events";
-import { BASE_FIELDS, type EventsOf, emitSafely, type QueueBaseOptions, QueueName, toConnection } from "./client";
+import {
+  BASE_FIELDS,
+  type EventsOf,
+  emitSafely,
+  type QueueBaseOptions,
+  QueueName,
+  toConnection,
+} from "./client";
 import { toFailedReason } from "./errors";
 import { openShape } from "./input";
 import { UNNAMED } from "./job-options";
@@ -14,7 +21,10 @@ import { defineRedisMembers } from "./redis";
 
 export interface QueueEventsOptions extends QueueBaseOptions {
   autorun?: boolean;
-  /** Resume after this event ID. Use "0" for all stored events. By default, only new events are emitted. */
+  /**
+   * Resume after this event ID. Use "0" for all stored events. By default, only new events are
+   * emitted.
+   */
   lastEventId?: string;
   /** This has no effect, because the broker pushes events. */
   blockingTimeout?: number;
@@ -60,13 +70,16 @@ function previousStateOf(name: string, { kind, previousState }: Event): string |
   if (name === "active") return "waiting";
   // In BullMQ, a worker takes a parent in order to fail it.
   if (name === "failed") return "active";
-  if (!["waiting", "completed", "removed"].includes(name) || kind === EventKind.ADDED) return undefined;
+  if (!["waiting", "completed", "removed"].includes(name) || kind === EventKind.ADDED)
+    return undefined;
   const state = toStateName(previousState);
   if (state === "waiting" && name === "removed") return "wait";
   return state === "cancelled" ? "failed" : state;
 }
 
-export class QueueEvents<Result = Untyped> extends QueueEventsBase<EventsOf<QueueEventsListener<Result>>> {
+export class QueueEvents<Result = Untyped> extends QueueEventsBase<
+  EventsOf<QueueEventsListener<Result>>
+> {
   readonly name: string;
   readonly qualifiedName: string;
   closing: Promise<void> | undefined;
@@ -112,9 +125,12 @@ export class QueueEvents<Result = Untyped> extends QueueEventsBase<EventsOf<Queu
     const names = super[internal.namesOf](event).filter((name) => name !== "retrying");
     if (kind === EventKind.CANCELLED) return ["failed"];
     // The broker logs no event when a delay ends.
-    if (kind === EventKind.STARTED && previousState === JobState.DELAYED) return ["waiting", ...names];
+    if (kind === EventKind.STARTED && previousState === JobState.DELAYED)
+      return ["waiting", ...names];
     if (kind === EventKind.STALLED) return ["waiting", "stalled"];
-    return kind === EventKind.FAILED && finishReason === FinishReason.STALLED ? ["stalled", ...names] : names;
+    return kind === EventKind.FAILED && finishReason === FinishReason.STALLED
+      ? ["stalled", ...names]
+      : names;
   }
 
   protected [internal.publish](name: string, event: Event): void {
@@ -138,7 +154,8 @@ export class QueueEvents<Result = Untyped> extends QueueEventsBase<EventsOf<Queu
   protected override [internal.detailsOf](name: string, event: Event): object {
     if (name === "added") return { name: event.name === UNNAMED ? "" : event.name };
     const details: Record<string, unknown> = { ...super[internal.detailsOf](name, event) };
-    if (name === "failed") details.failedReason = toFailedReason(event.finishReason, String(details.failedReason));
+    if (name === "failed")
+      details.failedReason = toFailedReason(event.finishReason, String(details.failedReason));
     const prev = previousStateOf(name, event);
     if (prev) details.prev = prev;
     return details;

@@ -3,7 +3,13 @@ import { ignoreNotFound } from "../common/errors";
 import * as internal from "../common/internal";
 import type { Init } from "../common/payloads";
 import { decodeLeniently, type Untyped } from "../common/payloads";
-import { countAdded, jobAttributes, type ProducerTelemetry, recordCounts, traceAdd } from "../common/telemetry";
+import {
+  countAdded,
+  jobAttributes,
+  type ProducerTelemetry,
+  recordCounts,
+  traceAdd,
+} from "../common/telemetry";
 import { anything, array, boolean, ignored, shape, text } from "../common/validation";
 import * as api from "../generated/api";
 import type { JobFields, JobProgress } from "../jobs/base";
@@ -68,7 +74,11 @@ type ResultOf<T, Default> = 0 extends 1 & T
   : T extends Job<Untyped, infer Result, Untyped>
     ? Result
     : Default;
-type NameOf<T, Default> = 0 extends 1 & T ? Default : T extends Job<Untyped, Untyped, infer Name> ? Name : Default;
+type NameOf<T, Default> = 0 extends 1 & T
+  ? Default
+  : T extends Job<Untyped, Untyped, infer Name>
+    ? Name
+    : Default;
 
 const LATEST_TIME_MS = Date.UTC(9999, 0);
 const NEXT_RUN_ID = /^repeat:(.+):\d+$/s;
@@ -131,7 +141,10 @@ export class Queue<
     return `${this.qualifiedName}:${type}`;
   }
 
-  /** Returns an object without a Redis client, which tells Bull Board and NestJS that the store is not Redis. */
+  /**
+   * Returns an object without a Redis client, which tells Bull Board and NestJS that the store is
+   * not Redis.
+   */
   getBackend(): object {
     return this.#backend;
   }
@@ -154,13 +167,19 @@ export class Queue<
     return job;
   }
 
-  async addBulk(jobs: { name: Name; data: Data; opts?: JobsOptions }[]): Promise<Job<Data, Result, Name>[]> {
+  async addBulk(
+    jobs: { name: Name; data: Data; opts?: JobsOptions }[],
+  ): Promise<Job<Data, Result, Name>[]> {
     array(jobs, "jobs");
     const attributes = { "bullmq.job.bulk.count": jobs.length };
     const operation = { queue: this.name, name: "addBulk", destination: this.name, attributes };
     const added = await traceAdd(this.opts.telemetry, operation, (propagate) =>
       this[internal.storeBulk](
-        jobs.map((job) => ({ ...job, own: job?.opts ?? {}, opts: propagate(this.#withDefaults(job?.opts)) })),
+        jobs.map((job) => ({
+          ...job,
+          own: job?.opts ?? {},
+          opts: propagate(this.#withDefaults(job?.opts)),
+        })),
       ),
     );
     countAdded(this.opts, added, (error) => this.emit("error", error));
@@ -177,7 +196,10 @@ export class Queue<
     const request = toRequest(this[internal.queueName], name, data, options, own);
     const brokerId = await this[internal.addOne](request);
     const fields = "job" in request ? request.job : request;
-    return new Job(this, readName(fields) as Name, data, readOptions(fields), undefined, { brokerId, fields });
+    return new Job(this, readName(fields) as Name, data, readOptions(fields), undefined, {
+      brokerId,
+      fields,
+    });
   }
 
   /** @internal */
@@ -207,8 +229,16 @@ export class Queue<
     return toJobState(await this[internal.find](id, api.JobView.BASIC));
   }
 
-  /** Returns the same range of each type's jobs. Ascending order is the order in which they run or finished. */
-  getJobs(types?: JobType | JobType[], start = 0, end = -1, asc = false): Promise<Job<Data, Result, Name>[]> {
+  /**
+   * Returns the same range of each type's jobs. Ascending order is the order in which they run or
+   * finished.
+   */
+  getJobs(
+    types?: JobType | JobType[],
+    start = 0,
+    end = -1,
+    asc = false,
+  ): Promise<Job<Data, Result, Name>[]> {
     return this.#list(types, start, end, asc, api.JobView.FULL);
   }
 
@@ -218,12 +248,20 @@ export class Queue<
 
   async getJobCounts(...requested: JobType[]): Promise<Record<string, number>> {
     const types = toTypes(requested);
-    const countPrioritized = types.map(toFilter).some((filter) => filter?.prioritized !== undefined);
+    const countPrioritized = types
+      .map(toFilter)
+      .some((filter) => filter?.prioritized !== undefined);
     const [queue, nextRuns] = await Promise.all([
       this[internal.describe]({ countDueAsWaiting: true, countPrioritized }),
       types.includes("delayed") ? this.#nextRuns().count() : 0,
     ]);
-    const { waiting = 0, cancelled = 0, failed = 0, waitingChildren = 0, ...others } = queue?.counts ?? {};
+    const {
+      waiting = 0,
+      cancelled = 0,
+      failed = 0,
+      waitingChildren = 0,
+      ...others
+    } = queue?.counts ?? {};
     const prioritized = Math.min(waiting, queue?.prioritizedCount ?? 0);
     const counts: Partial<Record<JobType, number>> = {
       ...others,
@@ -233,13 +271,19 @@ export class Queue<
       repeat: types.includes("repeat") ? await this.getJobSchedulersCount() : 0,
     };
     const selected = Object.fromEntries(types.map((type) => [type, counts[type] ?? 0]));
-    // BullMQ 5 also returns this count, which applications add to the waiting jobs. BullMQ 6 does not list it.
+    // BullMQ 5 also returns this count, which applications add to the waiting jobs. BullMQ 6 does
+    // not list it.
     const hasPaused = types.includes("waiting") && !types.includes("paused");
-    return hasPaused ? Object.defineProperty(selected, "paused", { value: 0, writable: true }) : selected;
+    return hasPaused
+      ? Object.defineProperty(selected, "paused", { value: 0, writable: true })
+      : selected;
   }
 
   async getJobCountByTypes(...types: JobType[]): Promise<number> {
-    return Object.values(await this.getJobCounts(...types)).reduce((total, count) => total + count, 0);
+    return Object.values(await this.getJobCounts(...types)).reduce(
+      (total, count) => total + count,
+      0,
+    );
   }
 
   /** Returns the counts, and also records them with the `telemetry` option's meter. */
@@ -249,7 +293,10 @@ export class Queue<
     return counts;
   }
 
-  /** With a timestamp, this counts only the jobs that are due by then, for which the broker examines all of them. */
+  /**
+   * With a timestamp, this counts only the jobs that are due by then, for which the broker examines
+   * all of them.
+   */
   override async getDelayedCount(timestamp?: number): Promise<number> {
     if (timestamp === undefined) return super.getDelayedCount();
     const dueBeforeAtMs = Math.max(1, Math.min(Math.floor(timestamp) + 1, LATEST_TIME_MS));
@@ -262,21 +309,31 @@ export class Queue<
     return jobs + nextRuns;
   }
 
-  /** Counts the waiting jobs at each priority. For a priority above 0, the broker examines every waiting job. */
+  /**
+   * Counts the waiting jobs at each priority. For a priority above 0, the broker examines every
+   * waiting job.
+   */
   async getCountsPerPriority(priorities: number[]): Promise<Record<string, number>> {
     const { waiting = 0, prioritized } = await this.getJobCounts("waiting", "prioritized");
     const counts: Record<string, number> = {};
     for (const priority of new Set(priorities)) {
       const filter = { queue: this.brokerName, states: [STATES.waiting], priority };
       if (!priority || !prioritized) counts[priority] = priority ? 0 : waiting;
-      else counts[priority] = await countJobs(this[internal.connection], filter, (job) => job.priority === priority);
+      else
+        counts[priority] = await countJobs(
+          this[internal.connection],
+          filter,
+          (job) => job.priority === priority,
+        );
     }
     return counts;
   }
 
   override async getJobLogs(id: string, start?: number, end?: number, asc?: boolean) {
     return (
-      (await super.getJobLogs(id, toPosition(start), toPosition(end), asc).catch(ignoreNotFound)) ?? {
+      (await super
+        .getJobLogs(id, toPosition(start), toPosition(end), asc)
+        .catch(ignoreNotFound)) ?? {
         logs: [],
         count: 0,
       }
@@ -301,7 +358,10 @@ export class Queue<
     const [first, last] = resolveRange(start, end, total);
     for (const child of total ? await children.read(first, last - first + 1) : []) {
       const { job } = await this[internal.connection].call("GetJob", { jobId: child.jobId });
-      result.items.push({ id: childKey(child), ...(type === "processed" && { v: decodeLeniently(job?.result) }) });
+      result.items.push({
+        id: childKey(child),
+        ...(type === "processed" && { v: decodeLeniently(job?.result) }),
+      });
       if (job) result.jobs.push(this[internal.toJob](job.jobId, job).asJSON());
     }
     return result;
@@ -310,11 +370,19 @@ export class Queue<
   /** As in BullMQ, `name` is the queue's name, and `rawname` ends with the worker's. */
   override async getWorkers(): Promise<Record<string, string>[]> {
     const workers = await super.getWorkers();
-    return workers.map((worker) => ({ ...worker, name: this.name, rawname: `${this.qualifiedName}:w:${worker.name}` }));
+    return workers.map((worker) => ({
+      ...worker,
+      name: this.name,
+      rawname: `${this.qualifiedName}:w:${worker.name}`,
+    }));
   }
 
   async getMeta(): Promise<QueueMeta> {
-    const { maxActive, rateLimit, paused = false } = (await this[internal.describe]())?.config ?? {};
+    const {
+      maxActive,
+      rateLimit,
+      paused = false,
+    } = (await this[internal.describe]())?.config ?? {};
     return {
       ...(maxActive && { concurrency: maxActive }),
       ...(rateLimit?.max && { max: rateLimit.max, duration: rateLimit.windowMs }),
@@ -322,7 +390,10 @@ export class Queue<
     };
   }
 
-  /** Returns the milliseconds until a rate limit lets the next job start, or -2 if none is holding jobs back. */
+  /**
+   * Returns the milliseconds until a rate limit lets the next job start, or -2 if none is holding
+   * jobs back.
+   */
   override async getRateLimitTtl(maxJobs?: number): Promise<number> {
     return (await super.getRateLimitTtl()) || (maxJobs ? 0 : -2);
   }
@@ -337,17 +408,25 @@ export class Queue<
 
   async exportPrometheusMetrics(labels: Record<string, string> = {}): Promise<string> {
     const [counts, queue] = await Promise.all([this.getJobCounts(), this[internal.describe]()]);
-    return toPrometheusText(this.name, labels, counts, queue?.totals ?? { completed: 0, failed: 0 });
+    return toPrometheusText(
+      this.name,
+      labels,
+      counts,
+      queue?.totals ?? { completed: 0, failed: 0 },
+    );
   }
 
-  /** Allows at most `max` job starts in any period of `duration` milliseconds, across all workers. */
+  /**
+   * Allows at most `max` job starts in any period of `duration` milliseconds, across all workers.
+   */
   setGlobalRateLimit(max: number, duration: number): Promise<void> {
     return this[internal.limitRate](max, duration, true);
   }
 
   async retryJobs(options: RetryJobsOptions = {}): Promise<void> {
     const timestamp = options.timestamp ?? Date.now();
-    if (!(await this[internal.retryAll](options, { keepAttempts: true, cancelled: true })).skipped) return;
+    if (!(await this[internal.retryAll](options, { keepAttempts: true, cancelled: true })).skipped)
+      return;
     // The broker skips the jobs whose deduplication IDs are in use, but `retry` does not.
     const state = options.state ?? "failed";
     for (const job of await this.getJobs(state)) {
@@ -361,20 +440,37 @@ export class Queue<
     for (const scheduler of nextRuns) await new NextRun(this, scheduler).promote();
   }
 
-  /** Removes the waiting jobs, and optionally the delayed ones, along with parents that have no other children left. */
+  /**
+   * Removes the waiting jobs, and optionally the delayed ones, along with parents that have no
+   * other children left.
+   */
   async drain(delayed = false): Promise<void> {
     boolean(delayed, "delayed");
-    await this[internal.drainJobs]({ includeDelayed: delayed, includeStarted: true, removeParents: true });
+    await this[internal.drainJobs]({
+      includeDelayed: delayed,
+      includeStarted: true,
+      removeParents: true,
+    });
   }
 
-  /** Removes up to `limit` jobs that are older than `grace` milliseconds, and returns their IDs. 0 means no limit. */
-  async clean(grace: number, limit: number, type: Exclude<JobType, "repeat"> = "completed"): Promise<string[]> {
+  /**
+   * Removes up to `limit` jobs that are older than `grace` milliseconds, and returns their IDs. 0
+   * means no limit.
+   */
+  async clean(
+    grace: number,
+    limit: number,
+    type: Exclude<JobType, "repeat"> = "completed",
+  ): Promise<string[]> {
     // BullMQ does not remove the active jobs that a worker holds.
     const filter = type === "active" ? undefined : toFilter(type);
     await this[internal.connection].require("job_controls", "priority_filters");
     if (filter) await this.#checkChildRemoval(filter);
     const selection = { ...filter, includeIds: true, removeParents: true, keepForParent: true };
-    const [olderThanMs = grace, count = limit] = [toCount(grace, 0, Date.now()), toCount(limit ?? 0, -1)];
+    const [olderThanMs = grace, count = limit] = [
+      toCount(grace, 0, Date.now()),
+      toCount(limit ?? 0, -1),
+    ];
     const pages = filter ? await this[internal.cleanJobs](olderThanMs, count, selection) : [];
     const ids = pages.flatMap(({ removedIds }) => removedIds);
     this.emit("cleaned", ids, type === "waiting" ? "wait" : type);
@@ -403,7 +499,10 @@ export class Queue<
     return 0;
   }
 
-  /** Returns the first run if it starts now. Otherwise, it describes the next run, which is not stored until it is due. */
+  /**
+   * Returns the first run if it starts now. Otherwise, it describes the next run, which is not
+   * stored until it is due.
+   */
   async upsertJobScheduler(
     id: Name,
     repeatOptions: RepeatOptions,
@@ -412,7 +511,13 @@ export class Queue<
     text(id, "id");
     checkJob(template, "template");
     const { name = id, data, opts } = template;
-    return this.#upsert(id, schedulers.normalize(repeatOptions), name ?? id, data ?? {}, this.#withDefaults(opts));
+    return this.#upsert(
+      id,
+      schedulers.normalize(repeatOptions),
+      name ?? id,
+      data ?? {},
+      this.#withDefaults(opts),
+    );
   }
 
   async getJobScheduler(id: string): Promise<schedulers.JobSchedulerJson<Data> | undefined> {
@@ -421,7 +526,11 @@ export class Queue<
   }
 
   /** Lists a range of schedulers by the time of their next run. */
-  async getJobSchedulers(start = 0, end = -1, asc = false): Promise<schedulers.JobSchedulerJson<Data>[]> {
+  async getJobSchedulers(
+    start = 0,
+    end = -1,
+    asc = false,
+  ): Promise<schedulers.JobSchedulerJson<Data>[]> {
     return (await this[internal.schedulerList]({ byNextTick: true }).read(start, end, asc)).map(
       schedulers.fromScheduler,
     );
@@ -432,7 +541,10 @@ export class Queue<
     const scheduler = await this.#findOwnScheduler(id);
     if (!scheduler) return false;
     const connection = this[internal.connection];
-    const { deleted } = await connection.call("DeleteScheduler", { name: scheduler.name, allowMissing: true });
+    const { deleted } = await connection.call("DeleteScheduler", {
+      name: scheduler.name,
+      allowMissing: true,
+    });
     await removeDueRun(connection, scheduler);
     return deleted;
   }
@@ -444,7 +556,9 @@ export class Queue<
 
   /** Removes the schedule that `add` created from the same name, `repeat` option and `jobId`. */
   removeRepeatable(name: Name, repeat: RepeatOptions, jobId = repeat.jobId): Promise<boolean> {
-    return this.removeJobScheduler(toRepeatKey(name, repeat, jobId, this.opts.settings?.repeatKeyHashAlgorithm));
+    return this.removeJobScheduler(
+      toRepeatKey(name, repeat, jobId, this.opts.settings?.repeatKeyHashAlgorithm),
+    );
   }
 
   removeRepeatableByKey(key: string): Promise<boolean> {
@@ -477,29 +591,46 @@ export class Queue<
   ): Promise<Job<Data, Result, Name>> {
     // The schedule decides when each job runs, and each one has its own ID.
     const { jobId, delay, timestamp, deduplication, debounce, parent, ...options } = template;
-    const job = toSpec(this[internal.queueName], jobName, data, options, { repeat, repeatJobKey: id });
+    const job = toSpec(this[internal.queueName], jobName, data, options, {
+      repeat,
+      repeatJobKey: id,
+    });
     const name = schedulers.toSchedulerName(this[internal.queueName], id);
     const existing = await this[internal.findScheduler](name);
     const { schedule, runsNow } = schedulers.toUpdatedSchedule(id, repeat, existing);
     const concurrencyPolicy = POLICIES[repeat.concurrencyPolicy ?? "coalesce"];
-    const { scheduler } = await this[internal.storeScheduler](name, { schedule, job, concurrencyPolicy });
-    const wasRemoved = existing && (await removeOutdatedRun(this[internal.connection], existing, job));
+    const { scheduler } = await this[internal.storeScheduler](name, {
+      schedule,
+      job,
+      concurrencyPolicy,
+    });
+    const wasRemoved =
+      existing && (await removeOutdatedRun(this[internal.connection], existing, job));
     if (!runsNow && !(wasRemoved && schedulers.hasSameTiming(repeat, existing))) {
       return new NextRun(this, scheduler as api.Scheduler);
     }
     // Replicas that start together use the same key, and so add only one run.
-    const runKey = runsNow ? `first-after-${existing?.updatedAtMs ?? 0}` : `instead-of-${existing?.lastJobId}`;
+    const runKey = runsNow
+      ? `first-after-${existing?.updatedAtMs ?? 0}`
+      : `instead-of-${existing?.lastJobId}`;
     return this[internal.toJob](
       (await this[internal.connection].call("TriggerScheduler", { name, runKey })).jobId,
       job,
     );
   }
 
-  /** An older broker would let parents run without their children, so it may remove only jobs that have no parent. */
+  /**
+   * An older broker would let parents run without their children, so it may remove only jobs that
+   * have no parent.
+   */
   async #checkChildRemoval(filter: Init<api.JobFilter>): Promise<void> {
     if (await this[internal.connection].supports("child_removal")) return;
     const isChild = ({ parentIds }: api.Job) => parentIds.length > 0;
-    const children = await countJobs(this[internal.connection], { ...filter, queue: this.brokerName }, isChild);
+    const children = await countJobs(
+      this[internal.connection],
+      { ...filter, queue: this.brokerName },
+      isChild,
+    );
     if (children) throw missingFeature("child_removal");
   }
 
@@ -508,11 +639,17 @@ export class Queue<
     return { ...defaults, ...options };
   }
 
-  /** Schedulers that other clients created are listed under their names in the broker, so that name is tried too. */
+  /**
+   * Schedulers that other clients created are listed under their names in the broker, so that name
+   * is tried too.
+   */
   async #findOwnScheduler(id: string): Promise<api.Scheduler | undefined> {
     text(id, "id");
-    const own = await this[internal.findScheduler](schedulers.toSchedulerName(this[internal.queueName], id));
-    const scheduler = own ?? (escapeName(id) === id ? await this[internal.findScheduler](id) : undefined);
+    const own = await this[internal.findScheduler](
+      schedulers.toSchedulerName(this[internal.queueName], id),
+    );
+    const scheduler =
+      own ?? (escapeName(id) === id ? await this[internal.findScheduler](id) : undefined);
     return scheduler?.spec?.job?.queue === this.brokerName ? scheduler : undefined;
   }
 
@@ -530,19 +667,34 @@ export class Queue<
     const read = async (type: JobType) => {
       const nextRuns = type === "delayed" ? this.#nextRuns() : undefined;
       const count = () => this.getJobCountByTypes(type);
-      const list = { connection: this[internal.connection], queue: this.brokerName, type, view, nextRuns, count };
+      const list = {
+        connection: this[internal.connection],
+        queue: this.brokerName,
+        type,
+        view,
+        nextRuns,
+        count,
+      };
       return readRange(list, toPosition(start) ?? 0, toPosition(end) ?? -1, asc);
     };
     const jobs = (await Promise.all(toTypes(types).map(read)))
       .flat()
-      .map((job) => ("jobId" in job ? this[internal.toJob](job.jobId, job) : new NextRun(this, job.scheduler)));
+      .map((job) =>
+        "jobId" in job ? this[internal.toJob](job.jobId, job) : new NextRun(this, job.scheduler),
+      );
     return [...new Map(jobs.map((job) => [job.id, job])).values()];
   }
 }
 
 // biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
-export interface Queue<DataOrJob, DefaultResult, DefaultName extends string, Data, Result, Name extends string>
-  extends LayerQueueAliases {}
+export interface Queue<
+  DataOrJob,
+  DefaultResult,
+  DefaultName extends string,
+  Data,
+  Result,
+  Name extends string,
+> extends LayerQueueAliases {}
 // biome-ignore-end lint/correctness/noUnusedVariables: See above.
 defineAliases(Queue.prototype, LAYER_QUEUE_ALIASES);
 defineRedisMembers(Queue.prototype);

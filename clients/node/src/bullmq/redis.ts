@@ -1,11 +1,13 @@
-// Libraries that own their Redis connection pass a client to BullMQ, and some of them read BullMQ's keys with it.
+// Libraries that own their Redis connection pass a client to BullMQ, and some of them read BullMQ's
+// keys with it.
 import { EventEmitter } from "node:events";
 import { defineReplaceable } from "../common/aliases";
 import type { Untyped } from "../common/payloads";
 import { warnOnce } from "./input";
 
 const SEE_GUIDE = 'See "Migrate from BullMQ" in the AnvilMQ manual.';
-const KEY_TYPES = `active wait waiting-children paused id delayed prioritized stalled-check completed failed stalled
+const KEY_TYPES =
+  `active wait waiting-children paused id delayed prioritized stalled-check completed failed stalled
   repeat limiter meta events pc marker de`.split(/\s+/);
 
 export function isRedisClient(connection: unknown): boolean {
@@ -13,14 +15,20 @@ export function isRedisClient(connection: unknown): boolean {
   return connection instanceof EventEmitter || "sendCommand" in connection;
 }
 
-/** Accepts a Redis client as a connection, provided that the environment names a broker to use instead. */
+/**
+ * Accepts a Redis client as a connection, provided that the environment names a broker to use
+ * instead.
+ */
 export function checkRedisClient(): void {
   if (!process.env.ANVILMQ_URL) {
     throw new TypeError(
       'connection: a Redis client cannot reach the broker. Use { url: "host:port" }, or set ANVILMQ_URL.',
     );
   }
-  warnOnce("redis client", "connection: the Redis client is not used. Jobs are stored in the broker at ANVILMQ_URL.");
+  warnOnce(
+    "redis client",
+    "connection: the Redis client is not used. Jobs are stored in the broker at ANVILMQ_URL.",
+  );
 }
 
 /** Defines `client` and `keys`, so that code that needs Redis learns why it cannot have it. */
@@ -34,7 +42,10 @@ export function defineRedisMembers(prototype: object): void {
   defineReplaceable(prototype, "keys", keysOf);
 }
 
-/** A library that has its own Redis client gets the names, and finds the keys as empty as those of an unused queue. */
+/**
+ * A library that has its own Redis client gets the names, and finds the keys as empty as those of
+ * an unused queue.
+ */
 function keysOf({ opts, qualifiedName }: Untyped): Record<string, string> {
   if (!qualifiedName || !isRedisClient(opts.connection)) throw unsupported("keys");
   warnOnce("redis keys", `keys: AnvilMQ stores nothing under these Redis keys. ${SEE_GUIDE}`);
@@ -42,5 +53,7 @@ function keysOf({ opts, qualifiedName }: Untyped): Record<string, string> {
 }
 
 function unsupported(member: string): TypeError {
-  return new TypeError(`${member}: unsupported member, because AnvilMQ does not use Redis. ${SEE_GUIDE}`);
+  return new TypeError(
+    `${member}: unsupported member, because AnvilMQ does not use Redis. ${SEE_GUIDE}`,
+  );
 }

@@ -15,8 +15,16 @@ export interface RepeatableJob {
   next?: number;
 }
 
-/** Returns the key that BullMQ gives the job. Applications store these keys, and copied schedules keep them. */
-export function toRepeatKey(name: string, repeat: RepeatOptions, jobId: string | undefined, algorithm = "md5"): string {
+/**
+ * Returns the key that BullMQ gives the job. Applications store these keys, and copied schedules
+ * keep them.
+ */
+export function toRepeatKey(
+  name: string,
+  repeat: RepeatOptions,
+  jobId: string | undefined,
+  algorithm = "md5",
+): string {
   const { key, endDate, tz, pattern, cron, every } = repeat;
   const parts = [name, jobId, endDate && toTimestamp(endDate), tz, pattern || cron || every];
   return (
@@ -30,12 +38,34 @@ export function toRepeatKey(name: string, repeat: RepeatOptions, jobId: string |
 /** Converts the `repeat` option of a job to the schedule of a scheduler. */
 export function toRepeatSchedule(repeat: RepeatOptions, jobId: string | undefined): RepeatOptions {
   const { every, immediately } = repeat;
-  // An interval ignores `startDate`, and starts at its next multiple. An offset of one interval has that effect.
+  // An interval ignores `startDate`, and starts at its next multiple. An offset of one interval has
+  // that effect.
   const offset = every && !immediately ? every : undefined;
-  return normalize({ ...repeat, jobId, offset, startDate: every || immediately ? undefined : repeat.startDate });
+  return normalize({
+    ...repeat,
+    jobId,
+    offset,
+    startDate: every || immediately ? undefined : repeat.startDate,
+  });
 }
 
-export function toRepeatableJob({ key, name, endDate, tz, pattern, every, next }: JobSchedulerJson): RepeatableJob {
+export function toRepeatableJob({
+  key,
+  name,
+  endDate,
+  tz,
+  pattern,
+  every,
+  next,
+}: JobSchedulerJson): RepeatableJob {
   const interval = every ? String(every) : null;
-  return { key, name, endDate: endDate ?? null, tz: tz ?? null, pattern: pattern ?? null, every: interval, next };
+  return {
+    key,
+    name,
+    endDate: endDate ?? null,
+    tz: tz ?? null,
+    pattern: pattern ?? null,
+    every: interval,
+    next,
+  };
 }

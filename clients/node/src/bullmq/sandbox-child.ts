@@ -41,7 +41,8 @@ async function run({ file, job, token }: NonNullable<ToChild["run"]>): Promise<O
   try {
     const exported = (await import(pathToFileURL(file).href)).default;
     const processor = exported?.default ?? exported;
-    if (typeof processor !== "function") throw new TypeError(`No function is exported in processor file ${file}`);
+    if (typeof processor !== "function")
+      throw new TypeError(`No function is exported in processor file ${file}`);
     isLoaded = true;
     const value = await processor(job, token, signal);
     return { value: value === undefined ? value : JSON.parse(toJson(value, "result")) };
@@ -66,7 +67,10 @@ function finish(outcome: Outcome): void {
   controller = undefined;
 }
 
-/** Exits after the application's own listeners have run. During a job, the worker ends the process afterwards. */
+/**
+ * Exits after the application's own listeners have run. During a job, the worker ends the process
+ * afterwards.
+ */
 function stop(): void {
   isStopping = true;
   if (!controller) setImmediate(() => process.exit());

@@ -1,5 +1,11 @@
 // The messages between a worker and the processes or threads that run its processor file.
-import { DelayedError, RateLimitError, UnrecoverableError, WaitingChildrenError, WaitingError } from "../common/errors";
+import {
+  DelayedError,
+  RateLimitError,
+  UnrecoverableError,
+  WaitingChildrenError,
+  WaitingError,
+} from "../common/errors";
 import type { Untyped } from "../common/payloads";
 
 export const REMOTE_METHODS = [
@@ -14,7 +20,13 @@ export const REMOTE_METHODS = [
   "updateData",
   "updateProgress",
 ] as const;
-const KINDS = [DelayedError, RateLimitError, UnrecoverableError, WaitingChildrenError, WaitingError];
+const KINDS = [
+  DelayedError,
+  RateLimitError,
+  UnrecoverableError,
+  WaitingChildrenError,
+  WaitingError,
+];
 
 interface PlainError {
   /** The position of the error's class in KINDS, or -1. */
@@ -25,7 +37,10 @@ interface PlainError {
 export interface Outcome {
   value?: unknown;
   error?: PlainError;
-  /** The process or thread cannot be reused. It crashed, was signalled, or failed to load the file, which Node.js caches. */
+  /**
+   * The process or thread cannot be reused. It crashed, was signalled, or failed to load the file,
+   * which Node.js caches.
+   */
   isBroken?: boolean;
 }
 
@@ -40,10 +55,17 @@ export interface FromChild {
   outcome?: Outcome;
 }
 
-/** Keeps the error's properties that can be encoded as JSON, and its class if the worker acts on that. */
+/**
+ * Keeps the error's properties that can be encoded as JSON, and its class if the worker acts on
+ * that.
+ */
 export function toPlainError(thrown: unknown): PlainError {
   const error = thrown instanceof Error ? thrown : new Error(String(thrown));
-  const fields: Record<string, unknown> = { name: error.name, message: error.message, stack: error.stack };
+  const fields: Record<string, unknown> = {
+    name: error.name,
+    message: error.message,
+    stack: error.stack,
+  };
   for (const [name, value] of Object.entries(error)) {
     try {
       fields[name] = JSON.parse(JSON.stringify(value));

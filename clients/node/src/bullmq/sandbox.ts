@@ -8,7 +8,13 @@ import { Worker as Thread, type WorkerOptions as ThreadOptions } from "node:work
 import type { Untyped } from "../common/payloads";
 import { setTimeout } from "../common/timers";
 import type { Job } from "./job";
-import { type FromChild, fromPlainError, type REMOTE_METHODS, type ToChild, toPlainError } from "./sandbox-messages";
+import {
+  type FromChild,
+  fromPlainError,
+  type REMOTE_METHODS,
+  type ToChild,
+  toPlainError,
+} from "./sandbox-messages";
 
 export interface SandboxedOptions {
   /** Run a processor file in threads instead of processes. */
@@ -18,7 +24,9 @@ export interface SandboxedOptions {
 }
 
 /** The job that a processor file receives. */
-export type SandboxedJob<Data = Untyped, Result = Untyped> = ReturnType<Job<Data, Result>["toJSON"]> &
+export type SandboxedJob<Data = Untyped, Result = Untyped> = ReturnType<
+  Job<Data, Result>["toJSON"]
+> &
   Pick<Job<Data, Result>, "queueName" | "prefix" | (typeof REMOTE_METHODS)[number]>;
 
 interface Child {
@@ -31,9 +39,14 @@ interface Child {
 
 const EXIT_TIMEOUT_MS = 5000;
 
-/** Runs a processor file in a pool of processes or threads, each of which runs one job at a time. */
+/**
+ * Runs a processor file in a pool of processes or threads, each of which runs one job at a time.
+ */
 export class Sandbox {
-  /** Bundlers try to include a program whose path they can work out from the call that starts it, and then fail. */
+  /**
+   * Bundlers try to include a program whose path they can work out from the call that starts it,
+   * and then fail.
+   */
   readonly #program = join(__dirname, "sandbox-child.js");
   readonly #file: string;
   readonly #children = new Set<Child>();
@@ -52,7 +65,9 @@ export class Sandbox {
     const [child = this.#start()] = this.#idle;
     this.#idle.delete(child);
     const onAbort = () =>
-      child.send({ abort: { reason: signal.reason instanceof Error ? signal.reason.message : signal.reason } });
+      child.send({
+        abort: { reason: signal.reason instanceof Error ? signal.reason.message : signal.reason },
+      });
     let isBroken = false;
     const finished = new Promise((resolve, reject) => {
       child.events.on(
@@ -104,7 +119,9 @@ export class Sandbox {
       ? new Thread(program, workerThreadsOptions)
       : fork(program, { execArgv, ...workerForkOptions });
     const exited = once(runner, "exit")
-      .then(([code, signal]) => Promise.reject(new Error(`Unexpected exit code: ${code} signal: ${signal ?? null}`)))
+      .then(([code, signal]) =>
+        Promise.reject(new Error(`Unexpected exit code: ${code} signal: ${signal ?? null}`)),
+      )
       .finally(() => {
         this.#children.delete(child);
         this.#idle.delete(child);
@@ -136,7 +153,11 @@ function stop(child: Child): void {
   setTimeout(() => child.kill("SIGKILL"), EXIT_TIMEOUT_MS).unref();
 }
 
-async function handleCall(child: Child, job: Job, { id, method, args }: NonNullable<FromChild["call"]>): Promise<void> {
+async function handleCall(
+  child: Child,
+  job: Job,
+  { id, method, args }: NonNullable<FromChild["call"]>,
+): Promise<void> {
   try {
     child.send({ reply: { id, value: await (job[method] as Untyped)(...args) } });
   } catch (error) {

@@ -9,9 +9,13 @@ import { toCron, toTimeZone } from "./cron";
 import { toCount, toNumber } from "./input";
 import { type JobsOptions, type RepeatOptions, readName, readOptions } from "./job-options";
 
-export type JobSchedulerTemplateOptions = Omit<JobsOptions, "jobId" | "delay" | "deduplication" | "repeat">;
+export type JobSchedulerTemplateOptions = Omit<
+  JobsOptions,
+  "jobId" | "delay" | "deduplication" | "repeat"
+>;
 
-export interface JobSchedulerJson<Data = Untyped> extends Omit<client.RepeatOptions, "concurrencyPolicy"> {
+export interface JobSchedulerJson<Data = Untyped>
+  extends Omit<client.RepeatOptions, "concurrencyPolicy"> {
   key: string;
   id?: string | null;
   name: string;
@@ -29,8 +33,12 @@ export function toSchedulerName(queue: QueueName, id: string): string {
 
 /** Checks a schedule, and returns it in the form in which it is stored with the job. */
 export function normalize(repeat: RepeatOptions): RepeatOptions {
-  const { immediately, startDate, endDate, cron, utc, key, jobId, count, prevMillis, ...given } = repeat;
-  const [pattern, every] = [repeat.pattern || cron, toCount(repeat.every || undefined, 0, Number.MAX_SAFE_INTEGER)];
+  const { immediately, startDate, endDate, cron, utc, key, jobId, count, prevMillis, ...given } =
+    repeat;
+  const [pattern, every] = [
+    repeat.pattern || cron,
+    toCount(repeat.every || undefined, 0, Number.MAX_SAFE_INTEGER),
+  ];
   const offset = toNumber(given.offset ?? undefined);
   const others = {
     ...given,
@@ -39,16 +47,29 @@ export function normalize(repeat: RepeatOptions): RepeatOptions {
     // BullMQ ignores a negative offset.
     offset: Number(offset) < 0 ? undefined : offset,
   };
-  if (pattern && every) throw new TypeError("Both .pattern and .every options are defined for this repeatable job");
+  if (pattern && every)
+    throw new TypeError("Both .pattern and .every options are defined for this repeatable job");
   if (!pattern && !every)
-    throw new TypeError("Either .pattern or .every options must be defined for this repeatable job");
+    throw new TypeError(
+      "Either .pattern or .every options must be defined for this repeatable job",
+    );
   if (immediately && startDate)
-    throw new TypeError("Both .immediately and .startDate options are defined for this repeatable job");
+    throw new TypeError(
+      "Both .immediately and .startDate options are defined for this repeatable job",
+    );
   const timing = pattern ? { pattern } : { every };
-  client.toSchedule({ ...others, ...timing, startDate: startDate || undefined, endDate: endDate || undefined });
+  client.toSchedule({
+    ...others,
+    ...timing,
+    startDate: startDate || undefined,
+    endDate: endDate || undefined,
+  });
   if (endDate && (toTimestamp(endDate) as number) < Date.now())
     throw new RangeError("End date must be greater than current timestamp");
-  const dates = { startDate: toTimestamp(startDate || undefined), endDate: toTimestamp(endDate || undefined) };
+  const dates = {
+    startDate: toTimestamp(startDate || undefined),
+    endDate: toTimestamp(endDate || undefined),
+  };
   return JSON.parse(JSON.stringify({ ...others, ...timing, ...dates, immediately, key, jobId }));
 }
 
@@ -56,13 +77,19 @@ export function readRepeat({ spec }: api.Scheduler): RepeatOptions | undefined {
   return spec?.job ? readOptions(spec.job).repeat : undefined;
 }
 
-function runsAtOnce({ every, offset, startDate, immediately }: RepeatOptions, now: number): boolean {
+function runsAtOnce(
+  { every, offset, startDate, immediately }: RepeatOptions,
+  now: number,
+): boolean {
   if (!every) return Boolean(immediately);
   const start = toTimestamp(startDate);
   return start ? start <= now : !offset;
 }
 
-/** Converts a new schedule. If `runsNow` is set, the caller triggers the first run, and the schedule covers the rest. */
+/**
+ * Converts a new schedule. If `runsNow` is set, the caller triggers the first run, and the schedule
+ * covers the rest.
+ */
 export function toSchedule(
   id: string,
   repeat: RepeatOptions,
@@ -88,7 +115,10 @@ export function toSchedule(
   return { schedule: runsNow && limit ? { ...schedule, limit: limit - 1 } : schedule, runsNow };
 }
 
-/** Like `toSchedule`, but applications upsert on every start, which must neither move the schedule nor add a run. */
+/**
+ * Like `toSchedule`, but applications upsert on every start, which must neither move the schedule
+ * nor add a run.
+ */
 export function toUpdatedSchedule(
   id: string,
   repeat: RepeatOptions,
@@ -98,7 +128,8 @@ export function toUpdatedSchedule(
   if (!current) return toSchedule(id, repeat, Date.now());
   if (isDeepStrictEqual(readRepeat(existing), repeat)) return { schedule: current, runsNow: false };
   if (!repeat.every || current.everyMs !== repeat.every) return toSchedule(id, repeat, Date.now());
-  // As in BullMQ, only a new interval moves the runs. A `startDate` that comes from the clock differs at every start.
+  // As in BullMQ, only a new interval moves the runs. A `startDate` that comes from the clock
+  // differs at every start.
   const limit = repeat.limit && repeat.limit - Number(hadTriggeredRun(existing));
   if (limit === 0) return { schedule: { cron: "@manual" }, runsNow: false };
   return { schedule: { ...current, endAtMs: toTimestamp(repeat.endDate), limit }, runsNow: false };
@@ -107,7 +138,8 @@ export function toUpdatedSchedule(
 /** Returns whether the first run was triggered, in which case the broker does not count it. */
 function hadTriggeredRun(scheduler: api.Scheduler): boolean {
   const { everyMs, offsetMs, startAtMs } = scheduler.spec?.schedule ?? {};
-  // The stored options of an interval can be later ones. Its schedule then starts between two ticks.
+  // The stored options of an interval can be later ones. Its schedule then starts between two
+  // ticks.
   if (everyMs) return Boolean(startAtMs) && Number(startAtMs) % everyMs !== offsetMs;
   const repeat = readRepeat(scheduler);
   return repeat !== undefined && runsAtOnce(repeat, scheduler.createdAtMs);
@@ -132,11 +164,24 @@ export function fromScheduler(scheduler: api.Scheduler): JobSchedulerJson {
   const hasData = JSON.stringify(template.data) !== "{}";
   const hasOptions = Object.keys(opts).length > 0;
   const json = {
-    ...{ key: repeatJobKey ?? scheduler.name, name, next, pattern, every, tz, limit, startDate, endDate },
+    ...{
+      key: repeatJobKey ?? scheduler.name,
+      name,
+      next,
+      pattern,
+      every,
+      tz,
+      limit,
+      startDate,
+      endDate,
+    },
     offset: offset ?? 0,
     // BullMQ's count includes the run that is due next.
     iterationCount: countRuns(scheduler) + Number(hasNextRun(scheduler)),
-    template: hasData || hasOptions ? { ...(hasData && template), ...(hasOptions && { opts }) } : undefined,
+    template:
+      hasData || hasOptions ? { ...(hasData && template), ...(hasOptions && { opts }) } : undefined,
   };
-  return Object.fromEntries(Object.entries(json).filter(([, value]) => value !== undefined)) as Untyped;
+  return Object.fromEntries(
+    Object.entries(json).filter(([, value]) => value !== undefined),
+  ) as Untyped;
 }

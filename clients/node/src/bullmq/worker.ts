@@ -30,7 +30,11 @@ export type Processor<
   Result = Untyped,
   Name extends string = string,
   Progress extends JobProgress = JobProgress,
-> = (job: Job<Data, Result, Name, Progress>, token?: string, signal?: AbortSignal) => Promise<Result> | Result;
+> = (
+  job: Job<Data, Result, Name, Progress>,
+  token?: string,
+  signal?: AbortSignal,
+) => Promise<Result> | Result;
 
 export type BackoffStrategy = (
   attemptsMade: number,
@@ -70,7 +74,9 @@ export interface WorkerListener<
   drained: () => void;
   error: (error: Error) => void;
   failed: (job: Job<Data, Result, Name, Progress> | undefined, error: Error, prev: string) => void;
-  /** The job was cancelled, timed out or lost its lease, so the processor's outcome does not count. */
+  /**
+   * The job was cancelled, timed out or lost its lease, so the processor's outcome does not count.
+   */
   interrupted: (job: Job<Data, Result, Name, Progress>, error: AnvilError) => void;
   lockRenewalFailed: (jobIds: string[]) => void;
   locksRenewed: (renewal: { count: number; jobIds: string[] }) => void;
@@ -100,12 +106,27 @@ const positive = check("greater than 0", (value) => typeof value === "number" &&
 const checkOptions = openShape({
   ...BASE_FIELDS,
   ...WORKER_FIELDS,
-  ...ignored("prefix", "removeOnComplete", "removeOnFail", "workerForkOptions", "workerThreadsOptions"),
-  ...ignored("metrics", "skipStalledCheck", "lockRenewTime", "runRetryDelay", "maximumRateLimitDelay"),
+  ...ignored(
+    "prefix",
+    "removeOnComplete",
+    "removeOnFail",
+    "workerForkOptions",
+    "workerThreadsOptions",
+  ),
+  ...ignored(
+    "metrics",
+    "skipStalledCheck",
+    "lockRenewTime",
+    "runRetryDelay",
+    "maximumRateLimitDelay",
+  ),
   // Applications often give one object to both a queue and its worker.
   ...ignored("defaultJobOptions", "streams", "skipMetasUpdate"),
   lockDuration: duration,
-  maxStalledCount: check("greater or equal than 0", (value) => typeof value === "number" && value >= 0),
+  maxStalledCount: check(
+    "greater or equal than 0",
+    (value) => typeof value === "number" && value >= 0,
+  ),
   useWorkerThreads: boolean,
   drainDelay: positive,
   stalledInterval: positive,
@@ -114,11 +135,19 @@ const checkOptions = openShape({
 
 /** Converts numeric strings, and uses the nearest allowed value for each count. */
 function normalize(options: WorkerOptions): WorkerOptions {
-  const { concurrency, limiter, lockDuration, maxStalledCount, stalledInterval, drainDelay } = options;
+  const { concurrency, limiter, lockDuration, maxStalledCount, stalledInterval, drainDelay } =
+    options;
   const converted = {
-    concurrency: Number(concurrency) >= 1 ? toCount(Math.floor(Number(concurrency)), 1, MAX_CONCURRENCY) : concurrency,
+    concurrency:
+      Number(concurrency) >= 1
+        ? toCount(Math.floor(Number(concurrency)), 1, MAX_CONCURRENCY)
+        : concurrency,
     limiter: limiter
-      ? { ...limiter, max: toCount(limiter.max, 0), duration: toCount(limiter.duration, 0, Infinity) }
+      ? {
+          ...limiter,
+          max: toCount(limiter.max, 0),
+          duration: toCount(limiter.duration, 0, Infinity),
+        }
       : undefined,
     lockDuration: toNumber(lockDuration),
     maxStalledCount: toNumber(maxStalledCount),
@@ -134,11 +163,14 @@ function toClientOptions(options: WorkerOptions): ClientOptions {
     ...options,
     connection: withLongTimeout(toConnection(options.connection)),
     prefetch: options.prefetch ?? 0,
-    // Leases are renewed automatically, so the nearest duration that the broker allows serves the same purpose.
+    // Leases are renewed automatically, so the nearest duration that the broker allows serves the
+    // same purpose.
     lockDuration: Math.ceil(
       Math.min(Math.max(options.lockDuration ?? DEFAULTS.lockDuration, MIN_LEASE_MS), MAX_LEASE_MS),
     ),
-    maxStalledCount: Math.floor(Math.min(options.maxStalledCount ?? DEFAULTS.maxStalledCount, MAX_STALLS)),
+    maxStalledCount: Math.floor(
+      Math.min(options.maxStalledCount ?? DEFAULTS.maxStalledCount, MAX_STALLS),
+    ),
     removeOnComplete: toRetention(options.removeOnComplete ?? false, "options.removeOnComplete"),
     removeOnFail: toRetention(options.removeOnFail ?? false, "options.removeOnFail"),
   };
@@ -147,7 +179,8 @@ function toClientOptions(options: WorkerOptions): ClientOptions {
 /** Fails a job that has started too often without running it. */
 function limitStarts(processor: AnyProcessor<Job>, maxStarts: number): AnyProcessor<Job> {
   return (job, token, signal) => {
-    if (job.attemptsStarted > maxStarts) throw new UnrecoverableError("job started more than allowable limit");
+    if (job.attemptsStarted > maxStarts)
+      throw new UnrecoverableError("job started more than allowable limit");
     return processor(job, token, signal);
   };
 }
@@ -158,7 +191,10 @@ export class Worker<
   Name extends string = string,
   _Backend = unknown,
   Progress extends JobProgress = JobProgress,
-> extends WorkerBase<Job<Data, Result, Name, Progress>, EventsOf<WorkerListener<Data, Result, Name, Progress>>> {
+> extends WorkerBase<
+  Job<Data, Result, Name, Progress>,
+  EventsOf<WorkerListener<Data, Result, Name, Progress>>
+> {
   readonly name: string;
   readonly qualifiedName: string;
   /** @internal */
@@ -175,7 +211,10 @@ export class Worker<
     return new RateLimitError();
   }
 
-  /** @param processor A function, or the path of a module to run in separate processes. Omit it to use `getNextJob`. */
+  /**
+   * @param processor A function, or the path of a module to run in separate processes. Omit it to
+   *   use `getNextJob`.
+   */
   constructor(
     name: string,
     processor?: Processor<Data, Result, Name, Progress> | string | URL | null,
@@ -183,13 +222,16 @@ export class Worker<
   ) {
     const options = normalize(givenOptions);
     checkOptions(options, "options");
-    if (!options.connection && !process.env.ANVILMQ_URL) throw new TypeError("Worker requires a connection");
+    if (!options.connection && !process.env.ANVILMQ_URL)
+      throw new TypeError("Worker requires a connection");
     const queueName = new QueueName(name, options.prefix);
-    const sandbox = processor && typeof processor !== "function" ? new Sandbox(processor, options) : undefined;
+    const sandbox =
+      processor && typeof processor !== "function" ? new Sandbox(processor, options) : undefined;
     const run = (sandbox?.run ?? (processor || undefined)) as AnyProcessor<Untyped> | undefined;
     const { maxStartedAttempts, name: workerName = "" } = options;
     const limited = run && maxStartedAttempts ? limitStarts(run, maxStartedAttempts) : run;
-    const isNameStored = /^\P{Cc}+$/u.test(workerName ?? "") && Buffer.byteLength(workerName) <= MAX_STORED_NAME_BYTES;
+    const isNameStored =
+      /^\P{Cc}+$/u.test(workerName ?? "") && Buffer.byteLength(workerName) <= MAX_STORED_NAME_BYTES;
     const idSuffix = isNameStored ? WORKER_NAME_SEPARATOR + workerName : "";
     super(queueName.brokerName, limited, toClientOptions(options), idSuffix);
     this.name = name;
@@ -227,9 +269,14 @@ export class Worker<
     await this[internal.start]();
   }
 
-  /** Takes one job, which the caller then finishes with one of its `moveTo` methods before the lease expires. */
+  /**
+   * Takes one job, which the caller then finishes with one of its `moveTo` methods before the lease
+   * expires.
+   */
   getNextJob(token: string, { block = true } = {}): Promise<Job<Data, Result, Name, Progress>> {
-    const waitMs = Math.ceil(Math.min((this.opts.drainDelay ?? DEFAULTS.drainDelay) * 1000, MAX_CLAIM_WAIT_MS));
+    const waitMs = Math.ceil(
+      Math.min((this.opts.drainDelay ?? DEFAULTS.drainDelay) * 1000, MAX_CLAIM_WAIT_MS),
+    );
     // BullMQ's type omits the undefined that is returned when there is no job.
     return this[internal.claim](token, block, waitMs) as Promise<Job<Data, Result, Name, Progress>>;
   }
@@ -244,7 +291,10 @@ export class Worker<
   /** Has no effect, because the broker detects stalled jobs. */
   async startStalledCheckTimer(): Promise<void> {}
 
-  /** @param force Do not wait for the running jobs. Their signals abort, and they run again when their leases expire. */
+  /**
+   * @param force Do not wait for the running jobs. Their signals abort, and they run again when
+   *   their leases expire.
+   */
   override close(force = false): Promise<void> {
     const closed = super.close(force).then(() => this.#sandbox?.close());
     this.closing ??= closed;
@@ -267,7 +317,10 @@ export class Worker<
     return true;
   }
 
-  protected override [internal.onInterrupted](job: Job<Data, Result, Name, Progress>, error: AnvilError): void {
+  protected override [internal.onInterrupted](
+    job: Job<Data, Result, Name, Progress>,
+    error: AnvilError,
+  ): void {
     super[internal.onInterrupted](job, error);
     if (error.reason !== "LEASE_LOST" && error.reason !== "REMOVED") return;
     this.emit("lockRenewalFailed", [job.id]);

@@ -1,19 +1,31 @@
-// Released type declarations included internal members under ordinary names, so those names remain as aliases.
-// The client never uses an alias, and a subclass can redefine it. A new internal member needs no alias.
+// Released type declarations included internal members under ordinary names, so those names remain
+// as aliases. The client never uses an alias, and a subclass can redefine it. A new internal member
+// needs no alias.
 import * as internal from "./internal";
 import type { Untyped } from "./payloads";
 
 const KEYS = { ...internal };
 
-/** Defines a computed member that a subclass can replace with a method, a field or an assignment. */
-export function defineReplaceable(target: object, name: string, read: (instance: Untyped) => unknown): void {
+/**
+ * Defines a computed member that a subclass can replace with a method, a field or an assignment.
+ */
+export function defineReplaceable(
+  target: object,
+  name: string,
+  read: (instance: Untyped) => unknown,
+): void {
   Object.defineProperty(target, name, {
     configurable: true,
     get() {
       return read(this);
     },
     set(value) {
-      Object.defineProperty(this, name, { value, configurable: true, enumerable: true, writable: true });
+      Object.defineProperty(this, name, {
+        value,
+        configurable: true,
+        enumerable: true,
+        writable: true,
+      });
     },
   });
 }
@@ -73,7 +85,13 @@ export declare class LayerQueueAliases {
   /** @deprecated */ storeBulk(...args: Untyped[]): Untyped;
 }
 
-export const QUEUE_EVENTS_ALIASES = ["connection", "isRunning", "publish", "namesOf", "detailsOf"] as const;
+export const QUEUE_EVENTS_ALIASES = [
+  "connection",
+  "isRunning",
+  "publish",
+  "namesOf",
+  "detailsOf",
+] as const;
 
 /** Both `QueueEvents` classes have these. */
 export declare class QueueEventsAliases {

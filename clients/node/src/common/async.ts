@@ -59,8 +59,8 @@ export class Semaphore {
 }
 
 /**
- * Emits an event. A listener's exception is emitted as `error`. If nothing handles that, it is rethrown later, so that
- * it cannot interrupt the caller's batch.
+ * Emits an event. A listener's exception is emitted as `error`. If nothing handles that, it is
+ * rethrown later, so that it cannot interrupt the caller's batch.
  */
 export function notify(emitter: Emitter, event: string, ...args: unknown[]): void {
   try {
@@ -87,6 +87,8 @@ export class AsyncContext {
 
   /** Each call gets its own copy, so that `enterWith` cannot affect later ones. */
   run<T>(callback: () => T): T {
-    return this.#origin.runInAsyncScope(() => new AsyncResource("anvilmq")).runInAsyncScope(callback);
+    return this.#origin
+      .runInAsyncScope(() => new AsyncResource("anvilmq"))
+      .runInAsyncScope(callback);
   }
 }

@@ -68,7 +68,10 @@ export class AnvilError extends Error {
   override name = "AnvilError";
   /** The gRPC status code. */
   readonly code: status;
-  /** A stable identifier, such as "QUEUE_FULL". Errors from gRPC itself use the name of the status code. */
+  /**
+   * A stable identifier, such as "QUEUE_FULL". Errors from gRPC itself use the name of the status
+   * code.
+   */
   readonly reason: ErrorReason;
   readonly metadata: Record<string, string>;
   /** The delay that the broker requested before a retry, or 0. */
@@ -76,9 +79,19 @@ export class AnvilError extends Error {
   /** For `Queue.addBulk`, the IDs of the jobs that were stored before the failed batch. */
   addedJobIds?: string[];
 
-  constructor({ code = status.UNAVAILABLE, message = "", reason, metadata, retryAfterMs }: Partial<ItemError>) {
+  constructor({
+    code = status.UNAVAILABLE,
+    message = "",
+    reason,
+    metadata,
+    retryAfterMs,
+  }: Partial<ItemError>) {
     const isInvalid = code === status.INVALID_ARGUMENT;
-    super(isInvalid ? message.replace(FIELD_NAMES, (path, field) => OPTION_NAMES[field] ?? path) : message);
+    super(
+      isInvalid
+        ? message.replace(FIELD_NAMES, (path, field) => OPTION_NAMES[field] ?? path)
+        : message,
+    );
     this.code = code;
     this.reason = (reason || status[code] || "UNKNOWN") as ErrorReason;
     this.metadata = metadata ?? {};
@@ -106,7 +119,10 @@ export class WaitingChildrenError extends Error {
   override name = "WaitingChildrenError";
 }
 
-/** Throw this from a processor after `rateLimit`, to return the job to the queue without using an attempt. */
+/**
+ * Throw this from a processor after `rateLimit`, to return the job to the queue without using an
+ * attempt.
+ */
 export class RateLimitError extends Error {
   override name = "RateLimitError";
 }
@@ -127,9 +143,18 @@ export function describeReason(reason: FinishReason): string {
 }
 
 /** Returns the error of a job's last failed attempt, or the reason why the broker ended the job. */
-export function describeFailure({ state, finishReason, finishMessage, attempts }: Init<Job>): string {
+export function describeFailure({
+  state,
+  finishReason,
+  finishMessage,
+  attempts,
+}: Init<Job>): string {
   if (state === JobState.COMPLETED) return "";
-  if (finishReason && finishReason !== FinishReason.ATTEMPTS_EXHAUSTED && finishReason !== FinishReason.NON_RETRYABLE) {
+  if (
+    finishReason &&
+    finishReason !== FinishReason.ATTEMPTS_EXHAUSTED &&
+    finishReason !== FinishReason.NON_RETRYABLE
+  ) {
     return finishMessage || describeReason(finishReason);
   }
   return attempts?.findLast(({ error }) => error)?.error?.message || finishMessage || "";
@@ -139,26 +164,45 @@ export function hasReason(error: unknown, ...reasons: ErrorReason[]): error is A
   return error instanceof AnvilError && reasons.includes(error.reason);
 }
 
-/** A rejection handler that recreates an AnvilError, so that its stack has the functions that await the call. */
+/**
+ * A rejection handler that recreates an AnvilError, so that its stack has the functions that await
+ * the call.
+ */
 export function rethrowInCaller(error: unknown): never {
   throw error instanceof AnvilError ? Object.assign(new AnvilError(error), error) : error;
 }
 
 export function closedError(): AnvilError {
-  return new AnvilError({ code: status.FAILED_PRECONDITION, reason: "CLOSED", message: "the client is closed" });
+  return new AnvilError({
+    code: status.FAILED_PRECONDITION,
+    reason: "CLOSED",
+    message: "the client is closed",
+  });
 }
 
 // gRPC reports a connection that is lost in mid-message as INTERNAL or UNKNOWN.
-const TRANSIENT_REASONS = new Set(["OVERLOADED", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNAL", "UNKNOWN"]);
+const TRANSIENT_REASONS = new Set([
+  "OVERLOADED",
+  "DEADLINE_EXCEEDED",
+  "CANCELLED",
+  "INTERNAL",
+  "UNKNOWN",
+]);
 
 /** Returns whether repeating the request could succeed. */
 export function isTransient(error: unknown): boolean {
-  return error instanceof AnvilError && (error.code === status.UNAVAILABLE || TRANSIENT_REASONS.has(error.reason));
+  return (
+    error instanceof AnvilError &&
+    (error.code === status.UNAVAILABLE || TRANSIENT_REASONS.has(error.reason))
+  );
 }
 
 /** Returns whether the token is missing, is invalid or lacks a scope. */
 export function isTokenRefused(error: unknown): boolean {
-  return error instanceof AnvilError && [status.UNAUTHENTICATED, status.PERMISSION_DENIED].includes(error.code);
+  return (
+    error instanceof AnvilError &&
+    [status.UNAUTHENTICATED, status.PERMISSION_DENIED].includes(error.code)
+  );
 }
 
 /** A rejection handler that converts NOT_FOUND to undefined. */

@@ -3,9 +3,16 @@
 export type Untyped = any;
 
 /** A message to send. Every field is optional. */
-export type Init<T> = T extends Buffer ? T : T extends (infer Item)[] ? Init<Item>[] : { [K in keyof T]?: Init<T[K]> };
+export type Init<T> = T extends Buffer
+  ? T
+  : T extends (infer Item)[]
+    ? Init<Item>[]
+    : { [K in keyof T]?: Init<T[K]> };
 
-/** The type of a value after it has been saved as JSON and read back. A Date becomes a string, for example. */
+/**
+ * The type of a value after it has been saved as JSON and read back. A Date becomes a string, for
+ * example.
+ */
 export type Saved<T> = T extends { toJSON(): infer Json }
   ? Json
   : T extends ReadonlyMap<unknown, unknown> | ReadonlySet<unknown>
@@ -42,7 +49,10 @@ export function decodePayload(bytes?: Buffer, contentType?: string): unknown {
   return bytes?.length ? JSON.parse(bytes.toString()) : null;
 }
 
-/** Like `decodePayload`, but returns invalid JSON as a string, so that one bad job cannot break a listing. */
+/**
+ * Like `decodePayload`, but returns invalid JSON as a string, so that one bad job cannot break a
+ * listing.
+ */
 export function decodeLeniently(bytes?: Buffer, contentType?: string): unknown {
   try {
     return decodePayload(bytes, contentType);

@@ -39,9 +39,18 @@ export interface ContextManager<Context = Untyped> {
 }
 
 export interface Meter {
-  createCounter(name: string, options?: MetricOptions): { add(value: number, attributes?: Attributes): void };
-  createHistogram(name: string, options?: MetricOptions): { record(value: number, attributes?: Attributes): void };
-  createGauge?(name: string, options?: MetricOptions): { record(value: number, attributes?: Attributes): void };
+  createCounter(
+    name: string,
+    options?: MetricOptions,
+  ): { add(value: number, attributes?: Attributes): void };
+  createHistogram(
+    name: string,
+    options?: MetricOptions,
+  ): { record(value: number, attributes?: Attributes): void };
+  createGauge?(
+    name: string,
+    options?: MetricOptions,
+  ): { record(value: number, attributes?: Attributes): void };
 }
 
 export interface Telemetry<Context = Untyped> {
@@ -53,7 +62,9 @@ export interface Telemetry<Context = Untyped> {
 export interface ProducerTelemetry<Options> {
   telemetry?: Telemetry;
   /** Extra attributes for the counter of added jobs. */
-  jobsAddedMetricAttributes?: Attributes | ((job: { name: string; data: Untyped; opts: Options }) => Attributes);
+  jobsAddedMetricAttributes?:
+    | Attributes
+    | ((job: { name: string; data: Untyped; opts: Options }) => Attributes);
 }
 
 interface TracedOptions {
@@ -101,16 +112,30 @@ export function traceAdd<T>(
 ): Promise<T> {
   if (!telemetry) return add((options) => options);
   const { contextManager } = telemetry;
-  return inSpan(telemetry, SpanKind.PRODUCER, operation, contextManager.active(), (span, context) => {
-    const metadata = contextManager.getMetadata(context);
-    const propagate: Propagate = (options) =>
-      options.telemetry?.omitContext || options.telemetry?.metadata ? options : { ...options, telemetry: { metadata } };
-    return add(propagate, span);
-  });
+  return inSpan(
+    telemetry,
+    SpanKind.PRODUCER,
+    operation,
+    contextManager.active(),
+    (span, context) => {
+      const metadata = contextManager.getMetadata(context);
+      const propagate: Propagate = (options) =>
+        options.telemetry?.omitContext || options.telemetry?.metadata
+          ? options
+          : { ...options, telemetry: { metadata } };
+      return add(propagate, span);
+    },
+  );
 }
 
-/** Adds the active trace context to the headers of jobs, where workers in every language look for it. */
-export function injectContext(telemetry: Telemetry | undefined, jobs: { headers?: object }[]): void {
+/**
+ * Adds the active trace context to the headers of jobs, where workers in every language look for
+ * it.
+ */
+export function injectContext(
+  telemetry: Telemetry | undefined,
+  jobs: { headers?: object }[],
+): void {
   if (!telemetry) return;
   const { contextManager } = telemetry;
   const carrier = JSON.parse(contextManager.getMetadata(contextManager.active()));
@@ -118,12 +143,19 @@ export function injectContext(telemetry: Telemetry | undefined, jobs: { headers?
 }
 
 /** Runs a processor in a span that continues the trace of the job's producer. */
-export function traceRun<T>(telemetry: Telemetry, job: TracedJob, attributes: Attributes, run: () => T): Promise<T> {
+export function traceRun<T>(
+  telemetry: Telemetry,
+  job: TracedJob,
+  attributes: Attributes,
+  run: () => T,
+): Promise<T> {
   const { contextManager } = telemetry;
   const { headers } = job.opts;
   // Other clients send the context in headers.
   const metadata = job.opts.telemetry?.metadata || (headers && JSON.stringify(headers));
-  const parent = metadata ? contextManager.fromMetadata(contextManager.active(), metadata) : contextManager.active();
+  const parent = metadata
+    ? contextManager.fromMetadata(contextManager.active(), metadata)
+    : contextManager.active();
   const operation = {
     queue: job.queueName,
     name: "process",
@@ -133,7 +165,10 @@ export function traceRun<T>(telemetry: Telemetry, job: TracedJob, attributes: At
   return inSpan(telemetry, SpanKind.CONSUMER, operation, parent, async () => run());
 }
 
-/** Counts jobs that have been stored. An error in the application's callback must not make the add look failed. */
+/**
+ * Counts jobs that have been stored. An error in the application's callback must not make the add
+ * look failed.
+ */
 export function countAdded(
   options: ProducerTelemetry<Untyped>,
   jobs: TracedJob[],
@@ -153,13 +188,23 @@ export function countAdded(
 }
 
 export function countOutcome(meter: Meter, job: TracedJob, state: string): void {
-  const attributes = { [QUEUE_NAME]: job.queueName, [JOB_NAME]: job.name, "bullmq.job.state": state };
+  const attributes = {
+    [QUEUE_NAME]: job.queueName,
+    [JOB_NAME]: job.name,
+    "bullmq.job.state": state,
+  };
   meter.createCounter(`bullmq.jobs.${state}`, { unit: "1" }).add(1, attributes);
   if (!job.processedOn) return;
-  meter.createHistogram("bullmq.job.duration", { unit: "ms" }).record(Date.now() - job.processedOn, attributes);
+  meter
+    .createHistogram("bullmq.job.duration", { unit: "ms" })
+    .record(Date.now() - job.processedOn, attributes);
 }
 
-export function recordCounts(meter: Meter | undefined, queue: string, counts: Record<string, number>): void {
+export function recordCounts(
+  meter: Meter | undefined,
+  queue: string,
+  counts: Record<string, number>,
+): void {
   const gauge = meter?.createGauge?.("bullmq.queue.jobs", { unit: "{jobs}" });
   for (const [state, count] of Object.entries(counts)) {
     gauge?.record(count, { [QUEUE_NAME]: queue, "bullmq.queue.jobs.state": state });

@@ -1,4 +1,5 @@
-// Fake timers in an application's tests replace both the globals and these modules' exports, so keep the originals.
+// Fake timers in an application's tests replace both the globals and these modules' exports, so
+// keep the originals.
 import timers from "node:timers";
 import promises from "node:timers/promises";
 

@@ -1,4 +1,5 @@
-// Protobuf encoding coerces values silently, so the client checks types. The broker checks its own limits.
+// Protobuf encoding coerces values silently, so the client checks types. The broker checks its own
+// limits.
 import type { EventEmitter } from "node:events";
 import { inspect } from "node:util";
 
@@ -6,7 +7,8 @@ export type Check = (value: unknown, path: string) => void;
 
 export function check(expected: string, accepts: (value: unknown) => boolean): Check {
   return (value, path) => {
-    if (!accepts(value)) throw new TypeError(`${path}: must be ${expected}, got ${inspect(value, { depth: 0 })}`);
+    if (!accepts(value))
+      throw new TypeError(`${path}: must be ${expected}, got ${inspect(value, { depth: 0 })}`);
   };
 }
 
@@ -22,14 +24,18 @@ export function oneOf(...choices: unknown[]): Check {
 }
 
 const isText = (value: unknown) => typeof value === "string" && value.isWellFormed();
-const isObject = (value: unknown) => typeof value === "object" && value !== null && !Array.isArray(value);
+const isObject = (value: unknown) =>
+  typeof value === "object" && value !== null && !Array.isArray(value);
 export const anyObject = check("an object", isObject);
 
 export const anything: Check = () => {};
 export const array = check("an array", Array.isArray);
 export const callable = check("a function", (value) => typeof value === "function");
 export const boolean = oneOf(true, false);
-export const text = check("a non-empty, well-formed string", (value) => value !== "" && isText(value));
+export const text = check(
+  "a non-empty, well-formed string",
+  (value) => value !== "" && isText(value),
+);
 export const milliseconds = integer(0, Number.MAX_SAFE_INTEGER);
 export const delayMs = check(
   "a number of milliseconds",
@@ -39,7 +45,10 @@ export const duration = check(
   "a non-negative number of milliseconds",
   (value) => typeof value === "number" && value >= 0 && Number.isSafeInteger(Math.ceil(value)),
 );
-export const date = check("a date after 1970", (value) => typeof value !== "boolean" && +new Date(value as Date) > 0);
+export const date = check(
+  "a date after 1970",
+  (value) => typeof value !== "boolean" && +new Date(value as Date) > 0,
+);
 export const textMap = check(
   "an object with string values",
   (value) =>
@@ -72,12 +81,15 @@ export function shape<T>(
       if (checkField) checkField(options[name], `${path}.${name}`);
       else if (onUnknown && !Object.hasOwn(hints, name)) onUnknown(name, `${path}.${name}`);
       else {
-        const hint = Object.hasOwn(hints, name) ? hints[name] : `The options are ${[...checks.keys()].join(", ")}`;
+        const hint = Object.hasOwn(hints, name)
+          ? hints[name]
+          : `The options are ${[...checks.keys()].join(", ")}`;
         throw new TypeError(`${path}.${name}: unsupported option. ${hint}.`);
       }
     }
     for (const name of required) {
-      if (options[name] === undefined || options[name] === null) throw new TypeError(`${path}.${name}: is required`);
+      if (options[name] === undefined || options[name] === null)
+        throw new TypeError(`${path}.${name}: is required`);
     }
   };
 }
@@ -87,15 +99,23 @@ export function ignored<Name extends string>(...names: Name[]): Record<Name, Che
   return Object.fromEntries(names.map((name) => [name, anything])) as Record<Name, Check>;
 }
 
-/** Checks a leading name argument. GroupMQ takes an object there, so that mistake gets the correct `usage`. */
+/**
+ * Checks a leading name argument. GroupMQ takes an object there, so that mistake gets the correct
+ * `usage`.
+ */
 export function checkName(value: unknown, path: string, usage: string): void {
-  if (isObject(value)) throw new TypeError(`${path}: must be a string, got an object. Use ${usage}.`);
+  if (isObject(value))
+    throw new TypeError(`${path}: must be a string, got an object. Use ${usage}.`);
   text(value, path);
 }
 
-/** Rejects listeners for events that only other libraries emit. `hints` gives the replacement for each event. */
+/**
+ * Rejects listeners for events that only other libraries emit. `hints` gives the replacement for
+ * each event.
+ */
 export function rejectEvents(emitter: EventEmitter, hints: Record<string, string>): void {
   emitter.on("newListener", (name) => {
-    if (Object.hasOwn(hints, name)) throw new TypeError(`${name}: unsupported event. ${hints[name]}.`);
+    if (Object.hasOwn(hints, name))
+      throw new TypeError(`${name}: unsupported event. ${hints[name]}.`);
   });
 }

@@ -21,10 +21,14 @@ export interface Copy {
   report: Report;
 }
 
-/** How long after a copied job has finished the broker still recognizes it, even if it has been removed. */
+/**
+ * How long after a copied job has finished the broker still recognizes it, even if it has been
+ * removed.
+ */
 const RECEIPT_TTL_MS = 30 * 86_400_000;
 const JOBS_PER_READ = 250;
-export const TIMEOUT_WARNING = "BullMQ ignores the timeout option, but AnvilMQ fails an attempt that exceeds it";
+export const TIMEOUT_WARNING =
+  "BullMQ ignores the timeout option, but AnvilMQ fails an attempt that exceeds it";
 
 /** Copies the queue's jobs, except those in `excludedIds`. */
 export async function copyJobs(copy: Copy, excludedIds: Set<string>): Promise<void> {
@@ -43,14 +47,20 @@ export async function copyJobs(copy: Copy, excludedIds: Set<string>): Promise<vo
   }
 }
 
-/** Returns the options that the layer accepts, and leaves out those that only record BullMQ's own state. */
+/**
+ * Returns the options that the layer accepts, and leaves out those that only record BullMQ's own
+ * state.
+ */
 export function toOptions(stored: object | undefined): JobsOptions {
-  const { jobId, delay, timestamp, repeat, repeatJobKey, prevMillis, ...others } = (stored ?? {}) as Untyped;
+  const { jobId, delay, timestamp, repeat, repeatJobKey, prevMillis, ...others } = (stored ??
+    {}) as Untyped;
   const { deduplication, debounce, de, telemetry, ...options } = others;
   return options;
 }
 
-/** Returns the message for a job, or undefined if the job is gone or has been reported as skipped. */
+/**
+ * Returns the message for a job, or undefined if the job is gone or has been reported as skipped.
+ */
 async function readJob(copy: Copy, id: string, list: List): Promise<Spec | undefined> {
   const { source, report } = copy;
   const skip = (reason: string) => void report.skip("jobs", id, reason);
@@ -78,7 +88,8 @@ async function readJob(copy: Copy, id: string, list: List): Promise<Spec | undef
   } catch (error) {
     return skip((error as Error).message);
   }
-  if (spec.data.length > copy.maxPayloadBytes) return skip(`the payload exceeds ${copy.maxPayloadBytes} bytes`);
+  if (spec.data.length > copy.maxPayloadBytes)
+    return skip(`the payload exceeds ${copy.maxPayloadBytes} bytes`);
   if (holder === id) {
     const { ttl, replace, keepLastIfActive } = job.opts.deduplication ?? {};
     if (ttl || replace || keepLastIfActive || spec.history) report.omit("deduplication", id);
@@ -114,11 +125,19 @@ async function addJobs({ connection, dryRun, report }: Copy, jobs: Spec[]): Prom
     report.jobs.copied += jobs.length;
     return;
   }
-  const { earlier, errors } = await connection.call("AddJobBulk", { jobs, atomic: Atomicity.PER_ITEM });
-  const skip = (index: number, reason: string) => report.skip("jobs", jobs[index]?.customId as string, reason);
+  const { earlier, errors } = await connection.call("AddJobBulk", {
+    jobs,
+    atomic: Atomicity.PER_ITEM,
+  });
+  const skip = (index: number, reason: string) =>
+    report.skip("jobs", jobs[index]?.customId as string, reason);
   for (const { index, matchedBy } of earlier) {
     if (matchedBy === MatchedBy.RECEIPT) report.jobs.present++;
-    else skip(index, `another job has the same ${matchedBy === MatchedBy.CUSTOM_ID ? "ID" : "deduplication ID"}`);
+    else
+      skip(
+        index,
+        `another job has the same ${matchedBy === MatchedBy.CUSTOM_ID ? "ID" : "deduplication ID"}`,
+      );
   }
   for (const { index, reason, message } of errors) {
     // The job has changed in Redis since an earlier run copied it.

@@ -51,7 +51,8 @@ function readArguments() {
   });
   if (!values.help) {
     if (!positionals.length) throw new TypeError("name at least one queue");
-    if (!/^rediss?:\/\//.test(values.redis)) throw new TypeError("set --redis or REDIS_URL to redis://host:port");
+    if (!/^rediss?:\/\//.test(values.redis))
+      throw new TypeError("set --redis or REDIS_URL to redis://host:port");
   }
   const queues = positionals.map((name) => new QueueName(name, values.prefix));
   return { ...values, queues, settings: readSettings(values.url) };
@@ -60,7 +61,8 @@ function readArguments() {
 async function copyQueues(args: Arguments, connection: Connection): Promise<Exit> {
   const bullmq = loadPackage(args.package);
   const { features, limits } = await connection.call("GetServerInfo", {});
-  if (!limits || !features.includes("job_history")) throw new Error("the broker cannot store copied jobs. Upgrade it.");
+  if (!limits || !features.includes("job_history"))
+    throw new Error("the broker cannot store copied jobs. Upgrade it.");
   let exit = Exit.SUCCESS;
   for (const target of args.queues) {
     const source = await Source.open(bullmq, args.redis, target.name, target.prefix);
@@ -68,7 +70,14 @@ async function copyQueues(args: Arguments, connection: Connection): Promise<Exit
     const report = new Report(target.name, { dryRun, verbose: args.verbose });
     try {
       await checkSource(source, !dryRun && !args["ignore-workers"]);
-      await copyQueue({ source, target, connection, maxPayloadBytes: limits.maxPayloadBytes, dryRun, report });
+      await copyQueue({
+        source,
+        target,
+        connection,
+        maxPayloadBytes: limits.maxPayloadBytes,
+        dryRun,
+        report,
+      });
     } finally {
       await source.queue.close().catch(() => {});
     }
@@ -80,10 +89,13 @@ async function copyQueues(args: Arguments, connection: Connection): Promise<Exit
 
 async function checkSource(source: Source, rejectsWorkers: boolean): Promise<void> {
   const { name, qualifiedName } = source.queue;
-  if (!(await source.exists())) throw new Error(`Redis has no queue ${qualifiedName}. Check the name and --prefix.`);
+  if (!(await source.exists()))
+    throw new Error(`Redis has no queue ${qualifiedName}. Check the name and --prefix.`);
   const workers = await source.countWorkers();
   if (workers === 0) return;
-  const problem = workers ? `BullMQ workers are connected to ${name}` : "Redis does not list its clients";
+  const problem = workers
+    ? `BullMQ workers are connected to ${name}`
+    : "Redis does not list its clients";
   const advice = workers ? "Stop them" : "Stop all BullMQ workers and add --ignore-workers";
   const message = `${problem}, so jobs could run in both systems. ${advice}.`;
   if (rejectsWorkers) throw new Error(message);
@@ -97,9 +109,11 @@ async function copyQueue(copy: Copy): Promise<void> {
     source.queue.getCompletedCount(),
     source.readMeta(),
   ]);
-  if (completed) report.omit("completed jobs. A job that is added with one of their IDs runs again");
+  if (completed)
+    report.omit("completed jobs. A job that is added with one of their IDs runs again");
   if (paused) report.omit("the pause. Call queue.pause if the queue must stay paused");
-  if (concurrency) report.omit(`the global concurrency of ${concurrency}. Call queue.setGlobalConcurrency`);
+  if (concurrency)
+    report.omit(`the global concurrency of ${concurrency}. Call queue.setGlobalConcurrency`);
   if (max) report.omit("the global rate limit. Call queue.setGlobalRateLimit");
 }
 
@@ -108,7 +122,9 @@ async function main(): Promise<Exit> {
   try {
     args = readArguments();
   } catch (error) {
-    console.error(`error: ${(error as Error).message}\nRun anvilmq-copy-bullmq --help for the options.`);
+    console.error(
+      `error: ${(error as Error).message}\nRun anvilmq-copy-bullmq --help for the options.`,
+    );
     return Exit.USAGE;
   }
   if (args.help) {

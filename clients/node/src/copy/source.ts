@@ -6,16 +6,28 @@ import type { Untyped } from "../common/payloads";
 export type Package = typeof bullmq;
 
 /** BullMQ's lists, in the order of copying. An active job has lost its worker, so it runs first. */
-const LISTS = ["active", "paused", "waiting", "prioritized", "delayed", "waiting-children", "failed"] as const;
+const LISTS = [
+  "active",
+  "paused",
+  "waiting",
+  "prioritized",
+  "delayed",
+  "waiting-children",
+  "failed",
+] as const;
 export type List = (typeof LISTS)[number];
 
 const IDS_PER_PAGE = 10_000;
-/** A delayed job's score is its due time, followed by 12 bits that order the jobs within one millisecond. */
+/**
+ * A delayed job's score is its due time, followed by 12 bits that order the jobs within one
+ * millisecond.
+ */
 const SCORES_PER_MS = 4096;
 
 /** Loads BullMQ from the current project, or else from beside this package. */
 export function loadPackage(name: string): Package {
-  const install = "Run npm install --no-save real-bullmq@npm:bullmq ioredis, and add --package real-bullmq.";
+  const install =
+    "Run npm install --no-save real-bullmq@npm:bullmq ioredis, and add --package real-bullmq.";
   let path: string;
   try {
     path = require.resolve(name, { paths: [process.cwd(), __dirname] });
@@ -33,7 +45,12 @@ export class Source {
     private readonly redis: bullmq.RedisClient,
   ) {}
 
-  static async open({ Queue }: Package, url: string, name: string, prefix: string): Promise<Source> {
+  static async open(
+    { Queue }: Package,
+    url: string,
+    name: string,
+    prefix: string,
+  ): Promise<Source> {
     const connection = { url, retryStrategy: () => null };
     const queue: Untyped = new Queue(name, { connection, prefix, skipMetasUpdate: true });
     let firstError: Error | undefined;
@@ -58,7 +75,10 @@ export class Source {
     return this.redis.hgetall(this.queue.toKey("meta"));
   }
 
-  /** Returns the number of connected workers, or undefined if the server does not reveal its clients. */
+  /**
+   * Returns the number of connected workers, or undefined if the server does not reveal its
+   * clients.
+   */
   async countWorkers(): Promise<number | undefined> {
     const clients = await this.queue.getWorkers().catch(() => undefined);
     return clients?.every((client) => client.addr) ? clients.length : undefined;
@@ -82,10 +102,15 @@ export class Source {
   async listSchedules(): Promise<[key: string, next: number][]> {
     const key = this.queue.toKey("repeat");
     const keys = await this.redis.zrange(key, 0, -1);
-    return Promise.all(keys.map(async (member) => [member, Number(await this.redis.zscore(key, member))]));
+    return Promise.all(
+      keys.map(async (member) => [member, Number(await this.redis.zscore(key, member))]),
+    );
   }
 
-  /** Returns the scheduler with this key, unless the key belongs to a job that was added with the `repeat` option. */
+  /**
+   * Returns the scheduler with this key, unless the key belongs to a job that was added with the
+   * `repeat` option.
+   */
   async readScheduler(key: string): Promise<bullmq.JobSchedulerJson | undefined> {
     const { ic: iterationCount } = await this.redis.hgetall(this.queue.toKey(`repeat:${key}`));
     return iterationCount ? this.queue.getJobScheduler(key) : undefined;
@@ -93,7 +118,8 @@ export class Source {
 
   /** Returns the job that BullMQ has added for a schedule's next run. */
   async readUpcoming(key: string, next: number): Promise<bullmq.Job | undefined> {
-    // The keys of older releases list the job's options, and the IDs of their jobs contain a hash of the key.
+    // The keys of older releases list the job's options, and the IDs of their jobs contain a hash
+    // of the key.
     const [name, jobId = ""] = key.split(":");
     const md5 = (text: string) => createHash("md5").update(text).digest("hex");
     for (const middle of [key, md5(name + jobId + md5(key)), md5(name + md5(key))]) {
@@ -111,7 +137,8 @@ export class Source {
 
   async #readIds(list: List, start: number, end: number): Promise<string[]> {
     if (list !== "paused") return this.queue.getRanges([list], start, end, true);
-    // BullMQ 5 keeps a paused queue's jobs in this list, which BullMQ 6 has no method for. The oldest is last.
+    // BullMQ 5 keeps a paused queue's jobs in this list, which BullMQ 6 has no method for. The
+    // oldest is last.
     return (await this.redis.lrange(this.queue.toKey(list), -end - 1, -start - 1)).reverse();
   }
 }

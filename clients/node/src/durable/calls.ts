@@ -30,16 +30,21 @@ export class Calls {
   #children: Promise<Map<string, api.ChildValue>> | undefined;
 
   constructor(private readonly run: Run) {
-    this.#batcher = new Batcher(MAX_BATCH_ITEMS, run.connection.deadline() - Date.now(), async (batch) => {
-      try {
-        await this.#merge(batch.map(({ item }) => item));
-        for (const { resolve } of batch) resolve();
-      } catch (error) {
-        if (batch.length === 1 || isTransient(error)) throw error;
-        // Each call must get its own error.
-        for (const { item, resolve, reject } of batch) await this.#merge([item]).then(resolve, reject);
-      }
-    });
+    this.#batcher = new Batcher(
+      MAX_BATCH_ITEMS,
+      run.connection.deadline() - Date.now(),
+      async (batch) => {
+        try {
+          await this.#merge(batch.map(({ item }) => item));
+          for (const { resolve } of batch) resolve();
+        } catch (error) {
+          if (batch.length === 1 || isTransient(error)) throw error;
+          // Each call must get its own error.
+          for (const { item, resolve, reject } of batch)
+            await this.#merge([item]).then(resolve, reject);
+        }
+      },
+    );
   }
 
   async result(name: string, flow: Callee): Promise<unknown> {
@@ -51,8 +56,11 @@ export class Calls {
       await run.replay.receiveTurn(stored.turn);
       throw this.#failed(stored, stored.turn, stored.error as api.JobError);
     } else if (stored.status !== PENDING) {
-      const child = await (stored.turn ? this.#replayOutcome(stored) : this.#firstOutcome(stored, afterTurn));
-      if (child.state === api.JobState.COMPLETED) return decodePayload(child.value, child.valueContentType);
+      const child = await (stored.turn
+        ? this.#replayOutcome(stored)
+        : this.#firstOutcome(stored, afterTurn));
+      if (child.state === api.JobState.COMPLETED)
+        return decodePayload(child.value, child.valueContentType);
       run.leaveHistory(); // The child is running again after a manual retry.
     }
     return run.park({ kind: CALL, name });
@@ -74,15 +82,21 @@ export class Calls {
     const child = await this.#findChild(name);
     // A child without a finish reason has been retried since this run began.
     if (!child.finishReason) return child;
-    // A call that finished before its caller was cancelled still returns, so that the processor can undo it.
-    const wasStopped = run.attempt.isStrict && stored.endedAtMs >= (run.replay.compensation?.createdAtMs ?? 0);
+    // A call that finished before its caller was cancelled still returns, so that the processor can
+    // undo it.
+    const wasStopped =
+      run.attempt.isStrict && stored.endedAtMs >= (run.replay.compensation?.createdAtMs ?? 0);
     const hasOwnOutcome =
-      child.state === api.JobState.COMPLETED || (child.state === api.JobState.FAILED && !wasStopped);
+      child.state === api.JobState.COMPLETED ||
+      (child.state === api.JobState.FAILED && !wasStopped);
     const despiteCancel = !run.replay.cancelTurn && hasOwnOutcome;
     await run.start(stored.endedAtMs, { despiteCancel });
     const turn = run.replay.newTurn();
     const error = child.state === api.JobState.COMPLETED ? undefined : errorOf(child);
-    await run.record({ kind: CALL, name, afterTurn, ...(error && { status: FAILED, error }) }, turn);
+    await run.record(
+      { kind: CALL, name, afterTurn, ...(error && { status: FAILED, error }) },
+      turn,
+    );
     if (error) throw this.#failed(stored, turn, error);
     return child;
   }
@@ -95,9 +109,14 @@ export class Calls {
     const { run } = this;
     await run.start();
     const parts = [...specsOf(node).map(({ data }) => data), node.template?.parametersJson];
-    const size = parts.reduce((total, part) => total + (part?.length ?? 0) + NODE_OVERHEAD_BYTES, 0);
+    const size = parts.reduce(
+      (total, part) => total + (part?.length ?? 0) + NODE_OVERHEAD_BYTES,
+      0,
+    );
     try {
-      await run.replay.running(() => run.attempt.outlastRestart(() => this.#batcher.submit(node, size)));
+      await run.replay.running(() =>
+        run.attempt.outlastRestart(() => this.#batcher.submit(node, size)),
+      );
     } catch (error) {
       if (!isPermanent(error)) return run.refused(error);
       run.leaveHistory();
@@ -116,7 +135,9 @@ export class Calls {
   async #findChild(name: string): Promise<api.ChildValue> {
     const { run } = this;
     this.#children ??= run.read(async () => {
-      return new Map((await readChildren(run.connection, run.attempt.jobId)).map((child) => [child.key, child]));
+      return new Map(
+        (await readChildren(run.connection, run.attempt.jobId)).map((child) => [child.key, child]),
+      );
     });
     const child = (await this.#children).get(name);
     if (child) return child;
@@ -130,17 +151,26 @@ export class Calls {
 type SavedError = Pick<api.JobError, "type" | "message">;
 
 function errorOf(child: api.ChildValue): SavedError {
-  const message = truncate(child.error?.message ?? describeReason(child.finishReason), MAX_MESSAGE_LENGTH);
+  const message = truncate(
+    child.error?.message ?? describeReason(child.finishReason),
+    MAX_MESSAGE_LENGTH,
+  );
   return { type: `JOB_${api.JobState[child.state]}`, message };
 }
 
 function callError(name: string, jobId: string, { type, message }: SavedError): AnvilError {
   const metadata = { job_id: jobId };
-  return new AnvilError({ code: status.ABORTED, reason: type, message: `call "${name}": ${message}`, metadata });
+  return new AnvilError({
+    code: status.ABORTED,
+    reason: type,
+    message: `call "${name}": ${message}`,
+    metadata,
+  });
 }
 
 function toCallNode(callee: Callee): CallNode {
-  if (typeof (callee as CalledGraph)?.toMessage === "function") return { graph: (callee as CalledGraph).toMessage() };
+  if (typeof (callee as CalledGraph)?.toMessage === "function")
+    return { graph: (callee as CalledGraph).toMessage() };
   if (!(callee as TemplateCall)?.template) return toNode(callee as FlowJob, "job");
   checkTemplateCall(callee, "job");
   const { template, params } = callee as TemplateCall;

@@ -13,15 +13,25 @@ const REPORTER =
 type Part = { value: unknown } | { members: Parts } | { omitted: string };
 export type Parts = Record<string, Part>;
 
-/** An omitted object. Code that logs `error.response?.headers.get("id")` must not fail because the response exists. */
+/**
+ * An omitted object. Code that logs `error.response?.headers.get("id")` must not fail because the
+ * response exists.
+ */
 const BLANK: Untyped = new Proxy(() => BLANK, {
   get(_, key) {
     if (key === Symbol.toPrimitive || key === "toJSON") return () => "";
-    return key === Symbol.iterator ? () => [].values() : key === "then" || typeof key === "symbol" ? undefined : BLANK;
+    return key === Symbol.iterator
+      ? () => [].values()
+      : key === "then" || typeof key === "symbol"
+        ? undefined
+        : BLANK;
   },
 });
 
-/** Saves the numbers, flags and error codes of nested objects. Their free text may contain credentials. */
+/**
+ * Saves the numbers, flags and error codes of nested objects. Their free text may contain
+ * credentials.
+ */
 export function saveParts(
   source: object,
   skipped: string[],
@@ -36,12 +46,21 @@ export function saveParts(
     try {
       // Other getters could have side effects.
       const value =
-        own && "value" in own ? own.value : !own && CODE_NAME.test(name) ? Reflect.get(source, name) : BLANK;
+        own && "value" in own
+          ? own.value
+          : !own && CODE_NAME.test(name)
+            ? Reflect.get(source, name)
+            : BLANK;
       const isCode = typeof value === "string" && CODE_NAME.test(name) && CODE.test(value);
-      if (isCode || value === null || ["number", "boolean", "undefined"].includes(typeof value)) return { value };
-      const isRecord = typeof value === "object" && !(Symbol.iterator in value) && !(value instanceof Date);
-      const fits = isRecord && depth && !REQUEST_DATA.test(name) && namesOf(value, true).length <= budget.left;
-      return fits ? { members: saveParts(value, [], true, depth - 1, budget) } : { omitted: typeof value };
+      if (isCode || value === null || ["number", "boolean", "undefined"].includes(typeof value))
+        return { value };
+      const isRecord =
+        typeof value === "object" && !(Symbol.iterator in value) && !(value instanceof Date);
+      const fits =
+        isRecord && depth && !REQUEST_DATA.test(name) && namesOf(value, true).length <= budget.left;
+      return fits
+        ? { members: saveParts(value, [], true, depth - 1, budget) }
+        : { omitted: typeof value };
     } catch {
       return { omitted: "object" };
     }
@@ -50,17 +69,32 @@ export function saveParts(
 }
 
 /** Defines the saved members on a copy, and getters that report a read of each omitted one. */
-export function restoreParts<T>(target: T, parts: Parts, onRead: (path: string) => void, prefix = ""): T {
+export function restoreParts<T>(
+  target: T,
+  parts: Parts,
+  onRead: (path: string) => void,
+  prefix = "",
+): T {
   for (const [name, part] of Object.entries(parts)) {
     const set = (value: unknown) =>
-      Object.defineProperty(target, name, { value, writable: true, configurable: true, enumerable: true });
+      Object.defineProperty(target, name, {
+        value,
+        writable: true,
+        configurable: true,
+        enumerable: true,
+      });
     if ("omitted" in part) {
       const get = () => {
         if (!REPORTER.test(new Error().stack?.split("\n")[2] ?? "")) onRead(prefix + name);
         return !prefix ? undefined : part.omitted === "string" ? "" : BLANK;
       };
       Object.defineProperty(target, name, { get, set, configurable: true });
-    } else set("members" in part ? restoreParts({}, part.members, onRead, `${prefix}${name}.`) : part.value);
+    } else
+      set(
+        "members" in part
+          ? restoreParts({}, part.members, onRead, `${prefix}${name}.`)
+          : part.value,
+      );
   }
   return target;
 }

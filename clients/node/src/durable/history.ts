@@ -3,7 +3,10 @@ import * as api from "../generated/api";
 const { STEP, SIGNAL, MESSAGE, COMPENSATION, LATE_BRANCH, PATCH } = api.CheckpointKind;
 const NOT_PROGRESS = [SIGNAL, MESSAGE, COMPENSATION, LATE_BRANCH, PATCH];
 
-/** Tracks which of the steps, tries, calls, waits and patches of earlier runs the current run has reached. */
+/**
+ * Tracks which of the steps, tries, calls, waits and patches of earlier runs the current run has
+ * reached.
+ */
 export class History {
   readonly reached = new Set<string>();
   /** The patches that the job has taken and this run has yet to reach. */
@@ -11,7 +14,10 @@ export class History {
   readonly #progress: api.Checkpoint[];
   readonly #required: api.Checkpoint[];
 
-  /** @param isStrict Whether the run must reach the work that strict runs saved, and later runs must reach its own. */
+  /**
+   * @param isStrict Whether the run must reach the work that strict runs saved, and later runs must
+   *   reach its own.
+   */
   constructor(
     stored: api.Checkpoint[],
     public isStrict: boolean,
@@ -21,7 +27,9 @@ export class History {
       (old) => old.kind === PATCH && !old.abandoned && `${Buffer.from(old.value)}` === "true",
     );
     this.patches = new Set(taken.map(({ name }) => name));
-    this.#required = this.#progress.filter((old) => Object.hasOwn(old, "requiredAfterTurn") && !old.abandoned);
+    this.#required = this.#progress.filter(
+      (old) => Object.hasOwn(old, "requiredAfterTurn") && !old.abandoned,
+    );
     this.#required.sort((a, b) => a.requiredAfterTurn - b.requiredAfterTurn).reverse();
   }
 
@@ -33,10 +41,16 @@ export class History {
   /** The reason to hold the job if the run has not reached one of its patches. */
   get missingPatch(): string | undefined {
     const [name] = this.patches;
-    return name && `the job has taken the patch "${name}", which this code did not reach. Deploy code that has it.`;
+    return (
+      name &&
+      `the job has taken the patch "${name}", which this code did not reach. Deploy code that has it.`
+    );
   }
 
-  /** Returns the reason to hold the job if the run has not reached what a strict run had begun by this turn. */
+  /**
+   * Returns the reason to hold the job if the run has not reached what a strict run had begun by
+   * this turn.
+   */
   missingWork(seen: number): string | undefined {
     while (this.reached.has(this.#required.at(-1)?.name ?? "")) this.#required.pop();
     const next = this.#required.at(-1);
@@ -49,8 +63,11 @@ export class History {
 
   /** Returns the progress that this run should still reach, oldest first. */
   unreached(): api.Checkpoint[] {
-    // Earlier releases did not mark nested steps. Those have no turn, and precede the step that contains them.
-    const lastStep = this.#progress.findLastIndex(({ kind, name }) => kind === STEP && this.reached.has(name));
+    // Earlier releases did not mark nested steps. Those have no turn, and precede the step that
+    // contains them.
+    const lastStep = this.#progress.findLastIndex(
+      ({ kind, name }) => kind === STEP && this.reached.has(name),
+    );
     return this.#progress.filter(
       ({ kind, name, turn, abandoned }, index) =>
         !(abandoned || this.reached.has(name) || (kind === STEP && !turn && index < lastStep)),
@@ -64,5 +81,10 @@ export function failedTries(stored: api.Checkpoint[]): number {
   const due = stored.filter(
     ({ tries, status, abandoned }) => tries && status === api.CheckpointStatus.DONE && !abandoned,
   );
-  return Math.max(0, ...due.map(({ name, tries }) => (succeeded.has(name.replace(/ \(round \d+\)$/, "")) ? 0 : tries)));
+  return Math.max(
+    0,
+    ...due.map(({ name, tries }) =>
+      succeeded.has(name.replace(/ \(round \d+\)$/, "")) ? 0 : tries,
+    ),
+  );
 }

@@ -14,7 +14,9 @@ export async function patched(run: Run, name: string, isDeprecated: boolean): Pr
   run.decisions.set(name, decision);
   const isTaken = await decision;
   if (isTaken || !isDeprecated) return isTaken;
-  return run.hold(`the job needs the code from before the patch "${name}". Restore job.patched() and that code.`);
+  return run.hold(
+    `the job needs the code from before the patch "${name}". Restore job.patched() and that code.`,
+  );
 }
 
 async function decide(run: Run, name: string, isDeprecated: boolean): Promise<boolean> {
@@ -27,8 +29,11 @@ async function decide(run: Run, name: string, isDeprecated: boolean): Promise<bo
     }
     await replay.catchUp();
     await run.checkCanContinue();
-    value = Buffer.from(replay.history.unreached().length ? "false" : isDeprecated ? "deprecated" : "true");
+    value = Buffer.from(
+      replay.history.unreached().length ? "false" : isDeprecated ? "deprecated" : "true",
+    );
   }
-  if (!stored || stored.abandoned) await replay.paused(run.save({ kind: PATCH, name, value, afterTurn: replay.seen }));
+  if (!stored || stored.abandoned)
+    await replay.paused(run.save({ kind: PATCH, name, value, afterTurn: replay.seen }));
   return `${value}` !== "false";
 }

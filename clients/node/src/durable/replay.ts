@@ -3,10 +3,16 @@ import { clearTimeout, performance, setImmediate, setTimeout } from "../common/t
 import * as api from "../generated/api";
 import { History } from "./history";
 
-/** How long a run waits for a branch that an earlier run left behind, and for one that may be about to replay. */
+/**
+ * How long a run waits for a branch that an earlier run left behind, and for one that may be about
+ * to replay.
+ */
 const LATE_BRANCH_MS = 60_000;
 const UNREACHED_TURN_MS = 100;
-/** How long a patch waits for other branches once the run has made progress, which suggests that the job is new there. */
+/**
+ * How long a patch waits for other branches once the run has made progress, which suggests that the
+ * job is new there.
+ */
 const CATCH_UP_MS = 5000;
 
 interface Blocked {
@@ -22,11 +28,13 @@ export interface Ending {
 /**
  * Decides when each branch of a durable processor may continue, and when its run suspends.
  *
- * Every outcome that the processor sees has a turn, which is saved with it. Branches receive their outcomes one at a
- * time, in the order of their turns, so `Promise.race` and `Promise.all` end the same way in every run.
+ * Every outcome that the processor sees has a turn, which is saved with it. Branches receive their
+ * outcomes one at a time, in the order of their turns, so `Promise.race` and `Promise.all` end the
+ * same way in every run.
  *
- * Node.js cannot tell whether a branch is waiting for ordinary I/O. A branch that reaches a step or wait after the
- * suspension therefore wakes the job, and later runs wait for that name before they suspend.
+ * Node.js cannot tell whether a branch is waiting for ordinary I/O. A branch that reaches a step or
+ * wait after the suspension therefore wakes the job, and later runs wait for that name before they
+ * suspend.
  */
 export class Replay {
   /** The latest turn that the processor has seen. */
@@ -71,16 +79,21 @@ export class Replay {
     this.#lastTurn = turns.at(-1) ?? 0;
     this.#lastSavedTurn = this.#lastTurn;
     this.history = new History(checkpoints, isStrict);
-    const ofKind = (wanted: api.CheckpointKind) => checkpoints.filter(({ kind }) => kind === wanted);
+    const ofKind = (wanted: api.CheckpointKind) =>
+      checkpoints.filter(({ kind }) => kind === wanted);
     this.#lateNames = new Set(ofKind(api.CheckpointKind.LATE_BRANCH).map(({ name }) => name));
-    this.#lateUntil = performance.now() + Math.min(LATE_BRANCH_MS, attemptTimeoutMs / 2 || LATE_BRANCH_MS);
+    this.#lateUntil =
+      performance.now() + Math.min(LATE_BRANCH_MS, attemptTimeoutMs / 2 || LATE_BRANCH_MS);
     this.#catchUpMs = Math.min(CATCH_UP_MS, attemptTimeoutMs / 4 || CATCH_UP_MS);
     this.compensation = ofKind(api.CheckpointKind.COMPENSATION).find(({ dueAtMs }) => dueAtMs);
     this.cancelling = this.compensation !== undefined;
     this.cancelTurn = this.compensation?.turn ?? 0;
   }
 
-  /** The reason to hold the job if the run has not reached the patches and work that must precede anything new. */
+  /**
+   * The reason to hold the job if the run has not reached the patches and work that must precede
+   * anything new.
+   */
   get misfit(): string | undefined {
     return this.history.missingPatch || this.history.missingWork(this.seen);
   }
@@ -102,7 +115,9 @@ export class Replay {
     this.#schedule();
   }
 
-  /** Waits until the processor may see the outcome with this turn, or not at all if the turn is 0. */
+  /**
+   * Waits until the processor may see the outcome with this turn, or not at all if the turn is 0.
+   */
   async receiveTurn(turn: number): Promise<void> {
     if (turn) await this.#block((blocked) => this.#byTurn.set(turn, blocked));
   }
@@ -110,7 +125,8 @@ export class Replay {
   /**
    * Waits until the branch may start new work, or see a wait that ended at `order`.
    *
-   * @param exclusive Whether the branch would consume something, so that earlier outcomes must be seen first.
+   * @param exclusive Whether the branch would consume something, so that earlier outcomes must be
+   *   seen first.
    */
   async start(order = 0, exclusive = false): Promise<void> {
     if (order || this.#savedTurns.size || this.misfit || this.#catchingUp.length) {
@@ -121,10 +137,14 @@ export class Replay {
   /** Waits until the other branches have replayed as much as they can without this one. */
   async catchUp(): Promise<void> {
     this.#catchUpFrom.reached = -1;
-    if (this.history.unreached().length) await this.#block((blocked) => this.#catchingUp.push(blocked));
+    if (this.history.unreached().length)
+      await this.#block((blocked) => this.#catchingUp.push(blocked));
   }
 
-  /** Gives no branch an outcome during an operation, which takes no time in later runs and must not decide a race. */
+  /**
+   * Gives no branch an outcome during an operation, which takes no time in later runs and must not
+   * decide a race.
+   */
   async paused(operation: Promise<unknown>): Promise<void> {
     this.#pauses++;
     await operation;
@@ -132,12 +152,18 @@ export class Replay {
     this.#schedule();
   }
 
-  /** Suspends the job once no branch can continue. It resolves only if the branch must receive a cancellation. */
+  /**
+   * Suspends the job once no branch can continue. It resolves only if the branch must receive a
+   * cancellation.
+   */
   park(wait: Init<api.Wait> | undefined): Promise<void> {
     return this.#block((blocked) => this.#parked.push({ ...blocked, wait }));
   }
 
-  /** Runs an operation that the end of the run must wait for. Replay also waits for one that `isRead`. */
+  /**
+   * Runs an operation that the end of the run must wait for. Replay also waits for one that
+   * `isRead`.
+   */
   async running<T>(operation: () => Promise<T>, isRead = false): Promise<T> {
     this.#running++;
     this.#reading += Number(isRead);
@@ -150,7 +176,10 @@ export class Replay {
     }
   }
 
-  /** Ends the run once its other branches have ended or are waiting. With `stop`, only running steps continue. */
+  /**
+   * Ends the run once its other branches have ended or are waiting. With `stop`, only running steps
+   * continue.
+   */
   finish(stop: boolean): void {
     this.#finishing = true;
     this.#stopping ||= stop;
@@ -164,7 +193,10 @@ export class Replay {
     });
   }
 
-  /** Every promise that the last outcome resolved has run its callbacks by the next iteration of the event loop. */
+  /**
+   * Every promise that the last outcome resolved has run its callbacks by the next iteration of the
+   * event loop.
+   */
   #schedule(): void {
     if (this.#scheduled || this.ended) return;
     this.#scheduled = true;
@@ -175,7 +207,9 @@ export class Replay {
     });
   }
 
-  /** Lets the next branch continue, or ends the run if none can. Returns whether a branch continued. */
+  /**
+   * Lets the next branch continue, or ends the run if none can. Returns whether a branch continued.
+   */
   #advance(): boolean {
     if (this.ended) return false;
     if (this.#stopping) return !this.#running && this.#end(() => this.ending.finish());
@@ -185,16 +219,23 @@ export class Replay {
     if (this.#catchingUp.length) return this.#advanceToPatch(saved);
     const isOver = this.#finishing && !this.#starting.length && !this.#parked.length;
     // The next saved outcome could stop the branch that is on its way to the missing work.
-    const missing = this.history.patches.size || isOver ? undefined : this.history.missingWork(this.seen);
+    const missing =
+      this.history.patches.size || isOver ? undefined : this.history.missingWork(this.seen);
     if ((!missing && this.#release(saved)) || this.#release(fresh)) return true;
     if (missing && missing !== this.#missing.reason) {
       this.#missing = { reason: missing, until: performance.now() + this.#catchUpMs };
     }
-    if (this.#reading || !(this.#byTurn.size || this.#starting.length || this.#parked.length || this.#finishing)) {
+    if (
+      this.#reading ||
+      !(this.#byTurn.size || this.#starting.length || this.#parked.length || this.#finishing)
+    ) {
       return false;
     }
     if (saved && saved !== this.#unreached.turn) {
-      this.#unreached = { turn: saved, until: performance.now() + (saved === this.cancelTurn ? 0 : UNREACHED_TURN_MS) };
+      this.#unreached = {
+        turn: saved,
+        until: performance.now() + (saved === this.cancelTurn ? 0 : UNREACHED_TURN_MS),
+      };
     }
     const untils = [saved && this.#unreached.until, this.#lateNames.size && this.#lateUntil];
     const remainingMs = Math.max(...untils, missing ? this.#missing.until : 0) - performance.now();
@@ -202,24 +243,33 @@ export class Replay {
       this.#timer = setTimeout(() => this.#schedule(), remainingMs);
       return false;
     }
-    // No branch is going to reach the next saved turn, for example because the processor has changed.
+    // No branch is going to reach the next saved turn, for example because the processor has
+    // changed.
     const turn = [...this.#savedTurns].find((turn) => this.#byTurn.has(turn)) ?? 0;
-    const isCancelFirst = this.cancelling && this.#parked.length && this.cancelTurn && this.cancelTurn < turn;
+    const isCancelFirst =
+      this.cancelling && this.#parked.length && this.cancelTurn && this.cancelTurn < turn;
     if ((!isCancelFirst && this.#release(turn)) || this.#admit()) return true;
     return !this.#running && !this.#newTurns.size && this.#endRun();
   }
 
-  /** Replays the next saved outcome, or lets the waiting patches decide once the other branches have stopped. */
+  /**
+   * Replays the next saved outcome, or lets the waiting patches decide once the other branches have
+   * stopped.
+   */
   #advanceToPatch(saved: number): boolean {
     const unreached = this.history.unreached();
-    // A patch that the job has evidently passed returns before the next outcome, so that a race keeps its winner.
+    // A patch that the job has evidently passed returns before the next outcome, so that a race
+    // keeps its winner.
     const isOverdue = unreached.some(({ turn, afterTurn }) => turn && afterTurn <= this.seen);
     if (unreached.length && !isOverdue && this.#release(saved)) return true;
     const reached = this.history.reached.size;
-    if (reached !== this.#catchUpFrom.reached) this.#catchUpFrom = { reached, at: performance.now() };
+    if (reached !== this.#catchUpFrom.reached)
+      this.#catchUpFrom = { reached, at: performance.now() };
     const hasSlowBranch = this.seen > this.#lastSavedTurn || this.#lateNames.size > 0;
     const remainingMs =
-      this.#catchUpFrom.at + (hasSlowBranch ? this.#catchUpMs : UNREACHED_TURN_MS) - performance.now();
+      this.#catchUpFrom.at +
+      (hasSlowBranch ? this.#catchUpMs : UNREACHED_TURN_MS) -
+      performance.now();
     if (unreached.length && (remainingMs > 0 || this.#reading)) {
       this.#timer = setTimeout(() => this.#schedule(), Math.max(1, remainingMs));
       return false;
@@ -256,8 +306,10 @@ export class Replay {
       return true;
     }
     const waits = this.#parked.flatMap(({ wait }) => wait ?? []);
-    const mustResume = this.compensation || waits.some(({ kind }) => kind === api.CheckpointKind.STEP_FAILURE);
-    if (waits.length && (mustResume || !this.#finishing)) return this.#end(() => this.ending.suspend(waits));
+    const mustResume =
+      this.compensation || waits.some(({ kind }) => kind === api.CheckpointKind.STEP_FAILURE);
+    if (waits.length && (mustResume || !this.#finishing))
+      return this.#end(() => this.ending.suspend(waits));
     return this.#finishing && this.#end(() => this.ending.finish());
   }
 

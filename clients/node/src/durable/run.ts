@@ -28,10 +28,15 @@ const STEP_OVERHEAD_BYTES = 256;
 const ERROR_BYTES = 40 << 10;
 /** The name under which a processor that ends after its suspension counts as a late branch. */
 const END = "(end)";
-/** The same for a branch that continues just after the suspension has aborted `job.signal`, probably because of that. */
+/**
+ * The same for a branch that continues just after the suspension has aborted `job.signal`, probably
+ * because of that.
+ */
 const ABORTED = "(aborted)";
 const ABORT_REACTION_MS = 50;
-/** Later runs of such a job abort the signal this much later, so that the branch can finish its I/O. */
+/**
+ * Later runs of such a job abort the signal this much later, so that the branch can finish its I/O.
+ */
 const LATE_ABORT_MS = 60_000;
 /** The delay of a held job on a broker that does not choose one itself. */
 const HOLD_DELAY_MS = 30_000;
@@ -41,18 +46,25 @@ const MAX_CALLS_STOP_MS = 300_000;
 export const checkCheckpointName = check(
   `printable text of 1 to ${MAX_NAME_BYTES} bytes`,
   (value) =>
-    typeof value === "string" && /^[^\p{Cc}\p{Cs}]+$/u.test(value) && Buffer.byteLength(value) <= MAX_NAME_BYTES,
+    typeof value === "string" &&
+    /^[^\p{Cc}\p{Cs}]+$/u.test(value) &&
+    Buffer.byteLength(value) <= MAX_NAME_BYTES,
 );
 
 export const currentStep = new AsyncLocalStorage<{ run: Run; name: string }>();
 export const compensating = new AsyncLocalStorage<Run>();
 const savers = new WeakMap<Connection, Batcher<Init<api.StepResult>, number>>();
 
-/** One run of a durable processor, with the rules that its steps, waits and calls have in common. */
+/**
+ * One run of a durable processor, with the rules that its steps, waits and calls have in common.
+ */
 export class Run implements DurableHooks {
   readonly replay: Replay;
   readonly failures: Failures;
-  /** Whether the broker can save failures, turns and messages. It is known once `reserve` has returned. */
+  /**
+   * Whether the broker can save failures, turns and messages. It is known once `reserve` has
+   * returned.
+   */
   savesOutcomes = false;
   /** The decision of each patch that the run has reached. */
   readonly decisions = new Map<string, Promise<boolean>>();
@@ -108,12 +120,16 @@ export class Run implements DurableHooks {
     return this.#stored.get(`${kind} ${name}`);
   }
 
-  /** Records that this run uses the name, and returns the latest turn that the processor has seen. */
+  /**
+   * Records that this run uses the name, and returns the latest turn that the processor has seen.
+   */
   async reserve(name: string, feature: Feature = "durable_handlers"): Promise<number> {
     permanently(() => checkCheckpointName(name, "name"));
     if (this.replay.ended) return this.reportLateBranch(name);
     if (this.#names.has(name)) {
-      throw new UnrecoverableError(`name: "${name}" has already been used in this run. In a loop, add the index.`);
+      throw new UnrecoverableError(
+        `name: "${name}" has already been used in this run. In a loop, add the index.`,
+      );
     }
     this.#names.add(name);
     this.reach(name);
@@ -148,7 +164,9 @@ export class Run implements DurableHooks {
     this.#names.delete(name);
   }
 
-  /** Notes that the processor sees something that is not saved, so its runs may differ from here on. */
+  /**
+   * Notes that the processor sees something that is not saved, so its runs may differ from here on.
+   */
   leaveHistory(): void {
     this.replay.history.isStrict = false;
   }
@@ -164,19 +182,27 @@ export class Run implements DurableHooks {
 
   /** Reads from the broker. A failure ends the run. */
   read<T>(request: () => Promise<T>): Promise<T> {
-    return this.replay.running(() => this.attempt.outlastRestart(request), true).catch((error) => this.refused(error));
+    return this.replay
+      .running(() => this.attempt.outlastRestart(request), true)
+      .catch((error) => this.refused(error));
   }
 
-  /** Waits until the branch may do something new, or throws the job's cancellation if it must not. */
+  /**
+   * Waits until the branch may do something new, or throws the job's cancellation if it must not.
+   */
   async start(order = 0, { exclusive = false, despiteCancel = false } = {}): Promise<void> {
-    if ((this.replay.cancelling && !despiteCancel) || this.#isOutsideCompensation) await this.park(undefined);
+    if ((this.replay.cancelling && !despiteCancel) || this.#isOutsideCompensation)
+      await this.park(undefined);
     await this.replay.start(order, exclusive);
     await this.checkCanContinue();
     const { misfit } = this.replay;
     if (misfit) await this.hold(misfit);
   }
 
-  /** Suspends the job. The promise then never settles, because a `catch` block would mistake that for a failure. */
+  /**
+   * Suspends the job. The promise then never settles, because a `catch` block would mistake that
+   * for a failure.
+   */
   async park(wait: Init<api.Wait> | undefined): Promise<never> {
     await this.checkCanContinue();
     const { replay } = this;
@@ -194,7 +220,8 @@ export class Run implements DurableHooks {
     if (interruption?.reason === "CANCEL_REQUESTED") throw interruption;
     if (interruption) return this.abort(interruption);
     if ((this.compensationLeftMs ?? 1) <= 0) {
-      const message = "the job was cancelled, and its compensation did not finish within its time limit";
+      const message =
+        "the job was cancelled, and its compensation did not finish within its time limit";
       return this.abort(new UnrecoverableError(message));
     }
   }
@@ -207,7 +234,8 @@ export class Run implements DurableHooks {
 
   /** Saves an outcome, and returns the backoff in milliseconds if it is a failed try. */
   async save(record: Init<api.StepResult>): Promise<number> {
-    const requiredAfterTurn = record.kind === PATCH ? undefined : this.#required.get(record.name ?? "");
+    const requiredAfterTurn =
+      record.kind === PATCH ? undefined : this.#required.get(record.name ?? "");
     try {
       return await this.replay.running(() => this.#submit({ ...record, requiredAfterTurn }));
     } catch (error) {
@@ -226,15 +254,24 @@ export class Run implements DurableHooks {
     await this.replay.receiveTurn(turn);
   }
 
-  /** Ends the run with an error that the processor must not catch, because a later run would not see it. */
+  /**
+   * Ends the run with an error that the processor must not catch, because a later run would not see
+   * it.
+   */
   abort(thrown: unknown): Promise<never> {
     return this.#stop({ failure: { thrown } });
   }
 
-  /** Ends the run because a request failed. If the cause is temporary, the job is held and uses no attempt. */
+  /**
+   * Ends the run because a request failed. If the cause is temporary, the job is held and uses no
+   * attempt.
+   */
   refused(error: unknown): Promise<never> {
-    if (!isTransient(error) && !hasReason(error, "STORAGE_FULL", "QUEUE_FULL")) return this.abort(error);
-    return this.hold(`a request to the broker failed, and will be repeated: ${(error as Error).message}`);
+    if (!isTransient(error) && !hasReason(error, "STORAGE_FULL", "QUEUE_FULL"))
+      return this.abort(error);
+    return this.hold(
+      `a request to the broker failed, and will be repeated: ${(error as Error).message}`,
+    );
   }
 
   /** Ends the run and holds the job, because the code does not fit its history. */
@@ -245,9 +282,9 @@ export class Run implements DurableHooks {
   onProcessorEnd(outcome: Outcome): void {
     if (this.replay.ended) this.reportLateBranch(END);
     const thrown = outcome.failure?.thrown;
-    const isCancelled = (thrown instanceof AggregateError ? (thrown.errors ?? []) : [thrown]).includes(
-      this.#cancellation,
-    );
+    const isCancelled = (
+      thrown instanceof AggregateError ? (thrown.errors ?? []) : [thrown]
+    ).includes(this.#cancellation);
     if (!this.#isAborted) this.#outcome = isCancelled ? {} : outcome;
     this.replay.reach(END);
     this.replay.finish(this.attempt.interruption !== undefined);
@@ -260,7 +297,8 @@ export class Run implements DurableHooks {
     const isSaved = Number.isFinite(first);
     const discardsPath = this.attempt.isStrict && !isSaved;
     if (!isSaved && !nonRetryable && attempt < maxAttempts) return { discardsPath };
-    const triesExhausted = isSaved && !nonRetryable && !hasReason(thrown, "JOB_FAILED", "JOB_CANCELLED");
+    const triesExhausted =
+      isSaved && !nonRetryable && !hasReason(thrown, "JOB_FAILED", "JOB_CANCELLED");
     return {
       discardsPath,
       discardedFailures: this.failures.toDiscard(first),
@@ -275,24 +313,45 @@ export class Run implements DurableHooks {
   reportLateBranch(reached: string): Promise<never> {
     const name = performance.now() < this.#abortReactionUntil ? ABORTED : reached;
     // If the lease has moved on, the run that now holds it reports the same branch.
-    if (this.attempt.isSuspended && this.savesOutcomes) this.#submit({ kind: LATE_BRANCH, name }).catch(() => {});
+    if (this.attempt.isSuspended && this.savesOutcomes)
+      this.#submit({ kind: LATE_BRANCH, name }).catch(() => {});
     return never();
   }
 
   get #isOutsideCompensation(): boolean {
     const { compensation, cancelling } = this.replay;
-    return this.attempt.isStrict && compensation !== undefined && !cancelling && compensating.getStore() !== this;
+    return (
+      this.attempt.isStrict &&
+      compensation !== undefined &&
+      !cancelling &&
+      compensating.getStore() !== this
+    );
   }
 
-  /** Suspends a strict job until its calls have been cancelled. Otherwise, names those that are still running. */
+  /**
+   * Suspends a strict job until its calls have been cancelled. Otherwise, names those that are
+   * still running.
+   */
   async #stopCalls({ createdAtMs, dueAtMs }: api.Checkpoint): Promise<void> {
     const calls = this.attempt.delivery.checkpoints.filter(({ kind }) => kind === CALL);
-    const names = calls.filter((call) => call.status === api.CheckpointStatus.PENDING).map(({ name }) => name);
+    const names = calls
+      .filter((call) => call.status === api.CheckpointStatus.PENDING)
+      .map(({ name }) => name);
     if (!names.length) return;
-    const delayMs = Math.floor(createdAtMs + Math.min(MAX_CALLS_STOP_MS, (dueAtMs - createdAtMs) / 2) - Date.now());
-    if (this.attempt.isStrict && delayMs > 0 && (await this.read(() => this.connection.supports("patches")))) {
+    const delayMs = Math.floor(
+      createdAtMs + Math.min(MAX_CALLS_STOP_MS, (dueAtMs - createdAtMs) / 2) - Date.now(),
+    );
+    if (
+      this.attempt.isStrict &&
+      delayMs > 0 &&
+      (await this.read(() => this.connection.supports("patches")))
+    ) {
       return this.#stop({
-        suspension: { waits: names.map((name) => ({ kind: CALL, name })), cancelCalls: true, delayMs },
+        suspension: {
+          waits: names.map((name) => ({ kind: CALL, name })),
+          cancelCalls: true,
+          delayMs,
+        },
       });
     }
     this.warn(
@@ -310,7 +369,8 @@ export class Run implements DurableHooks {
 
   #end(outcome: Outcome): void {
     const { attempt } = this;
-    const misfit = this.#isAborted || attempt.interruption ? undefined : this.#checkHistory(outcome);
+    const misfit =
+      this.#isAborted || attempt.interruption ? undefined : this.#checkHistory(outcome);
     attempt.endRun?.(misfit ? held(misfit) : outcome);
     if (!attempt.hasSignal || !(outcome.suspension || this.#isAborted)) return;
     const message = "the run has ended, and the processor will start again from the top";
@@ -322,7 +382,10 @@ export class Run implements DurableHooks {
     else abort();
   }
 
-  /** Returns why the run must not end like this, given the part of the job's history that it has not reached. */
+  /**
+   * Returns why the run must not end like this, given the part of the job's history that it has not
+   * reached.
+   */
   #checkHistory({ failure, suspension }: Outcome): string | undefined {
     const { history } = this.replay;
     if (suspension) return this.replay.misfit;
@@ -330,48 +393,65 @@ export class Run implements DurableHooks {
     const subject = `"${skipped?.name}", which an earlier run saved`;
     if (failure && !(failure.thrown instanceof UnrecoverableError)) {
       const { attempt, maxAttempts } = this.attempt.delivery;
-      const isFinal = attempt >= maxAttempts || Number.isFinite(this.failures.firstBehind(failure.thrown));
+      const isFinal =
+        attempt >= maxAttempts || Number.isFinite(this.failures.firstBehind(failure.thrown));
       if (!isFinal || isControlError(failure.thrown)) return undefined;
       if (skipped && this.attempt.isStrict) {
         const { type, message } = describeError(failure.thrown);
         return `the processor failed before it reached ${subject}. Fix it or roll it back. ${type}: ${message}`;
       }
     } else if (skipped && !failure && !history.missingPatch) {
-      this.warn(`the processor finished without reaching ${subject}. Use job.patched() to remove or rename a step.`);
+      this.warn(
+        `the processor finished without reaching ${subject}. Use job.patched() to remove or rename a step.`,
+      );
     }
     return history.missingPatch;
   }
 
   #submit(record: Init<api.StepResult>): Promise<number> {
     const { jobId, leaseToken } = this.attempt;
-    const size = (record.value?.length ?? 0) + STEP_OVERHEAD_BYTES + (record.error ? ERROR_BYTES : 0);
-    return this.attempt.outlastRestart(() => getSaver(this.connection).submit({ ...record, jobId, leaseToken }, size));
+    const size =
+      (record.value?.length ?? 0) + STEP_OVERHEAD_BYTES + (record.error ? ERROR_BYTES : 0);
+    return this.attempt.outlastRestart(() =>
+      getSaver(this.connection).submit({ ...record, jobId, leaseToken }, size),
+    );
   }
 }
 
 function held(reason: string): Outcome {
-  const release = { outcome: api.SettleOutcome.RELEASE, uncounted: true, noHandler: false, delayMs: HOLD_DELAY_MS };
+  const release = {
+    outcome: api.SettleOutcome.RELEASE,
+    uncounted: true,
+    noHandler: false,
+    delayMs: HOLD_DELAY_MS,
+  };
   return { suspension: { ...release, hold: true, reason: truncate(reason, MAX_REASON_LENGTH) } };
 }
 
 /** These errors report that the job has been moved, rather than that something failed. */
 export function isControlError(thrown: unknown): boolean {
-  return [DelayedError, RateLimitError, WaitingChildrenError, WaitingError].some((kind) => thrown instanceof kind);
+  return [DelayedError, RateLimitError, WaitingChildrenError, WaitingError].some(
+    (kind) => thrown instanceof kind,
+  );
 }
 
 /** Returns the batcher in which the steps of all of a worker's jobs share requests. */
 function getSaver(connection: Connection): Batcher<Init<api.StepResult>, number> {
   let saver = savers.get(connection);
   if (saver) return saver;
-  saver = new Batcher(MAX_BATCH_STEPS, connection.deadline() - Date.now(), async (batch, deadline) => {
-    const { errors, backoffsMs } = await connection.call(
-      "SaveSteps",
-      { steps: batch.map(({ item }) => item) },
-      deadline,
-    );
-    for (const error of errors) batch[error.index]?.reject(new AnvilError(error));
-    for (const [index, entry] of batch.entries()) entry.resolve(backoffsMs[index] ?? 0);
-  });
+  saver = new Batcher(
+    MAX_BATCH_STEPS,
+    connection.deadline() - Date.now(),
+    async (batch, deadline) => {
+      const { errors, backoffsMs } = await connection.call(
+        "SaveSteps",
+        { steps: batch.map(({ item }) => item) },
+        deadline,
+      );
+      for (const error of errors) batch[error.index]?.reject(new AnvilError(error));
+      for (const [index, entry] of batch.entries()) entry.resolve(backoffsMs[index] ?? 0);
+    },
+  );
   savers.set(connection, saver);
   return saver;
 }

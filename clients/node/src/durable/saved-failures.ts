@@ -5,7 +5,10 @@ import { type Parts, restoreParts, saveParts } from "./error-parts";
 const MAX_VALUE_LENGTH = 4 << 10;
 const MAX_PROPERTIES = 32;
 
-/** `classes` names the error's class and its bases. It is absent if something other than an error was thrown. */
+/**
+ * `classes` names the error's class and its bases. It is absent if something other than an error
+ * was thrown.
+ */
 interface Saved {
   classes?: string[];
   properties?: Record<string, unknown>;
@@ -14,18 +17,37 @@ interface Saved {
 }
 
 const KNOWN_CLASSES: { name: string; prototype: Error }[] = [
-  ...[AnvilError, UnrecoverableError, AggregateError, EvalError, RangeError, ReferenceError, SyntaxError, TypeError],
+  ...[
+    AnvilError,
+    UnrecoverableError,
+    AggregateError,
+    EvalError,
+    RangeError,
+    ReferenceError,
+    SyntaxError,
+    TypeError,
+  ],
   ...[URIError, Error],
 ];
-/** The rebuilt errors whose own class has not been found yet, with the names of that class and its bases. */
+/**
+ * The rebuilt errors whose own class has not been found yet, with the names of that class and its
+ * bases.
+ */
 const unresolved = new WeakMap<object, string[]>();
 
 /** Saves the primitive properties, and the parts of the others that cannot contain credentials. */
 export function encodeFailure(thrown: unknown): Buffer {
   if (!(thrown instanceof Error)) {
-    const value = typeof thrown === "object" && thrown ? primitiveProperties(thrown) : isSmall(thrown) ? thrown : null;
+    const value =
+      typeof thrown === "object" && thrown
+        ? primitiveProperties(thrown)
+        : isSmall(thrown)
+          ? thrown
+          : null;
     const parts =
-      value && typeof value === "object" ? saveParts(thrown as object, Object.keys(value), true) : undefined;
+      value && typeof value === "object"
+        ? saveParts(thrown as object, Object.keys(value), true)
+        : undefined;
     return Buffer.from(JSON.stringify({ value, parts } satisfies Saved));
   }
   const properties = {
@@ -35,7 +57,11 @@ export function encodeFailure(thrown: unknown): Buffer {
   };
   const parts = saveParts(thrown, ["stack", ...Object.keys(properties)], false);
   return Buffer.from(
-    JSON.stringify({ classes: classNames(Object.getPrototypeOf(thrown)), properties, parts } satisfies Saved),
+    JSON.stringify({
+      classes: classNames(Object.getPrototypeOf(thrown)),
+      properties,
+      parts,
+    } satisfies Saved),
   );
 }
 
@@ -45,7 +71,10 @@ export function decodeFailure(
   fallback: { type: string; message: string; stack: string },
   onRead: (path: string) => void,
 ): unknown {
-  let saved: Saved = { classes: [], properties: { name: fallback.type, message: fallback.message } };
+  let saved: Saved = {
+    classes: [],
+    properties: { name: fallback.type, message: fallback.message },
+  };
   try {
     const parsed = JSON.parse(Buffer.from(bytes).toString());
     if ("value" in parsed || "properties" in parsed) saved = parsed;
@@ -57,7 +86,12 @@ export function decodeFailure(
   const known = KNOWN_CLASSES.find(({ name }) => classes.includes(name)) ?? Error;
   const error = Object.setPrototypeOf(new Error(), known.prototype);
   for (const [key, value] of Object.entries({ ...saved.properties, stack: fallback.stack })) {
-    Object.defineProperty(error, key, { value, writable: true, configurable: true, enumerable: key !== "stack" });
+    Object.defineProperty(error, key, {
+      value,
+      writable: true,
+      configurable: true,
+      enumerable: key !== "stack",
+    });
   }
   if (known === AnvilError) error.metadata ??= {};
   restoreParts(error, saved.parts ?? {}, onRead);
@@ -69,10 +103,12 @@ export function decodeFailure(
 }
 
 /**
- * Makes `error instanceof Declined` true for a rebuilt error of that class, and then gives the error its prototype.
+ * Makes `error instanceof Declined` true for a rebuilt error of that class, and then gives the
+ * error its prototype.
  *
- * JavaScript cannot look up a class by name. `instanceof` is the one place where the application presents the class, and
- * every error class inherits this hook from `Error`. It changes the result for no other object.
+ * JavaScript cannot look up a class by name. `instanceof` is the one place where the application
+ * presents the class, and every error class inherits this hook from `Error`. It changes the result
+ * for no other object.
  */
 function resolveClassesOnDemand(): void {
   if (Object.hasOwn(Error, Symbol.hasInstance)) return;
@@ -118,7 +154,10 @@ export class Failures {
     return error;
   }
 
-  /** Returns the first turn among the failures that are this error or one of its causes, or Infinity. */
+  /**
+   * Returns the first turn among the failures that are this error or one of its causes, or
+   * Infinity.
+   */
   firstBehind(error: unknown): number {
     // The loop also visits the errors that it adds, and the set prevents cycles.
     const chain = new Set<Untyped>([error]);
@@ -127,11 +166,18 @@ export class Failures {
         if (cause) chain.add(cause);
       }
     }
-    return Math.min(...[...this.#byName.values()].filter(({ error }) => chain.has(error)).map(({ turn }) => turn));
+    return Math.min(
+      ...[...this.#byName.values()].filter(({ error }) => chain.has(error)).map(({ turn }) => turn),
+    );
   }
 
-  /** Returns the failures that a retry forgets: those from the given turn on, and those that nothing followed. */
+  /**
+   * Returns the failures that a retry forgets: those from the given turn on, and those that nothing
+   * followed.
+   */
   toDiscard(firstTurn: number): string[] {
-    return [...this.#byName].filter(([, { turn }]) => turn >= firstTurn || turn > this.actedOn).map(([name]) => name);
+    return [...this.#byName]
+      .filter(([, { turn }]) => turn >= firstTurn || turn > this.actedOn)
+      .map(([name]) => name);
   }
 }

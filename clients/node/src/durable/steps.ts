@@ -6,7 +6,13 @@ import { decodePayload, encodePayload, type Init } from "../common/payloads";
 import { sleep } from "../common/timers";
 import { callable, shape } from "../common/validation";
 import * as api from "../generated/api";
-import { BACKOFF_HEADER, type BackoffOptions, customStrategy, JOB_FIELDS, toBackoff } from "../producer/job-options";
+import {
+  BACKOFF_HEADER,
+  type BackoffOptions,
+  customStrategy,
+  JOB_FIELDS,
+  toBackoff,
+} from "../producer/job-options";
 import { checkCheckpointName, currentStep, isControlError, permanently, type Run } from "./run";
 import { decodeFailure, encodeFailure } from "./saved-failures";
 
@@ -17,7 +23,9 @@ export interface StepOptions {
   attempts?: number;
   /** Delay between tries. Defaults to the job's `backoff`. */
   backoff?: number | BackoffOptions;
-  /** Milliseconds after which a try fails with the reason STEP_TIMEOUT. The function is not stopped. */
+  /**
+   * Milliseconds after which a try fails with the reason STEP_TIMEOUT. The function is not stopped.
+   */
   timeout?: number;
 }
 
@@ -40,12 +48,19 @@ const checkOptions = shape<StepOptions>(
 
 /** Runs the steps of one run, retries them, and saves their results or last failures. */
 export class Steps {
-  /** How often each step has failed under the same name, which the processor can use again after a failure. */
+  /**
+   * How often each step has failed under the same name, which the processor can use again after a
+   * failure.
+   */
   readonly #rounds = new Map<string, number>();
 
   constructor(private readonly run: Run) {}
 
-  async result(step: string | StepOptions, fn: (...args: unknown[]) => unknown, args: unknown[]): Promise<unknown> {
+  async result(
+    step: string | StepOptions,
+    fn: (...args: unknown[]) => unknown,
+    args: unknown[],
+  ): Promise<unknown> {
     const { run } = this;
     const hasOptions = typeof step === "object" && step !== null;
     if (hasOptions) permanently(() => checkOptions(step, "step"));
@@ -60,7 +75,9 @@ export class Steps {
     const failure = run.find(STEP_FAILURE, failureName);
     if (failure?.status === FAILED) {
       await run.replay.receiveTurn(failure.turn);
-      const copy = decodeFailure(failure.value, failure.error as api.JobError, (path) => run.readOmitted(name, path));
+      const copy = decodeFailure(failure.value, failure.error as api.JobError, (path) =>
+        run.readOmitted(name, path),
+      );
       throw this.#failed(name, failureName, failure.turn, copy);
     }
     const saved = run.find(STEP, name);
@@ -75,7 +92,10 @@ export class Steps {
       const startedAt = performance.now();
       const outcome = await run.replay.running(() => this.#try(options, () => fn(...args)));
       const ownsFailures = run.savesOutcomes && !isNested;
-      const timing = ownsFailures && { afterTurn, durationMs: Math.round(performance.now() - startedAt) };
+      const timing = ownsFailures && {
+        afterTurn,
+        durationMs: Math.round(performance.now() - startedAt),
+      };
       if (outcome.value) {
         const turn = ownsFailures ? run.replay.newTurn() : 0;
         await run.save({ name, value: outcome.value, turn, abandoned: isNested, ...timing });
@@ -91,7 +111,13 @@ export class Steps {
       // An interrupt can surface as any error, for example from a request that it aborted.
       await run.checkCanContinue();
       const retry = await run.replay.running(() => this.#planRetry(options, thrown, tries));
-      const record = { kind: STEP_FAILURE, name: failureName, tries, error: describeError(thrown), ...timing };
+      const record = {
+        kind: STEP_FAILURE,
+        name: failureName,
+        tries,
+        error: describeError(thrown),
+        ...timing,
+      };
       if (!retry) {
         const turn = run.replay.newTurn();
         await run.record({ ...record, status: FAILED, value: encodeFailure(thrown) }, turn);
@@ -100,13 +126,17 @@ export class Steps {
       const delayMs = await run.save({ ...record, status: PENDING, ...retry });
       if (run.attempt.isStrict) return backOff();
       // The job's timeout must not have to cover all of the tries.
-      if (delayMs > (run.attempt.delivery.attemptTimeoutMs ? 0 : MAX_HELD_BACKOFF_MS)) return backOff();
+      if (delayMs > (run.attempt.delivery.attemptTimeoutMs ? 0 : MAX_HELD_BACKOFF_MS))
+        return backOff();
       await run.replay.running(() => sleep(delayMs));
       await run.checkCanContinue();
     }
   }
 
-  async #try({ name, timeout }: StepOptions, call: () => unknown): Promise<{ value?: Buffer; thrown?: unknown }> {
+  async #try(
+    { name, timeout }: StepOptions,
+    call: () => unknown,
+  ): Promise<{ value?: Buffer; thrown?: unknown }> {
     const limitMs = Math.min(
       timeout || Number.POSITIVE_INFINITY,
       this.run.compensationLeftMs ?? Number.POSITIVE_INFINITY,
@@ -116,7 +146,9 @@ export class Steps {
       const result = await new Promise((resolve, reject) => {
         const message = `step "${name}" did not finish within its timeout`;
         const expire = () =>
-          reject(new AnvilError({ code: status.DEADLINE_EXCEEDED, reason: "STEP_TIMEOUT", message }));
+          reject(
+            new AnvilError({ code: status.DEADLINE_EXCEEDED, reason: "STEP_TIMEOUT", message }),
+          );
         if (limitMs <= MAX_TIMER_MS) timer = setTimeout(expire, limitMs);
         Promise.resolve(currentStep.run({ run: this.run, name }, call)).then(resolve, reject);
       });
@@ -133,11 +165,21 @@ export class Steps {
     }
   }
 
-  /** Returns the backoff to use instead of the job's, if any, or undefined if the step has failed permanently. */
-  async #planRetry(options: StepOptions, thrown: unknown, tries: number): Promise<Init<api.StepResult> | undefined> {
+  /**
+   * Returns the backoff to use instead of the job's, if any, or undefined if the step has failed
+   * permanently.
+   */
+  async #planRetry(
+    options: StepOptions,
+    thrown: unknown,
+    tries: number,
+  ): Promise<Init<api.StepResult> | undefined> {
     const { attempt } = this.run;
     const maxAttempts = options.attempts ?? attempt.delivery.maxAttempts;
-    const own = typeof options.backoff === "number" ? { type: "fixed", delay: options.backoff } : options.backoff;
+    const own =
+      typeof options.backoff === "number"
+        ? { type: "fixed", delay: options.backoff }
+        : options.backoff;
     const strategy = own ? customStrategy(own) : attempt.delivery.headers[BACKOFF_HEADER];
     const { nonRetryable, retryAfterMs } = await attempt.planTry(thrown, attempt.job, {
       attempt: tries,
@@ -156,9 +198,12 @@ export class Steps {
   }
 }
 
-/** Returns a distinct name for each time that a processor uses a step's name again after a failure. */
+/**
+ * Returns a distinct name for each time that a processor uses a step's name again after a failure.
+ */
 function nameOfFailure(name: string, earlierFailures: number): string {
   if (!earlierFailures) return name;
-  const stem = Buffer.byteLength(name) <= 110 ? name : createHash("sha256").update(name).digest("hex");
+  const stem =
+    Buffer.byteLength(name) <= 110 ? name : createHash("sha256").update(name).digest("hex");
   return `${stem} (round ${earlierFailures + 1})`;
 }

@@ -14,7 +14,10 @@ export interface ReceiveOptions<Value = Untyped> {
 }
 
 export interface SignalWaitOptions<Value = Untyped> extends ReceiveOptions<Value> {
-  /** A name that is unique within the job. It defaults to the signal's name, so set it to wait again after a timeout. */
+  /**
+   * A name that is unique within the job. It defaults to the signal's name, so set it to wait again
+   * after a timeout.
+   */
   name?: string;
 }
 
@@ -30,7 +33,10 @@ const MAX_SIGNALS = 32;
 
 const RECEIVE_FIELDS = { timeout: delayMs, parse: callable };
 const checkReceiveOptions = shape<ReceiveOptions>(RECEIVE_FIELDS);
-export const checkWaitOptions = shape<SignalWaitOptions>({ ...RECEIVE_FIELDS, name: checkCheckpointName });
+export const checkWaitOptions = shape<SignalWaitOptions>({
+  ...RECEIVE_FIELDS,
+  name: checkCheckpointName,
+});
 const checkNames = check(
   `an array of 1 to ${MAX_SIGNALS} names`,
   (value) => Array.isArray(value) && value.length > 0 && value.length <= MAX_SIGNALS,
@@ -47,7 +53,9 @@ export class Waits {
     const inbox = checkpoints.filter(({ kind }) => kind === SIGNAL || kind === MESSAGE);
     inbox.sort((a, b) => a.sequence - b.sequence);
     this.#inbox = new Map(inbox.map((sent, index) => [sent.sequence || index + 1, sent]));
-    this.#received = new Set(checkpoints.filter(({ turn }) => turn).map(({ sequence }) => sequence));
+    this.#received = new Set(
+      checkpoints.filter(({ turn }) => turn).map(({ sequence }) => sequence),
+    );
   }
 
   async sleep(name: string, duration: number | Date): Promise<void> {
@@ -57,7 +65,9 @@ export class Waits {
     const stored = run.find(SLEEP, name);
     if (!stored) {
       permanently(() => (isDate ? date : delayMs)(duration, "duration"));
-      const end = isDate ? { untilAtMs: Math.max(1, duration.getTime()) } : { durationMs: toDelay(duration) };
+      const end = isDate
+        ? { untilAtMs: Math.max(1, duration.getTime()) }
+        : { durationMs: toDelay(duration) };
       return run.park({ kind: SLEEP, name, ...end });
     }
     if (stored.turn) return run.replay.receiveTurn(stored.turn);
@@ -72,7 +82,11 @@ export class Waits {
     if (run.find(COMPENSATION, "compensation")) return;
     permanently(() => delayMs(timeout, "timeout"));
     await run.checkCanContinue();
-    await run.save({ kind: COMPENSATION, name: "compensation", durationMs: Math.max(1, toDelay(timeout)) });
+    await run.save({
+      kind: COMPENSATION,
+      name: "compensation",
+      durationMs: Math.max(1, toDelay(timeout)),
+    });
   }
 
   /** Returns the first signal or message with one of the names, or null after the timeout. */
@@ -85,10 +99,14 @@ export class Waits {
     const { run } = this;
     permanently(() => {
       checkNames(names, "signals");
-      for (const signal of names) checkCheckpointName(signal, kind === MESSAGE_WAIT ? "message" : "signal");
+      for (const signal of names)
+        checkCheckpointName(signal, kind === MESSAGE_WAIT ? "message" : "signal");
       if (kind !== SIGNAL_WAIT) checkReceiveOptions(options, "options");
     });
-    const afterTurn = await run.reserveWait(name, kind === SIGNAL_WAIT ? undefined : "durable_outcomes");
+    const afterTurn = await run.reserveWait(
+      name,
+      kind === SIGNAL_WAIT ? undefined : "durable_outcomes",
+    );
     const stored = run.find(kind, name);
     if (stored?.turn) {
       await run.replay.receiveTurn(stored.turn);
@@ -102,7 +120,11 @@ export class Waits {
         );
       }
     }
-    for (let next = this.#first(kind, names, stored); next; next = this.#first(kind, names, stored)) {
+    for (
+      let next = this.#first(kind, names, stored);
+      next;
+      next = this.#first(kind, names, stored)
+    ) {
       const [sequence, sent] = next;
       const isMessage = sent.kind === MESSAGE;
       await run.start(sent.createdAtMs, { exclusive: isMessage });
@@ -114,10 +136,13 @@ export class Waits {
         received = decode(sent, options);
       } catch (error) {
         const problem = `the value of "${sent.signal || sent.name}": ${describeError(error).message}`;
-        if (wasReceived || !run.savesOutcomes) throw new UnrecoverableError(problem, { cause: error });
+        if (wasReceived || !run.savesOutcomes)
+          throw new UnrecoverableError(problem, { cause: error });
         this.#inbox.delete(sequence);
         await run.save({ kind: sent.kind, name: sent.name, sequence, error: describeError(error) });
-        run.warn(`${problem}. It was set aside, and the job is still waiting. Send it again with a valid value.`);
+        run.warn(
+          `${problem}. It was set aside, and the job is still waiting. Send it again with a valid value.`,
+        );
         continue;
       }
       if (wasReceived) {
@@ -161,7 +186,8 @@ export class Waits {
     const deadline = (kind !== SIGNAL_WAIT && wait?.dueAtMs) || Number.POSITIVE_INFINITY;
     return [...this.#inbox].find(([sequence, sent]) => {
       const isUnread = sent.status === PENDING && !this.#received.has(sequence);
-      const isAccepted = sent.kind === SIGNAL ? kind !== MESSAGE_WAIT : kind !== SIGNAL_WAIT && isUnread;
+      const isAccepted =
+        sent.kind === SIGNAL ? kind !== MESSAGE_WAIT : kind !== SIGNAL_WAIT && isUnread;
       return isAccepted && names.includes(sent.signal || sent.name) && sent.createdAtMs <= deadline;
     });
   }

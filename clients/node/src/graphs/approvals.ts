@@ -15,8 +15,8 @@ export interface Decision {
 const string = check("a string", (value) => typeof value === "string" && value.isWellFormed());
 
 /**
- * A step that is waiting for a decision. `inputs` and `nextSteps` each cover up to 20 steps. They omit data that is
- * larger than 64 KiB, or is in a queue that the token cannot read.
+ * A step that is waiting for a decision. `inputs` and `nextSteps` each cover up to 20 steps. They
+ * omit data that is larger than 64 KiB, or is in a queue that the token cannot read.
  */
 export class Approval {
   readonly #connection: Connection;
@@ -52,21 +52,31 @@ export class Approval {
   /**
    * Completes the step, with `value` as its result. Any value approves it, even false.
    *
-   * @throws AnvilError with the reason JOB_STATE if the step was rejected, has ended, or was retried since it was listed.
+   * @throws AnvilError with the reason JOB_STATE if the step was rejected, has ended, or was
+   *   retried since it was listed.
    */
   async approve(value: unknown = true): Promise<Decision> {
     const approveJson = toJson(value, "value");
     return decide(this.#connection, { jobId: this.id, ifStartedAtMs: this.startedAt, approveJson });
   }
 
-  /** Cancels the step. Unless it is optional, the steps that need it are skipped and the flow fails. */
+  /**
+   * Cancels the step. Unless it is optional, the steps that need it are skipped and the flow fails.
+   */
   reject(reason = ""): Promise<Decision> {
-    return decide(this.#connection, { jobId: this.id, ifStartedAtMs: this.startedAt, rejectReason: reason });
+    return decide(this.#connection, {
+      jobId: this.id,
+      ifStartedAtMs: this.startedAt,
+      rejectReason: reason,
+    });
   }
 }
 
 /** @internal */
-export async function decide(connection: Connection, request: Request<"DecideApproval">): Promise<Decision> {
+export async function decide(
+  connection: Connection,
+  request: Request<"DecideApproval">,
+): Promise<Decision> {
   string(request.approveJson ?? request.rejectReason, "reason");
   await connection.require("approvals");
   const { decision } = await connection.call("DecideApproval", request);
@@ -91,5 +101,7 @@ export async function listApprovals(
 
 function decodeAll(steps: api.StepData[]): Record<string, unknown> {
   const shown = steps.filter(({ omitted }) => !omitted);
-  return Object.fromEntries(shown.map(({ step, data, contentType }) => [step, decodeLeniently(data, contentType)]));
+  return Object.fromEntries(
+    shown.map(({ step, data, contentType }) => [step, decodeLeniently(data, contentType)]),
+  );
 }

@@ -1,9 +1,32 @@
 import { toBrokerName } from "../common/names";
 import type { Init } from "../common/payloads";
-import { anyObject, anything, array, boolean, check, integer, oneOf, shape, text, textMap } from "../common/validation";
+import {
+  anyObject,
+  anything,
+  array,
+  boolean,
+  check,
+  integer,
+  oneOf,
+  shape,
+  text,
+  textMap,
+} from "../common/validation";
 import * as api from "../generated/api";
-import { checkJobOptions, type JobsOptions, type Spec, toFailurePolicy, toSpec } from "../producer/job-options";
-import { Condition, encodeWithReferences, item, Reference, rejectUnknownProperties } from "./references";
+import {
+  checkJobOptions,
+  type JobsOptions,
+  type Spec,
+  toFailurePolicy,
+  toSpec,
+} from "../producer/job-options";
+import {
+  Condition,
+  encodeWithReferences,
+  item,
+  Reference,
+  rejectUnknownProperties,
+} from "./references";
 
 /** A step of a `Graph`. */
 export class Step {
@@ -32,7 +55,9 @@ export class Step {
 
   /** @internal */
   toJSON(): never {
-    throw new TypeError(`step ${this.name} is not a value. Pass step.result, or list the step in dependsOn`);
+    throw new TypeError(
+      `step ${this.name} is not a value. Pass step.result, or list the step in dependsOn`,
+    );
   }
 }
 
@@ -45,16 +70,23 @@ rejectUnknownProperties(
 export interface StepConditions {
   /** The steps that must finish first, in addition to those whose results the step uses. */
   dependsOn?: (Step | string)[];
-  /** By default, the step runs if no dependency failed. "failed" runs it if one did, and "finished" in both cases. */
+  /**
+   * By default, the step runs if no dependency failed. "failed" runs it if one did, and "finished"
+   * in both cases.
+   */
   runIf?: keyof typeof RUN_IF;
   /**
-   * Skips the step unless the condition is met, such as `check.result.at("ok").isIn(true)`. The conditions in `all` must
-   * all be met, whereas one of those in `any` is enough. Both lists are checked in order.
+   * Skips the step unless the condition is met, such as `check.result.at("ok").isIn(true)`. The
+   * conditions in `all` must all be met, whereas one of those in `any` is enough. Both lists are
+   * checked in order.
    */
   when?: Condition | { all: Condition[] } | { any: Condition[] };
   /** Keeps a failure of this step from failing the flow and from skipping its dependents. */
   optional?: boolean;
-  /** Makes this a clean-up step, which runs after the others even if they failed, timed out or were cancelled. */
+  /**
+   * Makes this a clean-up step, which runs after the others even if they failed, timed out or were
+   * cancelled.
+   */
   finally?: boolean;
 }
 
@@ -63,7 +95,10 @@ export interface LoopOptions extends StepConditions {
   forEach?: Reference | unknown[];
   /** Maximum number of items to run at a time. By default, there is no limit. */
   parallelism?: number;
-  /** Number of items that can fail without failing the loop. One more failure skips the items that have not started. */
+  /**
+   * Number of items that can fail without failing the loop. One more failure skips the items that
+   * have not started.
+   */
   maxFailures?: number;
 }
 
@@ -96,7 +131,10 @@ export interface GraphOptions {
   /** Return the flow that has `idempotencyKey` even if its steps differ. */
   matchKeyOnly?: boolean;
   labels?: Record<string, string>;
-  /** After this many milliseconds, the unfinished steps are cancelled, clean-up runs, and the flow fails. */
+  /**
+   * After this many milliseconds, the unfinished steps are cancelled, clean-up runs, and the flow
+   * fails.
+   */
   timeout?: number;
   /** Time limit for the clean-up steps in milliseconds. Defaults to 1 hour. */
   finallyTimeout?: number;
@@ -111,7 +149,9 @@ const RUN_IF = { succeeded: undefined, failed: api.RunIf.FAILED, finished: api.R
 const CONDITIONS = {
   dependsOn: check(
     "an array of steps or step names",
-    (value) => Array.isArray(value) && value.every((step) => step instanceof Step || typeof step === "string"),
+    (value) =>
+      Array.isArray(value) &&
+      value.every((step) => step instanceof Step || typeof step === "string"),
   ),
   runIf: oneOf(...Object.keys(RUN_IF)),
   when: check(
@@ -142,21 +182,28 @@ const checkOptions = shape<GraphOptions>({
   timeout,
   finallyTimeout: timeout,
 });
-const checkTemplate = shape<StepTemplate>({ ...LOOP, template: text, params: anyObject }, { required: ["template"] });
+const checkTemplate = shape<StepTemplate>(
+  { ...LOOP, template: text, params: anyObject },
+  { required: ["template"] },
+);
 const checkJob = shape<StepJob>(
   { ...LOOP, queueName: text, name: text, prefix: text, data: anything, opts: checkJobOptions },
   { required: ["queueName"] },
 );
 
 /**
- * A flow whose steps depend on each other and pass their results along. Add it with `FlowProducer.addGraph`.
+ * A flow whose steps depend on each other and pass their results along. Add it with
+ * `FlowProducer.addGraph`.
  *
- * The flow's result is an object with the result of each completed step that no completed step depends on,
- * unless you call `setResult`.
+ * The flow's result is an object with the result of each completed step that no completed step
+ * depends on, unless you call `setResult`.
  */
 export class Graph {
   readonly #options: GraphOptions;
-  readonly #steps = new Map<string, { message: StepMessage; prefix?: string | undefined; isCleanup: boolean }>();
+  readonly #steps = new Map<
+    string,
+    { message: StepMessage; prefix?: string | undefined; isCleanup: boolean }
+  >();
   #resultJson: string | undefined;
 
   /** The flow is listed under `name`. */
@@ -174,18 +221,28 @@ export class Graph {
     return this.#steps.size;
   }
 
-  /** Adds a step that runs a job. Its name has up to 63 letters, digits, underscores and hyphens. */
+  /**
+   * Adds a step that runs a job. Its name has up to 63 letters, digits, underscores and hyphens.
+   */
   step(name: string, job: StepJob): Step {
     checkJob(job, name);
     const { forEach, opts = {} } = job;
     if (opts.parent || toFailurePolicy(opts, `${name}.opts`))
-      throw new TypeError(`${name}.opts: a step has no parent. Use dependsOn and optional instead.`);
-    const data = encodeWithReferences(job.data === undefined && forEach ? item : job.data, `${name}.data`);
+      throw new TypeError(
+        `${name}.opts: a step has no parent. Use dependsOn and optional instead.`,
+      );
+    const data = encodeWithReferences(
+      job.data === undefined && forEach ? item : job.data,
+      `${name}.data`,
+    );
     const message = { job: { ...toSpec(job.queueName, job.name ?? name, null, opts), data } };
     return this.#add(name, job, message, job.prefix);
   }
 
-  /** Adds a step that completes when the flow receives the signal with this name. Its value is the step's result. */
+  /**
+   * Adds a step that completes when the flow receives the signal with this name. Its value is the
+   * step's result.
+   */
   signal(name: string, options: SignalOptions = {}): Step {
     checkSignal(options, name);
     return this.#add(name, options, { signal: { timeoutMs: options.timeout } });
@@ -199,8 +256,9 @@ export class Graph {
   }
 
   /**
-   * Chooses the result of the flow, or of the step that runs this graph as a template. The value can contain references.
-   * If one cannot be resolved, the flow still completes, and reading its result fails.
+   * Chooses the result of the flow, or of the step that runs this graph as a template. The value
+   * can contain references. If one cannot be resolved, the flow still completes, and reading its
+   * result fails.
    */
   setResult(value: unknown): void {
     this.#resultJson = encodeWithReferences(value, "result").toString();
@@ -213,7 +271,10 @@ export class Graph {
         .filter(({ isCleanup }) => isCleanup === cleanup)
         .map(({ message, prefix = defaultPrefix }) =>
           message.job
-            ? { ...message, job: { ...message.job, queue: toBrokerName(message.job.queue, prefix) } }
+            ? {
+                ...message,
+                job: { ...message.job, queue: toBrokerName(message.job.queue, prefix) },
+              }
             : message,
         );
     const { timeout: timeoutMs, finallyTimeout: finallyTimeoutMs, ...others } = this.#options;
@@ -230,8 +291,17 @@ export class Graph {
 
   #add(name: string, conditions: LoopOptions, fields: StepMessage, prefix?: string): Step {
     text(name, "name");
-    if (this.#steps.has(name)) throw new TypeError(`name: the graph already has a step named ${name}`);
-    const { dependsOn = [], runIf = "succeeded", when, optional, forEach, parallelism, maxFailures } = conditions;
+    if (this.#steps.has(name))
+      throw new TypeError(`name: the graph already has a step named ${name}`);
+    const {
+      dependsOn = [],
+      runIf = "succeeded",
+      when,
+      optional,
+      forEach,
+      parallelism,
+      maxFailures,
+    } = conditions;
     const convert = (part: Condition) => part.toMessage(`${name}.when`);
     const message = {
       ...fields,
@@ -245,7 +315,8 @@ export class Graph {
       when:
         when instanceof Condition
           ? convert(when)
-          : when && ("any" in when ? { any: when.any.map(convert) } : { all: when.all.map(convert) }),
+          : when &&
+            ("any" in when ? { any: when.any.map(convert) } : { all: when.all.map(convert) }),
     };
     this.#steps.set(name, { message, prefix, isCleanup: conditions.finally ?? false });
     return new Step(name);

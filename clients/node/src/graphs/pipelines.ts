@@ -1,7 +1,9 @@
 import { Graph, Step, type StepJob } from "./graph";
 
 /** A job of a `chain` or `parallel`. Without `data`, it receives the previous result. */
-export type PipelineJob = Pick<StepJob, "queueName" | "prefix" | "data" | "opts"> & { name: string };
+export type PipelineJob = Pick<StepJob, "queueName" | "prefix" | "data" | "opts"> & {
+  name: string;
+};
 /** @internal The steps whose results make up the result of a pipeline, in the same nesting. */
 export type Shape = Step | Shape[];
 
@@ -20,8 +22,14 @@ export class Pipeline {
   }
 }
 
-/** Runs jobs one after another, passing each result to the next job. The flow's result is that of the last job. */
-export function chain(first: PipelineJob | Pipeline, ...others: (PipelineJob | Pipeline)[]): Pipeline {
+/**
+ * Runs jobs one after another, passing each result to the next job. The flow's result is that of
+ * the last job.
+ */
+export function chain(
+  first: PipelineJob | Pipeline,
+  ...others: (PipelineJob | Pipeline)[]
+): Pipeline {
   return new Pipeline("chain", [first, ...others]);
 }
 
@@ -41,18 +49,31 @@ interface Ending {
   last: Step[];
 }
 
-function addMember(graph: Graph, member: PipelineJob | Pipeline, previous: { shape?: Shape; last: Step[] }): Ending {
+function addMember(
+  graph: Graph,
+  member: PipelineJob | Pipeline,
+  previous: { shape?: Shape; last: Step[] },
+): Ending {
   if (member instanceof Pipeline && member.kind === "chain")
-    return member.members.reduce((ending, link) => addMember(graph, link, ending), previous) as Ending;
+    return member.members.reduce(
+      (ending, link) => addMember(graph, link, ending),
+      previous,
+    ) as Ending;
   if (member instanceof Pipeline) {
     const branches = member.members.map((branch) => addMember(graph, branch, previous));
     const last = branches.flatMap((branch) => branch.last);
-    return { shape: branches.map((branch) => branch.shape), last: last.length ? last : previous.last };
+    return {
+      shape: branches.map((branch) => branch.shape),
+      last: last.length ? last : previous.last,
+    };
   }
-  if (typeof member?.name !== "string") throw new TypeError("chain and parallel need jobs with a queueName and a name");
+  if (typeof member?.name !== "string")
+    throw new TypeError("chain and parallel need jobs with a queueName and a name");
   const name = `${graph.size + 1}-${member.name.replace(/[^\w-]/g, "_").slice(0, 50)}`;
   const data =
-    member.data === undefined ? previous.shape && mapShape(previous.shape, (step) => step.result) : member.data;
+    member.data === undefined
+      ? previous.shape && mapShape(previous.shape, (step) => step.result)
+      : member.data;
   const step = graph.step(name, { ...member, data, dependsOn: previous.last });
   return { shape: step, last: [step] };
 }

@@ -4,14 +4,20 @@ import type { StepCondition } from "../generated/api";
 
 type Scalar = string | number | boolean | null;
 
-/** The `when` option of a step. Create one with a method of `Reference`, such as `isIn` or `greaterThan`. */
+/**
+ * The `when` option of a step. Create one with a method of `Reference`, such as `isIn` or
+ * `greaterThan`.
+ */
 export class Condition {
   /** @internal */
   constructor(
     readonly value: Reference,
     readonly options: Scalar[],
     readonly negated: boolean,
-    /** @internal A limit that takes the place of the options. It is an upper limit if the condition is negated. */
+    /**
+     * @internal A limit that takes the place of the options. It is an upper limit if the condition
+     *   is negated.
+     */
     readonly limit?: number | Reference,
   ) {}
 
@@ -21,19 +27,35 @@ export class Condition {
     const valueJson = encode(this.value);
     if (this.limit !== undefined)
       return { valueJson, [this.negated ? "lessThanJson" : "greaterThanJson"]: encode(this.limit) };
-    return { valueJson, [this.negated ? "notInJson" : "inJson"]: this.options.map((option) => toJson(option, path)) };
+    return {
+      valueJson,
+      [this.negated ? "notInJson" : "inJson"]: this.options.map((option) => toJson(option, path)),
+    };
   }
 }
 
-const checkLimit = check("a number or a reference", (value) => Number.isFinite(value) || value instanceof Reference);
+const checkLimit = check(
+  "a number or a reference",
+  (value) => Number.isFinite(value) || value instanceof Reference,
+);
 let encodingStep = false;
 /** @internal The key of a reference's name, which must not look like a field of its value. */
 export const PATH = Symbol("path");
-/** The properties that promises, `util.inspect` and test frameworks, including their mocks, look for on any object. */
-const PROBED_PROPERTY = /^(?:then|href|asymmetricMatch|nodeType|prototype|__esModule|_isMockFunction|\$\$.*|@@.*)$/;
+/**
+ * The properties that promises, `util.inspect` and test frameworks, including their mocks, look for
+ * on any object.
+ */
+const PROBED_PROPERTY =
+  /^(?:then|href|asymmetricMatch|nodeType|prototype|__esModule|_isMockFunction|\$\$.*|@@.*)$/;
 
-/** @internal Makes an unknown property throw. As undefined, it would silently omit an option such as `when`. */
-export function rejectUnknownProperties<T>(prototype: T, explain: (instance: T, name: string) => string): void {
+/**
+ * @internal Makes an unknown property throw. As undefined, it would silently omit an option such as
+ *   `when`.
+ */
+export function rejectUnknownProperties<T>(
+  prototype: T,
+  explain: (instance: T, name: string) => string,
+): void {
   const get = (target: object, name: string | symbol, instance: T) => {
     if (typeof name === "symbol" || name in target || PROBED_PROPERTY.test(name)) {
       return Reflect.get(target, name, instance);
@@ -55,14 +77,23 @@ export class Reference {
 
   /** @deprecated This is the reference's own name. For a field called "path", use `at("path")`. */
   get path(): string {
-    process.emitWarning(`${this[PATH]}: .path is not a field of the value. Use .at("path").`, "AnvilMQWarning");
+    process.emitWarning(
+      `${this[PATH]}: .path is not a field of the value. Use .at("path").`,
+      "AnvilMQWarning",
+    );
     return this[PATH];
   }
 
-  /** Makes a step's result or the item optional. It is null if the step did not complete or a field is missing. */
+  /**
+   * Makes a step's result or the item optional. It is null if the step did not complete or a field
+   * is missing.
+   */
   orNull(): Reference {
     const root = /^(?:steps\.[^.]+\.result|item)(?=\??(?:\.|$))/.exec(this[PATH])?.[0];
-    if (!root) throw new TypeError(`${this[PATH]} always has a value. Only a result or the item can be optional.`);
+    if (!root)
+      throw new TypeError(
+        `${this[PATH]} always has a value. Only a result or the item can be optional.`,
+      );
     return new Reference(`${root}?${this[PATH].slice(root.length).replace(/^\?/, "")}`);
   }
 
@@ -71,7 +102,9 @@ export class Reference {
     for (const field of fields) {
       const isIndex = Number.isInteger(field) && (field as number) >= 0;
       if (!isIndex && !(typeof field === "string" && /^[^.()"\\\p{Cc}]+$/u.test(field)))
-        throw new TypeError(`field: must be an index from 0, or a name without . ( ) " or \\, got ${String(field)}`);
+        throw new TypeError(
+          `field: must be an index from 0, or a name without . ( ) " or \\, got ${String(field)}`,
+        );
     }
     return new Reference([this[PATH], ...fields].join("."));
   }
@@ -86,7 +119,10 @@ export class Reference {
     return new Condition(this, options, true);
   }
 
-  /** Returns a condition that runs a step only if the value exceeds a limit. Any value but a number fails the step. */
+  /**
+   * Returns a condition that runs a step only if the value exceeds a limit. Any value but a number
+   * fails the step.
+   */
   greaterThan(limit: number | Reference): Condition {
     checkLimit(limit, "limit");
     return new Condition(this, [], false, limit);
@@ -105,7 +141,9 @@ export class Reference {
 
   /** @internal */
   [Symbol.toPrimitive](): never {
-    throw new TypeError(`${this[PATH]} has no value until the flow runs. Pass it as a whole value in a step's data.`);
+    throw new TypeError(
+      `${this[PATH]} has no value until the flow runs. Pass it as a whole value in a step's data.`,
+    );
   }
 }
 
@@ -127,7 +165,10 @@ export const flowOutcome = {
   errors: new Reference("flow.errors"),
 };
 
-/** In a template, the flow's ID, the time of the run in ISO 8601 format, and its date in the schedule's time zone. */
+/**
+ * In a template, the flow's ID, the time of the run in ISO 8601 format, and its date in the
+ * schedule's time zone.
+ */
 export const templateRun = {
   id: new Reference("run.id"),
   time: new Reference("run.time"),

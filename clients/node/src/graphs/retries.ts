@@ -32,11 +32,20 @@ export async function retryRequest(
   shape({ done: stepNames, result: anything, results: anyObject })(options, "options");
   const results = Object.entries(options.results ?? {});
   const steps = [...new Set([...[options.done ?? []].flat(), ...results.map(([path]) => path)])];
-  const doneResultJson = options.result === undefined ? "" : toJson(options.result, "options.result");
+  const doneResultJson =
+    options.result === undefined ? "" : toJson(options.result, "options.result");
   if (results.length) {
     await connection.require("safe_retries");
-    const encoded = results.map(([path, value]) => [path, toJson(value, `options.results.${path}`)]);
-    return { flowId, doneSteps: steps, doneResultJson, doneResultsJson: Object.fromEntries(encoded) };
+    const encoded = results.map(([path, value]) => [
+      path,
+      toJson(value, `options.results.${path}`),
+    ]);
+    return {
+      flowId,
+      doneSteps: steps,
+      doneResultJson,
+      doneResultsJson: Object.fromEntries(encoded),
+    };
   }
   if (steps.length > 1) {
     await connection.require("retry_plans");
@@ -54,17 +63,25 @@ function stepNames(value: unknown, path: string): void {
   for (const [index, name] of value.entries()) text(name, `${path}[${index}]`);
 }
 
-export async function planRetry(connection: Connection, flow: Init<api.RetryFlowRequest>): Promise<PlannedStep[]> {
+export async function planRetry(
+  connection: Connection,
+  flow: Init<api.RetryFlowRequest>,
+): Promise<PlannedStep[]> {
   await connection.require("retry_plans");
   const { steps, truncated } = await connection.call("PlanRetry", { flow });
   if (truncated) {
     const problem = `the retry resets more than ${steps.length} jobs, which is the most that a plan lists`;
-    const remedy = "use `anvilmq flow retry --dry-run` to read the first ones, or call retry without a plan";
+    const remedy =
+      "use `anvilmq flow retry --dry-run` to read the first ones, or call retry without a plan";
     throw new AnvilError({ code: status.OUT_OF_RANGE, message: `${problem}; ${remedy}` });
   }
   // A graph or a loop is left out if the plan lists the steps inside it.
   const containers = new Set(steps.map(({ path }) => path.split(".").slice(0, -1).join(".")));
   return steps
     .filter(({ done, jobless, path }) => !done && !(jobless && containers.has(path)))
-    .map(({ path, jobId, state }) => ({ path, jobId, hasCompleted: state === api.JobState.COMPLETED }));
+    .map(({ path, jobId, state }) => ({
+      path,
+      jobId,
+      hasCompleted: state === api.JobState.COMPLETED,
+    }));
 }

@@ -40,7 +40,8 @@ export class GraphRun<Result = Untyped> {
     if (!isComplete) {
       // The root omits results that are too large or are not JSON.
       const steps = await readChildren(this.#connection, this.id);
-      for (const { key, value, valueContentType } of steps) results.set(key, decodePayload(value, valueContentType));
+      for (const { key, value, valueContentType } of steps)
+        results.set(key, decodePayload(value, valueContentType));
     }
     return mapShape(this.#shape, ({ name }) => {
       if (results.has(name)) return results.get(name);
@@ -50,17 +51,25 @@ export class GraphRun<Result = Untyped> {
   }
 
   /**
-   * Completes a signal step, with `value` as its result. The signal is kept if the step has not started yet.
-   * Name a nested step by its path, such as "regions.2.approve".
+   * Completes a signal step, with `value` as its result. The signal is kept if the step has not
+   * started yet. Name a nested step by its path, such as "regions.2.approve".
    */
   async approve(step: string, value: unknown = true): Promise<void> {
     text(step, "step");
     if (step.includes(".") && (await this.#connection.supports("approvals")))
       await decide(this.#connection, { jobId: this.id, step, approveJson: toJson(value, "value") });
-    else await this.#connection.call("SignalJob", { jobId: this.id, name: step, value: encodePayload(value, "value") });
+    else
+      await this.#connection.call("SignalJob", {
+        jobId: this.id,
+        name: step,
+        value: encodePayload(value, "value"),
+      });
   }
 
-  /** Cancels a signal step. Unless it is optional, the steps that need it are skipped and the flow fails. */
+  /**
+   * Cancels a signal step. Unless it is optional, the steps that need it are skipped and the flow
+   * fails.
+   */
   async reject(step: string, reason = ""): Promise<Decision> {
     text(step, "step");
     return decide(this.#connection, { jobId: this.id, step, rejectReason: reason });
@@ -69,9 +78,9 @@ export class GraphRun<Result = Untyped> {
   /**
    * Resets the failed steps and every step after them. Other steps keep their results.
    *
-   * `done` names one or more failed steps or items to record as completed without running them. If they are all done
-   * already, nothing is retried. A single step can have a `result`, and `results` gives one to each of several steps.
-   * Without one, a step that refers to its result fails.
+   * `done` names one or more failed steps or items to record as completed without running them. If
+   * they are all done already, nothing is retried. A single step can have a `result`, and `results`
+   * gives one to each of several steps. Without one, a step that refers to its result fails.
    */
   async retry(options: GraphRetryOptions = {}): Promise<void> {
     const request = await retryRequest(this.#connection, this.id, options);
@@ -85,14 +94,18 @@ export class GraphRun<Result = Untyped> {
   }
 
   /**
-   * Resolves to the steps that `retry` would run with these options, or rejects as it would. It changes nothing.
-   * It also rejects, with the reason OUT_OF_RANGE, if the retry resets more than 10,000 jobs.
+   * Resolves to the steps that `retry` would run with these options, or rejects as it would. It
+   * changes nothing. It also rejects, with the reason OUT_OF_RANGE, if the retry resets more than
+   * 10,000 jobs.
    */
   async planRetry(options: GraphRetryOptions = {}): Promise<PlannedStep[]> {
     return planRetry(this.#connection, await retryRequest(this.#connection, this.id, options));
   }
 
-  /** Cancels every unfinished step, and then runs the clean-up steps. `force` skips or stops those too. */
+  /**
+   * Cancels every unfinished step, and then runs the clean-up steps. `force` skips or stops those
+   * too.
+   */
   async cancel(reason = "", options: { force?: boolean } = {}): Promise<void> {
     shape({ force: boolean })(options, "options");
     await this.#connection.call("CancelFlow", { flowId: this.id, reason, force: options.force });

@@ -6,12 +6,15 @@ import { PATH, Reference } from "./references";
 
 export interface TemplateOptions {
   /**
-   * The type of each required parameter and the default value of each optional one, such as `{ day: String, parts: 2 }`.
-   * The types are String, Number, Boolean, Object and Array.
+   * The type of each required parameter and the default value of each optional one, such as
+   * `{ day: String, parts: 2 }`. The types are String, Number, Boolean, Object and Array.
    */
   params?: Record<string, unknown>;
   description?: string;
-  /** With "newRuns", each run keeps the nested templates that existed when it started. Defaults to "allRuns". */
+  /**
+   * With "newRuns", each run keeps the nested templates that existed when it started. Defaults to
+   * "allRuns".
+   */
   updatePolicy?: "allRuns" | "newRuns";
   /** Limits how many runs can be in progress. Other runs wait in line for a slot. */
   concurrency?: TemplateConcurrency;
@@ -22,7 +25,10 @@ export interface TemplateConcurrency {
   limit?: number;
   /** A parameter, such as `param("database")`. Each value has its own slots. */
   key?: Reference;
-  /** Templates with the same name share their slots. It needs a token that is authorized for every queue. */
+  /**
+   * Templates with the same name share their slots. It needs a token that is authorized for every
+   * queue.
+   */
   name?: string;
   /** How many milliseconds a run waits for a slot before it fails. Defaults to one day. */
   timeout?: number;
@@ -48,16 +54,29 @@ const checkOptions = shape<TemplateOptions>({
   }),
 });
 
-/** Builds a template whose jobs arrive exactly as they would from `addGraph`, apart from their references. */
-export function toTemplate(name: string, graph: GraphMessage, options: TemplateOptions): Init<api.FlowTemplate> {
+/**
+ * Builds a template whose jobs arrive exactly as they would from `addGraph`, apart from their
+ * references.
+ */
+export function toTemplate(
+  name: string,
+  graph: GraphMessage,
+  options: TemplateOptions,
+): Init<api.FlowTemplate> {
   text(name, "name");
   checkOptions(options, "options");
   const parameters = Object.entries(options.params ?? {}).map(([name, value]) => {
     const isRequired = typeof value === "function";
     const type = TYPES.get(isRequired ? value : value?.constructor);
     if (!type)
-      throw new TypeError(`options.params.${name}: must be String, Number, Boolean, Object, Array or such a value`);
-    return { name, type, defaultJson: isRequired ? undefined : toJson(value, `options.params.${name}`) };
+      throw new TypeError(
+        `options.params.${name}: must be String, Number, Boolean, Object, Array or such a value`,
+      );
+    return {
+      name,
+      type,
+      defaultJson: isRequired ? undefined : toJson(value, `options.params.${name}`),
+    };
   });
   const escaped = {
     labels: escapeValues(graph.labels),
@@ -67,10 +86,22 @@ export function toTemplate(name: string, graph: GraphMessage, options: TemplateO
   const { description } = options;
   const updatePolicy = options.updatePolicy === "newRuns" ? api.UpdatePolicy.NEW_RUNS : undefined;
   const concurrency = options.concurrency && toConcurrency(options.concurrency);
-  return { name, description, parameters, updatePolicy, concurrency, root: { graph: { ...graph, ...escaped } } };
+  return {
+    name,
+    description,
+    parameters,
+    updatePolicy,
+    concurrency,
+    root: { graph: { ...graph, ...escaped } },
+  };
 }
 
-function toConcurrency({ limit, key, name, timeout }: TemplateConcurrency): Init<api.TemplateConcurrency> {
+function toConcurrency({
+  limit,
+  key,
+  name,
+  timeout,
+}: TemplateConcurrency): Init<api.TemplateConcurrency> {
   return { limit, key: key && `$(${key[PATH]})`, name, timeoutMs: timeout };
 }
 
@@ -80,7 +111,10 @@ function escapeSteps(steps: GraphMessage["steps"]): GraphMessage["steps"] {
     if (!job) return step;
     const { groupId, idempotencyKey, customId, headers, labels } = job;
     const maps = { headers: escapeValues(headers), labels: escapeValues(labels) };
-    return { ...step, job: { ...job, ...escapeValues({ groupId, idempotencyKey, customId }), ...maps } };
+    return {
+      ...step,
+      job: { ...job, ...escapeValues({ groupId, idempotencyKey, customId }), ...maps },
+    };
   });
 }
 
@@ -88,5 +122,7 @@ function escapeValues(values: Record<string, string | undefined> = {}): Record<s
   const entries = Object.entries(values ?? {}).filter(
     (entry): entry is [string, string] => typeof entry[1] === "string",
   );
-  return Object.fromEntries(entries.map(([key, value]) => [key, value.replaceAll("$(", () => "$$(")]));
+  return Object.fromEntries(
+    entries.map(([key, value]) => [key, value.replaceAll("$(", () => "$$(")]),
+  );
 }

@@ -12,8 +12,14 @@ export interface GroupMQBullBoardAdapterOptions {
 
 export type BullBoardGroupMQAdapter<_T = Untyped> = AnvilMQAdapter;
 
-/** Shows a queue in Bull Board. That package is optional, so it is loaded only when an adapter is created. */
-export const BullBoardGroupMQAdapter = function createAdapter(queue: Queue, options?: GroupMQBullBoardAdapterOptions) {
+/**
+ * Shows a queue in Bull Board. That package is optional, so it is loaded only when an adapter is
+ * created.
+ */
+export const BullBoardGroupMQAdapter = function createAdapter(
+  queue: Queue,
+  options?: GroupMQBullBoardAdapterOptions,
+) {
   return new (loadAdapter())(queue.client, options);
 } as unknown as new <T = Untyped>(
   queue: Queue<T>,
@@ -26,6 +32,9 @@ function loadAdapter(): typeof AnvilMQAdapter {
   } catch (cause) {
     // Bundlers accept a missing optional package only inside a try block.
     const reason = (cause as Error).message.split("\n")[0];
-    throw new Error(`BullBoardGroupMQAdapter cannot load @bull-board/api 9.10.1 or newer: ${reason}`, { cause });
+    throw new Error(
+      `BullBoardGroupMQAdapter cannot load @bull-board/api 9.10.1 or newer: ${reason}`,
+      { cause },
+    );
   }
 }

@@ -3,7 +3,15 @@ import type { Job as ClientJob } from "../jobs/job";
 import { toMaxAttempts } from "./options";
 
 export type Status =
-  "latest" | "active" | "waiting" | "waiting-children" | "prioritized" | "completed" | "failed" | "delayed" | "paused";
+  | "latest"
+  | "active"
+  | "waiting"
+  | "waiting-children"
+  | "prioritized"
+  | "completed"
+  | "failed"
+  | "delayed"
+  | "paused";
 
 /** The job that a handler receives. Times are in Unix milliseconds. */
 export interface ReservedJob<T = Untyped> {
@@ -23,11 +31,21 @@ export function toReservedJob<T>(job: ClientJob<T>, leaseMs: number): ReservedJo
   const { id, groupId = "", data, attemptsMade: attempts, timestamp, opts } = job;
   const maxAttempts = toMaxAttempts(opts);
   const deadlineAt = (job.processedOn ?? Date.now()) + leaseMs;
-  return { id, groupId, data, attempts, maxAttempts, timestamp, orderMs: opts.orderMs ?? timestamp, deadlineAt };
+  return {
+    id,
+    groupId,
+    data,
+    attempts,
+    maxAttempts,
+    timestamp,
+    orderMs: opts.orderMs ?? timestamp,
+    deadlineAt,
+  };
 }
 
 /** The fields of the client's job that a `Job` is built from. */
-export type Source<T> = Pick<ClientJob<T>, "id" | "name" | "data" | "timestamp" | "opts"> & Partial<ClientJob<T>>;
+export type Source<T> = Pick<ClientJob<T>, "id" | "name" | "data" | "timestamp" | "opts"> &
+  Partial<ClientJob<T>>;
 
 /** The methods of a queue that a job's own methods call. */
 export interface JobActions<T> {
@@ -38,7 +56,10 @@ export interface JobActions<T> {
   updateData(id: string, data: T): Promise<void>;
 }
 
-/** The implementation of `Job`. The queue's type is a parameter, so that this module does not depend on it. */
+/**
+ * The implementation of `Job`. The queue's type is a parameter, so that this module does not depend
+ * on it.
+ */
 export class JobSnapshot<T, Queue extends JobActions<T>> {
   readonly id: string;
   readonly name: string;
@@ -68,7 +89,10 @@ export class JobSnapshot<T, Queue extends JobActions<T>> {
     this.data = source.data;
     this.groupId = source.groupId ?? "";
     this.attemptsMade = (source.attemptsMade ?? 0) - (status === "completed" ? 1 : 0);
-    this.opts = { attempts: toMaxAttempts(source.opts), delay: status === "delayed" && delay > 0 ? delay : undefined };
+    this.opts = {
+      attempts: toMaxAttempts(source.opts),
+      delay: status === "delayed" && delay > 0 ? delay : undefined,
+    };
     this.processedOn = source.processedOn;
     this.finishedOn = source.finishedOn;
     this.failedReason = (source.failedReason || undefined) as string;

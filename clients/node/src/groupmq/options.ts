@@ -24,11 +24,16 @@ export interface Logger {
 export interface QueueOptions {
   /** The queue's name. */
   namespace: string;
-  /** The broker's address and the client's credentials. Unset options are read from the environment. */
+  /**
+   * The broker's address and the client's credentials. Unset options are read from the environment.
+   */
   connection?: BaseOptions["connection"];
   /** Nothing is stored in Redis. If this is set, `close` disconnects it, as GroupMQ does. */
   redis?: Untyped;
-  /** Duration of the lease, which the worker renews. It is kept between one second and one hour. Defaults to 30,000. */
+  /**
+   * Duration of the lease, which the worker renews. It is kept between one second and one hour.
+   * Defaults to 30,000.
+   */
   jobTimeoutMs?: number;
   /** Default for jobs and workers. Defaults to 3. */
   maxAttempts?: number;
@@ -36,7 +41,9 @@ export interface QueueOptions {
   keepCompleted?: number;
   /** Number of failed jobs that this queue's workers keep. Defaults to 0. */
   keepFailed?: number;
-  /** A job without a delay starts this long after its `orderMs`, so that late arrivals can go first. */
+  /**
+   * A job without a delay starts this long after its `orderMs`, so that late arrivals can go first.
+   */
   orderingDelayMs?: number;
   /** The remaining options have no effect. */
   logger?: Logger | boolean;
@@ -102,7 +109,10 @@ export function defaultBackoff(attempt: number): number {
   return Math.min(FIRST_BACKOFF_MS * 2 ** (attempt - 1), MAX_BACKOFF_MS) * (1 + Math.random() / 4);
 }
 
-/** In GroupMQ, a job's `maxAttempts` limits its retries. The worker's `maxAttempts` limits all of its attempts. */
+/**
+ * In GroupMQ, a job's `maxAttempts` limits its retries. The worker's `maxAttempts` limits all of
+ * its attempts.
+ */
 export function toRetryOptions(maxAttempts: number): JobsOptions {
   return { attempts: maxAttempts + 1, backoff: { type: STRATEGY, delay: FIRST_BACKOFF_MS } };
 }

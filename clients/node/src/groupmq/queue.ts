@@ -76,7 +76,12 @@ export class Queue<T = Untyped> {
   get workerOptions(): ClientWorkerOptions & { lockDuration: number } {
     const { connection, keepCompleted, keepFailed } = this.#options;
     const lockDuration = Math.min(Math.max(toDelay(this.jobTimeoutMs), MIN_LEASE_MS), MAX_LEASE_MS);
-    return { connection, lockDuration, removeOnComplete: keepCompleted ?? 0, removeOnFail: keepFailed ?? 0 };
+    return {
+      connection,
+      lockDuration,
+      removeOnComplete: keepCompleted ?? 0,
+      removeOnFail: keepFailed ?? 0,
+    };
   }
 
   /** Adds a job, or with `repeat` a scheduler that adds it repeatedly. */
@@ -96,7 +101,9 @@ export class Queue<T = Untyped> {
       delay,
     });
     // An existing job with this ID can have other data.
-    return (jobId && (await this.#read(jobId))) || new Job(this, added, delay ? "delayed" : "waiting");
+    return (
+      (jobId && (await this.#read(jobId))) || new Job(this, added, delay ? "delayed" : "waiting")
+    );
   }
 
   /** Returns whether the queue had a repeating job with this group and these options. */
@@ -133,12 +140,19 @@ export class Queue<T = Untyped> {
   }
 
   async getCompleted(limit?: number) {
-    return (await this.getCompletedJobs(limit)).map((job) => ({ ...summarize(job), returnvalue: job.returnvalue }));
+    return (await this.getCompletedJobs(limit)).map((job) => ({
+      ...summarize(job),
+      returnvalue: job.returnvalue,
+    }));
   }
 
   async getFailed(limit?: number) {
     const jobs = await this.getFailedJobs(limit);
-    return jobs.map((job) => ({ ...summarize(job), failedReason: job.failedReason, stacktrace: job.stacktrace }));
+    return jobs.map((job) => ({
+      ...summarize(job),
+      failedReason: job.failedReason,
+      stacktrace: job.stacktrace,
+    }));
   }
 
   getActiveJobs(): Promise<string[]> {
@@ -203,7 +217,10 @@ export class Queue<T = Untyped> {
   async getGroupJobCount(groupId: string): Promise<number> {
     const connection = this.#client[internal.connection];
     const queue = this.#client.brokerName;
-    return (await connection.call("GetGroup", { queue, groupId }).catch(ignoreNotFound))?.group?.pending ?? 0;
+    return (
+      (await connection.call("GetGroup", { queue, groupId }).catch(ignoreNotFound))?.group
+        ?.pending ?? 0
+    );
   }
 
   async isJobProcessing(id: string): Promise<boolean> {
@@ -213,7 +230,10 @@ export class Queue<T = Untyped> {
   /** Waits until the queue has no unfinished job. Returns false if the timeout expires first. */
   async waitForEmpty(timeoutMs = 60_000): Promise<boolean> {
     for (const deadline = Date.now() + timeoutMs; ; await sleep(POLL_MS)) {
-      if (!(await this.#client.getJobCountByTypes("waiting", "delayed", "active", "waiting-children"))) return true;
+      if (
+        !(await this.#client.getJobCountByTypes("waiting", "delayed", "active", "waiting-children"))
+      )
+        return true;
       if (Date.now() >= deadline) return false;
     }
   }
@@ -230,7 +250,9 @@ export class Queue<T = Untyped> {
     return this.#client.isPaused();
   }
 
-  /** Makes a job due `delay` milliseconds from now. Returns false if it is not waiting or delayed. */
+  /**
+   * Makes a job due `delay` milliseconds from now. Returns false if it is not waiting or delayed.
+   */
   async changeDelay(id: string, delay: number): Promise<boolean> {
     const job = await this.#client.getJob(id);
     try {
@@ -255,23 +277,35 @@ export class Queue<T = Untyped> {
     const connection = this.#client[internal.connection];
     const brokerName = this.#client.brokerName;
     const job = await findJob(connection, brokerName, id, api.JobView.BASIC);
-    if (job) await connection.call("DeleteJob", { jobId: job.jobId, force: true, allowMissing: true });
+    if (job)
+      await connection.call("DeleteJob", { jobId: job.jobId, force: true, allowMissing: true });
     return job !== undefined;
   }
 
-  /** Removes up to `limit` jobs that finished, or were due, at least `graceMs` ago. Returns their number. */
-  async clean(graceMs: number, limit: number, status: "completed" | "failed" | "delayed"): Promise<number> {
+  /**
+   * Removes up to `limit` jobs that finished, or were due, at least `graceMs` ago. Returns their
+   * number.
+   */
+  async clean(
+    graceMs: number,
+    limit: number,
+    status: "completed" | "failed" | "delayed",
+  ): Promise<number> {
     delayMs(graceMs, "graceTimeMs");
     checkCleanStatus(status, "status");
     if (limit <= 0) return 0;
-    if (status !== "delayed") return this.#client.clean(toDelay(graceMs), Math.min(limit, 2 ** 31), status);
-    const jobs = (await this.#client.getDelayed()).filter((job) => job.timestamp + job.delay <= Date.now() - graceMs);
+    if (status !== "delayed")
+      return this.#client.clean(toDelay(graceMs), Math.min(limit, 2 ** 31), status);
+    const jobs = (await this.#client.getDelayed()).filter(
+      (job) => job.timestamp + job.delay <= Date.now() - graceMs,
+    );
     for (const job of jobs.slice(0, limit)) await job.remove();
     return Math.min(jobs.length, limit);
   }
 
   /**
-   * Runs a finished job again, or fails the attempt of a job from `reserve`, which then waits for `backoffMs`.
+   * Runs a finished job again, or fails the attempt of a job from `reserve`, which then waits for
+   * `backoffMs`.
    *
    * @returns The number of attempts that the job has used, or -1 if a reserved job had none left.
    */
@@ -282,7 +316,10 @@ export class Queue<T = Untyped> {
     return job.attemptsMade;
   }
 
-  /** Takes the next job without a worker. Pass it to `complete`, `retry` or `deadLetter` before its lease expires. */
+  /**
+   * Takes the next job without a worker. Pass it to `complete`, `retry` or `deadLetter` before its
+   * lease expires.
+   */
   async reserve(): Promise<ReservedJob<T> | null> {
     const job = await this.#reserved().take();
     return job ? toReservedJob(job, this.workerOptions.lockDuration) : null;
@@ -305,7 +342,9 @@ export class Queue<T = Untyped> {
     return jobs;
   }
 
-  /** Renews the lease of a reserved job for `jobTimeoutMs`. Returns 1, or 0 if the lease is lost. */
+  /**
+   * Renews the lease of a reserved job for `jobTimeoutMs`. Returns 1, or 0 if the lease is lost.
+   */
   heartbeat(job: { id: string; groupId: string }, _extendMs?: number): Promise<number> {
     return this.#reserved().renew(job.id);
   }
@@ -315,7 +354,11 @@ export class Queue<T = Untyped> {
   }
 
   /** Completes a reserved job with a result. The broker records the times and attempts itself. */
-  async completeWithMetadata(job: { id: string; groupId: string }, result: unknown, _meta?: object): Promise<void> {
+  async completeWithMetadata(
+    job: { id: string; groupId: string },
+    result: unknown,
+    _meta?: object,
+  ): Promise<void> {
     await this.#reserved().complete(job.id, result);
   }
 
@@ -336,7 +379,11 @@ export class Queue<T = Untyped> {
   }
 
   /** Returns no jobs, because the broker detects stalls itself. */
-  async checkStalledJobs(_now?: number, _gracePeriod?: number, _maxStalledCount?: number): Promise<string[]> {
+  async checkStalledJobs(
+    _now?: number,
+    _gracePeriod?: number,
+    _maxStalledCount?: number,
+  ): Promise<string[]> {
     return [];
   }
 
@@ -370,8 +417,18 @@ export class Queue<T = Untyped> {
       { ...timing, concurrencyPolicy: "coalesce" },
       { name: JOB_NAME, data, opts },
     );
-    const placeholder = { id: `repeat:${id}`, name: JOB_NAME, data, groupId: opts.groupId, timestamp };
-    return new Job(this, { ...placeholder, opts: { ...opts, headers: { [BACKOFF_HEADER]: STRATEGY } } }, "waiting");
+    const placeholder = {
+      id: `repeat:${id}`,
+      name: JOB_NAME,
+      data,
+      groupId: opts.groupId,
+      timestamp,
+    };
+    return new Job(
+      this,
+      { ...placeholder, opts: { ...opts, headers: { [BACKOFF_HEADER]: STRATEGY } } },
+      "waiting",
+    );
   }
 
   #schedulerId(groupId: string | undefined, repeat: RepeatOptions): string {
@@ -386,7 +443,11 @@ export class Queue<T = Untyped> {
 
   #toJob(stored: api.Job): Job<T> {
     const state = toStateName(stored.state) ?? "unknown";
-    return new Job(this, new ClientJob(this.#client, stored.jobId, stored), state === "cancelled" ? "failed" : state);
+    return new Job(
+      this,
+      new ClientJob(this.#client, stored.jobId, stored),
+      state === "cancelled" ? "failed" : state,
+    );
   }
 
   async #list(state: JobState, limit: number, skip = 0): Promise<Job<T>[]> {
@@ -396,12 +457,21 @@ export class Queue<T = Untyped> {
     const filter = { queue, states: [STATES[state]] };
     const request = { filter, view: api.JobView.FULL, byFinishTime, oldestFirst: !byFinishTime };
     return (
-      await listJobs(connection, request, skip, Math.min(Math.ceil(skip + limit - 1), Number.MAX_SAFE_INTEGER))
+      await listJobs(
+        connection,
+        request,
+        skip,
+        Math.min(Math.ceil(skip + limit - 1), Number.MAX_SAFE_INTEGER),
+      )
     ).map((job) => this.#toJob(job));
   }
 
   #ids(...states: api.JobState[]): Promise<string[]> {
-    const request = { filter: { queue: this.#client.brokerName, states }, oldestFirst: true, pageSize: 1000 };
+    const request = {
+      filter: { queue: this.#client.brokerName, states },
+      oldestFirst: true,
+      pageSize: 1000,
+    };
     return this.#client[internal.connection].collect("ListJobs", request, ({ jobs }) =>
       jobs.map((job) => job.customId || job.jobId),
     );
@@ -418,7 +488,15 @@ export function waitForQueueToEmpty(queue: Queue, timeoutMs?: number): Promise<b
 }
 
 function summarize({ id, groupId, data, processedOn, finishedOn, attemptsMade, opts }: Job) {
-  return { id, groupId, data, processedOn, finishedOn, attempts: attemptsMade, maxAttempts: opts.attempts };
+  return {
+    id,
+    groupId,
+    data,
+    processedOn,
+    finishedOn,
+    attempts: attemptsMade,
+    maxAttempts: opts.attempts,
+  };
 }
 
 function notFound(id: string): never {

@@ -12,7 +12,8 @@ export class Reservations<T> {
   readonly #delays = new WeakMap<Job<T>, number>();
 
   constructor(namespace: string, options: WorkerOptions) {
-    const backoffStrategy = (_attempt: number, _type: string, _error: Error, job: Job<T>) => this.#delays.get(job) ?? 0;
+    const backoffStrategy = (_attempt: number, _type: string, _error: Error, job: Job<T>) =>
+      this.#delays.get(job) ?? 0;
     this.#worker = new Worker<T>(namespace, null, { ...options, settings: { backoffStrategy } });
   }
 
@@ -46,7 +47,9 @@ export class Reservations<T> {
   }
 
   fail(id: string): Promise<void> {
-    return this.#remove(id).moveToFailed(new UnrecoverableError("the job was failed with queue.deadLetter"));
+    return this.#remove(id).moveToFailed(
+      new UnrecoverableError("the job was failed with queue.deadLetter"),
+    );
   }
 
   close(): Promise<void> {

@@ -11,13 +11,19 @@ export interface WorkerOptions<T> {
   handler: (job: ReservedJob<T>) => Promise<unknown>;
   name?: string;
   concurrency?: number;
-  /** Upper limit on the extra jobs to buffer, each of which holds up its group. Defaults to 0. GroupMQ lacks this option. */
+  /**
+   * Upper limit on the extra jobs to buffer, each of which holds up its group. Defaults to 0.
+   * GroupMQ lacks this option.
+   */
   prefetch?: number;
   /** Defaults to the queue's `maxAttempts`. */
   maxAttempts?: number;
   /** Defaults to exponential backoff from 0.5 to 30 seconds, plus up to 25%. */
   backoff?: BackoffStrategy;
-  /** Number of times that a job's lease can expire without failing it. Defaults to 1, or 2 if the concurrency is over 50. */
+  /**
+   * Number of times that a job's lease can expire without failing it. Defaults to 1, or 2 if the
+   * concurrency is over 50.
+   */
   maxStalledCount?: number;
   /** Called when the handler throws or the worker has an error. */
   onError?: (error: unknown, job?: ReservedJob<T>) => void;
@@ -36,7 +42,9 @@ export interface WorkerOptions<T> {
 
 export const checkWorkerOptions = shape<WorkerOptions<unknown>>(
   {
-    queue: check("a Queue from this package", (queue) => Object.hasOwn(Object(queue), "rawNamespace")),
+    queue: check("a Queue from this package", (queue) =>
+      Object.hasOwn(Object(queue), "rawNamespace"),
+    ),
     handler: callable,
     name: text,
     concurrency: integer(0, 10_000),
@@ -45,7 +53,13 @@ export const checkWorkerOptions = shape<WorkerOptions<unknown>>(
     backoff: callable,
     maxStalledCount: integer(0, 100),
     onError: callable,
-    ...ignored("logger", "heartbeatMs", "enableCleanup", "cleanupIntervalMs", "schedulerIntervalMs"),
+    ...ignored(
+      "logger",
+      "heartbeatMs",
+      "enableCleanup",
+      "cleanupIntervalMs",
+      "schedulerIntervalMs",
+    ),
     ...ignored("blockingTimeoutSec", "stalledInterval", "stalledGracePeriod"),
   },
   { required: ["queue", "handler"] },

@@ -19,7 +19,10 @@ export interface WorkerEvents<T = Untyped> {
   /** The handler threw, or the worker cannot reach the broker or has stopped. */
   error: (error: Error) => void;
   stalled: (jobId: string, groupId: string) => void;
-  /** The worker is connected and has a free slot. This repeats every `blockingTimeoutSec`, so it can serve as a heartbeat. */
+  /**
+   * The worker is connected and has a free slot. This repeats every `blockingTimeoutSec`, so it can
+   * serve as a heartbeat.
+   */
   drained: () => void;
   /** The connection to the broker was lost. */
   "ioredis:close": () => void;
@@ -68,7 +71,9 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
       prefetch: options.prefetch ?? 0,
       autorun: false,
       maxStalledCount: options.maxStalledCount ?? (concurrency > 50 ? 2 : 1),
-      settings: { backoffStrategy: (attempt) => (attempt >= maxAttempts ? -1 : Math.max(0, backoff(attempt))) },
+      settings: {
+        backoffStrategy: (attempt) => (attempt >= maxAttempts ? -1 : Math.max(0, backoff(attempt))),
+      },
     });
     this.#client
       .on("ready", () => {
@@ -80,12 +85,15 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
       .on("stalled", (id) => void this.#onStalled(id))
       .on("disconnected", (error) => this.#onDisconnected(error))
       .on("error", (error) => this.#onError(error));
-    const intervalMs = Math.min(Number(options.blockingTimeoutSec) || DRAINED_INTERVAL_SEC, 86_400) * 1000;
+    const intervalMs =
+      Math.min(Number(options.blockingTimeoutSec) || DRAINED_INTERVAL_SEC, 86_400) * 1000;
     const heartbeat = setInterval(
       () => this.#isConnected && this.#running.size < concurrency && this.#notify("drained"),
       intervalMs,
     );
-    this.#client.once("closing", () => clearInterval(heartbeat)).once("closed", () => clearInterval(heartbeat));
+    this.#client
+      .once("closing", () => clearInterval(heartbeat))
+      .once("closed", () => clearInterval(heartbeat));
     this.#stopped = this.#client.run().catch((error) => {
       this.#onError(error);
       // Without this, a worker that has no listener would stop silently.
@@ -129,7 +137,11 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
       totalJobsProcessed: this.#started,
       lastJobPickupTime: this.#lastStartAt,
       timeSinceLastJob: (Date.now() - this.#lastStartAt) as number | null,
-      blockingStats: { totalBlockingCalls: 0, consecutiveEmptyReserves: 0, lastActivityTime: this.#lastStartAt },
+      blockingStats: {
+        totalBlockingCalls: 0,
+        consecutiveEmptyReserves: 0,
+        lastActivityTime: this.#lastStartAt,
+      },
       isProcessing: this.isProcessing(),
       jobsInProgressCount: this.#running.size,
       jobsInProgress: this.getCurrentJobs().map(describe),
@@ -139,13 +151,15 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
   /**
    * Stops taking jobs, and waits up to `gracefulTimeoutMs` for the running ones.
    *
-   * A job that outlasts the timeout keeps its lease, so its group stays in order. If the process exits first, the group
-   * is blocked until the lease expires, which takes up to `jobTimeoutMs`.
+   * A job that outlasts the timeout keeps its lease, so its group stays in order. If the process
+   * exits first, the group is blocked until the lease expires, which takes up to `jobTimeoutMs`.
    */
   async close(gracefulTimeoutMs = 30_000): Promise<void> {
     duration(gracefulTimeoutMs, "gracefulTimeoutMs");
     let timer: NodeJS.Timeout | undefined;
-    const timeout = new Promise((resolve) => (timer = setTimeout(resolve, Math.min(gracefulTimeoutMs, 2 ** 31 - 1))));
+    const timeout = new Promise(
+      (resolve) => (timer = setTimeout(resolve, Math.min(gracefulTimeoutMs, 2 ** 31 - 1))),
+    );
     await Promise.race([this.#client.close(), timeout]);
     clearTimeout(timer);
     if (this.#closed) return;
@@ -164,7 +178,9 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
     try {
       const result = await this.#options.handler(reserved);
       this.#results.set(job, result);
-      return result !== undefined && (await isStorable(this.#client[internal.connection], result)) ? result : undefined;
+      return result !== undefined && (await isStorable(this.#client[internal.connection], result))
+        ? result
+        : undefined;
     } catch (error) {
       this.#onError(error, reserved);
       throw error;
@@ -185,12 +201,16 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
     this.#notify("failed", new Job(this.#options.queue, source, "failed"));
   }
 
-  /** A token without the read and admin scopes cannot look the job up or remove it, which is not an error. */
+  /**
+   * A token without the read and admin scopes cannot look the job up or remove it, which is not an
+   * error.
+   */
   async #onStalled(id: string): Promise<void> {
     const { queue } = this.#options;
     const job = await queue.getJob(id).catch(() => undefined);
     // No worker settled the job, so `keepFailed` has not been applied to it.
-    if (job?.status === "failed" && !queue.workerOptions.removeOnFail) await job.remove().catch(() => {});
+    if (job?.status === "failed" && !queue.workerOptions.removeOnFail)
+      await job.remove().catch(() => {});
     this.#notify("stalled", id, job?.groupId ?? "");
   }
 
@@ -207,9 +227,12 @@ export class Worker<T = Untyped> extends EventEmitter<EventArguments<T>> {
     this.#notify("error", error instanceof Error ? error : new Error(String(error)));
   }
 
-  /** As in GroupMQ, neither an error without a listener nor a listener that throws ends the process. */
+  /**
+   * As in GroupMQ, neither an error without a listener nor a listener that throws ends the process.
+   */
   #notify<Name extends keyof WorkerEvents>(name: Name, ...args: EventArguments<T>[Name]): void {
-    for (const listener of (this as EventEmitter).rawListeners(name)) guard(name, () => listener.apply(this, args));
+    for (const listener of (this as EventEmitter).rawListeners(name))
+      guard(name, () => listener.apply(this, args));
   }
 }
 
@@ -219,10 +242,18 @@ export function getWorkersStatus<T = Untyped>(workers: Worker<T>[]) {
     return { index, isProcessing: worker.isProcessing(), currentJob };
   });
   const processing = statuses.filter(({ isProcessing }) => isProcessing).length;
-  return { total: workers.length, processing, idle: workers.length - processing, workers: statuses };
+  return {
+    total: workers.length,
+    processing,
+    idle: workers.length - processing,
+    workers: statuses,
+  };
 }
 
-/** GroupMQ completes a job whatever its handler returns, and handlers often return a value by accident. */
+/**
+ * GroupMQ completes a job whatever its handler returns, and handlers often return a value by
+ * accident.
+ */
 async function isStorable(connection: Connection, result: unknown): Promise<boolean> {
   try {
     const { length } = encodePayload(result, "result");

@@ -6,7 +6,14 @@ import { type Emitter, notify } from "../common/async";
 import { AnvilError, describeFailure, describeReason, ignoreNotFound } from "../common/errors";
 import * as internal from "../common/internal";
 import type { Init } from "../common/payloads";
-import { decodeLeniently, decodePayload, encodePayload, type Saved, toJson, type Untyped } from "../common/payloads";
+import {
+  decodeLeniently,
+  decodePayload,
+  encodePayload,
+  type Saved,
+  toJson,
+  type Untyped,
+} from "../common/payloads";
 import { boolean, check, delayMs, oneOf, shape } from "../common/validation";
 import type { Callee } from "../durable/calls";
 import { Calls } from "../durable/calls";
@@ -14,7 +21,13 @@ import { failedTries } from "../durable/history";
 import { patched } from "../durable/patches";
 import { checkCheckpointName, compensating, permanently, Run } from "../durable/run";
 import { type StepOptions, Steps } from "../durable/steps";
-import { checkWaitOptions, type Received, type ReceiveOptions, type SignalWaitOptions, Waits } from "../durable/waits";
+import {
+  checkWaitOptions,
+  type Received,
+  type ReceiveOptions,
+  type SignalWaitOptions,
+  Waits,
+} from "../durable/waits";
 import * as api from "../generated/api";
 import { JOB_FIELDS, type JobsOptions, toDelay } from "../producer/job-options";
 import { isFinished, readChildren, readJob } from "../queries/lookup";
@@ -42,12 +55,20 @@ export interface JobOwner extends Emitter {
 export const checkFinishedState = oneOf("completed", "failed");
 const checkPriority = shape({ priority: JOB_FIELDS.priority, lifo: boolean });
 const checkRemoval = shape({
-  removeChildren: check("true, because a job is always removed with its children", (value) => value === true),
+  removeChildren: check(
+    "true, because a job is always removed with its children",
+    (value) => value === true,
+  ),
 });
 
 /** The fields and methods that the client's `Job` shares with the one in the BullMQ layer. */
 // biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
-export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends string = string, Progress = JobProgress> {
+export abstract class JobBase<
+  Data = Untyped,
+  Result = Untyped,
+  Name extends string = string,
+  Progress = JobProgress,
+> {
   /** The `jobId` option if it was set, and otherwise the ID that the broker assigned. */
   id: string;
   name: Name;
@@ -92,10 +113,12 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     this.timestamp = fields.createdAtMs ?? Date.now();
     this.delay = fields.delayMs ?? Math.max(0, (fields.dueAtMs ?? 0) - this.timestamp);
     this.priority = fields.priority ?? 0;
-    this.attemptsMade = (fields.attempt ?? 0) - (attempt || fields.state === api.JobState.ACTIVE ? 1 : 0);
+    this.attemptsMade =
+      (fields.attempt ?? 0) - (attempt || fields.state === api.JobState.ACTIVE ? 1 : 0);
     if (attempt?.delivery.checkpoints.length) {
       attempt.resume = () => this.#durable("step");
-      if (attempt.isStrict) this.attemptsMade = Math.max(this.attemptsMade, failedTries(attempt.delivery.checkpoints));
+      if (attempt.isStrict)
+        this.attemptsMade = Math.max(this.attemptsMade, failedTries(attempt.delivery.checkpoints));
     }
     this.attemptsStarted = fields.starts ?? 0;
     this.stalledCounter = fields.stalledCount ?? 0;
@@ -111,10 +134,14 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
       this.stacktrace = history.attempts?.flatMap(({ error }) => error?.stack || []) ?? [];
     }
     try {
-      this.data = (attempt ? decodePayload : decodeLeniently)(fields.data, fields.contentType) as Data;
+      this.data = (attempt ? decodePayload : decodeLeniently)(
+        fields.data,
+        fields.contentType,
+      ) as Data;
     } catch (error) {
       // Invalid JSON fails an attempt only if the processor reads the payload.
-      const set = (value: Data) => Object.defineProperty(this, "data", { value, enumerable: true, writable: true });
+      const set = (value: Data) =>
+        Object.defineProperty(this, "data", { value, enumerable: true, writable: true });
       const get = () => {
         throw error;
       };
@@ -122,9 +149,13 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     }
   }
 
-  /** Aborts when the job is cancelled, times out or loses its lease, or when the worker is closed by force. */
+  /**
+   * Aborts when the job is cancelled, times out or loses its lease, or when the worker is closed by
+   * force.
+   */
   get signal(): AbortSignal {
-    if (!this.#attempt) throw new TypeError("job.signal is available only inside a worker's processor");
+    if (!this.#attempt)
+      throw new TypeError("job.signal is available only inside a worker's processor");
     return this.#attempt.signal;
   }
 
@@ -154,9 +185,15 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     return (await this.getState()) === "failed";
   }
 
-  /** Resolves once the broker has stored the value. Except in the BullMQ layer, concurrent calls store only the latest. */
+  /**
+   * Resolves once the broker has stored the value. Except in the BullMQ layer, concurrent calls
+   * store only the latest.
+   */
   async updateProgress(progress: Progress): Promise<void> {
-    const stored = this[internal.reporter].progress(toJson(progress, "progress"), this[internal.keepsEveryProgress]);
+    const stored = this[internal.reporter].progress(
+      toJson(progress, "progress"),
+      this[internal.keepsEveryProgress],
+    );
     this.progress = progress;
     await stored;
     notify(this.#owner, "progress", this, progress);
@@ -176,12 +213,15 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   }
 
   /**
-   * Calls `run(...args)` and saves its result as JSON, or returns the result that an earlier run of the processor saved.
+   * Calls `run(...args)` and saves its result as JSON, or returns the result that an earlier run of
+   * the processor saved.
    *
-   * If `run` throws, it is tried again with the job's `attempts` and `backoff`. Its last error is saved, and every later
-   * run gets the same one. If the processor does not catch that error, the job fails.
+   * If `run` throws, it is tried again with the job's `attempts` and `backoff`. Its last error is
+   * saved, and every later run gets the same one. If the processor does not catch that error, the
+   * job fails.
    *
-   * @param name A name that is unique within the job, or the name with the step's own options. In a loop, include the index.
+   * @param name A name that is unique within the job, or the name with the step's own options. In a
+   *   loop, include the index.
    */
   step<Value, Args extends unknown[]>(
     name: Awaited<Value> extends Saved<Awaited<Value>> ? never : string | StepOptions,
@@ -206,22 +246,39 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     )) as Awaited<Value>;
   }
 
-  /** Suspends the job for some milliseconds, or until a date. The processor then runs again, and this call returns. */
+  /**
+   * Suspends the job for some milliseconds, or until a date. The processor then runs again, and
+   * this call returns.
+   */
   async sleep(name: string, duration: number | Date): Promise<void> {
     await this.#durable("sleep").waits.sleep(name, duration);
   }
 
-  /** Suspends the job until it has received the signal. Returns the signal's value, or null after the timeout. */
-  async waitForSignal<Value = Untyped>(signal: string, options: SignalWaitOptions<Value> = {}): Promise<Value | null> {
+  /**
+   * Suspends the job until it has received the signal. Returns the signal's value, or null after
+   * the timeout.
+   */
+  async waitForSignal<Value = Untyped>(
+    signal: string,
+    options: SignalWaitOptions<Value> = {},
+  ): Promise<Value | null> {
     const { waits } = this.#durable("waitForSignal");
     permanently(() => checkWaitOptions(options, "options"));
     return (
-      (await waits.receive(api.CheckpointKind.SIGNAL_WAIT, options.name ?? signal, [signal], options))?.value ?? null
+      (
+        await waits.receive(
+          api.CheckpointKind.SIGNAL_WAIT,
+          options.name ?? signal,
+          [signal],
+          options,
+        )
+      )?.value ?? null
     );
   }
 
   /**
-   * Consumes the oldest unread message with the given name, and returns its value, or null after the timeout.
+   * Consumes the oldest unread message with the given name, and returns its value, or null after
+   * the timeout.
    *
    * @param name A name for this wait that is unique within the job. In a loop, include the index.
    */
@@ -231,56 +288,78 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     options: ReceiveOptions<Value> = {},
   ): Promise<Value | null> {
     const { waits } = this.#durable("receive");
-    return (await waits.receive(api.CheckpointKind.MESSAGE_WAIT, name, [message], options))?.value ?? null;
+    return (
+      (await waits.receive(api.CheckpointKind.MESSAGE_WAIT, name, [message], options))?.value ??
+      null
+    );
   }
 
-  /** Returns the first of several signals or messages, or null after the timeout. A message is consumed. */
+  /**
+   * Returns the first of several signals or messages, or null after the timeout. A message is
+   * consumed.
+   */
   async waitForAny<Value = Untyped>(
     name: string,
     signals: string[],
     options: ReceiveOptions<Value> = {},
   ): Promise<Received<Value> | null> {
-    return this.#durable("waitForAny").waits.receive(api.CheckpointKind.ANY_WAIT, name, signals, options);
+    return this.#durable("waitForAny").waits.receive(
+      api.CheckpointKind.ANY_WAIT,
+      name,
+      signals,
+      options,
+    );
   }
 
   /**
    * Lets this processor undo its work if the job is cancelled from now on.
    *
-   * The processor then runs again, and the step or wait that it had reached throws an AnvilError with the reason
-   * CANCEL_REQUESTED. The job is cancelled when the processor ends, or fails after `timeout`, which defaults to an hour.
+   * The processor then runs again, and the step or wait that it had reached throws an AnvilError
+   * with the reason CANCEL_REQUESTED. The job is cancelled when the processor ends, or fails after
+   * `timeout`, which defaults to an hour.
    */
   async compensateOnCancel({ timeout = 3_600_000 }: { timeout?: number } = {}): Promise<void> {
     await this.#durable("compensateOnCancel").waits.compensateOnCancel(timeout);
   }
 
-  /** Runs steps that undo the job's work. After a cancellation, a strict worker runs no new step outside this call. */
+  /**
+   * Runs steps that undo the job's work. After a cancellation, a strict worker runs no new step
+   * outside this call.
+   */
   async compensate<Value>(undo: () => Value): Promise<Awaited<Value>> {
     return await compensating.run(this.#durable("compensate").run, undo);
   }
 
   /**
-   * Returns whether this job should use the new branch after a change to the processor's code. The decision is saved with the job.
+   * Returns whether this job should use the new branch after a change to the processor's code. The
+   * decision is saved with the job.
    *
-   * It is false only for a job that passed this point before the change. Once it is true, code that lacks this call
-   * holds the job instead of running it.
+   * It is false only for a job that passed this point before the change. Once it is true, code that
+   * lacks this call holds the job instead of running it.
    */
   async patched(name: string): Promise<boolean> {
     return patched(this.#durable("patched").run, name, false);
   }
 
-  /** Takes the place of `patched` once the old code is removed. A job that still needs that code is held. */
+  /**
+   * Takes the place of `patched` once the old code is removed. A job that still needs that code is
+   * held.
+   */
   async deprecatePatch(name: string): Promise<void> {
     await patched(this.#durable("deprecatePatch").run, name, true);
   }
 
-  /** Returns whether an earlier run of this job got further than this point. Use it only to skip a log line. */
+  /**
+   * Returns whether an earlier run of this job got further than this point. Use it only to skip a
+   * log line.
+   */
   isReplaying(): boolean {
     return this.#durable("isReplaying").run.replay.history.isReplaying;
   }
 
   /**
-   * Adds a child job, a `Graph` or a `{ template, params }` once, suspends this job until it has finished, and returns
-   * its result.
+   * Adds a child job, a `Graph` or a `{ template, params }` once, suspends this job until it has
+   * finished, and returns its result.
    *
    * @throws AnvilError with the reason JOB_FAILED or JOB_CANCELLED.
    */
@@ -288,7 +367,10 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     return (await this.#durable("call").calls.result(name, job)) as Value;
   }
 
-  /** Stores a signal for `waitForSignal`. `late` is true if the job had already stopped waiting because of a timeout. */
+  /**
+   * Stores a signal for `waitForSignal`. `late` is true if the job had already stopped waiting
+   * because of a timeout.
+   */
   async sendSignal(name: string, value: unknown = true): Promise<{ late: boolean }> {
     checkCheckpointName(name, "name");
     const request = { jobId: this[internal.brokerId], name, value: encodePayload(value, "value") };
@@ -304,14 +386,20 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   ): Promise<void> {
     checkCheckpointName(name, "name");
     checkCheckpointName(messageId, "messageId");
-    const request = { jobId: this[internal.brokerId], name, value: encodePayload(value, "value"), messageId };
+    const request = {
+      jobId: this[internal.brokerId],
+      name,
+      value: encodePayload(value, "value"),
+      messageId,
+    };
     await this[internal.connection].require("durable_outcomes");
     await this[internal.connection].call("SignalJob", request);
   }
 
   async updateData(data: Data): Promise<void> {
     const payload = { data: encodePayload(data, "data"), contentType: "application/json" };
-    const leaseToken = this.#heldAttempt()?.leaseToken ?? (this.#attempt?.interruption && this.#attempt.leaseToken);
+    const leaseToken =
+      this.#heldAttempt()?.leaseToken ?? (this.#attempt?.interruption && this.#attempt.leaseToken);
     const request = { jobId: this[internal.brokerId], leaseToken, ...payload };
     const update = () => this[internal.connection].call("UpdateJob", request);
     await (this.#heldAttempt()?.outlastRestart(update) ?? update());
@@ -321,14 +409,21 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   /** Makes the job due `delay` milliseconds from now. */
   async changeDelay(delay: number): Promise<void> {
     delayMs(delay, "delay");
-    await this[internal.connection].call("UpdateJob", { jobId: this[internal.brokerId], delayMs: toDelay(delay) });
+    await this[internal.connection].call("UpdateJob", {
+      jobId: this[internal.brokerId],
+      delayMs: toDelay(delay),
+    });
     this.delay = toDelay(delay);
   }
 
   async changePriority(options: Pick<JobsOptions, "priority" | "lifo">): Promise<void> {
     checkPriority(options, "options");
     const priority = options.priority ?? 0;
-    await this[internal.connection].call("UpdateJob", { jobId: this[internal.brokerId], priority, lifo: options.lifo });
+    await this[internal.connection].call("UpdateJob", {
+      jobId: this[internal.brokerId],
+      priority,
+      lifo: options.lifo,
+    });
     this.priority = priority;
   }
 
@@ -338,7 +433,10 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     this.delay = 0;
   }
 
-  /** Cancels the job. If it is running in any worker, its `signal` aborts. `force` skips its compensation. */
+  /**
+   * Cancels the job. If it is running in any worker, its `signal` aborts. `force` skips its
+   * compensation.
+   */
   async cancel(reason = "", { force = false }: { force?: boolean } = {}): Promise<void> {
     await this[internal.connection].call("CancelJob", {
       jobId: this[internal.brokerId],
@@ -349,10 +447,17 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
 
   /** Deletes the job and its descendants. Fails if any of them is running. */
   async remove(options: { removeChildren?: boolean } = {}): Promise<void> {
-    if (options?.removeChildren !== false || (await this[internal.read](api.JobView.BASIC))?.childCount) {
+    if (
+      options?.removeChildren !== false ||
+      (await this[internal.read](api.JobView.BASIC))?.childCount
+    ) {
       checkRemoval(options, "options");
     }
-    await removeJob(this[internal.connection], this[internal.brokerId], this[internal.keepsOutcomeForParent]);
+    await removeJob(
+      this[internal.connection],
+      this[internal.brokerId],
+      this[internal.keepsOutcomeForParent],
+    );
     notify(this.#owner, "removed", this);
   }
 
@@ -360,16 +465,23 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   async removeDeduplicationKey(): Promise<boolean> {
     // A delivery does not include the ID.
     const deduplicationId =
-      this.deduplicationId ?? (this.#attempt && (await this[internal.read](api.JobView.BASIC))?.deduplicationId);
+      this.deduplicationId ??
+      (this.#attempt && (await this[internal.read](api.JobView.BASIC))?.deduplicationId);
     if (!deduplicationId) return false;
     const request = { queue: this.#queue, deduplicationId, expectedJobId: this[internal.brokerId] };
     return (
-      (await this[internal.connection].callOnce("ReleaseDeduplication", request).catch(ignoreNotFound))?.released ??
-      false
+      (
+        await this[internal.connection]
+          .callOnce("ReleaseDeduplication", request)
+          .catch(ignoreNotFound)
+      )?.released ?? false
     );
   }
 
-  /** Ends the attempt without using it, and runs the job again at `timestamp`. A processor then throws `DelayedError`. */
+  /**
+   * Ends the attempt without using it, and runs the job again at `timestamp`. A processor then
+   * throws `DelayedError`.
+   */
   async moveToDelayed(timestamp: number, token?: string): Promise<void> {
     delayMs(timestamp, "timestamp");
     const attempt = this[internal.lock](token);
@@ -378,7 +490,10 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     this.delay = delay;
   }
 
-  /** Ends the attempt without using it, and returns the job to the queue. A processor then throws `WaitingError`. */
+  /**
+   * Ends the attempt without using it, and returns the job to the queue. A processor then throws
+   * `WaitingError`.
+   */
   async moveToWait(token?: string): Promise<number> {
     const attempt = this[internal.lock](token);
     await attempt.settleNow(() => attempt.postpone(0));
@@ -386,13 +501,15 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   }
 
   /**
-   * Suspends the job until its children have finished. A processor then throws `WaitingChildrenError`.
+   * Suspends the job until its children have finished. A processor then throws
+   * `WaitingChildrenError`.
    *
    * @returns False if no child is pending, in which case the attempt continues.
    */
   async moveToWaitingChildren(token?: string): Promise<boolean> {
     const attempt = this[internal.lock](token);
-    if ((await this[internal.children](true)).every(isFinished) && !(await this.#isBlocked())) return false;
+    if ((await this[internal.children](true)).every(isFinished) && !(await this.#isBlocked()))
+      return false;
     await attempt.settleNow(() => attempt.awaitChildren());
     return true;
   }
@@ -405,14 +522,23 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     this[internal.recordOutcome](attempt, state);
   }
 
-  /** Fails the current attempt of a job that came from `worker.getNextJob`. The job is retried if it has attempts left. */
+  /**
+   * Fails the current attempt of a job that came from `worker.getNextJob`. The job is retried if it
+   * has attempts left.
+   */
   protected async [internal.fail](error: Error, token: string | undefined): Promise<void> {
     const attempt = this[internal.lock](token);
     const retry = await attempt.planRetry(error, this);
-    this[internal.recordOutcome](attempt, await attempt.settleNow(() => attempt.fail(error, retry)));
+    this[internal.recordOutcome](
+      attempt,
+      await attempt.settleNow(() => attempt.fail(error, retry)),
+    );
   }
 
-  /** Renews the lease of a job that came from `worker.getNextJob`, for the worker's `lockDuration`. Returns 1 or 0. */
+  /**
+   * Renews the lease of a job that came from `worker.getNextJob`, for the worker's `lockDuration`.
+   * Returns 1 or 0.
+   */
   async extendLock(token: string, _duration?: number): Promise<number> {
     const attempt = this.#heldAttempt();
     return attempt?.token === token && (await attempt.renewNow()) ? 1 : 0;
@@ -472,7 +598,10 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
     return readJob(this[internal.connection], this[internal.brokerId], view);
   }
 
-  protected [internal.children](omitValues = false, states?: api.JobState[]): Promise<api.ChildValue[]> {
+  protected [internal.children](
+    omitValues = false,
+    states?: api.JobState[],
+  ): Promise<api.ChildValue[]> {
     return readChildren(this[internal.connection], this[internal.brokerId], omitValues, states);
   }
 
@@ -519,21 +648,34 @@ export abstract class JobBase<Data = Untyped, Result = Untyped, Name extends str
   #durable(method: string) {
     // A branch that outlives a suspension still has its run, which starts nothing more.
     if (this.#durableParts) return this.#durableParts;
-    if (!this.#attempt?.endRun) throw new TypeError(`job.${method} is available only inside a worker's processor`);
+    if (!this.#attempt?.endRun)
+      throw new TypeError(`job.${method} is available only inside a worker's processor`);
     const run = new Run(this[internal.connection], this.#attempt, (text) =>
       this[internal.reporter].log(text, "warning").catch(() => {}),
     );
-    this.#durableParts = { run, steps: new Steps(run), waits: new Waits(run), calls: new Calls(run) };
+    this.#durableParts = {
+      run,
+      steps: new Steps(run),
+      waits: new Waits(run),
+      calls: new Calls(run),
+    };
     return this.#durableParts;
   }
 
   #heldAttempt(): Attempt | undefined {
-    return [this.#attempt, claimedAttempts.get(this[internal.brokerId])].find((attempt) => attempt?.isHeld);
+    return [this.#attempt, claimedAttempts.get(this[internal.brokerId])].find(
+      (attempt) => attempt?.isHeld,
+    );
   }
 
-  /** A failed child can still block its parent. A token that cannot read the job assumes that none does. */
+  /**
+   * A failed child can still block its parent. A token that cannot read the job assumes that none
+   * does.
+   */
   async #isBlocked(): Promise<boolean> {
-    return Boolean((await this[internal.read](api.JobView.BASIC).catch(() => undefined))?.pendingChildren);
+    return Boolean(
+      (await this[internal.read](api.JobView.BASIC).catch(() => undefined))?.pendingChildren,
+    );
   }
 }
 

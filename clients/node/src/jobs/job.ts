@@ -36,18 +36,27 @@ export function toStateName(state: api.JobState | undefined): JobState | undefin
 const checkRetry = shape<RetryOptions>({ resetAttemptsMade: boolean, restart: boolean });
 
 /** A snapshot of a job. Call `Queue.getJob` for its current values. */
-export class Job<Data = Untyped, Result = Untyped, Name extends string = string> extends JobBase<Data, Result, Name> {
+export class Job<Data = Untyped, Result = Untyped, Name extends string = string> extends JobBase<
+  Data,
+  Result,
+  Name
+> {
   /** The broker's name for the queue, which includes any prefix. */
   readonly queueName: string;
   readonly groupId: string | undefined;
-  readonly opts: Pick<JobsOptions, "attempts" | "priority" | "groupId" | "orderMs" | "headers" | "labels">;
+  readonly opts: Pick<
+    JobsOptions,
+    "attempts" | "priority" | "groupId" | "orderMs" | "headers" | "labels"
+  >;
   /** The broker's ID for the parent in a flow. Only `getJob` and `getJobs` load it. */
   readonly parentId: string | undefined;
 
   /** Jobs are created by `Queue`, `FlowProducer` and `Worker`. */
   constructor(owner: JobOwner, brokerId: string, fields: JobFields, attempt?: Attempt) {
     super(owner, brokerId, fields, attempt);
-    const { maxAttempts, policy, priority, orderKey, headers, labels } = fields as Partial<api.Job & api.Delivery>;
+    const { maxAttempts, policy, priority, orderKey, headers, labels } = fields as Partial<
+      api.Job & api.Delivery
+    >;
     this.queueName = fields.queue as string;
     this.groupId = fields.groupId || undefined;
     this.opts = { attempts: maxAttempts ?? policy?.maxAttempts, priority, headers, labels };
@@ -55,7 +64,10 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
     this.parentId = fields.parentIds?.[0];
   }
 
-  /** Appends a line to the job's log, and resolves once the broker has stored it. Calls that are not awaited are batched. */
+  /**
+   * Appends a line to the job's log, and resolves once the broker has stored it. Calls that are not
+   * awaited are batched.
+   */
   async log(line: string): Promise<void> {
     await this[internal.reporter].log(line);
   }
@@ -71,13 +83,21 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
    * @throws AnvilError with the reason JOB_FAILED, JOB_CANCELLED, WAIT_TIMEOUT or JOB_NOT_FOUND.
    */
   async waitUntilFinished(options: WaitOptions = {}): Promise<Result> {
-    const outcome = await waitForJob(this[internal.connection], this.queueName, this[internal.brokerId], options);
-    if (outcome.state === STATES.completed) return decodePayload(outcome.result, outcome.resultContentType) as Result;
+    const outcome = await waitForJob(
+      this[internal.connection],
+      this.queueName,
+      this[internal.brokerId],
+      options,
+    );
+    if (outcome.state === STATES.completed)
+      return decodePayload(outcome.result, outcome.resultContentType) as Result;
     const reason = `JOB_${api.JobState[outcome.state]}`;
     throw new AnvilError({ code: status.ABORTED, reason, message: outcome.failure });
   }
 
-  /** Returns the error messages of the failed and cancelled children, indexed by each child's `key`. */
+  /**
+   * Returns the error messages of the failed and cancelled children, indexed by each child's `key`.
+   */
   async getIgnoredChildrenFailures(): Promise<Record<string, string>> {
     const children = await this[internal.children](true);
     return this[internal.describeChildFailures](
@@ -88,7 +108,8 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
   /**
    * Runs a finished job again.
    *
-   * @param state Fail unless the job is in this state, so that a repeated call cannot run a successful job again.
+   * @param state Fail unless the job is in this state, so that a repeated call cannot run a
+   *   successful job again.
    */
   async retry(state?: FinishedState, options: RetryOptions = {}): Promise<void> {
     if (state !== undefined) checkFinishedState(state, "state");
@@ -97,10 +118,15 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
     await this[internal.requeue]({ ifState: state && STATES[state], resetAttempts, restart });
   }
 
-  /** Sends a dead letter back to the queue in which it failed, and deletes it. Returns the job that will run. */
+  /**
+   * Sends a dead letter back to the queue in which it failed, and deletes it. Returns the job that
+   * will run.
+   */
   async redrive(): Promise<{ id: string; queueName: string }> {
     await this[internal.connection].require("redrive");
-    const { jobId, queue } = await this[internal.connection].callOnce("RedriveJob", { jobId: this[internal.brokerId] });
+    const { jobId, queue } = await this[internal.connection].callOnce("RedriveJob", {
+      jobId: this[internal.brokerId],
+    });
     return { id: jobId, queueName: queue };
   }
 
@@ -109,7 +135,10 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
     return this[internal.complete](result, token);
   }
 
-  /** Fails the attempt of a job that came from `worker.getNextJob`. The job is retried if it has attempts left. */
+  /**
+   * Fails the attempt of a job that came from `worker.getNextJob`. The job is retried if it has
+   * attempts left.
+   */
   moveToFailed(error: Error, token?: string): Promise<void> {
     return this[internal.fail](error, token);
   }

@@ -40,7 +40,10 @@ class Batch {
   readonly stored = new Deferred<number>();
 }
 
-/** Stores one job's progress and log lines. Calls that arrive while a request is in flight share the next one. */
+/**
+ * Stores one job's progress and log lines. Calls that arrive while a request is in flight share the
+ * next one.
+ */
 export class Reporter {
   /** Resolves once every report has been stored or has failed. It is unset while there is none. */
   pending: Promise<void> | undefined;
@@ -53,15 +56,21 @@ export class Reporter {
     private readonly keepLines: number | undefined,
   ) {}
 
-  /** @param keepsEarlier Also store the values that are still waiting to be sent, so that each has its own event. */
+  /**
+   * @param keepsEarlier Also store the values that are still waiting to be sent, so that each has
+   *   its own event.
+   */
   async progress(json: string, keepsEarlier = false): Promise<void> {
     const bytes = Buffer.byteLength(json);
-    if (bytes > MAX_PROGRESS_BYTES) throw new RangeError("progress: must be at most 64 KiB of JSON");
+    if (bytes > MAX_PROGRESS_BYTES)
+      throw new RangeError("progress: must be at most 64 KiB of JSON");
     const batch = this.#batch();
-    const isFull = batch.progressValues.length >= MAX_QUEUED_VALUES || batch.progressBytes >= MAX_QUEUED_BYTES;
+    const isFull =
+      batch.progressValues.length >= MAX_QUEUED_VALUES || batch.progressBytes >= MAX_QUEUED_BYTES;
     if (keepsEarlier && isFull) warnOnce(this.jobId, TOO_FAST);
     const previous = batch.progressValues.at(-1) ?? "";
-    if (keepsEarlier && previous.length > MAX_EVENT_PROGRESS_LENGTH) warnOnce(this.jobId, TOO_LARGE);
+    if (keepsEarlier && previous.length > MAX_EVENT_PROGRESS_LENGTH)
+      warnOnce(this.jobId, TOO_LARGE);
     if (!keepsEarlier || isFull) batch.progressValues.pop();
     batch.progressValues.push(json);
     batch.progressBytes += bytes;
@@ -95,9 +104,16 @@ export class Reporter {
           batch.stored.reject(error);
           continue;
         }
-        // Processors often do not await reports, so a rejection would end the process. The worker reports a lost lease.
-        if (!this.attempt.interruption && !hasReason(error, "LEASE_LOST", "JOB_NOT_FOUND", "CLOSED")) {
-          process.emitWarning(`Progress or log lines of job ${this.jobId} were not stored: ${error}`, "AnvilMQWarning");
+        // Processors often do not await reports, so a rejection would end the process. The worker
+        // reports a lost lease.
+        if (
+          !this.attempt.interruption &&
+          !hasReason(error, "LEASE_LOST", "JOB_NOT_FOUND", "CLOSED")
+        ) {
+          process.emitWarning(
+            `Progress or log lines of job ${this.jobId} were not stored: ${error}`,
+            "AnvilMQWarning",
+          );
         }
         batch.stored.resolve(0);
       }
@@ -107,10 +123,14 @@ export class Reporter {
 
   async #send({ progressValues, lines }: Batch): Promise<number> {
     const { connection, jobId, attempt, keepLines } = this;
-    // An interrupted attempt keeps using its token, so that it cannot overwrite the progress of its successor.
+    // An interrupted attempt keeps using its token, so that it cannot overwrite the progress of its
+    // successor.
     const hasLease = attempt && (!attempt.settlement || attempt.interruption);
-    if (!hasLease || keepLines !== undefined) await this.#persist(() => connection.require("job_controls"));
-    const target = hasLease ? { jobId, leaseToken: attempt.leaseToken } : { jobId, withoutLease: true };
+    if (!hasLease || keepLines !== undefined)
+      await this.#persist(() => connection.require("job_controls"));
+    const target = hasLease
+      ? { jobId, leaseToken: attempt.leaseToken }
+      : { jobId, withoutLease: true };
     // If the stream cannot store a report, the unary call either stores it or says why.
     const stream = hasLease ? attempt : undefined;
     let count = 0;
@@ -121,7 +141,8 @@ export class Reporter {
         (await this.#persist(() => connection.call("AppendJobLogs", logs))).lineCount;
     }
     const reports = progressValues.map((progressJson) => ({ ...target, progressJson }));
-    // The stream keeps their order. Resending every value after a failed one keeps the latest value last.
+    // The stream keeps their order. Resending every value after a failed one keeps the latest value
+    // last.
     const responses = await Promise.all(reports.map((progress) => stream?.report({ progress })));
     const firstFailure = responses.indexOf(undefined);
     for (const progress of firstFailure < 0 ? [] : reports.slice(firstFailure)) {
@@ -136,7 +157,12 @@ export class Reporter {
       try {
         return await send();
       } catch (error) {
-        if (!isTransient(error) || !this.attempt?.isHeld || this.attempt.hasExpired(performance.now())) throw error;
+        if (
+          !isTransient(error) ||
+          !this.attempt?.isHeld ||
+          this.attempt.hasExpired(performance.now())
+        )
+          throw error;
       }
     }
   }

@@ -4,7 +4,10 @@ import type { Connection } from "../transport/connection";
 
 const takeovers = new Semaphore(1);
 
-/** Retries a job even if a newer job holds its deduplication ID. The retried job then holds the ID instead. */
+/**
+ * Retries a job even if a newer job holds its deduplication ID. The retried job then holds the ID
+ * instead.
+ */
 export async function retryDespiteDuplicate(
   connection: Connection,
   queue: string,
@@ -17,7 +20,9 @@ export async function retryDespiteDuplicate(
     if (!deduplicationId || !hasReason(error, "KEY_HELD")) throw error;
     // Jobs with the same ID are often retried together, and would take it from each other.
     await takeovers.run(async () => {
-      await connection.call("ReleaseDeduplication", { queue, deduplicationId }).catch(ignoreNotFound);
+      await connection
+        .call("ReleaseDeduplication", { queue, deduplicationId })
+        .catch(ignoreNotFound);
       await retry();
     });
   }

@@ -2,7 +2,14 @@ import { randomUUID } from "node:crypto";
 import { Operations } from "../common/async";
 import { AnvilError, closedError, isTransient } from "../common/errors";
 import { clearTimeout, setTimeout } from "../common/timers";
-import { type AddJobStreamResponse, Atomicity, type EarlierJob, type Job, JobView, MatchedBy } from "../generated/api";
+import {
+  type AddJobStreamResponse,
+  Atomicity,
+  type EarlierJob,
+  type Job,
+  JobView,
+  MatchedBy,
+} from "../generated/api";
 import { MAX_BATCH_ITEMS, takeBatch, totalSize } from "../transport/batches";
 import type { Request } from "../transport/codec";
 import type { Connection, Stream } from "../transport/connection";
@@ -13,7 +20,10 @@ import { estimateSize, type Spec } from "./job-options";
 
 const MAX_BULK_BYTES = 8 << 20;
 
-/** Numbers a series of batches. The broker replays its response to a repeated number, which makes resending safe. */
+/**
+ * Numbers a series of batches. The broker replays its response to a repeated number, which makes
+ * resending safe.
+ */
 class Sequence {
   readonly #producerId = randomUUID();
   #seq = 0;
@@ -23,7 +33,10 @@ class Sequence {
   }
 }
 
-/** Adds jobs and returns their IDs. Single jobs share a stream, and bulk adds run in parallel with it. */
+/**
+ * Adds jobs and returns their IDs. Single jobs share a stream, and bulk adds run in parallel with
+ * it.
+ */
 export class JobProducer {
   readonly #batcher: Batcher<Spec, string>;
   readonly #sequence = new Sequence();
@@ -36,7 +49,11 @@ export class JobProducer {
   #closed = false;
 
   constructor(private readonly connection: Connection) {
-    this.#batcher = new Batcher(MAX_BATCH_ITEMS, connection.settings.timeout, this.#sendBatch.bind(this));
+    this.#batcher = new Batcher(
+      MAX_BATCH_ITEMS,
+      connection.settings.timeout,
+      this.#sendBatch.bind(this),
+    );
     this.#silence = new SilenceWatch(connection, {
       uploadBytes: () => this.#bytesInFlight,
       onSilence: (error) => this.#stream?.fail(error),
@@ -66,7 +83,10 @@ export class JobProducer {
       await this.connection.require(...specFeatures(specs));
       while (unsent.length) {
         const jobs = takeBatch(unsent, MAX_BATCH_ITEMS, MAX_BULK_BYTES).map(({ spec }) => spec);
-        const response = await this.connection.call("AddJobBulk", sequence.next(jobs, Atomicity.ALL_OR_NOTHING));
+        const response = await this.connection.call(
+          "AddJobBulk",
+          sequence.next(jobs, Atomicity.ALL_OR_NOTHING),
+        );
         await this.#adoptIds(jobs, response.jobIds, response.earlier);
         ids.push(...response.jobIds);
       }
@@ -74,7 +94,8 @@ export class JobProducer {
     } catch (error) {
       if (error instanceof AnvilError) {
         error.addedJobIds = ids;
-        if (ids.length) error.message += ` (in the batch after the first ${ids.length} jobs, which were added)`;
+        if (ids.length)
+          error.message += ` (in the batch after the first ${ids.length} jobs, which were added)`;
       }
       throw error;
     } finally {
@@ -107,25 +128,36 @@ export class JobProducer {
     });
   }
 
-  /** Replaces the custom ID of each job that was not added because it matched a job with another ID. */
+  /**
+   * Replaces the custom ID of each job that was not added because it matched a job with another ID.
+   */
   async #adoptIds(specs: Spec[], jobIds: string[], earlier: EarlierJob[]): Promise<void> {
     const originals = new Map<string | undefined, Job | null | undefined>();
     for (const { index, existing, matchedBy } of earlier) {
       const [spec, jobId] = [specs[index] as Spec, jobIds[index]];
-      if (!(spec.customId || spec.adoptsId) || !existing || matchedBy === MatchedBy.CUSTOM_ID) continue;
+      if (!(spec.customId || spec.adoptsId) || !existing || matchedBy === MatchedBy.CUSTOM_ID)
+        continue;
       if (!originals.has(jobId)) {
-        // The add has succeeded. If this lookup fails, the broker's ID identifies the job just as well.
-        const response = await this.connection.send("GetJob", { jobId, view: JobView.BASIC }).catch(() => undefined);
+        // The add has succeeded. If this lookup fails, the broker's ID identifies the job just as
+        // well.
+        const response = await this.connection
+          .send("GetJob", { jobId, view: JobView.BASIC })
+          .catch(() => undefined);
         originals.set(jobId, response?.job);
       }
       spec.customId = originals.get(jobId)?.customId;
     }
   }
 
-  async #exchange(request: Request<"AddJobStream">, bytes: number, deadline: number): Promise<AddJobStreamResponse> {
+  async #exchange(
+    request: Request<"AddJobStream">,
+    bytes: number,
+    deadline: number,
+  ): Promise<AddJobStreamResponse> {
     const previousStream = this.#stream;
     const stream = previousStream ?? this.#openStream();
-    const onTimeout = () => stream.cancel("timed out waiting for the broker to acknowledge the job");
+    const onTimeout = () =>
+      stream.cancel("timed out waiting for the broker to acknowledge the job");
     const timer = setTimeout(onTimeout, Math.max(1, deadline - Date.now()));
     const outcome = await new Promise<AddJobStreamResponse | AnvilError>((resolve) => {
       this.#onOutcome = resolve;
@@ -135,7 +167,8 @@ export class JobProducer {
     });
     this.#silence.stopWaiting();
     clearTimeout(timer);
-    const error = outcome instanceof AnvilError ? outcome : outcome.refused && new AnvilError(outcome.refused);
+    const error =
+      outcome instanceof AnvilError ? outcome : outcome.refused && new AnvilError(outcome.refused);
     if (error?.reason === "TOKEN_INVALID" && stream === previousStream) {
       // The token file may have changed since this stream was opened.
       stream.cancel("the token was rejected");
@@ -147,7 +180,9 @@ export class JobProducer {
   }
 
   #openStream(): Stream<"AddJobStream"> {
-    this.#stream = this.connection.stream("AddJobStream", (response) => this.#onOutcome?.(response));
+    this.#stream = this.connection.stream("AddJobStream", (response) =>
+      this.#onOutcome?.(response),
+    );
     void this.#stream.ended.then((error) => {
       this.#stream = undefined;
       this.#onOutcome?.(error);

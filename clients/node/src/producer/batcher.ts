@@ -12,8 +12,9 @@ export interface Entry<Item, Result> extends Sized {
 /**
  * Combines concurrent calls into batches.
  *
- * One batch is in flight at a time, which preserves the order of the calls. Calls that arrive in the meantime form the
- * next batch, so no timer is needed. `send` must either settle every entry or throw.
+ * One batch is in flight at a time, which preserves the order of the calls. Calls that arrive in
+ * the meantime form the next batch, so no timer is needed. `send` must either settle every entry or
+ * throw.
  */
 export class Batcher<Item, Result> {
   readonly #waiting: Entry<Item, Result>[] = [];
@@ -43,7 +44,10 @@ export class Batcher<Item, Result> {
       const batch = takeBatch(this.#waiting, this.maxItems);
       try {
         // Time spent behind successful batches does not count toward the timeout.
-        await this.send(batch, Math.max(lastSuccessAt, batch.at(-1)?.queuedAt ?? 0) + this.timeoutMs);
+        await this.send(
+          batch,
+          Math.max(lastSuccessAt, batch.at(-1)?.queuedAt ?? 0) + this.timeoutMs,
+        );
         lastSuccessAt = Date.now();
       } catch (error) {
         for (const entry of batch) entry.reject(error);

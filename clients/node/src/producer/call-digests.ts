@@ -1,6 +1,7 @@
 /**
- * Digests by which the broker recognizes a repeated call whose request differs, because of the order of an object's keys
- * or a change of `defaultJobOptions`. Receipts store them, so the encoding must not change between releases.
+ * Digests by which the broker recognizes a repeated call whose request differs, because of the
+ * order of an object's keys or a change of `defaultJobOptions`. Receipts store them, so the
+ * encoding must not change between releases.
  */
 import { createHash } from "node:crypto";
 
@@ -18,23 +19,31 @@ export function flowDigest(root: object): Buffer {
 }
 
 function digest(payloads: Buffer[], options: object): Buffer {
-  // A payload in a flow is collected on the way, so that each half of the digest covers its own part.
+  // A payload in a flow is collected on the way, so that each half of the digest covers its own
+  // part.
   const outline = (value: unknown, name = ""): unknown => {
     if (Buffer.isBuffer(value)) return payloads.push(value);
     if (typeof value !== "object" || value === null || value instanceof Date) return value;
     if (Array.isArray(value)) return value.map((item) => outline(item));
     const kept = sortedEntries(value)
-      .filter(([key]) => name === "labels" || !(name === "headers" ? TRACE_HEADERS : IGNORED).has(key))
+      .filter(
+        ([key]) => name === "labels" || !(name === "headers" ? TRACE_HEADERS : IGNORED).has(key),
+      )
       .map(([key, item]) => [key, outline(item, key)])
       .filter(([, item]) => item !== undefined);
     return kept.length ? kept : undefined;
   };
   const optionsHalf = half(outline(options));
-  return Buffer.concat([half(payloads.map((data) => JSON.parse(data.toString(), sortKeys))), optionsHalf]);
+  return Buffer.concat([
+    half(payloads.map((data) => JSON.parse(data.toString(), sortKeys))),
+    optionsHalf,
+  ]);
 }
 
 function sortKeys(_key: string, value: unknown): unknown {
-  return typeof value === "object" && value && !Array.isArray(value) ? Object.fromEntries(sortedEntries(value)) : value;
+  return typeof value === "object" && value && !Array.isArray(value)
+    ? Object.fromEntries(sortedEntries(value))
+    : value;
 }
 
 function sortedEntries(value: object): [string, unknown][] {

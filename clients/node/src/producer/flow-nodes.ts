@@ -4,7 +4,14 @@ import { anyObject, anything, array, shape, text } from "../common/validation";
 import type { ChildFailurePolicy } from "../generated/api";
 import type { Sized } from "../transport/batches";
 import { flowDigest } from "./call-digests";
-import { checkJobOptions, estimateSize, type JobsOptions, type Spec, toFailurePolicy, toSpec } from "./job-options";
+import {
+  checkJobOptions,
+  estimateSize,
+  type JobsOptions,
+  type Spec,
+  toFailurePolicy,
+  toSpec,
+} from "./job-options";
 
 export interface FlowJobOptions extends JobsOptions {}
 
@@ -38,13 +45,27 @@ export interface FlowNode extends Sized {
 
 export const MAX_KEY_BYTES = 128;
 export const GENERATED_KEY_TTL_MS = 600_000;
-export const checkTemplateCall = shape<TemplateCall>({ template: text, params: anyObject }, { required: ["template"] });
+export const checkTemplateCall = shape<TemplateCall>(
+  { template: text, params: anyObject },
+  { required: ["template"] },
+);
 const checkNode = shape<FlowJob>(
-  { name: text, queueName: text, data: anything, prefix: text, opts: checkJobOptions, key: text, children: array },
+  {
+    name: text,
+    queueName: text,
+    data: anything,
+    prefix: text,
+    opts: checkJobOptions,
+    key: text,
+    children: array,
+  },
   { required: ["name", "queueName"] },
 );
 
-/** Builds the message for a flow. The root always has an idempotency key, which makes resending safe. */
+/**
+ * Builds the message for a flow. The root always has an idempotency key, which makes resending
+ * safe.
+ */
 export function toRoot(flow: FlowJob, path: string, defaultPrefix?: string): FlowNode {
   const root = toNode(flow, path, defaultPrefix);
   if (flow.opts?.parent) return withParent(root.job, flow.opts, `${path}.opts`, root);
@@ -59,23 +80,54 @@ export function toRoot(flow: FlowJob, path: string, defaultPrefix?: string): Flo
   return root;
 }
 
-/** Builds the message for a child of an existing job. It always has a key, which makes resending safe. */
-export function withParent(job: Spec, options: JobsOptions, path: string, node?: Partial<FlowNode>): FlowNode {
+/**
+ * Builds the message for a child of an existing job. It always has a key, which makes resending
+ * safe.
+ */
+export function withParent(
+  job: Spec,
+  options: JobsOptions,
+  path: string,
+  node?: Partial<FlowNode>,
+): FlowNode {
   const key =
-    node?.key ?? (job.customId && Buffer.byteLength(job.customId) <= MAX_KEY_BYTES ? job.customId : randomUUID());
+    node?.key ??
+    (job.customId && Buffer.byteLength(job.customId) <= MAX_KEY_BYTES
+      ? job.customId
+      : randomUUID());
   const onFailure = toFailurePolicy(options, path);
-  return { job, children: [], size: estimateSize(job), ...node, key, onFailure, parent: options.parent };
+  return {
+    job,
+    children: [],
+    size: estimateSize(job),
+    ...node,
+    key,
+    onFailure,
+    parent: options.parent,
+  };
 }
 
 export function toNode(flow: FlowJob, path: string, defaultPrefix?: string): FlowNode {
   checkNode(flow, path);
-  const job = toSpec(toBrokerName(flow.queueName, flow.prefix ?? defaultPrefix), flow.name, flow.data, flow.opts ?? {});
+  const job = toSpec(
+    toBrokerName(flow.queueName, flow.prefix ?? defaultPrefix),
+    flow.name,
+    flow.data,
+    flow.opts ?? {},
+  );
   const children =
     flow.children?.map((child, index) => {
       const childPath = `${path}.children[${index}]`;
-      if (child?.opts?.parent) throw new TypeError(`${childPath}.opts.parent: only the root of a flow can set it`);
+      if (child?.opts?.parent)
+        throw new TypeError(`${childPath}.opts.parent: only the root of a flow can set it`);
       return toNode(child, childPath, defaultPrefix);
     }) ?? [];
   const size = children.reduce((total, child) => total + child.size, estimateSize(job));
-  return { job, children, size, key: flow.key, onFailure: flow.opts && toFailurePolicy(flow.opts, `${path}.opts`) };
+  return {
+    job,
+    children,
+    size,
+    key: flow.key,
+    onFailure: flow.opts && toFailurePolicy(flow.opts, `${path}.opts`),
+  };
 }

@@ -27,13 +27,19 @@ export class FlowWriter {
   #closed = false;
 
   constructor(private readonly connection: Connection) {
-    this.#batcher = new Batcher(MAX_BATCH_FLOWS, connection.settings.timeout, this.#sendBatch.bind(this));
+    this.#batcher = new Batcher(
+      MAX_BATCH_FLOWS,
+      connection.settings.timeout,
+      this.#sendBatch.bind(this),
+    );
   }
 
   /** Concurrent calls are batched, but they succeed or fail independently. */
   async add(root: FlowNode): Promise<StoredNode> {
     if (this.#closed) throw closedError();
-    return root.parent ? this.#operations.track(this.#addOne(root)) : this.#batcher.submit(root, root.size);
+    return root.parent
+      ? this.#operations.track(this.#addOne(root))
+      : this.#batcher.submit(root, root.size);
   }
 
   /** Adds the flows in one transaction, and then attaches those that have a parent. */
@@ -74,7 +80,8 @@ export class FlowWriter {
       for (const [index, node] of nodes.entries()) batch[index]?.resolve(node);
     } catch (error) {
       if (isTransient(error)) throw error;
-      // One invalid or repeated flow rejects the whole request, so get a separate result for each flow.
+      // One invalid or repeated flow rejects the whole request, so get a separate result for each
+      // flow.
       for (const { item, resolve, reject } of batch) {
         try {
           resolve(await this.#addOne(item));
@@ -91,7 +98,9 @@ export class FlowWriter {
     const independent = (await this.#sendBulk(roots.filter(({ parent }) => !parent))).values();
     const stored: StoredNode[] = [];
     for (const root of roots)
-      stored.push(root.parent ? await this.#addOne(root) : (independent.next().value as StoredNode));
+      stored.push(
+        root.parent ? await this.#addOne(root) : (independent.next().value as StoredNode),
+      );
     return stored;
   }
 
@@ -128,23 +137,32 @@ export class FlowWriter {
         : (await this.connection.call("AddFlow", { root })).root;
       return toStoredNode(root, added as api.AddedNode);
     } catch (error) {
-      // An existing job is not moved to a new parent, so reporting it as added would let that parent run too early.
-      if (!root.parent && hasSameId(root, error)) return this.#findExisting(root, error.metadata.job_id as string);
+      // An existing job is not moved to a new parent, so reporting it as added would let that
+      // parent run too early.
+      if (!root.parent && hasSameId(root, error))
+        return this.#findExisting(root, error.metadata.job_id as string);
       if (!isRepeat(error)) throw error;
       return this.#findExisting(root, repeatedFlowId(error));
     }
   }
 
-  async #attach(child: FlowNode, { id, queue }: { id: string; queue: string }): Promise<api.AddedNode | undefined> {
+  async #attach(
+    child: FlowNode,
+    { id, queue }: { id: string; queue: string },
+  ): Promise<api.AddedNode | undefined> {
     const parent = await findJob(this.connection, queue, id, api.JobView.BASIC);
     if (!parent) {
       const message = `Missing key for parent job ${queue}:${id}. Add the parent first.`;
       throw new AnvilError({ code: status.NOT_FOUND, reason: "FLOW_TARGET_NOT_FOUND", message });
     }
-    return (await this.connection.call("AddFlowMerge", { jobId: parent.jobId, children: [child] })).children[0];
+    return (await this.connection.call("AddFlowMerge", { jobId: parent.jobId, children: [child] }))
+      .children[0];
   }
 
-  /** Looks up the job IDs of a flow that was already stored. Children that cannot be read are omitted. */
+  /**
+   * Looks up the job IDs of a flow that was already stored. Children that cannot be read are
+   * omitted.
+   */
   async #findExisting(node: FlowNode, jobId: string): Promise<StoredNode> {
     if (!node.children.length) return { jobId, node, children: [] };
     // The flow is stored, so a failed lookup must not be reported as a failed add.
@@ -170,7 +188,9 @@ function toSpecs({ job, children }: FlowNode): Spec[] {
 }
 
 function toStoredNode(node: FlowNode, added: api.AddedNode): StoredNode {
-  const children = node.children.map((child, index) => toStoredNode(child, added.children[index] as api.AddedNode));
+  const children = node.children.map((child, index) =>
+    toStoredNode(child, added.children[index] as api.AddedNode),
+  );
   return { jobId: added.jobId, node, children };
 }
 

@@ -13,10 +13,18 @@ import {
   text,
   textMap,
 } from "../common/validation";
-import { BackoffKind, ChildFailurePolicy, DeduplicationMode, type JobPolicy, type JobSpec } from "../generated/api";
+import {
+  BackoffKind,
+  ChildFailurePolicy,
+  DeduplicationMode,
+  type JobPolicy,
+  type JobSpec,
+} from "../generated/api";
 
 export interface BackoffOptions {
-  /** Any other name is passed to the worker's `settings.backoffStrategy`, which computes each delay. */
+  /**
+   * Any other name is passed to the worker's `settings.backoffStrategy`, which computes each delay.
+   */
   type: "fixed" | "exponential" | (string & {});
   delay?: number;
   /** The largest fraction by which a delay is randomly shortened, from 0 (the default) to 1. */
@@ -40,11 +48,17 @@ export interface DeduplicationOptions {
 export interface KeepJobs {
   /** Remove the job this many seconds after it finishes. */
   age?: number;
-  /** Keep only this many of the queue's newest jobs in the same state, among those that have a count. */
+  /**
+   * Keep only this many of the queue's newest jobs in the same state, among those that have a
+   * count.
+   */
   count?: number;
 }
 
-/** True removes a finished job immediately, and false keeps it indefinitely. A number is the same as `{ count }`. */
+/**
+ * True removes a finished job immediately, and false keeps it indefinitely. A number is the same as
+ * `{ count }`.
+ */
 export type Retention = boolean | number | KeepJobs;
 
 /** The effect of a child's failure on its parent. */
@@ -53,21 +67,36 @@ export interface FailureOptions {
   failParentOnFailure?: boolean;
   /** Start the parent as soon as this job fails, without waiting for its other children. */
   continueParentOnFailure?: boolean;
-  /** Defaults to true. If false, a failure blocks the parent until this job is retried successfully or removed. */
+  /**
+   * Defaults to true. If false, a failure blocks the parent until this job is retried successfully
+   * or removed.
+   */
   ignoreDependencyOnFailure?: boolean;
 }
 
-/** Options for one job. Durations are in milliseconds unless stated. Unset options use the queue's settings. */
+/**
+ * Options for one job. Durations are in milliseconds unless stated. Unset options use the queue's
+ * settings.
+ */
 export interface JobsOptions extends FailureOptions {
-  /** The job's ID. While the queue has a job with this ID in any state, adding it again has no effect. */
+  /**
+   * The job's ID. While the queue has a job with this ID in any state, adding it again has no
+   * effect.
+   */
   jobId?: string;
   /** An unfinished job that then waits for this one. */
   parent?: { id: string; queue: string };
   /** Maximum number of attempts, including the first. Defaults to 3. */
   attempts?: number;
-  /** Delay between attempts. A number is a fixed delay. Defaults to exponential backoff from one second. */
+  /**
+   * Delay between attempts. A number is a fixed delay. Defaults to exponential backoff from one
+   * second.
+   */
   backoff?: number | BackoffOptions;
-  /** Time to wait before the job can start. Fractions are rounded up, and a negative value means no delay. */
+  /**
+   * Time to wait before the job can start. Fractions are rounded up, and a negative value means no
+   * delay.
+   */
   delay?: number;
   /** Earliest start time. */
   runAt?: Date | number;
@@ -100,7 +129,10 @@ export interface JobsOptions extends FailureOptions {
 
 export type Spec = Init<JobSpec> &
   Pick<JobSpec, "queue" | "name" | "data"> & {
-    /** If the job is a duplicate, look up the custom ID of the original even though this job has none. */
+    /**
+     * If the job is a duplicate, look up the custom ID of the original even though this job has
+     * none.
+     */
     adoptsId?: boolean;
   };
 
@@ -112,7 +144,10 @@ const FOREVER = -1;
 const checkAttempts = integer(1, 1000);
 const checkCount = integer(0, 100_000);
 const checkKeep = shape<KeepJobs>({
-  age: check("a non-negative number of seconds", (value) => Number.isFinite(value) && (value as number) >= 0),
+  age: check(
+    "a non-negative number of seconds",
+    (value) => Number.isFinite(value) && (value as number) >= 0,
+  ),
   count: checkCount,
 });
 export const checkRetention: Check = (value, path) => {
@@ -126,7 +161,10 @@ const checkBackoff = shape<BackoffOptions>(
       (value) => typeof value === "number" && value >= 0 && value <= MAX_BACKOFF_MS,
     ),
     maxDelay: duration,
-    jitter: check("a number from 0 to 1", (value) => typeof value === "number" && value >= 0 && value <= 1),
+    jitter: check(
+      "a number from 0 to 1",
+      (value) => typeof value === "number" && value >= 0 && value <= 1,
+    ),
   },
   { required: ["type"] },
 );
@@ -204,17 +242,38 @@ export function toSpec(queue: string, name: string, data: unknown, options: Jobs
 }
 
 export function estimateSize({ data, headers, labels }: Spec): number {
-  return 256 + data.length + (headers || labels ? Buffer.byteLength(JSON.stringify([headers, labels])) : 0);
+  return (
+    256 +
+    data.length +
+    (headers || labels ? Buffer.byteLength(JSON.stringify([headers, labels])) : 0)
+  );
 }
 
 function toPolicy(options: JobsOptions): Spec["policy"] {
-  const { attempts, backoff, lockDuration, timeout, maxStalledCount, removeOnComplete, removeOnFail } = options;
+  const {
+    attempts,
+    backoff,
+    lockDuration,
+    timeout,
+    maxStalledCount,
+    removeOnComplete,
+    removeOnFail,
+  } = options;
   const firstSet =
-    attempts ?? backoff ?? lockDuration ?? timeout ?? maxStalledCount ?? removeOnComplete ?? removeOnFail;
+    attempts ??
+    backoff ??
+    lockDuration ??
+    timeout ??
+    maxStalledCount ??
+    removeOnComplete ??
+    removeOnFail;
   if (firstSet === undefined || firstSet === null) return undefined;
   return {
     maxAttempts: attempts === 0 ? 1 : attempts,
-    backoff: typeof backoff === "number" ? toBackoff({ type: "fixed", delay: backoff }) : backoff && toBackoff(backoff),
+    backoff:
+      typeof backoff === "number"
+        ? toBackoff({ type: "fixed", delay: backoff })
+        : backoff && toBackoff(backoff),
     leaseMs: lockDuration,
     attemptTimeoutMs: timeout,
     maxStalled: maxStalledCount,
@@ -227,7 +286,10 @@ export function customStrategy(backoff: JobsOptions["backoff"]): string | undefi
   return type === "fixed" || type === "exponential" ? undefined : type;
 }
 
-/** Overrides the broker's default jitter and five-minute cap, so that a backoff means the same as in BullMQ. */
+/**
+ * Overrides the broker's default jitter and five-minute cap, so that a backoff means the same as in
+ * BullMQ.
+ */
 export function toBackoff({ type, delay, jitter, maxDelay }: BackoffOptions) {
   return {
     kind: type === "exponential" ? BackoffKind.EXPONENTIAL : BackoffKind.FIXED,
@@ -237,7 +299,10 @@ export function toBackoff({ type, delay, jitter, maxDelay }: BackoffOptions) {
   };
 }
 
-export function toRetention(completed: Retention | undefined, failed: Retention | undefined): Init<JobPolicy> {
+export function toRetention(
+  completed: Retention | undefined,
+  failed: Retention | undefined,
+): Init<JobPolicy> {
   const [retainCompletedMs, keepCompleted] = toAgeAndCount(completed);
   const [retainFailedMs, keepFailed] = toAgeAndCount(failed);
   return { retainCompletedMs, keepCompleted, retainFailedMs, keepFailed };
@@ -247,11 +312,21 @@ function toAgeAndCount(retention: Retention | undefined): [ageMs?: number, count
   if (retention === undefined || retention === null) return [];
   if (typeof retention === "boolean") return [retention ? 0 : FOREVER];
   if (typeof retention === "number") return [FOREVER, retention];
-  return [typeof retention.age === "number" ? toDelay(retention.age * 1000) : FOREVER, retention.count ?? undefined];
+  return [
+    typeof retention.age === "number" ? toDelay(retention.age * 1000) : FOREVER,
+    retention.count ?? undefined,
+  ];
 }
 
-export function toFailurePolicy(options: FailureOptions, path: string): ChildFailurePolicy | undefined {
-  const names = ["failParentOnFailure", "continueParentOnFailure", "ignoreDependencyOnFailure"] as const;
+export function toFailurePolicy(
+  options: FailureOptions,
+  path: string,
+): ChildFailurePolicy | undefined {
+  const names = [
+    "failParentOnFailure",
+    "continueParentOnFailure",
+    "ignoreDependencyOnFailure",
+  ] as const;
   const enabled = names.filter((name) => options[name]);
   if (enabled.length > 1) throw new TypeError(`${path}: set only one of ${enabled.join(" and ")}`);
   if (options.failParentOnFailure) return ChildFailurePolicy.FAIL_PARENT;
@@ -261,7 +336,9 @@ export function toFailurePolicy(options: FailureOptions, path: string): ChildFai
 
 function toDeduplication({ id, ttl, extend, replace, keepLastIfActive }: DeduplicationOptions) {
   if (!extend !== !replace || (replace && keepLastIfActive)) {
-    throw new TypeError("deduplication: extend and replace must be set together, and without keepLastIfActive");
+    throw new TypeError(
+      "deduplication: extend and replace must be set together, and without keepLastIfActive",
+    );
   }
   let mode = ttl ? DeduplicationMode.THROTTLE : DeduplicationMode.SIMPLE;
   if (replace) mode = DeduplicationMode.DEBOUNCE;

@@ -4,7 +4,11 @@ import type { Connection } from "../transport/connection";
 import { toDelay } from "./job-options";
 
 /** Keeps all of a queue's workers from starting jobs for this many milliseconds. */
-export async function holdQueue(connection: Connection, queue: string, durationMs: number): Promise<void> {
+export async function holdQueue(
+  connection: Connection,
+  queue: string,
+  durationMs: number,
+): Promise<void> {
   duration(durationMs, "duration");
   const request = { queue, durationMs: toDelay(durationMs) };
   if (await connection.call("RateLimitFor", request).catch(ignoreNotFound)) return;

@@ -25,8 +25,9 @@ export interface RepeatOptions {
   /** Maximum number of runs. */
   limit?: number;
   /**
-   * What happens when an earlier run is unfinished. "allow", the default, adds another run. "coalesce" adds one only if
-   * the earlier runs have started. "forbid" skips the run, and "replace" cancels the earlier one.
+   * What happens when an earlier run is unfinished. "allow", the default, adds another run.
+   * "coalesce" adds one only if the earlier runs have started. "forbid" skips the run, and
+   * "replace" cancels the earlier one.
    */
   concurrencyPolicy?: keyof typeof POLICIES;
 }
@@ -83,7 +84,13 @@ export function toSchedule(repeat: RepeatOptions): Init<Schedule> {
   };
 }
 
-export function fromScheduler({ name, spec, nextTickAtMs, lastTickAtMs, runCount }: Scheduler): JobScheduler {
+export function fromScheduler({
+  name,
+  spec,
+  nextTickAtMs,
+  lastTickAtMs,
+  runCount,
+}: Scheduler): JobScheduler {
   const schedule = spec?.schedule as Schedule;
   return {
     id: name,

@@ -3,11 +3,19 @@ import { type ChildValue, JobState } from "../generated/api";
 import { MAX_BATCH_ITEMS, MAX_SKIP } from "../transport/batches";
 import type { Connection } from "../transport/connection";
 
-export const UNFINISHED = [JobState.WAITING, JobState.DELAYED, JobState.WAITING_CHILDREN, JobState.ACTIVE];
+export const UNFINISHED = [
+  JobState.WAITING,
+  JobState.DELAYED,
+  JobState.WAITING_CHILDREN,
+  JobState.ACTIVE,
+];
 export const COMPLETED = [JobState.COMPLETED];
 export const FAILED = [JobState.FAILED, JobState.CANCELLED];
 
-/** Counts or reads a job's children in some states. An older broker sends all of them, so they are also selected here. */
+/**
+ * Counts or reads a job's children in some states. An older broker sends all of them, so they are
+ * also selected here.
+ */
 export class ChildList {
   constructor(
     private readonly connection: Connection,
@@ -17,7 +25,11 @@ export class ChildList {
 
   async count(): Promise<number> {
     const request = { ...this.#request(true), skip: MAX_SKIP };
-    const total = this.connection.sum("GetChildrenValues", request, (page) => page.skipped + this.#select(page).length);
+    const total = this.connection.sum(
+      "GetChildrenValues",
+      request,
+      (page) => page.skipped + this.#select(page).length,
+    );
     return (await total.catch(ignoreNotFound)) ?? 0;
   }
 

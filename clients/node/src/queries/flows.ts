@@ -42,7 +42,9 @@ export async function readFlow<J>(
     const fields = summary && (await reads.run(() => readJob(connection, summary.jobId)));
     if (!fields) return [];
     const job = toJob(fields);
-    return [children.length ? { job, children: (await Promise.all(children.map(load))).flat() } : { job }];
+    return [
+      children.length ? { job, children: (await Promise.all(children.map(load))).flat() } : { job },
+    ];
   }
 
   const depth = Math.min(query.depth ?? 10, MAX_DEPTH);

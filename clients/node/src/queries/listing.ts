@@ -21,7 +21,14 @@ export async function listJobs(
   while (Math.max(start, position) < stop) {
     const skip = canSkip ? Math.max(0, start - position) : 0;
     const pageSize = Math.min(stop - position - skip, MAX_BATCH_ITEMS);
-    const request = { view: api.JobView.FULL, skipTotal: true, ...query, pageSize, pageToken, skip: skip || undefined };
+    const request = {
+      view: api.JobView.FULL,
+      skipTotal: true,
+      ...query,
+      pageSize,
+      pageToken,
+      skip: skip || undefined,
+    };
     const page = await connection.call("ListJobs", request);
     position += page.skipped;
     jobs.push(...page.jobs.slice(Math.max(0, start - position)));
@@ -32,7 +39,10 @@ export async function listJobs(
   return jobs;
 }
 
-/** Counts the jobs that match a filter. An older broker ignores part of it, so its jobs are checked with `matches`. */
+/**
+ * Counts the jobs that match a filter. An older broker ignores part of it, so its jobs are checked
+ * with `matches`.
+ */
 export async function countJobs(
   connection: Connection,
   filter: Request<"ListJobs">["filter"],
@@ -40,5 +50,9 @@ export async function countJobs(
 ): Promise<number> {
   const skip = (await connection.supports("ranges")) ? MAX_SKIP : undefined;
   const request = { filter, skip, skipTotal: true, pageSize: MAX_BATCH_ITEMS };
-  return connection.sum("ListJobs", request, (page) => page.skipped + page.jobs.filter(matches).length);
+  return connection.sum(
+    "ListJobs",
+    request,
+    (page) => page.skipped + page.jobs.filter(matches).length,
+  );
 }

@@ -8,7 +8,11 @@ const CUSTOM_ID = /^\P{Cc}+$/u;
 const MAX_CUSTOM_ID_BYTES = 255;
 
 /** Returns the job with the broker's ID, or undefined if it has been removed. */
-export async function readJob(connection: Connection, jobId: string, view?: api.JobView): Promise<api.Job | undefined> {
+export async function readJob(
+  connection: Connection,
+  jobId: string,
+  view?: api.JobView,
+): Promise<api.Job | undefined> {
   return (await connection.call("GetJob", { jobId, view }).catch(ignoreNotFound))?.job ?? undefined;
 }
 
@@ -24,10 +28,16 @@ export async function findJob(
   if (job?.queue === queue) return job;
   if (!CUSTOM_ID.test(id) || Buffer.byteLength(id) > MAX_CUSTOM_ID_BYTES) return undefined;
   if (!(await connection.supports("custom_ids"))) return undefined;
-  return (await connection.call("GetJob", { queue, customId: id, view }).catch(ignoreNotFound))?.job ?? undefined;
+  return (
+    (await connection.call("GetJob", { queue, customId: id, view }).catch(ignoreNotFound))?.job ??
+    undefined
+  );
 }
 
-/** Returns the state and outcome of each of a job's direct children. An older broker ignores `states`. */
+/**
+ * Returns the state and outcome of each of a job's direct children. An older broker ignores
+ * `states`.
+ */
 export function readChildren(
   connection: Connection,
   jobId: string,

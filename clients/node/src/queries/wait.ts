@@ -1,6 +1,12 @@
 import { status } from "@grpc/grpc-js";
 import { Deferred, Semaphore } from "../common/async";
-import { AnvilError, closedError, describeFailure, describeReason, isTransient } from "../common/errors";
+import {
+  AnvilError,
+  closedError,
+  describeFailure,
+  describeReason,
+  isTransient,
+} from "../common/errors";
 import { performance, sleep } from "../common/timers";
 import { check, integer, shape } from "../common/validation";
 import { type Event, EventKind, type Job } from "../generated/api";
@@ -18,15 +24,30 @@ export interface Outcome extends Pick<Job, "state" | "result" | "resultContentTy
 }
 
 const LONG_POLL_MS = 30_000;
-/** A poll that fails after this long on a working connection has met a proxy's timeout, which is not an outage. */
+/**
+ * A poll that fails after this long on a working connection has met a proxy's timeout, which is not
+ * an outage.
+ */
 const HEALTHY_POLL_MS = 2000;
-/** The broker limits the calls on a connection, which all clients in a process share. Further waits use its events. */
+/**
+ * The broker limits the calls on a connection, which all clients in a process share. Further waits
+ * use its events.
+ */
 const MAX_LONG_POLLS = 200;
 const POLL_EVERY_MS = 500;
-const FINISHING_KINDS = [EventKind.COMPLETED, EventKind.FAILED, EventKind.CANCELLED, EventKind.REMOVED];
+const FINISHING_KINDS = [
+  EventKind.COMPLETED,
+  EventKind.FAILED,
+  EventKind.CANCELLED,
+  EventKind.REMOVED,
+];
 const checkOptions = shape<WaitOptions>(
   { timeout: integer(1), signal: check("an AbortSignal", (value) => value instanceof AbortSignal) },
-  { hints: { _events: "A QueueEvents argument is not needed. Use job.waitUntilFinished({ timeout })" } },
+  {
+    hints: {
+      _events: "A QueueEvents argument is not needed. Use job.waitUntilFinished({ timeout })",
+    },
+  },
 );
 
 let longPolls = 0;
@@ -42,7 +63,10 @@ function toOutcome(job: Job): Outcome {
   };
 }
 
-/** Reads a job for a caller that waits for it. Only a few reads run at once, so that other calls are not held up. */
+/**
+ * Reads a job for a caller that waits for it. Only a few reads run at once, so that other calls are
+ * not held up.
+ */
 export function checkJob(connection: Connection, jobId: string): Promise<Job> {
   return checks.run(async () => (await connection.call("GetJob", { jobId })).job as Job);
 }
@@ -75,7 +99,11 @@ export async function waitForJob(
   throw new AnvilError({ code: status.DEADLINE_EXCEEDED, reason: "WAIT_TIMEOUT", message });
 }
 
-async function longPoll(connection: Connection, jobId: string, signal: AbortSignal): Promise<Outcome | undefined> {
+async function longPoll(
+  connection: Connection,
+  jobId: string,
+  signal: AbortSignal,
+): Promise<Outcome | undefined> {
   // The unary call is sent as a stream, so that the signal or `close` can cancel it.
   let stream: Stream<"WaitJob"> | undefined;
   signal.addEventListener("abort", () => stream?.cancel("the caller stopped waiting"));
@@ -108,7 +136,10 @@ async function longPoll(connection: Connection, jobId: string, signal: AbortSign
   }
 }
 
-/** Waits for any number of a queue's jobs with one event stream. It polls if the token cannot read events. */
+/**
+ * Waits for any number of a queue's jobs with one event stream. It polls if the token cannot read
+ * events.
+ */
 class Watcher {
   readonly #waiters = new Map<string, Set<Deferred<Outcome | undefined>>>();
   #stream: Stream<"WatchEvents"> | undefined;
@@ -148,7 +179,8 @@ class Watcher {
     this.#isRunning = true;
     let canWatch = true;
     while (this.#waiters.size && !this.connection.closed) {
-      if (canWatch) canWatch = (await this.#watch().catch((error) => error)).code !== status.PERMISSION_DENIED;
+      if (canWatch)
+        canWatch = (await this.#watch().catch((error) => error)).code !== status.PERMISSION_DENIED;
       // These reads also end the waits if the broker stays unreachable.
       await this.#checkAll();
       if (this.#waiters.size) await sleep(POLL_EVERY_MS);
@@ -165,7 +197,12 @@ class Watcher {
       if (gap || !this.#isOpen) void this.#checkAll();
       this.#isOpen = true;
     });
-    this.#stream.write({ queues: [this.queue], kinds: FINISHING_KINDS, cursor: this.#cursor, includePayload: true });
+    this.#stream.write({
+      queues: [this.queue],
+      kinds: FINISHING_KINDS,
+      cursor: this.#cursor,
+      includePayload: true,
+    });
     this.#stream.end();
     const error = await this.#stream.ended;
     this.#isOpen = false;

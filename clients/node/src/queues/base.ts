@@ -30,9 +30,14 @@ export interface QueueSettings {
   orderingDelayMs?: number;
   /** Maximum number of active jobs per group. */
   groupConcurrency?: number;
-  /** The queue that receives a follow-up job with the same payload whenever a job fails permanently. */
+  /**
+   * The queue that receives a follow-up job with the same payload whenever a job fails permanently.
+   */
   deadLetterQueue?: string;
-  /** Name of the follow-up job. Each of the two defaults to the failed job's value. Set both to "" to stop follow-ups. */
+  /**
+   * Name of the follow-up job. Each of the two defaults to the failed job's value. Set both to ""
+   * to stop follow-ups.
+   */
   deadLetterJob?: string;
 }
 
@@ -54,10 +59,20 @@ const checkSettings = shape<QueueSettings>({
   deadLetterQueue: string,
   deadLetterJob: string,
 });
-const checkRetryJobs = shape<RetryJobsOptions>({ state: checkFinishedState, timestamp: milliseconds, count: anything });
+const checkRetryJobs = shape<RetryJobsOptions>({
+  state: checkFinishedState,
+  timestamp: milliseconds,
+  count: anything,
+});
 
-/** The methods that change a queue, which the client's `Queue` shares with the one in the BullMQ layer. */
-export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]>> extends QueueGetters<J, Events> {
+/**
+ * The methods that change a queue, which the client's `Queue` shares with the one in the BullMQ
+ * layer.
+ */
+export abstract class QueueBase<
+  J,
+  Events extends Record<keyof Events, Untyped[]>,
+> extends QueueGetters<J, Events> {
   readonly #producer = new JobProducer(this[internal.connection]);
   readonly #flows = new FlowWriter(this[internal.connection]);
 
@@ -68,7 +83,9 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
   }
 
   async resume(): Promise<void> {
-    await this[internal.connection].call("ResumeQueue", { queue: this.brokerName }).catch(ignoreNotFound);
+    await this[internal.connection]
+      .call("ResumeQueue", { queue: this.brokerName })
+      .catch(ignoreNotFound);
     notify(this, "resumed");
   }
 
@@ -76,7 +93,8 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
   async configure(settings: QueueSettings): Promise<void> {
     checkSettings(settings, "settings");
     const { keepCompleted, keepFailed, ...others } = settings;
-    if (settings.deadLetterQueue || settings.deadLetterJob) await this[internal.connection].require("dead_letters");
+    if (settings.deadLetterQueue || settings.deadLetterJob)
+      await this[internal.connection].require("dead_letters");
     await this[internal.update]({ maxCompleted: keepCompleted, maxFailed: keepFailed, ...others });
   }
 
@@ -99,7 +117,10 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
     return holdQueue(this[internal.connection], this.brokerName, durationMs);
   }
 
-  /** Ends `rateLimit`, and starts a new window for the workers' limiters. Returns 1 if jobs were being held back. */
+  /**
+   * Ends `rateLimit`, and starts a new window for the workers' limiters. Returns 1 if jobs were
+   * being held back.
+   */
   async removeRateLimitKey(): Promise<number> {
     const wasLimited = (await this.getRateLimitTtl()) > 0;
     const request = { queue: this.brokerName, durationMs: 0, resetWorkerLimits: true };
@@ -107,11 +128,18 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
     return wasLimited ? 1 : 0;
   }
 
-  /** Releases a deduplication ID, so that the next job with it is added. Returns 1 if it was in use, and otherwise 0. */
+  /**
+   * Releases a deduplication ID, so that the next job with it is added. Returns 1 if it was in use,
+   * and otherwise 0.
+   */
   async removeDeduplicationKey(deduplicationId: string): Promise<number> {
     text(deduplicationId, "id");
     const request = { queue: this.brokerName, deduplicationId };
-    return (await this[internal.connection].callOnce("ReleaseDeduplication", request).catch(ignoreNotFound))?.released
+    return (
+      await this[internal.connection]
+        .callOnce("ReleaseDeduplication", request)
+        .catch(ignoreNotFound)
+    )?.released
       ? 1
       : 0;
   }
@@ -120,10 +148,17 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
   async remove(id: string, { removeChildren = true } = {}): Promise<number> {
     const job = await this[internal.find](id, api.JobView.BASIC);
     if (job?.childCount && !removeChildren) {
-      throw new TypeError("options.removeChildren: must be true, because a job is always removed with its children");
+      throw new TypeError(
+        "options.removeChildren: must be true, because a job is always removed with its children",
+      );
     }
     try {
-      if (job) await removeJob(this[internal.connection], job.jobId, this[internal.keepsOutcomesForParents]);
+      if (job)
+        await removeJob(
+          this[internal.connection],
+          job.jobId,
+          this[internal.keepsOutcomesForParents],
+        );
     } catch (error) {
       if (hasReason(error, "JOB_ACTIVE")) return 0;
       throw error;
@@ -137,7 +172,10 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
     notify(this, "progress", id, progress);
   }
 
-  /** Appends a line to a job's log, keeps the last `keepLogs` lines, and returns the number of lines. */
+  /**
+   * Appends a line to a job's log, keeps the last `keepLogs` lines, and returns the number of
+   * lines.
+   */
   async addJobLog(id: string, line: string, keepLogs?: number): Promise<number> {
     return (await this.#reporter(id, keepLogs || undefined)).log(line);
   }
@@ -170,7 +208,9 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
     const children = jobs.filter((job) => "job" in job);
     if (!children.length) return this.#producer.addBulk(jobs as Spec[]);
     await this[internal.connection].require(...nodeFeatures(children));
-    const ids = (await this.#producer.addBulk(jobs.filter((job): job is Spec => !("job" in job)))).values();
+    const ids = (
+      await this.#producer.addBulk(jobs.filter((job): job is Spec => !("job" in job)))
+    ).values();
     const childIds = (await this.#flows.addBulk(children)).map(({ jobId }) => jobId).values();
     return jobs.map((job) => ("job" in job ? childIds : ids).next().value as string);
   }
@@ -179,14 +219,21 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
     await this[internal.connection].call("UpdateQueue", { queue: this.brokerName, config });
   }
 
-  protected async [internal.limitRate](max: number, windowMs: number, strict: boolean): Promise<void> {
+  protected async [internal.limitRate](
+    max: number,
+    windowMs: number,
+    strict: boolean,
+  ): Promise<void> {
     integer(0)(max, "max");
     milliseconds(windowMs, "duration");
     if (strict) await this[internal.connection].require("strict_rate_limits");
     await this[internal.update]({ rateLimit: { max, windowMs, strict } });
   }
 
-  /** Reports the jobs that were skipped. A request is not resent, because that could run a job twice. */
+  /**
+   * Reports the jobs that were skipped. A request is not resent, because that could run a job
+   * twice.
+   */
   protected async [internal.retryAll](
     options: RetryJobsOptions,
     { keepAttempts = false, cancelled = false, skipCompensated = false } = {},
@@ -194,9 +241,15 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
     checkRetryJobs(options, "options");
     if (keepAttempts) await this[internal.connection].require("job_controls");
     if (skipCompensated) await this[internal.connection].require("compensated_retries");
-    const failed = cancelled ? [api.JobState.FAILED, api.JobState.CANCELLED] : [api.JobState.FAILED];
+    const failed = cancelled
+      ? [api.JobState.FAILED, api.JobState.CANCELLED]
+      : [api.JobState.FAILED];
     const states = options.state === "completed" ? [api.JobState.COMPLETED] : failed;
-    const filter = { queue: this.brokerName, states, finishedBeforeAtMs: options.timestamp && options.timestamp + 1 };
+    const filter = {
+      queue: this.brokerName,
+      states,
+      finishedBeforeAtMs: options.timestamp && options.timestamp + 1,
+    };
     let pageToken = "";
     let skipped = 0;
     const compensated: string[] = [];
@@ -218,7 +271,10 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
       .catch(ignoreNotFound);
   }
 
-  /** Removes up to `limit` jobs that are older than `grace` milliseconds, and returns the broker's responses. */
+  /**
+   * Removes up to `limit` jobs that are older than `grace` milliseconds, and returns the broker's
+   * responses.
+   */
   protected async [internal.cleanJobs](
     grace: number,
     limit: number,
@@ -226,13 +282,21 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
   ): Promise<api.CleanQueueResponse[]> {
     milliseconds(grace, "grace");
     integer(0, Number.MAX_SAFE_INTEGER)(limit, "limit");
-    const request = { ...selection, queue: this.brokerName, olderThanMs: grace, pageToken: "", limit: 0 };
+    const request = {
+      ...selection,
+      queue: this.brokerName,
+      olderThanMs: grace,
+      pageToken: "",
+      limit: 0,
+    };
     const pages: api.CleanQueueResponse[] = [];
     let remaining = limit || Infinity;
     do {
       request.limit = Math.min(remaining, MAX_BATCH_ITEMS);
       // Resending after a lost response could remove more jobs than the limit allows.
-      const page = await this[internal.connection].callOnce("CleanQueue", request).catch(ignoreNotFound);
+      const page = await this[internal.connection]
+        .callOnce("CleanQueue", request)
+        .catch(ignoreNotFound);
       if (!page) break;
       pages.push(page);
       remaining -= page.removedCount;
@@ -253,13 +317,16 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
       removeSchedulers,
       keepForParent: this[internal.keepsOutcomesForParents],
     };
-    await this[internal.connection].collect("ObliterateQueue", request, () => []).catch(ignoreNotFound);
+    await this[internal.connection]
+      .collect("ObliterateQueue", request, () => [])
+      .catch(ignoreNotFound);
   }
 
   protected async [internal.findScheduler](name: string): Promise<api.Scheduler | undefined> {
     text(name, "id");
     return (
-      (await this[internal.connection].call("GetScheduler", { name }).catch(ignoreNotFound))?.scheduler ?? undefined
+      (await this[internal.connection].call("GetScheduler", { name }).catch(ignoreNotFound))
+        ?.scheduler ?? undefined
     );
   }
 
@@ -284,6 +351,10 @@ export abstract class QueueBase<J, Events extends Record<keyof Events, Untyped[]
   async #reporter(id: string, keepLines?: number): Promise<Reporter> {
     const job = await this[internal.find](id, api.JobView.BASIC);
     if (job) return new Reporter(this[internal.connection], job.jobId, undefined, keepLines);
-    throw new AnvilError({ code: status.NOT_FOUND, reason: "JOB_NOT_FOUND", message: `Missing key for job ${id}.` });
+    throw new AnvilError({
+      code: status.NOT_FOUND,
+      reason: "JOB_NOT_FOUND",
+      message: `Missing key for job ${id}.`,
+    });
   }
 }

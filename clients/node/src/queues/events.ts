@@ -32,7 +32,9 @@ const NOT_TRANSITIONS = [EventKind.DUPLICATE, EventKind.REMOVED, EventKind.SCHED
 
 /** The event stream that the client's `QueueEvents` shares with the one in the BullMQ layer. */
 // biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
-export abstract class QueueEventsBase<Events extends Record<keyof Events, Untyped[]>> extends EventEmitter<Events> {
+export abstract class QueueEventsBase<
+  Events extends Record<keyof Events, Untyped[]>,
+> extends EventEmitter<Events> {
   protected readonly [internal.connection]: Connection;
   readonly #queue: string;
   readonly #ready = new Deferred();
@@ -50,9 +52,14 @@ export abstract class QueueEventsBase<Events extends Record<keyof Events, Untype
     this[internal.connection] = new Connection(readSettings(connection));
   }
 
-  /** Resolves once the subscription has started, so that every later event is emitted. Before `run`, it only connects. */
+  /**
+   * Resolves once the subscription has started, so that every later event is emitted. Before `run`,
+   * it only connects.
+   */
   async waitUntilReady(): Promise<void> {
-    await (this.#running ? this.#ready.promise : this[internal.connection].call("GetServerInfo", {}));
+    await (this.#running
+      ? this.#ready.promise
+      : this[internal.connection].call("GetServerInfo", {}));
   }
 
   /** Starts the subscription if necessary, and resolves when it has been closed. */
@@ -83,13 +90,22 @@ export abstract class QueueEventsBase<Events extends Record<keyof Events, Untype
   }
 
   /** Returns the names under which an event is emitted, in order. */
-  protected [internal.namesOf]({ kind, matchedBy, state, previousState, finishReason }: Event): string[] {
+  protected [internal.namesOf]({
+    kind,
+    matchedBy,
+    state,
+    previousState,
+    finishReason,
+  }: Event): string[] {
     const name =
-      kind === EventKind.DUPLICATE && matchedBy === MatchedBy.DEDUPLICATION ? "deduplicated" : KIND_EVENTS[kind];
+      kind === EventKind.DUPLICATE && matchedBy === MatchedBy.DEDUPLICATION
+        ? "deduplicated"
+        : KIND_EVENTS[kind];
     const names = name ? [name] : [];
     const entered = STATE_EVENTS[state];
     if (entered && state !== previousState && !NOT_TRANSITIONS.includes(kind)) names.push(entered);
-    if (kind === EventKind.FAILED && finishReason === FinishReason.ATTEMPTS_EXHAUSTED) names.push("retries-exhausted");
+    if (kind === EventKind.FAILED && finishReason === FinishReason.ATTEMPTS_EXHAUSTED)
+      names.push("retries-exhausted");
     return names;
   }
 
@@ -121,7 +137,8 @@ export abstract class QueueEventsBase<Events extends Record<keyof Events, Untype
       if (gap) notify(this, "gap");
       for (const event of events) {
         for (const name of this[internal.namesOf](event)) this[internal.publish](name, event);
-        if (event.kind === EventKind.COMPLETED || event.kind === EventKind.FAILED) this.#finishCursor = event.cursor;
+        if (event.kind === EventKind.COMPLETED || event.kind === EventKind.FAILED)
+          this.#finishCursor = event.cursor;
       }
       if (this.#finishCursor && (this as EventEmitter).listenerCount("drained"))
         this.#drainCheck ??= this.#checkDrained();
@@ -131,14 +148,20 @@ export abstract class QueueEventsBase<Events extends Record<keyof Events, Untype
     return stream.ended;
   }
 
-  /** The broker logs no event when a queue becomes empty, so its counts are read after jobs have finished. */
+  /**
+   * The broker logs no event when a queue becomes empty, so its counts are read after jobs have
+   * finished.
+   */
   async #checkDrained(): Promise<void> {
     try {
       for (let cursor = this.#finishCursor; cursor; cursor = this.#finishCursor) {
         this.#finishCursor = undefined;
         const request = { queue: this.#queue, countDueAsWaiting: true };
-        const counts = (await this[internal.connection].call("GetQueue", request).catch(ignoreNotFound))?.queue?.counts;
-        if (!counts?.waiting && !counts?.active && !this.#finishCursor) notify(this, "drained", cursor);
+        const counts = (
+          await this[internal.connection].call("GetQueue", request).catch(ignoreNotFound)
+        )?.queue?.counts;
+        if (!counts?.waiting && !counts?.active && !this.#finishCursor)
+          notify(this, "drained", cursor);
       }
     } catch (error) {
       if (!this[internal.connection].closed) notifyDisconnected(this, error as Error);
@@ -148,6 +171,7 @@ export abstract class QueueEventsBase<Events extends Record<keyof Events, Untype
 }
 
 // biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
-export interface QueueEventsBase<Events extends Record<keyof Events, Untyped[]>> extends QueueEventsAliases {}
+export interface QueueEventsBase<Events extends Record<keyof Events, Untyped[]>>
+  extends QueueEventsAliases {}
 // biome-ignore-end lint/correctness/noUnusedVariables: See above.
 defineAliases(QueueEventsBase.prototype, QUEUE_EVENTS_ALIASES);

@@ -14,10 +14,14 @@ import { type BaseOptions, readSettings } from "../transport/settings";
 import { resolveRange, selectRange } from "./ranges";
 
 /** The states that have a method of their own, such as `getFailed`. */
-type ListedState = "waiting" | "prioritized" | "delayed" | "active" | "waiting-children" | "completed" | "failed";
+type ListedState =
+  "waiting" | "prioritized" | "delayed" | "active" | "waiting-children" | "completed" | "failed";
 
 export interface Metrics {
-  /** `count` is the total. The current minute, which started at `prevTS`, has `count` minus `prevCount` jobs. */
+  /**
+   * `count` is the total. The current minute, which started at `prevTS`, has `count` minus
+   * `prevCount` jobs.
+   */
   meta: { count: number; prevTS: number; prevCount: number };
   /** One count per finished minute, newest first. */
   data: number[];
@@ -26,9 +30,15 @@ export interface Metrics {
 
 const METRICS_HISTORY_MS = 86_400_000;
 
-/** The methods that read a queue, which the client's `Queue` shares with the one in the BullMQ layer. */
+/**
+ * The methods that read a queue, which the client's `Queue` shares with the one in the BullMQ
+ * layer.
+ */
 // biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
-export abstract class QueueGetters<J, Events extends Record<keyof Events, Untyped[]>> extends EventEmitter<Events> {
+export abstract class QueueGetters<
+  J,
+  Events extends Record<keyof Events, Untyped[]>,
+> extends EventEmitter<Events> {
   /** @internal The queue's jobs and the Bull Board adapter share this connection. */
   readonly [internal.connection]: Connection;
 
@@ -116,25 +126,44 @@ export abstract class QueueGetters<J, Events extends Record<keyof Events, Untype
   }
 
   /** Returns a range of log lines, as in `getJobs`, and the total number of lines. */
-  async getJobLogs(id: string, start = 0, end = -1, asc = true): Promise<{ logs: string[]; count: number }> {
+  async getJobLogs(
+    id: string,
+    start = 0,
+    end = -1,
+    asc = true,
+  ): Promise<{ logs: string[]; count: number }> {
     const jobId = (await this[internal.find](id, api.JobView.BASIC))?.jobId ?? id;
     if ((start !== 0 || end !== -1) && (await this[internal.connection].supports("ranges"))) {
-      const { total: count } = await this[internal.connection].call("ListJobLogs", { jobId, skip: MAX_STORED_LINES });
+      const { total: count } = await this[internal.connection].call("ListJobLogs", {
+        jobId,
+        skip: MAX_STORED_LINES,
+      });
       const [first, last] = resolveRange(start, Math.min(end, count - 1), count);
       if (last < first) return { logs: [], count };
       const request = { jobId, skip: asc ? first : count - 1 - last, pageSize: last - first + 1 };
-      const logs = (await this[internal.connection].call("ListJobLogs", request)).lines.map(({ line }) => line);
+      const logs = (await this[internal.connection].call("ListJobLogs", request)).lines.map(
+        ({ line }) => line,
+      );
       return { logs: asc ? logs : logs.reverse(), count };
     }
-    const lines = await this[internal.connection].collect("ListJobLogs", { jobId }, (page) => page.lines);
-    return { logs: selectRange(lines, start, end, asc).map(({ line }) => line), count: lines.length };
+    const lines = await this[internal.connection].collect(
+      "ListJobLogs",
+      { jobId },
+      (page) => page.lines,
+    );
+    return {
+      logs: selectRange(lines, start, end, asc).map(({ line }) => line),
+      count: lines.length,
+    };
   }
 
   /** Returns the ID of the job that holds a deduplication ID. */
   async getDeduplicationJobId(deduplicationId: string): Promise<string | null> {
     text(deduplicationId, "id");
     const request = { queue: this.brokerName, deduplicationId };
-    const jobId = (await this[internal.connection].call("GetDeduplication", request).catch(ignoreNotFound))?.jobId;
+    const jobId = (
+      await this[internal.connection].call("GetDeduplication", request).catch(ignoreNotFound)
+    )?.jobId;
     return jobId ? (await this[internal.find](jobId, api.JobView.BASIC))?.customId || jobId : null;
   }
 
@@ -157,7 +186,10 @@ export abstract class QueueGetters<J, Events extends Record<keyof Events, Untype
     return limit?.max ? { max: limit.max, duration: limit.windowMs } : null;
   }
 
-  /** Returns the milliseconds until a rate limit lets the next job start, or 0 if none is holding jobs back. */
+  /**
+   * Returns the milliseconds until a rate limit lets the next job start, or 0 if none is holding
+   * jobs back.
+   */
   async getRateLimitTtl(): Promise<number> {
     return Math.max(0, ((await this[internal.describe]())?.rateLimitedUntilAtMs ?? 0) - Date.now());
   }
@@ -179,15 +211,23 @@ export abstract class QueueGetters<J, Events extends Record<keyof Events, Untype
 
   async getWorkersCount(): Promise<number> {
     const request = { queue: this.brokerName, countOnly: true, pageSize: 1000 };
-    return this[internal.connection].sum("ListWorkers", request, (page) => page.count + page.workers.length);
+    return this[internal.connection].sum(
+      "ListWorkers",
+      request,
+      (page) => page.count + page.workers.length,
+    );
   }
 
-  /** Returns the numbers of jobs that finished per minute since the broker started, for up to 24 hours. */
+  /**
+   * Returns the numbers of jobs that finished per minute since the broker started, for up to 24
+   * hours.
+   */
   async getMetrics(state: FinishedState, start = 0, end = -1): Promise<Metrics> {
     checkFinishedState(state, "type");
     const request = { queue: this.brokerName, startAtMs: Date.now() - METRICS_HISTORY_MS };
     const points =
-      (await this[internal.connection].call("GetQueueMetrics", request).catch(ignoreNotFound))?.points ?? [];
+      (await this[internal.connection].call("GetQueueMetrics", request).catch(ignoreNotFound))
+        ?.points ?? [];
     const [current = 0, ...history] = points.map((point) => point[state]).reverse();
     const prevCount = history.reduce((total, count) => total + count, 0);
     return {
@@ -206,13 +246,19 @@ export abstract class QueueGetters<J, Events extends Record<keyof Events, Untype
     return findJob(this[internal.connection], this.brokerName, id, view);
   }
 
-  protected async [internal.describe](options: Request<"GetQueue"> = {}): Promise<api.Queue | undefined> {
+  protected async [internal.describe](
+    options: Request<"GetQueue"> = {},
+  ): Promise<api.Queue | undefined> {
     const request = { ...options, queue: this.brokerName };
-    return (await this[internal.connection].call("GetQueue", request).catch(ignoreNotFound))?.queue ?? undefined;
+    return (
+      (await this[internal.connection].call("GetQueue", request).catch(ignoreNotFound))?.queue ??
+      undefined
+    );
   }
 }
 
 // biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
-export interface QueueGetters<J, Events extends Record<keyof Events, Untyped[]>> extends QueueAliases {}
+export interface QueueGetters<J, Events extends Record<keyof Events, Untyped[]>>
+  extends QueueAliases {}
 // biome-ignore-end lint/correctness/noUnusedVariables: See above.
 defineAliases(QueueGetters.prototype, QUEUE_ALIASES);

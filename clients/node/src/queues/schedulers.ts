@@ -4,9 +4,15 @@ import { MAX_BATCH_ITEMS, MAX_SKIP } from "../transport/batches";
 import type { Connection } from "../transport/connection";
 import { resolveRange, selectRange } from "./ranges";
 
-export type SchedulerSelection = Pick<Init<api.ListSchedulersRequestRange>, "byNextTick" | "upcomingBeforeAtMs">;
+export type SchedulerSelection = Pick<
+  Init<api.ListSchedulersRequestRange>,
+  "byNextTick" | "upcomingBeforeAtMs"
+>;
 
-/** Returns whether BullMQ would have a delayed job for the scheduler. It has none while a run is waiting to start. */
+/**
+ * Returns whether BullMQ would have a delayed job for the scheduler. It has none while a run is
+ * waiting to start.
+ */
 export function hasNextRun({ nextTickAtMs, lastState }: api.Scheduler): boolean {
   return nextTickAtMs > 0 && lastState !== api.JobState.WAITING;
 }
@@ -31,7 +37,11 @@ export class SchedulerList {
     if ((start === 0 && end === -1) || !(await connection.supports("list_ranges"))) {
       return selectRange(await this.#all(), start, end, asc);
     }
-    const [first, last] = resolveRange(start, end, start < 0 || end < 0 ? await this.count() : Infinity);
+    const [first, last] = resolveRange(
+      start,
+      end,
+      start < 0 || end < 0 ? await this.count() : Infinity,
+    );
     const schedulers: api.Scheduler[] = [];
     for (let skip = first; skip <= last; skip = first + schedulers.length) {
       const range = { ...this.selection, skip, descending: !asc };
@@ -40,15 +50,22 @@ export class SchedulerList {
         range,
         pageSize: Math.min(last - skip + 1, MAX_BATCH_ITEMS),
       });
-      if (!page.schedulers.length || first + schedulers.push(...page.schedulers) >= page.total) break;
+      if (!page.schedulers.length || first + schedulers.push(...page.schedulers) >= page.total)
+        break;
     }
     return schedulers;
   }
 
   async #all(): Promise<api.Scheduler[]> {
     const { byNextTick, upcomingBeforeAtMs: before } = this.selection;
-    const all = await this.connection.collect("ListSchedulers", { queue: this.queue }, (page) => page.schedulers);
-    const selected = before ? all.filter((scheduler) => hasNextRun(scheduler) && scheduler.nextTickAtMs < before) : all;
+    const all = await this.connection.collect(
+      "ListSchedulers",
+      { queue: this.queue },
+      (page) => page.schedulers,
+    );
+    const selected = before
+      ? all.filter((scheduler) => hasNextRun(scheduler) && scheduler.nextTickAtMs < before)
+      : all;
     return byNextTick ? selected.sort((a, b) => a.nextTickAtMs - b.nextTickAtMs) : selected;
   }
 }

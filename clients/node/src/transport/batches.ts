@@ -7,8 +7,14 @@ export interface Sized {
   size: number;
 }
 
-/** Removes and returns the items for one request. The first item is included regardless of its size. */
-export function takeBatch<T extends Sized>(items: T[], maxItems = MAX_BATCH_ITEMS, maxBytes = MAX_BATCH_BYTES): T[] {
+/**
+ * Removes and returns the items for one request. The first item is included regardless of its size.
+ */
+export function takeBatch<T extends Sized>(
+  items: T[],
+  maxItems = MAX_BATCH_ITEMS,
+  maxBytes = MAX_BATCH_BYTES,
+): T[] {
   let count = 0;
   let bytes = 0;
   for (const { size } of items) {
@@ -24,7 +30,8 @@ export function totalSize(items: Sized[]): number {
 }
 
 export function* chunks<T>(items: T[], length = MAX_BATCH_ITEMS): Generator<T[]> {
-  for (let start = 0; start < items.length; start += length) yield items.slice(start, start + length);
+  for (let start = 0; start < items.length; start += length)
+    yield items.slice(start, start + length);
 }
 
 /** Skipping this many entries of a list only counts them. */

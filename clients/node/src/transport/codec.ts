@@ -6,12 +6,14 @@ export type Method = keyof Methods;
 export type Request<M extends Method> = Init<Methods[M][0]>;
 export type Response<M extends Method> = Methods[M][1];
 
-// protobufjs decodes 64-bit integers as Long objects. Its setting for plain numbers is global and would affect other
-// libraries in the process, so a private reader converts them instead.
+// protobufjs decodes 64-bit integers as Long objects. Its setting for plain numbers is global and
+// would affect other libraries in the process, so a private reader converts them instead.
 class NumberReader extends BufferReader {
   override int64(): Long {
     const value: Long | number = super.int64();
-    return (typeof value === "number" ? value : value.high * 2 ** 32 + (value.low >>> 0)) as unknown as Long;
+    return (typeof value === "number"
+      ? value
+      : value.high * 2 ** 32 + (value.low >>> 0)) as unknown as Long;
   }
 
   override uint64(): Long {
@@ -62,11 +64,17 @@ const statusTypes = parse(`
 `).root;
 
 export function decodeStatus(bytes: Buffer): Partial<ItemError> {
-  const { details } = decode<{ details: { type: string; value: Buffer }[] }>(statusTypes.lookupType("Status"), bytes);
+  const { details } = decode<{ details: { type: string; value: Buffer }[] }>(
+    statusTypes.lookupType("Status"),
+    bytes,
+  );
   const find = <T>(name: string) => {
     const detail = details.find(({ type }) => type.endsWith(`.${name}`));
     return detail && decode<T>(statusTypes.lookupType(name), detail.value);
   };
   const delay = find<{ delay?: { seconds: number; nanos: number } }>("RetryInfo")?.delay;
-  return { ...find<object>("ErrorInfo"), retryAfterMs: delay ? delay.seconds * 1000 + delay.nanos / 1e6 : 0 };
+  return {
+    ...find<object>("ErrorInfo"),
+    retryAfterMs: delay ? delay.seconds * 1000 + delay.nanos / 1e6 : 0,
+  };
 }

@@ -2,12 +2,24 @@ import { setMaxListeners } from "node:events";
 import { isIP } from "node:net";
 import { Client, connectivityState, Metadata, type StatusObject, status } from "@grpc/grpc-js";
 import { AsyncContext, Semaphore } from "../common/async";
-import { AnvilError, closedError, isTokenRefused, isTransient, rethrowInCaller } from "../common/errors";
+import {
+  AnvilError,
+  closedError,
+  isTokenRefused,
+  isTransient,
+  rethrowInCaller,
+} from "../common/errors";
 import { sleep } from "../common/timers";
 import { describeMethod, type Method, type Request, type Response } from "./codec";
 import { toError } from "./failures";
 import { type Feature, missingFeature } from "./features";
-import { certificatesVersion, isLocal, readCredentials, readToken, type Settings } from "./settings";
+import {
+  certificatesVersion,
+  isLocal,
+  readCredentials,
+  readToken,
+  type Settings,
+} from "./settings";
 
 const CHANNEL_OPTIONS = {
   "grpc.max_receive_message_length": 20 << 20,
@@ -24,12 +36,17 @@ const CHANNEL_OPTIONS = {
 
 /** How long `failFast` still retries, which is enough to replace one broken connection. */
 const FAIL_FAST_MS = 250;
-/** Further calls wait here, because the broker would reject a larger burst and each retry would add to its load. */
+/**
+ * Further calls wait here, because the broker would reject a larger burst and each retry would add
+ * to its load.
+ */
 const MAX_CALLS = 64;
 /** The limit for one outage, in case a proxy words each of its errors differently. */
 const MAX_REPORTED_CAUSES = 20;
 
-type PagedMethod = { [M in Method]: Response<M> extends { nextPageToken: string } ? M : never }[Method];
+type PagedMethod = {
+  [M in Method]: Response<M> extends { nextPageToken: string } ? M : never;
+}[Method];
 
 export interface Stream<M extends Method> {
   write(request: Request<M>): void;
@@ -43,13 +60,21 @@ export interface Stream<M extends Method> {
 }
 
 function warnOfLaterCause(error: Error): void {
-  const summary = isTokenRefused(error) ? "The broker refuses to reconnect" : "Still reconnecting to the broker";
+  const summary = isTokenRefused(error)
+    ? "The broker refuses to reconnect"
+    : "Still reconnecting to the broker";
   process.emitWarning(`${summary}: ${error.message}`, "AnvilMQWarning");
 }
 
-/** A gRPC channel with authentication, error conversion and retries. Deadlines are Unix times in milliseconds. */
+/**
+ * A gRPC channel with authentication, error conversion and retries. Deadlines are Unix times in
+ * milliseconds.
+ */
 export class Connection {
-  /** Clients share a socket, so their callbacks would otherwise run in the context of whichever call opened it. */
+  /**
+   * Clients share a socket, so their callbacks would otherwise run in the context of whichever call
+   * opened it.
+   */
   context = new AsyncContext();
   readonly #calls = new Semaphore(MAX_CALLS);
   #lastResponseAt = 0;
@@ -81,16 +106,23 @@ export class Connection {
     return Date.now() + this.settings.timeout;
   }
 
-  /** Returns whether the broker has a feature. A missing one is checked again, because the broker can be upgraded. */
+  /**
+   * Returns whether the broker has a feature. A missing one is checked again, because the broker
+   * can be upgraded.
+   */
   async supports(feature: Feature): Promise<boolean> {
     if (this.#features.includes(feature)) return true;
     await this.#readFeatures();
     return this.#features.includes(feature);
   }
 
-  /** Rejects if the broker is too old for a feature, because it would ignore the fields that belong to it. */
+  /**
+   * Rejects if the broker is too old for a feature, because it would ignore the fields that belong
+   * to it.
+   */
   async require(...features: Feature[]): Promise<void> {
-    for (const feature of features) if (!(await this.supports(feature))) throw missingFeature(feature);
+    for (const feature of features)
+      if (!(await this.supports(feature))) throw missingFeature(feature);
   }
 
   /** Sends a request that is safe to repeat, and retries transient failures. */
@@ -99,14 +131,21 @@ export class Connection {
     return deadline === undefined ? this.#inTurn(send) : send(deadline);
   }
 
-  /** Sends a request that is not safe to repeat. A harmless request goes first, to wait for the end of any outage. */
+  /**
+   * Sends a request that is not safe to repeat. A harmless request goes first, to wait for the end
+   * of any outage.
+   */
   async callOnce<M extends Method>(method: M, request: Request<M>): Promise<Response<M>> {
     await this.#readFeatures();
     return this.#inTurn((deadline) => this.send(method, request, deadline));
   }
 
   /** Sends a request at once, without retrying it. */
-  send<M extends Method>(method: M, request: Request<M>, deadline = this.deadline()): Promise<Response<M>> {
+  send<M extends Method>(
+    method: M,
+    request: Request<M>,
+    deadline = this.deadline(),
+  ): Promise<Response<M>> {
     return new Promise<Response<M>>((resolve, reject) => {
       this.#client.makeUnaryRequest(
         ...describeMethod(method),
@@ -150,7 +189,10 @@ export class Connection {
     request: Request<M>,
     count: (page: Response<M>) => number,
   ): Promise<number> {
-    return (await this.collect(method, request, (page) => [count(page)])).reduce((total, part) => total + part, 0);
+    return (await this.collect(method, request, (page) => [count(page)])).reduce(
+      (total, part) => total + part,
+      0,
+    );
   }
 
   stream<M extends Method>(method: M, onResponse: (response: Response<M>) => void): Stream<M> {
@@ -169,7 +211,8 @@ export class Connection {
         call.off("data", onData).cancel();
       };
     });
-    const cancel = (message: string) => finish(new AnvilError({ message: `${this.settings.address}: ${message}` }));
+    const cancel = (message: string) =>
+      finish(new AnvilError({ message: `${this.settings.address}: ${message}` }));
     signal.addEventListener("abort", onClose);
     call.on("data", onData);
     call.on("error", (error: Error & StatusObject) => finish(this.#toError(error)));
@@ -185,7 +228,8 @@ export class Connection {
         return await send();
       } catch (error) {
         if (!isTransient(error)) throw error;
-        const failsFast = this.settings.failFast && (error as AnvilError).code === status.UNAVAILABLE;
+        const failsFast =
+          this.settings.failFast && (error as AnvilError).code === status.UNAVAILABLE;
         const giveUpAt = failsFast ? Math.min(deadline, startedAt + FAIL_FAST_MS) : deadline;
         await this.#backOff(startedAt, error, giveUpAt);
         if (Date.now() >= giveUpAt) throw error;
@@ -194,10 +238,11 @@ export class Connection {
   }
 
   /**
-   * Calls `run` again whenever its stream ends, until the connection is closed. `onOutage` is called once per outage,
-   * and each later cause of that outage is printed as a warning.
+   * Calls `run` again whenever its stream ends, until the connection is closed. `onOutage` is
+   * called once per outage, and each later cause of that outage is printed as a warning.
    *
-   * Rejects if reconnecting cannot help. Credentials that worked before are retried, because they may be in rotation.
+   * Rejects if reconnecting cannot help. Credentials that worked before are retried, because they
+   * may be in rotation.
    */
   async keepStreaming(
     run: (onOpen: () => void) => Promise<AnvilError>,
@@ -239,29 +284,48 @@ export class Connection {
     return this.#featuresRequest.catch(rethrowInCaller);
   }
 
-  /** Waits for a free slot. Time spent behind calls that received a response does not count toward the timeout. */
+  /**
+   * Waits for a free slot. Time spent behind calls that received a response does not count toward
+   * the timeout.
+   */
   #inTurn<T>(send: (deadline: number) => Promise<T>): Promise<T> {
     if (this.settings.failFast) return send(this.deadline());
     const queuedAt = Date.now();
-    return this.#calls.run(() => send(Math.max(queuedAt, this.#lastResponseAt) + this.settings.timeout));
+    return this.#calls.run(() =>
+      send(Math.max(queuedAt, this.#lastResponseAt) + this.settings.timeout),
+    );
   }
 
-  /** The delay grows with the length of the outage, so clients recover quickly from a short restart. */
+  /**
+   * The delay grows with the length of the outage, so clients recover quickly from a short restart.
+   */
   async #backOff(outageStartedAt: number, error: unknown, deadline = Infinity): Promise<void> {
     this.#reloadCertificates();
     const windowMs = Math.min(2000, Math.max(200, (Date.now() - outageStartedAt) / 2));
-    const delayMs = Math.random() * windowMs + (error instanceof AnvilError ? error.retryAfterMs : 0);
-    // Timers can fire slightly early. A retry just before the deadline would replace the real error with a timeout.
+    const delayMs =
+      Math.random() * windowMs + (error instanceof AnvilError ? error.retryAfterMs : 0);
+    // Timers can fire slightly early. A retry just before the deadline would replace the real error
+    // with a timeout.
     const remainingMs = Math.max(0, deadline - Date.now()) + 5;
-    await sleep(Math.min(delayMs, remainingMs), undefined, { signal: this.#closing.signal }).catch(() => {});
+    await sleep(Math.min(delayMs, remainingMs), undefined, { signal: this.#closing.signal }).catch(
+      () => {},
+    );
   }
 
   #createClient(): Client {
-    const options = { ...CHANNEL_OPTIONS, "grpc.enable_http_proxy": isLocal(this.settings) ? 0 : 1 };
+    const options = {
+      ...CHANNEL_OPTIONS,
+      "grpc.enable_http_proxy": isLocal(this.settings) ? 0 : 1,
+    };
     const { address } = this.settings;
-    // For an IP address, the DNS resolver waits for a global timer, which an application's tests may have replaced.
+    // For an IP address, the DNS resolver waits for a global timer, which an application's tests
+    // may have replaced.
     const version = isIP(address.replace(/^\[|\]?:\d+$/g, ""));
-    return new Client(`${version ? `ipv${version}` : "dns"}:${address}`, readCredentials(this.settings), options);
+    return new Client(
+      `${version ? `ipv${version}` : "dns"}:${address}`,
+      readCredentials(this.settings),
+      options,
+    );
   }
 
   #reloadCertificates(): void {

@@ -48,10 +48,15 @@ export function missingFeature(feature: Feature): AnvilError {
 export function policyFeatures(policy: Init<JobPolicy> | null | undefined): Feature[] {
   if (!policy) return [];
   const hasCount = (policy.keepCompleted ?? policy.keepFailed) !== undefined;
-  return hasCount || policy.retainCompletedMs === -1 || policy.retainFailedMs === -1 ? ["retention_counts"] : [];
+  return hasCount || policy.retainCompletedMs === -1 || policy.retainFailedMs === -1
+    ? ["retention_counts"]
+    : [];
 }
 
-/** Returns the features that are needed to add or store a graph. An older broker rejects newer references by itself. */
+/**
+ * Returns the features that are needed to add or store a graph. An older broker rejects newer
+ * references by itself.
+ */
 export function graphFeatures({
   steps = [],
   finallySteps = [],
@@ -68,9 +73,14 @@ export function graphFeatures({
   const specs = [...steps, ...finallySteps].flatMap((step) => step.job ?? []);
   const features: Feature[] = [isComposed ? "graph_composition" : "graphs"];
   if (resultJson) features.push("graph_results");
-  if ([...steps, ...finallySteps].some(({ when }) => when?.all?.length || when?.greaterThanJson || when?.lessThanJson))
+  if (
+    [...steps, ...finallySteps].some(
+      ({ when }) => when?.all?.length || when?.greaterThanJson || when?.lessThanJson,
+    )
+  )
     features.push("compound_conditions");
-  if ([...steps, ...finallySteps].some(({ when }) => when?.any?.length)) features.push("any_conditions");
+  if ([...steps, ...finallySteps].some(({ when }) => when?.any?.length))
+    features.push("any_conditions");
   return [...features, ...specFeatures([{ matchKeyOnly }, ...specs])];
 }
 

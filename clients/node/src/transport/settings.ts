@@ -2,23 +2,39 @@ import { readFileSync, statSync } from "node:fs";
 import { type ChannelCredentials, credentials } from "@grpc/grpc-js";
 import { boolean, integer, shape, text } from "../common/validation";
 
-/** The broker's address and the client's credentials. Unset options are read from the environment. */
+/**
+ * The broker's address and the client's credentials. Unset options are read from the environment.
+ */
 export interface ConnectionOptions {
-  /** `host:port`, or `anvilmqs://host:port` for TLS. Defaults to ANVILMQ_URL, and then to `localhost:50051`. */
+  /**
+   * `host:port`, or `anvilmqs://host:port` for TLS. Defaults to ANVILMQ_URL, and then to
+   * `localhost:50051`.
+   */
   url?: string;
   /** Bearer token. Defaults to ANVILMQ_TOKEN. */
   token?: string;
   /** A token file, which is read for each new request or stream. Defaults to ANVILMQ_TOKEN_FILE. */
   tokenFile?: string;
-  /** CA certificates to trust. Defaults to ANVILMQ_CA_FILE, and then to Node's root certificates. */
+  /**
+   * CA certificates to trust. Defaults to ANVILMQ_CA_FILE, and then to Node's root certificates.
+   */
   caFile?: string;
   /** Certificate for mutual TLS. Defaults to ANVILMQ_CLIENT_CERT_FILE. */
   clientCertFile?: string;
-  /** Private key for mutual TLS. Defaults to ANVILMQ_CLIENT_KEY_FILE, and then to the certificate file. */
+  /**
+   * Private key for mutual TLS. Defaults to ANVILMQ_CLIENT_KEY_FILE, and then to the certificate
+   * file.
+   */
   clientKeyFile?: string;
-  /** How long to retry a request while the broker is unavailable, in milliseconds. Defaults to 30,000. */
+  /**
+   * How long to retry a request while the broker is unavailable, in milliseconds. Defaults to
+   * 30,000.
+   */
   timeout?: number;
-  /** Reject a request almost at once if the broker is unreachable, instead of retrying it until the timeout. */
+  /**
+   * Reject a request almost at once if the broker is unreachable, instead of retrying it until the
+   * timeout.
+   */
   failFast?: boolean;
 }
 
@@ -35,7 +51,9 @@ export interface Settings extends ConnectionOptions {
   timeout: number;
 }
 
-/** The broker recognizes a resent batch for 10 minutes. Resending it later could add its jobs twice. */
+/**
+ * The broker recognizes a resent batch for 10 minutes. Resending it later could add its jobs twice.
+ */
 export const MAX_TIMEOUT_MS = 540_000;
 export const DEFAULT_TIMEOUT_MS = 30_000;
 const URL_PATTERN = /^(?:(anvilmqs?):\/\/)?([\w.-]+|\[[\da-f:.]+\])(?::(\d+))?\/?$/i;
@@ -59,7 +77,14 @@ const checkOptions = shape<ConnectionOptions>(
     timeout: integer(1, MAX_TIMEOUT_MS),
     failFast: boolean,
   },
-  { hints: { host: USE_URL, port: USE_URL, password: "Use token or tokenFile", tls: "Use an anvilmqs:// URL" } },
+  {
+    hints: {
+      host: USE_URL,
+      port: USE_URL,
+      password: "Use token or tokenFile",
+      tls: "Use an anvilmqs:// URL",
+    },
+  },
 );
 
 export function readSettings(connection: BaseOptions["connection"]): Settings {
@@ -70,7 +95,9 @@ export function readSettings(connection: BaseOptions["connection"]): Settings {
   const [, scheme, host, port = "50051"] = URL_PATTERN.exec(url.trim()) ?? [];
   if (!host || Number(port) < 1 || Number(port) > 65_535) {
     const source = options.url ? "connection.url" : "ANVILMQ_URL";
-    throw new TypeError(`${source}: must be host:port, anvilmq://host:port or anvilmqs://host:port`);
+    throw new TypeError(
+      `${source}: must be host:port, anvilmq://host:port or anvilmqs://host:port`,
+    );
   }
   const tls = scheme?.toLowerCase() === "anvilmqs";
   if (!tls && (options.caFile || options.clientCertFile || options.clientKeyFile)) {
@@ -90,26 +117,39 @@ export function readSettings(connection: BaseOptions["connection"]): Settings {
   };
 }
 
-/** Makes calls wait as long as possible for the end of an outage, unless the options have a timeout. */
+/**
+ * Makes calls wait as long as possible for the end of an outage, unless the options have a timeout.
+ */
 export function withLongTimeout(connection: BaseOptions["connection"]): BaseOptions["connection"] {
   const options = typeof connection === "string" ? { url: connection } : (connection ?? {});
   checkOptions(options, "connection");
   return { ...options, timeout: options.timeout ?? MAX_TIMEOUT_MS };
 }
 
-/** Returns whether the broker is this machine or a Kubernetes Service, which an HTTP proxy cannot reach. */
+/**
+ * Returns whether the broker is this machine or a Kubernetes Service, which an HTTP proxy cannot
+ * reach.
+ */
 export function isLocal({ address }: Settings): boolean {
-  return /^(127(\.\d+){3}|\[[0:]+1\]|(.+\.)?localhost|.+\.(svc|cluster\.local))\.?:\d+$/i.test(address);
+  return /^(127(\.\d+){3}|\[[0:]+1\]|(.+\.)?localhost|.+\.(svc|cluster\.local))\.?:\d+$/i.test(
+    address,
+  );
 }
 
 export function readToken(settings: Settings): string | undefined {
   const token = settings.token || readFile(settings, "tokenFile")?.toString();
-  if (token !== undefined) checkToken(token, settings.token ? "ANVILMQ_TOKEN" : "connection.tokenFile");
+  if (token !== undefined)
+    checkToken(token, settings.token ? "ANVILMQ_TOKEN" : "connection.tokenFile");
   return token?.trim();
 }
 
 /** Returns a value that changes whenever one of the TLS files does. */
-export function certificatesVersion({ tls, caFile, clientCertFile, clientKeyFile }: Settings): string {
+export function certificatesVersion({
+  tls,
+  caFile,
+  clientCertFile,
+  clientKeyFile,
+}: Settings): string {
   const paths = tls ? [caFile, clientCertFile, clientKeyFile] : [];
   return paths.map((path) => path && statSync(path, { throwIfNoEntry: false })?.ctimeMs).join();
 }
@@ -125,15 +165,23 @@ export function readCredentials(settings: Settings): ChannelCredentials {
   try {
     return credentials.createSsl(roots, key, certificate);
   } catch (cause) {
-    throw new TypeError("connection.clientCertFile: must be a PEM certificate that matches clientKeyFile", { cause });
+    throw new TypeError(
+      "connection.clientCertFile: must be a PEM certificate that matches clientKeyFile",
+      { cause },
+    );
   }
 }
 
-function readFile(settings: Settings, option: keyof Settings & `${string}File`): Buffer | undefined {
+function readFile(
+  settings: Settings,
+  option: keyof Settings & `${string}File`,
+): Buffer | undefined {
   const path = settings[option];
   try {
     return path ? readFileSync(path) : undefined;
   } catch (cause) {
-    throw new TypeError(`connection.${option}: cannot be read (${(cause as Error).message})`, { cause });
+    throw new TypeError(`connection.${option}: cannot be read (${(cause as Error).message})`, {
+      cause,
+    });
   }
 }

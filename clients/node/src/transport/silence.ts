@@ -1,8 +1,9 @@
-// Detects a stream that will never respond. Keepalive pings cannot, because a proxy responds to them itself.
+// Detects a stream that will never respond. Keepalive pings cannot, because a proxy responds to
+// them itself.
 //
-// Time alone cannot distinguish such a stream from a slow broker, to which resending would add load. An overdue stream
-// therefore causes one unary call, the probe. It is replaced only if the broker responds to the probe alone, or
-// if the probe fails.
+// Time alone cannot distinguish such a stream from a slow broker, to which resending would add
+// load. An overdue stream therefore causes one unary call, the probe. It is replaced only if the
+// broker responds to the probe alone, or if the probe fails.
 import { AnvilError, hasReason } from "../common/errors";
 import { nextIteration, performance, setTimeout, sleep } from "../common/timers";
 import type { Connection } from "./connection";
@@ -66,10 +67,12 @@ export class SilenceWatch {
   async #check(isStillWaiting: () => boolean): Promise<void> {
     const startedAt = performance.now();
     for (;;) {
-      const error = await this.connection.send("GetServerInfo", {}, Date.now() + PROBE_TIMEOUT_MS).then(
-        () => undefined,
-        (failure: AnvilError) => failure,
-      );
+      const error = await this.connection
+        .send("GetServerInfo", {}, Date.now() + PROBE_TIMEOUT_MS)
+        .then(
+          () => undefined,
+          (failure: AnvilError) => failure,
+        );
       if (!isStillWaiting()) return;
       if (!error) break;
       if (!isSlow(error)) return this.listener.onSilence(error);
@@ -90,7 +93,10 @@ function isSlow(error: unknown): boolean {
   return hasReason(error, "DEADLINE_EXCEEDED", "OVERLOADED");
 }
 
-/** Waits without keeping the process alive, and then reads any response that a blocked event loop has left unread. */
+/**
+ * Waits without keeping the process alive, and then reads any response that a blocked event loop
+ * has left unread.
+ */
 async function pause(delayMs: number): Promise<void> {
   await sleep(delayMs, undefined, { ref: false });
   await nextIteration();

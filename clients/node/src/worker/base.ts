@@ -17,7 +17,12 @@ import { holdQueue } from "../producer/queue-limits";
 import { Connection } from "../transport/connection";
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS, readSettings } from "../transport/settings";
 import { Claims } from "./claims";
-import { checkConcurrency, toHolderSettings, toSessionOptions, type WorkerOptions } from "./options";
+import {
+  checkConcurrency,
+  toHolderSettings,
+  toSessionOptions,
+  type WorkerOptions,
+} from "./options";
 import { MAX_WAIT_MS, Prefetch } from "./prefetch";
 import { Session } from "./session";
 
@@ -25,7 +30,10 @@ export type AnyProcessor<J> = (job: J, token: string, signal: AbortSignal) => un
 
 const HISTORY_TIMEOUT_MS = 1000;
 
-/** The ID starts with the host or pod name, because attempts keep only the ID after their worker has gone. */
+/**
+ * The ID starts with the host or pod name, because attempts keep only the ID after their worker has
+ * gone.
+ */
 function newWorkerId(suffix: string): string {
   const host = hostname()
     .replace(/[^a-z\d.-]/gi, "")
@@ -64,7 +72,12 @@ export abstract class WorkerBase<
   #closeDeadline: number | undefined;
 
   /** The options must have been checked. `queue` is the broker's name for the queue. */
-  constructor(queue: string, processor: AnyProcessor<J> | undefined, options: WorkerOptions, idSuffix = "") {
+  constructor(
+    queue: string,
+    processor: AnyProcessor<J> | undefined,
+    options: WorkerOptions,
+    idSuffix = "",
+  ) {
     super();
     this.id = newWorkerId(idSuffix);
     this.#queue = queue;
@@ -72,9 +85,15 @@ export abstract class WorkerBase<
     this.#processor = processor;
     this.#concurrency = options.concurrency ?? 1;
     // A prefetched job would count toward the rate limit before it starts.
-    this.#prefetch = new Prefetch(this.#concurrency, options.limiter ? 0 : (options.prefetch ?? undefined));
+    this.#prefetch = new Prefetch(
+      this.#concurrency,
+      options.limiter ? 0 : (options.prefetch ?? undefined),
+    );
     // A worker must keep trying to report its outcomes.
-    this[internal.connection] = new Connection({ ...readSettings(options.connection), failFast: false });
+    this[internal.connection] = new Connection({
+      ...readSettings(options.connection),
+      failFast: false,
+    });
     const holder: Holder = {
       ...toHolderSettings(options),
       connection: this[internal.connection],
@@ -101,7 +120,8 @@ export abstract class WorkerBase<
       onOutage: (error) => notifyDisconnected(this, error),
       onDeliveries: (attempts) => this.#onDeliveries(attempts),
       onSettled: (attempt, state) => this.#onSettled(attempt, state),
-      onLeaseLost: ({ job, interruption }) => job && this[internal.onInterrupted](job, interruption as AnvilError),
+      onLeaseLost: ({ job, interruption }) =>
+        job && this[internal.onInterrupted](job, interruption as AnvilError),
       onRenewed: (attempts) => this.#onRenewed(attempts),
       onNotices: (stalls, failures) => this.#onNotices(stalls, failures),
       onRoundTrip: (elapsedMs) => this.#prefetch.recordRoundTrip(elapsedMs),
@@ -137,7 +157,10 @@ export abstract class WorkerBase<
     return this.#paused;
   }
 
-  /** Stops taking jobs, and waits for the running ones unless `doNotWaitActive` is set. Other workers are not affected. */
+  /**
+   * Stops taking jobs, and waits for the running ones unless `doNotWaitActive` is set. Other
+   * workers are not affected.
+   */
   async pause(doNotWaitActive = false): Promise<void> {
     if (this.#paused) return;
     this.#paused = true;
@@ -178,7 +201,8 @@ export abstract class WorkerBase<
   /**
    * Stops taking jobs, waits for the running ones and reports their outcomes.
    *
-   * @param force Abort the running jobs and return them to the queue. This also speeds up an earlier call.
+   * @param force Abort the running jobs and return them to the queue. This also speeds up an
+   *   earlier call.
    */
   async close(force = false): Promise<void> {
     boolean(force, "force");
@@ -210,7 +234,10 @@ export abstract class WorkerBase<
     return false;
   }
 
-  /** Whether a forced close leaves the running jobs to stall, instead of returning them to the queue. */
+  /**
+   * Whether a forced close leaves the running jobs to stall, instead of returning them to the
+   * queue.
+   */
   protected get [internal.abandonsJobs](): boolean {
     return false;
   }
@@ -231,14 +258,19 @@ export abstract class WorkerBase<
 
   /** Starts taking jobs, and resolves when the worker has closed. */
   protected async [internal.start](): Promise<void> {
-    if (!this.#processor) throw new Error("No process function is defined. Pass a processor, or call getNextJob.");
+    if (!this.#processor)
+      throw new Error("No process function is defined. Pass a processor, or call getNextJob.");
     if (!this.#started) this[internal.connection].context = new AsyncContext();
     this.#started = true;
     this.#session.updateCredit();
     await this[internal.connect]();
   }
 
-  protected async [internal.claim](token: string, block: boolean, waitMs: number): Promise<J | undefined> {
+  protected async [internal.claim](
+    token: string,
+    block: boolean,
+    waitMs: number,
+  ): Promise<J | undefined> {
     // The session declares the worker's limiter.
     await this.waitUntilReady().catch((error) => this.#closing || Promise.reject(error));
     if (this.#paused || this.#closing) return undefined;
@@ -273,12 +305,17 @@ export abstract class WorkerBase<
   }
 
   #fillSlots(): void {
-    // Read the clock once. A job that has a free slot must not be released because an earlier one blocked the loop.
+    // Read the clock once. A job that has a free slot must not be released because an earlier one
+    // blocked the loop.
     const now = performance.now();
-    while (this.#waiting.length && this.#busySlots < this.#concurrency) void this.#runSlot(this.#takeNext(now));
+    while (this.#waiting.length && this.#busySlots < this.#concurrency)
+      void this.#runSlot(this.#takeNext(now));
   }
 
-  /** Runs jobs until none is waiting. A slot stays busy until its processor returns, even if the lease is lost. */
+  /**
+   * Runs jobs until none is waiting. A slot stays busy until its processor returns, even if the
+   * lease is lost.
+   */
   async #runSlot(first: Attempt | undefined): Promise<void> {
     this.#busySlots++;
     let now = performance.now();
@@ -291,7 +328,8 @@ export abstract class WorkerBase<
       let result: unknown;
       let failure: { thrown: unknown } | undefined;
       try {
-        if (attempt.delivery.attempt > 1 || attempt.delivery.scheduler) await this.#readHistory(attempt);
+        if (attempt.delivery.attempt > 1 || attempt.delivery.scheduler)
+          await this.#readHistory(attempt);
         if (this.#forced) break;
         result = await this[internal.connection].context.run(this.#process.bind(this, attempt));
         attempt.job.returnvalue = result;
@@ -304,7 +342,8 @@ export abstract class WorkerBase<
       if (this.#forced) break;
       if (attempt.moved && (await attempt.moved)) this.#session.held.delete(attempt.leaseToken);
       else if (failure) {
-        if (!(await attempt.recordThrown(failure.thrown))) this.#session.held.delete(attempt.leaseToken);
+        if (!(await attempt.recordThrown(failure.thrown)))
+          this.#session.held.delete(attempt.leaseToken);
       } else if (!attempt.isSuspended) {
         attempt.complete(result);
         if (attempt.error instanceof TypeError && this[internal.retriesUnserializable])
@@ -322,10 +361,16 @@ export abstract class WorkerBase<
     const processor = this.#processor as AnyProcessor<J>;
     const job = this.#activate(attempt);
     const signal = processor.length > 2 ? attempt.signal : undefined;
-    const run = () => attempt.run(processor.bind(undefined, job, attempt.token, signal as AbortSignal));
+    const run = () =>
+      attempt.run(processor.bind(undefined, job, attempt.token, signal as AbortSignal));
     const { telemetry, name } = this.#options;
     if (!telemetry) return run();
-    return traceRun(telemetry, attempt.job, { "bullmq.worker.id": this.id, "bullmq.worker.name": name }, run);
+    return traceRun(
+      telemetry,
+      attempt.job,
+      { "bullmq.worker.id": this.id, "bullmq.worker.name": name },
+      run,
+    );
   }
 
   #activate(attempt: Attempt): J {
@@ -335,7 +380,10 @@ export abstract class WorkerBase<
     return job;
   }
 
-  /** Loads the errors of earlier attempts, and the scheduler. The job runs without them if they cannot be read promptly. */
+  /**
+   * Loads the errors of earlier attempts, and the scheduler. The job runs without them if they
+   * cannot be read promptly.
+   */
   async #readHistory(attempt: Attempt): Promise<void> {
     if (!this.#canReadJobs) return;
     try {
@@ -343,13 +391,17 @@ export abstract class WorkerBase<
       const name = this[internal.readsSchedulers] && attempt.delivery.scheduler;
       if (name)
         attempt.scheduler = (
-          await this[internal.connection].send("GetScheduler", { name }, deadline).catch(() => undefined)
+          await this[internal.connection]
+            .send("GetScheduler", { name }, deadline)
+            .catch(() => undefined)
         )?.scheduler;
       if (attempt.delivery.attempt < 2) return;
       attempt.history =
-        (await this[internal.connection].send("GetJob", { jobId: attempt.jobId }, deadline)).job ?? undefined;
+        (await this[internal.connection].send("GetJob", { jobId: attempt.jobId }, deadline)).job ??
+        undefined;
     } catch (error) {
-      if (error instanceof AnvilError && error.code === status.PERMISSION_DENIED) this.#canReadJobs = false;
+      if (error instanceof AnvilError && error.code === status.PERMISSION_DENIED)
+        this.#canReadJobs = false;
     }
   }
 
@@ -358,7 +410,9 @@ export abstract class WorkerBase<
     return this.#waiting.shift();
   }
 
-  /** Releases jobs from the front of the buffer until it starts with one that should still run here. */
+  /**
+   * Releases jobs from the front of the buffer until it starts with one that should still run here.
+   */
   #releaseWaiting(now: number): void {
     for (let attempt = this.#waiting[0]; attempt; attempt = this.#waiting[0]) {
       if (now - attempt.receivedAt > MAX_WAIT_MS) this.#prefetch.suspend();
@@ -376,8 +430,12 @@ export abstract class WorkerBase<
   #onSettled(attempt: Attempt, state: api.JobState): void {
     const job: J | undefined = attempt.job;
     if (!job) return;
-    if (state === api.JobState.CANCELLED) attempt.interrupt("CANCEL_REQUESTED", "the job was cancelled");
-    if (state === api.JobState.CANCELLED || attempt.settlement?.outcome === api.SettleOutcome.RELEASE) {
+    if (state === api.JobState.CANCELLED)
+      attempt.interrupt("CANCEL_REQUESTED", "the job was cancelled");
+    if (
+      state === api.JobState.CANCELLED ||
+      attempt.settlement?.outcome === api.SettleOutcome.RELEASE
+    ) {
       if (attempt.interruption) this[internal.onInterrupted](job, attempt.interruption);
       return;
     }
@@ -393,7 +451,10 @@ export abstract class WorkerBase<
   }
 
   #onNotices(stalls: api.Job[], failures: api.Job[]): void {
-    const stalled = [...stalls, ...failures.filter(({ finishReason }) => finishReason === api.FinishReason.STALLED)];
+    const stalled = [
+      ...stalls,
+      ...failures.filter(({ finishReason }) => finishReason === api.FinishReason.STALLED),
+    ];
     for (const id of new Set(stalled.map(({ jobId, customId }) => customId || jobId)))
       notify(this, "stalled", id, "active");
     for (const fields of failures) {
@@ -410,7 +471,12 @@ export abstract class WorkerBase<
 
   #onActivity(): void {
     this.#releaseWaiting(performance.now());
-    if (!this.#drained && (this as Emitter).listenerCount("drained") && this.#session.checkStarved()) this.#onDrained();
+    if (
+      !this.#drained &&
+      (this as Emitter).listenerCount("drained") &&
+      this.#session.checkStarved()
+    )
+      this.#onDrained();
     if (this.#idle && this.#isIdle()) this.#idle.resolve();
     this.#disconnectIfDrained();
   }
@@ -427,11 +493,13 @@ export abstract class WorkerBase<
 
   #disconnectIfDrained(): void {
     if (!this.#closing || (this.#busySlots && !this.#forced)) return;
-    // The compatibility layers use the longest timeout by default, which must not hold up a shutdown.
+    // The compatibility layers use the longest timeout by default, which must not hold up a
+    // shutdown.
     const { timeout } = this[internal.connection].settings;
     // If the worker left now, its finished jobs would wait for the whole period and then run again.
     if (!this.#forced && this.#session.isInRestartGrace) this.#closeDeadline = undefined;
-    this.#closeDeadline ??= Date.now() + (timeout === MAX_TIMEOUT_MS ? DEFAULT_TIMEOUT_MS : timeout);
+    this.#closeDeadline ??=
+      Date.now() + (timeout === MAX_TIMEOUT_MS ? DEFAULT_TIMEOUT_MS : timeout);
     if (this.#session.idle || Date.now() >= this.#closeDeadline) this[internal.connection].close();
   }
 }

@@ -19,7 +19,9 @@ export class Claims {
     const { connection } = this.holder;
     await connection.require(...this.options.features);
     const claimId = randomUUID();
-    const delivery = await connection.retry(connection.deadline() + waitMs, () => this.#poll(claimId, waitMs));
+    const delivery = await connection.retry(connection.deadline() + waitMs, () =>
+      this.#poll(claimId, waitMs),
+    );
     const now = performance.now();
     // Callers can abandon their jobs. The oldest entries come first.
     for (const earlier of claimedAttempts.values()) {

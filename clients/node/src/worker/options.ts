@@ -1,7 +1,16 @@
 import { hostname } from "node:os";
 import type { BackoffStrategy } from "../attempts/attempt";
 import { checkTelemetry, type Telemetry } from "../common/telemetry";
-import { anything, boolean, type Check, callable, integer, milliseconds, shape, text } from "../common/validation";
+import {
+  anything,
+  boolean,
+  type Check,
+  callable,
+  integer,
+  milliseconds,
+  shape,
+  text,
+} from "../common/validation";
 import { clientVersion } from "../generated/api";
 import { checkRetention, type Retention, toRetention } from "../producer/job-options";
 import type { Feature } from "../transport/features";
@@ -11,23 +20,35 @@ import { POOL_ID, type SessionOptions } from "./session";
 export interface WorkerOptions extends BaseOptions {
   /** Maximum number of jobs to run at once. Defaults to 1. */
   concurrency?: number;
-  /** Upper limit on the extra jobs to buffer. The actual number adapts to the workload. Use 0 to disable prefetching. */
+  /**
+   * Upper limit on the extra jobs to buffer. The actual number adapts to the workload. Use 0 to
+   * disable prefetching.
+   */
   prefetch?: number;
   /** Name to show in worker listings. Defaults to the host name. */
   name?: string;
   /** If false, the worker does not start until `run` is called. */
   autorun?: boolean;
-  /** While this worker is connected, the queue starts at most `max` jobs in any period of `duration` milliseconds. */
+  /**
+   * While this worker is connected, the queue starts at most `max` jobs in any period of `duration`
+   * milliseconds.
+   */
   limiter?: { max: number; duration: number };
   /** Duration of the lease, for jobs that do not set it. */
   lockDuration?: number;
-  /** Number of times that the lease can expire without failing the job, for jobs that do not set it. */
+  /**
+   * Number of times that the lease can expire without failing the job, for jobs that do not set it.
+   */
   maxStalledCount?: number;
-  /** Do not retry a job that has started this many times, including starts that did not use an attempt. */
+  /**
+   * Do not retry a job that has started this many times, including starts that did not use an
+   * attempt.
+   */
   maxStartedAttempts?: number;
   /**
-   * Recommended for durable processors. Each retry of a step starts a new run, a cancellation stops called jobs and
-   * every step outside `job.compensate`, and the job is held if a replay cannot show what the first run saw.
+   * Recommended for durable processors. Each retry of a step starts a new run, a cancellation stops
+   * called jobs and every step outside `job.compensate`, and the job is held if a replay cannot
+   * show what the first run saw.
    */
   strict?: boolean;
   /** Let leases expire unless the processor calls `job.extendLock`. */
@@ -48,7 +69,10 @@ export const WORKER_FIELDS: Record<keyof WorkerOptions, Check> = {
   prefetch: integer(0, 10_000),
   name: text,
   autorun: boolean,
-  limiter: shape({ max: integer(1), duration: integer(1, 86_400_000) }, { required: ["max", "duration"] }),
+  limiter: shape(
+    { max: integer(1), duration: integer(1, 86_400_000) },
+    { required: ["max", "duration"] },
+  ),
   lockDuration: milliseconds,
   maxStalledCount: integer(0),
   maxStartedAttempts: integer(0),
@@ -82,7 +106,13 @@ export function toSessionOptions(
   options: WorkerOptions,
   reportFailures: boolean,
 ): SessionOptions {
-  const { name, concurrency, limiter, lockDuration: leaseMs, maxStalledCount: maxStalled } = options;
+  const {
+    name,
+    concurrency,
+    limiter,
+    lockDuration: leaseMs,
+    maxStalledCount: maxStalled,
+  } = options;
   // In Kubernetes, the host name is the pod name.
   const worker = {
     workerId,
@@ -93,10 +123,18 @@ export function toSessionOptions(
     supportsPatches: true,
   };
   const rateLimit = limiter && { max: limiter.max, windowMs: limiter.duration };
-  const pool = { id: POOL_ID, queues: [queue], concurrency: concurrency ?? 1, leaseMs, maxStalled, rateLimit };
+  const pool = {
+    id: POOL_ID,
+    queues: [queue],
+    concurrency: concurrency ?? 1,
+    leaseMs,
+    maxStalled,
+    rateLimit,
+  };
   const { retention } = toHolderSettings(options);
   const features: Feature[] = retention ? ["retention_counts"] : [];
-  if ((limiter ?? leaseMs ?? maxStalled ?? undefined) !== undefined) features.push("worker_settings");
+  if ((limiter ?? leaseMs ?? maxStalled ?? undefined) !== undefined)
+    features.push("worker_settings");
   return {
     opening: { worker, pools: [{ ...pool, reportFailures }] },
     features,

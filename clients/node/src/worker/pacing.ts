@@ -1,5 +1,5 @@
-// A proxy may reset a stream that exceeds a size, which is 1 MB for nginx. Resending all outcomes at once would then
-// break each new stream before the broker had acknowledged anything.
+// A proxy may reset a stream that exceeds a size, which is 1 MB for nginx. Resending all outcomes
+// at once would then break each new stream before the broker had acknowledged anything.
 
 /** The size of a paced batch. A larger outcome is sent by itself. */
 export const PACED_BATCH_BYTES = 256 << 10;

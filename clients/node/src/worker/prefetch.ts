@@ -2,7 +2,10 @@ const MAX_PREFETCH = 512;
 const MAX_PREFETCH_PER_SLOT = 32;
 /** A prefetched job is released after waiting this long, because another worker may be idle. */
 export const MAX_WAIT_MS = 1000;
-/** With the `prefetch` option, jobs that are this short are buffered even if they outlast a round trip. */
+/**
+ * With the `prefetch` option, jobs that are this short are buffered even if they outlast a round
+ * trip.
+ */
 const SHORT_RUN_MS = 100;
 const COOLDOWN_RUNS = 100;
 const SAMPLE_WEIGHT = 1 / 16;

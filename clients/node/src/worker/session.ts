@@ -2,7 +2,13 @@ import { Attempt, type Holder, NO_RETRY, RENEW_FRACTION } from "../attempts/atte
 import { StreamedReports } from "../attempts/reports";
 import { AnvilError } from "../common/errors";
 import type { Init } from "../common/payloads";
-import { clearInterval, performance, setImmediate, setInterval, setTimeout } from "../common/timers";
+import {
+  clearInterval,
+  performance,
+  setImmediate,
+  setInterval,
+  setTimeout,
+} from "../common/timers";
 import * as api from "../generated/api";
 import { chunks, MAX_BATCH_ITEMS, takeBatch, totalSize } from "../transport/batches";
 import type { Request } from "../transport/codec";
@@ -18,7 +24,10 @@ export const POOL_ID = 1;
 const TICK_MS = 200;
 const MAX_CREDIT = 1000;
 const MISSED_PINGS = 3;
-/** A round trip can overtake the jobs that the broker is assigning at the same moment, but a second one cannot. */
+/**
+ * A round trip can overtake the jobs that the broker is assigning at the same moment, but a second
+ * one cannot.
+ */
 const PROBES = 2;
 /** A closing worker gets no restart grace period, because it may be killed during the restart. */
 const CLOSING = { drain: { stopping: true } };
@@ -55,9 +64,15 @@ export interface SessionListener {
 /** Requests that the broker has not acknowledged, by sequence number. */
 type InFlight = Map<number, { sentAt: number; attempts: Attempt[] }>;
 
-/** A worker's stream to the broker. It requests jobs, renews leases and reports outcomes, reconnecting as needed. */
+/**
+ * A worker's stream to the broker. It requests jobs, renews leases and reports outcomes,
+ * reconnecting as needed.
+ */
 export class Session {
-  /** Attempts by lease token. An attempt stays here until its outcome is acknowledged or its lease is lost. */
+  /**
+   * Attempts by lease token. An attempt stays here until its outcome is acknowledged or its lease
+   * is lost.
+   */
   readonly held = new Map<string, Attempt>();
   readonly reports = new StreamedReports();
   maxFrameBytes = 4 << 20;
@@ -113,11 +128,13 @@ export class Session {
   }
 
   /**
-   * Returns whether the worker is asking for jobs and the broker has none to give. If that is not known yet, it renews
-   * a lease that does not exist. The response shows that the broker has seen the request for jobs.
+   * Returns whether the worker is asking for jobs and the broker has none to give. If that is not
+   * known yet, it renews a lease that does not exist. The response shows that the broker has seen
+   * the request for jobs.
    */
   checkStarved(): boolean {
-    if (!this.#credit || this.#withdrawing || this.#settling.size || this.#unsent.length) return false;
+    if (!this.#credit || this.#withdrawing || this.#settling.size || this.#unsent.length)
+      return false;
     if (this.#answeredProbes >= PROBES) return true;
     if (this.#probeSeq === undefined) {
       this.#probeSeq = ++this.#seq;
@@ -131,16 +148,22 @@ export class Session {
     if (this.options.renewsLeases) this.#watchdog = new Watchdog(this.connection.settings);
     const timer = setInterval(() => this.#tick(), TICK_MS);
     try {
-      await this.connection.keepStreaming((onOpen) => this.#runStream(onOpen), this.listener.onOutage);
+      await this.connection.keepStreaming(
+        (onOpen) => this.#runStream(onOpen),
+        this.listener.onOutage,
+      );
       if (this.#fatalError) throw this.#fatalError;
     } finally {
       clearInterval(timer);
       this.#watchdog?.close();
-      for (const attempt of this.held.values()) this.#lose(attempt, "LEASE_LOST", "the worker has stopped");
+      for (const attempt of this.held.values())
+        this.#lose(attempt, "LEASE_LOST", "the worker has stopped");
     }
   }
 
-  /** Sends the attempt's outcome unless its lease was lost, and requests jobs for any free capacity. */
+  /**
+   * Sends the attempt's outcome unless its lease was lost, and requests jobs for any free capacity.
+   */
   settle(attempt: Attempt): void {
     if (this.#stopping.delete(attempt)) this.#reportStopped(attempt);
     if (this.held.has(attempt.leaseToken)) this.#unsent.push(attempt);
@@ -149,7 +172,11 @@ export class Session {
 
   /** Adjusts the requests for jobs after the worker's capacity has changed. */
   updateCredit(): void {
-    if (this.#credit > Math.max(0, this.listener.capacity()) && !this.#withdrawing && !this.#draining) {
+    if (
+      this.#credit > Math.max(0, this.listener.capacity()) &&
+      !this.#withdrawing &&
+      !this.#draining
+    ) {
       this.#withdrawing = true;
       this.#send({ drain: { pools: [POOL_ID] } });
     }
@@ -171,7 +198,9 @@ export class Session {
     this.#openSentAt = performance.now();
     const supportsRestartGrace = this.options.renewsLeases;
     // The broker releases every lease that is missing from `resume`.
-    this.#send({ open: { ...this.options.opening, supportsRestartGrace, resume: [...this.held.values()] } });
+    this.#send({
+      open: { ...this.options.opening, supportsRestartGrace, resume: [...this.held.values()] },
+    });
     const error = await this.#stream.ended;
     this.#stream = undefined;
     this.#silence.stopWaiting();
@@ -187,7 +216,10 @@ export class Session {
     return error;
   }
 
-  /** A run keeps its concurrency slot until this report. If it is lost, reconnecting has the same effect. */
+  /**
+   * A run keeps its concurrency slot until this report. If it is lost, reconnecting has the same
+   * effect.
+   */
   #reportStopped({ jobId, leaseToken }: Attempt): void {
     const settlements = [{ jobId, leaseToken, outcome: api.SettleOutcome.RELEASE, timedOut: true }];
     if (this.#isOpen) this.#send({ settle: { seq: ++this.#seq, settlements } });
@@ -223,7 +255,11 @@ export class Session {
         const maxBytes = this.#pacing.isActive ? PACED_BATCH_BYTES : undefined;
         const attempts = takeBatch(this.#unsent, MAX_BATCH_ITEMS, maxBytes);
         const settlements = attempts.map(({ settlement }) => settlement as Init<api.Settlement>);
-        frame.settle = { seq: this.#track(this.#settling, attempts), settlements, retention: this.holder.retention };
+        frame.settle = {
+          seq: this.#track(this.#settling, attempts),
+          settlements,
+          retention: this.holder.retention,
+        };
       }
       credits = undefined;
       this.#send(frame);
@@ -237,12 +273,19 @@ export class Session {
 
   /** Whether pacing holds back outcomes, so that more jobs would only lengthen their queue. */
   #isBehind(): boolean {
-    return this.#pacing.isActive && (this.#pacing.isJammed || totalSize(this.#unsent) > PACED_BATCH_BYTES);
+    return (
+      this.#pacing.isActive &&
+      (this.#pacing.isJammed || totalSize(this.#unsent) > PACED_BATCH_BYTES)
+    );
   }
 
-  /** Completions can wait for an acknowledgement that is due, unless they hold up other jobs or credit is running low. */
+  /**
+   * Completions can wait for an acknowledgement that is due, unless they hold up other jobs or
+   * credit is running low.
+   */
   #canAccumulate(): boolean {
-    if (!this.#settling.size || this.#draining || this.#credit <= this.#missingCredit()) return false;
+    if (!this.#settling.size || this.#draining || this.#credit <= this.#missingCredit())
+      return false;
     return this.#unsent.every(
       ({ settlement, delivery }) =>
         settlement?.outcome === api.SettleOutcome.COMPLETE && !delivery.groupId && !delivery.flowId,
@@ -255,7 +298,12 @@ export class Session {
   }
 
   #hasUnreportedSlots(): boolean {
-    return this.#credit > 0 && !this.#draining && !this.#withdrawing && this.#prefetch() < this.#reportedPrefetch;
+    return (
+      this.#credit > 0 &&
+      !this.#draining &&
+      !this.#withdrawing &&
+      this.#prefetch() < this.#reportedPrefetch
+    );
   }
 
   #resetProbes(): void {
@@ -285,7 +333,8 @@ export class Session {
     if (response.deliveries.length) this.#onDeliveries(response.deliveries, now);
     if (response.renewed) this.#onRenewed(response.renewed);
     this.#onInterrupts(response.interrupts);
-    if (response.stalls.length || response.failures.length) this.listener.onNotices(response.stalls, response.failures);
+    if (response.stalls.length || response.failures.length)
+      this.listener.onNotices(response.stalls, response.failures);
     if (response.drained) {
       this.#credit = 0;
       this.#withdrawing = false;
@@ -309,10 +358,15 @@ export class Session {
     for (const attempt of this.held.values()) {
       if (attempt.restartGraceUntil <= now) continue;
       const { leaseMs } = attempt.delivery;
-      // The broker renewed the lease when the session opened. It also honours the period until the next renewal, which
-      // has not been sent yet. That saves a short lease if the session was slow to open.
+      // The broker renewed the lease when the session opened. It also honours the period until the
+      // next renewal, which has not been sent yet. That saves a short lease if the session was slow
+      // to open.
       const stillGrantedUntil = Math.min(attempt.restartGraceUntil, now + leaseMs);
-      attempt.expiresAt = Math.max(attempt.expiresAt, this.#openSentAt + leaseMs, stillGrantedUntil);
+      attempt.expiresAt = Math.max(
+        attempt.expiresAt,
+        this.#openSentAt + leaseMs,
+        stillGrantedUntil,
+      );
       attempt.restartGraceUntil = now;
     }
   }
@@ -325,7 +379,8 @@ export class Session {
       return;
     }
     this.#isOpen = true;
-    if (opened.features.includes("acknowledged_reports")) this.reports.onOpen((frame) => this.#send(frame));
+    if (opened.features.includes("acknowledged_reports"))
+      this.reports.onOpen((frame) => this.#send(frame));
     this.maxFrameBytes = opened.maxFrameBytes || this.maxFrameBytes;
     this.#pingEveryMs = opened.pingEveryMs || this.#pingEveryMs;
     this.#pingAt = now + this.#pingEveryMs;
@@ -366,9 +421,13 @@ export class Session {
     if (error.retryAfterMs) {
       setTimeout(() => this.settle(attempt), error.retryAfterMs).unref();
     } else if (error.reason !== "LEASE_LOST" && (isResult || attempt.isSuspended)) {
-      // The lease is still valid, so record why the outcome was rejected instead of letting the job stall.
+      // The lease is still valid, so record why the outcome was rejected instead of letting the job
+      // stall.
       attempt.fail(
-        new AnvilError({ ...error, message: error.message.replace(/settle again.*/, "return a reference") }),
+        new AnvilError({
+          ...error,
+          message: error.message.replace(/settle again.*/, "return a reference"),
+        }),
         NO_RETRY,
       );
       this.settle(attempt);
@@ -379,8 +438,10 @@ export class Session {
 
   #renew(attempts: Attempt[], now: number): void {
     if (!this.options.renewsLeases) return;
-    for (const attempt of attempts) attempt.renewAt = now + attempt.delivery.leaseMs * RENEW_FRACTION;
-    for (const leases of chunks(attempts)) this.#send({ renew: { seq: this.#track(this.#renewing, leases), leases } });
+    for (const attempt of attempts)
+      attempt.renewAt = now + attempt.delivery.leaseMs * RENEW_FRACTION;
+    for (const leases of chunks(attempts))
+      this.#send({ renew: { seq: this.#track(this.#renewing, leases), leases } });
   }
 
   #onRenewed({ seq, interrupts }: api.RenewLeasesResponse): void {
@@ -402,12 +463,16 @@ export class Session {
   #onInterrupts(interrupts: api.Interrupt[]): void {
     for (const { leaseToken, cause, reason } of interrupts) {
       const attempt = this.held.get(leaseToken);
-      // The attempt's own outcome may have ended the lease. The response to that outcome will show whether it did.
+      // The attempt's own outcome may have ended the lease. The response to that outcome will show
+      // whether it did.
       if (!attempt || attempt.settlement) continue;
-      // After a lease has expired, the broker sends nothing more until a renewal or credit shows that the worker is alive.
+      // After a lease has expired, the broker sends nothing more until a renewal or credit shows
+      // that the worker is alive.
       if (cause === api.InterruptCause.LEASE_LOST) this.#send({ renew: { leases: [attempt] } });
-      if (cause === api.InterruptCause.ATTEMPT_TIMEOUT && attempt.delivery.flowId) this.#stopping.add(attempt);
-      if (cause === api.InterruptCause.CANCEL_REQUESTED) attempt.interrupt("CANCEL_REQUESTED", reason);
+      if (cause === api.InterruptCause.ATTEMPT_TIMEOUT && attempt.delivery.flowId)
+        this.#stopping.add(attempt);
+      if (cause === api.InterruptCause.CANCEL_REQUESTED)
+        attempt.interrupt("CANCEL_REQUESTED", reason);
       else this.#lose(attempt, api.InterruptCause[cause] ?? "LEASE_LOST", reason);
     }
   }
@@ -421,7 +486,8 @@ export class Session {
   /** One timer serves all leases, because most jobs finish long before they need a renewal. */
   #tick(): void {
     const now = performance.now();
-    // The watchdog renews leases while the event loop is blocked, so that time does not count toward their expiry.
+    // The watchdog renews leases while the event loop is blocked, so that time does not count
+    // toward their expiry.
     const blockedMs = Math.max(0, now - this.#lastTickAt - 2 * TICK_MS);
     this.#lastTickAt = now;
     this.#lastResponseAt = Math.min(now, this.#lastResponseAt + blockedMs);
@@ -452,7 +518,10 @@ export class Session {
 }
 
 /** The broker normally enforces an attempt's timeout, but it cannot while it is restarting. */
-function timesOutDuringRestart({ restartGraceUntil, settlement, receivedAt, delivery }: Attempt, now: number): boolean {
+function timesOutDuringRestart(
+  { restartGraceUntil, settlement, receivedAt, delivery }: Attempt,
+  now: number,
+): boolean {
   if (now >= restartGraceUntil || settlement || !delivery.attemptTimeoutMs) return false;
   return now >= receivedAt + delivery.attemptTimeoutMs;
 }

@@ -1,4 +1,5 @@
-// Entry point of the watchdog thread. It renews a worker's leases when the worker stops sending updates.
+// Entry point of the watchdog thread. It renews a worker's leases when the worker stops sending
+// updates.
 import { type MessagePort, parentPort } from "node:worker_threads";
 import { chunks } from "../transport/batches";
 import type { Connection } from "../transport/connection";
@@ -22,8 +23,11 @@ parentPort?.on("message", ({ settings, port }: { settings: Settings; port: Messa
     const transport: typeof import("../transport/connection") = require("../transport/connection");
     connection ??= new transport.Connection(settings);
     const lines = updates.flatMap(({ leases }) => leases.trimEnd().split("\n"));
-    const held = lines.map((line) => line.split("\t")).map(([jobId, leaseToken]) => ({ jobId, leaseToken }));
-    // The next check repeats a failed renewal. The worker learns about lost leases from its own stream.
+    const held = lines
+      .map((line) => line.split("\t"))
+      .map(([jobId, leaseToken]) => ({ jobId, leaseToken }));
+    // The next check repeats a failed renewal. The worker learns about lost leases from its own
+    // stream.
     for (const leases of chunks(held)) connection.send("RenewLeases", { leases }).catch(() => {});
   }
 

@@ -4,9 +4,15 @@ import { source } from "../generated/watchdog";
 import type { Settings } from "../transport/settings";
 
 export interface LeaseUpdate {
-  /** Whether these leases replace the earlier ones, which also shows that the event loop is responsive. */
+  /**
+   * Whether these leases replace the earlier ones, which also shows that the event loop is
+   * responsive.
+   */
   replace: boolean;
-  /** One line per lease, with its job ID and token. A string is much cheaper to pass between threads than objects. */
+  /**
+   * One line per lease, with its job ID and token. A string is much cheaper to pass between threads
+   * than objects.
+   */
   leases: string;
   renewEveryMs: number;
 }
@@ -14,7 +20,10 @@ export interface LeaseUpdate {
 let thread: Thread | undefined;
 
 function warn(error: unknown): undefined {
-  process.emitWarning(`Leases cannot be renewed while the event loop is blocked: ${error}`, "AnvilMQWarning");
+  process.emitWarning(
+    `Leases cannot be renewed while the event loop is blocked: ${error}`,
+    "AnvilMQWarning",
+  );
 }
 
 function startThread(): Thread | undefined {
@@ -28,7 +37,10 @@ function startThread(): Thread | undefined {
   }
 }
 
-/** Reports a worker's leases to a shared thread, which renews them while a processor blocks the event loop. */
+/**
+ * Reports a worker's leases to a shared thread, which renews them while a processor blocks the
+ * event loop.
+ */
 export class Watchdog {
   readonly #port: MessagePort;
 

@@ -10,7 +10,10 @@ import { Job } from "../jobs/job";
 import { WorkerBase } from "./base";
 import { WORKER_FIELDS, type WorkerOptions } from "./options";
 
-/** Runs one job. `signal` is passed only to functions that declare it, and is always available as `job.signal`. */
+/**
+ * Runs one job. `signal` is passed only to functions that declare it, and is always available as
+ * `job.signal`.
+ */
 export type Processor<Data = Untyped, Result = Untyped, Name extends string = string> = (
   job: Job<Data, Result, Name>,
   token: string,
@@ -26,13 +29,16 @@ export interface WorkerEvents<Data, Result, Name extends string> {
   /** The broker has stored the result. */
   completed: [job: Job<Data, Result, Name>, result: Result];
   /**
-   * The broker has stored a failed attempt. The job may still be retried. If the broker fails a job itself, for example
-   * because it stalled, one of the queue's workers emits this with an `AnvilError`.
+   * The broker has stored a failed attempt. The job may still be retried. If the broker fails a job
+   * itself, for example because it stalled, one of the queue's workers emits this with an
+   * `AnvilError`.
    */
   failed: [job: Job<Data, Result, Name>, error: Error];
   /** A job's lease expired in some worker. One of the queue's workers emits this. */
   stalled: [jobId: string];
-  /** The job was cancelled, timed out or lost its lease, so the processor's outcome does not count. */
+  /**
+   * The job was cancelled, timed out or lost its lease, so the processor's outcome does not count.
+   */
   interrupted: [job: Job<Data, Result, Name>, error: AnvilError];
   locksRenewed: [renewal: { count: number; jobIds: string[] }];
   /** The worker has a free slot, and the queue has no job for it. */
@@ -41,7 +47,10 @@ export interface WorkerEvents<Data, Result, Name extends string> {
   resumed: [];
   /** The broker is unreachable, and the worker is reconnecting. */
   disconnected: [error: Error];
-  /** A listener or the backoff strategy threw, or the worker stopped because of an error that reconnecting cannot fix. */
+  /**
+   * A listener or the backoff strategy threw, or the worker stopped because of an error that
+   * reconnecting cannot fix.
+   */
   error: [error: Error];
   closing: [];
   closed: [];
@@ -53,22 +62,28 @@ const checkOptions = shape<WorkerOptions>(WORKER_FIELDS, {
 });
 
 /** Runs a processor for each job in a queue. */
-export class Worker<Data = Untyped, Result = Untyped, Name extends string = string> extends WorkerBase<
-  Job<Data, Result, Name>,
-  WorkerEvents<Data, Result, Name>
-> {
+export class Worker<
+  Data = Untyped,
+  Result = Untyped,
+  Name extends string = string,
+> extends WorkerBase<Job<Data, Result, Name>, WorkerEvents<Data, Result, Name>> {
   readonly name: string;
   readonly #options: WorkerOptions;
 
   /** @param processor Use null to take jobs with `getNextJob` instead. */
-  constructor(name: string, processor: Processor<Data, Result, Name> | null, options: WorkerOptions = {}) {
+  constructor(
+    name: string,
+    processor: Processor<Data, Result, Name> | null,
+    options: WorkerOptions = {},
+  ) {
     checkName(name, "queue name", "new Worker(queueName, processor, options)");
     if (processor !== null) callable(processor, "processor");
     checkOptions(options, "options");
     super(toBrokerName(name, options.prefix), processor ?? undefined, options);
     this.name = name;
     this.#options = options;
-    if (processor && options.autorun !== false) this.run().catch((error) => notify(this, "error", error));
+    if (processor && options.autorun !== false)
+      this.run().catch((error) => notify(this, "error", error));
   }
 
   get opts(): WorkerOptions {
@@ -81,17 +96,26 @@ export class Worker<Data = Untyped, Result = Untyped, Name extends string = stri
   }
 
   /**
-   * Takes one job, which the caller then finishes with one of its `moveTo` methods before the lease expires.
+   * Takes one job, which the caller then finishes with one of its `moveTo` methods before the lease
+   * expires.
    *
    * @param token Any string. It becomes the job's `token`.
-   * @param options Unless `block` is false, this waits up to five seconds if the previous call also found no job.
+   * @param options Unless `block` is false, this waits up to five seconds if the previous call also
+   *   found no job.
    */
-  async getNextJob(token: string, { block = true } = {}): Promise<Job<Data, Result, Name> | undefined> {
+  async getNextJob(
+    token: string,
+    { block = true } = {},
+  ): Promise<Job<Data, Result, Name> | undefined> {
     text(token, "token");
     return this[internal.claim](token, block, CLAIM_WAIT_MS);
   }
 
-  protected [internal.toJob](brokerId: string, fields: JobFields, attempt?: Attempt): Job<Data, Result, Name> {
+  protected [internal.toJob](
+    brokerId: string,
+    fields: JobFields,
+    attempt?: Attempt,
+  ): Job<Data, Result, Name> {
     return new Job(this, brokerId, fields, attempt);
   }
 }

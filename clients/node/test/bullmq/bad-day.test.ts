@@ -1,4 +1,5 @@
-// Outages, pauses, crashes and bursts. The broker of this suite closes a silent connection within two seconds.
+// Outages, pauses, crashes and bursts. The broker of this suite closes a silent connection within
+// two seconds.
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { execFile } from "node:child_process";
@@ -24,7 +25,12 @@ async function setupBehindProxy(t: TestContext) {
     { after: (cleanup) => cleanups.push(cleanup) },
     `${connection.host}:${connection.port}`,
   );
-  const proxied = { host: "127.0.0.1", port: proxy.port, maxRetriesPerRequest: null, retryStrategy: () => 50 };
+  const proxied = {
+    host: "127.0.0.1",
+    port: proxy.port,
+    maxRetriesPerRequest: null,
+    retryStrategy: () => 50,
+  };
   const clients = setup(t, {}, undefined, proxied);
   for (const cleanup of cleanups) t.after(cleanup);
   clients.queue.on("error", ignore);
@@ -46,7 +52,12 @@ test("calls wait for the end of a two-minute outage", async (t) => {
       queue.addBulk([{ name: "bulk", data: {} }]),
       producer.add({ name: "flow", queueName }),
     ],
-    ...[delayed.promote(), queue.clean(0, 0), queue.getJobCounts(), running.updateData({ edited: true })],
+    ...[
+      delayed.promote(),
+      queue.clean(0, 0),
+      queue.getJobCounts(),
+      running.updateData({ edited: true }),
+    ],
   ]);
   await sleep(200);
   const { now } = Date;
@@ -69,10 +80,15 @@ describe("the first call after a pause succeeds", { concurrency: true }, () => {
         await queue.add("export", {});
         const args = [join(__dirname, "service.js"), queueName, pause, call, String(PAUSE_MS)];
         const service = promisify(execFile)(process.execPath, args);
-        await eventually(async () => (await queue.getJobCountByTypes("delayed", "completed", "failed")) > 0);
+        await eventually(
+          async () => (await queue.getJobCountByTypes("delayed", "completed", "failed")) > 0,
+        );
         const thaw = setInterval(() => service.child.kill("SIGCONT"), PAUSE_MS);
         t.after(() => clearInterval(thaw));
-        assert.deepEqual([(await service).stdout, await queue.getWaitingCount()], ["completed\n", 1]);
+        assert.deepEqual(
+          [(await service).stdout, await queue.getWaitingCount()],
+          ["completed\n", 1],
+        );
       });
     }
   }
@@ -80,9 +96,16 @@ describe("the first call after a pause succeeds", { concurrency: true }, () => {
 
 describe("a processor file", { concurrency: 4 }, () => {
   const crashes = { exception: /^not caught$/, rejection: /^not handled$/, exit: /exit code: 3/ };
-  const signals = { SIGTERM: /^finished$/, SIGINT: /^finished$/, SIGHUP: /SIGHUP/, SIGKILL: /SIGKILL/ };
+  const signals = {
+    SIGTERM: /^finished$/,
+    SIGINT: /^finished$/,
+    SIGHUP: /SIGHUP/,
+    SIGKILL: /SIGKILL/,
+  };
   for (const useWorkerThreads of [false, true]) {
-    for (const [name, expected] of Object.entries(useWorkerThreads ? crashes : { ...crashes, ...signals })) {
+    for (const [name, expected] of Object.entries(
+      useWorkerThreads ? crashes : { ...crashes, ...signals },
+    )) {
       test(`${name} in a ${useWorkerThreads ? "thread" : "process"}`, async (t) => {
         const { queue, work } = setup(t);
         const outcomes: string[] = [];
@@ -93,7 +116,10 @@ describe("a processor file", { concurrency: 4 }, () => {
         await eventually(() => outcomes.length, 1);
         assert.match(outcomes[0] as string, expected);
         // BullMQ can give the next job to a child that is still exiting.
-        await eventually(async () => useWorkerThreads || !existsSync(`/proc/${(await reload(queue, job)).progress}`));
+        await eventually(
+          async () =>
+            useWorkerThreads || !existsSync(`/proc/${(await reload(queue, job)).progress}`),
+        );
         await queue.add("next", {}, { attempts: 3, delay: useWorkerThreads ? 500 : 0 });
         await eventually(() => outcomes.slice(1).includes("finished"));
       });
@@ -157,10 +183,15 @@ test("a worker runs and closes under fake timers", async (t) => {
   const { queue, work } = setup(t);
   const limit = AbortSignal.timeout(30_000);
   // These are the functions that Vitest replaces by default.
-  const toFake = "setTimeout clearTimeout setImmediate clearImmediate setInterval clearInterval Date performance".split(
-    " ",
-  );
-  const clock = require("@sinonjs/fake-timers").install({ now: Date.now(), toFake, shouldClearNativeTimers: true });
+  const toFake =
+    "setTimeout clearTimeout setImmediate clearImmediate setInterval clearInterval Date performance".split(
+      " ",
+    );
+  const clock = require("@sinonjs/fake-timers").install({
+    now: Date.now(),
+    toFake,
+    shouldClearNativeTimers: true,
+  });
   try {
     await queue.add("job", {});
     const worker = work((job) => job.updateProgress(1).then(() => job.log("line")));
@@ -178,8 +209,13 @@ test("a burst of 3,000 concurrent calls succeeds", async (t) => {
     (id: string) => queue.add("job", {}, { jobId: id }),
     (id: string) => queue.getJob(id),
   ];
-  await Promise.all(calls.flatMap((call) => Array.from({ length: 1000 }, (_, index) => call(`id-${index}`))));
-  assert.deepEqual([await queue.getJobSchedulersCount(), await queue.getWaitingCount()], [1000, 1000]);
+  await Promise.all(
+    calls.flatMap((call) => Array.from({ length: 1000 }, (_, index) => call(`id-${index}`))),
+  );
+  assert.deepEqual(
+    [await queue.getJobSchedulersCount(), await queue.getWaitingCount()],
+    [1000, 1000],
+  );
 });
 
 test("a result can be as large as a payload", async (t) => {

@@ -29,7 +29,9 @@ test("a job's events carry its ID and its previous state", async (t) => {
   const jobId = "one";
   const job = await queue.add("job", {}, { jobId });
   await queue.add("job", {}, { jobId });
-  work((running) => (running.attemptsMade ? running.updateProgress({ n: 1 }).then(succeed) : fail()));
+  work((running) =>
+    running.attemptsMade ? running.updateProgress({ n: 1 }).then(succeed) : fail(),
+  );
   await eventually(() => drained, ["string"]);
   await job.retry();
   await eventually(() => drained.length, 2);
@@ -56,13 +58,23 @@ test("pauses, delays, parents and deduplication are reported", async (t) => {
   const { queue, queueName, listen, flows } = setup(t);
   const events = await listen();
   const seen = trace(events, "paused", "resumed", "waiting-children");
-  const delays = record(events, "delayed", ({ jobId, delay }) => [jobId, Math.round((delay - Date.now()) / HOUR)]);
-  const deduplicated = record(events, "deduplicated", ({ jobId, deduplicationId }) => [jobId, deduplicationId]);
+  const delays = record(events, "delayed", ({ jobId, delay }) => [
+    jobId,
+    Math.round((delay - Date.now()) / HOUR),
+  ]);
+  const deduplicated = record(events, "deduplicated", ({ jobId, deduplicationId }) => [
+    jobId,
+    deduplicationId,
+  ]);
   await queue.pause();
   await queue.resume();
   const { id } = await queue.add("job", {}, { delay: HOUR, deduplication: { id: "sync" } });
   await queue.add("job", {}, { deduplication: { id: "sync" } });
-  const { job } = await flows().add({ name: "parent", queueName, children: [{ name: "child", queueName }] });
+  const { job } = await flows().add({
+    name: "parent",
+    queueName,
+    children: [{ name: "child", queueName }],
+  });
   await eventually(
     () => [seen, delays, deduplicated],
     [
@@ -85,12 +97,19 @@ test("a listener can catch up, and gets the results of removed jobs", async (t) 
   );
   for (const n of [1, 2]) await queue.add("job", n, { removeOnComplete: true });
   await eventually(() => completions.length, 2);
-  const all = record(await listen(), "completed", ({ returnvalue }, id) => ({ returnvalue, id })) as {
+  const all = record(await listen(), "completed", ({ returnvalue }, id) => ({
+    returnvalue,
+    id,
+  })) as {
     returnvalue: number;
     id: string;
   }[];
   await eventually(() => all.map(({ returnvalue }) => returnvalue), [1, 2]);
-  const later = record(await listen({ lastEventId: all[0]?.id }), "completed", ({ returnvalue }) => returnvalue);
+  const later = record(
+    await listen({ lastEventId: all[0]?.id }),
+    "completed",
+    ({ returnvalue }) => returnvalue,
+  );
   await eventually(() => later, [2]);
 });
 

@@ -1,7 +1,19 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type * as Bull from "bullmq";
-import { bullmq, connection, eventually, fail, HOUR, idOf, names, record, reload, setup, succeed } from "./support";
+import {
+  bullmq,
+  connection,
+  eventually,
+  fail,
+  HOUR,
+  idOf,
+  names,
+  record,
+  reload,
+  setup,
+  succeed,
+} from "./support";
 
 const keyOf = (job: Bull.Job | undefined) => `${job?.queueQualifiedName}:${job?.id}`;
 const childrenOf = (node: Bull.JobNode) => node.children?.map(({ job }) => job) ?? [];
@@ -26,7 +38,10 @@ test("a parent runs after its children in other queues, and reads their results"
     [await tree.job.isWaitingChildren(), tree.job.opts.attempts, first?.parentKey, first?.parent],
     [true, 7, keyOf(tree.job), { id: tree.job.id, queueKey: parents.queue.qualifiedName }],
   );
-  assert.deepEqual((await tree.job.getDependencies()).unprocessed?.sort(), [keyOf(first), keyOf(second)].sort());
+  assert.deepEqual(
+    (await tree.job.getDependencies()).unprocessed?.sort(),
+    [keyOf(first), keyOf(second)].sort(),
+  );
   const stored = await producer.getFlow({
     id: idOf(tree.job),
     queueName: parents.queueName,
@@ -47,7 +62,10 @@ test("a parent runs after its children in other queues, and reads their results"
     (_job, result) => result,
   );
   children.work(async (job) => `${job.data} of ${job.parent?.id}`);
-  await eventually(() => results, [{ [keyOf(first)]: `1 of ${tree.job.id}`, [keyOf(second)]: `2 of ${tree.job.id}` }]);
+  await eventually(
+    () => results,
+    [{ [keyOf(first)]: `1 of ${tree.job.id}`, [keyOf(second)]: `2 of ${tree.job.id}` }],
+  );
 });
 
 test("by default, a failed child blocks its parent until it is retried", async (t) => {
@@ -107,9 +125,17 @@ test("a child's failure can be ignored or dropped, or fail its parent", async (t
     [await ignored.job.getIgnoredChildrenFailures(), await ignored.job.getFailedChildrenValues()],
     [errors, errors],
   );
-  assert.deepEqual(await dropped.job.getDependenciesCount(), { processed: 0, unprocessed: 0, ignored: 0, failed: 0 });
+  assert.deepEqual(await dropped.job.getDependenciesCount(), {
+    processed: 0,
+    unprocessed: 0,
+    ignored: 0,
+    failed: 0,
+  });
   assert.deepEqual((await failing.job.getDependencies()).failed, [keyOf(childrenOf(failing)[0])]);
-  await eventually(() => failures.filter(Boolean), [`child ${keyOf(childrenOf(failing)[0])} failed`]);
+  await eventually(
+    () => failures.filter(Boolean),
+    [`child ${keyOf(childrenOf(failing)[0])} failed`],
+  );
 });
 
 test("a parent can continue after a failure and remove its other children", async (t) => {
@@ -132,7 +158,9 @@ test("a processor can add children and wait for them", async (t) => {
     if (!job.data.added) {
       await children.queue.add("child", 1, { parent });
       await children.queue.addBulk([{ name: "child", data: 2, opts: { parent } }]);
-      await children.flows().add({ name: "child", queueName: children.queueName, data: 3, opts: { parent } });
+      await children
+        .flows()
+        .add({ name: "child", queueName: children.queueName, data: 3, opts: { parent } });
       await job.updateData({ added: true });
     }
     if (await job.moveToWaitingChildren(token as string)) throw new bullmq.WaitingChildrenError();
@@ -143,7 +171,10 @@ test("a processor can add children and wait for them", async (t) => {
   children.work(async (job) => job.data * 10);
   await eventually(() => results, [[0, [10, 20, 30]]]);
   const missing = { id: "missing", queue: parents.queue.qualifiedName };
-  await assert.rejects(children.queue.add("child", 4, { parent: missing }), /Missing key for parent job/);
+  await assert.rejects(
+    children.queue.add("child", 4, { parent: missing }),
+    /Missing key for parent job/,
+  );
 });
 
 test("a flow whose IDs exist is not added again, and removing it removes its children", async (t) => {
@@ -181,7 +212,10 @@ test("cleaning a failed child removes a parent in its queue, and starts one in a
   await eventually(() => queue.getJobCounts("completed", "failed"), { completed: 2, failed: 2 });
   await queue.clean(0, 0, "completed");
   await queue.clean(0, 0, "failed");
-  assert.deepEqual(await Promise.all(parents.map(({ job }) => job.getState())), ["unknown", "waiting"]);
+  assert.deepEqual(await Promise.all(parents.map(({ job }) => job.getState())), [
+    "unknown",
+    "waiting",
+  ]);
   assert.deepEqual(Object.values((await parents[1]?.job.getChildrenValues()) ?? {}), ["done"]);
 });
 
@@ -199,7 +233,9 @@ test("a parent runs once retention has removed its failed child", async (t) => {
 test("jobs without children are not subject to the limits of flows", async (t) => {
   const { queue, queueName, flows } = setup(t);
   const producer = flows();
-  const nodes = await producer.addBulk(Array.from({ length: 150 }, (_, data) => ({ name: "job", queueName, data })));
+  const nodes = await producer.addBulk(
+    Array.from({ length: 150 }, (_, data) => ({ name: "job", queueName, data })),
+  );
   assert.equal(await queue.getWaitingCount(), 150);
   assert.equal((await queue.getJob(idOf(nodes[149]?.job)))?.data, 149);
   assert.equal((await producer.getFlow({ queueName, id: idOf(nodes[0]?.job) })).job.data, 0);

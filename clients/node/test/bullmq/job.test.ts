@@ -22,11 +22,19 @@ import {
 test("a job's fields are plain properties, also in the processor", async (t) => {
   const { queue, work } = setup(t);
   const timestamp = Date.now() - 1000;
-  await queue.add("copy", { user: 7 }, { delay: 10, priority: 2, attempts: 3, backoff: 5, removeOnFail: 9, timestamp });
+  await queue.add(
+    "copy",
+    { user: 7 },
+    { delay: 10, priority: 2, attempts: 3, backoff: 5, removeOnFail: 9, timestamp },
+  );
   const seen: Record<string, unknown>[] = [];
-  work(async (job, token) => void seen.push({ ...job, hasToken: Boolean(token) && job.token === token }), {
-    name: "copier",
-  });
+  work(
+    async (job, token) =>
+      void seen.push({ ...job, hasToken: Boolean(token) && job.token === token }),
+    {
+      name: "copier",
+    },
+  );
   await eventually(() => seen.length, 1);
   const {
     name,
@@ -90,7 +98,9 @@ test("a job's fields are plain properties, also in the processor", async (t) => 
     removeOnFail: 9,
     timestamp,
   });
-  assert.ok(seen[0]?.timestamp === timestamp && (seen[0].processedOn as number) >= timestamp + 1000);
+  assert.ok(
+    seen[0]?.timestamp === timestamp && (seen[0].processedOn as number) >= timestamp + 1000,
+  );
 });
 
 test("the static methods store and load jobs without the queue's defaults", async (t) => {
@@ -150,7 +160,10 @@ test("a waiting job can be edited, promoted and removed", async (t) => {
   assert.deepEqual([job.delay, await job.isWaiting()], [0, true]);
   await job.changePriority({ priority: 3 });
   const { data, progress, priority } = await reload(queue, job);
-  assert.deepEqual([data, progress, priority, await job.getState()], [{ n: 2 }, 40, 3, "prioritized"]);
+  assert.deepEqual(
+    [data, progress, priority, await job.getState()],
+    [{ n: 2 }, 40, 3, "prioritized"],
+  );
   await job.remove({ removeChildren: false });
   assert.equal(await job.getState(), "unknown");
   await assert.rejects(job.updateProgress(1));
@@ -159,12 +172,18 @@ test("a waiting job can be edited, promoted and removed", async (t) => {
 test("logs are counted, limited and cleared", async (t) => {
   const { queue } = setup(t);
   const job = await queue.add("job", {}, { keepLogs: 3 });
-  assert.deepEqual(await Promise.all(["a", "b", "c", "d"].map((line) => job.log(line))), [1, 2, 3, 3]);
+  assert.deepEqual(
+    await Promise.all(["a", "b", "c", "d"].map((line) => job.log(line))),
+    [1, 2, 3, 3],
+  );
   assert.deepEqual((await queue.getJobLogs(idOf(job))).logs, ["b", "c", "d"]);
   await job.clearLogs(1);
   assert.deepEqual((await queue.getJobLogs(idOf(job))).logs, ["d"]);
   await job.clearLogs();
-  assert.deepEqual([await job.log("e"), await queue.getJobLogs(idOf(job))], [1, { logs: ["e"], count: 1 }]);
+  assert.deepEqual(
+    [await job.log("e"), await queue.getJobLogs(idOf(job))],
+    [1, { logs: ["e"], count: 1 }],
+  );
 });
 
 test("awaited progress and logs are stored, also from a listener", async (t) => {
@@ -174,7 +193,11 @@ test("awaited progress and logs are stored, also from a listener", async (t) => 
   const worker = work(async (running) => {
     await running.updateProgress(40);
     await running.log("loading");
-    stored.push((await reload(queue, job)).progress, (await queue.getJobLogs(idOf(job))).logs, await job.isActive());
+    stored.push(
+      (await reload(queue, job)).progress,
+      (await queue.getJobLogs(idOf(job))).logs,
+      await job.isActive(),
+    );
     await assert.rejects(job.remove(), /locked by another worker/);
     throw new Error("broken");
   }).on("failed", (failed, error) => failed?.log(error.message));
@@ -199,7 +222,12 @@ test("an attempt sees the errors of earlier ones", async (t) => {
   ]);
   const { failedReason, stacktrace, attemptsMade, finishedOn } = await reload(queue, job);
   assert.deepEqual(
-    [failedReason, stacktrace?.map((stack) => stack.split("\n")[0]), attemptsMade, typeof finishedOn],
+    [
+      failedReason,
+      stacktrace?.map((stack) => stack.split("\n")[0]),
+      attemptsMade,
+      typeof finishedOn,
+    ],
     ["error 2", ["Error: error 1", "Error: error 2"], 3, "number"],
   );
 });
@@ -231,13 +259,18 @@ test("finished jobs are kept by count and age, or as the worker says", async (t)
     ],
   ] as const) {
     const { queue, work } = setup(t, { defaultJobOptions: jobOptions });
-    await queue.addBulk([..."abc"].flatMap((name) => [true, false].map((data) => ({ name, data }))));
+    await queue.addBulk(
+      [..."abc"].flatMap((name) => [true, false].map((data) => ({ name, data }))),
+    );
     const failures = record(
       work((job) => sleep(2).then(job.data ? succeed : fail), workerOptions),
       "failed",
     );
     await eventually(() => failures.length, 3);
-    assert.deepEqual([names(await queue.getCompleted()), names(await queue.getFailed())], [kept, kept]);
+    assert.deepEqual(
+      [names(await queue.getCompleted()), names(await queue.getFailed())],
+      [kept, kept],
+    );
   }
 });
 
@@ -245,7 +278,11 @@ test("waitUntilFinished returns the result, the error or a timeout", async (t) =
   const { queue, work, listen } = setup(t);
   const events = await listen();
   await events.waitUntilReady();
-  const [good, bad, slow] = (await queue.addBulk(named("good", "bad", "slow"))) as [Bull.Job, Bull.Job, Bull.Job];
+  const [good, bad, slow] = (await queue.addBulk(named("good", "bad", "slow"))) as [
+    Bull.Job,
+    Bull.Job,
+    Bull.Job,
+  ];
   const removed = await queue.add("good", {}, { removeOnComplete: true, lifo: true });
   const outcomes = Promise.all([
     good.waitUntilFinished(events),
@@ -272,7 +309,10 @@ test("a processor can postpone its job without using an attempt", async (t) => {
     else await running.moveToDelayed(Date.now() + HOUR, token);
     throw running.data.step === 1 ? new bullmq.WaitingError() : new bullmq.DelayedError();
   });
-  const [results, failures] = [record(worker, "completed", (_job, result) => result), record(worker, "failed")];
+  const [results, failures] = [
+    record(worker, "completed", (_job, result) => result),
+    record(worker, "failed"),
+  ];
   await eventually(() => job.isDelayed());
   await job.promote();
   await eventually(() => results, [[0, 3]]);
@@ -288,29 +328,48 @@ test("jobs can be taken and finished by hand", async (t) => {
   );
   const added = await queue.add("a", {}, { attempts: 2, backoff: HOUR });
   await queue.addBulk(named("b", "c"));
-  await assert.rejects(added.moveToCompleted("early", "token"), /Missing lock|not in the active state/);
+  await assert.rejects(
+    added.moveToCompleted("early", "token"),
+    /Missing lock|not in the active state/,
+  );
   const first = await worker.getNextJob("token");
   assert.deepEqual(
     [first.token, await first.extendLock("token", 20_000), await first.extendLock("other", 20_000)],
     ["token", 1, 0],
   );
-  await assert.rejects(first.moveToFailed(new Error("broken"), "other"), /Lock mismatch|Missing lock/);
+  await assert.rejects(
+    first.moveToFailed(new Error("broken"), "other"),
+    /Lock mismatch|Missing lock/,
+  );
   await added.moveToFailed(new Error("broken"), "token");
-  assert.deepEqual([await added.getState(), added.attemptsMade, added.failedReason], ["delayed", 1, "broken"]);
+  assert.deepEqual(
+    [await added.getState(), added.attemptsMade, added.failedReason],
+    ["delayed", 1, "broken"],
+  );
   const second = await worker.getNextJob("token");
-  const [next, nextId] = (await second.moveToCompleted("result", "token")) as [Bull.JobJson, string];
+  const [next, nextId] = (await second.moveToCompleted("result", "token")) as [
+    Bull.JobJson,
+    string,
+  ];
   assert.deepEqual(
     [next.name, await queue.getJobState(nextId), (await reload(queue, second)).returnvalue],
     ["c", "active", "result"],
   );
   await Job.fromJSON(worker, next, nextId).moveToCompleted("last", "token", false);
   assert.equal(await queue.getCompletedCount(), 2);
-  if (!isBullmq5) assert.deepEqual(Job.fromJSON(queue, (await reload(queue, second)).asJSON()).returnvalue, "result");
+  if (!isBullmq5)
+    assert.deepEqual(
+      Job.fromJSON(queue, (await reload(queue, second)).asJSON()).returnvalue,
+      "result",
+    );
 });
 
 test("a job that is due can be postponed or promoted until a worker takes it", async (t) => {
   const { queue } = setup(t);
-  const [postponed, promoted] = [await queue.add("a", {}, { delay: 1 }), await queue.add("b", {}, { delay: 1 })];
+  const [postponed, promoted] = [
+    await queue.add("a", {}, { delay: 1 }),
+    await queue.add("b", {}, { delay: 1 }),
+  ];
   await bullmq.delay(20);
   await postponed.changeDelay(HOUR);
   await promoted.promote();

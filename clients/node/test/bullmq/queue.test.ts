@@ -70,8 +70,13 @@ test("names can have braces, spaces and other characters", async (t) => {
 test("a jobId is held for exactly as long as its job exists", async (t) => {
   const { queue, work } = setup(t);
   const first = await queue.add("job", { n: 1 }, { jobId: "scan" });
-  const repeated = await queue.addBulk([{ name: "other", data: { n: 2 }, opts: { jobId: "scan" } }]);
-  assert.deepEqual([first.id, repeated[0]?.id, (await queue.getJob("scan"))?.data], ["scan", "scan", { n: 1 }]);
+  const repeated = await queue.addBulk([
+    { name: "other", data: { n: 2 }, opts: { jobId: "scan" } },
+  ]);
+  assert.deepEqual(
+    [first.id, repeated[0]?.id, (await queue.getJob("scan"))?.data],
+    ["scan", "scan", { n: 1 }],
+  );
   const runs = record(work(succeed), "completed", (job) => job.data.n);
   await eventually(() => runs, [1]);
   await queue.add("job", { n: 3 }, { jobId: "scan" });
@@ -84,14 +89,18 @@ test("a jobId is held for exactly as long as its job exists", async (t) => {
     [runs, await queue.getJob("scan"), await queue.getJob("missing")],
     [[1, 4, 5], undefined, undefined],
   );
-  for (const jobId of ["0", "12"]) await assert.rejects(queue.add("job", {}, { jobId }), /Id cannot/);
+  for (const jobId of ["0", "12"])
+    await assert.rejects(queue.add("job", {}, { jobId }), /Id cannot/);
 });
 
 test("jobs are counted and listed by state", async (t) => {
   const { queue, queueName, work, flows } = setup(t);
   await queue.addBulk(named("completed1", "completed2", "failed", "active"));
-  const worker = work((job) => (job.name === "active" ? hang() : job.name === "failed" ? fail() : sleep(3)));
-  // The broker counts a job as active before it arrives, and a paused worker hands back a job that it has not started.
+  const worker = work((job) =>
+    job.name === "active" ? hang() : job.name === "failed" ? fail() : sleep(3),
+  );
+  // The broker counts a job as active before it arrives, and a paused worker hands back a job that
+  // it has not started.
   const started = record(worker, "active", (job) => job.name);
   await eventually(() => started.at(-1), "active");
   await worker.pause(true);
@@ -102,8 +111,20 @@ test("jobs are counted and listed by state", async (t) => {
   const high = await queue.add("high", {}, { priority: 1 });
   await queue.add("later", {}, { delay: 2 * HOUR });
   await queue.add("soon", {}, { delay: HOUR });
-  await flows().add({ name: "parent", queueName, children: [{ name: "child", queueName: randomUUID() }] });
-  const counts = { active: 1, completed: 2, delayed: 2, failed: 1, prioritized: 2, waiting: 3, "waiting-children": 1 };
+  await flows().add({
+    name: "parent",
+    queueName,
+    children: [{ name: "child", queueName: randomUUID() }],
+  });
+  const counts = {
+    active: 1,
+    completed: 2,
+    delayed: 2,
+    failed: 1,
+    prioritized: 2,
+    waiting: 3,
+    "waiting-children": 1,
+  };
   const { paused, ...others } = await queue.getJobCounts();
   assert.deepEqual([others, paused], [counts, redis && !isBullmq5 ? undefined : 0]);
   assert.deepEqual(await queue.getJobCounts("wait", "failed"), { wait: 3, failed: 1 });
@@ -117,7 +138,10 @@ test("jobs are counted and listed by state", async (t) => {
     queue.getWaitingChildrenCount(),
   ];
   assert.deepEqual(await Promise.all(totals), Object.values(counts));
-  assert.deepEqual([await queue.count(), await queue.getJobCountByTypes("completed", "failed")], [8, 3]);
+  assert.deepEqual(
+    [await queue.count(), await queue.getJobCountByTypes("completed", "failed")],
+    [8, 3],
+  );
   assert.equal(await queue.getDelayedCount(Date.now() + 1.5 * HOUR), isBullmq5 ? 2 : 1);
   assert.deepEqual(await queue.getCountsPerPriority([0, 1, 5]), { 0: 3, 1: 1, 5: 0 });
   const lists = [
@@ -162,7 +186,10 @@ test("pausing holds jobs back, and the queue emits its own changes", async (t) =
   await queue.pause();
   await queue.add("job", {});
   const worker = work(async () => queue.isPaused());
-  const [results, drained] = [record(worker, "completed", (_job, result) => result), record(worker, "drained")];
+  const [results, drained] = [
+    record(worker, "completed", (_job, result) => result),
+    record(worker, "drained"),
+  ];
   await eventually(() => drained.length, 1);
   assert.deepEqual(
     [await queue.isPaused(), (await queue.getMeta()).paused, await queue.getWaitingCount()],
@@ -184,11 +211,21 @@ test("a listener's exception is emitted as an error", async (t) => {
 test("progress and logs can be written by ID, and a job can be removed by ID", async (t) => {
   const { queue, work } = setup(t);
   const [progress, removed] = [record(queue, "progress"), record(queue, "removed")];
-  const [running, job] = (await queue.addBulk(named("running", "job"))).map(idOf) as [string, string];
+  const [running, job] = (await queue.addBulk(named("running", "job"))).map(idOf) as [
+    string,
+    string,
+  ];
   await queue.updateJobProgress(job, { step: 1 });
-  assert.deepEqual([progress, (await queue.getJob(job))?.progress], [[[job, { step: 1 }]], { step: 1 }]);
   assert.deepEqual(
-    [await queue.addJobLog(job, "a"), await queue.addJobLog(job, "b"), await queue.addJobLog(job, "c", 2)],
+    [progress, (await queue.getJob(job))?.progress],
+    [[[job, { step: 1 }]], { step: 1 }],
+  );
+  assert.deepEqual(
+    [
+      await queue.addJobLog(job, "a"),
+      await queue.addJobLog(job, "b"),
+      await queue.addJobLog(job, "c", 2),
+    ],
     [1, 2, 2],
   );
   assert.deepEqual(await queue.getJobLogs(job), { logs: ["b", "c"], count: 2 });
@@ -196,7 +233,10 @@ test("progress and logs can be written by ID, and a job can be removed by ID", a
   await assert.rejects(queue.addJobLog("missing", "a"), /Missing key for job missing/);
   work(hang);
   await eventually(() => queue.getJobState(running), "active");
-  assert.deepEqual([await queue.remove(running), await queue.remove(job), removed], [0, 1, [[job]]]);
+  assert.deepEqual(
+    [await queue.remove(running), await queue.remove(job), removed],
+    [0, 1, [[job]]],
+  );
   assert.deepEqual(await queue.getJobLogs(job), { logs: [], count: 0 });
 });
 
@@ -223,7 +263,10 @@ test("clean returns the IDs of old jobs in one state", async (t) => {
   await queue.add("urgent", {}, { priority: 1, jobId: "urgent" });
   await sleep(5);
   assert.deepEqual([await queue.clean(HOUR, 0, "wait"), await queue.clean(0, 0)], [[], []]);
-  assert.deepEqual([await queue.clean(0, 1, "waiting"), await queue.clean(0, 0, "wait")].flat().sort(), ids.sort());
+  assert.deepEqual(
+    [await queue.clean(0, 1, "waiting"), await queue.clean(0, 0, "wait")].flat().sort(),
+    ids.sort(),
+  );
   assert.deepEqual(await queue.clean(0, 0, "prioritized"), ["urgent"]);
   assert.deepEqual(cleaned.at(-1), [["urgent"], "prioritized"]);
 });
@@ -259,12 +302,19 @@ test("global concurrency applies across workers", async (t) => {
   for (const name of ["one", "two"]) work(() => opened, { concurrency: 3, name });
   await eventually(() => queue.getWorkersCount(), 2);
   await eventually(() => queue.isMaxed());
-  assert.deepEqual((await queue.getWorkers()).map(({ name, rawname }) => [name, rawname?.slice(-6)]).sort(), [
-    [queue.name, ":w:one"],
-    [queue.name, ":w:two"],
-  ]);
   assert.deepEqual(
-    [await queue.getActiveCount(), await queue.getGlobalConcurrency(), (await queue.getMeta()).concurrency],
+    (await queue.getWorkers()).map(({ name, rawname }) => [name, rawname?.slice(-6)]).sort(),
+    [
+      [queue.name, ":w:one"],
+      [queue.name, ":w:two"],
+    ],
+  );
+  assert.deepEqual(
+    [
+      await queue.getActiveCount(),
+      await queue.getGlobalConcurrency(),
+      (await queue.getMeta()).concurrency,
+    ],
     [2, 2, 2],
   );
   await queue.removeGlobalConcurrency();
@@ -301,20 +351,33 @@ test("a deduplication ID drops jobs until it is released", async (t) => {
   assert.equal((await queue.add("dropped", {}, { ...options, jobId: "second" })).id, "first");
   assert.equal((await queue.add("dropped", {}, options)).id, "first");
   assert.deepEqual(
-    [first.deduplicationId, await queue.getDeduplicationJobId("sync"), await queue.getDebounceJobId("sync")],
+    [
+      first.deduplicationId,
+      await queue.getDeduplicationJobId("sync"),
+      await queue.getDebounceJobId("sync"),
+    ],
     ["sync", "first", "first"],
   );
   assert.equal(await queue.removeDeduplicationKey("sync"), 1);
   const second = await queue.add("second", {}, options);
-  assert.deepEqual([await first.removeDeduplicationKey(), await second.removeDeduplicationKey()], [false, true]);
+  assert.deepEqual(
+    [await first.removeDeduplicationKey(), await second.removeDeduplicationKey()],
+    [false, true],
+  );
   await queue.add("third", {}, { deduplication: { id: "sync", ttl: HOUR } });
-  assert.deepEqual([await queue.removeDebounceKey("sync"), await queue.getDeduplicationJobId("sync")], [1, null]);
+  assert.deepEqual(
+    [await queue.removeDebounceKey("sync"), await queue.getDeduplicationJobId("sync")],
+    [1, null],
+  );
   assert.deepEqual(names(await queue.getWaiting()), ["first", "second", "third"]);
 });
 
 test("debouncing keeps the last job, and keepLastIfActive runs it after the active one", async (t) => {
   const { queue, work } = setup(t);
-  const debounce = { delay: HOUR, deduplication: { id: "a", ttl: HOUR, extend: true, replace: true } };
+  const debounce = {
+    delay: HOUR,
+    deduplication: { id: "a", ttl: HOUR, extend: true, replace: true },
+  };
   for (const name of ["old", "new"]) await queue.add(name, {}, debounce);
   assert.deepEqual(names(await queue.getDelayed()), ["new"]);
   const { opened, open } = gate();
@@ -349,12 +412,23 @@ test("metrics count finished jobs", async (t) => {
   work(succeed, { metrics: { maxDataPoints: 10 } });
   await eventually(async () => (await queue.getMetrics("completed")).meta.count, 2);
   const text = await queue.exportPrometheusMetrics({ env: 'a"b' });
-  assert.ok(text.includes(`bullmq_job_count{queue="${queue.name}", state="completed", env="a\\"b"} 2\n`), text);
-  assert.ok(text.includes(`bullmq_job_completed_total{queue="${queue.name}", env="a\\"b"} 2\n`), text);
+  assert.ok(
+    text.includes(`bullmq_job_count{queue="${queue.name}", state="completed", env="a\\"b"} 2\n`),
+    text,
+  );
+  assert.ok(
+    text.includes(`bullmq_job_completed_total{queue="${queue.name}", env="a\\"b"} 2\n`),
+    text,
+  );
 });
 
 test("harmless settings and maintenance calls are accepted", async (t) => {
-  const settings = { ...connection, tls: false as never, enableOfflineQueue: true, commandTimeout: 30_000 };
+  const settings = {
+    ...connection,
+    tls: false as never,
+    enableOfflineQueue: true,
+    commandTimeout: 30_000,
+  };
   const queue = new Queue(setup(t).queueName, { connection: settings, settings: {} });
   t.after(() => queue.close());
   const { id } = await queue.add("", {}, { prevMillis: 0 });
@@ -366,7 +440,9 @@ test("harmless settings and maintenance calls are accepted", async (t) => {
 test("ranges can count from either end of a list", async (t) => {
   const { queue, work } = setup(t);
   const jobNames = Array.from({ length: 9 }, (_, index) => `job${index}`);
-  await queue.addBulk(jobNames.map((name, index) => ({ name, data: {}, opts: { delay: HOUR * (9 - index) } })));
+  await queue.addBulk(
+    jobNames.map((name, index) => ({ name, data: {}, opts: { delay: HOUR * (9 - index) } })),
+  );
   await queue.addBulk(jobNames.map((name) => ({ name, data: {}, opts: { jobId: name } })));
   work(async (job) => {
     for (const line of jobNames) await job.log(line);
@@ -386,8 +462,19 @@ test("ranges can count from either end of a list", async (t) => {
     [0, -20],
   ] as const) {
     const select = (list: string[]) => list.slice(start, end === -1 ? undefined : end + 1);
-    assert.deepEqual(names(await queue.getFailed(start, end)), select(newestFirst), `${start} to ${end}`);
-    assert.deepEqual(names(await queue.getDelayed(start, end)), select(newestFirst), `${start} to ${end}`);
-    assert.deepEqual(await queue.getJobLogs("job0", start, end), { logs: select(jobNames), count: 9 });
+    assert.deepEqual(
+      names(await queue.getFailed(start, end)),
+      select(newestFirst),
+      `${start} to ${end}`,
+    );
+    assert.deepEqual(
+      names(await queue.getDelayed(start, end)),
+      select(newestFirst),
+      `${start} to ${end}`,
+    );
+    assert.deepEqual(await queue.getJobLogs("job0", start, end), {
+      logs: select(jobNames),
+      count: 9,
+    });
   }
 });

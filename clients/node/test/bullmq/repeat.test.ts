@@ -16,9 +16,21 @@ test("adding a repeatable job twice creates one schedule, which runs up to its l
   const { queue, work } = setup5(t);
   await queue.add("tick", { n: 1 }, { repeat: { pattern: YEARLY } });
   await queue.add("tick", { n: 1 }, { repeat: { pattern: YEARLY } });
-  assert.deepEqual([(await queue.getRepeatableJobs()).length, await queue.getDelayedCount()], [1, 1]);
-  const runs = record(work(succeed), "completed", (job) => [job.name, job.data, job.opts.attempts, job.repeatJobKey]);
-  await queue.add("often", { n: 2 }, { repeat: { every: 200, limit: 2, key: "mine" }, attempts: 3 });
+  assert.deepEqual(
+    [(await queue.getRepeatableJobs()).length, await queue.getDelayedCount()],
+    [1, 1],
+  );
+  const runs = record(work(succeed), "completed", (job) => [
+    job.name,
+    job.data,
+    job.opts.attempts,
+    job.repeatJobKey,
+  ]);
+  await queue.add(
+    "often",
+    { n: 2 },
+    { repeat: { every: 200, limit: 2, key: "mine" }, attempts: 3 },
+  );
   await eventually(() => runs, Array(2).fill(["often", { n: 2 }, 3, "mine"]));
 });
 
@@ -30,7 +42,10 @@ test("an interval starts at its next multiple, unless it starts immediately", as
   await queue.add("now", {}, { repeat: { every, immediately: true } });
   await eventually(() => runs, ["now"]);
   const later = (await queue.getRepeatableJobs()).find(({ name }) => name === "later");
-  assert.deepEqual([later?.next, later?.every], [Math.ceil(Date.now() / every) * every, String(every)]);
+  assert.deepEqual(
+    [later?.next, later?.every],
+    [Math.ceil(Date.now() / every) * every, String(every)],
+  );
 });
 
 test("repeatable jobs are identified by their options, and are removed by those or by key", async (t) => {
@@ -38,21 +53,31 @@ test("repeatable jobs are identified by their options, and are removed by those 
   const repeat = { pattern: YEARLY, tz: "UTC", endDate: Date.UTC(2095, 0) };
   const job = await queue.add("report", {}, { repeat, jobId: "tenant-1" });
   await queue.add("report", {}, { repeat, jobId: "tenant-2" });
-  const key = createHash("md5").update(`report:tenant-1:${repeat.endDate}:UTC:${YEARLY}`).digest("hex");
+  const key = createHash("md5")
+    .update(`report:tenant-1:${repeat.endDate}:UTC:${YEARLY}`)
+    .digest("hex");
   const next = Date.UTC(new Date().getUTCFullYear() + 1, 0);
   assert.deepEqual([job.repeatJobKey, job.id], [key, `repeat:${key}:${next}`]);
 
   assert.equal(await queue.removeRepeatable("report", repeat), false);
   assert.equal(await queue.removeRepeatable("report", repeat, "tenant-2"), true);
-  assert.deepEqual(await queue.getRepeatableJobs(), [{ key, name: "report", ...repeat, every: null, next }]);
-  assert.deepEqual([await queue.removeRepeatableByKey(key), await queue.removeRepeatableByKey(key)], [true, false]);
+  assert.deepEqual(await queue.getRepeatableJobs(), [
+    { key, name: "report", ...repeat, every: null, next },
+  ]);
+  assert.deepEqual(
+    [await queue.removeRepeatableByKey(key), await queue.removeRepeatableByKey(key)],
+    [true, false],
+  );
   assert.equal(await queue.getDelayedCount(), 0);
 });
 
 test("debounce is another name for deduplication", async (t) => {
   const { queue } = setup5(t);
   const first = await queue.add("job", {}, { debounce: { id: "key" } });
-  assert.deepEqual([(await queue.add("job", {}, { debounce: { id: "key" } })).id, await queue.count()], [first.id, 1]);
+  assert.deepEqual(
+    [(await queue.add("job", {}, { debounce: { id: "key" } })).id, await queue.count()],
+    [first.id, 1],
+  );
   assert.equal(first.debounceId, "key");
 });
 

@@ -30,13 +30,19 @@ test("repeating an upsert adds no run and keeps the next one", async (t) => {
   const runs = record(work(succeed), "completed", (job) => [job.name, job.data]);
   await queue.upsertJobScheduler("hourly", { every: HOUR });
   await eventually(() => runs, [["hourly", {}]]);
-  assert.deepEqual([(await queue.getJobScheduler("hourly"))?.iterationCount, await queue.getDelayedCount()], [2, 1]);
+  assert.deepEqual(
+    [(await queue.getJobScheduler("hourly"))?.iterationCount, await queue.getDelayedCount()],
+    [2, 1],
+  );
   const next = (await queue.getJobScheduler("hourly"))?.next as number;
   assert.ok(next > Date.now() + 0.9 * HOUR);
   await queue.upsertJobScheduler("hourly", { every: HOUR });
   await queue.upsertJobScheduler("hourly", { every: HOUR, endDate: Date.now() + 9 * HOUR });
   assert.deepEqual(
-    [(await queue.getJobScheduler("hourly"))?.next, await queue.getJobCountByTypes("waiting", "active", "completed")],
+    [
+      (await queue.getJobScheduler("hourly"))?.next,
+      await queue.getJobCountByTypes("waiting", "active", "completed"),
+    ],
     [next, 1],
   );
 });
@@ -54,7 +60,11 @@ test("a pattern runs at once only with immediately", async (t) => {
 
 test("the next run is a delayed job, which can be promoted but not removed", async (t) => {
   const { queue, work } = setup(t);
-  const job = await queue.upsertJobScheduler("report", { pattern: YEARLY, tz: "UTC" }, { data: { n: 1 } });
+  const job = await queue.upsertJobScheduler(
+    "report",
+    { pattern: YEARLY, tz: "UTC" },
+    { data: { n: 1 } },
+  );
   await queue.add("sooner", {}, { delay: 600_000 });
   const year = new Date().getUTCFullYear();
   const id = `repeat:report:${Date.UTC(year + 1, 0)}`;
@@ -65,7 +75,10 @@ test("the next run is a delayed job, which can be promoted but not removed", asy
   assert.deepEqual(names(await queue.getDelayed()).sort(), ["report", "sooner"]);
   await assert.rejects(job.remove(), /belongs to a job scheduler/);
   await queue.drain(true);
-  assert.deepEqual([await queue.getDelayedCount(), await queue.getDelayedCount(Date.now())], [1, isBullmq5 ? 1 : 0]);
+  assert.deepEqual(
+    [await queue.getDelayedCount(), await queue.getDelayedCount(Date.now())],
+    [1, isBullmq5 ? 1 : 0],
+  );
   const runs = record(work(succeed), "completed", ({ data }) => data);
   await queue.promoteJobs();
   await eventually(() => runs, [{ n: 1 }]);
@@ -119,23 +132,37 @@ test("schedulers are described, listed and removed within their own queue", asyn
     (await queue.getJobSchedulers(0, 0, true)).map(({ key }) => key),
     ["offset"],
   );
-  assert.deepEqual([await queue.removeJobScheduler("report"), await queue.removeJobScheduler("report")], [true, false]);
-  assert.deepEqual([await queue.getJobScheduler("report"), await other.getJobSchedulersCount()], [undefined, 1]);
+  assert.deepEqual(
+    [await queue.removeJobScheduler("report"), await queue.removeJobScheduler("report")],
+    [true, false],
+  );
+  assert.deepEqual(
+    [await queue.getJobScheduler("report"), await other.getJobSchedulersCount()],
+    [undefined, 1],
+  );
 });
 
 test("contradictory schedules are rejected", async (t) => {
   const { queue } = setup(t);
-  await assert.rejects(queue.upsertJobScheduler("a", { pattern: YEARLY, every: HOUR }), /Both .pattern and .every/);
+  await assert.rejects(
+    queue.upsertJobScheduler("a", { pattern: YEARLY, every: HOUR }),
+    /Both .pattern and .every/,
+  );
   await assert.rejects(queue.upsertJobScheduler("a", {}), /Either .pattern or .every/);
-  await assert.rejects(queue.upsertJobScheduler("a", { every: HOUR, endDate: 1000 }), /End date must be greater/);
+  await assert.rejects(
+    queue.upsertJobScheduler("a", { every: HOUR, endDate: 1000 }),
+    /End date must be greater/,
+  );
   await assert.rejects(queue.upsertJobScheduler("a", { pattern: "never" }));
   assert.equal(await queue.getJobSchedulersCount(), 0);
 });
 
 test("an upsert replaces the run that is waiting", async (t) => {
   const { queue, work } = setup(t);
-  for (const hours of [1, 2, 3]) await queue.upsertJobScheduler("interval", { every: hours * HOUR }, { data: hours });
-  for (const data of ["old", "new", "new"]) await queue.upsertJobScheduler("payload", { every: HOUR }, { data });
+  for (const hours of [1, 2, 3])
+    await queue.upsertJobScheduler("interval", { every: hours * HOUR }, { data: hours });
+  for (const data of ["old", "new", "new"])
+    await queue.upsertJobScheduler("payload", { every: HOUR }, { data });
   await queue.upsertJobScheduler("pattern", { every: HOUR }, { data: "unwanted" });
   await queue.upsertJobScheduler("pattern", { pattern: YEARLY });
   assert.equal(await queue.getWaitingCount(), 2);
@@ -158,7 +185,10 @@ test("an upsert with the same interval keeps the next run, whatever its startDat
   await queue.upsertJobScheduler("sync", { every: HOUR, offset: 5 });
   await queue.upsertJobScheduler("sync", { every: HOUR });
   const scheduler = await queue.getJobScheduler("sync");
-  assert.deepEqual([scheduler?.next, scheduler?.iterationCount, await queue.getWaitingCount()], [startDate, 1, 0]);
+  assert.deepEqual(
+    [scheduler?.next, scheduler?.iterationCount, await queue.getWaitingCount()],
+    [startDate, 1, 0],
+  );
 });
 
 test("removing a scheduler removes its due run, but not a run that the upsert added", async (t) => {
@@ -199,13 +229,19 @@ test("time zones in any case, offsets and macros give the same times", async (t)
   }
   for (const [index, [repeat, next]] of cases.entries()) {
     await queue.upsertJobScheduler(`s${index}`, { ...repeat, startDate });
-    assert.deepEqual([repeat, (await queue.getJobScheduler(`s${index}`))?.next], [repeat, Date.parse(`${next}Z`)]);
+    assert.deepEqual(
+      [repeat, (await queue.getJobScheduler(`s${index}`))?.next],
+      [repeat, Date.parse(`${next}Z`)],
+    );
   }
 });
 
 test("only one of two concurrent removals reports that it removed the scheduler", async (t) => {
   const { queue } = setup(t);
   await queue.upsertJobScheduler("hourly", { every: HOUR });
-  const results = await Promise.all([queue.removeJobScheduler("hourly"), queue.removeJobScheduler("hourly")]);
+  const results = await Promise.all([
+    queue.removeJobScheduler("hourly"),
+    queue.removeJobScheduler("hourly"),
+  ]);
   assert.deepEqual(results.sort(), [false, true]);
 });

@@ -1,4 +1,5 @@
-// A service that stops responding for a while, and then makes one call. It prints the outcome of its job.
+// A service that stops responding for a while, and then makes one call. It prints the outcome of
+// its job.
 import { connection, HOUR, Queue, Worker } from "./support";
 
 const [queueName, pause, call, pauseMs] = process.argv.slice(2) as [string, string, string, string];

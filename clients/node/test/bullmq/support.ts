@@ -1,5 +1,6 @@
-// The scenarios in this directory run against BullMQ on Redis and against the layer, with the same assertions.
-// They are compiled with BullMQ's types, and tsconfig.layer.json checks them against the layer's types too.
+// The scenarios in this directory run against BullMQ on Redis and against the layer, with the same
+// assertions. They are compiled with BullMQ's types, and tsconfig.layer.json checks them against
+// the layer's types too.
 import { randomUUID } from "node:crypto";
 import type { EventEmitter } from "node:events";
 import type { TestContext } from "node:test";
@@ -37,12 +38,18 @@ export function setup(
   return {
     queue,
     queueName: name,
-    work(processor?: Bull.Processor | string | null, workerOptions: Options<Bull.WorkerOptions> = {}): Bull.Worker {
+    work(
+      processor?: Bull.Processor | string | null,
+      workerOptions: Options<Bull.WorkerOptions> = {},
+    ): Bull.Worker {
       const worker = new Worker(name, processor, { ...shared, ...workerOptions });
       workers.push(worker);
       return worker;
     },
-    /** BullMQ can miss an event right after it connects, so this reads the queue's events from the start. */
+    /**
+     * BullMQ can miss an event right after it connects, so this reads the queue's events from the
+     * start.
+     */
     async listen(eventOptions: Options<Bull.QueueEventsOptions> = {}): Promise<Bull.QueueEvents> {
       const events = new QueueEvents(name, { ...shared, lastEventId: "0-0", ...eventOptions });
       others.push(events);
@@ -80,4 +87,5 @@ export const succeed = async () => "done";
 export const fail = () => Promise.reject(new Error("broken"));
 export const hang = () => new Promise<never>(() => {});
 export const idOf = (job: { id?: string } | undefined) => job?.id as string;
-export const reload = async (queue: Bull.Queue, job: { id?: string }) => (await queue.getJob(idOf(job))) as Bull.Job;
+export const reload = async (queue: Bull.Queue, job: { id?: string }) =>
+  (await queue.getJob(idOf(job))) as Bull.Job;

@@ -94,7 +94,10 @@ test("pause and close wait for the running job and start no other", async (t) =>
   const pausing = worker.pause();
   gates.a.open();
   await pausing;
-  assert.deepEqual([worker.isPaused(), worker.isRunning(), await queue.getWaitingCount()], [true, false, 2]);
+  assert.deepEqual(
+    [worker.isPaused(), worker.isRunning(), await queue.getWaitingCount()],
+    [true, false, 2],
+  );
   await Promise.all([once(worker, "active"), worker.resume()]);
   const closing = worker.close();
   assert.ok(worker.closing);
@@ -138,25 +141,38 @@ test("a listener's exception is emitted as an error, and the worker continues", 
 test("an unrecoverable error or too many starts end the retries", async (t) => {
   const { queue, work } = setup(t, { defaultJobOptions: { attempts: 5 } });
   const jobs = await queue.addBulk(named("unrecoverable", "limited"));
-  work((job) => (job.name === "limited" ? fail() : Promise.reject(new bullmq.UnrecoverableError("stop"))), {
-    maxStartedAttempts: 2,
-  });
+  work(
+    (job) =>
+      job.name === "limited" ? fail() : Promise.reject(new bullmq.UnrecoverableError("stop")),
+    {
+      maxStartedAttempts: 2,
+    },
+  );
   await eventually(() => queue.getFailedCount(), 2);
-  assert.deepEqual(await Promise.all(jobs.map(async (job) => (await reload(queue, job)).attemptsMade)), [
-    1,
-    isBullmq5 ? 3 : 2,
-  ]);
+  assert.deepEqual(
+    await Promise.all(jobs.map(async (job) => (await reload(queue, job)).attemptsMade)),
+    [1, isBullmq5 ? 3 : 2],
+  );
 });
 
 test("a backoff strategy computes each delay, or ends the retries", async (t) => {
   const { queue, work } = setup(t);
   const calls: unknown[] = [];
   const job = await queue.add("job", {}, { attempts: 5, backoff: { type: "custom" } });
-  const backoffStrategy = async (attemptsMade: number, type?: string, error?: Error, failed?: { id?: string }) => {
+  const backoffStrategy = async (
+    attemptsMade: number,
+    type?: string,
+    error?: Error,
+    failed?: { id?: string },
+  ) => {
     calls.push([attemptsMade, type, error?.message, failed?.id]);
     return attemptsMade === 1 ? HOUR : -1;
   };
-  const delays = record(work(fail, { settings: { backoffStrategy } }), "failed", ({ delay }) => delay);
+  const delays = record(
+    work(fail, { settings: { backoffStrategy } }),
+    "failed",
+    ({ delay }) => delay,
+  );
   await eventually(() => delays, [HOUR]);
   await job.promote();
   await eventually(() => job.getState(), "failed");
@@ -168,7 +184,11 @@ test("a backoff strategy computes each delay, or ends the retries", async (t) =>
 
 test("an exponential backoff doubles", async (t) => {
   const { queue, work } = setup(t);
-  const job = await queue.add("job", {}, { attempts: 3, backoff: { type: "exponential", delay: HOUR } });
+  const job = await queue.add(
+    "job",
+    {},
+    { attempts: 3, backoff: { type: "exponential", delay: HOUR } },
+  );
   const delays = record(work(fail), "failed", ({ delay }) => delay);
   await eventually(() => delays, [HOUR]);
   await job.promote();
@@ -179,7 +199,8 @@ test("an exponential backoff doubles", async (t) => {
 test("a limiter is shared by the queue's workers", async (t) => {
   const { queue, work } = setup(t);
   await queue.addBulk(named(..."abcde"));
-  for (const concurrency of [1, 4]) work(succeed, { concurrency, limiter: { max: 3, duration: HOUR } });
+  for (const concurrency of [1, 4])
+    work(succeed, { concurrency, limiter: { max: 3, duration: HOUR } });
   await eventually(() => queue.getCompletedCount(), 3);
   assert.ok((await queue.getRateLimitTtl(3)) > 0.9 * HOUR);
   assert.equal(await queue.getWaitingCount(), 2);
@@ -215,7 +236,10 @@ test("a job's signal can be aborted", async (t) => {
   );
   const failures = record(worker, "failed", (job, error) => `${job.name} ${error.message}`);
   await eventually(() => started, 2);
-  assert.deepEqual([worker.cancelJob("missing"), worker.cancelJob(idOf(first), "one")], [false, true]);
+  assert.deepEqual(
+    [worker.cancelJob("missing"), worker.cancelJob(idOf(first), "one")],
+    [false, true],
+  );
   worker.cancelAllJobs("all");
   await eventually(() => failures, ["a one", "b all"]);
 });
@@ -255,7 +279,9 @@ test("locks are renewed until the job is taken away, unless renewal is skipped",
   const worker = renewing.work(hang, { lockDuration: 3000 }).on("error", () => {});
   const [renewed, lost] = [record(worker, "locksRenewed"), record(worker, "lockRenewalFailed")];
   const stalled = record(
-    skipping.work(hang, { lockDuration: 1000, stalledInterval: 100, skipLockRenewal: true }).on("error", () => {}),
+    skipping
+      .work(hang, { lockDuration: 1000, stalledInterval: 100, skipLockRenewal: true })
+      .on("error", () => {}),
     "stalled",
   );
   await eventually(() => renewed[0], [{ count: 1, jobIds: [job.id] }]);
@@ -266,9 +292,9 @@ test("locks are renewed until the job is taken away, unless renewal is skipped",
 for (const useWorkerThreads of [false, true]) {
   test(`a processor file runs in another ${useWorkerThreads ? "thread" : "process"}`, async (t) => {
     const { queue, work } = setup(t, { defaultJobOptions: { attempts: 2 } });
-    const [good, bad, exit, postponed] = (await queue.addBulk(named("good", "unrecoverable", "exit", "postponed"))).map(
-      idOf,
-    );
+    const [good, bad, exit, postponed] = (
+      await queue.addBulk(named("good", "unrecoverable", "exit", "postponed"))
+    ).map(idOf);
     const env = { ...process.env, GREETING: "hello" };
     work(join(__dirname, "processor.js"), {
       useWorkerThreads,
@@ -285,10 +311,17 @@ for (const useWorkerThreads of [false, true]) {
     );
     assert.deepEqual(
       [completed?.returnvalue, completed?.progress, completed?.data],
-      [{ greeting: "hello", isSameProcess: useWorkerThreads, queueName: queue.name }, 50, { edited: true }],
+      [
+        { greeting: "hello", isSameProcess: useWorkerThreads, queueName: queue.name },
+        50,
+        { edited: true },
+      ],
     );
     assert.deepEqual((await queue.getJobLogs(good as string)).logs, ["started"]);
-    assert.deepEqual([unrecoverable?.failedReason, unrecoverable?.attemptsMade, delayed?.attemptsMade], ["stop", 1, 0]);
+    assert.deepEqual(
+      [unrecoverable?.failedReason, unrecoverable?.attemptsMade, delayed?.attemptsMade],
+      ["stop", 1, 0],
+    );
     assert.match(exited?.failedReason as string, /Unexpected exit code: 3/);
   });
 }

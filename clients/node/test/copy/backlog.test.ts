@@ -15,7 +15,12 @@ test("jobs keep their IDs, payloads, options and order", async (t) => {
   await take(name, async () => {});
   await source.add("low", {}, { priority: 9 });
   await (await source.add("raised", {}, { priority: 20 })).changePriority({ priority: 2 });
-  const opts = { jobId: "order-7", attempts: 4, backoff: { type: "custom", delay: 50 }, removeOnComplete: 10 };
+  const opts = {
+    jobId: "order-7",
+    attempts: 4,
+    backoff: { type: "custom", delay: 50 },
+    removeOnComplete: 10,
+  };
   await source.add("first", { text: "é", list: [1, null] }, opts);
   await source.add("second", {});
   await source.add("urgent", {}, { lifo: true });
@@ -26,7 +31,10 @@ test("jobs keep their IDs, payloads, options and order", async (t) => {
   assert.match(stdout, /jobs: 6 copied, 0 already present, 0 skipped/);
   assert.match(stderr, /6 of 6 jobs/);
   const job = await target.getJob("order-7");
-  assert.deepEqual([job?.data, job?.opts], [{ text: "é", list: [1, null] }, (await source.getJob("order-7"))?.opts]);
+  assert.deepEqual(
+    [job?.data, job?.opts],
+    [{ text: "é", list: [1, null] }, (await source.getJob("order-7"))?.opts],
+  );
   assert.equal((await target.getJob("1"))?.name, "abandoned");
   const names = (await drain(name, 6)).map((job) => job.name);
   assert.deepEqual(names, ["abandoned", "urgent", "first", "second", "raised", "low"]);
@@ -42,8 +50,13 @@ test("delayed and failed jobs keep their due times, errors and attempts", async 
 
   assert.equal((await copy(name)).status, 0);
 
-  const [failed, retried, moved] = await Promise.all(["rejected", "retried", "moved"].map((id) => target.getJob(id)));
-  assert.deepEqual([await failed?.getState(), failed?.failedReason, failed?.attemptsMade], ["failed", "no stock", 1]);
+  const [failed, retried, moved] = await Promise.all(
+    ["rejected", "retried", "moved"].map((id) => target.getJob(id)),
+  );
+  assert.deepEqual(
+    [await failed?.getState(), failed?.failedReason, failed?.attemptsMade],
+    ["failed", "no stock", 1],
+  );
   assert.match(failed?.stacktrace?.[0] ?? "", /backlog\.test/);
   const hours = [retried, moved].map((job) => Math.round((job?.delay ?? 0) / HOUR));
   assert.deepEqual([hours, retried?.attemptsMade], [[1, 2], 1]);
@@ -93,8 +106,17 @@ test("whatever cannot be copied is reported", async (t) => {
   await source.add("job", "x".repeat(2 << 20), { jobId: "large" });
   await source.add("job", {}, { jobId: "patient", backoff: 1000 * HOUR });
   await source.add("job", {}, { jobId: "limited", timeout: 5000 } as object);
-  const noted = await source.add("job", {}, { jobId: "noted", deduplication: { id: "window", ttl: HOUR } });
-  await Promise.all([noted.log("started"), noted.updateProgress(5), source.setGlobalConcurrency(3), source.pause()]);
+  const noted = await source.add(
+    "job",
+    {},
+    { jobId: "noted", deduplication: { id: "window", ttl: HOUR } },
+  );
+  await Promise.all([
+    noted.log("started"),
+    noted.updateProgress(5),
+    source.setGlobalConcurrency(3),
+    source.pause(),
+  ]);
 
   const { status, stdout } = await copy(name);
 
@@ -121,7 +143,10 @@ test("a copied job still blocks its duplicates", async (t) => {
   await copy(name, "--prefix", "shop");
 
   await target.add("sync", {}, { deduplication: { id: "customer-1" } });
-  assert.deepEqual([await target.count(), await target.getDeduplicationJobId("customer-1")], [1, "1"]);
+  assert.deepEqual(
+    [await target.count(), await target.getDeduplicationJobId("customer-1")],
+    [1, "1"],
+  );
 });
 
 test("schedulers continue with their next run, also after the application upserts them", async (t) => {
@@ -131,13 +156,17 @@ test("schedulers continue with their next run, also after the application upsert
   await source.upsertJobScheduler("hourly", { every: HOUR, limit: 5 });
   await take(name, (job, token) => job.moveToCompleted(1, token, false));
   await source.upsertJobScheduler("daily", daily, template);
-  const nextRuns = (schedulers: { key: string; next?: number }[]) => schedulers.map((s) => [s.key, s.next]).sort();
+  const nextRuns = (schedulers: { key: string; next?: number }[]) =>
+    schedulers.map((s) => [s.key, s.next]).sort();
   const expected = nextRuns(await source.getJobSchedulers());
 
   assert.match((await copy(name)).stdout, /jobs: 0 copied.*\n.* schedulers: 2 copied/);
 
   assert.deepEqual(nextRuns(await target.getJobSchedulers()), expected);
-  assert.deepEqual((await target.getJobScheduler("daily"))?.template, { data: template.data, opts: template.opts });
+  assert.deepEqual((await target.getJobScheduler("daily"))?.template, {
+    data: template.data,
+    opts: template.opts,
+  });
   await target.upsertJobScheduler("hourly", { every: HOUR, limit: 5 });
   await target.upsertJobScheduler("daily", daily, template);
   assert.deepEqual(nextRuns(await target.getJobSchedulers()), expected);
@@ -176,7 +205,11 @@ for (const reader of ["bullmq", "bullmq5"]) {
     const source = new bullmq5.Queue(name, { connection });
     t.after(() => source.close());
     const jobs = {
-      nightly: { repeat: { pattern: "30 4 1 1 *", tz: "Asia/Tokyo" }, jobId: "tenant-1", attempts: 2 },
+      nightly: {
+        repeat: { pattern: "30 4 1 1 *", tz: "Asia/Tokyo" },
+        jobId: "tenant-1",
+        attempts: 2,
+      },
       yearly: { repeat: { every: 8760 * HOUR, limit: 5 } },
       keyed: { repeat: { pattern: "0 0 2 1 *", key: "my-key" } },
       old: { repeat: { pattern: "0 0 3 1 *" } },
@@ -184,15 +217,21 @@ for (const reader of ["bullmq", "bullmq5"]) {
     // BullMQ keeps using a key in the format of its older releases.
     const oldKey = "old::::0 0 3 1 *";
     await redis.zadd(source.toKey("repeat"), 1, oldKey);
-    for (const [jobName, options] of Object.entries(jobs)) await source.add(jobName, { jobName }, options);
-    const { key: _, ...old } = (await source.getRepeatableJobs()).find(({ key }) => key === oldKey) ?? assert.fail();
+    for (const [jobName, options] of Object.entries(jobs))
+      await source.add(jobName, { jobName }, options);
+    const { key: _, ...old } =
+      (await source.getRepeatableJobs()).find(({ key }) => key === oldKey) ?? assert.fail();
     const expected = (await source.getRepeatableJobs()).filter(({ key }) => key !== oldKey);
 
-    assert.match((await copy(name, "--package", reader)).stdout, /jobs: 0 copied.*\n.* schedulers: 4 copied/);
+    assert.match(
+      (await copy(name, "--package", reader)).stdout,
+      /jobs: 0 copied.*\n.* schedulers: 4 copied/,
+    );
 
     const data = (await target.getDelayed()).map((job) => job.data.jobName).sort();
     assert.deepEqual(data, Object.keys(jobs).sort());
-    for (const [jobName, options] of Object.entries(jobs)) await target.add(jobName, { jobName }, options);
+    for (const [jobName, options] of Object.entries(jobs))
+      await target.add(jobName, { jobName }, options);
     const copied = await target.getRepeatableJobs();
     assert.deepEqual(
       copied.filter((job) => job.name !== "old"),
@@ -237,7 +276,11 @@ test("mistakes are explained", async (t) => {
     [[name, "--prefix", "other"], 1, /Redis has no queue other:/],
     [[name, "--package", "./dist/bullmq"], 1, /is not BullMQ/],
     [[name, "--package", "./missing"], 1, /was not found/],
-    [[name, "--redis", `redis://reader:wrong@${connection.host}:${connection.port}`], 1, /cannot connect.*WRONGPASS/],
+    [
+      [name, "--redis", `redis://reader:wrong@${connection.host}:${connection.port}`],
+      1,
+      /cannot connect.*WRONGPASS/,
+    ],
   ];
   for (const [args, expected, message] of mistakes) {
     const { status, stderr } = await copy(...args);
@@ -249,7 +292,8 @@ test("mistakes are explained", async (t) => {
 test("a repeated copy restores a removed scheduler, and --verbose lists every skipped job", async (t) => {
   const { name, source, target } = await queues(t);
   await source.upsertJobScheduler("yearly", { pattern: "0 0 1 1 *" });
-  for (let n = 0; n < 12; n++) await source.add("job", {}, { jobId: `patient-${n}`, backoff: 1000 * HOUR });
+  for (let n = 0; n < 12; n++)
+    await source.add("job", {}, { jobId: `patient-${n}`, backoff: 1000 * HOUR });
   assert.equal((await copy(name)).stdout.match(/patient-/g)?.length, 10);
   assert.ok(await target.removeJobScheduler("yearly"));
   assert.equal((await copy(name, "--verbose")).stdout.match(/patient-/g)?.length, 12);

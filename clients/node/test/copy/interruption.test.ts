@@ -9,7 +9,9 @@ test(`${COUNT} jobs are each copied once when the command is killed and repeated
   const { name, source, target } = await queues(t);
   for (let first = 0; first < COUNT; first += 1000) {
     const numbers = Array.from({ length: 1000 }, (_, index) => first + index);
-    await source.addBulk(numbers.map((n) => ({ name: "job", data: { n }, opts: { removeOnComplete: true } })));
+    await source.addBulk(
+      numbers.map((n) => ({ name: "job", data: { n }, opts: { removeOnComplete: true } })),
+    );
   }
 
   const { child, outcome } = start(name);

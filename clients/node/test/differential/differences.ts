@@ -1,21 +1,35 @@
-// The differences from BullMQ that the random programs tolerate. A test checks that the manual states each of them.
+// The differences from BullMQ that the random programs tolerate. A test checks that the manual
+// states each of them.
 import type { Execution, Observation } from "./execution";
 import { type Call, flatten, type NewJob, SCHEDULER_IDS } from "./program";
 
 export interface Difference {
   /** A sentence from the table of differences in docs/reference/bullmq.md. */
   statement: string;
-  /** Removes the difference from what either side observed. `jobs` has the roots of everything that was added. */
+  /**
+   * Removes the difference from what either side observed. `jobs` has the roots of everything that
+   * was added.
+   */
   normalize?(observed: Observation, jobs: NewJob[]): void;
-  /** Returns whether both sides leave out a call, because they would no longer be comparable after it. */
+  /**
+   * Returns whether both sides leave out a call, because they would no longer be comparable after
+   * it.
+   */
   skips?(call: Call, bullmq: Execution, jobs: NewJob[]): boolean | Promise<boolean>;
 }
 
 const nameOf = (run: string) => run.split(" ")[0] as string;
 const isRetry = (run: string) => !run.includes("#1");
 
-/** Removes the runs of some jobs from the order, or only their retries. They are still compared as a set. */
-function ignoreOrder(observed: Observation, names: string[], selects: (run: string) => boolean = () => true): void {
+/**
+ * Removes the runs of some jobs from the order, or only their retries. They are still compared as a
+ * set.
+ */
+function ignoreOrder(
+  observed: Observation,
+  names: string[],
+  selects: (run: string) => boolean = () => true,
+): void {
   observed.order = observed.order.filter((run) => !(names.includes(nameOf(run)) && selects(run)));
 }
 
@@ -34,7 +48,9 @@ export const DIFFERENCES: Difference[] = [
     statement: "It has no `deduplicatedJobId`, and can be emitted after later events.",
     normalize(observed) {
       for (const events of Object.values(observed.events)) {
-        events.sort((first, second) => Number(first === "deduplicated") - Number(second === "deduplicated"));
+        events.sort(
+          (first, second) => Number(first === "deduplicated") - Number(second === "deduplicated"),
+        );
       }
     },
   },
@@ -80,14 +96,17 @@ export const DIFFERENCES: Difference[] = [
     normalize(observed, jobs) {
       for (const flow of jobs.filter(({ children }) => children)) {
         const names = flatten(flow).map(({ name }) => name);
-        observed.order = observed.order.map((run) => (names.includes(nameOf(run)) ? `in ${flow.name}` : run));
+        observed.order = observed.order.map((run) =>
+          names.includes(nameOf(run)) ? `in ${flow.name}` : run,
+        );
       }
     },
   },
   {
     statement: "Until a scheduler's run is due, it causes no events.",
     normalize(observed) {
-      for (const id of SCHEDULER_IDS) ignoreEvents(observed, id, /^(added|waiting|delayed|removed)/);
+      for (const id of SCHEDULER_IDS)
+        ignoreEvents(observed, id, /^(added|waiting|delayed|removed)/);
     },
   },
   {
@@ -97,7 +116,8 @@ export const DIFFERENCES: Difference[] = [
     },
   },
   {
-    statement: "In a paused queue, they also replace or remove a due run, which BullMQ can leave behind.",
+    statement:
+      "In a paused queue, they also replace or remove a due run, which BullMQ can leave behind.",
     async skips(call, bullmq) {
       if (call.kind !== "upsert" && call.kind !== "removeScheduler") return false;
       const { waiting, overdue } = await bullmq.observe();
@@ -105,7 +125,8 @@ export const DIFFERENCES: Difference[] = [
     },
   },
   {
-    statement: "The parent fails at once, even if it has a `delay`, and it has no `waiting` or `active` event.",
+    statement:
+      "The parent fails at once, even if it has a `delay`, and it has no `waiting` or `active` event.",
     skips(call) {
       const isAffected = ({ opts, children }: NewJob) =>
         opts.delay && children?.some((child) => child.opts.failParentOnFailure);
@@ -113,16 +134,21 @@ export const DIFFERENCES: Difference[] = [
     },
     normalize(observed) {
       for (const [name, events] of Object.entries(observed.events)) {
-        const text = events.join().replace(/waiting,active,failed child KEY failed/g, "failed a child job failed");
+        const text = events
+          .join()
+          .replace(/waiting,active,failed child KEY failed/g, "failed a child job failed");
         observed.events[name] = text.split(",");
       }
     },
   },
   {
-    statement: "It is not emitted after an `UnrecoverableError` or the failure of a child, even in the last attempt.",
+    statement:
+      "It is not emitted after an `UnrecoverableError` or the failure of a child, even in the last attempt.",
     normalize(observed) {
       for (const [name, events] of Object.entries(observed.events)) {
-        const text = events.join().replace(/(hopeless|a child job failed),retries-exhausted \d+/g, "$1");
+        const text = events
+          .join()
+          .replace(/(hopeless|a child job failed),retries-exhausted \d+/g, "$1");
         observed.events[name] = text.split(",");
       }
     },
@@ -131,14 +157,18 @@ export const DIFFERENCES: Difference[] = [
     statement: "A parent keeps its `priority` and `delay` when its last child is removed.",
     skips(call, _bullmq, jobs) {
       if (call.kind !== "remove") return false;
-      const parent = jobs.flatMap(flatten).find(({ children }) => children?.some(({ name }) => name === call.name));
+      const parent = jobs
+        .flatMap(flatten)
+        .find(({ children }) => children?.some(({ name }) => name === call.name));
       return Boolean(parent?.opts.priority || parent?.opts.delay);
     },
   },
   {
     statement: "They are emitted only if the call changed the queue's state.",
     normalize({ events }) {
-      const changes = events.queue?.filter((event, index, all) => event !== (all[index - 1] ?? "resumed"));
+      const changes = events.queue?.filter(
+        (event, index, all) => event !== (all[index - 1] ?? "resumed"),
+      );
       events.queue = changes ?? [];
     },
   },

@@ -25,11 +25,23 @@ export interface Observation {
   results: unknown[];
 }
 
-/** Is thrown if a start date passed before the upsert had stored it, which changes the meaning of the program. */
+/**
+ * Is thrown if a start date passed before the upsert had stored it, which changes the meaning of
+ * the program.
+ */
 export class TooSlow extends Error {}
 
-const STATES = ["waiting", "prioritized", "delayed", "active", "waiting-children", "completed", "failed"] as const;
-const EVENTS = `added waiting delayed waiting-children active progress completed failed retries-exhausted removed
+const STATES = [
+  "waiting",
+  "prioritized",
+  "delayed",
+  "active",
+  "waiting-children",
+  "completed",
+  "failed",
+] as const;
+const EVENTS =
+  `added waiting delayed waiting-children active progress completed failed retries-exhausted removed
   duplicated deduplicated stalled paused resumed`.split(/\s+/);
 
 export class Execution {
@@ -57,7 +69,8 @@ export class Execution {
     this.queue = side.queue(queueName);
     const events = side.events(queueName);
     this.ready = events.waitUntilReady();
-    for (const name of EVENTS) (events as EventEmitter).on(name, (event) => this.#onEvent(name, event));
+    for (const name of EVENTS)
+      (events as EventEmitter).on(name, (event) => this.#onEvent(name, event));
   }
 
   async apply(call: Call): Promise<void> {
@@ -107,8 +120,14 @@ export class Execution {
       if (!this.#isTakingJobs()) return before.active === (this.#blocked ? 1 : 0);
       const distant = (await this.queue.getDelayed()).filter((job) => job && job.delay > HOUR / 2);
       const after = await this.queue.getJobCounts(...STATES);
-      const isIdle = (counts: typeof before) => !counts.waiting && !counts.prioritized && !counts.active;
-      return isIdle(before) && isIdle(after) && before.delayed === distant.length && after.delayed === distant.length;
+      const isIdle = (counts: typeof before) =>
+        !counts.waiting && !counts.prioritized && !counts.active;
+      return (
+        isIdle(before) &&
+        isIdle(after) &&
+        before.delayed === distant.length &&
+        after.delayed === distant.length
+      );
     });
   }
 
@@ -133,7 +152,9 @@ export class Execution {
     };
   }
 
-  /** Returns the part of an observation that needs no request. The rest describes an empty queue. */
+  /**
+   * Returns the part of an observation that needs no request. The rest describes an empty queue.
+   */
   recorded(): Observation {
     return structuredClone({
       runs: this.#runs.toSorted(),
@@ -154,14 +175,22 @@ export class Execution {
   }
 
   #isTakingJobs(): boolean {
-    return this.#worker !== undefined && !this.#worker.isPaused() && !this.#isPaused && !this.#blocked;
+    return (
+      this.#worker !== undefined && !this.#worker.isPaused() && !this.#isPaused && !this.#blocked
+    );
   }
 
   #toFlow({ children, ...job }: NewJob): Bull.FlowJob {
-    return { ...job, queueName: this.queue.name, children: children?.map((child) => this.#toFlow(child)) };
+    return {
+      ...job,
+      queueName: this.queue.name,
+      children: children?.map((child) => this.#toFlow(child)),
+    };
   }
 
-  /** BullMQ adds the jobs one by one, so a running worker would make their order a matter of timing. */
+  /**
+   * BullMQ adds the jobs one by one, so a running worker would make their order a matter of timing.
+   */
   async #addBulk(jobs: NewJob[]): Promise<void> {
     const worker = this.#isTakingJobs() ? this.#worker : undefined;
     await worker?.pause();
@@ -187,7 +216,8 @@ export class Execution {
 
   async #startWorker(): Promise<void> {
     const worker = this.side.worker(this.queue.name, (job) => this.#process(job));
-    const record = (job: Bull.Job | undefined, event: string) => append(this.#workerEvents, String(job?.name), event);
+    const record = (job: Bull.Job | undefined, event: string) =>
+      append(this.#workerEvents, String(job?.name), event);
     worker.on("progress", (job, value) => record(job, `progress ${value}`));
     worker.on("completed", (job, result) => record(job, `completed ${result}`));
     worker.on("failed", (job, error) => record(job, `failed ${withoutKeys(error.message)}`));
@@ -228,13 +258,16 @@ export class Execution {
     }
     if (progress === "concurrent") await Promise.all(reports);
     if (job.attemptsMade >= failures) return `${job.name}-result`;
-    throw isUnrecoverable ? new this.side.bullmq.UnrecoverableError("hopeless") : new Error("broken");
+    throw isUnrecoverable
+      ? new this.side.bullmq.UnrecoverableError("hopeless")
+      : new Error("broken");
   }
 
   #onEvent(name: string, event: Record<string, string | undefined>): void {
     const { jobId, data, returnvalue, failedReason, attemptsMade } = event;
     if (jobId && event.name) this.#namesById.set(jobId, event.name);
-    const detail = data ?? returnvalue ?? (failedReason && withoutKeys(failedReason)) ?? attemptsMade;
+    const detail =
+      data ?? returnvalue ?? (failedReason && withoutKeys(failedReason)) ?? attemptsMade;
     const subject = jobId ? String(this.#namesById.get(jobId)) : "queue";
     append(this.#events, subject, detail === undefined ? name : `${name} ${detail}`);
   }

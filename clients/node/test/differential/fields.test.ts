@@ -1,4 +1,5 @@
-// The fields of a job at each stage of its life, for each way of obtaining it. options.test.ts covers the ways of adding it.
+// The fields of a job at each stage of its life, for each way of obtaining it. options.test.ts
+// covers the ways of adding it.
 import { once } from "node:events";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -25,7 +26,11 @@ test("a job that fails, is retried and completes", async (t) => {
       note("getJob", await queue.getJob("a"));
       note("getJobs", (await queue.getJobs([event]))[0]);
     };
-    const job = await queue.add("job", { n: 1 }, { jobId: "a", attempts: 2, deduplication: { id: "key" } });
+    const job = await queue.add(
+      "job",
+      { n: 1 },
+      { jobId: "a", attempts: 2, deduplication: { id: "key" } },
+    );
     await run("failed", 2, async (running) => {
       await running.updateProgress({ step: running.attemptsMade });
       throw new Error("broken");
@@ -43,7 +48,10 @@ test("a job that completes on its second attempt, and one that is edited", async
   await compare(sides(t), async (side, queueName) => {
     const queue = side.queue(queueName);
     await queue.add("flaky", {}, { jobId: "flaky", attempts: 2 });
-    const worker = side.worker(queueName, async (job) => job.attemptsMade || Promise.reject(new Error("broken")));
+    const worker = side.worker(
+      queueName,
+      async (job) => job.attemptsMade || Promise.reject(new Error("broken")),
+    );
     await once(worker, "completed");
     await worker.close();
     const edited = await queue.add("edited", {}, { jobId: "edited", delay: HOUR });
@@ -70,12 +78,21 @@ test("a job that fails by stalling", async (t) => {
 test("the jobs of a flow, and a child that is added later", async (t) => {
   await compare(sides(t), async (side, queueName) => {
     const queue = side.queue(queueName);
-    const children = [{ name: "child", queueName, opts: { jobId: "child", failParentOnFailure: true } }];
-    const tree = await side.flows.add({ name: "root", queueName, data: {}, opts: { jobId: "root" }, children });
+    const children = [
+      { name: "child", queueName, opts: { jobId: "child", failParentOnFailure: true } },
+    ];
+    const tree = await side.flows.add({
+      name: "root",
+      queueName,
+      data: {},
+      opts: { jobId: "root" },
+      children,
+    });
     const parent = { id: "root", queue: queue.qualifiedName };
     const late = await queue.add("late", {}, { jobId: "late", parent, delay: HOUR });
     const stored = await side.flows.getFlow({ id: "root", queueName });
-    const byId = stored.children?.map(({ job }) => job).sort((a, b) => a.name.localeCompare(b.name)) ?? [];
+    const byId =
+      stored.children?.map(({ job }) => job).sort((a, b) => a.name.localeCompare(b.name)) ?? [];
     const seen = [tree.job, late, stored.job, ...byId].map(fieldsOf);
     side.worker(queueName, () => Promise.reject(new Error("broken")));
     await eventually(() => queue.getJobState("root"), "failed");
@@ -84,7 +101,11 @@ test("the jobs of a flow, and a child that is added later", async (t) => {
   });
 });
 
-for (const repeat of [{ every: HOUR }, { every: 500, limit: 5 }, { pattern: "* * * * * *", tz: "UTC" }]) {
+for (const repeat of [
+  { every: HOUR },
+  { every: 500, limit: 5 },
+  { pattern: "* * * * * *", tz: "UTC" },
+]) {
   test(`a run that is scheduled with ${JSON.stringify(repeat)}`, async (t) => {
     await compare(sides(t), async (side, queueName) => {
       const template = { name: "report", data: { n: 1 }, opts: { attempts: 2, priority: 3 } };
@@ -95,10 +116,19 @@ for (const repeat of [{ every: HOUR }, { every: 500, limit: 5 }, { pattern: "* *
         const job = await worker.getNextJob("token");
         if (!job) continue;
         const options = job.opts as Bull.JobsOptions & { repeat?: { count?: number } };
-        // BullMQ omits prevMillis for intervals. The time of the run is always the timestamp plus the delay.
-        const { jobId, timestamp = NaN, delay = NaN, prevMillis, repeat: schedule, ...others } = options;
+        // BullMQ omits prevMillis for intervals. The time of the run is always the timestamp plus
+        // the delay.
+        const {
+          jobId,
+          timestamp = NaN,
+          delay = NaN,
+          prevMillis,
+          repeat: schedule,
+          ...others
+        } = options;
         const isRecent = Math.abs(timestamp + delay - Date.now()) < 60_000;
-        // The layer has no count if another run was added in the meantime, which a short interval allows.
+        // The layer has no count if another run was added in the meantime, which a short interval
+        // allows.
         const count = schedule?.count ?? (repeat.every === HOUR ? undefined : runs.length + 1);
         const opts = {
           ...others,
@@ -106,7 +136,11 @@ for (const repeat of [{ every: HOUR }, { every: 500, limit: 5 }, { pattern: "* *
           isRecent,
           hasTime: Boolean(repeat.every ?? prevMillis),
         };
-        runs.push({ ...fieldsOf(job), id: jobId === job.id, opts: JSON.parse(JSON.stringify(opts)) });
+        runs.push({
+          ...fieldsOf(job),
+          id: jobId === job.id,
+          opts: JSON.parse(JSON.stringify(opts)),
+        });
         await job.moveToCompleted(null, "token", false);
       }
       return runs;
@@ -116,7 +150,9 @@ for (const repeat of [{ every: HOUR }, { every: 500, limit: 5 }, { pattern: "* *
 
 test("a scheduled run in a processor file", async (t) => {
   await compare(sides(t), async (side, queueName) => {
-    await side.queue(queueName).upsertJobScheduler("hourly", { every: HOUR }, { name: "fields", data: { n: 1 } });
+    await side
+      .queue(queueName)
+      .upsertJobScheduler("hourly", { every: HOUR }, { name: "fields", data: { n: 1 } });
     const worker = side.worker(queueName, join(__dirname, "../bullmq/unruly-processor.js"));
     const [, { job, repeat }] = await once(worker, "completed");
     // BullMQ omits the token and priority here, and leaves two fields encoded.

@@ -25,7 +25,10 @@ export interface Upsert {
   kind: "upsert";
   id: string;
   repeat: { every: number } | { pattern: string; tz: string };
-  /** Hours from the start of the program until `startDate`. With "soon", the program waits until that run is due. */
+  /**
+   * Hours from the start of the program until `startDate`. With "soon", the program waits until
+   * that run is due.
+   */
   start?: number | "soon" | undefined;
   data: Script;
 }
@@ -36,7 +39,17 @@ export type Call =
   | Upsert
   | { kind: "removeScheduler"; id: string }
   | { kind: "retry" | "promote" | "remove"; name: string }
-  | { kind: "pause" | "resume" | "startWorker" | "stopWorker" | "pauseWorker" | "resumeWorker" | "block" | "release" };
+  | {
+      kind:
+        | "pause"
+        | "resume"
+        | "startWorker"
+        | "stopWorker"
+        | "pauseWorker"
+        | "resumeWorker"
+        | "block"
+        | "release";
+    };
 
 const LENGTH = 16;
 const SHORT_BACKOFF_MS = 20;
@@ -57,8 +70,22 @@ export function generate(seed: number): Call[] {
   const intervals = new Map<string, number>();
 
   function newScript(): Script {
-    const outcome = pick<Script>({}, {}, {}, { failures: 1 }, { failures: 2 }, { failures: 9, isUnrecoverable: true });
-    const progress = pick<Script["progress"]>(undefined, undefined, undefined, "sequential", "concurrent", "unawaited");
+    const outcome = pick<Script>(
+      {},
+      {},
+      {},
+      { failures: 1 },
+      { failures: 2 },
+      { failures: 9, isUnrecoverable: true },
+    );
+    const progress = pick<Script["progress"]>(
+      undefined,
+      undefined,
+      undefined,
+      "sequential",
+      "concurrent",
+      "unawaited",
+    );
     return progress ? { ...outcome, progress } : outcome;
   }
 
@@ -66,15 +93,31 @@ export function generate(seed: number): Call[] {
     const name = `job${names.length}`;
     names.push(name);
     const opts = {
-      ...pick<Bull.JobsOptions>({}, {}, {}, { priority: 1 }, { priority: 2 }, { lifo: true }, { delay: HOUR }),
-      ...pick<Bull.JobsOptions>({}, { attempts: 2 }, { attempts: 3, backoff: pick(SHORT_BACKOFF_MS, HOUR) }),
+      ...pick<Bull.JobsOptions>(
+        {},
+        {},
+        {},
+        { priority: 1 },
+        { priority: 2 },
+        { lifo: true },
+        { delay: HOUR },
+      ),
+      ...pick<Bull.JobsOptions>(
+        {},
+        { attempts: 2 },
+        { attempts: 3, backoff: pick(SHORT_BACKOFF_MS, HOUR) },
+      ),
       ...pick(...choices),
     };
     return { name, data: newScript(), opts };
   }
 
   function newSingleJob(): NewJob {
-    const identities = [{ jobId: "first" }, { jobId: "user:7:mail" }, { deduplication: { id: "key" } }];
+    const identities = [
+      { jobId: "first" },
+      { jobId: "user:7:mail" },
+      { deduplication: { id: "key" } },
+    ];
     return newJob({}, {}, {}, { removeOnComplete: true }, { removeOnFail: true }, ...identities);
   }
 
@@ -85,14 +128,20 @@ export function generate(seed: number): Call[] {
       { removeDependencyOnFailure: true },
     ];
     const job = newJob({}, ...(isChild ? policies : []));
-    if (depth) job.children = Array.from({ length: pick(1, 2) }, () => newFlow(pick(0, depth - 1), true));
+    if (depth)
+      job.children = Array.from({ length: pick(1, 2) }, () => newFlow(pick(0, depth - 1), true));
     return job;
   }
 
   function newUpsert(id: string): Upsert {
     const data = pick<Script>({}, {}, { progress: "concurrent" }, { failures: 1 });
     if (pick(true, false, false, false, false)) {
-      return { kind: "upsert", id, repeat: { pattern: pick("0 0 1 1 *", "0 0 1 7 *"), tz: "UTC" }, data };
+      return {
+        kind: "upsert",
+        id,
+        repeat: { pattern: pick("0 0 1 1 *", "0 0 1 7 *"), tz: "UTC" },
+        data,
+      };
     }
     // An application usually repeats its upsert, at most with another `startDate`.
     const newInterval = pick(24, 48) * HOUR;
@@ -117,7 +166,8 @@ export function generate(seed: number): Call[] {
       () => [newUpsert(id)],
       () => [newUpsert(id), pick<Call>(newUpsert(id), { kind: "removeScheduler", id })],
       () => [{ kind: "removeScheduler", id }],
-      () => (names.length ? [{ kind: pick("retry", "promote", "remove"), name: pick(...names) }] : []),
+      () =>
+        names.length ? [{ kind: pick("retry", "promote", "remove"), name: pick(...names) }] : [],
       () => [{ kind: pick("pause", "resume", "resume", "pauseWorker", "resumeWorker") }],
       () => [{ kind: pick("startWorker", "startWorker", "stopWorker") }],
       () => [{ kind: pick("block", "block", "release") }],

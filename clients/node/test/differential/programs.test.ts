@@ -16,7 +16,10 @@ const PROGRAMS = Number(process.env.DIFFERENTIAL_PROGRAMS ?? 3);
 /** How far ahead a start date is if it is "soon". It grows on a machine that is too slow for it. */
 let nextLeadMs = 200;
 
-/** Events arrive later than the changes that they describe, so this reads both sides until they agree. */
+/**
+ * Events arrive later than the changes that they describe, so this reads both sides until they
+ * agree.
+ */
 async function agree(real: Execution, layer: Execution, applied: Call[]): Promise<void> {
   const jobs = applied.flatMap(jobsOf);
   function differences(expected: Observation, actual: Observation): string[] {
@@ -29,7 +32,8 @@ async function agree(real: Execution, layer: Execution, applied: Call[]): Promis
 
   for (const deadline = Date.now() + TIMEOUT_MS; ; await sleep(25)) {
     const isLastTry = Date.now() > deadline;
-    // Querying a side that is still working would only slow it down, so wait for its runs and events first.
+    // Querying a side that is still working would only slow it down, so wait for its runs and
+    // events first.
     if (!isLastTry && differences(real.recorded(), layer.recorded()).length) continue;
     const [expected, actual] = await Promise.all([real.observe(), layer.observe()]);
     const remaining = differences(expected, actual);
@@ -62,7 +66,9 @@ async function compare(t: TestContext, program: Call[]): Promise<void> {
     await Promise.all([real.ready, layer.ready]);
     for (const call of program) {
       const jobs = applied.flatMap(jobsOf);
-      const skips = await Promise.all(DIFFERENCES.map((difference) => difference.skips?.(call, real, jobs)));
+      const skips = await Promise.all(
+        DIFFERENCES.map((difference) => difference.skips?.(call, real, jobs)),
+      );
       if (skips.includes(true)) continue;
       applied.push(call);
       await Promise.all([real.apply(call), layer.apply(call)]);

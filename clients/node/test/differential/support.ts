@@ -1,4 +1,5 @@
-// These tests run the same steps against BullMQ and against the layer in one process, and compare what they observe.
+// These tests run the same steps against BullMQ and against the layer in one process, and compare
+// what they observe.
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import type { TestContext } from "node:test";
@@ -10,7 +11,11 @@ export interface Side {
   isLayer: boolean;
   bullmq: typeof Bull;
   queue(name: string): Bull.Queue;
-  worker(name: string, processor?: Bull.Processor | string | null, options?: Partial<Bull.WorkerOptions>): Bull.Worker;
+  worker(
+    name: string,
+    processor?: Bull.Processor | string | null,
+    options?: Partial<Bull.WorkerOptions>,
+  ): Bull.Worker;
   /** Emits every event of a new queue, once it is ready. */
   events(name: string): Bull.QueueEvents;
   flows: Bull.FlowProducer;
@@ -20,7 +25,10 @@ export const HOUR = 3_600_000;
 /** Multiplies the number of generated cases. */
 const SCALE = Number(process.env.DIFFERENTIAL_SCALE ?? 1);
 
-/** Returns the seeds of a sample. Unless the first one is set, each release of BullMQ gets different ones. */
+/**
+ * Returns the seeds of a sample. Unless the first one is set, each release of BullMQ gets different
+ * ones.
+ */
 export function seeds(size: number): number[] {
   const length = size * SCALE;
   const defaultSeed = process.env.PEER_PACKAGE === "bullmq5" ? length + 1 : 1;
@@ -31,7 +39,8 @@ export function seeds(size: number): number[] {
 export function sides(t: TestContext): [real: Side, layer: Side] {
   const side = (module: string, connection: Bull.ConnectionOptions): Side => {
     const bullmq: typeof Bull = require(module);
-    // BullMQ can miss an event right after it connects. The broker would search the events of all queues for the first.
+    // BullMQ can miss an event right after it connects. The broker would search the events of all
+    // queues for the first.
     const lastEventId = connection === redis ? "0-0" : undefined;
     const clients: { close(): Promise<void>; waitUntilReady(): Promise<unknown> }[] = [];
     const track = <T extends (typeof clients)[number]>(client: T) => {
@@ -46,7 +55,8 @@ export function sides(t: TestContext): [real: Side, layer: Side] {
       isLayer: connection !== redis,
       bullmq,
       queue: (name) => track(new bullmq.Queue(name, { connection })),
-      worker: (name, processor, options) => track(new bullmq.Worker(name, processor, { ...options, connection })),
+      worker: (name, processor, options) =>
+        track(new bullmq.Worker(name, processor, { ...options, connection })),
       events: (name) => track(new bullmq.QueueEvents(name, { connection, lastEventId })),
       flows: track(new bullmq.FlowProducer({ connection })),
     };
@@ -57,8 +67,15 @@ export function sides(t: TestContext): [real: Side, layer: Side] {
   ];
 }
 
-/** Runs a scenario on both sides with the same new queue name, and asserts that it returns the same value. */
-export async function compare(both: Side[], scenario: (side: Side, queueName: string) => Promise<unknown>, label = "") {
+/**
+ * Runs a scenario on both sides with the same new queue name, and asserts that it returns the same
+ * value.
+ */
+export async function compare(
+  both: Side[],
+  scenario: (side: Side, queueName: string) => Promise<unknown>,
+  label = "",
+) {
   const queueName = randomUUID();
   const [expected, actual] = await Promise.all(both.map((side) => scenario(side, queueName)));
   assert.deepEqual({ label, outcome: actual }, { label, outcome: expected });
@@ -73,23 +90,43 @@ export function seeded(seed: number): <T>(...choices: T[]) => T {
   };
 }
 
-/** Returns every field of a job, in a form that leaves out only the differences that the migration guide lists. */
+/**
+ * Returns every field of a job, in a form that leaves out only the differences that the migration
+ * guide lists.
+ */
 export function fieldsOf(job: Bull.Job | undefined): object | undefined {
   if (!job) return undefined;
   const { queueName, prefix } = job;
-  const { timestamp, processedOn, finishedOn, token, stacktrace, delay, debounceId, nextRepeatableJobId, ...fields } =
-    JSON.parse(JSON.stringify(job));
+  const {
+    timestamp,
+    processedOn,
+    finishedOn,
+    token,
+    stacktrace,
+    delay,
+    debounceId,
+    nextRepeatableJobId,
+    ...fields
+  } = JSON.parse(JSON.stringify(job));
   // BullMQ's record of why it will fail a job is internal.
   const { deferredFailure, ...others } = fields;
   // BullMQ also reports some options under their abbreviations in Redis.
   const { de, fpof, idof, rdof, cpof, kl, ...opts } = fields.opts;
   return {
     ...others,
-    ...{ queueName, prefix, opts: withoutEmpty(opts), delay: delay ?? 0, stacktrace: stacktrace?.length ?? 0 },
+    ...{
+      queueName,
+      prefix,
+      opts: withoutEmpty(opts),
+      delay: delay ?? 0,
+      stacktrace: stacktrace?.length ?? 0,
+    },
     has: Object.keys(withoutEmpty({ timestamp, processedOn, finishedOn, token })),
   };
 }
 
 function withoutEmpty(values: object): object {
-  return Object.fromEntries(Object.entries(values).filter(([, value]) => value !== undefined && value !== null));
+  return Object.fromEntries(
+    Object.entries(values).filter(([, value]) => value !== undefined && value !== null),
+  );
 }

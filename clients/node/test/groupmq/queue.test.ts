@@ -8,9 +8,19 @@ const HOUR = 3_600_000;
 describe("Queue", { concurrency: 4 }, () => {
   test("options are reported, and tuning options are accepted", async (t) => {
     const tuning = { logger: false, autoBatch: { size: 2, maxWaitMs: 1 }, reserveScanLimit: 5 };
-    const { queue, namespace, client } = setup(t, { jobTimeoutMs: 5000, maxAttempts: 4, ...tuning });
-    assert.deepEqual([queue.name, queue.rawNamespace, queue.namespace], [namespace, namespace, `groupmq:${namespace}`]);
-    assert.deepEqual([queue.jobTimeoutMs, queue.maxAttemptsDefault, queue.orderingDelayMs], [5000, 4, 0]);
+    const { queue, namespace, client } = setup(t, {
+      jobTimeoutMs: 5000,
+      maxAttempts: 4,
+      ...tuning,
+    });
+    assert.deepEqual(
+      [queue.name, queue.rawNamespace, queue.namespace],
+      [namespace, namespace, `groupmq:${namespace}`],
+    );
+    assert.deepEqual(
+      [queue.jobTimeoutMs, queue.maxAttemptsDefault, queue.orderingDelayMs],
+      [5000, 4, 0],
+    );
     assert.equal(queue.redis, client);
     assert.equal((await queue.add({ groupId: "a", data: 1 })).opts.attempts, 4);
     assert.deepEqual([await queue.cleanup(), await queue.promoteDelayedJobs()], [0, 0]);
@@ -18,7 +28,12 @@ describe("Queue", { concurrency: 4 }, () => {
 
   test("an added job can be read back", async (t) => {
     const { queue } = setup(t);
-    const added = await queue.add({ groupId: "a", data: { n: 1 }, orderMs: 1_800_000_000_000, maxAttempts: 5 });
+    const added = await queue.add({
+      groupId: "a",
+      data: { n: 1 },
+      orderMs: 1_800_000_000_000,
+      maxAttempts: 5,
+    });
     for (const job of [added, await queue.getJob(added.id)]) {
       const { id, timestamp, ...fields } = job.toJSON();
       assert.deepEqual(fields, {
@@ -59,18 +74,33 @@ describe("Queue", { concurrency: 4 }, () => {
     await queue.add({ groupId: "a", data: 1, jobId: "active" });
     assert.equal((await queue.reserve())?.id, "active");
     await queue.add({ groupId: "a", data: 2, jobId: "waiting" });
-    const delayed = await queue.add({ groupId: "b", data: 3, jobId: "delayed", runAt: new Date(Date.now() + HOUR) });
+    const delayed = await queue.add({
+      groupId: "b",
+      data: 3,
+      jobId: "delayed",
+      runAt: new Date(Date.now() + HOUR),
+    });
     assert.ok(delayed.status === "delayed" && (delayed.opts.delay as number) > HOUR / 2);
     const none = { completed: 0, failed: 0, paused: 0, prioritized: 0, "waiting-children": 0 };
     assert.deepEqual(await queue.getJobCounts(), { active: 1, waiting: 2, delayed: 1, ...none });
     const counts = [queue.getActiveCount(), queue.getWaitingCount(), queue.getDelayedCount()];
     assert.deepEqual(await Promise.all(counts), [1, 2, 1]);
-    assert.deepEqual([await queue.getActiveJobs(), await queue.getDelayedJobs()], [["active"], ["delayed"]]);
+    assert.deepEqual(
+      [await queue.getActiveJobs(), await queue.getDelayedJobs()],
+      [["active"], ["delayed"]],
+    );
     assert.deepEqual((await queue.getWaitingJobs()).sort(), ["delayed", "waiting"]);
     assert.deepEqual((await queue.getUniqueGroups()).sort(), ["a", "b"]);
-    const groups = [queue.getUniqueGroupsCount(), queue.getGroupJobCount("a"), queue.getGroupJobCount("none")];
+    const groups = [
+      queue.getUniqueGroupsCount(),
+      queue.getGroupJobCount("a"),
+      queue.getGroupJobCount("none"),
+    ];
     assert.deepEqual(await Promise.all(groups), [2, 1, 0]);
-    assert.deepEqual([await queue.isJobProcessing("active"), await queue.isJobProcessing("waiting")], [true, false]);
+    assert.deepEqual(
+      [await queue.isJobProcessing("active"), await queue.isJobProcessing("waiting")],
+      [true, false],
+    );
     const listed = await queue.getJobsByStatus(["delayed", "active"], 0, 1);
     assert.deepEqual(
       listed.map((job) => [job.id, job.status]),
@@ -85,7 +115,13 @@ describe("Queue", { concurrency: 4 }, () => {
   test("jobs can be edited, promoted and removed", async (t) => {
     const { queue, work } = setup(t);
     const add = (groupId: string, delay = HOUR) => queue.add({ groupId, data: groupId, delay });
-    const [a, b, c, d, e] = [await add("a"), await add("b"), await add("c"), await add("d"), await add("e", 0)];
+    const [a, b, c, d, e] = [
+      await add("a"),
+      await add("b"),
+      await add("c"),
+      await add("d"),
+      await add("e", 0),
+    ];
     await a.updateData("a2");
     await b.update("b2");
     await queue.updateData(c.id, "c2");
@@ -102,25 +138,45 @@ describe("Queue", { concurrency: 4 }, () => {
 
   test("the newest finished jobs are kept, and can be cleaned", async (t) => {
     const { queue, work } = setup(t, { keepCompleted: 2, keepFailed: 2, maxAttempts: 1 });
-    for (const data of [1, -1, 2, -2, 3]) await queue.add({ groupId: "a", data, jobId: `job${data}` });
+    for (const data of [1, -1, 2, -2, 3])
+      await queue.add({ groupId: "a", data, jobId: `job${data}` });
     work(async ({ data }) => {
       // GroupMQ orders the jobs that finish in the same millisecond by their IDs.
       await new Promise((resolve) => setTimeout(resolve, 5));
       if (data < 0) throw new Error(`rejected ${data}`);
       return data * 10;
     });
-    await eventually(async () => (await queue.getCompletedJobs()).map((job) => job.returnvalue), [30, 20]);
+    await eventually(
+      async () => (await queue.getCompletedJobs()).map((job) => job.returnvalue),
+      [30, 20],
+    );
     assert.deepEqual([await queue.getCompletedCount(), await queue.getFailedCount()], [2, 2]);
     const [{ processedOn = 0, finishedOn = 0, ...completed } = {}] = await queue.getCompleted(1);
-    assert.deepEqual(completed, { id: "job3", groupId: "a", data: 3, returnvalue: 30, attempts: 0, maxAttempts: 1 });
+    assert.deepEqual(completed, {
+      id: "job3",
+      groupId: "a",
+      data: 3,
+      returnvalue: 30,
+      attempts: 0,
+      maxAttempts: 1,
+    });
     assert.ok(processedOn > 0 && finishedOn >= processedOn);
     const [failed] = await queue.getFailed();
-    assert.deepEqual([failed?.id, failed?.failedReason, failed?.attempts], ["job-2", "rejected -2", 1]);
+    assert.deepEqual(
+      [failed?.id, failed?.failedReason, failed?.attempts],
+      ["job-2", "rejected -2", 1],
+    );
     assert.match((await queue.getFailedJobs())[0]?.stacktrace ?? "", /rejected -2/);
-    assert.deepEqual([await queue.clean(HOUR, 9, "completed"), await queue.clean(-1000, 1, "completed")], [0, 1]);
+    assert.deepEqual(
+      [await queue.clean(HOUR, 9, "completed"), await queue.clean(-1000, 1, "completed")],
+      [0, 1],
+    );
     assert.equal(await queue.clean(-1000, 9, "failed"), 2);
     await queue.add({ groupId: "b", data: 0, delay: HOUR });
-    assert.deepEqual([await queue.clean(0, 9, "delayed"), await queue.clean(-2 * HOUR, 9, "delayed")], [0, 1]);
+    assert.deepEqual(
+      [await queue.clean(0, 9, "delayed"), await queue.clean(-2 * HOUR, 9, "delayed")],
+      [0, 1],
+    );
   });
 
   test("a failed job can be retried", async (t) => {
@@ -138,7 +194,10 @@ describe("Queue", { concurrency: 4 }, () => {
     await queue.add({ groupId: "a", data: 0 });
     await queue.startPromoter();
     await queue.stopPromoter();
-    assert.deepEqual([await queue.checkStalledJobs(Date.now(), 0, 1), await queue.getWaitingCount()], [[], 1]);
+    assert.deepEqual(
+      [await queue.checkStalledJobs(Date.now(), 0, 1), await queue.getWaitingCount()],
+      [[], 1],
+    );
   });
 
   test("a paused queue starts no jobs", async (t) => {
@@ -152,7 +211,8 @@ describe("Queue", { concurrency: 4 }, () => {
 
   test("jobs can be reserved and finished without a worker", async (t) => {
     const { queue } = setup(t, { keepCompleted: 5 });
-    for (const jobId of ["a1", "a2", "b1", "c1"]) await queue.add({ groupId: jobId[0] as string, data: 0, jobId });
+    for (const jobId of ["a1", "a2", "b1", "c1"])
+      await queue.add({ groupId: jobId[0] as string, data: 0, jobId });
     const batch = (await queue.reserveBatch(9)).sort((x, y) => x.id.localeCompare(y.id));
     assert.deepEqual(
       batch.map(({ id }) => id),
@@ -161,13 +221,23 @@ describe("Queue", { concurrency: 4 }, () => {
     const [a, b, c] = batch as [(typeof batch)[0], (typeof batch)[0], (typeof batch)[0]];
     assert.equal(await queue.heartbeat(a), 1);
     const now = Date.now();
-    await queue.completeWithMetadata(b, "result", { processedOn: now, finishedOn: now, attempts: 0, maxAttempts: 3 });
+    await queue.completeWithMetadata(b, "result", {
+      processedOn: now,
+      finishedOn: now,
+      attempts: 0,
+      maxAttempts: 3,
+    });
     assert.equal((await queue.getJob("b1")).returnvalue, "result");
     assert.equal(await queue.deadLetter(c.id, c.groupId), 1);
     assert.equal(await queue.retry(a.id), 1);
     const again = await queue.reserve();
     assert.deepEqual([again?.id, again?.attempts], ["a1", 1]);
-    await queue.completeWithMetadata(a, null, { processedOn: now, finishedOn: now, attempts: 1, maxAttempts: 3 });
+    await queue.completeWithMetadata(a, null, {
+      processedOn: now,
+      finishedOn: now,
+      attempts: 1,
+      maxAttempts: 3,
+    });
     assert.deepEqual([await queue.heartbeat(a), (await queue.reserve())?.id], [0, "a2"]);
     await queue.complete({ id: "a2", groupId: "a" });
     assert.equal(await queue.isJobProcessing("a2"), false);
@@ -178,14 +248,21 @@ describe("Queue", { concurrency: 4 }, () => {
     const seen: string[] = [];
     work((job) => seen.push(`${job.groupId} ${job.data}`));
     const job = await queue.add({ groupId: "a", data: "interval", repeat: { every: 150 } });
-    assert.deepEqual([job.id.startsWith("repeat:"), job.groupId, job.opts.attempts], [true, "a", 3]);
+    assert.deepEqual(
+      [job.id.startsWith("repeat:"), job.groupId, job.opts.attempts],
+      [true, "a", 3],
+    );
     await queue.add({ groupId: "b", data: "cron", repeat: { pattern: "* * * * * *" } });
-    await eventually(() => seen.filter((run) => run === "a interval").length > 1 && seen.includes("b cron"));
+    await eventually(
+      () => seen.filter((run) => run === "a interval").length > 1 && seen.includes("b cron"),
+    );
     assert.equal(await queue.removeRepeatingJob("a", { every: 151 }), false);
     assert.equal(await queue.removeRepeatingJob("a", { every: 150 }), true);
     assert.equal(await queue.removeRepeatingJob("a", { every: 150 }), false);
     assert.equal(await queue.removeRepeatingJob("b", { pattern: "* * * * * *" }), true);
-    await assert.rejects(queue.add({ groupId: "c", data: 0, repeat: { pattern: "not a pattern" } }));
+    await assert.rejects(
+      queue.add({ groupId: "c", data: 0, repeat: { pattern: "not a pattern" } }),
+    );
   });
 
   test("Bull Board's adapter shows the queue", async (t) => {

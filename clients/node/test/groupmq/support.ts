@@ -20,7 +20,12 @@ const POLLING = { blockingTimeoutSec: 0.1, schedulerIntervalMs: 50, heartbeatMs:
 export function setup(t: TestContext, options: Partial<QueueOptions> = {}) {
   const namespace = `test:${randomUUID()}`;
   const client = (options.redis ?? (redis && new Redis(redis))) as never;
-  const queue = new groupmq.Queue<Data>({ redis: client, namespace, schedulerLockTtlMs: 20, ...options });
+  const queue = new groupmq.Queue<Data>({
+    redis: client,
+    namespace,
+    schedulerLockTtlMs: 20,
+    ...options,
+  });
   const workers: InstanceType<GroupMQ["Worker"]>[] = [];
   t.after(async () => {
     await Promise.all(workers.map((worker) => worker.close()));
@@ -30,7 +35,12 @@ export function setup(t: TestContext, options: Partial<QueueOptions> = {}) {
     handler: (job: Parameters<WorkerOptions<Data>["handler"]>[0]) => unknown,
     more: Partial<WorkerOptions<Data>> = {},
   ) {
-    const worker = new groupmq.Worker<Data>({ queue, handler: async (job) => handler(job), ...POLLING, ...more });
+    const worker = new groupmq.Worker<Data>({
+      queue,
+      handler: async (job) => handler(job),
+      ...POLLING,
+      ...more,
+    });
     workers.push(worker);
     return worker;
   }
@@ -64,5 +74,7 @@ export async function proxy(t: TestContext) {
 
 /** Returns the queue options that select a local port. */
 export function connectionTo(port: number): Partial<QueueOptions> {
-  return (redis ? { redis: new Redis(port, "127.0.0.1") } : { connection: `127.0.0.1:${port}` }) as never;
+  return (
+    redis ? { redis: new Redis(port, "127.0.0.1") } : { connection: `127.0.0.1:${port}` }
+  ) as never;
 }

@@ -67,15 +67,22 @@ describe("Worker", { concurrency: 4 }, () => {
   test("the handler and the completed listener get the job's fields", async (t) => {
     const { work } = setup(t, { jobTimeoutMs: 20_000 });
     const [done, finish] = gate();
-    const worker = work(({ timestamp, deadlineAt, id, groupId, data, attempts, maxAttempts, orderMs }) => ({
-      fields: [id, groupId, data, attempts, maxAttempts, orderMs],
-      hasTimes: timestamp <= Date.now() && deadlineAt > timestamp + 15_000,
-    }));
+    const worker = work(
+      ({ timestamp, deadlineAt, id, groupId, data, attempts, maxAttempts, orderMs }) => ({
+        fields: [id, groupId, data, attempts, maxAttempts, orderMs],
+        hasTimes: timestamp <= Date.now() && deadlineAt > timestamp + 15_000,
+      }),
+    );
     let seen: unknown[] = [];
     worker.on("completed", () => assert.fail("this listener's exception is logged"));
     t.mock.method(console, "error", () => {});
     worker.on("completed", (job) => {
-      seen = [job.status, job.attemptsMade, job.returnvalue, (job.finishedOn ?? 0) >= (job.processedOn ?? Infinity)];
+      seen = [
+        job.status,
+        job.attemptsMade,
+        job.returnvalue,
+        (job.finishedOn ?? 0) >= (job.processedOn ?? Infinity),
+      ];
       finish();
     });
     await worker.add({ groupId: "a", data: undefined, jobId: "one", orderMs: 1_750_000_000_000 });
@@ -100,7 +107,9 @@ describe("Worker", { concurrency: 4 }, () => {
         onError: (error, job) => log.onError?.push([(error as Error).message, job?.attempts]),
       },
     );
-    worker.on("failed", (job) => log.failed?.push([job.status, job.failedReason, job.attemptsMade]));
+    worker.on("failed", (job) =>
+      log.failed?.push([job.status, job.failedReason, job.attemptsMade]),
+    );
     worker.on("error", (error) => log.errors?.push(error.message));
     await eventually(() => log, {
       runs: ["bad 0", "bad 1", "bad 2", "good 0"],
@@ -117,7 +126,10 @@ describe("Worker", { concurrency: 4 }, () => {
     await queue.add({ groupId: "low", data: 0, maxAttempts: 1 });
     await queue.add({ groupId: "high", data: 0, maxAttempts: 9 });
     const runs = { low: 0, high: 0 };
-    work((job) => Promise.reject(runs[job.groupId as keyof typeof runs]++), { maxAttempts: 4, backoff: () => 0 });
+    work((job) => Promise.reject(runs[job.groupId as keyof typeof runs]++), {
+      maxAttempts: 4,
+      backoff: () => 0,
+    });
     await eventually(() => queue.getFailedCount(), 2);
     assert.deepEqual(runs, { low: 2, high: 4 });
   });
@@ -145,12 +157,18 @@ describe("Worker", { concurrency: 4 }, () => {
   test("the worker reports what it is running, and close waits for it", async (t) => {
     const { queue, work, namespace } = setup(t);
     const [released, release] = gate();
-    const worker = work(() => released, { logger: { debug() {}, info() {}, warn() {}, error() {} } });
-    assert.deepEqual([worker.name, worker.isProcessing(), worker.getCurrentJob()], [namespace, false, null]);
+    const worker = work(() => released, {
+      logger: { debug() {}, info() {}, warn() {}, error() {} },
+    });
+    assert.deepEqual(
+      [worker.name, worker.isProcessing(), worker.getCurrentJob()],
+      [namespace, false, null],
+    );
     await queue.add({ groupId: "a", data: 1, jobId: "one" });
     await eventually(() => worker.isProcessing());
     assert.deepEqual([worker.getCurrentJob()?.job.id, worker.getCurrentJobs().length], ["one", 1]);
-    const { totalJobsProcessed, isProcessing, jobsInProgressCount, jobsInProgress } = worker.getWorkerMetrics();
+    const { totalJobsProcessed, isProcessing, jobsInProgressCount, jobsInProgress } =
+      worker.getWorkerMetrics();
     assert.deepEqual([totalJobsProcessed, isProcessing, jobsInProgressCount], [1, true, 1]);
     assert.deepEqual(
       jobsInProgress.map(({ jobId, groupId }) => [jobId, groupId]),
@@ -159,7 +177,9 @@ describe("Worker", { concurrency: 4 }, () => {
     const { total, processing, idle, workers } = groupmq.getWorkersStatus([worker]);
     assert.deepEqual([total, processing, idle, workers[0]?.currentJob?.jobId], [1, 1, 0, "one"]);
     const events: string[] = [];
-    worker.on("completed", () => events.push("completed")).on("closed", () => events.push("closed"));
+    worker
+      .on("completed", () => events.push("completed"))
+      .on("closed", () => events.push("closed"));
     const closing = worker.close();
     assert.equal(worker.isClosed, false);
     release();

@@ -1,4 +1,5 @@
-// A NestJS application that is written for BullMQ. The tests run it unchanged on Redis and on the broker.
+// A NestJS application that is written for BullMQ. The tests run it unchanged on Redis and on the
+// broker.
 import { BullMQAdapter } from "@bull-board/api/bullMQAdapter";
 import { ExpressAdapter } from "@bull-board/express";
 import { BullBoardModule } from "@bull-board/nestjs";
@@ -54,7 +55,11 @@ class MailController implements OnModuleInit {
   ) {}
 
   async onModuleInit(): Promise<void> {
-    await this.queue.upsertJobScheduler("yearly", { pattern: "0 0 1 1 *" }, { data: { to: "all@example.com" } });
+    await this.queue.upsertJobScheduler(
+      "yearly",
+      { pattern: "0 0 1 1 *" },
+      { data: { to: "all@example.com" } },
+    );
   }
 
   @Post("mail")
@@ -65,7 +70,12 @@ class MailController implements OnModuleInit {
   @Post("digest")
   async digest(@Body() data: Mail): Promise<void> {
     const children = [{ name: "send", queueName: "mail", data, opts: { jobId: "part" } }];
-    await this.flows.add({ name: "digest", queueName: "mail", opts: { jobId: "digest" }, children });
+    await this.flows.add({
+      name: "digest",
+      queueName: "mail",
+      opts: { jobId: "digest" },
+      children,
+    });
   }
 
   @Get("history")
@@ -76,7 +86,10 @@ class MailController implements OnModuleInit {
 
 @Module({
   imports: [
-    BullModule.forRoot({ connection: JSON.parse(process.env.CONNECTION as string), prefix: "{shop}" }),
+    BullModule.forRoot({
+      connection: JSON.parse(process.env.CONNECTION as string),
+      prefix: "{shop}",
+    }),
     BullModule.registerQueue({
       name: "mail",
       defaultJobOptions: { attempts: 3, removeOnComplete: 100, removeOnFail: false },

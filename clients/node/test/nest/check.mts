@@ -18,12 +18,17 @@ async function request(method: string, path: string, body?: object) {
 }
 
 async function waitForHistory(line: string): Promise<void> {
-  for (const deadline = Date.now() + 30_000; !(await request("GET", "/history")).includes(line); await sleep(20)) {
+  for (
+    const deadline = Date.now() + 30_000;
+    !(await request("GET", "/history")).includes(line);
+    await sleep(20)
+  ) {
     assert.ok(Date.now() < deadline, `timed out waiting for: ${line}`);
   }
 }
 
-const board = (method: string, path: string, body?: object) => request(method, `/board/api/queues/mail/${path}`, body);
+const board = (method: string, path: string, body?: object) =>
+  request(method, `/board/api/queues/mail/${path}`, body);
 const list = async (status: string) =>
   (await request("GET", `/board/api/queues?activeQueue=mail&status=${status}`)).queues[0];
 
@@ -42,7 +47,10 @@ await waitForHistory("mail-nobody completed: sent to a@example.com");
 await request("POST", "/digest", { to: "b@example.com" });
 await waitForHistory("digest completed: sent to b@example.com");
 const { flowRoot } = await board("GET", "part/flow");
-assert.deepEqual([flowRoot.id, flowRoot.children[0].id, flowRoot.children[0].state], ["digest", "part", "completed"]);
+assert.deepEqual(
+  [flowRoot.id, flowRoot.children[0].id, flowRoot.children[0].state],
+  ["digest", "part", "completed"],
+);
 
 await board("PATCH", "job-schedulers/yearly", { pattern: "0 0 2 1 *" });
 const [scheduler] = (await request("GET", "/board/api/job-schedulers")).schedulers;

@@ -30,7 +30,10 @@ test("an untrusted broker is rejected until the CA file is replaced", async (t) 
 });
 
 test("a worker warns of a token that is refused after a lost connection", async (t) => {
-  const proxy = await startProxy(t, process.env.ANVILMQ_URL?.replace("anvilmqs://localhost", "127.0.0.1"));
+  const proxy = await startProxy(
+    t,
+    process.env.ANVILMQ_URL?.replace("anvilmqs://localhost", "127.0.0.1"),
+  );
   copyFileSync("token", "worker-token");
   const connection = { url: `anvilmqs://localhost:${proxy.port}`, tokenFile: "worker-token" };
   const worker = setup(t).work(() => {}, { connection });
@@ -39,7 +42,9 @@ test("a worker warns of a token that is refused after a lost connection", async 
   const warnings: string[] = [];
   process.on("warning", ({ message }) => warnings.push(message));
   proxy.reset();
-  await until(() => warnings.some((warning) => /^The broker refuses to reconnect: .*token/.test(warning)));
+  await until(() =>
+    warnings.some((warning) => /^The broker refuses to reconnect: .*token/.test(warning)),
+  );
 });
 
 test("a producer and a worker follow a token rotation", async (t) => {

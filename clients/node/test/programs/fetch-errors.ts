@@ -27,15 +27,22 @@ async function main(): Promise<void> {
 
   const queue = new Queue("fetch");
   const jobs = Object.entries(urls).flatMap(([name, url]) =>
-    ["mug", "red-lamp", "desk7"].map((slug) => ({ name, data: `${url}/products/${slug}`, opts: { attempts: 1 } })),
+    ["mug", "red-lamp", "desk7"].map((slug) => ({
+      name,
+      data: `${url}/products/${slug}`,
+      opts: { attempts: 1 },
+    })),
   );
   await queue.addBulk(jobs);
   const worker = new Worker<string>("fetch", async ({ name, data }) => {
-    if (name.startsWith("socket")) await once(connect(Number(new URL(data).port), "127.0.0.1"), "connect");
+    if (name.startsWith("socket"))
+      await once(connect(Number(new URL(data).port), "127.0.0.1"), "connect");
     else await fetch(data, name.startsWith("slow") ? { signal: AbortSignal.timeout(20) } : {});
   });
   let failed = 0;
-  await new Promise((resolve) => worker.on("failed", () => ++failed === jobs.length && resolve(null)));
+  await new Promise((resolve) =>
+    worker.on("failed", () => ++failed === jobs.length && resolve(null)),
+  );
   await Promise.all([worker.close(), queue.close()]);
   dropping.close();
   garbling.close();

@@ -1,4 +1,5 @@
-// Counts the bytes that each getter of the BullMQ layer transfers. It fills a queue, so it has a broker of its own.
+// Counts the bytes that each getter of the BullMQ layer transfers. It fills a queue, so it has a
+// broker of its own.
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { test } from "node:test";
@@ -6,7 +7,9 @@ import { FlowProducer, type Job, Queue, Worker } from "@anvilmq/client/bullmq";
 import * as groupmq from "@anvilmq/client/groupmq";
 import { closeAfter, range, startProxy, until } from "../support";
 
-/** A long run sets this to 100,000. The default exceeds what the broker examines for one request. */
+/**
+ * A long run sets this to 100,000. The default exceeds what the broker examines for one request.
+ */
 const JOBS = Number(process.env.GETTER_JOBS ?? 12_000);
 const FINISHED = Math.min(JOBS / 20, 2000);
 const HOUR = 3_600_000;
@@ -16,8 +19,14 @@ function measurer(proxy: { receivedBytes(): number }) {
   return async function measure<T>(read: () => Promise<T>, allowedBytes = 0): Promise<T> {
     const before = proxy.receivedBytes();
     const result = await read();
-    const [bytes, resultBytes] = [proxy.receivedBytes() - before, JSON.stringify(result ?? null).length];
-    assert.ok(bytes < 5000 + 3 * resultBytes + allowedBytes, `${read} transferred ${bytes} bytes for ${resultBytes}`);
+    const [bytes, resultBytes] = [
+      proxy.receivedBytes() - before,
+      JSON.stringify(result ?? null).length,
+    ];
+    assert.ok(
+      bytes < 5000 + 3 * resultBytes + allowedBytes,
+      `${read} transferred ${bytes} bytes for ${resultBytes}`,
+    );
     return result;
   };
 }
@@ -35,7 +44,8 @@ test("every getter transfers data in proportion to its result", async (t) => {
     children,
   });
   const large = data.repeat(20);
-  const processor = async ({ name, parent }: Job) => (Number(name) % 2 ? Promise.reject(new Error()) : parent && large);
+  const processor = async ({ name, parent }: Job) =>
+    Number(name) % 2 ? Promise.reject(new Error()) : parent && large;
   const worker = new Worker(queue.name, processor, { concurrency: 200 });
   await until(async () => (await queue.getJobCountByTypes("waiting", "active")) === 0);
   await worker.close();
@@ -65,21 +75,42 @@ test("every getter transfers data in proportion to its result", async (t) => {
     }
   }
   const names = async (jobs: Promise<Job[]>) => (await jobs).map(({ name }) => Number(name));
-  assert.deepEqual(await measure(() => names(reader.getWaiting(JOBS - 2, -1))), [JOBS - 2, JOBS - 1]);
+  assert.deepEqual(await measure(() => names(reader.getWaiting(JOBS - 2, -1))), [
+    JOBS - 2,
+    JOBS - 1,
+  ]);
   assert.deepEqual(await measure(() => names(reader.getWaiting(-1, -1))), [JOBS - 1]);
-  assert.deepEqual(await measure(() => reader.getCountsPerPriority([0, 1, 2])), { 0: JOBS, 1: 0, 2: FINISHED });
+  assert.deepEqual(await measure(() => reader.getCountsPerPriority([0, 1, 2])), {
+    0: JOBS,
+    1: 0,
+    2: FINISHED,
+  });
   assert.equal(await measure(() => reader.getDelayedCount(Date.now() + HOUR / 2)), 0);
   assert.ok((await measure(() => reader.getDelayedCount(Date.now() + HOUR))) >= FINISHED);
   assert.equal((await measure(() => reader.getJobLogs(logged.id, 0, 0, false))).count, 200);
   for (const read of [
-    ...[() => reader.getJobCounts(), () => reader.count(), () => reader.getJob(logged.id), () => reader.getMeta()],
+    ...[
+      () => reader.getJobCounts(),
+      () => reader.count(),
+      () => reader.getJob(logged.id),
+      () => reader.getMeta(),
+    ],
     ...[
       () => reader.getJobState(logged.id),
       () => reader.getRanges(["waiting", "failed"], 0, 1),
       () => reader.isPaused(),
     ],
-    ...[() => reader.getActive(), () => reader.getWaitingChildren(), () => reader.getWorkers(), () => reader.isMaxed()],
-    ...[() => reader.getJobSchedulers(), () => reader.getRepeatableJobs(), () => reader.getRateLimitTtl()],
+    ...[
+      () => reader.getActive(),
+      () => reader.getWaitingChildren(),
+      () => reader.getWorkers(),
+      () => reader.isMaxed(),
+    ],
+    ...[
+      () => reader.getJobSchedulers(),
+      () => reader.getRepeatableJobs(),
+      () => reader.getRateLimitTtl(),
+    ],
     ...[() => reader.exportPrometheusMetrics(), () => reader.getDeduplicationJobId("key")],
   ]) {
     await measure<unknown>(read);
@@ -94,12 +125,17 @@ test("getters do not grow with the number of schedulers or workers", async (t) =
   const queue = closeAfter(t, new Queue(randomUUID()));
   const startOf = (index: number) => Date.now() + (600 - index) * HOUR;
   await Promise.all(
-    range(600).map((index) => queue.upsertJobScheduler(`s${index}`, { every: HOUR, startDate: startOf(index) })),
+    range(600).map((index) =>
+      queue.upsertJobScheduler(`s${index}`, { every: HOUR, startDate: startOf(index) }),
+    ),
   );
   await queue.add("late", {}, { delay: 1000 * HOUR });
   await Promise.all(range(60).map(() => closeAfter(t, new Worker(queue.name)).waitUntilReady()));
   const proxy = await startProxy(t);
-  const [reader, measure] = [closeAfter(t, new Queue(queue.name, { connection: proxy.url })), measurer(proxy)];
+  const [reader, measure] = [
+    closeAfter(t, new Queue(queue.name, { connection: proxy.url })),
+    measurer(proxy),
+  ];
 
   assert.equal(await measure(() => reader.getWorkersCount()), 60);
   assert.equal(await measure(() => reader.getJobSchedulersCount()), 600);
@@ -114,18 +150,32 @@ test("getters do not grow with the number of schedulers or workers", async (t) =
         await measure(() => reader.getJobSchedulers(start, start + 1, asc)),
         all.slice(start, start + 2),
       );
-      assert.equal((await measure(() => reader.getJobs("delayed", start, start + 1, asc))).length, 2);
+      assert.equal(
+        (await measure(() => reader.getJobs("delayed", start, start + 1, asc))).length,
+        2,
+      );
     }
   }
 });
 
 test("getters do not grow with the number of children", async (t) => {
   const [queueName, proxy] = [randomUUID(), await startProxy(t)];
-  const children = range(600).map((index) => ({ name: "child", queueName, opts: { delay: (index % 2) * HOUR } }));
-  const { job } = await closeAfter(t, new FlowProducer()).add({ name: "parent", queueName, children });
+  const children = range(600).map((index) => ({
+    name: "child",
+    queueName,
+    opts: { delay: (index % 2) * HOUR },
+  }));
+  const { job } = await closeAfter(t, new FlowProducer()).add({
+    name: "parent",
+    queueName,
+    children,
+  });
   // The results fill more than one page.
   closeAfter(t, new Worker(queueName, async () => "x".repeat(20_000), { concurrency: 50 }));
-  const [reader, measure] = [closeAfter(t, new Queue(queueName, { connection: proxy.url })), measurer(proxy)];
+  const [reader, measure] = [
+    closeAfter(t, new Queue(queueName, { connection: proxy.url })),
+    measurer(proxy),
+  ];
   await until(async () => (await reader.getCompletedCount()) === 300);
   const parent = (await reader.getJob(job.id)) as Job;
   const all = await parent.getDependencies();
@@ -141,11 +191,18 @@ test("getters do not grow with the number of children", async (t) => {
     const { processed, nextProcessedCursor } = await measure(() =>
       parent.getDependencies({ processed: { cursor, count: 10 } }),
     );
-    assert.deepEqual(Object.keys(processed ?? {}), Object.keys(all.processed ?? {}).slice(cursor, cursor + 10));
+    assert.deepEqual(
+      Object.keys(processed ?? {}),
+      Object.keys(all.processed ?? {}).slice(cursor, cursor + 10),
+    );
     assert.equal(nextProcessedCursor, (cursor + 10) % 300);
-    const { unprocessed } = await measure(() => parent.getDependencies({ unprocessed: { cursor, count: 10 } }));
+    const { unprocessed } = await measure(() =>
+      parent.getDependencies({ unprocessed: { cursor, count: 10 } }),
+    );
     assert.deepEqual(unprocessed, all.unprocessed?.slice(cursor, cursor + 10));
-    const { items, total } = await measure(() => reader.getDependencies(job.id, "pending", cursor, cursor + 9));
+    const { items, total } = await measure(() =>
+      reader.getDependencies(job.id, "pending", cursor, cursor + 9),
+    );
     assert.deepEqual([items.map(({ id }) => id), total], [unprocessed, 300]);
   }
 });
@@ -156,7 +213,11 @@ test("GroupMQ's getters do not grow with the number of groups or jobs", async (t
     closeAfter(t, new groupmq.Queue({ namespace: randomUUID(), connection: proxy.url })),
     measurer(proxy),
   ];
-  await Promise.all(range(1100).map((data) => queue.add({ groupId: `g${data}`, data, delay: data < 500 ? HOUR : 0 })));
+  await Promise.all(
+    range(1100).map((data) =>
+      queue.add({ groupId: `g${data}`, data, delay: data < 500 ? HOUR : 0 }),
+    ),
+  );
   assert.equal(await measure(() => queue.getUniqueGroupsCount()), 1100);
   assert.equal(await measure(() => queue.getGroupJobCount("g700")), 1);
   assert.equal((await measure(() => queue.getJobCounts())).waiting, 1100);

@@ -23,7 +23,8 @@ async function processJob(job: Job<number>): Promise<void> {
   if (job.data % 3 === 0) await sleep(5);
   const succeeds = job.data % 7 !== 0 || job.attemptsMade > 0;
   record("end", job.name, job.id, job.attemptsStarted, succeeds, seconds());
-  if (job.groupId) record("lease", job.groupId, job.data, startedAt, startedAt, seconds(), succeeds);
+  if (job.groupId)
+    record("lease", job.groupId, job.data, startedAt, startedAt, seconds(), succeeds);
   if (!succeeds) throw new Error("planned failure");
 }
 
@@ -68,14 +69,20 @@ async function main(): Promise<void> {
       }),
   );
   const producers = [
-    produce((round) => Promise.all(groupedJobs("single", round).map((job) => queue.add(job.name, job.data, job.opts)))),
+    produce((round) =>
+      Promise.all(
+        groupedJobs("single", round).map((job) => queue.add(job.name, job.data, job.opts)),
+      ),
+    ),
     produce((round) => queue.addBulk(groupedJobs("bulk", round))),
     produce(addFlow),
   ];
   for await (const _line of createInterface({ input: process.stdin })) {
     const target = completed + 100;
     activeClients.clear();
-    await until(() => completed >= target && activeClients.size === workers.length + producers.length);
+    await until(
+      () => completed >= target && activeClients.size === workers.length + producers.length,
+    );
     console.log("progress");
   }
   stopping = true;

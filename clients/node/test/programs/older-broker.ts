@@ -1,4 +1,5 @@
-// A feature that a released broker lacks must fail before it has any effect. RELEASE names the broker's commit.
+// A feature that a released broker lacks must fail before it has any effect. RELEASE names the
+// broker's commit.
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Graph, Worker } from "@anvilmq/client";
@@ -34,11 +35,15 @@ if (process.env.RELEASE === "88a466e") {
       () => job.retry("failed"),
       () => job.updateProgress(1),
       () => new Worker(queueName, () => {}, { autorun: false, removeOnComplete: 1 }).run(),
-      () => new Worker(queueName, () => {}, { autorun: false, limiter: { max: 1, duration: 1 } }).run(),
+      () =>
+        new Worker(queueName, () => {}, { autorun: false, limiter: { max: 1, duration: 1 } }).run(),
     ]) {
       await assert.rejects(call, UPGRADE, String(call));
     }
-    const stored = (await queue.getJobs()).map(({ name, attemptsStarted }) => [name, attemptsStarted]);
+    const stored = (await queue.getJobs()).map(({ name, attemptsStarted }) => [
+      name,
+      attemptsStarted,
+    ]);
     const settings = [await queue.getJobSchedulersCount(), await queue.getGlobalRateLimit()];
     assert.deepEqual([stored, settings], [[["existing", 0]], [0, null]]);
   });
@@ -65,11 +70,18 @@ if (process.env.RELEASE === "88a466e") {
 
   test("the BullMQ layer still reads ranges, and cleans jobs that have no parent", async (t) => {
     const queue = closeAfter(t, new bullmq.Queue(setup(t).queueName));
-    const jobs = ["a", "b", "c"].map((name, priority) => ({ name, data: {}, opts: { priority, delay: 3_600_000 } }));
+    const jobs = ["a", "b", "c"].map((name, priority) => ({
+      name,
+      data: {},
+      opts: { priority, delay: 3_600_000 },
+    }));
     const [first] = await queue.addBulk(jobs);
     for (const line of ["x", "y"]) await first?.log(line);
     assert.deepEqual(await queue.getJobLogs(first?.id as string, 1, 1), { logs: ["y"], count: 2 });
-    assert.deepEqual([await queue.getDelayedCount(Date.now()), (await queue.getDelayed(1, 1))[0]?.name], [0, "b"]);
+    assert.deepEqual(
+      [await queue.getDelayedCount(Date.now()), (await queue.getDelayed(1, 1))[0]?.name],
+      [0, "b"],
+    );
     await queue.promoteJobs();
     assert.deepEqual(await queue.getCountsPerPriority([0, 2, 3]), { 0: 1, 2: 1, 3: 0 });
     assert.equal((await queue.clean(0, 0, "prioritized")).length, 2);

@@ -31,7 +31,9 @@ class Kind(ABC):
 
     @abstractmethod
     async def upsert(self) -> tuple[Stored, types_pb2.UpsertOutcome]:
-        """Send the definition and return its stored state. Raises AnvilError, KubeError or Malformed."""
+        """Send the definition and return its stored state. Raises AnvilError, KubeError or
+        Malformed.
+        """
 
     @staticmethod
     @abstractmethod
@@ -45,7 +47,8 @@ class Kind(ABC):
         return status
 
     def verdict(self, error: errors.AnvilError) -> Verdict:
-        """Convert a broker's error to a condition's reason and message, with fields named as in the manifest.
+        """Convert a broker's error to a condition's reason and message, with fields named as in the
+        manifest.
 
         If the broker is too old but is about to be upgraded, the result is a wait for that upgrade
         instead.

@@ -84,7 +84,9 @@ class _Parent(logging.Handler):
                 self._connection.send(message)
 
     def take_over_logging(self, setup: messages.Setup) -> None:
-        """Keep the handlers that must run here. The worker runs the others, so that only one process rotates a file."""
+        """Keep the handlers that must run here. The worker runs the others, so that only one
+        process rotates a file.
+        """
         root = logging.getLogger()
         for handler in list(root.handlers):
             if (
@@ -220,11 +222,14 @@ class _Child:
         )
 
     def _interrupt_sync_handler(self, attempt: Attempt) -> None:
-        """Signal the main thread until the handler has been interrupted. The worker then discards this process."""
+        """Signal the main thread until the handler has been interrupted. The worker then discards
+        this process.
+        """
         self._to_interrupt = attempt
         while self._to_interrupt is not None and attempt.task is None and not attempt.finished:
             if signal.getsignal(signal.SIGUSR1) != self._raise_in_handler:
-                return  # The application uses this signal, so only `Job.check` can stop the handler.
+                # The application uses this signal, so only `Job.check` can stop the handler.
+                return
             signal.pthread_kill(cast("int", threading.main_thread().ident), signal.SIGUSR1)
             time.sleep(_SIGNAL_EVERY_S)
 
@@ -287,7 +292,9 @@ class _Child:
 
 
 async def _save_step(client: Client, step: wire.StepResult) -> int:
-    """Save a step over the child's own connection. The worker kills the child if its lease expires during an outage."""
+    """Save a step over the child's own connection. The worker kills the child if its lease expires
+    during an outage.
+    """
     response = await client.send(
         wire.SaveStepsResponse, wire.SaveStepsRequest(steps=[step]), _SAVE_TIMEOUT_S
     )

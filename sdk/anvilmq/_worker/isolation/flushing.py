@@ -15,7 +15,9 @@ FLUSH_WAIT_S: Final = 1.0
 
 
 class Flusher:
-    """Calls `Middleware.flush` in a thread, so that an unreachable collector cannot hold up jobs."""
+    """Calls `Middleware.flush` in a thread, so that an unreachable collector cannot hold up
+    jobs.
+    """
 
     def __init__(self, middleware: Sequence[Middleware]) -> None:
         self._middleware = [item for item in middleware if type(item).flush is not Middleware.flush]

@@ -9,7 +9,9 @@ from anvilmq._transport.settings import Settings
 
 
 class AppLocation(NamedTuple):
-    """Describes how to import the app. `preparation` is the argument for `multiprocessing.spawn.prepare`."""
+    """Describes how to import the app. `preparation` is the argument for
+    `multiprocessing.spawn.prepare`.
+    """
 
     module: str
     attribute: str
@@ -17,7 +19,9 @@ class AppLocation(NamedTuple):
 
 
 class Setup(NamedTuple):
-    """The first message to a child. `middleware` lists the class names that the child's app must have."""
+    """The first message to a child. `middleware` lists the class names that the child's app must
+    have.
+    """
 
     app: AppLocation
     settings: Settings
@@ -77,14 +81,18 @@ class KillAfter(NamedTuple):
 
 
 class LogRecord(NamedTuple):
-    """A flattened record, and the keys of the handlers that have already received it in the child."""
+    """A flattened record, and the keys of the handlers that have already received it in the
+    child.
+    """
 
     fields: dict[str, object]
     handled: frozenset[str] = frozenset()
 
 
 class Stopped(NamedTuple):
-    """Reports that a handler has ended after an interrupt that decides its outcome, and where it was at the time."""
+    """Reports that a handler has ended after an interrupt that decides its outcome, and where it
+    was at the time.
+    """
 
     stack: str
 

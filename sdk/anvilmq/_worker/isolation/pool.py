@@ -1,4 +1,6 @@
-"""A pool of reusable child processes. One of the worker's handler threads supervises each running attempt."""
+"""A pool of reusable child processes. One of the worker's handler threads supervises each running
+attempt.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,9 @@ CLEANUP_S: Final = 2.0
 
 
 class ProcessPool:
-    """Grows on demand, but keeps `min_size` children ready so that imports do not use up a job's timeout."""
+    """Grows on demand, but keeps `min_size` children ready so that imports do not use up a job's
+    timeout.
+    """
 
     def __init__(
         self,
@@ -59,7 +63,9 @@ class ProcessPool:
         await asyncio.gather(*(asyncio.to_thread(self._add_idle) for _ in range(self._min_size)))
 
     def run(self, attempt: Attempt, report: Callable[[AttemptResult], None]) -> None:
-        """Run an attempt and report its outcome. Then replace the child if necessary, while the slot is still held."""
+        """Run an attempt and report its outcome. Then replace the child if necessary, while the
+        slot is still held.
+        """
         child, used_bytes = None, None
         try:
             child = self._acquire()
@@ -108,7 +114,9 @@ class ProcessPool:
         self._spawner.shutdown()
 
     def _supervise(self, child: ChildProcess, attempt: Attempt) -> tuple[AttemptResult, int | None]:
-        """Return the outcome and the child's memory use, which is None if the child must be replaced."""
+        """Return the outcome and the child's memory use, which is None if the child must be
+        replaced.
+        """
         if attempt.cause:  # The attempt was interrupted while the child was starting.
             return settlements.interrupted(attempt), 0
         module = attempt.definition.fn.__module__
@@ -149,7 +157,9 @@ class ProcessPool:
         return settlements.interrupted(attempt), None
 
     def _interrupt(self, child: ChildProcess, attempt: Attempt, cause: Cause) -> None:
-        """Let the handler clean up. If it does not finish in time, kill its process and raise HandlerCrashed."""
+        """Let the handler clean up. If it does not finish in time, kill its process and raise
+        HandlerCrashed.
+        """
         child.send(messages.Interrupt(cause, attempt.cause_text))
         deadline, message = time.monotonic() + CLEANUP_S, None
         while (

@@ -65,7 +65,9 @@ class ChildProcess:
             self._connection.send(message)
 
     def receive(self) -> object:
-        """Wait briefly for a message, and return None if there is none. Raise HandlerCrashed if the child has died."""
+        """Wait briefly for a message, and return None if there is none. Raise HandlerCrashed if the
+        child has died.
+        """
         was_alive = self.is_alive
         try:
             message = self._connection.recv() if self._connection.poll(POLL_S) else None
@@ -104,7 +106,9 @@ class ChildProcess:
         self._stacks.close()
 
     def _reap(self) -> str:
-        """Give the child a moment to write its stack and exit, then kill what remains of its group."""
+        """Give the child a moment to write its stack and exit, then kill what remains of its
+        group.
+        """
         with contextlib.suppress(subprocess.TimeoutExpired):
             self._process.wait(EXIT_WAIT_S)
         self.kill()

@@ -20,7 +20,9 @@ _MAX_PAGES: Final = 10
 
 
 def length(anvil: Anvil, queue: str) -> int:
-    """Count the waiting and postponed tasks. If there are too many to examine, every delayed job counts."""
+    """Count the waiting and postponed tasks. If there are too many to examine, every delayed job
+    counts.
+    """
     if (info := _find(anvil, queue)) is None:
         return 0
     count = info.counts["waiting"]

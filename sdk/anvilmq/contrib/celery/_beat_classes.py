@@ -38,7 +38,9 @@ def is_replaceable(celery: Any) -> bool:
 
 
 def configured(celery: Any) -> Any:
-    """Return the class, or None if it cannot be imported, as when it was removed together with the beat process."""
+    """Return the class, or None if it cannot be imported, as when it was removed together with the
+    beat process.
+    """
     try:
         return symbol_by_name(celery.conf.beat_scheduler, imp=import_from_cwd)
     except Exception:  # noqa: BLE001 - importing user code can raise anything

@@ -100,7 +100,9 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
 
     @contextlib.contextmanager
     def _connecting(self) -> Iterator[None]:
-        """Require the broker to respond. Until it does, the probes report a worker that is alive but not ready."""
+        """Require the broker to respond. Until it does, the probes report a worker that is alive
+        but not ready.
+        """
         io = self._anvil.client.io
         with contextlib.ExitStack() as stack:
             stack.callback(IS_FIRST_CONNECTION.reset, IS_FIRST_CONNECTION.set(True))
@@ -111,7 +113,9 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
             yield
 
     def _add_queue(self, queue: Any, *args: Any, **options: Any) -> None:
-        """Refuse a queue for which the broker would end the session, so that the worker keeps its other queues."""
+        """Refuse a queue for which the broker would end the session, so that the worker keeps its
+        other queues.
+        """
         name = getattr(queue, "name", queue)
         try:
             self._anvil.ref(name, "task")
@@ -249,7 +253,9 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
         self._anvil.client.io.run(_broadcasts.reporter(self._anvil.client).flush).result()
 
     def _stop_worker(self, worker: Worker) -> None:
-        """Wait for the broker to record every outcome. Otherwise it would treat the tasks as cut short by a crash."""
+        """Wait for the broker to record every outcome. Otherwise it would treat the tasks as cut
+        short by a crash.
+        """
         assert worker.runtime is not None
         io, finished, began_at = (
             self._anvil.client.io,
@@ -276,7 +282,9 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
         stopping.result()
 
     def _stop_io(self) -> None:
-        """Close the clients and stop their thread, whose event loop aborts the process if it loses its descriptors."""
+        """Close the clients and stop their thread, whose event loop aborts the process if it loses
+        its descriptors.
+        """
         io = self._anvil.client.io
         for client in list(io.clients):
             cast("Client", client).exit()
@@ -304,7 +312,9 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
             self._anvil.client.io.call_soon(lambda: dispatcher.shut_down(grace_s))
 
     def _on_finished(self, finished: Any) -> None:
-        """Stop Celery after a drain request, the end of the grace period, or an error such as a rejected token."""
+        """Stop Celery after a drain request, the end of the grace period, or an error such as a
+        rejected token.
+        """
         if self._stopped.is_set():
             return
         if worker_state.should_stop is None and worker_state.should_terminate is None:
@@ -342,7 +352,9 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
             _restoring.watch(self._anvil, self._consumer.app, queues, worker_id, self._stopped)
 
     def _declare(self, queues: list[str], worker_id: str) -> list[str] | None:
-        """Store the schedulers and return their names, or None if the broker is down, because a worker waits for it."""
+        """Store the schedulers and return their names, or None if the broker is down, because a
+        worker waits for it.
+        """
         try:
             return _schedules.declare(self._anvil, self._consumer.app, queues, worker_id)
         except errors.Unavailable as error:

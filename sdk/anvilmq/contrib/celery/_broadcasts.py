@@ -1,4 +1,6 @@
-"""Carries control commands, their replies and events as broadcasts, which the broker does not store."""
+"""Carries control commands, their replies and events as broadcasts, which the broker does not
+store.
+"""
 
 from __future__ import annotations
 
@@ -20,13 +22,17 @@ from anvilmq_proto.v1 import event_service_pb2 as wire
 _log = logging.getLogger("anvilmq.celery")
 
 SERVED: Final[set[str]] = set()
-"""The queues that this process's worker has served. Only a token for all of them can command or observe it."""
+"""The queues that this process's worker has served. Only a token for all of them can command or
+observe it.
+"""
 _WAIT_S: Final = 10
 _BATCH_BYTES: Final = 100_000
 
 
 class Reporter:
-    """Sends events and replies in order, without blocking Celery. They are dropped while the broker is down."""
+    """Sends events and replies in order, without blocking Celery. They are dropped while the broker
+    is down.
+    """
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -68,7 +74,9 @@ reporter: Final = functools.cache(Reporter)
 
 
 def current_cursor(client: Client, topic: str, queues: Collection[str]) -> int:
-    """Return the end of the broker's log, so that a new listener misses nothing while its first call is on the way."""
+    """Return the end of the broker's log, so that a new listener misses nothing while its first
+    call is on the way.
+    """
     with contextlib.suppress(errors.AnvilError):  # The listener reports the error.
         request = wire.ReadBroadcastsRequest(topic=topic, queues=queues)
         return client.call(wire.ReadBroadcastsResponse, request, timeout_s=2).result().cursor
@@ -93,7 +101,9 @@ async def listen(
     inbox: Inbox,
     receive: Callable[..., Any],
 ) -> None:
-    """Call `receive` with each message and its sender's scopes on kombu's thread, until this task is cancelled."""
+    """Call `receive` with each message and its sender's scopes on kombu's thread, until this task
+    is cancelled.
+    """
     last_problem = ""
     while True:
         request = wire.ReadBroadcastsRequest(

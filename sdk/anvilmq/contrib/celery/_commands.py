@@ -1,4 +1,6 @@
-"""Adds the bootstep to `celery worker`, and stops `celery beat` where it would repeat the schedulers' work."""
+"""Adds the bootstep to `celery worker`, and stops `celery beat` where it would repeat the
+schedulers' work.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +89,9 @@ def replace_beat(sender: Any, **_: object) -> None:
 def _apply_if_kept(
     anvil: Anvil, celery: Any, kept: list[str], apply: Any, entry: Any, producer: Any = None
 ) -> None:
-    """Send an entry's task from beat, unless a worker that has the entry has since stored its scheduler."""
+    """Send an entry's task from beat, unless a worker that has the entry has since stored its
+    scheduler.
+    """
     try:
         if entry.name in kept and not _schedules.runs_in_workers(anvil, celery, entry.name):
             apply(entry, producer=producer)

@@ -44,7 +44,9 @@ def _app(url: str | None, *credentials: Any) -> Anvil:
 
 
 def prepare_to_fork(anvil: Anvil) -> None:
-    """Switch to grpclib. A worker forks whenever it replaces a process, which is unsafe while grpcio's threads run."""
+    """Switch to grpclib. A worker forks whenever it replaces a process, which is unsafe while
+    grpcio's threads run.
+    """
     # A process that was forked while the I/O thread imported this module would inherit the import's
     # lock.
     importlib.import_module("anvilmq._transport.fallback")
@@ -62,7 +64,9 @@ def find_celery(url: str) -> Any:
 
 
 def blocking(call: Callable[[], T]) -> T:
-    """Run blocking SDK calls even inside an event loop, where Celery allows them and the SDK does not."""
+    """Run blocking SDK calls even inside an event loop, where Celery allows them and the SDK does
+    not.
+    """
     if threads.running_loop():
         # A shared executor would have no threads after a fork.
         with ThreadPoolExecutor(1, "anvilmq-celery") as executor:

@@ -1,4 +1,5 @@
-"""Sends `app.control` and `inspect` commands, and performs the parts that need the broker's records.
+"""Sends `app.control` and `inspect` commands, and performs the parts that need the broker's
+records.
 
 The process that sends a command does some of the workers' work itself. It stores revocations, lists
 delayed tasks, and builds replies on behalf of the workers that a broadcast cannot reach.
@@ -165,7 +166,9 @@ def _revoke_stamps(anvil: Anvil, celery: Any, stamps: Any, terminate: bool) -> N
 
 
 def _revoke(anvil: Anvil, celery: Any, task_ids: Sequence[str], terminate: bool) -> None:
-    """Cancel the tasks' jobs. A worker then sends the signals and fails any chord, as for every cancelled job."""
+    """Cancel the tasks' jobs. A worker then sends the signals and fails any chord, as for every
+    cancelled job.
+    """
     active = functools.cache(lambda: _active(anvil))
     for start in range(0, len(task_ids), _MAX_LISTED):
         batch = task_ids[start : start + _MAX_LISTED]
@@ -254,7 +257,9 @@ def _active(anvil: Anvil) -> list[Info]:
 
 
 def _start_listing(anvil: Anvil, job_filter: jobs.JobFilter) -> Callable[[], list[Info]]:
-    """Return a function that waits for Celery's jobs in all queues. The payloads of other jobs may not be decodable."""
+    """Return a function that waits for Celery's jobs in all queues. The payloads of other jobs may
+    not be decodable.
+    """
 
     async def fetch(client: Client) -> list[Info]:
         request = jobs.ListJobsRequest(
@@ -362,7 +367,9 @@ def _reply(
 
 
 def _eta(celery: Any, job: Info) -> datetime | None:
-    """Return when a delayed job is due, or None if a worker has postponed it, for example for a rate limit."""
+    """Return when a delayed job is due, or None if a worker has postponed it, for example for a
+    rate limit.
+    """
     eta = _messages.eta(celery, _messages.to_message(job.payload).headers)
     if eta and eta > datetime.now(UTC):
         return eta
@@ -370,7 +377,9 @@ def _eta(celery: Any, job: Info) -> datetime | None:
 
 
 def _describe(job: Info, hostname: str) -> dict[str, Any]:
-    """Describe a job as `Request.info` does. Arguments that are not JSON are shown as text, and never unpickled."""
+    """Describe a job as `Request.info` does. Arguments that are not JSON are shown as text, and
+    never unpickled.
+    """
     message, started = _messages.to_message(job.payload), job.payload["started"]
     return {
         "id": job.payload["id"],

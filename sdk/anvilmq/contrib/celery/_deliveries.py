@@ -1,4 +1,6 @@
-"""Moves messages through Celery's consumer and into its pool. This module runs on kombu's thread."""
+"""Moves messages through Celery's consumer and into its pool. This module runs on kombu's
+thread.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +24,8 @@ from anvilmq.outcomes import Fail, Release
 
 _MAX_RATE_WAIT_S: Final = 1.0
 _COUNTED_STARTS: Final = 1_000
-"""Later postponements are uncounted. If all were, a worker could not tell them from a manual retry."""
+"""Later postponements are uncounted. If all were, a worker could not tell them from a manual retry.
+"""
 
 
 class Revoked(Release):
@@ -153,7 +156,9 @@ class Deliveries:
             self._on_change()
 
     def _on_due(self, request: Any) -> None:
-        """Replace the consumer's call to the pool, because the job must first be marked as started."""
+        """Replace the consumer's call to the pool, because the job must first be marked as
+        started.
+        """
         delivery = self.by_tag.get(request.message.delivery_tag)
         if request.message.delivery_tag is None:  # A custom Strategy has built this request.
             self._execute(request)
@@ -196,7 +201,9 @@ class Deliveries:
         _internals.finish_sending(self.consumer.pool)
 
     def take_back(self, keep: Container[str] = ()) -> None:
-        """Return the tasks that the pool has not accepted. `keep` has the IDs of those that it may still run."""
+        """Return the tasks that the pool has not accepted. `keep` has the IDs of those that it may
+        still run.
+        """
         for delivery in self.in_pool():
             if not delivery.request.time_start and delivery.request.id not in keep:
                 delivery.is_in_pool = False

@@ -1,4 +1,6 @@
-"""Finds the jobs that ended without a worker, such as those cancelled in the dashboard, so that Celery learns of them."""
+"""Finds the jobs that ended without a worker, such as those cancelled in the dashboard, so that
+Celery learns of them.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,9 @@ from anvilmq_proto.v1 import types_pb2 as types
 _log = logging.getLogger("anvilmq.celery")
 
 REPORT_JOB: Final = "celery.report_ending"
-"""A job that records one ending. Its idempotency key ensures that only one of the queue's workers does so."""
+"""A job that records one ending. Its idempotency key ensures that only one of the queue's workers
+does so.
+"""
 _POLL_S: Final = 2.0
 _LOOK_BACK: Final = timedelta(hours=23)
 """Less than the lifetime of an idempotency key."""
@@ -43,7 +47,9 @@ def watch(anvil: Anvil, queues: Collection[str], stopped: threading.Event) -> No
 def _report(
     anvil: Anvil, queue: str, since_ms: int, seen: frozenset[str]
 ) -> tuple[int, frozenset[str]]:
-    """Return the newest finish time and the jobs that have it, because more can finish in the same millisecond."""
+    """Return the newest finish time and the jobs that have it, because more can finish in the same
+    millisecond.
+    """
     states = [types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED]
     selection = jobs.JobFilter(queue=queue, states=states, finished_after_at_ms=since_ms - 1)
     request = jobs.ListJobsRequest(

@@ -1,4 +1,5 @@
-"""The job handler, which waits while Celery runs a task and then settles the job with the task's outcome.
+"""The job handler, which waits while Celery runs a task and then settles the job with the task's
+outcome.
 
 Celery acknowledges a task just before it runs, so that a crash does not repeat it. The equivalent
 here is the payload's `started` flag, which is stored before the task enters the pool. If a job
@@ -33,11 +34,15 @@ _log = logging.getLogger("anvilmq.celery")
 
 _CLOCK_SKEW_S: Final = 1.0
 _COMMAND_WAIT_S: Final = 0.5
-"""Time for a `revoke` command, which names the signal to send, to overtake the cancellation of its job."""
+"""Time for a `revoke` command, which names the signal to send, to overtake the cancellation of its
+job.
+"""
 
 
 class Handler:
-    """Handles all of a worker's jobs. It runs on an event loop, and calls Celery through `inbox`."""
+    """Handles all of a worker's jobs. It runs on an event loop, and calls Celery through
+    `inbox`.
+    """
 
     def __init__(self, anvil: Anvil, deliveries: Deliveries) -> None:
         self.inbox = Inbox()
@@ -101,7 +106,9 @@ class Handler:
             self._deliveries.unpark(delivery)
 
     async def _review_earlier_starts(self, job: Job, payload: Payload) -> bool:
-        """Apply a revocation or a manual retry. Return whether the task has ended, but the job's outcome was lost."""
+        """Apply a revocation or a manual retry. Return whether the task has ended, but the job's
+        outcome was lost.
+        """
         request = GetJobRequest(job_id=job.id, view="JOB_VIEW_FULL")
         stored = (await self._anvil.client.call(GetJobResponse, request)).job
         if stored.starts_before_retry == job.starts - 1:
@@ -113,7 +120,9 @@ class Handler:
         return bool(job_id == job.id and stored.starts_before_retry < start)
 
     async def _supervise(self, delivery: Delivery) -> Ending:
-        """Start the task and wait for its end. An interrupted task keeps its slot for as long as it occupies the pool."""
+        """Start the task and wait for its end. An interrupted task keeps its slot for as long as it
+        occupies the pool.
+        """
         job = delivery.job
         starting = asyncio.create_task(self._start(delivery))
         while True:
@@ -176,7 +185,9 @@ class Handler:
             self._line.remove(delivery)
 
     async def _conclude(self, job: Job, delivery: Delivery, ending: Ending) -> Ending:
-        """Update the payload for any later delivery. The outcome must be reported even if that fails."""
+        """Update the payload for any later delivery. The outcome must be reported even if that
+        fails.
+        """
         if (due_s := _publishing.retries().pop(delivery.message.delivery_tag)) is not None:
             retry, cause = (
                 Retry(after=_messages.delay(self._until_s(due_s))),
@@ -214,7 +225,9 @@ class Handler:
         return value
 
     def _call_task(self, job: Job, payload: Any, is_requeued: bool) -> Payload | None:
-        """Call the task for a job from a scheduler or another client. Return the message if this job should run it."""
+        """Call the task for a job from a scheduler or another client. Return the message if this
+        job should run it.
+        """
         running = _publishing.Running(_publishing.describe(job), None)
         running.job["is_last"] |= (
             is_requeued  # The message then becomes a new job, at the back of the queue.

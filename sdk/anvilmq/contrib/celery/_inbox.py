@@ -34,7 +34,9 @@ class Inbox:
             self._calls.popleft()()
 
     def run_one(self, timeout_s: float | None) -> None:
-        """Wait for a call and run it. kombu counts each return from `drain_events` as one message."""
+        """Wait for a call and run it. kombu counts each return from `drain_events` as one
+        message.
+        """
         while not self._calls:
             with selectors.DefaultSelector() as selector:
                 selector.register(self.reader, selectors.EVENT_READ)

@@ -1,4 +1,6 @@
-"""Every use of Celery's private names, and the checks that turn a rename into an error when a worker starts."""
+"""Every use of Celery's private names, and the checks that turn a rename into an error when a
+worker starts.
+"""
 
 # ruff: noqa: SLF001
 
@@ -42,7 +44,9 @@ _NAMES: Final = {
     "kombu.transport.virtual:Channel._inplace_augment_message": "message exchange routing_key",
     "kombu.transport.virtual:Channel._lookup": "exchange routing_key",
 }
-"""Each name that the bridge relies on, and the parameters that it passes. `_transport.Channel` inherits the last two."""
+"""Each name that the bridge relies on, and the parameters that it passes. `_transport.Channel`
+inherits the last two.
+"""
 _OF_PREFORK_POOL: Final = (
     "_cache",
     "_active_writers",
@@ -89,7 +93,9 @@ def apps() -> list[Any]:
 
 
 def before_restart(call: Callable[[], object]) -> None:
-    """Run a function when the worker has shut down after SIGHUP, just before Celery closes every file descriptor."""
+    """Run a function when the worker has shut down after SIGHUP, just before Celery closes every
+    file descriptor.
+    """
     from celery.apps import worker
 
     restart = worker._reload_current_worker
@@ -110,7 +116,9 @@ def pool_size(pool: Any) -> int:
 
 
 def ready_processes(pool: Any, finished: Mapping[int, int]) -> int:
-    """Count the prefork processes that are initialized, and not about to exit after their number of `finished` tasks."""
+    """Count the prefork processes that are initialized, and not about to exit after their number of
+    `finished` tasks.
+    """
     if (inner := pool._pool) is None:  # The pool has stopped.
         return 0
     limit = inner._maxtasksperchild or math.inf
@@ -124,7 +132,9 @@ def process_ids(pool: Any) -> set[int]:
 
 
 def discard_unsent(pool: Any) -> set[str]:
-    """Discard the tasks that a prefork pool has not begun to send to a process, and return the IDs of the others."""
+    """Discard the tasks that a prefork pool has not begun to send to a process, and return the IDs
+    of the others.
+    """
     if pool._pool is None:
         return set()
     while pool._pool.outbound_buffer:

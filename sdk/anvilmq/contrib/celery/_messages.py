@@ -16,7 +16,9 @@ from kombu.utils import json
 from kombu.utils.encoding import str_to_bytes
 
 Payload = dict[str, Any]
-"""A stored message. `started` is true from just before a task without `acks_late` runs until it fails or retries."""
+"""A stored message. `started` is true from just before a task without `acks_late` runs until it
+fails or retries.
+"""
 
 GROUP_HEADER: Final = "anvilmq-group"
 REVOKED_SIGNAL: Final = "revoked"
@@ -25,7 +27,9 @@ POLICY: Final[dict[str, Any]] = {"max_attempts": 1_000, "max_starts": 10_000, "m
 CONCURRENT_CALLS: Final = 50
 """The most calls that a command has in flight when it needs one for each task."""
 POSTPONE_S: Final = 10
-"""The longest that a rate limit postpones a task, unless the backlog is too large to return within that time."""
+"""The longest that a rate limit postpones a task, unless the backlog is too large to return within
+that time.
+"""
 RETURNS_PER_S: Final = 20
 """The rate at which one worker's postponed tasks return, unless their own limit is higher."""
 _MAX_DELAY_S: Final = 7 * 86_400
@@ -56,7 +60,9 @@ def is_message(payload: object) -> bool:
 
 
 def to_message(payload: Payload, accept: object = None, *, redelivered: bool = False) -> Any:
-    """Return a `kombu.Message`, whose `payload` attribute decodes the arguments if their content type is accepted."""
+    """Return a `kombu.Message`, whose `payload` attribute decodes the arguments if their content
+    type is accepted.
+    """
     stored = payload["message"]
     envelope = json.loads(stored if isinstance(stored, str) else msgspec.json.encode(stored))
     is_encoded = "body" in payload
@@ -82,12 +88,16 @@ def eta(celery: Any, headers: Mapping[str, Any]) -> datetime | None:
 
 
 def delay(seconds: float) -> timedelta:
-    """Round up to milliseconds. A job that returns early because of the broker's limit is postponed again."""
+    """Round up to milliseconds. A job that returns early because of the broker's limit is postponed
+    again.
+    """
     return timedelta(milliseconds=math.ceil(min(max(seconds, 0), _MAX_DELAY_S) * 1_000))
 
 
 def priority(celery: Any, queue: str, value: int | None) -> int:
-    """Convert a priority. Lower numbers run first, as on Redis, unless the queue has RabbitMQ's `x-max-priority`."""
+    """Convert a priority. Lower numbers run first, as on Redis, unless the queue has RabbitMQ's
+    `x-max-priority`.
+    """
     arguments = getattr(celery.amqp.queues.get(queue), "queue_arguments", None) or {}
     highest = arguments.get("x-max-priority") or celery.amqp.queues.max_priority
     number = max(0, int(value or 0))

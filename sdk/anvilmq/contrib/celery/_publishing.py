@@ -1,4 +1,6 @@
-"""Adds a task message as a job, or stores it in the job that is running if it continues that job."""
+"""Adds a task message as a job, or stores it in the job that is running if it continues that
+job.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,9 @@ _RETRY: Final = struct.Struct("56pd")
 
 
 class Retries:
-    """Tells the main process which jobs have taken over a retry. `retry(throw=False)` has no other visible effect."""
+    """Tells the main process which jobs have taken over a retry. `retry(throw=False)` has no other
+    visible effect.
+    """
 
     def __init__(self) -> None:
         self._reader, self._writer = os.pipe()
@@ -51,7 +55,8 @@ retries: Final = functools.cache(Retries)
 
 @dataclass
 class Running:
-    """The job that is running. It takes over one message, so that a task's retries are attempts of a single job.
+    """The job that is running. It takes over one message, so that a task's retries are attempts of
+    a single job.
 
     Attributes:
         job: The result of `describe`.

@@ -1,4 +1,6 @@
-"""Derives a job's outcome from Celery's request, and tells Celery about tasks that ended outside its pool."""
+"""Derives a job's outcome from Celery's request, and tells Celery about tasks that ended outside
+its pool.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,9 @@ Ending = Exception | str | None
 
 
 def observe(request: Any, end: Callable[[Ending], None]) -> None:
-    """Wrap the callbacks through which every pool reports an outcome. The first call of `end` is the valid one."""
+    """Wrap the callbacks through which every pool reports an outcome. The first call of `end` is
+    the valid one.
+    """
     on_success, on_failure, on_timeout = request.on_success, request.on_failure, request.on_timeout
     on_reject, is_requeued = request.on_reject, False
 
@@ -95,7 +99,9 @@ def observe(request: Any, end: Callable[[Ending], None]) -> None:
 
 
 def guarded(call: Callable[[], Any]) -> Any:
-    """Return a call's value or outcome. Any other error is usually an outage of the result backend, so try again."""
+    """Return a call's value or outcome. Any other error is usually an outage of the result backend,
+    so try again.
+    """
     try:
         return call()
     except Outcome as outcome:
@@ -121,7 +127,9 @@ def trace_in_thread(trace: Callable[..., Any], *args: Any, **options: Any) -> An
 
 
 def check_revoked(job: Job, request: Any) -> bool:
-    """Check for a `revoke` call that found neither a job nor this worker, and record it as Celery does."""
+    """Check for a `revoke` call that found neither a job nor this worker, and record it as Celery
+    does.
+    """
     keys = [(request.app.backend, key) for key in stamp_keys(request.request_dict.get("stamps"))]
     if request.parent_id or not job.custom_id:
         keys.append((request.task.backend, request.id))
@@ -136,7 +144,9 @@ def check_revoked(job: Job, request: Any) -> bool:
 
 
 def refuse(consumer: Any, payload: Payload, message: Any) -> Exception | None:
-    """Fail a task that this worker does not know or cannot decode. Celery would leave its chord waiting."""
+    """Fail a task that this worker does not know or cannot decode. Celery would leave its chord
+    waiting.
+    """
     message.accept, name = (
         prepare_accept_content(consumer.app.conf.accept_content),
         message.headers["task"],
@@ -190,7 +200,9 @@ def report(consumer: Any, ended: Any) -> None:
 
 
 def close_database() -> None:
-    """Celery closes Django's connections only around a task, and one that stays open could become unusable."""
+    """Celery closes Django's connections only around a task, and one that stays open could become
+    unusable.
+    """
     if database := sys.modules.get("django.db"):
         with contextlib.suppress(Exception):
             database.connections.close_all()

@@ -22,7 +22,9 @@ from anvilmq.contrib.celery import _control, _schedules
 _log = logging.getLogger("anvilmq.celery")
 
 _CHECK_S: Final = 20.0
-"""A worker has gone if two successive checks miss it. After a broker's restart, it reconnects within this time."""
+"""A worker has gone if two successive checks miss it. After a broker's restart, it reconnects
+within this time.
+"""
 
 
 def watch(

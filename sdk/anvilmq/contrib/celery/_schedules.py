@@ -47,7 +47,9 @@ ENTRY: Final = "beat_schedule"
 CALL: Final = "call"
 """The payload key for the entry's task, arguments and options, as kombu's JSON."""
 _IN_WORKERS: Final = "in_workers"
-"""The payload key which shows that a worker has had the entry. Its value is that worker's ID, or true if it is unknown."""
+"""The payload key which shows that a worker has had the entry. Its value is that worker's ID, or
+true if it is unknown.
+"""
 _UNKNOWN: Final = "the app no longer schedules"
 _OFFERS: Final = 30
 """How often a job is offered, a second apart, to find a worker that has its entry."""
@@ -72,7 +74,9 @@ class _Scheduler(beat.Scheduler):  # type: ignore[misc]
 
 
 def reason_to_keep_beat(celery: Any) -> str:
-    """Say why `celery beat` must run the whole schedule, or return an empty string if schedulers replace it."""
+    """Say why `celery beat` must run the whole schedule, or return an empty string if schedulers
+    replace it.
+    """
     if not celery.conf.broker_transport_options.get("schedulers", True):
         return "broker_transport_options disables schedulers"
     if not _connection.is_anvilmq(celery.conf.broker_write_url):
@@ -101,7 +105,9 @@ def declare(
     worker: str = "",
     only: Collection[str] = (),
 ) -> list[str]:
-    """Store a scheduler for each of a worker's entries that is routed to its queues, or `only` for the named ones."""
+    """Store a scheduler for each of a worker's entries that is routed to its queues, or `only` for
+    the named ones.
+    """
     names = []
     for name, entry in _entries(celery).items():
         if only and name not in only:
@@ -187,7 +193,9 @@ def _retire_others(
 
 
 def runs_in_workers(anvil: Anvil, celery: Any, name: str) -> bool:
-    """Return whether an entry has a scheduler whose jobs the workers can run from their own settings."""
+    """Return whether an entry has a scheduler whose jobs the workers can run from their own
+    settings.
+    """
     request = wire.GetSchedulerRequest(
         name=_prefix(celery) + _name(name, 70), include_recent_runs=True
     )
@@ -203,7 +211,9 @@ def runs_in_workers(anvil: Anvil, celery: Any, name: str) -> bool:
 
 
 def _retire(anvil: Anvil, name: str, is_obsolete: bool) -> None:
-    """Delete a scheduler, or else remove its call, so that only a worker that still has the entry runs it."""
+    """Delete a scheduler, or else remove its call, so that only a worker that still has the entry
+    runs it.
+    """
     if is_obsolete:
         try:
             request = wire.DeleteSchedulerRequest(name=name, allow_missing=True)
@@ -272,7 +282,9 @@ def _store(anvil: Anvil, celery: Any, name: str, entry: Any, payload: dict[str, 
 
 
 def _encode_call(celery: Any, entry: Any) -> str | None:
-    """Return what a worker needs to make the entry's call, or None if JSON cannot hold it, as with `BeatLazyFunc`."""
+    """Return what a worker needs to make the entry's call, or None if JSON cannot hold it, as with
+    `BeatLazyFunc`.
+    """
     arguments = {"args": list(entry.args or ()), "kwargs": entry.kwargs}
     stored = {
         "task": entry.task,
@@ -292,7 +304,9 @@ def _encode_call(celery: Any, entry: Any) -> str | None:
 
 
 def call(celery: Any, job: Job, name: str, stored_call: str | None = None) -> None:
-    """Call an entry's task, so that routers, signals and an overridden `apply_async` apply as they do in beat."""
+    """Call an entry's task, so that routers, signals and an overridden `apply_async` apply as they
+    do in beat.
+    """
     scheduler, reason = _Scheduler(celery, lazy=True), _cached_reason(celery)
     if name in celery.conf.beat_schedule and not reason:
         scheduler.update_from_dict({name: celery.conf.beat_schedule[name]})
@@ -332,7 +346,9 @@ def call(celery: Any, job: Job, name: str, stored_call: str | None = None) -> No
 
 @functools.cache
 def _count_from_due_time(amqp: Any) -> None:
-    """Make Celery count `countdown` and `expires` from the tick, whether an entry, a task or its own code sets them."""
+    """Make Celery count `countdown` and `expires` from the tick, whether an entry, a task or its
+    own code sets them.
+    """
     create = amqp.create_task_message
 
     def create_task_message(*args: Any, **options: Any) -> Any:
@@ -374,7 +390,9 @@ def _scheduler(celery: Any) -> Any:
 
 
 def _name(text: str, limit: int) -> str:
-    """Make text valid in a scheduler's name. The hash keeps texts apart that would otherwise become equal."""
+    """Make text valid in a scheduler's name. The hash keeps texts apart that would otherwise become
+    equal.
+    """
     name = re.sub(r"[^A-Za-z0-9_.-]+", "-", text)
     is_intact = name == text and len(name) <= limit
     return (

@@ -17,7 +17,9 @@ _WEEKS: Final = [set(range(first, min(first + 7, 32))) for first in range(1, 32,
 
 
 def timing(schedule: Any) -> TimingOptions | None:
-    """Return the options with the same fire times, or None if there are none. A subclass may have its own rules."""
+    """Return the options with the same fire times, or None if there are none. A subclass may have
+    its own rules.
+    """
     if type(schedule) is schedules.schedule:
         return {"every": _whole_ms(schedule.run_every)} if schedule.seconds >= 0.1 else None
     if type(schedule) is not schedules.crontab:
@@ -34,7 +36,9 @@ def timing(schedule: Any) -> TimingOptions | None:
 
 
 def weekday_check(schedule: Any) -> list[Any] | None:
-    """Return the time zone and the weekdays that a worker must check, if the scheduler fires on other days too."""
+    """Return the time zone and the weekdays that a worker must check, if the scheduler fires on
+    other days too.
+    """
     is_filtered = isinstance(schedule, schedules.crontab) and _days(schedule) is None
     return [_zone(schedule), sorted(schedule.day_of_week)] if is_filtered else None
 
@@ -61,7 +65,9 @@ def _zone(crontab: Any) -> str:
 
 
 def _own_zone(crontab: Any) -> str | None:
-    """Ask Celery for the time zone in which it matches the fields. Before version 5.7, `nowfun` chooses it."""
+    """Ask Celery for the time zone in which it matches the fields. Before version 5.7, `nowfun`
+    chooses it.
+    """
     zone = str(crontab.remaining_delta(crontab.now())[0].tzinfo)
     return zone if _is_named(zone) else None
 

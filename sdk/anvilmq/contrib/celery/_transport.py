@@ -1,4 +1,6 @@
-"""A kombu transport. Only Celery's worker, its remote control and event receivers can consume from it."""
+"""A kombu transport. Only Celery's worker, its remote control and event receivers can consume from
+it.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,9 @@ IS_FIRST_CONNECTION: ContextVar[bool] = ContextVar("anvilmq_celery_first_connect
 """Set while a worker makes the connection after which it reports that it is ready."""
 _MAILBOX: Final = ".pidbox"
 _replies: dict[str, tuple[str, int, list[str]]] = {}
-"""Each reply queue's topic, cursor and known replies. kombu sends a command and collects replies on two connections."""
+"""Each reply queue's topic, cursor and known replies. kombu sends a command and collects replies on
+two connections.
+"""
 
 
 class Channel(virtual.Channel):  # type: ignore[misc]
@@ -192,7 +196,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if cancel := self._cancellers.pop(consumer_tag, None):
             cancel()
         if self.connection and not self.connection.feed and not self.connection.is_consumed():
-            self.connection.close_inbox()  # Late replies would otherwise count towards the next command's limit.
+            # Late replies would otherwise count towards the next command's limit.
+            self.connection.close_inbox()
 
     def close(self) -> None:
         for tag in list(self._cancellers):
@@ -214,7 +219,9 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         return raw_message
 
     def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
-        """Return the queue's length if the declaration is passive, which is how applications measure a backlog."""
+        """Return the queue's length if the declaration is passive, which is how applications
+        measure a backlog.
+        """
         declared = super().queue_declare(queue, passive, **options)
         if not passive:
             return declared

@@ -61,7 +61,9 @@ class Files:
         self._id = container_id
 
     async def upload(self, directory: str, entries: Mapping[str, Entry]) -> None:
-        """Create or replace entries below a directory. A parent must be listed before its children."""
+        """Create or replace entries below a directory. A parent must be listed before its
+        children.
+        """
         archive = _pack(entries)
         # Podman can report a broken pipe even for an archive without padding, so retry that error.
         for try_number in range(1, _UPLOAD_TRIES + 1):
@@ -75,7 +77,9 @@ class Files:
                 return
 
     async def file_type(self, path: str) -> int | None:
-        """Return S_IFDIR, S_IFLNK or S_IFREG for a path without following a link, or None if nothing is there."""
+        """Return S_IFDIR, S_IFLNK or S_IFREG for a path without following a link, or None if
+        nothing is there.
+        """
         if self._engine.is_podman:
             # Podman's stat call follows links in a volume, so a link shows only in an archive of
             # its parent directory.
@@ -91,7 +95,9 @@ class Files:
         return stat.S_IFDIR if details["mode"] & _GO_DIRECTORY else stat.S_IFREG
 
     def _find_in_parent(self, path: PurePosixPath) -> int | None:
-        """Download a path's parent directory, and return the path's file type in it, or None if it is absent."""
+        """Download a path's parent directory, and return the path's file type in it, or None if it
+        is absent.
+        """
         with self.download(str(path.parent)) as reader:
             for member in reader:
                 # Each member's name starts with that of the parent directory.
@@ -135,7 +141,9 @@ class Files:
         return end
 
     def download(self, path: str) -> tarfile.TarFile:
-        """Open a file or a directory of the container as a tar stream, which can be read only once and in order."""
+        """Open a file or a directory of the container as a tar stream, which can be read only once
+        and in order.
+        """
         chunks, _ = self._engine.api.get_archive(self._id, path)
         return tarfile.open(fileobj=io.BufferedReader(_ChunkReader(chunks)), mode="r|")
 

@@ -1,4 +1,6 @@
-"""Finds a container engine as the `docker` command does, and calls it without blocking the event loop."""
+"""Finds a container engine as the `docker` command does, and calls it without blocking the event
+loop.
+"""
 
 from __future__ import annotations
 
@@ -84,16 +86,22 @@ class Engine:
         return await asyncio.wrap_future(future)
 
     async def call_long_running(self, function: Callable[[], T]) -> T:
-        """Run a long blocking call, such as an image pull, in a thread. `wait_for_pending_calls` ignores it."""
+        """Run a long blocking call, such as an image pull, in a thread. `wait_for_pending_calls`
+        ignores it.
+        """
         return await asyncio.wrap_future(_in_thread(function))
 
     async def wait_for_pending_calls(self) -> None:
-        """Wait for the calls that `call` has started, so that none creates a container or a volume after a clean-up."""
+        """Wait for the calls that `call` has started, so that none creates a container or a volume
+        after a clean-up.
+        """
         await asyncio.wrap_future(_in_thread(lambda: futures.wait(self._pending.copy())))
 
 
 def explain(error: BaseException) -> str:
-    """Return the engine's own message for a failed call, or else the error's root cause, on one line."""
+    """Return the engine's own message for a failed call, or else the error's root cause, on one
+    line.
+    """
     explanation = getattr(error, "explanation", None)
     if not explanation:
         explanation = _root_cause(error)
@@ -131,7 +139,8 @@ def _in_thread(function: Callable[[], T]) -> futures.Future[T]:
 
 @contextlib.asynccontextmanager
 async def connect(requested: str | None) -> AsyncIterator[Engine]:
-    """Connect to the `requested` address, or to this machine's engine if it is None. Raises EngineError.
+    """Connect to the `requested` address, or to this machine's engine if it is None. Raises
+    EngineError.
 
     If no engine is running, a temporary Podman service runs for the duration of the block.
     """
@@ -249,7 +258,9 @@ def _configured_address(requested: str | None) -> _Address | None:
 
 
 def _selected_by_docker() -> _Address | None:
-    """Return the address that DOCKER_HOST or the current Docker context selects, or None for the default context."""
+    """Return the address that DOCKER_HOST or the current Docker context selects, or None for the
+    default context.
+    """
     try:
         if settings.docker_host():
             return _Address(

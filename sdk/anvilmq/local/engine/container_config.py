@@ -123,7 +123,9 @@ def needs_writable_root(config: Fields) -> bool:
 
 
 def _privileges(security: Fields, pod_security: Fields) -> dict[str, Any]:
-    """Return the HostConfig fields for a container's merged securityContext and the pod's additional groups."""
+    """Return the HostConfig fields for a container's merged securityContext and the pod's
+    additional groups.
+    """
     groups = list(pod_security.get("supplementalGroups", ()))
     if "fsGroup" in pod_security:
         groups.append(pod_security["fsGroup"])
@@ -152,7 +154,8 @@ def _is_non_root_uid(user: str) -> bool:
 
 
 def _user(container: Fields, security: Fields, image: Image) -> str:
-    """Return the `user` or `user:group` to run as. runAsUser and runAsGroup override the image's own.
+    """Return the `user` or `user:group` to run as. runAsUser and runAsGroup override the image's
+    own.
 
     Raises HandlerFailed if runAsNonRoot is set and the user is not a non-zero number. An empty user
     means root.

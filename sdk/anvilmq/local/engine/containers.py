@@ -24,7 +24,9 @@ _MIN_PROBE_TIMEOUT_S: Final = 10.0
 _LOG_DRAIN_AFTER_STOP_S: Final = 1.0
 _MAX_HELD_BYTES: Final = 16_384
 _LISTENING: Final = r"(?m)^\s*\d+: (0{{8}}|0{{32}}):{port:04X} \S+ 0A "
-"""Matches a socket in /proc/net/tcp or tcp6 that listens on all addresses. The kubelet cannot reach localhost."""
+"""Matches a socket in /proc/net/tcp or tcp6 that listens on all addresses. The kubelet cannot reach
+localhost.
+"""
 
 
 class Container:
@@ -61,10 +63,14 @@ class Container:
         response = frames._response  # noqa: SLF001 - the package has no other way to close it
 
         def copy() -> None:
-            """Pass the output from this thread to the log, until it ends or the connection or the loop is closed."""
+            """Pass the output from this thread to the log, until it ends or the connection or the
+            loop is closed.
+            """
 
             async def feed(chunk: bytes) -> None:
-                """Write to the log. This is a coroutine so that the copying thread can run it on the event loop."""
+                """Write to the log. This is a coroutine so that the copying thread can run it on
+                the event loop.
+                """
                 log.feed(chunk)
 
             # A closed connection raises OSError, and a closed event loop raises RuntimeError.
@@ -84,7 +90,9 @@ class Container:
             self._copying_output.cancel()
 
     async def wait(self) -> Mapping[str, Any]:
-        """Wait until the container has exited and its output has been copied, and return its state."""
+        """Wait until the container has exited and its output has been copied, and return its
+        state.
+        """
         if self.start_error:
             return {"ExitCode": START_ERROR_CODE}
         assert self._copying_output is not None
@@ -103,7 +111,8 @@ class Container:
         return state
 
     async def _poll_state(self) -> Mapping[str, Any]:
-        """Return the container's state as soon as its output ends, which usually means that it has exited.
+        """Return the container's state as soon as its output ends, which usually means that it has
+        exited.
 
         If the output stays open for the check interval, return the state anyway, which may still be
         running.
@@ -115,7 +124,9 @@ class Container:
         return state
 
     async def stop(self, grace_s: int) -> None:
-        """Send the stop signal, kill the container after its grace period, and wait briefly for its last output."""
+        """Send the stop signal, kill the container after its grace period, and wait briefly for its
+        last output.
+        """
         with contextlib.suppress(docker.errors.NotFound):
             await self._engine.call_long_running(
                 lambda: self._engine.api.stop(self.id, timeout=grace_s)
@@ -124,7 +135,9 @@ class Container:
             await asyncio.wait([self._copying_output], timeout=_LOG_DRAIN_AFTER_STOP_S)
 
     async def network_namespace(self) -> Network:
-        """Return a Network that joins this sidecar by the path of its network namespace. Only Podman accepts this."""
+        """Return a Network that joins this sidecar by the path of its network namespace. Only
+        Podman accepts this.
+        """
         details = await self._engine.call(self._engine.api.inspect_container, self.id)
         path = details["NetworkSettings"].get("SandboxKey")
         if not path:
@@ -200,14 +213,17 @@ def _whole_lines(frames: Iterable[tuple[bytes | None, bytes | None]]) -> Iterato
 
 @contextlib.asynccontextmanager
 async def paused(engine: Engine, containers: Iterable[Container]) -> AsyncIterator[None]:
-    """Pause containers during a block, so that they cannot change a volume while another mounts a subPath of it.
+    """Pause containers during a block, so that they cannot change a volume while another mounts a
+    subPath of it.
 
     Raises HandlerFailed if one cannot be paused.
     """
     to_resume: list[str] = []
 
     async def pause(container_id: str) -> None:
-        """Pause a container. If the engine refuses, raise HandlerFailed unless the container has already exited."""
+        """Pause a container. If the engine refuses, raise HandlerFailed unless the container has
+        already exited.
+        """
         try:
             # Record it first, because the pause can take effect even if this task is cancelled.
             to_resume.append(container_id)

@@ -64,7 +64,9 @@ class Images:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def provide(self, container: Mapping[str, Any]) -> Image:
-        """Return a container's image or the user's substitute for it, pulling it if necessary. Raises Unresolved."""
+        """Return a container's image or the user's substitute for it, pulling it if necessary.
+        Raises Unresolved.
+        """
         name = container["image"]
         repository, version = _split(name)
         default_policy = "Always" if version == "latest" else "IfNotPresent"
@@ -80,7 +82,9 @@ class Images:
         return self._known[name]
 
     async def _load(self, name: str, policy: str) -> Image:
-        """Look up an image, and pull it as its imagePullPolicy requires. Raises Unresolved if it is unavailable."""
+        """Look up an image, and pull it as its imagePullPolicy requires. Raises Unresolved if it is
+        unavailable.
+        """
         preferred = self._platforms[0]
         substitution = f"substitute a local image with --image {name}=NEW"
         details = None if policy == "Always" else await self._inspect(name)
@@ -134,7 +138,9 @@ class Images:
         return details
 
     def _pull(self, name: str, platform: str | None, credentials: Fields | None) -> None:
-        """Pull an image, and periodically report the size downloaded across its layers. This blocks."""
+        """Pull an image, and periodically report the size downloaded across its layers. This
+        blocks.
+        """
         repository, version = _split(name)
         downloaded: dict[str, int] = {}
         reported_at = time.monotonic()

@@ -39,7 +39,8 @@ class Owner:
 
 @contextlib.asynccontextmanager
 async def owning(engine: Engine) -> AsyncIterator[Owner]:
-    """Yield an Owner whose labelled containers and volumes are removed when the block ends, except its kept volumes.
+    """Yield an Owner whose labelled containers and volumes are removed when the block ends, except
+    its kept volumes.
 
     The containers and volumes that killed commands have left behind are removed first.
     """
@@ -63,7 +64,9 @@ async def owning(engine: Engine) -> AsyncIterator[Owner]:
 
 
 async def _remove_leftovers(engine: Engine, directory: Path) -> None:
-    """Remove this engine's containers and volumes that belong to dead commands, and those commands' lock files."""
+    """Remove this engine's containers and volumes that belong to dead commands, and those commands'
+    lock files.
+    """
     for path in sorted(directory.glob("*.lock")):  # noqa: ASYNC240 - the directory is small
         # BlockingIOError means that the owner still holds its lock, and so is alive.
         with contextlib.suppress(FileNotFoundError, BlockingIOError), path.open() as file:
@@ -78,7 +81,9 @@ async def _remove_leftovers(engine: Engine, directory: Path) -> None:
 
 
 async def _remove_objects(engine: Engine, owner_id: str, kept_volumes: Collection[str]) -> None:
-    """Remove the containers and then the volumes that have an owner's label, except the kept volumes."""
+    """Remove the containers and then the volumes that have an owner's label, except the kept
+    volumes.
+    """
     selector = {"label": f"{LABEL}={owner_id}"}
     containers = await engine.call(engine.api.containers, all=True, filters=selector)
     # Podman refuses to remove a sidecar before the containers that share its network.

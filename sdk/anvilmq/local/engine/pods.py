@@ -121,7 +121,8 @@ class Node:
             finally:
                 await pod.stop()
         except TimeoutError:
-            raise  # It is an OSError, so the next clause would report it as a failure of the engine.
+            # It is an OSError, so the next clause would report it as a failure of the engine.
+            raise
         except connection.ERRORS as error:
             raise kubelet.Unresolved(
                 f"the container engine failed ({connection.explain(error)})"
@@ -151,7 +152,9 @@ class Node:
         task.add_done_callback(self._removals.discard)
 
     async def stop(self) -> None:
-        """End the pods that are still running without a grace period, and wait until their containers are gone."""
+        """End the pods that are still running without a grace period, and wait until their
+        containers are gone.
+        """
         # The first cancellation starts a pod's graceful stop, and the next one interrupts it.
         while self._pod_tasks:
             for task in self._pod_tasks:
@@ -271,7 +274,8 @@ class _Pod:
                 return
 
     def _check_rendered_pod(self, *, has_workspace: bool) -> None:
-        """Repeat the preflight checks, now that references such as a Secret's name have their values.
+        """Repeat the preflight checks, now that references such as a Secret's name have their
+        values.
 
         Raises Unresolved for the first problem.
         """
@@ -291,7 +295,9 @@ class _Pod:
             raise kubelet.Unresolved(f"{requirement.path}: {problem}")
 
     async def _prepare_volumes(self, image: Image, workspace: Workspace | None) -> PodVolumes:
-        """Create the pod's own volume, find or create its workspace, and fill them with their initial files."""
+        """Create the pod's own volume, find or create its workspace, and fill them with their
+        initial files.
+        """
         node = self._node
         own = await self._engine.call(
             self._engine.api.create_volume, self._name, labels=node.owner.labels
@@ -408,7 +414,8 @@ class _Pod:
                 )
 
     async def _choose_network(self, paused: Collection[Container]) -> Network:
-        """Return the network for the next container: that of the pod's first sidecar, or else the configured one.
+        """Return the network for the next container: that of the pod's first sidecar, or else the
+        configured one.
 
         `paused` lists the containers that will be paused while the next one starts.
         """
@@ -422,7 +429,9 @@ class _Pod:
         return Network(f"container:{sidecar.id}")
 
     async def _await_sidecar(self, container: Fields, started: Container) -> None:
-        """Watch a sidecar for an exit, and wait until it passes any startup probe. Raises HandlerFailed."""
+        """Watch a sidecar for an exit, and wait until it passes any startup probe. Raises
+        HandlerFailed.
+        """
         if started.start_error:
             raise HandlerFailed(
                 f"sidecar {container['name']} could not start: {started.start_error}"
@@ -456,7 +465,9 @@ class _Pod:
     async def _record_end(
         self, container: Fields, started: Container, state: Fields, pod_volumes: PodVolumes
     ) -> None:
-        """Record the exit code, the reason and the termination message of a container, as the kubelet would."""
+        """Record the exit code, the reason and the termination message of a container, as the
+        kubelet would.
+        """
         name = container["name"]
         log = self._output.logs[name]
         log.finish()
@@ -512,7 +523,9 @@ class _Pod:
 
 
 async def _probe_until_ready(container: Fields, started: Container) -> None:
-    """Repeat a sidecar's startup probe until it passes. Raises HandlerFailed once the kubelet would give up."""
+    """Repeat a sidecar's startup probe until it passes. Raises HandlerFailed once the kubelet would
+    give up.
+    """
     probe = container["startupProbe"]
     # An exec probe ignores the port. An unknown port name becomes 0, so its probe never passes.
     port = probe.get("tcpSocket", {}).get("port", 0)

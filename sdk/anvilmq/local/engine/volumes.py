@@ -23,7 +23,9 @@ POD_MOUNT: Final = "/anvilmq-pod"
 WORKSPACE_MOUNT: Final = "/anvilmq-workspace"
 """Where the container that is never started mounts the pod's own volume and the workspace."""
 WORKSPACE_FILES: Final = "files"
-"""The directory in the workspace's volume that the steps see. An upload cannot set the owner of the volume's root."""
+"""The directory in the workspace's volume that the steps see. An upload cannot set the owner of the
+volume's root.
+"""
 _SET_GROUP: Final = 0o2070
 _DATA_LINK: Final = "..data"
 _DATA_DIRECTORY: Final = "..1970_01_01_00_00_00.0000000000"
@@ -170,11 +172,14 @@ class PodVolumes:
                 workspace.groups.add(self._fs_group)
 
     def _directory_entry(self, mode: int) -> Entry:
-        """Return a directory entry with this mode. With an fsGroup, it is also setgid and writable by that group."""
+        """Return a directory entry with this mode. With an fsGroup, it is also setgid and writable
+        by that group.
+        """
         return Entry(mode) if self._fs_group is None else Entry(mode | _SET_GROUP, self._fs_group)
 
     def sub_path_sources(self, container: Fields) -> set[str]:
-        """Return the paths, on the engine's machine, of the changeable volumes that a container mounts with a subPath.
+        """Return the paths, on the engine's machine, of the changeable volumes that a container
+        mounts with a subPath.
 
         A readOnly mount counts too, because another container may be able to write to the same
         volume.
@@ -188,7 +193,9 @@ class PodVolumes:
         return sources
 
     def writable_sources(self, container: Fields) -> set[str]:
-        """Return the paths, on the engine's machine, of the volumes that a container can write to."""
+        """Return the paths, on the engine's machine, of the volumes that a container can write
+        to.
+        """
         sources = set()
         for mount in container["volumeMounts"]:
             directory = self._directories[mount["name"]]
@@ -197,7 +204,9 @@ class PodVolumes:
         return sources
 
     async def mounts(self, container: Fields, variables: Mapping[str, str]) -> list[Mount]:
-        """Return a container's mounts, and create the directory of each subPath. Raises HandlerFailed."""
+        """Return a container's mounts, and create the directory of each subPath. Raises
+        HandlerFailed.
+        """
         message_path = container.get("terminationMessagePath") or "/dev/termination-log"
         message_source = f"{self._volume.path}/pod/messages/{container['name']}"
         mounts = [Mount(message_source, message_path, is_read_only=False, volume=self._volume)]
@@ -240,7 +249,9 @@ class PodVolumes:
             raise _sub_path_error(container, problem)
 
     async def _create_if_missing(self, directory: _Directory, relative: str) -> int:
-        """Create a directory at a path in a volume if nothing is there, and return the path's file type."""
+        """Create a directory at a path in a volume if nothing is there, and return the path's file
+        type.
+        """
         # The user supplied this directory, so it is on this machine.
         if directory.api_path is None:
             path = Path(directory.source, relative)
@@ -280,7 +291,8 @@ class PodVolumes:
 
 
 def _sub_path(container: Fields, mount: Fields, variables: Mapping[str, str]) -> tuple[str, ...]:
-    """Return the parts of a mount's subPath or expanded subPathExpr, which are empty if it has neither.
+    """Return the parts of a mount's subPath or expanded subPathExpr, which are empty if it has
+    neither.
 
     Raises HandlerFailed if a variable has no value, or if the path could leave the volume.
     """

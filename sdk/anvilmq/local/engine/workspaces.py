@@ -66,7 +66,8 @@ class Workspaces:
         self._lock = asyncio.Lock()
 
     async def provide(self, workspace: Workspace) -> Volume:
-        """Return the volume of a workspace, creating it on first use, and record its use in the broker.
+        """Return the volume of a workspace, creating it on first use, and record its use in the
+        broker.
 
         Raises HandlerFailed if the volume was deleted after a completed step had used it.
         """
@@ -122,7 +123,8 @@ class Workspaces:
     async def _find_unrecorded_writer(
         self, workspace: Workspace, completed: list[types_pb2.Job]
     ) -> types_pb2.Job | None:
-        """Return a completed loop or template that has lost its jobs, and may have used an expired volume.
+        """Return a completed loop or template that has lost its jobs, and may have used an expired
+        volume.
 
         Before version 0.8, only those jobs recorded their use of a workspace.
         """
@@ -142,7 +144,9 @@ class Workspaces:
         return None
 
     async def _lost_pods(self, job: types_pb2.Job, recording: Recording) -> bool:
-        """Return whether a loop or template has lost all of its jobs, and those may have been pods."""
+        """Return whether a loop or template has lost all of its jobs, and those may have been
+        pods.
+        """
         request = GetFlowRequest(job_id=job.job_id, depth=1, max_children=1)
         node = (await self._admin.get_flow(request)).root
         may_run_pods = node.step.template or node.step.queue in recording.handlers
@@ -152,7 +156,9 @@ class Workspaces:
         return (await self._admin.get_job(_full_job(job.job_id))).job.data != b"[]"
 
     async def remove_expired(self, now_ms: int) -> list[str]:
-        """Remove the workspace volumes that have expired, and return the names of those that their runs still need."""
+        """Remove the workspace volumes that have expired, and return the names of those that their
+        runs still need.
+        """
         listing = await self._engine.call(
             self._engine.api.volumes, filters={"label": f"{STORE_LABEL}={self._store_id}"}
         )
@@ -173,7 +179,9 @@ class Workspaces:
         return remaining
 
     async def _has_expired(self, labels: Mapping[str, str], now_ms: int) -> bool:
-        """Return whether a volume's run was deleted, has completed, or failed or was cancelled long enough ago."""
+        """Return whether a volume's run was deleted, has completed, or failed or was cancelled long
+        enough ago.
+        """
         try:
             run_id = labels[pod_workspace.SCOPE]
             run = (await self._admin.get_job(GetJobRequest(job_id=run_id))).job

@@ -1,4 +1,6 @@
-"""A Django project that uses Celery and does not import AnvilMQ. Its modules are imported as `shop`."""
+"""A Django project that uses Celery and does not import AnvilMQ. Its modules are imported as
+`shop`.
+"""
 
 from shop.celery import app as celery_app
 

@@ -15,7 +15,9 @@ if __name__ == "__main__":
     from django_celery_results.models import TaskResult
 
     interval = IntervalSchedule.objects.create(every=1, period="seconds")
-    PeriodicTask.objects.create(name="from database", task="shop.tasks.remind", interval=interval, args='["database"]')
+    PeriodicTask.objects.create(
+        name="from database", task="shop.tasks.remind", interval=interval, args='["database"]'
+    )
     with sentry_sdk.start_span(name="checkout") as span:
         order, payment = chord(price.s(cents) for cents in (100, 250))(total.s()), charge.delay()
     print("sent", flush=True)

@@ -23,7 +23,9 @@ DATABASES = {
 }
 CELERY_RESULT_BACKEND = "django-db"
 CELERY_RESULT_EXTENDED = True
-CELERY_BEAT_SCHEDULE = {"from settings": {"task": "shop.tasks.remind", "schedule": 1.0, "args": ["settings"]}}
+CELERY_BEAT_SCHEDULE = {
+    "from settings": {"task": "shop.tasks.remind", "schedule": 1.0, "args": ["settings"]}
+}
 
 
 class FileTransport(sentry_sdk.Transport):
@@ -34,5 +36,8 @@ class FileTransport(sentry_sdk.Transport):
 
 
 sentry_sdk.init(
-    dsn="http://key@localhost/1", transport=FileTransport, traces_sample_rate=1.0, integrations=[CeleryIntegration()]
+    dsn="http://key@localhost/1",
+    transport=FileTransport,
+    traces_sample_rate=1.0,
+    integrations=[CeleryIntegration()],
 )

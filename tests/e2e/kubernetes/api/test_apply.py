@@ -19,12 +19,18 @@ from tools.cluster.kubectl import Kubectl, Object
 OBJECTS: list[Object] = [
     examples.load("broker.yaml")[0],
     *examples.definitions(),
-    broker(storage={"size": "1Gi"}, podTemplate={"labels": {"team": "a"}, "tolerations": [{"operator": "Exists"}]}),
+    broker(
+        storage={"size": "1Gi"},
+        podTemplate={"labels": {"team": "a"}, "tolerations": [{"operator": "Exists"}]},
+    ),
     scheduler(timeZone="Europe/Berlin", suspend=False),
     template(
         {"name": "root"},
         {"name": "a", "parent": "root"},
-        params=[{"name": "p", "type": "Object", "default": None}, {"name": "q", "type": "Integer", "enum": [1, 2]}],
+        params=[
+            {"name": "p", "type": "Object", "default": None},
+            {"name": "q", "type": "Integer", "enum": [1, 2]},
+        ],
     ),
     run(params={"a": None, "b": {"c": [None, 1.5]}}),
 ]
@@ -37,12 +43,16 @@ def test_second_apply_changes_nothing(manifest: Object, server_side: bool, share
     resource = reference(manifest)
     try:
         shared(*apply, stdin=json.dumps(manifest))
-        # Write a status as the operator would. Otherwise, the next write would also store the default status.
+        # Write a status as the operator would. Otherwise, the next write would also store the
+        # default status.
         shared.patch(resource, {"status": {"observedGeneration": 1}}, "--subresource=status")
         first = shared.get(resource)["metadata"]
         shared(*apply, stdin=json.dumps(manifest))
         second = shared.get(resource)["metadata"]
-        assert (second["generation"], second["resourceVersion"]) == (first["generation"], first["resourceVersion"])
+        assert (second["generation"], second["resourceVersion"]) == (
+            first["generation"],
+            first["resourceVersion"],
+        )
     finally:
         shared("delete", resource, "--ignore-not-found")
 

@@ -11,17 +11,23 @@ def test_documented_command_preserves_existing_argocd_cm(kubectl, flags):
     labels = {"app.kubernetes.io/part-of": "argocd"}
     data = {"url": "https://argocd.example.com", "oidc.config": "name: example\n"}
     metadata = {"name": "argocd-cm", "labels": labels}
-    kubectl.apply({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}, flags=flags)
+    kubectl.apply(
+        {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}, flags=flags
+    )
 
     add_health_checks(kubectl.namespace)
 
     scripts = ROOT / "deploy/argocd/resource_customizations/anvilmq.io"
     health_checks = {
-        f"resource.customizations.health.anvilmq.io_{kind}": (scripts / kind / "health.lua").read_text()
+        f"resource.customizations.health.anvilmq.io_{kind}": (
+            scripts / kind / "health.lua"
+        ).read_text()
         for kind in ("Broker", "JobScheduler", "FlowTemplate", "FlowRun", "Queue", "WorkerPool")
     }
     actions = {
-        f"resource.customizations.actions.anvilmq.io_{kind}": (scripts / kind / "actions.yaml").read_text()
+        f"resource.customizations.actions.anvilmq.io_{kind}": (
+            scripts / kind / "actions.yaml"
+        ).read_text()
         for kind in ("JobScheduler", "FlowTemplate")
     }
     config_map = kubectl.get("configmap/argocd-cm")

@@ -96,7 +96,11 @@ def grants(rule: dict[str, Any]) -> list[tuple[tuple[str, str], str]]:
         for resource in rule["resources"]
         for name in rule.get("resourceNames") or [""]
     ]
-    return [((group, target), " ".join(sorted(rule["verbs"]))) for group in rule["apiGroups"] for target in targets]
+    return [
+        ((group, target), " ".join(sorted(rule["verbs"])))
+        for group in rule["apiGroups"]
+        for target in targets
+    ]
 
 
 def _is_operator_role(role: dict[str, Any]) -> bool:
@@ -105,7 +109,11 @@ def _is_operator_role(role: dict[str, Any]) -> bool:
 
 def _aggregated(role: dict[str, Any]) -> list[str]:
     labels = role["metadata"]["labels"].items()
-    return sorted(name.removeprefix(_AGGREGATE) for name, value in labels if name.startswith(_AGGREGATE) and value)
+    return sorted(
+        name.removeprefix(_AGGREGATE)
+        for name, value in labels
+        if name.startswith(_AGGREGATE) and value
+    )
 
 
 @pytest.mark.parametrize(
@@ -117,7 +125,14 @@ def test_rendering_is_deterministic_and_accepted_by_the_api_server(values: Path)
     for namespace in ("team-a", "team-b"):
         chart.create_namespace(namespace)
     Kubectl()(
-        "apply", "--dry-run=server", "--server-side", "--force-conflicts", "--validate=strict", "-f", "-", stdin=text
+        "apply",
+        "--dry-run=server",
+        "--server-side",
+        "--force-conflicts",
+        "--validate=strict",
+        "-f",
+        "-",
+        stdin=text,
     )
 
 
@@ -126,18 +141,32 @@ def test_operator_has_exactly_the_expected_permissions(values: Path) -> None:
     rendered = objects(render(values))
     namespaced = "namespaced" in values.stem
     roles = [
-        manifest for manifest in rendered if manifest["kind"] in ("Role", "ClusterRole") and _is_operator_role(manifest)
+        manifest
+        for manifest in rendered
+        if manifest["kind"] in ("Role", "ClusterRole") and _is_operator_role(manifest)
     ]
-    assert [manifest["kind"] for manifest in roles] == (["Role"] * 2 if namespaced else ["ClusterRole"])
-    bind = (("rbac.authorization.k8s.io", f"{'roles' if namespaced else 'clusterroles'}/anvilmq-runner"), "bind")
+    assert [manifest["kind"] for manifest in roles] == (
+        ["Role"] * 2 if namespaced else ["ClusterRole"]
+    )
+    bind = (
+        (
+            "rbac.authorization.k8s.io",
+            f"{'roles' if namespaced else 'clusterroles'}/anvilmq-runner",
+        ),
+        "bind",
+    )
     expected = [*RULES.items(), *POOL_RULES.items(), bind]
     for role in roles:
         # Compare lists, because a dict would hide a second rule for the same resource.
         assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(expected)
-    runner_roles = [manifest for manifest in rendered if manifest["metadata"]["name"] == "anvilmq-runner"]
+    runner_roles = [
+        manifest for manifest in rendered if manifest["metadata"]["name"] == "anvilmq-runner"
+    ]
     assert [role["kind"] for role in runner_roles] == [role["kind"] for role in roles]
     for role in runner_roles:
-        assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(RUNNER_RULES.items())
+        assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(
+            RUNNER_RULES.items()
+        )
 
 
 def test_disabling_worker_pools_removes_their_crd_and_permissions() -> None:
@@ -145,8 +174,12 @@ def test_disabling_worker_pools_removes_their_crd_and_permissions() -> None:
     assert "--worker-pools=0" in text
     assert "workerpools" not in text
     assert "anvilmq-runner" not in text
-    (role,) = [item for item in objects(text) if item["kind"] == "ClusterRole" and _is_operator_role(item)]
-    assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(RULES.items())
+    (role,) = [
+        item for item in objects(text) if item["kind"] == "ClusterRole" and _is_operator_role(item)
+    ]
+    assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(
+        RULES.items()
+    )
 
 
 @pytest.mark.parametrize(
@@ -158,7 +191,9 @@ def test_disabling_worker_pools_removes_their_crd_and_permissions() -> None:
         (("--set=inlineHandlers=false",), False, False),
     ],
 )
-def test_inline_handlers_are_on_by_default_only_with_their_policy(flags, has_policy, is_enabled) -> None:
+def test_inline_handlers_are_on_by_default_only_with_their_policy(
+    flags, has_policy, is_enabled
+) -> None:
     text = chart.render(*flags)
     assert ("kind: ValidatingAdmissionPolicyBinding" in text) == has_policy
     assert ("--inline-handlers=1" in text) == is_enabled
@@ -166,18 +201,29 @@ def test_inline_handlers_are_on_by_default_only_with_their_policy(flags, has_pol
 
 def test_view_and_edit_roles_include_the_custom_resources() -> None:
     rendered = objects(render(chart.DIRECTORY / "ci" / "default-values.yaml"))
-    roles = [manifest for manifest in rendered if manifest["kind"] == "ClusterRole" and _aggregated(manifest)]
+    roles = [
+        manifest
+        for manifest in rendered
+        if manifest["kind"] == "ClusterRole" and _aggregated(manifest)
+    ]
     aggregated = {
-        tuple(_aggregated(manifest)): sorted(grant for rule in manifest["rules"] for grant in grants(rule))
+        tuple(_aggregated(manifest)): sorted(
+            grant for rule in manifest["rules"] for grant in grants(rule)
+        )
         for manifest in roles
     }
     assert aggregated == {
         ("view",): [(("anvilmq.io", kind), "get list watch") for kind in PLURALS],
         ("admin", "edit"): [
-            (("anvilmq.io", kind), "create delete deletecollection get list patch update watch") for kind in PLURALS
+            (("anvilmq.io", kind), "create delete deletecollection get list patch update watch")
+            for kind in PLURALS
         ],
     }
-    bound = [manifest["roleRef"]["name"] for manifest in rendered if manifest["kind"].endswith("RoleBinding")]
+    bound = [
+        manifest["roleRef"]["name"]
+        for manifest in rendered
+        if manifest["kind"].endswith("RoleBinding")
+    ]
     assert bound == ["anvilmq-operator"]
 
 
@@ -191,7 +237,9 @@ def test_namespaced_install_without_crds_has_no_cluster_scoped_objects() -> None
     }
 
 
-@pytest.mark.parametrize("field", ["replicas=1", "storage.size=10", "storage.class=fast", "imagePullPolicy=always"])
+@pytest.mark.parametrize(
+    "field", ["replicas=1", "storage.size=10", "storage.class=fast", "imagePullPolicy=always"]
+)
 def test_invalid_broker_defaults_are_rejected(field: str) -> None:
     with pytest.raises(CommandError, match=r"at '/brokerDefaults|- brokerDefaults"):
         chart.render(f"--set=brokerDefaults.{field}")
@@ -199,15 +247,26 @@ def test_invalid_broker_defaults_are_rejected(field: str) -> None:
 
 @pytest.mark.parametrize("values", VALUES, ids=lambda path: path.stem)
 def test_operator_runs_as_a_single_restricted_pod(values: Path, kubectl: Kubectl) -> None:
-    (deployment,) = [manifest for manifest in objects(render(values)) if manifest["kind"] == "Deployment"]
-    assert (deployment["spec"]["replicas"], deployment["spec"]["strategy"]) == (1, {"type": "Recreate"})
+    (deployment,) = [
+        manifest for manifest in objects(render(values)) if manifest["kind"] == "Deployment"
+    ]
+    assert (deployment["spec"]["replicas"], deployment["spec"]["strategy"]) == (
+        1,
+        {"type": "Recreate"},
+    )
     pod = deployment["spec"]["template"]
     assert pod["metadata"]["labels"]["app.kubernetes.io/name"] == "anvilmq-operator"
     assert pod["spec"]["nodeSelector"]["kubernetes.io/os"] == "linux"
     kubectl.wait("--for=create", "serviceaccount/default")
-    spec = {key: value for key, value in pod["spec"].items() if key not in ("serviceAccountName", "priorityClassName")}
+    spec = {
+        key: value
+        for key, value in pod["spec"].items()
+        if key not in ("serviceAccountName", "priorityClassName")
+    }
     test_pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "operator"}, "spec": spec}
-    kubectl("create", "--dry-run=server", "--validate=strict", "-f", "-", stdin=yaml.safe_dump(test_pod))
+    kubectl(
+        "create", "--dry-run=server", "--validate=strict", "-f", "-", stdin=yaml.safe_dump(test_pod)
+    )
 
 
 def test_unknown_value_is_rejected_by_name() -> None:
@@ -218,7 +277,9 @@ def test_unknown_value_is_rejected_by_name() -> None:
 def test_empty_security_context_leaves_the_ids_to_the_cluster() -> None:
     assert "runAsUser: 65532" in chart.render()
     assert "runAsUser: 65532" not in chart.render("--set-json=podTemplate.securityContext={}")
-    assert "runAsUser: 1000680000" in chart.render('--set-json=podTemplate.securityContext={"runAsUser":1000680000}')
+    assert "runAsUser: 1000680000" in chart.render(
+        '--set-json=podTemplate.securityContext={"runAsUser":1000680000}'
+    )
 
 
 @pytest.mark.parametrize(
@@ -234,21 +295,39 @@ def test_unpublished_operator_image_is_never_pulled(value, policy):
     assert f"imagePullPolicy: {policy}\n" in chart.render(f"--set=image.{value}")
 
 
-@pytest.mark.parametrize("tag", ["0.1.0", "0.2.0", "v0.2.0", "0.2.0-gb93a2b5", "0.3.0", release.TAG])
+@pytest.mark.parametrize(
+    "tag", ["0.1.0", "0.2.0", "v0.2.0", "0.2.0-gb93a2b5", "0.3.0", release.TAG]
+)
 def test_operator_image_of_an_earlier_release_is_rejected_with_the_remedy(tag):
-    with pytest.raises(CommandError, match=rf"image\.tag selects anvilmq/operator:{tag},.* --set image\.tag="):
+    with pytest.raises(
+        CommandError, match=rf"image\.tag selects anvilmq/operator:{tag},.* --set image\.tag="
+    ):
         chart.render(f"--set=image.tag={tag}")
-    assert f"anvilmq/operator:{tag}" in chart.render(f"--set=image.tag={tag},image.skipVersionCheck=true")
+    assert f"anvilmq/operator:{tag}" in chart.render(
+        f"--set=image.tag={tag},image.skipVersionCheck=true"
+    )
 
 
-@pytest.mark.parametrize("values", ["image.tag=0.2.07", "image.tag=10.2.0", "brokerImage.tag=0.2.0"])
+@pytest.mark.parametrize(
+    "values", ["image.tag=0.2.07", "image.tag=10.2.0", "brokerImage.tag=0.2.0"]
+)
 def test_other_tags_are_accepted(values):
     assert values.partition("=")[2] in chart.render(f"--set={values}")
 
 
 def test_chart_works_as_a_conditional_dependency_of_an_umbrella_chart(tmp_path):
-    dependency = {"name": "anvilmq", "version": ">=0.0.0-0", "alias": "jobs", "condition": "jobs.enabled"}
-    metadata = {"apiVersion": "v2", "name": "platform", "version": "1.0.0", "dependencies": [dependency]}
+    dependency = {
+        "name": "anvilmq",
+        "version": ">=0.0.0-0",
+        "alias": "jobs",
+        "condition": "jobs.enabled",
+    }
+    metadata = {
+        "apiVersion": "v2",
+        "name": "platform",
+        "version": "1.0.0",
+        "dependencies": [dependency],
+    }
     (tmp_path / "Chart.yaml").write_text(yaml.safe_dump(metadata))
     shutil.copytree(chart.DIRECTORY, tmp_path / "charts/anvilmq")
     values = "--set=global.region=eu,jobs.enabled=true,jobs.implicitBrokers=false"
@@ -258,13 +337,23 @@ def test_chart_works_as_a_conditional_dependency_of_an_umbrella_chart(tmp_path):
 def test_common_labels_reach_every_object_without_changing_the_selector():
     labels = '--set-json=commonLabels={"team": "platform", "app.kubernetes.io/name": "other"}'
     rendered = objects(
-        chart.render(f"--values={chart.DIRECTORY / 'ci/all-on-values.yaml'}", labels, "--set=extraObjects=null")
+        chart.render(
+            f"--values={chart.DIRECTORY / 'ci/all-on-values.yaml'}",
+            labels,
+            "--set=extraObjects=null",
+        )
     )
-    (pod,) = [manifest["spec"]["template"] for manifest in rendered if manifest["kind"] == "Deployment"]
-    for manifest in (pod, *(item for item in rendered if item["kind"] != "CustomResourceDefinition")):
-        assert {"team": "platform", "app.kubernetes.io/name": "anvilmq-operator"}.items() <= manifest["metadata"][
-            "labels"
-        ].items()
+    (pod,) = [
+        manifest["spec"]["template"] for manifest in rendered if manifest["kind"] == "Deployment"
+    ]
+    for manifest in (
+        pod,
+        *(item for item in rendered if item["kind"] != "CustomResourceDefinition"),
+    ):
+        assert {
+            "team": "platform",
+            "app.kubernetes.io/name": "anvilmq-operator",
+        }.items() <= manifest["metadata"]["labels"].items()
 
 
 def test_upgrade_limit_of_zero_reaches_the_operator():
@@ -272,12 +361,20 @@ def test_upgrade_limit_of_zero_reaches_the_operator():
 
 
 def test_notice_values_reach_the_operators_settings():
-    values = {"clusterName": "prod: eu/1", "dashboardUrl": "https://{namespace}.example.com", "repeatSeconds": 86400}
+    values = {
+        "clusterName": "prod: eu/1",
+        "dashboardUrl": "https://{namespace}.example.com",
+        "repeatSeconds": 86400,
+    }
     rendered = objects(chart.render(f"--set-json=notices={json.dumps(values)}"))
-    (pod,) = [manifest["spec"]["template"] for manifest in rendered if manifest["kind"] == "Deployment"]
+    (pod,) = [
+        manifest["spec"]["template"] for manifest in rendered if manifest["kind"] == "Deployment"
+    ]
     flags = [flag for flag in pod["spec"]["containers"][0]["args"] if flag.startswith("--notice-")]
     pod_environment = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": "443"}
-    parsed = settings.read(["--manager=ns/release", "--broker-image=broker:1", *flags], pod_environment)
+    parsed = settings.read(
+        ["--manager=ns/release", "--broker-image=broker:1", *flags], pod_environment
+    )
     assert parsed.notice_cluster == "prod: eu/1"
     assert parsed.notice_dashboard_url == "https://{namespace}.example.com"
     assert parsed.notice_repeat_seconds == 86400
@@ -293,9 +390,17 @@ def test_production_values_turn_on_restores_and_notices():
 
 
 def test_operator_lets_the_autoscaler_remove_its_node():
-    (pod,) = [manifest["spec"]["template"] for manifest in objects(chart.render()) if manifest["kind"] == "Deployment"]
-    evictable = pod["metadata"]["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"]
-    assert evictable.split(",") == [volume["name"] for volume in pod["spec"]["volumes"] if "emptyDir" in volume]
+    (pod,) = [
+        manifest["spec"]["template"]
+        for manifest in objects(chart.render())
+        if manifest["kind"] == "Deployment"
+    ]
+    evictable = pod["metadata"]["annotations"][
+        "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
+    ]
+    assert evictable.split(",") == [
+        volume["name"] for volume in pod["spec"]["volumes"] if "emptyDir" in volume
+    ]
 
 
 @pytest.mark.parametrize(
@@ -309,6 +414,10 @@ def test_operator_lets_the_autoscaler_remove_its_node():
 )
 def test_operator_leaves_a_lost_node_early_unless_a_value_covers_the_taint(own, added):
     rendered = objects(chart.render(f"--set-json=podTemplate.tolerations={json.dumps(own)}"))
-    (pod,) = [manifest["spec"]["template"] for manifest in rendered if manifest["kind"] == "Deployment"]
+    (pod,) = [
+        manifest["spec"]["template"] for manifest in rendered if manifest["kind"] == "Deployment"
+    ]
     brief = {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 20}
-    assert pod["spec"]["tolerations"] == own + [{"key": f"node.kubernetes.io/{key}", **brief} for key in added]
+    assert pod["spec"]["tolerations"] == own + [
+        {"key": f"node.kubernetes.io/{key}", **brief} for key in added
+    ]

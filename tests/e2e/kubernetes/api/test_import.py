@@ -7,7 +7,14 @@ def test_imported_resources_match_the_crds(shared):
     def accepted(*options):
         manifests = import_samples(shared.namespace, *options)
         return shared(
-            "apply", "--dry-run=server", "--validate=strict", "-o", "name", "-f", "-", stdin=manifests
+            "apply",
+            "--dry-run=server",
+            "--validate=strict",
+            "-o",
+            "name",
+            "-f",
+            "-",
+            stdin=manifests,
         ).split()
 
     assert accepted() == ["jobscheduler.anvilmq.io/clean.up", "jobscheduler.anvilmq.io/export"]

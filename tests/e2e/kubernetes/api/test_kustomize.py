@@ -10,7 +10,12 @@ from tests.e2e.kubernetes import pools, resources
 from tools.cluster.commands import run
 from tools.cluster.settings import ROOT
 
-CONTAINER = {"name": "main", "image": "export:1", "args": ["--all"], "envFrom": [{"configMapRef": {"name": "env"}}]}
+CONTAINER = {
+    "name": "main",
+    "image": "export:1",
+    "args": ["--all"],
+    "envFrom": [{"configMapRef": {"name": "env"}}],
+}
 POD = {"spec": {"containers": [CONTAINER]}}
 
 
@@ -24,14 +29,22 @@ def build(directory, component, manifests, **overlay):
 
 
 def test_overlay_changes_every_pod_as_it_changes_a_cronjobs_and_adds_none(tmp_path):
-    steps = [{"name": "a", "job": {"pod": POD}}, {"name": "b", "job": resources.JOB}, {"name": "c", "signal": {}}]
+    steps = [
+        {"name": "a", "job": {"pod": POD}},
+        {"name": "b", "job": resources.JOB},
+        {"name": "c", "signal": {}},
+    ]
     native = resources.resource("CronJob", "native", {"jobTemplate": {"spec": {"template": POD}}})
     manifests = [
         native | {"apiVersion": "batch/v1"},
         resources.scheduler("own", jobTemplate={"pod": POD}),
         resources.scheduler("plain"),
-        resources.resource("FlowTemplate", "graph", {"steps": steps, "finally": steps[:1], "podDefaults": POD}),
-        resources.resource("FlowTemplate", "outer", {"steps": [{"name": "a", "template": {"name": "graph"}}]}),
+        resources.resource(
+            "FlowTemplate", "graph", {"steps": steps, "finally": steps[:1], "podDefaults": POD}
+        ),
+        resources.resource(
+            "FlowTemplate", "outer", {"steps": [{"name": "a", "template": {"name": "graph"}}]}
+        ),
         pools.pool("pool", handlers=[{"name": "a", "pod": POD}], podTemplate=POD),
     ]
     specs = build(
@@ -39,13 +52,21 @@ def test_overlay_changes_every_pod_as_it_changes_a_cronjobs_and_adds_none(tmp_pa
         "kustomize/references",
         manifests,
         namePrefix="p-",
-        labels=[{"pairs": {"team": "shop"}, "includeTemplates": True}, {"pairs": {"a": "b"}, "includeSelectors": True}],
+        labels=[
+            {"pairs": {"team": "shop"}, "includeTemplates": True},
+            {"pairs": {"a": "b"}, "includeSelectors": True},
+        ],
         commonAnnotations={"owner": "shop"},
         images=[{"name": "export", "newTag": "2"}],
         configMapGenerator=[{"name": "env", "literals": ["A=1"]}],
     )
     graph, pool = specs["p-graph"], specs["p-pool"]
-    jobs = [specs["p-own"]["jobTemplate"], graph["steps"][0]["job"], graph["finally"][0]["job"], pool["handlers"][0]]
+    jobs = [
+        specs["p-own"]["jobTemplate"],
+        graph["steps"][0]["job"],
+        graph["finally"][0]["job"],
+        pool["handlers"][0],
+    ]
     for pod in (pool["podTemplate"], graph["podDefaults"], *(job["pod"] for job in jobs)):
         assert pod == specs["p-native"]["jobTemplate"]["spec"]["template"]
     assert (specs["p-plain"]["jobTemplate"], graph["steps"][1:]) == (resources.JOB, steps[1:])
@@ -56,18 +77,29 @@ def test_json_patch_from_the_guide_keeps_the_containers_other_fields(tmp_path):
     guide = (ROOT / "docs/howto/argocd.md").read_text()
     overlay = yaml.safe_load(re.search(r"```yaml\n(patches.*?)```", guide, re.DOTALL)[1])
     specs = build(
-        tmp_path, "kustomize/references", [resources.scheduler("export", jobTemplate={"pod": POD})], **overlay
+        tmp_path,
+        "kustomize/references",
+        [resources.scheduler("export", jobTemplate={"pod": POD})],
+        **overlay,
     )
-    assert specs["export"]["jobTemplate"]["pod"]["spec"]["containers"] == [CONTAINER | {"image": "export:2"}]
+    assert specs["export"]["jobTemplate"]["pod"]["spec"]["containers"] == [
+        CONTAINER | {"image": "export:2"}
+    ]
 
 
 def test_argocd_component_adds_a_sidecar_with_the_tools_of_the_repo_servers_image(tmp_path):
     name = "argocd-repo-server"
     server = resources.resource(
-        "Deployment", name, {"template": {"spec": {"containers": [{"name": name, "image": "argo:3"}]}}}
+        "Deployment",
+        name,
+        {"template": {"spec": {"containers": [{"name": name, "image": "argo:3"}]}}},
     )
     images = [{"name": "anvilmq", "newTag": "4"}]
     specs = build(tmp_path, "argocd/plugin", [server | {"apiVersion": "apps/v1"}], images=images)
     pod = specs[name]["template"]["spec"]
-    assert [item["image"] for item in (*pod["initContainers"], *pod["containers"])] == ["argo:3", "argo:3", "anvilmq:4"]
+    assert [item["image"] for item in (*pod["initContainers"], *pod["containers"])] == [
+        "argo:3",
+        "argo:3",
+        "anvilmq:4",
+    ]
     assert pod["volumes"][0]["configMap"]["name"] in specs

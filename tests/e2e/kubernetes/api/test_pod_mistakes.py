@@ -19,7 +19,9 @@ def accepted(shared, pods):
     ]
     listing = json.dumps({"apiVersion": "v1", "kind": "List", "items": jobs})
     # With a list, kubectl would validate on the client, and stop at the first mistake.
-    result = shared.run("create", "--dry-run=server", "--validate=false", "--output=name", "-f", "-", stdin=listing)
+    result = shared.run(
+        "create", "--dry-run=server", "--validate=false", "--output=name", "-f", "-", stdin=listing
+    )
     return [keys[name] for name in result.stdout.split()]
 
 

@@ -32,26 +32,39 @@ APP = {"image": "shop", "app": "shop:app"}
     ],
 )
 def test_invalid_pool_is_rejected(shared, manifest, message):
-    assert message in shared.run("create", "--dry-run=server", "-f", "-", stdin=json.dumps(manifest)).stderr
+    assert (
+        message
+        in shared.run("create", "--dry-run=server", "-f", "-", stdin=json.dumps(manifest)).stderr
+    )
 
 
 def test_kustomize_updates_generated_names_and_images(cluster, tmp_path):
     main = container("true", envFrom=[{"configMapRef": {"name": "settings"}}])
-    handler = pod_handler("work", main, spec={"volumes": [{"name": "key", "secret": {"secretName": "key"}}]})
+    handler = pod_handler(
+        "work", main, spec={"volumes": [{"name": "key", "secret": {"secretName": "key"}}]}
+    )
     kustomization = {
         "resources": ["pools.yaml"],
         "components": ["references"],
         "configMapGenerator": [{"name": "settings", "literals": ["A=1"]}],
         "secretGenerator": [{"name": "key", "literals": ["A=1"]}],
-        "images": [{"name": name, "newTag": "2"} for name in ("shop", images.STOCK.partition(":")[0])],
+        "images": [
+            {"name": name, "newTag": "2"} for name in ("shop", images.STOCK.partition(":")[0])
+        ],
     }
     shutil.copytree(ROOT / "deploy/kustomize/references", tmp_path / "references")
-    (tmp_path / "pools.yaml").write_text(yaml.safe_dump_all([pool("a", handlers=[handler]), pool("b", **APP)]))
+    (tmp_path / "pools.yaml").write_text(
+        yaml.safe_dump_all([pool("a", handlers=[handler]), pool("b", **APP)])
+    )
     (tmp_path / "kustomization.yaml").write_text(json.dumps(kustomization))
 
     config_map, secret, handlers, workers = yaml.safe_load_all(cluster("kustomize", str(tmp_path)))
 
     spec = handlers["spec"]["handlers"][0]["pod"]["spec"]
-    assert spec["containers"][0]["envFrom"][0]["configMapRef"]["name"] == config_map["metadata"]["name"] != "settings"
+    assert (
+        spec["containers"][0]["envFrom"][0]["configMapRef"]["name"]
+        == config_map["metadata"]["name"]
+        != "settings"
+    )
     assert spec["volumes"][0]["secret"]["secretName"] == secret["metadata"]["name"] != "key"
     assert (spec["containers"][0]["image"][-2:], workers["spec"]["image"]) == (":2", "shop:2")

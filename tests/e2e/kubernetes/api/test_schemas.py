@@ -57,9 +57,13 @@ INVALID: Final[dict[str, tuple[Object, str]]] = {
 def schema_errors(directory: Path, manifest: Object) -> str:
     schema = (SCHEMAS / f"{manifest['kind'].lower()}_v1alpha1.json").read_text(encoding="utf-8")
     (directory / "values.schema.json").write_text(schema, encoding="utf-8")
-    (directory / "Chart.yaml").write_text("{apiVersion: v2, name: schema, version: 0.1.0}", encoding="utf-8")
+    (directory / "Chart.yaml").write_text(
+        "{apiVersion: v2, name: schema, version: 0.1.0}", encoding="utf-8"
+    )
     try:
-        commands.run("helm", "template", "schema", directory, "--values=-", stdin=json.dumps(manifest))
+        commands.run(
+            "helm", "template", "schema", directory, "--values=-", stdin=json.dumps(manifest)
+        )
     except CommandError as error:
         return str(error)
     return ""

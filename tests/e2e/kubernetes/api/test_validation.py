@@ -25,7 +25,11 @@ ON_POSTGRES, ON_VOLUME = ({"status": {"store": store}} for store in ("Postgres",
 
 UPDATES: dict[str, tuple[Object, Object, str]] = {
     "a volume grows": (broker(storage={"size": "1Gi"}), broker(storage={"size": "1100Mi"}), ""),
-    "a volume shrinks": (broker(storage={"size": "1Gi"}), broker(storage={"size": "1000Mi"}), "cannot shrink"),
+    "a volume shrinks": (
+        broker(storage={"size": "1Gi"}),
+        broker(storage={"size": "1000Mi"}),
+        "cannot shrink",
+    ),
     "a class is changed": (
         broker(storage={"size": "1Gi", "storageClassName": "a"}),
         broker(storage={"size": "1Gi", "storageClassName": "b"}),
@@ -58,12 +62,36 @@ UPDATES: dict[str, tuple[Object, Object, str]] = {
         broker(storage={"size": "1Gi"}),
         "",
     ),
-    "PostgreSQL is added without a migration": (broker(), broker(storage=postgres()), "set migrateFromVolume"),
-    "PostgreSQL is added with a migration": (broker(), broker(storage=postgres(migrateFromVolume=True)), ""),
-    "PostgreSQL is added and already has the data": (broker() | ON_POSTGRES, broker(storage=postgres()), ""),
-    "PostgreSQL is removed with the data": (broker(storage=postgres()) | ON_POSTGRES, broker(), "set migrateToVolume"),
-    "PostgreSQL is removed without the data": (broker(storage=postgres()) | ON_VOLUME, broker(), ""),
-    "a schema is changed": (broker(storage=postgres()), broker(storage=postgres(schema="b")), "cannot be changed"),
+    "PostgreSQL is added without a migration": (
+        broker(),
+        broker(storage=postgres()),
+        "set migrateFromVolume",
+    ),
+    "PostgreSQL is added with a migration": (
+        broker(),
+        broker(storage=postgres(migrateFromVolume=True)),
+        "",
+    ),
+    "PostgreSQL is added and already has the data": (
+        broker() | ON_POSTGRES,
+        broker(storage=postgres()),
+        "",
+    ),
+    "PostgreSQL is removed with the data": (
+        broker(storage=postgres()) | ON_POSTGRES,
+        broker(),
+        "set migrateToVolume",
+    ),
+    "PostgreSQL is removed without the data": (
+        broker(storage=postgres()) | ON_VOLUME,
+        broker(),
+        "",
+    ),
+    "a schema is changed": (
+        broker(storage=postgres()),
+        broker(storage=postgres(schema="b")),
+        "cannot be changed",
+    ),
     "a class is chosen for a new volume": (
         broker(storage=postgres()) | ON_POSTGRES,
         broker(storage=postgres(migrateToVolume=True) | {"storageClassName": "a"}),
@@ -79,26 +107,44 @@ UPDATES: dict[str, tuple[Object, Object, str]] = {
         run(params={"a": None, "b": {"c": None}}),
         "",
     ),
-    "a run's parameter is changed": (run(params={"a": 1}), run(params={"a": 2}), "create another one"),
-    "a run's parameter is renamed": (run(params={"a": {"x": 1}}), run(params={"b": {"x": 1}}), "create another one"),
+    "a run's parameter is changed": (
+        run(params={"a": 1}),
+        run(params={"a": 2}),
+        "create another one",
+    ),
+    "a run's parameter is renamed": (
+        run(params={"a": {"x": 1}}),
+        run(params={"b": {"x": 1}}),
+        "create another one",
+    ),
     "a key inside a run's parameter is renamed": (
         run(params={"a": {"x": 1}}),
         run(params={"a": {"y": 1}}),
         "create another one",
     ),
-    "a run's template is changed": (run(), run(templateRef={"name": "other"}), "create another one"),
+    "a run's template is changed": (
+        run(),
+        run(templateRef={"name": "other"}),
+        "create another one",
+    ),
 }
 
 
 @pytest.mark.parametrize("case", VALID)
 def test_valid_resource_is_accepted(case: str, shared: Kubectl) -> None:
-    shared("create", "--dry-run=server", "--validate=strict", "-f", "-", stdin=json.dumps(VALID[case]))
+    shared(
+        "create", "--dry-run=server", "--validate=strict", "-f", "-", stdin=json.dumps(VALID[case])
+    )
 
 
 @pytest.mark.parametrize("case", INVALID)
-def test_invalid_resource_is_rejected_with_the_field_or_a_remedy(case: str, shared: Kubectl) -> None:
+def test_invalid_resource_is_rejected_with_the_field_or_a_remedy(
+    case: str, shared: Kubectl
+) -> None:
     manifest, error = INVALID[case]
-    result = shared.run("create", "--dry-run=server", "--validate=strict", "-f", "-", stdin=json.dumps(manifest))
+    result = shared.run(
+        "create", "--dry-run=server", "--validate=strict", "-f", "-", stdin=json.dumps(manifest)
+    )
     assert result.returncode != 0, "the API server accepted the object"
     assert error in result.stderr
 
@@ -110,7 +156,9 @@ def test_update_is_accepted_or_rejected_with_a_remedy(case: str, shared: Kubectl
     try:
         if "status" in before:
             shared.patch(reference(before), {"status": before["status"]}, "--subresource=status")
-        result = shared.run("apply", "--server-side", "--dry-run=server", "-f", "-", stdin=json.dumps(after))
+        result = shared.run(
+            "apply", "--server-side", "--dry-run=server", "-f", "-", stdin=json.dumps(after)
+        )
         assert (result.returncode != 0) == bool(error), result
         assert error in result.stderr
     finally:

@@ -14,7 +14,15 @@ REFRESH = "argocd.argoproj.io/refresh"
 
 class Application:
     def __init__(
-        self, argocd, name, repository, namespace, rename="", source=EXAMPLES / "applications.yaml", *, heals=False
+        self,
+        argocd,
+        name,
+        repository,
+        namespace,
+        rename="",
+        source=EXAMPLES / "applications.yaml",
+        *,
+        heals=False,
     ):
         examples = yaml.safe_load_all(source.read_text())
         (self.manifest,) = [example for example in examples if example["metadata"]["name"] == name]
@@ -23,8 +31,9 @@ class Application:
         self.spec = self.manifest["spec"]
         self.spec["source"]["repoURL"] = repository.as_uri()
         self.spec["destination"]["namespace"] = namespace
-        # Argo CD can start a needless self-heal from its stale cache, which overwrites the result of the last sync.
-        # Without self-healing, a real difference also remains visible as OutOfSync.
+        # Argo CD can start a needless self-heal from its stale cache, which overwrites the result
+        # of the last sync. Without self-healing, a real difference also remains visible as
+        # OutOfSync.
         self.spec["syncPolicy"]["automated"]["selfHeal"] = heals
         self.directory = repository / self.spec["source"]["path"]
         self.directory.mkdir(parents=True)
@@ -34,7 +43,9 @@ class Application:
         self._git("init", "--initial-branch=main")
 
     def commit(self):
-        """Commit the source directory, apply the Application and notify Argo CD as a webhook would."""
+        """Commit the source directory, apply the Application and notify Argo CD as a webhook
+        would.
+        """
         self._git("add", "--all")
         self._git("commit", "--allow-empty", "--message=Update the manifests")
         self._argocd.apply(self.manifest)
@@ -52,17 +63,26 @@ class Application:
 
         def is_compared():
             live = self._argocd.get(self._resource)
-            return REFRESH not in live["metadata"]["annotations"] and live["status"]["sync"].get("revision") == revision
+            return (
+                REFRESH not in live["metadata"]["annotations"]
+                and live["status"]["sync"].get("revision") == revision
+            )
 
         wait_until(is_compared, f"Argo CD has compared commit {revision}")
 
     def sync(self):
         """Start a sync of every resource, as the Sync button does."""
-        options = {"prune": True, "syncOptions": self.spec["syncPolicy"]["syncOptions"], "syncStrategy": {"hook": {}}}
+        options = {
+            "prune": True,
+            "syncOptions": self.spec["syncPolicy"]["syncOptions"],
+            "syncStrategy": {"hook": {}},
+        }
         self._argocd.patch(self._resource, {"operation": {"sync": options}})
 
     def forget_last_sync(self):
-        """Clear the last sync's state, or the controller can take a hook's earlier result for its new one."""
+        """Clear the last sync's state, or the controller can take a hook's earlier result for its
+        new one.
+        """
         self._argocd.patch(self._resource, {"status": {"operationState": None}})
 
     def wait_for(self, sync, health):
@@ -94,7 +114,9 @@ class Application:
 
     def _git(self, *arguments):
         identity = ("-c", "user.name=Test", "-c", "user.email=test@example.com")
-        return run("git", "-C", self._repository, *identity, *arguments, env={"PATH": os.environ["PATH"]})
+        return run(
+            "git", "-C", self._repository, *identity, *arguments, env={"PATH": os.environ["PATH"]}
+        )
 
 
 def _by_reference(entries):

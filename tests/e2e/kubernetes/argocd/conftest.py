@@ -28,8 +28,14 @@ def pytest_runtest_makereport(item):
 
 @pytest.fixture(scope="package")
 def api_port(request):
-    """Provide the port of Argo CD's API server, which is started only if a selected test runs actions."""
-    return free_ports(1)[0] if any("act" in item.fixturenames for item in request.session.items) else None
+    """Provide the port of Argo CD's API server, which is started only if a selected test runs
+    actions.
+    """
+    return (
+        free_ports(1)[0]
+        if any("act" in item.fixturenames for item in request.session.items)
+        else None
+    )
 
 
 @pytest.fixture(scope="package")
@@ -46,8 +52,11 @@ def argocd(cluster, api_port, pytestconfig, tmp_path_factory):
             with servers.running(directory, kubectl.namespace, api_port=api_port):
                 yield kubectl
         finally:
-            # The controller has stopped, so a remaining finalizer would block the deletion of the CRD.
-            for application in kubectl.run("get", "applications.argoproj.io", "-o", "name").stdout.split():
+            # The controller has stopped, so a remaining finalizer would block the deletion of the
+            # CRD.
+            for application in kubectl.run(
+                "get", "applications.argoproj.io", "-o", "name"
+            ).stdout.split():
                 kubectl.patch(application, {"metadata": {"finalizers": None}})
             kubectl("delete", "--ignore-not-found", *crds)
 

@@ -13,7 +13,8 @@ from tools.cluster.commands import run
 def render(address, repository, files, source):
     """Commit the files, and return the manifests of the directory `app`, sorted by name.
 
-    `source` holds the Application's settings. They are committed as an override file, which Argo CD merges into the request.
+    `source` holds the Application's settings. They are committed as an override file, which Argo CD
+    merges into the request.
     """
     for name, text in (files | {"app/.argocd-source.yaml": json.dumps(source)}).items():
         (repository / name).parent.mkdir(parents=True, exist_ok=True)
@@ -22,12 +23,25 @@ def render(address, repository, files, source):
     for arguments in (["init"], ["add", "--all"], ["commit", "--allow-empty", "--message=Update"]):
         run(*git, *arguments, env={"PATH": os.environ["PATH"]})
     url, revision = repository.as_uri(), run(*git, "rev-parse", "HEAD").strip()
-    # The fields of ManifestRequest are repo, revision, appName, namespace, applicationSource, kubeVersion and apiVersions.
-    request = {1: {1: url}, 2: revision, 5: "shop", 8: "sales", 10: {1: url, 2: "app"}, 14: "1.34.1", 15: "a.test/v1"}
+    # The fields of ManifestRequest are repo, revision, appName, namespace, applicationSource,
+    # kubeVersion and apiVersions.
+    request = {
+        1: {1: url},
+        2: revision,
+        5: "shop",
+        8: "sales",
+        10: {1: url, 2: "app"},
+        14: "1.34.1",
+        15: "a.test/v1",
+    }
     with grpc.insecure_channel(address, options=[("grpc.enable_http_proxy", 0)]) as channel:
-        reply = channel.unary_unary("/repository.RepoServerService/GenerateManifest")(_encode(request), timeout=120)
+        reply = channel.unary_unary("/repository.RepoServerService/GenerateManifest")(
+            _encode(request), timeout=120
+        )
     manifests = [
-        json.loads(field.data) for field in UnknownFieldSet(Empty.FromString(reply)) if field.field_number == 1
+        json.loads(field.data)
+        for field in UnknownFieldSet(Empty.FromString(reply))
+        if field.field_number == 1
     ]
     return sorted(manifests, key=lambda manifest: manifest["metadata"]["name"])
 

@@ -1,4 +1,6 @@
-"""Run Redis and Argo CD's repo server, plugin server and application controller as local processes."""
+"""Run Redis and Argo CD's repo server, plugin server and application controller as local
+processes.
+"""
 
 import secrets
 import shutil
@@ -27,7 +29,11 @@ def configure(kubectl):
     """Create Argo CD's settings and default project, then add the AnvilMQ health checks."""
     labels = {"app.kubernetes.io/part-of": "argocd"}
     kubectl.apply(
-        {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "argocd-cm", "labels": labels}},
+        {
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": {"name": "argocd-cm", "labels": labels},
+        },
         {
             "apiVersion": "v1",
             "kind": "Secret",
@@ -49,11 +55,14 @@ def configure(kubectl):
 
 
 @contextmanager
-def running(directory, namespace=None, plugin=settings.ROOT / "deploy/argocd/plugin", api_port=None):
-    """Start the servers, and provide the repo server's address. Each one writes its log to NAME.log in the directory.
+def running(
+    directory, namespace=None, plugin=settings.ROOT / "deploy/argocd/plugin", api_port=None
+):
+    """Start the servers, and provide the repo server's address. Each one writes its log to NAME.log
+    in the directory.
 
-    Without a namespace, the application controller is not started, and no cluster is needed. The API server is started
-    only with an `api_port`.
+    Without a namespace, the application controller is not started, and no cluster is needed. The
+    API server is started only with an `api_port`.
     """
     redis_port, repo_port, repo_metrics_port, controller_port, api_metrics_port = free_ports(5)
     redis = [PREFIX / "bin/redis-server", "--bind", HOST, "--save", ""]
@@ -72,7 +81,8 @@ def running(directory, namespace=None, plugin=settings.ROOT / "deploy/argocd/plu
         "--repo-server-plaintext",
         f"--metrics-port={controller_port}",
         "--persist-resource-health",
-        # Argo CD does not react when a CRD becomes established, so it would wait two minutes for its next poll.
+        # Argo CD does not react when a CRD becomes established, so it would wait two minutes for
+        # its next poll.
         "--app-resync=10",
         "--app-resync-jitter=0",
         "--self-heal-timeout-seconds=1",
@@ -95,10 +105,15 @@ def running(directory, namespace=None, plugin=settings.ROOT / "deploy/argocd/plu
             log = directory / f"{name}.log"
             with log.open("wb") as output:
                 env = environment | {"ARGOCD_BINARY_NAME": f"argocd-{name}"}
-                process = subprocess.Popen(command, cwd=directory, env=env, stdout=output, stderr=output)
+                process = subprocess.Popen(
+                    command, cwd=directory, env=env, stdout=output, stderr=output
+                )
             stack.enter_context(process)
             stack.callback(process.kill)
-            wait_until(lambda: process.poll() is not None or not port or _is_listening(port), f"{name} is listening")
+            wait_until(
+                lambda: process.poll() is not None or not port or _is_listening(port),
+                f"{name} is listening",
+            )
             assert process.poll() is None, log.read_text()
 
         start("redis", [*redis, "--port", str(redis_port)], redis_port)
@@ -116,8 +131,21 @@ def _environment(directory, namespace):
     kubeconfig = str(directory / "kubeconfig")
     if namespace:
         shutil.copy(settings.KUBECONFIG, kubeconfig)
-        run("kubectl", f"--kubeconfig={kubeconfig}", "config", "set-context", "--current", f"--namespace={namespace}")
-    paths = ("HOME", "TMPDIR", "ARGOCD_SSH_DATA_PATH", "ARGOCD_TLS_DATA_PATH", "ARGOCD_PLUGINSOCKFILEPATH")
+        run(
+            "kubectl",
+            f"--kubeconfig={kubeconfig}",
+            "config",
+            "set-context",
+            "--current",
+            f"--namespace={namespace}",
+        )
+    paths = (
+        "HOME",
+        "TMPDIR",
+        "ARGOCD_SSH_DATA_PATH",
+        "ARGOCD_TLS_DATA_PATH",
+        "ARGOCD_PLUGINSOCKFILEPATH",
+    )
     return dict.fromkeys(paths, str(directory)) | {
         "PATH": f"{Path(sys.executable).parent}:{settings.environment()['PATH']}:{PREFIX / 'bin'}",
         "KUBECONFIG": kubeconfig,

@@ -13,7 +13,10 @@ BACKUP_SECRET = {
     "apiVersion": "v1",
     "kind": "Secret",
     "metadata": {"name": "anvilmq-backup"},
-    "stringData": {"AWS_ACCESS_KEY_ID": seaweedfs.ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": seaweedfs.SECRET_KEY},
+    "stringData": {
+        "AWS_ACCESS_KEY_ID": seaweedfs.ACCESS_KEY,
+        "AWS_SECRET_ACCESS_KEY": seaweedfs.SECRET_KEY,
+    },
 }
 
 
@@ -25,7 +28,11 @@ class Bucket:
         self._host = lifecycle.select_engine().host_address()
         self._ports = free_ports(2)
         endpoint = f"http://{self._host}:{self._ports[0]}"
-        self.location = {"url": f"s3://{seaweedfs.BUCKET}/shop", "endpoint": endpoint, "region": "test"}
+        self.location = {
+            "url": f"s3://{seaweedfs.BUCKET}/shop",
+            "endpoint": endpoint,
+            "region": "test",
+        }
 
     def served(self):
         return seaweedfs.serve(self._directory, *self._ports, self._host)
@@ -37,12 +44,17 @@ class Site:
     def __init__(self, argocd, kubectl, directory):
         self.kubectl = kubectl
         self.bucket = Bucket(directory)
-        # An Application would prune what another one with the same name has left in a different namespace.
+        # An Application would prune what another one with the same name has left in a different
+        # namespace.
         name = kubectl.namespace
-        self.app = Application(argocd, "shop-jobs", directory / "git", kubectl.namespace, rename=name, heals=True)
+        self.app = Application(
+            argocd, "shop-jobs", directory / "git", kubectl.namespace, rename=name, heals=True
+        )
 
     def commit(self, broker, *others):
-        (self.app.directory / "manifests.yaml").write_text(yaml.safe_dump_all([BACKUP_SECRET, broker, *others]))
+        (self.app.directory / "manifests.yaml").write_text(
+            yaml.safe_dump_all([BACKUP_SECRET, broker, *others])
+        )
         self.app.commit()
         self.kubectl.wait("--for=create", BROKER)
 

@@ -23,9 +23,18 @@ def job(script):
 
 @pytest.fixture(scope="module")
 def app(argocd, kubectl, tmp_path_factory):
-    application = Application(argocd, "shop-jobs", tmp_path_factory.mktemp("actions"), kubectl.namespace, "actions")
-    spec = {"version": "7", "updatePolicy": "NewRuns", "steps": [{"name": "only", "job": job("true")}]}
-    manifests = [resources.scheduler(jobTemplate=job("exit 3")), resources.resource("FlowTemplate", "example", spec)]
+    application = Application(
+        argocd, "shop-jobs", tmp_path_factory.mktemp("actions"), kubectl.namespace, "actions"
+    )
+    spec = {
+        "version": "7",
+        "updatePolicy": "NewRuns",
+        "steps": [{"name": "only", "job": job("true")}],
+    }
+    manifests = [
+        resources.scheduler(jobTemplate=job("exit 3")),
+        resources.resource("FlowTemplate", "example", spec),
+    ]
     (application.directory / "manifests.yaml").write_text(yaml.safe_dump_all(manifests))
     application.commit()
     application.wait_for("Synced", "Healthy")
@@ -38,7 +47,12 @@ def act(app, api_port, tmp_path):
     """Provide a function that runs an action, and checks that it has caused no drift."""
 
     def act(action, kind="JobScheduler"):
-        flags = (f"--server={servers.HOST}:{api_port}", "--plaintext", f"--config={tmp_path}/config", f"--kind={kind}")
+        flags = (
+            f"--server={servers.HOST}:{api_port}",
+            "--plaintext",
+            f"--config={tmp_path}/config",
+            f"--kind={kind}",
+        )
         run(servers.PREFIX / "bin/argocd", "app", "actions", "run", "actions", action, *flags)
         app.refresh()
         assert {status["status"] for status in app.resources().values()} == {"Synced"}
@@ -51,7 +65,9 @@ def runs(kubectl, name="example"):
 
 
 def wait_for_request(kubectl):
-    request_id = kubectl.get(SCHEDULER)["metadata"]["annotations"]["anvilmq.io/trigger"].partition("/")[2]
+    request_id = kubectl.get(SCHEDULER)["metadata"]["annotations"]["anvilmq.io/trigger"].partition(
+        "/"
+    )[2]
     kubectl.wait(f"--for=jsonpath={{.status.trigger.id}}={request_id}", SCHEDULER)
     kubectl.wait("--for=jsonpath={.status.trigger.jobId}", SCHEDULER)
 
@@ -76,7 +92,10 @@ def test_scheduler_runs_once_and_shows_its_failure_while_it_stays_healthy(act, a
     act("run")
     wait_for_request(kubectl)
     assert (len(runs(kubectl)), kubectl.get(SCHEDULER)["spec"]) == (1, before["spec"])
-    wait_until(lambda: "the last run failed" in str(app.resources()[SCHEDULER]["health"]), "Argo CD shows the failure")
+    wait_until(
+        lambda: "the last run failed" in str(app.resources()[SCHEDULER]["health"]),
+        "Argo CD shows the failure",
+    )
     assert app.resources()[SCHEDULER]["health"]["status"] == "Healthy"
 
 
@@ -86,8 +105,14 @@ def test_copy_and_restore_of_a_scheduler_start_no_run(act, kubectl):
     live, before = kubectl.get(SCHEDULER), set(runs(kubectl))
     annotations = live["metadata"]["annotations"]
     kubectl("delete", SCHEDULER)
-    for name, kept in (("example", annotations), ("copy", {"anvilmq.io/trigger": annotations["anvilmq.io/trigger"]})):
-        kubectl.apply(live | {"metadata": {"name": name, "annotations": kept}, "status": None}, flags=["--server-side"])
+    for name, kept in (
+        ("example", annotations),
+        ("copy", {"anvilmq.io/trigger": annotations["anvilmq.io/trigger"]}),
+    ):
+        kubectl.apply(
+            live | {"metadata": {"name": name, "annotations": kept}, "status": None},
+            flags=["--server-side"],
+        )
         kubectl.wait("--for=condition=Ready", f"jobscheduler/{name}")
         assert "trigger" not in kubectl.get(f"jobscheduler/{name}")["status"]
     assert (set(runs(kubectl)) - before, runs(kubectl, "copy")) == (set(), [])
@@ -111,4 +136,7 @@ def test_request_starts_one_run_across_restarts_of_the_operator(act, kubectl):
     finally:
         chart.start_operator()
     wait_for_request(kubectl)
-    assert (kubectl.get(SCHEDULER)["status"]["trigger"], len(runs(kubectl))) == (trigger, before + 1)
+    assert (kubectl.get(SCHEDULER)["status"]["trigger"], len(runs(kubectl))) == (
+        trigger,
+        before + 1,
+    )

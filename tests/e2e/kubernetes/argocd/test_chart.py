@@ -1,7 +1,8 @@
 """Install the chart with the example Application, and check that Argo CD never deletes its CRDs.
 
-The cluster already has a release of the chart. The copy in Git puts its CRDs in another API group and omits the
-ClusterRoles and the admission policy, so that even a failing test cannot damage that release.
+The cluster already has a release of the chart. The copy in Git puts its CRDs in another API group
+and omits the ClusterRoles and the admission policy, so that even a failing test cannot damage that
+release.
 """
 
 import re
@@ -15,7 +16,10 @@ from tools.cluster import chart, images
 pytestmark = [pytest.mark.argocd, pytest.mark.deployed]
 
 GROUP = "copy.anvilmq.io"
-CRDS = [f"customresourcedefinition/{path.stem}.{GROUP}" for path in (chart.DIRECTORY / "templates/crds").iterdir()]
+CRDS = [
+    f"customresourcedefinition/{path.stem}.{GROUP}"
+    for path in (chart.DIRECTORY / "templates/crds").iterdir()
+]
 
 
 @pytest.fixture
@@ -25,14 +29,16 @@ def app(argocd, kubectl, tmp_path):
     for name in ("users.yaml", "admission-policy.yaml"):
         (application.directory / "templates" / name).unlink()
     for path in (application.directory / "templates/crds").iterdir():
-        template = re.sub(r"(?m)^(  name: \w+\.|  group: )anvilmq\.io$", rf"\1{GROUP}", path.read_text())
-        assert template.count(GROUP) == 2
-        # Argo CD does not add its tracking annotation to CRDs, and it only prunes resources that it tracks.
-        # Add the annotation, so that only the chart's sync options prevent pruning.
-        owner = (
-            f"anvilmq-operator:apiextensions.k8s.io/CustomResourceDefinition:{kubectl.namespace}/{path.stem}.{GROUP}"
+        template = re.sub(
+            r"(?m)^(  name: \w+\.|  group: )anvilmq\.io$", rf"\1{GROUP}", path.read_text()
         )
-        template = template.replace("annotations:", f"annotations:\n    argocd.argoproj.io/tracking-id: {owner}", 1)
+        assert template.count(GROUP) == 2
+        # Argo CD does not add its tracking annotation to CRDs, and it only prunes resources that it
+        # tracks. Add the annotation, so that only the chart's sync options prevent pruning.
+        owner = f"anvilmq-operator:apiextensions.k8s.io/CustomResourceDefinition:{kubectl.namespace}/{path.stem}.{GROUP}"
+        template = template.replace(
+            "annotations:", f"annotations:\n    argocd.argoproj.io/tracking-id: {owner}", 1
+        )
         path.write_text(re.sub(r"(?m)^    (categories|shortNames): .*\n", "", template))
     application.spec["source"]["helm"]["valuesObject"] = {
         "image": {"repository": images.REPOSITORY, "tag": images.TAG, "pullPolicy": "Never"},

@@ -1,4 +1,6 @@
-"""Render the same repositories with and without the plugin, on Argo CD's own repo server and plugin server."""
+"""Render the same repositories with and without the plugin, on Argo CD's own repo server and plugin
+server.
+"""
 
 import json
 
@@ -17,7 +19,9 @@ COMMAND = "rm -rf /data/$DIR ${DIR} $$ $(DIR)"
 
 
 def config_map(name, **data):
-    return yaml.safe_dump({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data})
+    return yaml.safe_dump(
+        {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data}
+    )
 
 
 def with_plugin(source, *parameters):
@@ -69,12 +73,24 @@ SAME = {
     "chart": (CHART, {}, ["crd", "shop"]),
     "values with dollar signs": (
         CHART,
-        {"helm": {"values": f"c: {COMMAND}", "valueFiles": VALUE_FILES, "ignoreMissingValueFiles": True}},
+        {
+            "helm": {
+                "values": f"c: {COMMAND}",
+                "valueFiles": VALUE_FILES,
+                "ignoreMissingValueFiles": True,
+            }
+        },
         ["crd", "shop"],
     ),
     "values as an object": (
         CHART,
-        {"helm": {"values": "a: text", "valuesObject": {"b": COMMAND, "n": 1.5}, "releaseName": "other"}},
+        {
+            "helm": {
+                "values": "a: text",
+                "valuesObject": {"b": COMMAND, "n": 1.5},
+                "releaseName": "other",
+            }
+        },
         ["crd", "other"],
     ),
     "parameters": (CHART, {"helm": {"parameters": HELM_PARAMETERS, "skipCrds": True}}, ["shop"]),
@@ -114,15 +130,28 @@ def test_plugin_renders_what_argocd_renders(server, tmp_path, files, source, nam
     ("files", "source", "message"),
     [
         (CHART, {"helm": {"valueFiles": ["$values/a.yaml"]}}, "cannot read another source"),
-        (CHART, {"helm": {"valueFiles": ["../../a.yaml"]}}, "must name one file in this repository"),
+        (
+            CHART,
+            {"helm": {"valueFiles": ["../../a.yaml"]}},
+            "must name one file in this repository",
+        ),
         (CHART, {"helm": {"valueFiles": ["none.yaml"]}}, "helm template failed"),
         (OVERLAY, {"kustomize": {"images": ["a:2"]}}, "source.kustomize.images: unknown field"),
         (DIRECTORY | {"app/a.jsonnet": "[]"}, {}, "a.jsonnet: the plugin cannot render Jsonnet"),
         (DIRECTORY | {"app/a.yaml": config_map("a") + "b: ["}, {}, "a.yaml: invalid YAML"),
     ],
-    ids=["second source", "outside", "missing file", "unsupported setting", "jsonnet", "invalid manifest"],
+    ids=[
+        "second source",
+        "outside",
+        "missing file",
+        "unsupported setting",
+        "jsonnet",
+        "invalid manifest",
+    ],
 )
-def test_plugin_fails_with_the_reason_if_it_cannot_render_the_same(server, tmp_path, files, source, message):
+def test_plugin_fails_with_the_reason_if_it_cannot_render_the_same(
+    server, tmp_path, files, source, message
+):
     with pytest.raises(grpc.RpcError, match=message):
         render(server, tmp_path, files, with_plugin(source))
 
@@ -135,23 +164,43 @@ def test_parameters_control_the_conversion(server, tmp_path):
         {"name": "timeZone", "string": "Asia/Tokyo"},
     ]
     scheduler, kept = render(server, tmp_path, files, with_plugin({}, *parameters))
-    assert (scheduler["kind"], scheduler["spec"]["timeZone"], kept) == ("JobScheduler", "Asia/Tokyo", cronjob("kept"))
+    assert (scheduler["kind"], scheduler["spec"]["timeZone"], kept) == (
+        "JobScheduler",
+        "Asia/Tokyo",
+        cronjob("kept"),
+    )
     assert set(scheduler["spec"]["history"].values()) == {7}
     with pytest.raises(grpc.RpcError, match=r"values.* is unknown"):
         render(server, tmp_path, files, with_plugin({}, {"name": "values", "string": "a: 1"}))
 
 
 def test_application_without_parameters_renders_as_with_the_released_plugin(server, tmp_path):
-    variables = {"VALUES": "c: |\n  $$DIR $GONE", "VALUES_FILES": "../shared/sales.yaml", "RELEASE_NAME": "other"}
-    directory = {name: DIRECTORY[name] for name in ("app/plain.yaml", "app/.hidden.yaml", "app/skipped.yaml")}
+    variables = {
+        "VALUES": "c: |\n  $$DIR $GONE",
+        "VALUES_FILES": "../shared/sales.yaml",
+        "RELEASE_NAME": "other",
+    }
+    directory = {
+        name: DIRECTORY[name] for name in ("app/plain.yaml", "app/.hidden.yaml", "app/skipped.yaml")
+    }
     applications = {
         "chart": (CHART | OVERLAY, variables),
-        "directory": (directory | {"app/a.jsonnet": "[]", "app/a.yaml": yaml.safe_dump(cronjob())}, {"HISTORY": "7"}),
+        "directory": (
+            directory | {"app/a.jsonnet": "[]", "app/a.yaml": yaml.safe_dump(cronjob())},
+            {"HISTORY": "7"},
+        ),
     }
-    (tmp_path / "plugin.yaml").write_text(run("git", "-C", ROOT, "show", "0bd1a236:deploy/argocd/plugin/plugin.yaml"))
+    (tmp_path / "plugin.yaml").write_text(
+        run("git", "-C", ROOT, "show", "0bd1a236:deploy/argocd/plugin/plugin.yaml")
+    )
     with servers.running(tmp_path, plugin=tmp_path) as released:
         for name, (files, env) in applications.items():
-            source = {"plugin": {"name": "anvilmq", "env": [{"name": key, "value": env[key]} for key in env]}}
+            source = {
+                "plugin": {
+                    "name": "anvilmq",
+                    "env": [{"name": key, "value": env[key]} for key in env],
+                }
+            }
             expected = render(released, tmp_path / name, files, source)
             assert len(expected) > 1
             assert render(server, tmp_path / name, files, source) == expected
@@ -160,7 +209,8 @@ def test_application_without_parameters_renders_as_with_the_released_plugin(serv
 def test_helm_values_install_the_same_plugin_as_the_component():
     values = yaml.safe_load((PLUGIN / "helm-values.yaml").read_text())
     assert (
-        values["configs"]["cmp"]["plugins"]["anvilmq"] == yaml.safe_load((PLUGIN / "plugin.yaml").read_text())["spec"]
+        values["configs"]["cmp"]["plugins"]["anvilmq"]
+        == yaml.safe_load((PLUGIN / "plugin.yaml").read_text())["spec"]
     )
     pod, server = (
         yaml.safe_load((PLUGIN / "repo-server.yaml").read_text())["spec"]["template"]["spec"],
@@ -171,4 +221,6 @@ def test_helm_values_install_the_same_plugin_as_the_component():
         (server["extraContainers"], pod["containers"]),
     ):
         assert [item | {"image": ""} for item in ours] == [theirs[-1] | {"image": ""}]
-    assert [volume["name"] for volume in server["volumes"]] == [volume["name"] for volume in pod["volumes"]]
+    assert [volume["name"] for volume in server["volumes"]] == [
+        volume["name"] for volume in pod["volumes"]
+    ]

@@ -91,24 +91,41 @@ def test_release_after_a_terminated_sync_waits_for_the_cancelled_migration_and_i
     before = commit(app, database, "2.4.0")
     database.wait_for("migrate started 2.4.0")
     commit(app, database, "2.5.0")
-    argocd.patch("applications.argoproj.io/shop", {"status": {"operationState": {"phase": "Terminating"}}})
+    argocd.patch(
+        "applications.argoproj.io/shop", {"status": {"operationState": {"phase": "Terminating"}}}
+    )
     database.wait_for("unlock started 2.4.0")
     shop.wait_until_in_line(kubectl, "flowrun/migrate-2.5.0")
     database.run("rm hold-migrate slow-migrate hold-unlock")
-    assert database.wait_for("serve started 2.5.0", before) == shop.interrupted("2.4.0") + shop.release("2.5.0")
+    assert database.wait_for("serve started 2.5.0", before) == shop.interrupted(
+        "2.4.0"
+    ) + shop.release("2.5.0")
     app.wait_for("Synced", "Healthy")
 
 
-def test_deleting_the_application_during_a_run_lets_its_clean_up_finish(app, database, kubectl, argocd):
+def test_deleting_the_application_during_a_run_lets_its_clean_up_finish(
+    app, database, kubectl, argocd
+):
     database.run("touch hold-migrate hold-unlock")
     before = commit(app, database, "3.0.0")
     database.wait_for("migrate started 3.0.0")
     app.delete(cascade=True, wait=False)
-    # Argo CD deletes an Application only after its sync has ended, so this does what the Terminate button does.
-    argocd.patch("applications.argoproj.io/shop", {"status": {"operationState": {"phase": "Terminating"}}})
+    # Argo CD deletes an Application only after its sync has ended, so this does what the Terminate
+    # button does.
+    argocd.patch(
+        "applications.argoproj.io/shop", {"status": {"operationState": {"phase": "Terminating"}}}
+    )
     database.wait_for("unlock started 3.0.0")
     assert kubectl.exists("flowtemplate/migrate")
     database.run("rm hold-unlock")
-    wait_until(lambda: not argocd.exists("applications.argoproj.io/shop"), "the Application is deleted", 240)
-    assert database.history()[before:] == ["migrate started 3.0.0", "unlock started 3.0.0", "unlock finished 3.0.0"]
+    wait_until(
+        lambda: not argocd.exists("applications.argoproj.io/shop"),
+        "the Application is deleted",
+        240,
+    )
+    assert database.history()[before:] == [
+        "migrate started 3.0.0",
+        "unlock started 3.0.0",
+        "unlock finished 3.0.0",
+    ]
     assert not kubectl("get", "flowruns,flowtemplates", "-o", "name")

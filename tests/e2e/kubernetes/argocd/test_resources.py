@@ -1,4 +1,6 @@
-"""Manage a team's resources through Git, with the example Application and the documented sync waves."""
+"""Manage a team's resources through Git, with the example Application and the documented sync
+waves.
+"""
 
 import copy
 
@@ -7,14 +9,27 @@ import yaml
 
 from tests.e2e.kubernetes import pools, resources
 from tests.e2e.kubernetes.argocd.application import EXAMPLES, Application
-from tests.e2e.kubernetes.example_flow import CODE, blocked_thumbnails, completed_jobs, wait_for_progress
+from tests.e2e.kubernetes.example_flow import (
+    CODE,
+    blocked_thumbnails,
+    completed_jobs,
+    wait_for_progress,
+)
 from tests.e2e.kubernetes.resources import reference
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import examples
 
 pytestmark = [pytest.mark.argocd, pytest.mark.deployed]
 
-WAVES = {"Broker": 1, "ConfigMap": 2, "Deployment": 2, "Queue": 2, "FlowTemplate": 2, "JobScheduler": 3, "FlowRun": 4}
+WAVES = {
+    "Broker": 1,
+    "ConfigMap": 2,
+    "Deployment": 2,
+    "Queue": 2,
+    "FlowTemplate": 2,
+    "JobScheduler": 3,
+    "FlowRun": 4,
+}
 WAVES["WorkerPool"] = WAVES["Deployment"]
 BASE = [
     resources.broker(),
@@ -28,7 +43,9 @@ HOOK = "flowrun/import-after-sync"
 
 @pytest.fixture(scope="module")
 def app(argocd, kubectl, tmp_path_factory):
-    application = Application(argocd, "shop-jobs", tmp_path_factory.mktemp("shop"), kubectl.namespace)
+    application = Application(
+        argocd, "shop-jobs", tmp_path_factory.mktemp("shop"), kubectl.namespace
+    )
     # The default of five retries would make a failed sync take minutes.
     application.spec["syncPolicy"]["retry"] = {"limit": 1, "backoff": {"duration": "1s"}}
     sync(application)
@@ -40,7 +57,9 @@ def commit(app, *additional):
     """Replace the repository's contents with the base manifests and these additional ones."""
     manifests = copy.deepcopy([*BASE, *additional])
     for manifest in manifests:
-        manifest["metadata"].setdefault("annotations", {"argocd.argoproj.io/sync-wave": str(WAVES[manifest["kind"]])})
+        manifest["metadata"].setdefault(
+            "annotations", {"argocd.argoproj.io/sync-wave": str(WAVES[manifest["kind"]])}
+        )
     (app.directory / "manifests.yaml").write_text(yaml.safe_dump_all(manifests))
     app.commit()
 
@@ -56,7 +75,17 @@ def schedules_in_broker(kubectl):
 
 def flow_ids(kubectl):
     return set(
-        kubectl("exec", examples.WORKER, "--", "anvilmq", "flow", "list", "--queue=catalogue", "-o", "name").split()
+        kubectl(
+            "exec",
+            examples.WORKER,
+            "--",
+            "anvilmq",
+            "flow",
+            "list",
+            "--queue=catalogue",
+            "-o",
+            "name",
+        ).split()
     )
 
 
@@ -72,14 +101,19 @@ def test_examples_become_healthy_and_do_not_drift(app, kubectl):
     pool = pools.pool("tasks", handlers=[pools.pod_handler("work", pools.container("true"))])
     sync(app, *schedulers, pool)
     assert app.last_sync()["phase"] == "Succeeded"
-    assert {kubectl.get(reference(manifest))["metadata"]["generation"] for manifest in (*schedulers, pool)} == {1}
+    assert {
+        kubectl.get(reference(manifest))["metadata"]["generation"]
+        for manifest in (*schedulers, pool)
+    } == {1}
 
     app.refresh()
 
     statuses = app.resources()
     assert set(statuses) == {reference(manifest) for manifest in (*BASE, *schedulers, pool)}
     assert {status["status"] for status in statuses.values()} == {"Synced"}
-    assert {status["health"]["status"] for status in statuses.values() if status["kind"] != "ConfigMap"} == {"Healthy"}
+    assert {
+        status["health"]["status"] for status in statuses.values() if status["kind"] != "ConfigMap"
+    } == {"Healthy"}
 
 
 def test_edit_and_prune_reach_the_broker(app, kubectl):
@@ -91,7 +125,10 @@ def test_edit_and_prune_reach_the_broker(app, kubectl):
 
     assert app.sync_results()[SCHEDULER]["status"] == "Pruned"
     assert not kubectl.exists(SCHEDULER)
-    wait_until(lambda: "3 4 * * *" not in schedules_in_broker(kubectl), "the broker has removed the schedule")
+    wait_until(
+        lambda: "3 4 * * *" not in schedules_in_broker(kubectl),
+        "the broker has removed the schedule",
+    )
 
 
 @pytest.mark.thorough
@@ -101,7 +138,10 @@ def test_invalid_schedule_is_degraded_until_it_is_corrected(app, kubectl):
     app.wait_for("Synced", "Degraded")
     stalled = kubectl.condition(SCHEDULER, "Stalled")
     assert stalled["reason"] == "InvalidSchedule"
-    assert app.resources()[SCHEDULER]["health"] == {"status": "Degraded", "message": stalled["message"]}
+    assert app.resources()[SCHEDULER]["health"] == {
+        "status": "Degraded",
+        "message": stalled["message"],
+    }
 
     sync(app, resources.scheduler(schedule="0 23 * * *"))
     assert "0 23 * * *" in schedules_in_broker(kubectl)
@@ -111,7 +151,9 @@ def test_invalid_schedule_is_degraded_until_it_is_corrected(app, kubectl):
 def test_flow_run_with_a_ttl_runs_once_under_self_healing(app, kubectl, monkeypatch):
     monkeypatch.setitem(app.spec["syncPolicy"]["automated"], "selfHeal", value=True)
     params = {"bucket": "s3://drop", "day": "once"}
-    run = resources.run(templateRef={"name": "import-catalogue"}, params=params, ttlSecondsAfterFinished=5)
+    run = resources.run(
+        templateRef={"name": "import-catalogue"}, params=params, ttlSecondsAfterFinished=5
+    )
     sync(app, run)
     finished = kubectl.get(reference(run))
     wait_until(lambda: "TTLIgnored" in kubectl("get", "events"), "the TTL has expired")

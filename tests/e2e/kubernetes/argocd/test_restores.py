@@ -1,4 +1,6 @@
-"""Restores from a real S3 server, while Argo CD heals a Broker that has `restoreFrom: auto` in Git."""
+"""Restores from a real S3 server, while Argo CD heals a Broker that has `restoreFrom: auto` in
+Git.
+"""
 
 import hashlib
 import json
@@ -16,18 +18,28 @@ from tools.cluster import chart, examples
 from tools.cluster.commands import progress
 from tools.cluster.kubectl import Kubectl
 
-pytestmark = [pytest.mark.argocd, pytest.mark.deployed, pytest.mark.thorough, pytest.mark.timeout(1200)]
+pytestmark = [
+    pytest.mark.argocd,
+    pytest.mark.deployed,
+    pytest.mark.thorough,
+    pytest.mark.timeout(1200),
+]
 
 RESTORE_POD = "pod/anvilmq-restore"
 AT_ONCE = ("--force", "--grace-period=0")
 
 
 def install(site, *others):
-    site.commit(resources.broker(suspend=False, backup={"s3": site.bucket.location, "restoreFrom": "auto"}), *others)
+    site.commit(
+        resources.broker(suspend=False, backup={"s3": site.bucket.location, "restoreFrom": "auto"}),
+        *others,
+    )
 
 
 def add_job_and_back_up(site):
-    """Leave a job in the newest backup. Its queue is paused, so that the worker does not run it first."""
+    """Leave a job in the newest backup. Its queue is paused, so that the worker does not run it
+    first.
+    """
     plugin.anvilmq(site.kubectl, "queue pause reports")
     job_id = site.add_job()
     back_up(site.kubectl)
@@ -58,7 +70,9 @@ def check_broker_waits_for_bucket(kubectl):
     assert kubectl.condition(POD)["status"] == "False"
 
 
-def test_one_commit_serves_a_first_installation_a_deleted_claim_and_a_rebuilt_namespace(site, argocd):
+def test_one_commit_serves_a_first_installation_a_deleted_claim_and_a_rebuilt_namespace(
+    site, argocd
+):
     kubectl = site.kubectl
     install(site, *load.fast_worker())
     check_broker_waits_for_bucket(kubectl)
@@ -91,7 +105,9 @@ def test_one_commit_serves_a_first_installation_a_deleted_claim_and_a_rebuilt_na
 def kill_operator_and_pod(kubectl, phase):
     """Kill the operator, and then the pod that does the work of this phase."""
     Kubectl(chart.NAMESPACE)("delete", "pods", f"--selector={chart.OPERATOR_SELECTOR}", *AT_ONCE)
-    progress(f"Killed the operator in the phase {kubectl.get(BROKER)['status']['restore']['phase']}")
+    progress(
+        f"Killed the operator in the phase {kubectl.get(BROKER)['status']['restore']['phase']}"
+    )
     pod = RESTORE_POD if phase == "Restoring" else POD
     if phase in ("Restoring", "Starting"):
         kubectl.wait("--for=create", pod)
@@ -100,10 +116,15 @@ def kill_operator_and_pod(kubectl, phase):
 
 
 def restore_with_kills(kubectl, name):
-    """Kill the command, and then the operator and a pod as soon as each phase is saved. Return the phases."""
+    """Kill the command, and then the operator and a pod as soon as each phase is saved. Return the
+    phases.
+    """
     phases = []
     watch = ("get", BROKER, "--watch", "--output=jsonpath={.status.restore.phase}{'\\n'}")
-    with kubectl.popen(*watch) as updates, plugin.start(kubectl, f"restore {name} --yes") as command:
+    with (
+        kubectl.popen(*watch) as updates,
+        plugin.start(kubectl, f"restore {name} --yes") as command,
+    ):
         for line in updates.stdout:
             phase = line.strip()
             if not phase or phase in phases:
@@ -123,14 +144,20 @@ def replaced_databases(kubectl):
 
 
 def heal_and_restart(site):
-    """Have Argo CD undo an edit. That may or may not restart the broker, so restart it in any case."""
+    """Have Argo CD undo an edit. That may or may not restart the broker, so restart it in any
+    case.
+    """
     kubectl = site.kubectl
     kubectl.patch(BROKER, {"spec": {"backup": {"restoreFrom": "latest"}}})
     kubectl.wait("--for=jsonpath={.spec.backup.restoreFrom}=auto", BROKER)
     generation = kubectl.get(BROKER)["metadata"]["generation"]
     kubectl.wait(f"--for=jsonpath={{.status.observedGeneration}}={generation}", BROKER)
     kubectl("delete", POD, "--ignore-not-found")
-    wait_until(lambda: kubectl("wait", "--for=condition=Ready", POD, "--timeout=10s"), "the broker has restarted", 240)
+    wait_until(
+        lambda: kubectl("wait", "--for=condition=Ready", POD, "--timeout=10s"),
+        "the broker has restarted",
+        240,
+    )
     site.app.wait_for("Synced", "Healthy")
 
 
@@ -145,7 +172,14 @@ def test_named_backup_is_restored_once_despite_kills_and_can_be_undone(site):
 
         phases = restore_with_kills(kubectl, name)
 
-        assert phases == ["Verifying", "Stopping", "Restoring", "Starting", "BackingUp", "Completed"]
+        assert phases == [
+            "Verifying",
+            "Stopping",
+            "Restoring",
+            "Starting",
+            "BackingUp",
+            "Completed",
+        ]
         assert job_ids(kubectl) == {wanted}
         (previous,) = replaced_databases(kubectl)
         listed = plugin.anvilmq(kubectl, "restore --output name").split()
@@ -167,7 +201,9 @@ def store_variants(client, name, directory):
 
     def store(stem, data, **changes):
         client.put_object(Bucket=seaweedfs.BUCKET, Key=f"shop/{stem}.db", Body=data)
-        client.put_object(Bucket=seaweedfs.BUCKET, Key=f"shop/{stem}.json", Body=json.dumps(manifest | changes))
+        client.put_object(
+            Bucket=seaweedfs.BUCKET, Key=f"shop/{stem}.json", Body=json.dumps(manifest | changes)
+        )
 
     database, manifest = read(name), json.loads(read(name.replace(".db", ".json")))
     path = directory / "newer.db"

@@ -1,6 +1,8 @@
-"""A bad default, a bad runner image and a bad broker image each harm one of three namespaces, and a revert harms none.
+"""A bad default, a bad runner image and a bad broker image each harm one of three namespaces, and a
+revert harms none.
 
-Argo CD installs a second operator from Git, which watches only these namespaces. The cluster's own is stopped meanwhile.
+Argo CD installs a second operator from Git, which watches only these namespaces. The cluster's own
+is stopped meanwhile.
 """
 
 import shutil
@@ -66,8 +68,13 @@ def app(argocd, kubectl, teams, tmp_path):
         "timers": {"upgradeTimeoutSeconds": 30},
     }
     values["brokerDefaults"]["backup"] = {"s3": bucket.location, "restoreFrom": "auto"}
-    application = Application(argocd, "anvilmq-operator", tmp_path / "git", kubectl.namespace, heals=True)
-    application.spec["source"]["helm"] = {"releaseName": chart.RELEASE, "valueFiles": ["cluster.yaml", CHANGES]}
+    application = Application(
+        argocd, "anvilmq-operator", tmp_path / "git", kubectl.namespace, heals=True
+    )
+    application.spec["source"]["helm"] = {
+        "releaseName": chart.RELEASE,
+        "valueFiles": ["cluster.yaml", CHANGES],
+    }
     shutil.copytree(chart.DIRECTORY, application.directory, dirs_exist_ok=True)
     (application.directory / "cluster.yaml").write_text(yaml.safe_dump(values))
     (application.directory / CHANGES).write_text("{}")
@@ -88,7 +95,9 @@ def committed(app, values):
 
 
 def load_faulty_image(directory, namespace):
-    """Build an image with one more migration. Its runner always crashes, and its broker does so in one namespace."""
+    """Build an image with one more migration. Its runner always crashes, and its broker does so in
+    one namespace.
+    """
     version = migrations.load("sqlite")[-1].version + 1
     (directory / f"{version:04}_later.sql").write_text("CREATE INDEX later ON jobs (id)\n")
     (directory / "sitecustomize.py").write_text(CRASHES.format(namespace=namespace))
@@ -132,7 +141,9 @@ def check_pods_run(teams):
 def check_bad_default(app, teams, usual_reasons):
     brokers_before = broker_pods(teams[1:])
     runners_before = runner_pods(teams)
-    with committed(app, {"brokerDefaults": {"podTemplate": {"nodeSelector": {"pool": "misspelled"}}}}):
+    with committed(
+        app, {"brokerDefaults": {"podTemplate": {"nodeSelector": {"pool": "misspelled"}}}}
+    ):
         wait_for_reasons(teams[::2], BROKER, ["UpgradeFailed", "UpgradeStopped"])
         assert "Unschedulable" in teams[0].condition(BROKER)["message"]
         check_pods_run(teams[1:])
@@ -163,9 +174,14 @@ def check_bad_runner(app, teams):
 def check_bad_broker(app, teams):
     with committed(app, {"brokerImage": {"tag": FAULTY_TAG}}):
         wait_for_reasons(teams, BROKER, ["Current", "Current", "UpgradeFailed"])
-        wait_until(lambda: "exited with code 3" in teams[2].condition(BROKER)["message"], "the crash is reported")
+        wait_until(
+            lambda: "exited with code 3" in teams[2].condition(BROKER)["message"],
+            "the crash is reported",
+        )
         for team in teams[:2]:
-            assert team.get(BROKER)["status"]["imageChanges"][0]["backup"].endswith("-before-upgrade.db")
+            assert team.get(BROKER)["status"]["imageChanges"][0]["backup"].endswith(
+                "-before-upgrade.db"
+            )
         migrated = broker_pods(teams[:2])
     wait_for_reasons(teams, BROKER, AFTER_MIGRATIONS)
     wait_until_ready(teams)

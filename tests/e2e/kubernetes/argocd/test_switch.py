@@ -37,12 +37,17 @@ def write_source(directory, name, image):
     patch = cronjob | {"spec": {"jobTemplate": {"spec": {"template": pod}}}}
     overlay = {
         "all.yaml": cronjob,
-        "kustomization.yaml": {"resources": ["all.yaml"], "patches": [{"patch": json.dumps(patch)}]},
+        "kustomization.yaml": {
+            "resources": ["all.yaml"],
+            "patches": [{"patch": json.dumps(patch)}],
+        },
     }
     chart = {
         "Chart.yaml": {"apiVersion": "v2", "name": name, "version": "1.0.0"},
         "values.yaml": {"image": image},
-        "templates/all.yaml": json.loads(json.dumps(cronjob).replace("IMAGE", "{{ .Values.image }}")),
+        "templates/all.yaml": json.loads(
+            json.dumps(cronjob).replace("IMAGE", "{{ .Values.image }}")
+        ),
     }
     for path, content in (chart if name.endswith("chart") else overlay).items():
         (directory / path).parent.mkdir(parents=True, exist_ok=True)
@@ -58,7 +63,9 @@ def watched_pods(kubectl):
         for pod in map(json.loads, process.stdout):
             pods[pod["metadata"]["name"]] = pod
 
-    with kubectl.popen("get", "pods", "--selector=twin", "--watch", '--output=jsonpath={@}{"\\n"}') as process:
+    with kubectl.popen(
+        "get", "pods", "--selector=twin", "--watch", '--output=jsonpath={@}{"\\n"}'
+    ) as process:
         reader = threading.Thread(target=read)
         reader.start()
         try:
@@ -69,7 +76,9 @@ def watched_pods(kubectl):
 
 
 def tick_of(pod):
-    """Return the pod's scheduled time in minutes since the epoch, which is how a CronJob names its Jobs."""
+    """Return the pod's scheduled time in minutes since the epoch, which is how a CronJob names its
+    Jobs.
+    """
     if twins.side_of(pod) == twins.NATIVE:
         return int(pod["metadata"]["labels"]["job-name"].rpartition("-")[2])
     variables = {item["name"]: item["value"] for item in pod["spec"]["containers"][0]["env"]}
@@ -96,7 +105,9 @@ class Route:
     def deploy(self, image, *, converts):
         write_source(self._app.directory, self.name, image)
         if self.name.startswith("helm"):
-            self.shell(UPGRADE if converts else UPGRADE.replace("--post-renderer anvilmq", "--install"))
+            self.shell(
+                UPGRADE if converts else UPGRADE.replace("--post-renderer anvilmq", "--install")
+            )
         elif self.name.startswith("pipe"):
             self.shell(PIPE if converts else re.sub(r"\|.*\|", "|", PIPE))
         else:
@@ -114,13 +125,21 @@ class Route:
 
 def switch_over_and_back(route, all_pods):
     def pods():
-        return [pod for pod in list(all_pods.values()) if pod["metadata"]["labels"]["twin"] == route.name]
+        return [
+            pod
+            for pod in list(all_pods.values())
+            if pod["metadata"]["labels"]["twin"] == route.name
+        ]
 
     def wait_for(*expected):
         def state(pod):
             return twins.side_of(pod), pod["spec"]["containers"][0]["image"], pod["status"]["phase"]
 
-        wait_until(lambda: expected in map(state, pods()), f"{route.name} has a pod that is {expected}", 240)
+        wait_until(
+            lambda: expected in map(state, pods()),
+            f"{route.name} has a pod that is {expected}",
+            240,
+        )
 
     route.deploy(images.STOCK, converts=False)
     wait_for(twins.NATIVE, images.STOCK, "Running")

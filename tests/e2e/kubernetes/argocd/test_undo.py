@@ -1,4 +1,6 @@
-"""An upgrade from the last release is paced and can be undone as the guide says, under self-healing."""
+"""An upgrade from the last release is paced and can be undone as the guide says, under
+self-healing.
+"""
 
 import json
 
@@ -22,7 +24,9 @@ def neighbour(cluster, pytestconfig):
 
 def restart_times(kubectl):
     """Return when the broker's pod was created, and when it became ready."""
-    return kubectl.get(POD)["metadata"]["creationTimestamp"], kubectl.condition(POD)["lastTransitionTime"]
+    return kubectl.get(POD)["metadata"]["creationTimestamp"], kubectl.condition(POD)[
+        "lastTransitionTime"
+    ]
 
 
 def check_upgrade(kubectl, neighbour):
@@ -60,7 +64,9 @@ def check_undo(site):
 
 
 @pytest.mark.timeout(1500)
-def test_brokers_restart_in_turn_and_the_automatic_backup_undoes_the_upgrade(released_chart, site, neighbour):
+def test_brokers_restart_in_turn_and_the_automatic_backup_undoes_the_upgrade(
+    released_chart, site, neighbour
+):
     with site.bucket.served():
         site.commit(resources.broker(backup={"s3": site.bucket.location}))
         neighbour.apply(resources.broker())

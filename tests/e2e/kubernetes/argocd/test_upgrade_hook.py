@@ -1,4 +1,6 @@
-"""The example PostSync hook fails the sync of the operator's Application while an upgrade has failed."""
+"""The example PostSync hook fails the sync of the operator's Application while an upgrade has
+failed.
+"""
 
 import json
 
@@ -22,7 +24,11 @@ def app(argocd, tmp_path):
     application = Application(argocd, "shop-jobs", tmp_path, chart.NAMESPACE, rename="upgrade-hook")
     hook = yaml.safe_load((EXAMPLES / "postsync-upgrades.yaml").read_text())
     (container,) = hook["spec"]["template"]["spec"]["containers"]
-    container |= {"image": images.IMAGE, "imagePullPolicy": "Never", "env": [{"name": "PAUSE_SECONDS", "value": "1"}]}
+    container |= {
+        "image": images.IMAGE,
+        "imagePullPolicy": "Never",
+        "env": [{"name": "PAUSE_SECONDS", "value": "1"}],
+    }
     (application.directory / "hook.json").write_text(json.dumps(hook))
     del application.spec["syncPolicy"]["automated"]
     application.commit()
@@ -47,9 +53,14 @@ def test_hook_reports_a_failed_upgrade_until_it_is_over(app, kubectl):
         kubectl.wait("--for=condition=UpToDate=False", BROKER)
         assert outcome_of_sync(app) == "Failed"
         cause = Kubectl(chart.NAMESPACE)("logs", JOB).splitlines()[-1]
-        assert cause.startswith(f"Broker in {kubectl.namespace}: the broker did not become ready with ")
+        assert cause.startswith(
+            f"Broker in {kubectl.namespace}: the broker did not become ready with "
+        )
         assert f"{images.REPOSITORY}:missing" in cause
 
-    wait_until(lambda: kubectl.condition(BROKER, "UpToDate")["reason"] != "UpgradeFailed", "the revert has begun")
+    wait_until(
+        lambda: kubectl.condition(BROKER, "UpToDate")["reason"] != "UpgradeFailed",
+        "the revert has begun",
+    )
     assert outcome_of_sync(app) == "Succeeded"
     assert kubectl.condition(BROKER, "UpToDate")["reason"] == "Current"

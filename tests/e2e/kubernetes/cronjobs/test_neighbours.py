@@ -25,14 +25,22 @@ def _small_share(cluster):
 
 
 def scheduler(name, script="true", every=None, schedule="0 2 29 2 *", **container):
-    pod = {"spec": {"containers": [pools.container(script, **container)], "terminationGracePeriodSeconds": 1}}
+    pod = {
+        "spec": {
+            "containers": [pools.container(script, **container)],
+            "terminationGracePeriodSeconds": 1,
+        }
+    }
     timing = {"schedule": None if every else schedule, "everySeconds": every}
     return resources.scheduler(name, **timing, history={"completed": 100}, jobTemplate={"pod": pod})
 
 
 def runners(kubectl):
     pods = pools.workers(kubectl, "anvilmq-runner")
-    return [(pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["restartCount"]) for pod in pods]
+    return [
+        (pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["restartCount"])
+        for pod in pods
+    ]
 
 
 @pytest.mark.timeout(900)
@@ -41,10 +49,15 @@ def test_healthy_schedule_is_not_affected_by_its_neighbours(kubectl):
     with pools.connected(kubectl) as app:
 
         def completed():
-            return app.ref("cronjob-healthy", "healthy").jobs_sync(states=["completed"], oldest_first=True)
+            return app.ref("cronjob-healthy", "healthy").jobs_sync(
+                states=["completed"], oldest_first=True
+            )
 
         def shows_causes():
-            rows = {line.split()[0]: line for line in kubectl("get", "jobschedulers", *CAUSES).splitlines()}
+            rows = {
+                line.split()[0]: line
+                for line in kubectl("get", "jobschedulers", *CAUSES).splitlines()
+            }
             return all(cause in rows[name] for name, cause in CAUSES.items())
 
         kubectl.wait("--for=condition=Ready", "jobscheduler/hangs")
@@ -64,14 +77,21 @@ def test_healthy_schedule_is_not_affected_by_its_neighbours(kubectl):
         kubectl.wait("--for=condition=Ready", *map(resources.reference, added))
         app.trigger_sync("added-97").result_sync(timeout=pools.WAIT)
         kubectl("delete", "--wait=false", *map(resources.reference, added))
-        wait_until(lambda: len(kubectl.get("workerpool/anvilmq-runner")["spec"]["handlers"]) == 4, "they are removed")
+        wait_until(
+            lambda: len(kubectl.get("workerpool/anvilmq-runner")["spec"]["handlers"]) == 4,
+            "they are removed",
+        )
         count = len(completed())
         wait_until(lambda: len(completed()) > count + 1, "the healthy schedule runs again")
         wait_until(shows_causes, "the causes are still shown")
 
         runs = [pools.stored(app, handle) for handle in completed()]
         ticks = [job.tick_at_ms for job in runs]
-        print(kubectl("get", "jobschedulers"), "delays in ms:", [job.started_at_ms - job.tick_at_ms for job in runs])
+        print(
+            kubectl("get", "jobschedulers"),
+            "delays in ms:",
+            [job.started_at_ms - job.tick_at_ms for job in runs],
+        )
         # A run that had not started by the next tick would have been replaced.
         assert ticks == list(range(ticks[0], ticks[-1] + 1, EVERY_S * 1_000))
         assert "problem" not in kubectl.get("jobscheduler/healthy")["status"]

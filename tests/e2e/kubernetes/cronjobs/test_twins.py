@@ -1,6 +1,8 @@
-"""Under each fault, an imported CronJob does at least as well as the CronJob itself. The faults share one minute.
+"""Under each fault, an imported CronJob does at least as well as the CronJob itself. The faults
+share one minute.
 
-`make thorough PART=cronjobs` adds the slower scenarios in the files beside this one, and requires each cause to be shown within a minute.
+`make thorough PART=cronjobs` adds the slower scenarios in the files beside this one, and requires
+each cause to be shown within a minute.
 """
 
 import json
@@ -19,7 +21,12 @@ pytestmark = pytest.mark.deployed
 
 CAUSE_S = int(os.environ.get("ANVILMQ_TEST_CAUSE_SECONDS", "180"))
 ADMISSION = "admissionregistration.k8s.io/v1"
-JOBS = {"apiGroups": ["batch"], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["jobs"]}
+JOBS = {
+    "apiGroups": ["batch"],
+    "apiVersions": ["v1"],
+    "operations": ["CREATE"],
+    "resources": ["jobs"],
+}
 CAUSES = {
     "cpu-quota": "exceeded quota: cpu",
     "policy": "frozen",
@@ -33,10 +40,16 @@ def manifest(api_version, kind, name, **fields):
 
 
 def cronjobs(node):
-    term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}
+    term = {
+        "matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]
+    }
     prefer_lost_node = {
         "affinity": {
-            "nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": term}]}
+            "nodeAffinity": {
+                "preferredDuringSchedulingIgnoredDuringExecution": [
+                    {"weight": 100, "preference": term}
+                ]
+            }
         },
         "tolerations": [{"operator": "Exists", "effect": "NoSchedule"}],
         "terminationGracePeriodSeconds": 1,
@@ -53,7 +66,12 @@ def cronjobs(node):
         cronjob("lost-node", "true", job={"backoffLimit": 1}, pod=prefer_lost_node),
         cronjob("drain", drained, job={"backoffLimit": 1}, envFrom=optional_secret),
         cronjob("drain-once", drained, envFrom=optional_secret),
-        cronjob("deleted", "sleep 600; true", job={"backoffLimit": 3}, pod={"terminationGracePeriodSeconds": 20}),
+        cronjob(
+            "deleted",
+            "sleep 600; true",
+            job={"backoffLimit": 3},
+            pod={"terminationGracePeriodSeconds": 20},
+        ),
         cronjob(
             "deadline",
             "sleep 600",
@@ -96,18 +114,31 @@ def admission_faults(namespace):
 def evict(kubectl, pod):
     name = pod["metadata"]["name"]
     path = f"/api/v1/namespaces/{kubectl.namespace}/pods/{name}/eviction"
-    kubectl("create", "--raw", path, "-f", "-", stdin=json.dumps(manifest("policy/v1", "Eviction", name)))
+    kubectl(
+        "create",
+        "--raw",
+        path,
+        "-f",
+        "-",
+        stdin=json.dumps(manifest("policy/v1", "Eviction", name)),
+    )
 
 
 def test_imported_cronjobs_do_at_least_as_well_as_native_ones(kubectl):
     name = kubectl.namespace
-    # A Node without a kubelet stands in for a machine that has lost power. Only the pair that prefers it can use it.
+    # A Node without a kubelet stands in for a machine that has lost power. Only the pair that
+    # prefers it can use it.
     node = manifest(
-        "v1", "Node", name, spec={"unschedulable": True, "taints": [{"key": "lost", "effect": "NoSchedule"}]}
+        "v1",
+        "Node",
+        name,
+        spec={"unschedulable": True, "taints": [{"key": "lost", "effect": "NoSchedule"}]},
     )
     node["metadata"]["labels"] = {"kubernetes.io/hostname": name}
     priority = manifest("scheduling.k8s.io/v1", "PriorityClass", name, value=0)
-    scope = {"matchExpressions": [{"scopeName": "PriorityClass", "operator": "In", "values": [name]}]}
+    scope = {
+        "matchExpressions": [{"scopeName": "PriorityClass", "operator": "In", "values": [name]}]
+    }
 
     def set_room(pods):
         room = {"cpu": "64", "memory": "256Gi", "pods": pods}
@@ -117,18 +148,34 @@ def test_imported_cronjobs_do_at_least_as_well_as_native_ones(kubectl):
         took_s = pairs.wait_for_cause(causes, since, CAUSE_S)
         for twin, cause in causes.items():
             (run,) = pairs.runs(twin, "active")
-            assert cause in job_reasons.explain_state(pools.stored(app, run), round(time.time() * 1_000))
+            assert cause in job_reasons.explain_state(
+                pools.stored(app, run), round(time.time() * 1_000)
+            )
         print(f"{', '.join(causes)}: the cause was shown after {took_s:.0f} s")
 
     def retry_native_now():
-        kubectl("annotate", "--overwrite", "cronjobs,jobs", f"--selector=!{pools.JOB_PODS}", f"retry={time.time()}")
+        kubectl(
+            "annotate",
+            "--overwrite",
+            "cronjobs,jobs",
+            f"--selector=!{pools.JOB_PODS}",
+            f"retry={time.time()}",
+        )
 
-    with cluster_objects(kubectl, node, priority), twins.running(kubectl, cronjobs(name)) as (pairs, app):
+    with (
+        cluster_objects(kubectl, node, priority),
+        twins.running(kubectl, cronjobs(name)) as (pairs, app),
+    ):
         set_room("2")
         with cluster_objects(kubectl, *admission_faults(name)):
             kubectl.apply(
                 manifest("v1", "ResourceQuota", "jobs", spec={"hard": {"count/jobs.batch": "0"}}),
-                manifest("v1", "ResourceQuota", "cpu", spec={"hard": {"requests.cpu": "0"}, "scopeSelector": scope}),
+                manifest(
+                    "v1",
+                    "ResourceQuota",
+                    "cpu",
+                    spec={"hard": {"requests.cpu": "0"}, "scopeSelector": scope},
+                ),
             )
             due = pairs.run_once()
             check_causes({"job-quota": "exceeded quota: jobs"}, due)
@@ -137,7 +184,10 @@ def test_imported_cronjobs_do_at_least_as_well_as_native_ones(kubectl):
             lifted = time.time()
 
             wait_until(
-                lambda: all(pod["spec"].get("nodeName") for pod in pairs.wait_for_pods("lost-node")), "placement"
+                lambda: all(
+                    pod["spec"].get("nodeName") for pod in pairs.wait_for_pods("lost-node")
+                ),
+                "placement",
             )
             set_room("0")
             lost = pairs.wait_for_pods("lost-node")
@@ -145,7 +195,11 @@ def test_imported_cronjobs_do_at_least_as_well_as_native_ones(kubectl):
             for pod in lost:
                 evict(kubectl, pod)
             check_causes(CAUSES | {"lost-node": f"on node {name} to terminate"}, lifted)
-            drained = [pod for twin in ("drain", "drain-once") for pod in pairs.wait_for_pods(twin, "Running")]
+            drained = [
+                pod
+                for twin in ("drain", "drain-once")
+                for pod in pairs.wait_for_pods(twin, "Running")
+            ]
             pairs.wait_for_pods("deleted", "Running")
         kubectl("create", "secret", "generic", "credentials", "--from-literal=KEY=value")
         kubectl("delete", "resourcequota/cpu")
@@ -155,7 +209,9 @@ def test_imported_cronjobs_do_at_least_as_well_as_native_ones(kubectl):
         retry_native_now()
 
         for twin in ("job-quota", *CAUSES, "lost-node", "drain"):
-            wait_until(lambda twin=twin: pairs.runs(twin, "completed"), f"our {twin} completes", 180)
+            wait_until(
+                lambda twin=twin: pairs.runs(twin, "completed"), f"our {twin} completes", 180
+            )
             (run,) = pairs.runs(twin)
             assert pools.stored(app, run).attempt == 1, twin
         for twin, error in {
@@ -175,8 +231,11 @@ def test_imported_cronjobs_do_at_least_as_well_as_native_ones(kubectl):
             twin = item["metadata"]["name"]
             finished = len(pairs.native_runs(twin, "Complete")), len(pairs.runs(twin, "completed"))
             native_overlaps, our_overlaps = pairs.overlaps(twin)
-            print(f"{twin}: (native, ours) finished {finished}, overlapped {native_overlaps, our_overlaps}")
-            # A Job controller that is slow to notice an eviction counts the interrupted run as complete.
+            print(
+                f"{twin}: (native, ours) finished {finished}, overlapped {native_overlaps, our_overlaps}"
+            )
+            # A Job controller that is slow to notice an eviction counts the interrupted run as
+            # complete.
             assert finished[1] >= finished[0] or twin == "drain-once", twin
             assert our_overlaps == 0, twin
 
@@ -186,5 +245,7 @@ def test_imported_cronjobs_do_at_least_as_well_as_native_ones(kubectl):
         assert "the cause" in log
         assert log[-1] == "5000"
         assert any("lines were omitted" in line for line in log)
-        (job,) = kubectl.list("jobs", "anvilmq.io/scheduler=evidence,anvilmq.io/queue=cronjob-evidence")
+        (job,) = kubectl.list(
+            "jobs", "anvilmq.io/scheduler=evidence,anvilmq.io/queue=cronjob-evidence"
+        )
         assert "ttlSecondsAfterFinished" not in job["spec"]

@@ -1,4 +1,6 @@
-"""A CronJob's pod depends on no volume, and outlives an orphaning deletion. So does the pod of its import."""
+"""A CronJob's pod depends on no volume, and outlives an orphaning deletion. So does the pod of its
+import.
+"""
 
 import pytest
 
@@ -43,10 +45,17 @@ def test_running_pods_finish_after_the_brokers_data_is_replaced(kubectl, restore
         assert len(pods) == 2 * len(NAMES)
 
         replace_volume(kubectl, restore_from)
-        wait_until(lambda: "StoreReplaced" in kubectl("events", "--for=jobscheduler/unknown"), "the Event", 240)
+        wait_until(
+            lambda: "StoreReplaced" in kubectl("events", "--for=jobscheduler/unknown"),
+            "the Event",
+            240,
+        )
         wait_until(lambda: len(app.schedules_sync()) == 2, "the broker has the schedules")
         following = app.trigger_sync("unknown")
-        wait_until(lambda: pools.stored(app, following).blocked.reason == "PodTerminating", "Forbid waits for the pod")
+        wait_until(
+            lambda: pools.stored(app, following).blocked.reason == "PodTerminating",
+            "Forbid waits for the pod",
+        )
 
         for pod in pods:
             kubectl.exec(pod, "touch", "/tmp/finish")

@@ -1,4 +1,6 @@
-"""Collects the pipelines and pod schedules of the README, the tutorials and examples/, with substitutes."""
+"""Collects the pipelines and pod schedules of the README, the tutorials and examples/, with
+substitutes.
+"""
 
 from anvilmq.manifests import parsing
 from tests.e2e.docs import snippets
@@ -38,7 +40,9 @@ PARAMETERS = {
     "sales": {"day": "Monday"},
 }
 STARTED_BY_OTHERS = ("count-rows", "create-environment", "nightly-sales")
-_ECHO = {"spec": {"containers": [container('cat "$ANVILMQ_PAYLOAD_FILE" > "$ANVILMQ_RESULT_FILE"')]}}
+_ECHO = {
+    "spec": {"containers": [container('cat "$ANVILMQ_PAYLOAD_FILE" > "$ANVILMQ_RESULT_FILE"')]}
+}
 SUPPLIED = [
     secret("mail", RECIPIENT="finance"),
     secret("push-eu", ACCOUNT="europe"),
@@ -48,16 +52,24 @@ SUPPLIED = [
         "WorkerPool",
         "catalogue",
         queues=["catalogue", "files", "images"],
-        handlers=[{"name": name, "pod": _ECHO} for name in ("publish", "load", "split", "thumbnails")],
+        handlers=[
+            {"name": name, "pod": _ECHO} for name in ("publish", "load", "split", "thumbnails")
+        ],
     ),
 ]
 """The Secrets and the workers that the examples expect their reader to have."""
 
 
 def plain_texts():
-    """Return the YAML that needs no rendering, from each file or code block that has a pipeline or a pod schedule."""
+    """Return the YAML that needs no rendering, from each file or code block that has a pipeline or
+    a pod schedule.
+    """
     root = settings.ROOT
-    files = [path for path in sorted(root.glob("examples/**/*.yaml")) if str(path.relative_to(root)) not in RENDERED]
+    files = [
+        path
+        for path in sorted(root.glob("examples/**/*.yaml"))
+        if str(path.relative_to(root)) not in RENDERED
+    ]
     texts = [path.read_text() for path in files]
     for page in [root / "README.md", *sorted(root.glob("docs/tutorial/*.md"))]:
         texts += [block.text for block in snippets.read(str(page)) if block.language == "yaml"]
@@ -73,7 +85,9 @@ def rendered_texts():
 
 
 def manifests(texts, api_origin):
-    """Return the resources to apply. Schedules are suspended, and requests to the HTTP API go to `api_origin`."""
+    """Return the resources to apply. Schedules are suspended, and requests to the HTTP API go to
+    `api_origin`.
+    """
     collected = {}
     for number, text in enumerate(texts):
         for original, substitute in (SUBSTITUTES | {API_ORIGIN: api_origin}).items():
@@ -94,7 +108,13 @@ def manifests(texts, api_origin):
 
 
 def run_names(resources):
-    """Return the name of each template and scheduler to start, in the form that `local_oracle.start` takes."""
+    """Return the name of each template and scheduler to start, in the form that
+    `local_oracle.start` takes.
+    """
     templates = [one["metadata"]["name"] for one in resources if one["kind"] == "FlowTemplate"]
-    schedulers = [f"jobscheduler/{one['metadata']['name']}" for one in resources if one["kind"] == "JobScheduler"]
+    schedulers = [
+        f"jobscheduler/{one['metadata']['name']}"
+        for one in resources
+        if one["kind"] == "JobScheduler"
+    ]
     return [name for name in templates if name not in STARTED_BY_OTHERS] + schedulers

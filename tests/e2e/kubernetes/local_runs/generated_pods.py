@@ -15,7 +15,12 @@ CMD ["default", "arguments"]
 """
 RESOURCES = [
     secret("oracle", TOKEN="s3cret $(A) $$", LINES="one\ntwo"),
-    {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "oracle"}, "data": {"A": "map", "conf": "x=1\n"}},
+    {
+        "apiVersion": "v1",
+        "kind": "ConfigMap",
+        "metadata": {"name": "oracle"},
+        "data": {"A": "map", "conf": "x=1\n"},
+    },
 ]
 _TEXTS = [
     "plain",
@@ -41,10 +46,18 @@ _SOURCES = [
 _VOLUMES = [
     {"name": "scratch", "emptyDir": {}},
     {"name": "secret", "secret": {"secretName": "oracle", "defaultMode": 0o400}},
-    {"name": "config", "configMap": {"name": "oracle", "items": [{"key": "conf", "path": "etc/conf", "mode": 0o604}]}},
+    {
+        "name": "config",
+        "configMap": {
+            "name": "oracle",
+            "items": [{"key": "conf", "path": "etc/conf", "mode": 0o604}],
+        },
+    },
     {
         "name": "labels",
-        "downwardAPI": {"items": [{"path": "team", "fieldRef": {"fieldPath": "metadata.labels['team']"}}]},
+        "downwardAPI": {
+            "items": [{"path": "team", "fieldRef": {"fieldPath": "metadata.labels['team']"}}]
+        },
     },
 ]
 _MOUNTS = [
@@ -95,16 +108,31 @@ def step(seed):
     script = _REPORT + _RETURNS[source]
     if rng.random() < 0.25:
         script += f"\n{rng.choice(_ENDINGS)}"
-    main = {"name": "main", "resources": {"limits": {"memory": "100M"}}, **_program(rng, script), **_variables(rng)}
+    main = {
+        "name": "main",
+        "resources": {"limits": {"memory": "100M"}},
+        **_program(rng, script),
+        **_variables(rng),
+    }
     main["volumeMounts"] = [mount for mount in _MOUNTS if rng.random() < 0.5]
     main |= _some(rng, workingDir="/tmp", terminationMessagePath="/dev/result")
     main["securityContext"] = _some(
-        rng, runAsUser=2000, readOnlyRootFilesystem=True, allowPrivilegeEscalation=False, capabilities={"drop": ["ALL"]}
+        rng,
+        runAsUser=2000,
+        readOnlyRootFilesystem=True,
+        allowPrivilegeEscalation=False,
+        capabilities={"drop": ["ALL"]},
     )
     security = _some(rng, runAsUser=1000, runAsGroup=3000, fsGroup=4000, supplementalGroups=[5000])
     if "runAsGroup" in security:
-        security["runAsUser"] = 1000  # containerd cannot create the sandbox of a pod that has a group but no user.
-    spec = {"containers": [main], "volumes": _VOLUMES, "securityContext": security, "terminationGracePeriodSeconds": 1}
+        # containerd cannot create the sandbox of a pod that has a group but no user.
+        security["runAsUser"] = 1000
+    spec = {
+        "containers": [main],
+        "volumes": _VOLUMES,
+        "securityContext": security,
+        "terminationGracePeriodSeconds": 1,
+    }
     spec["initContainers"] = _init_containers(rng)
     pod = {"metadata": {"labels": {"team": "shop"}}, "spec": spec}
     job = {"pod": pod, "maxAttempts": 1} | ({"resultFrom": source} if source else {})
@@ -146,7 +174,9 @@ def _variables(rng):
 def _init_containers(rng):
     scratch = {"volumeMounts": [{"name": "scratch", "mountPath": "/scratch"}]}
     server = "trap exit TERM; sleep 1; echo sidecar >> /scratch/init; httpd -f -p 8080 & wait"
-    probe = rng.choice([{"tcpSocket": {"port": 8080}}, {"exec": {"command": ["grep", "sidecar", "/scratch/init"]}}])
+    probe = rng.choice(
+        [{"tcpSocket": {"port": 8080}}, {"exec": {"command": ["grep", "sidecar", "/scratch/init"]}}]
+    )
     probe |= {"periodSeconds": 1, "failureThreshold": 120}
     choices = [
         (0.4, container("umask 0; echo first >> /scratch/init", "first", **scratch)),

@@ -1,4 +1,6 @@
-"""A sample of pods gives the same results with `anvilmq dev` as in the cluster. `make thorough PART=local-oracle` compares more."""
+"""A sample of pods gives the same results with `anvilmq dev` as in the cluster.
+`make thorough PART=local-oracle` compares more.
+"""
 
 import pytest
 

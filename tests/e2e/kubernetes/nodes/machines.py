@@ -31,7 +31,9 @@ def cut_off(node):
 
 @contextmanager
 def killed(node):
-    """Stop a node as a power cut would, without closing its connections, and start it again afterwards."""
+    """Stop a node as a power cut would, without closing its connections, and start it again
+    afterwards.
+    """
     _filter(node, "-I")
     lifecycle.select_engine()("kill", node)
     try:
@@ -48,10 +50,17 @@ def schedule_on(*nodes):
 
 def nodes_of(kubectl, selector):
     """Return the node of each pod that is ready and is not being deleted."""
-    pods = [pod for pod in kubectl.list("pods", selector) if "deletionTimestamp" not in pod["metadata"]]
-    states = [{(item["type"], item["status"]) for item in pod["status"].get("conditions", ())} for pod in pods]
+    pods = [
+        pod for pod in kubectl.list("pods", selector) if "deletionTimestamp" not in pod["metadata"]
+    ]
+    states = [
+        {(item["type"], item["status"]) for item in pod["status"].get("conditions", ())}
+        for pod in pods
+    ]
     return sorted(
-        pod["spec"]["nodeName"] for pod, state in zip(pods, states, strict=True) if ("Ready", "True") in state
+        pod["spec"]["nodeName"]
+        for pod, state in zip(pods, states, strict=True)
+        if ("Ready", "True") in state
     )
 
 
@@ -62,7 +71,9 @@ def apply_postgres_broker(kubectl, **spec):
 
 @contextmanager
 def checks():
-    """Provide a context for one check. Its failure is raised at the end, because a fault takes minutes to repeat."""
+    """Provide a context for one check. Its failure is raised at the end, because a fault takes
+    minutes to repeat.
+    """
     failures = []
 
     @contextmanager
@@ -71,7 +82,9 @@ def checks():
             yield
         except (AssertionError, CommandError, ValueError) as error:
             failures.append(f"{description}: {error}")
-            progress(f"FAILED {failures[-1]}\n{Kubectl()('get', 'pods', '--all-namespaces', '--output=wide')}")
+            progress(
+                f"FAILED {failures[-1]}\n{Kubectl()('get', 'pods', '--all-namespaces', '--output=wide')}"
+            )
         else:
             progress(f"Passed: {description}")
 

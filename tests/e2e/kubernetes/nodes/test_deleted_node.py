@@ -1,4 +1,6 @@
-"""A broker on a volume recovers by itself once its lost node is deleted, as a cloud's node repair does."""
+"""A broker on a volume recovers by itself once its lost node is deleted, as a cloud's node repair
+does.
+"""
 
 import pytest
 

@@ -31,7 +31,8 @@ def test_loop_spreads_over_the_nodes_and_shares_its_files(new_namespace):
         {"name": "ITEM", "value": "$(item)"},
         {"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}},
     ]
-    # Such small pods would otherwise fit on one node. The affinity of a ReadWriteOnce workspace would leave three pending.
+    # Such small pods would otherwise fit on one node. The affinity of a ReadWriteOnce workspace
+    # would leave three pending.
     spread = {
         "topologyKey": "kubernetes.io/hostname",
         "maxSkew": 1,
@@ -40,16 +41,25 @@ def test_loop_spreads_over_the_nodes_and_shares_its_files(new_namespace):
         "labelSelector": {"matchLabels": {"app": "item"}},
     }
     write = step("write", pools.container("echo data > /workspace/input"))
-    each = step("each", pools.container(MEET, env=env), {"app": "item"}, topologySpreadConstraints=[spread])
+    each = step(
+        "each", pools.container(MEET, env=env), {"app": "item"}, topologySpreadConstraints=[spread]
+    )
     each |= {"forEach": ITEMS, "dependsOn": ["write"]}
     gather = step("gather", pools.container("cd /workspace; cat *.copy *.node | paste -s"))
     gather |= {"dependsOn": ["each"]}
     gather["job"]["resultFrom"] = "LastLineText"
-    spec = {"workspace": {"size": "1Mi", "accessMode": "ReadWriteMany"}, "steps": [write, each, gather]}
-    kubectl.apply(resources.broker(), resources.resource("FlowTemplate", "example", spec), resources.run())
+    spec = {
+        "workspace": {"size": "1Mi", "accessMode": "ReadWriteMany"},
+        "steps": [write, each, gather],
+    }
+    kubectl.apply(
+        resources.broker(), resources.resource("FlowTemplate", "example", spec), resources.run()
+    )
 
     with pools.connected(kubectl) as app:
-        result = app.handle(file_pipeline.flow_id(kubectl, "example")).result_sync(timeout=pools.WAIT)
+        result = app.handle(file_pipeline.flow_id(kubectl, "example")).result_sync(
+            timeout=pools.WAIT
+        )
     words = result["gather"].split()
     assert words[:4] == ["data"] * 4
     assert set(words[4:]) >= set(WORKERS)

@@ -1,1 +1,3 @@
-"""Tests that run the operator and a broker as local processes, using the RBAC rules of the chart."""
+"""Tests that run the operator and a broker as local processes, using the RBAC rules of the
+chart.
+"""

@@ -15,23 +15,37 @@ def broker(cluster, tmp_path_factory):
 
 @pytest.fixture
 def credentials(kubectl, tmp_path, request):
-    """Authorize the operator for the test's namespace, or for all namespaces if the test is exclusive."""
+    """Authorize the operator for the test's namespace, or for all namespaces if the test is
+    exclusive.
+    """
     if not request.node.get_closest_marker("exclusive"):
         return create_credentials(tmp_path, kubectl.namespace)
-    # The operator sends every namespace's definitions to this test's broker, where their names would conflict.
-    query = ["get", "flowtemplates,jobschedulers", "--all-namespaces", "-o=jsonpath={.items[*].metadata.namespace}"]
-    wait_until(lambda: "test-" not in kubectl(*query), "the definitions of earlier tests are deleted")
+    # The operator sends every namespace's definitions to this test's broker, where their names
+    # would conflict.
+    query = [
+        "get",
+        "flowtemplates,jobschedulers",
+        "--all-namespaces",
+        "-o=jsonpath={.items[*].metadata.namespace}",
+    ]
+    wait_until(
+        lambda: "test-" not in kubectl(*query), "the definitions of earlier tests are deleted"
+    )
     return create_credentials(tmp_path, None)
 
 
 @pytest.fixture
 def start_operator(credentials, broker):
-    """Provide a function that starts an operator with short timers. Keyword arguments override its flags."""
+    """Provide a function that starts an operator with short timers. Keyword arguments override its
+    flags.
+    """
     operators = []
 
     def start(**options):
         timers = {"resync_seconds": 2, "poll_seconds": 1, "implicit_broker_seconds": 0.5}
-        operator = OperatorProcess(credentials, **{"broker_address": broker.url, **timers, **options})
+        operator = OperatorProcess(
+            credentials, **{"broker_address": broker.url, **timers, **options}
+        )
         operators.append(operator)
         operator.start()
         return operator

@@ -25,25 +25,38 @@ class Credentials(NamedTuple):
 
 
 def create_credentials(directory: Path, namespace: str | None = None) -> Credentials:
-    """Write a token and CA certificate for an operator that watches one namespace or, by default, all of them."""
+    """Write a token and CA certificate for an operator that watches one namespace or, by default,
+    all of them.
+    """
     kubectl = Kubectl(chart.NAMESPACE)
     if namespace:
-        # The installed release's account has a ClusterRole, so bind the Role to an account in another namespace.
+        # The installed release's account has a ClusterRole, so bind the Role to an account in
+        # another namespace.
         kubectl = Kubectl("default")
         templates = ("--show-only=templates/rbac.yaml", "--show-only=templates/serviceaccount.yaml")
-        manifests = chart.render(*templates, f"--set=watchNamespaces={{{namespace}}}", namespace=kubectl.namespace)
+        manifests = chart.render(
+            *templates, f"--set=watchNamespaces={{{namespace}}}", namespace=kubectl.namespace
+        )
         Kubectl()("apply", "--server-side", "-f", "-", stdin=manifests)
-    cluster = json.loads(kubectl("config", "view", "--raw", "-o", "jsonpath={.clusters[0].cluster}"))
-    (directory / "token").write_text(kubectl("create", "token", "anvilmq-operator", "--duration=2h"))
+    cluster = json.loads(
+        kubectl("config", "view", "--raw", "-o", "jsonpath={.clusters[0].cluster}")
+    )
+    (directory / "token").write_text(
+        kubectl("create", "token", "anvilmq-operator", "--duration=2h")
+    )
     (directory / "ca.crt").write_bytes(base64.b64decode(cluster["certificate-authority-data"]))
     url = urlsplit(cluster["server"])
     return Credentials(directory, (url.hostname, url.port), namespace)
 
 
 class OperatorProcess:
-    """An operator whose broker pods are never scheduled. Keyword arguments become command-line flags."""
+    """An operator whose broker pods are never scheduled. Keyword arguments become command-line
+    flags.
+    """
 
-    def __init__(self, credentials: Credentials, api_server: tuple[str, int] | None = None, **options: object) -> None:
+    def __init__(
+        self, credentials: Credentials, api_server: tuple[str, int] | None = None, **options: object
+    ) -> None:
         (self._http_port,) = free_ports(1)
         self.log = credentials.directory / f"operator-{self._http_port}.log"
         self.python = sys.executable
@@ -59,7 +72,11 @@ class OperatorProcess:
             "service_account": credentials.directory,
             "watch_namespace": credentials.namespace,
         }
-        self._flags = [f"--{name.replace('_', '-')}={value}" for name, value in options.items() if value is not None]
+        self._flags = [
+            f"--{name.replace('_', '-')}={value}"
+            for name, value in options.items()
+            if value is not None
+        ]
 
     @property
     def pid(self) -> int:
@@ -69,11 +86,14 @@ class OperatorProcess:
     def start(self) -> None:
         """Start the process and wait until it is ready."""
         host, port = self._api_server
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
+        inherited = {
+            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
+        }
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [self.python, "-m", "anvilmq_operator", *self._flags],
-                env=inherited | {"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": str(port)},
+                env=inherited
+                | {"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": str(port)},
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
@@ -82,7 +102,9 @@ class OperatorProcess:
         wait_until(self._is_ready, "the operator is ready")
 
     def stop(self) -> int:
-        """Send SIGTERM and return the exit code. Fail if shutdown takes most of the pod's 30-second grace period."""
+        """Send SIGTERM and return the exit code. Fail if shutdown takes most of the pod's 30-second
+        grace period.
+        """
         assert self._process is not None
         self._process.terminate()
         return self._process.wait(25)
@@ -94,7 +116,11 @@ class OperatorProcess:
 
     def metric(self, name: str, label: str) -> float:
         """Sum the samples of a metric that have a label, such as 'code="403"'."""
-        samples = [line for line in self._get("/metrics").splitlines() if line.startswith(name) and label in line]
+        samples = [
+            line
+            for line in self._get("/metrics").splitlines()
+            if line.startswith(name) and label in line
+        ]
         return sum(float(sample.rpartition(" ")[2]) for sample in samples)
 
     def wait_for_resync(self) -> None:
@@ -104,12 +130,19 @@ class OperatorProcess:
         wait_until(lambda: self.metric(*resyncs) >= target, "the operator has resynced")
 
     def denied_requests(self) -> list[str]:
-        # The API server also returns 403 until it has discovered newly installed CRDs. The operator retries those calls.
-        lines = [line for line in self.log.read_text().splitlines() if "cannot find RESTMapping" not in line]
+        # The API server also returns 403 until it has discovered newly installed CRDs. The operator
+        # retries those calls.
+        lines = [
+            line
+            for line in self.log.read_text().splitlines()
+            if "cannot find RESTMapping" not in line
+        ]
         return [line for line in lines if '"code": 403' in line or "orbidden" in line]
 
     def _get(self, path: str) -> str:
-        with urllib.request.urlopen(f"http://127.0.0.1:{self._http_port}{path}", timeout=30) as response:
+        with urllib.request.urlopen(
+            f"http://127.0.0.1:{self._http_port}{path}", timeout=30
+        ) as response:
             return str(response.read().decode())
 
     def _is_ready(self) -> bool:
@@ -123,7 +156,9 @@ class OperatorProcess:
 
 
 def mark_broker_ready(kubectl: Kubectl) -> None:
-    """Report the unscheduled pod as ready, as a kubelet would, and wait until the Broker is available."""
+    """Report the unscheduled pod as ready, as a kubelet would, and wait until the Broker is
+    available.
+    """
     kubectl.wait("--for=create", POD)
     status = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
     kubectl.patch(POD, {"status": status}, "--subresource=status")

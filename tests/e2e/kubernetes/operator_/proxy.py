@@ -38,7 +38,9 @@ class Proxy:
                     args = (source, sink, self._accepted, source is server)
                     threading.Thread(target=self._pump, args=args, daemon=True).start()
 
-    def _pump(self, source: socket.socket, sink: socket.socket, number: int, is_response: bool) -> None:
+    def _pump(
+        self, source: socket.socket, sink: socket.socket, number: int, is_response: bool
+    ) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(65_536):
                 if number > self._last_blackholed and not (is_response and self._drops_responses):

@@ -22,16 +22,29 @@ def call(broker, method, request):
 
 def schedulers(broker):
     """Return the broker's schedulers by name."""
-    response = call(broker, "list_schedulers", scheduler_service_pb2.ListSchedulersRequest(page_size=1000))
+    response = call(
+        broker, "list_schedulers", scheduler_service_pb2.ListSchedulersRequest(page_size=1000)
+    )
     return {scheduler.name: scheduler for scheduler in response.schedulers}
 
 
 def process_jobs(broker, *, fail=False):
     """Claim the ready jobs, complete or fail them, and return how many there were."""
-    claim = worker_service_pb2.ClaimJobsRequest(worker={"worker_id": "e2e"}, queues=[JOB["queue"]], max_jobs=100)
-    outcome = worker_service_pb2.SETTLE_OUTCOME_FAIL if fail else worker_service_pb2.SETTLE_OUTCOME_COMPLETE
+    claim = worker_service_pb2.ClaimJobsRequest(
+        worker={"worker_id": "e2e"}, queues=[JOB["queue"]], max_jobs=100
+    )
+    outcome = (
+        worker_service_pb2.SETTLE_OUTCOME_FAIL
+        if fail
+        else worker_service_pb2.SETTLE_OUTCOME_COMPLETE
+    )
     settlements = [
-        {"job_id": delivery.job_id, "lease_token": delivery.lease_token, "outcome": outcome, "non_retryable": fail}
+        {
+            "job_id": delivery.job_id,
+            "lease_token": delivery.lease_token,
+            "outcome": outcome,
+            "non_retryable": fail,
+        }
         for delivery in call(broker, "claim_jobs", claim).deliveries
     ]
     if settlements:

@@ -4,7 +4,15 @@ import pytest
 
 from tests.e2e.kubernetes.operator_ import rpc
 from tests.e2e.kubernetes.operator_.process import mark_broker_ready
-from tests.e2e.kubernetes.resources import BROKER, CLAIM, broker, reference, run, scheduler, template
+from tests.e2e.kubernetes.resources import (
+    BROKER,
+    CLAIM,
+    broker,
+    reference,
+    run,
+    scheduler,
+    template,
+)
 from tests.e2e.kubernetes.waiting import wait_until
 
 ENABLED = {"enabled": True}
@@ -21,7 +29,15 @@ class Policy:
     def deny(self, *resources):
         labels = (f"deny-{resource}=true" for resource in ("services", *resources))
         self._kubectl("label", "--overwrite", "namespace", self._kubectl.namespace, *labels)
-        probe = ("create", "service", "clusterip", "probe", "--tcp=1", "--dry-run=server", f"--as={OPERATOR}")
+        probe = (
+            "create",
+            "service",
+            "clusterip",
+            "probe",
+            "--tcp=1",
+            "--dry-run=server",
+            f"--as={OPERATOR}",
+        )
         wait_until(lambda: "frozen" in self._kubectl.run(*probe).stderr, "the policy is in effect")
         if "services" not in resources:
             self.allow("services")
@@ -32,7 +48,10 @@ class Policy:
     def allow_once_reported(self, resource, owner=BROKER, condition="Stalled"):
         def is_reported():
             conditions = self._kubectl.get(owner)["status"].get("conditions", ())
-            return any(item["type"] == condition and f"{resource} are frozen" in item["message"] for item in conditions)
+            return any(
+                item["type"] == condition and f"{resource} are frozen" in item["message"]
+                for item in conditions
+            )
 
         wait_until(is_reported, f"{owner} reports that {resource} are denied")
         self.allow(resource)
@@ -40,14 +59,26 @@ class Policy:
 
 @pytest.fixture
 def policy(kubectl, credentials):
-    header = {"apiVersion": "admissionregistration.k8s.io/v1", "metadata": {"name": kubectl.namespace}}
-    rule = {"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE", "UPDATE", "DELETE"], "resources": ["*"]}
+    header = {
+        "apiVersion": "admissionregistration.k8s.io/v1",
+        "metadata": {"name": kubectl.namespace},
+    }
+    rule = {
+        "apiGroups": ["*"],
+        "apiVersions": ["*"],
+        "operations": ["CREATE", "UPDATE", "DELETE"],
+        "resources": ["*"],
+    }
     spec = {
         "matchConstraints": {
-            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": kubectl.namespace}},
+            "namespaceSelector": {
+                "matchLabels": {"kubernetes.io/metadata.name": kubectl.namespace}
+            },
             "resourceRules": [rule | {"scope": "Namespaced"}],
         },
-        "matchConditions": [{"name": "operator", "expression": f"request.userInfo.username == '{OPERATOR}'"}],
+        "matchConditions": [
+            {"name": "operator", "expression": f"request.userInfo.username == '{OPERATOR}'"}
+        ],
         "validations": [
             {
                 "expression": "!(('deny-' + request.resource.resource) in namespaceObject.metadata.labels)",
@@ -77,12 +108,16 @@ def test_objects_of_a_broker_on_a_volume(kubectl, policy, start_operator):
     mark_broker_ready(kubectl)
     kubectl.wait_for_reason("jobscheduler/example", "Applied")
 
-    kubectl.patch(BROKER, {"spec": {"networkPolicy": ENABLED, "storage": {"deletionPolicy": "Delete"}}})
+    kubectl.patch(
+        BROKER, {"spec": {"networkPolicy": ENABLED, "storage": {"deletionPolicy": "Delete"}}}
+    )
     for resource in later:
         policy.allow_once_reported(resource)
     kubectl.wait("--for=jsonpath={.metadata.ownerReferences[0].kind}=Broker", CLAIM)
 
-    kubectl.patch(BROKER, {"spec": {"storage": {"postgres": POSTGRES | {"migrateFromVolume": True}}}})
+    kubectl.patch(
+        BROKER, {"spec": {"storage": {"postgres": POSTGRES | {"migrateFromVolume": True}}}}
+    )
     policy.allow_once_reported("pods")
     kubectl.wait("--for=create", "pod/anvilmq-migrate")
     kubectl.wait_for_reason(BROKER, "OK", type="Stalled")
@@ -116,7 +151,9 @@ def test_quota_appears_in_kubectl_get_and_as_an_event(kubectl, start_operator):
     start_operator()
     kubectl.apply(scheduler())
     wait_until(lambda: "RequestDenied" in kubectl("get", BROKER), "the Broker reports the denial")
-    wait_until(lambda: "exceeded quota" in kubectl("events", f"--for={BROKER}"), "the Broker has an Event")
+    wait_until(
+        lambda: "exceeded quota" in kubectl("events", f"--for={BROKER}"), "the Broker has an Event"
+    )
     kubectl("delete", "quota", "services")
     mark_broker_ready(kubectl)
     kubectl.wait_for_reason("jobscheduler/example", "Applied")

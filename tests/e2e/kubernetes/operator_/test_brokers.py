@@ -8,7 +8,17 @@ import pytest
 
 from tests.e2e.docs import snippets
 from tests.e2e.kubernetes.operator_.process import mark_broker_ready
-from tests.e2e.kubernetes.resources import ADMIN, BINDING, BROKER, CLAIM, POD, STATEFULSET, broker, reference, scheduler
+from tests.e2e.kubernetes.resources import (
+    ADMIN,
+    BINDING,
+    BROKER,
+    CLAIM,
+    POD,
+    STATEFULSET,
+    broker,
+    reference,
+    scheduler,
+)
 from tests.e2e.kubernetes.waiting import wait_until
 from tools.cluster import settings
 
@@ -18,12 +28,16 @@ def uid(kubectl, resource):
 
 
 def claim_template_size(kubectl):
-    return kubectl.get(STATEFULSET)["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"]
+    return kubectl.get(STATEFULSET)["spec"]["volumeClaimTemplates"][0]["spec"]["resources"][
+        "requests"
+    ]["storage"]
 
 
 @contextmanager
 def broker_on_static_volume(kubectl, *, expandable):
-    """Create a Broker on a 1Gi volume that has no provisioner, so that the test controls its expansion."""
+    """Create a Broker on a 1Gi volume that has no provisioner, so that the test controls its
+    expansion.
+    """
     name = kubectl.namespace
     storage_class = {
         "apiVersion": "storage.k8s.io/v1",
@@ -38,7 +52,12 @@ def broker_on_static_volume(kubectl, *, expandable):
         "storageClassName": name,
         "hostPath": {"path": "/nowhere"},
     }
-    volume = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec}
+    volume = {
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": {"name": name},
+        "spec": spec,
+    }
     kubectl.apply(storage_class, volume, broker(storage={"size": "1Gi", "storageClassName": name}))
     try:
         mark_broker_ready(kubectl)
@@ -56,7 +75,9 @@ def test_managed_objects_do_not_inherit_the_brokers_labels(kubectl, operator):
     for resource in ("service/anvilmq", BINDING, STATEFULSET):
         metadata = kubectl.get(resource)["metadata"]
         assert metadata["labels"]["app.kubernetes.io/managed-by"] == "anvilmq-operator"
-        assert not {"argocd.argoproj.io/instance", "team", "app.kubernetes.io/instance"} & set(metadata["labels"])
+        assert not {"argocd.argoproj.io/instance", "team", "app.kubernetes.io/instance"} & set(
+            metadata["labels"]
+        )
         assert [owner["kind"] for owner in metadata["ownerReferences"]] == ["Broker"]
 
 
@@ -80,7 +101,10 @@ def test_correcting_a_bad_image_replaces_the_stuck_pod(kubectl, operator):
     kubectl.apply(broker(image="e2e.local/broker:bad"))
     kubectl.wait("--for=create", POD)
     kubectl.apply(broker(image="e2e.local/broker:good"))
-    wait_until(lambda: kubectl.get(POD)["spec"]["containers"][0]["image"].endswith(":good"), "the pod is replaced")
+    wait_until(
+        lambda: kubectl.get(POD)["spec"]["containers"][0]["image"].endswith(":good"),
+        "the pod is replaced",
+    )
 
 
 def test_fields_removed_from_the_spec_are_removed_from_managed_objects(kubectl, operator):
@@ -88,7 +112,11 @@ def test_fields_removed_from_the_spec_are_removed_from_managed_objects(kubectl, 
         (container,) = kubectl.get(STATEFULSET)["spec"]["template"]["spec"]["containers"]
         return {variable["name"] for variable in container["env"]}
 
-    kubectl.apply(broker(env=[{"name": "ANVILMQ_MAX_FLOW_NODES", "value": "7"}], networkPolicy={"enabled": True}))
+    kubectl.apply(
+        broker(
+            env=[{"name": "ANVILMQ_MAX_FLOW_NODES", "value": "7"}], networkPolicy={"enabled": True}
+        )
+    )
     mark_broker_ready(kubectl)
     assert "ANVILMQ_MAX_FLOW_NODES" in variables()
     assert kubectl.exists("networkpolicy/anvilmq")
@@ -100,9 +128,12 @@ def test_fields_removed_from_the_spec_are_removed_from_managed_objects(kubectl, 
 def test_user_can_take_over_an_implicit_broker_without_conflicts(kubectl, operator):
     kubectl.apply(scheduler())
     mark_broker_ready(kubectl)
-    kubectl.apply(broker(durability="Relaxed", suspend=False), flags=["--server-side", "--field-manager=shop"])
+    kubectl.apply(
+        broker(durability="Relaxed", suspend=False), flags=["--server-side", "--field-manager=shop"]
+    )
     wait_until(
-        lambda: "anvilmq.io/implicit" not in kubectl.get(BROKER)["metadata"].get("labels", {}), "the label is removed"
+        lambda: "anvilmq.io/implicit" not in kubectl.get(BROKER)["metadata"].get("labels", {}),
+        "the label is removed",
     )
 
 
@@ -134,7 +165,9 @@ def test_deleted_broker_is_recreated_on_its_volume_while_schedulers_remain(kubec
     kubectl("delete", BROKER)
     wait_until(lambda: uid(kubectl, BROKER) != original, "the Broker is recreated")
     owner = ("get", STATEFULSET, "-o", "jsonpath={.metadata.ownerReferences[0].uid}")
-    wait_until(lambda: kubectl(*owner) == uid(kubectl, BROKER), "the new Broker owns the StatefulSet")
+    wait_until(
+        lambda: kubectl(*owner) == uid(kubectl, BROKER), "the new Broker owns the StatefulSet"
+    )
     assert uid(kubectl, CLAIM) == claim
 
 
@@ -144,7 +177,9 @@ def test_commands_in_the_guide_add_a_token_and_keep_the_others(kubectl, operator
     mark_broker_ready(kubectl)
     before = kubectl.get(ADMIN)["data"]
     entry = "- {name: importer, token: s3cret, scopes: [{scope: read}]}"
-    (block,) = snippets.read("docs/howto/secure-the-broker.md", "### Add a token on Kubernetes", "## Rotate a token")
+    (block,) = snippets.read(
+        "docs/howto/secure-the-broker.md", "### Add a token on Kubernetes", "## Rotate a token"
+    )
     script = f"""
 kubectl() {{ command kubectl --namespace={kubectl.namespace} "$@"; }}
 append_entry() {{ echo '{entry}' >> "$1"; }}
@@ -153,7 +188,9 @@ EDITOR=append_entry
     subprocess.run(["bash", "-ec", script], cwd=tmp_path, env=settings.environment(), check=True)
 
     expected = base64.b64decode(before["tokens.yaml"]) + f"{entry}\n".encode()
-    assert kubectl.get(ADMIN)["data"] == before | {"tokens.yaml": base64.b64encode(expected).decode()}
+    assert kubectl.get(ADMIN)["data"] == before | {
+        "tokens.yaml": base64.b64encode(expected).decode()
+    }
 
 
 @pytest.mark.thorough
@@ -183,9 +220,13 @@ def test_tokens_survive_a_syntax_error_and_the_deletion_of_a_configured_broker(k
 @pytest.mark.thorough
 def test_tokens_follow_a_change_of_the_deletion_policy(kubectl, operator):
     kubectl.apply(broker(storage={"deletionPolicy": "Delete"}))
-    wait_until(lambda: "ownerReferences" in kubectl.get(ADMIN)["metadata"], "the Broker owns the Secret")
+    wait_until(
+        lambda: "ownerReferences" in kubectl.get(ADMIN)["metadata"], "the Broker owns the Secret"
+    )
     kubectl.apply(broker(storage={"deletionPolicy": "Retain"}))
-    wait_until(lambda: "ownerReferences" not in kubectl.get(ADMIN)["metadata"], "the Secret has no owner")
+    wait_until(
+        lambda: "ownerReferences" not in kubectl.get(ADMIN)["metadata"], "the Secret has no owner"
+    )
 
 
 @pytest.mark.thorough
@@ -204,4 +245,6 @@ def test_token_rotation_updates_the_binding_secret(kubectl, operator):
     before = kubectl.get(BINDING)["data"]["token"]
     kubectl("annotate", BROKER, "anvilmq.io/rotate-token=1")
     wait_until(lambda: kubectl.get(BINDING)["data"]["token"] != before, "the token has changed")
-    assert kubectl.get("secret/anvilmq-admin")["metadata"]["annotations"]["anvilmq.io/rotated"] == "1"
+    assert (
+        kubectl.get("secret/anvilmq-admin")["metadata"]["annotations"]["anvilmq.io/rotated"] == "1"
+    )

@@ -18,7 +18,9 @@ def apply_schedulers(kubectl, *manifests):
     kubectl.wait("--for=condition=Ready", "jobschedulers", "--all")
 
 
-def test_operator_reconnects_a_silent_watch_and_catches_up(kubectl, credentials, start_operator, broker):
+def test_operator_reconnects_a_silent_watch_and_catches_up(
+    kubectl, credentials, start_operator, broker
+):
     with closing(Proxy(credentials.api_server)) as proxy:
         start_operator(api_server=proxy.address, watch_timeout_seconds=3)
         apply_schedulers(kubectl, scheduler("first"))
@@ -42,7 +44,9 @@ def test_repeated_crashes_neither_lose_nor_duplicate_schedulers(kubectl, operato
     stored = rpc.schedulers(broker).values()
     expected = {"unchanged": "0 0 1 1 *"} | dict.fromkeys(names, "3 3 * * *")
     assert {entry.name: entry.spec.schedule.cron for entry in stored} == expected
-    assert {entry.owner.uid for entry in stored} == {item["metadata"]["uid"] for item in kubectl.list("jobschedulers")}
+    assert {entry.owner.uid for entry in stored} == {
+        item["metadata"]["uid"] for item in kubectl.list("jobschedulers")
+    }
 
 
 @pytest.mark.thorough
@@ -50,7 +54,10 @@ def test_schedules_fire_while_the_operator_is_down(kubectl, operator, broker):
     apply_schedulers(kubectl, scheduler(schedule=None, everySeconds=1))
     operator.kill()
     before = rpc.schedulers(broker)["example"].run_count
-    wait_until(lambda: rpc.schedulers(broker)["example"].run_count >= before + 3, "the schedule has fired three times")
+    wait_until(
+        lambda: rpc.schedulers(broker)["example"].run_count >= before + 3,
+        "the schedule has fired three times",
+    )
 
 
 @pytest.mark.thorough
@@ -63,7 +70,10 @@ def test_changes_made_during_downtime_are_reconciled_on_restart(kubectl, operato
     kubectl.wait_for_reason("jobscheduler/added", "Applied")
     kubectl.wait("--for=create", "service/anvilmq")
     kubectl.wait("--for=jsonpath={.status.observedGeneration}=2", "jobscheduler/edited")
-    wait_until(lambda: set(rpc.schedulers(broker)) == {"edited", "unchanged", "added"}, "the orphan is deleted")
+    wait_until(
+        lambda: set(rpc.schedulers(broker)) == {"edited", "unchanged", "added"},
+        "the orphan is deleted",
+    )
 
 
 @pytest.mark.thorough

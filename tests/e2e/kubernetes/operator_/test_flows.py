@@ -1,4 +1,6 @@
-"""Reconciliation of FlowTemplates and FlowRuns. Finalizer tests need a cluster-wide operator, so they are exclusive."""
+"""Reconciliation of FlowTemplates and FlowRuns. Finalizer tests need a cluster-wide operator, so
+they are exclusive.
+"""
 
 from contextlib import closing
 
@@ -85,10 +87,14 @@ def test_crash_during_submission_starts_one_flow_per_run(kubectl, operator, brok
     assert [process_jobs(broker) for _ in range(3)] == [16, 8, 0]
 
 
-def test_crash_before_the_flow_id_is_recorded_does_not_duplicate_the_flow(kubectl, start_operator, broker):
+def test_crash_before_the_flow_id_is_recorded_does_not_duplicate_the_flow(
+    kubectl, start_operator, broker
+):
     host, port = broker.url.split(":")
     with closing(Proxy((host, int(port)))) as proxy:
-        operator = start_operator(broker_address="{}:{}".format(*proxy.address), resync_seconds=3600)
+        operator = start_operator(
+            broker_address="{}:{}".format(*proxy.address), resync_seconds=3600
+        )
         apply_template(kubectl)
         proxy.drop_responses()
         kubectl.apply(run(params=PARAMS))
@@ -109,7 +115,9 @@ def test_crash_before_the_flow_id_is_recorded_does_not_duplicate_the_flow(kubect
 @pytest.mark.thorough
 def test_run_that_argo_cd_applied_outlives_its_ttl(kubectl, operator, broker):
     apply_template(kubectl)
-    kubectl.apply(run(params=PARAMS, ttlSecondsAfterFinished=0), flags=["--field-manager=argocd-controller"])
+    kubectl.apply(
+        run(params=PARAMS, ttlSecondsAfterFinished=0), flags=["--field-manager=argocd-controller"]
+    )
     wait_for_state(kubectl, "Running")
     assert [process_jobs(broker) for _ in range(2)] == [2, 1]
     wait_until(lambda: "TTLIgnored" in kubectl("get", "events"), "the TTL has expired")

@@ -18,13 +18,17 @@ TEMPLATE = template({"name": "root"})
 
 @pytest.fixture
 def helm(kubectl, tmp_path):
-    """Provide a function that deploys a Broker and other manifests in the background, and returns a future."""
+    """Provide a function that deploys a Broker and other manifests in the background, and returns a
+    future.
+    """
     chart = tmp_path / "shop"
     (chart / "templates").mkdir(parents=True)
     (chart / "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 0.1.0}")
 
     def deploy(*manifests, timeout=120):
-        (chart / "templates/all.yaml").write_text(yaml.safe_dump_all([broker_resource(), *manifests]))
+        (chart / "templates/all.yaml").write_text(
+            yaml.safe_dump_all([broker_resource(), *manifests])
+        )
         flags = (f"--namespace={kubectl.namespace}", "--wait", f"--timeout={timeout}s")
         return executor.submit(commands.run, "helm", "upgrade", "--install", "shop", chart, *flags)
 
@@ -43,7 +47,13 @@ def test_helm_waits_for_a_new_broker_and_a_running_flow(kubectl, helm, start_ope
     mark_broker_ready(kubectl)
     release.result()
 
-    release = helm(TEMPLATE, queue(), scheduler(), scheduler("suspended", suspend=True), run(ttlSecondsAfterFinished=0))
+    release = helm(
+        TEMPLATE,
+        queue(),
+        scheduler(),
+        scheduler("suspended", suspend=True),
+        run(ttlSecondsAfterFinished=0),
+    )
     kubectl.wait("--for=create", "flowrun/example")
     kubectl.wait_for_reason("flowrun/example", "Running", type="Succeeded")
     operator.wait_for_resync()

@@ -24,7 +24,9 @@ def test_namespaced_operator_needs_only_a_role(kubectl, operator):
 
 
 @pytest.mark.thorough
-def test_namespaced_operator_does_not_block_deletion_of_the_namespace_with_its_role(kubectl, start_operator):
+def test_namespaced_operator_does_not_block_deletion_of_the_namespace_with_its_role(
+    kubectl, start_operator
+):
     start_operator()
     apply_scheduler(kubectl, run())
     assert "finalizers" not in kubectl.get("flowrun/example")["metadata"]

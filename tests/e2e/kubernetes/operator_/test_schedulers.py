@@ -27,7 +27,9 @@ def test_scheduler_gets_an_implicit_broker_and_fires_until_deleted(kubectl, star
     assert kubectl.get(BROKER)["metadata"]["labels"] == {"anvilmq.io/implicit": "true"}
     kubectl.wait_for_reason(SCHEDULER, "Applied")
     assert kubectl.get(SCHEDULER)["status"]["nextScheduleTime"]
-    wait_until(lambda: rpc.schedulers(broker)["example"].run_count >= 2, "the schedule has fired twice")
+    wait_until(
+        lambda: rpc.schedulers(broker)["example"].run_count >= 2, "the schedule has fired twice"
+    )
     kubectl("delete", SCHEDULER)
     wait_until(lambda: not rpc.schedulers(broker), "the scheduler is deleted from the broker")
 
@@ -48,7 +50,9 @@ def test_resync_writes_nothing_after_convergence(kubectl, operator):
     mark_broker_ready(kubectl)
     kubectl.wait("--for=condition=Ready", "jobschedulers", "--all")
     kubectl.wait("--for=jsonpath={.status.storage.capacity}", BROKER)
-    assert_no_more_writes(kubectl, "broker,jobscheduler,statefulset,service,secret,serviceaccount,pvc", operator)
+    assert_no_more_writes(
+        kubectl, "broker,jobscheduler,statefulset,service,secret,serviceaccount,pvc", operator
+    )
 
 
 @pytest.mark.thorough
@@ -67,7 +71,9 @@ def test_retained_scheduler_stays_in_the_broker_and_can_be_adopted(kubectl, oper
     mark_broker_ready(kubectl)
     kubectl.wait_for_reason(SCHEDULER, "Applied")
     kubectl("delete", SCHEDULER)
-    wait_until(lambda: not rpc.schedulers(broker)["example"].owner.uid, "the scheduler has no owner")
+    wait_until(
+        lambda: not rpc.schedulers(broker)["example"].owner.uid, "the scheduler has no owner"
+    )
     kubectl.apply(scheduler())
     kubectl.wait_for_reason(SCHEDULER, "NameConflict", type="Stalled")
     kubectl("annotate", SCHEDULER, "anvilmq.io/adopt=true")

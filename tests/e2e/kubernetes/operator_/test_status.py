@@ -41,15 +41,31 @@ def test_run_health_follows_a_misspelled_queue_a_failure_and_a_success(kubectl, 
 @pytest.mark.thorough
 def test_unserved_queue_and_missing_handler_are_named(kubectl, operator, broker):
     misspelled = {"queue": "catalogue", "name": "pubilsh"}
-    schedule = scheduler(schedule=None, everySeconds=1, concurrencyPolicy="Forbid", jobTemplate=misspelled)
+    schedule = scheduler(
+        schedule=None, everySeconds=1, concurrencyPolicy="Forbid", jobTemplate=misspelled
+    )
     kubectl.apply(schedule, template({"name": "root", "job": misspelled}), run())
     mark_broker_ready(kubectl)
-    wait_until(lambda: "no worker serves queue catalogue" in kubectl("get", "flowruns"), "the queue is named")
-    command = [sys.executable, "-m", "anvilmq.cli", "worker", "run", f"{CODE.stem}:app", f"--url={broker.url}"]
+    wait_until(
+        lambda: "no worker serves queue catalogue" in kubectl("get", "flowruns"),
+        "the queue is named",
+    )
+    command = [
+        sys.executable,
+        "-m",
+        "anvilmq.cli",
+        "worker",
+        "run",
+        f"{CODE.stem}:app",
+        f"--url={broker.url}",
+    ]
     with subprocess.Popen(command, cwd=CODE.parent) as worker:
         try:
             kubectl.wait_for_reason(SCHEDULER, "NoHandler", type="RunsHealthy")
-            wait_until(lambda: "no handler for job pubilsh" in kubectl("get", "flowruns"), "the job is named")
+            wait_until(
+                lambda: "no handler for job pubilsh" in kubectl("get", "flowruns"),
+                "the job is named",
+            )
         finally:
             worker.kill()
 
@@ -61,7 +77,9 @@ def test_unreachable_broker_is_reported_and_delays_a_suspension(kubectl, operato
     kubectl.wait_for_reason(SCHEDULER, "Applied")
     broker.kill_all()
     kubectl.apply(scheduler(suspend=True))
-    wait_until(lambda: "BrokerNotReady" in kubectl("get", SCHEDULER), "the scheduler reports the outage")
+    wait_until(
+        lambda: "BrokerNotReady" in kubectl("get", SCHEDULER), "the scheduler reports the outage"
+    )
     assert kubectl.condition(SCHEDULER, "Suspended")["status"] == "False"
     wait_until(lambda: "Unreachable" in kubectl("get", BROKER), "the Broker reports the outage")
     broker.start()
@@ -72,7 +90,9 @@ def test_unreachable_broker_is_reported_and_delays_a_suspension(kubectl, operato
 
 def test_plugin_reports_that_the_operator_is_not_running(kubectl):
     kubectl.apply(scheduler())
-    assert "anvilmq-system/anvilmq-operator has no ready pod" in plugin.run(kubectl, "status", code=5)
+    assert "anvilmq-system/anvilmq-operator has no ready pod" in plugin.run(
+        kubectl, "status", code=5
+    )
     kubectl.apply(broker())
     for command in ("status", "doctor"):
         with plugin.start(kubectl, command) as process:
@@ -82,7 +102,9 @@ def test_plugin_reports_that_the_operator_is_not_running(kubectl):
 
 def test_quota_error_is_reported_until_the_quota_is_removed(kubectl, operator):
     spec = {"hard": {"limits.cpu": "1"}}
-    kubectl.apply({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "cpu"}, "spec": spec})
+    kubectl.apply(
+        {"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "cpu"}, "spec": spec}
+    )
     kubectl.wait("--for=jsonpath={.status.used}", "resourcequota/cpu")
     kubectl.apply(broker())
     wait_for_cause(kubectl, "must specify limits.cpu")
@@ -105,7 +127,10 @@ def test_operator_converges_with_a_crd_that_lacks_status_fields(kubectl, start_o
     crd = "crd/jobschedulers.anvilmq.io"
     original = kubectl.get(crd)["spec"]["versions"]
     path = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties"
-    removals = [{"op": "remove", "path": f"{path}/{name}"} for name in ("description", "consecutiveFailures")]
+    removals = [
+        {"op": "remove", "path": f"{path}/{name}"}
+        for name in ("description", "consecutiveFailures")
+    ]
     kubectl("patch", crd, "--type=json", "--patch", json.dumps(removals))
     try:
         operator = start_operator()

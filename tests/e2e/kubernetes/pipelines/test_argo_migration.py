@@ -70,7 +70,9 @@ def app(shared):
 
 @pytest.fixture(scope="module")
 def arch(shared):
-    return shared("get", "nodes", "--output=jsonpath={.items[0].status.nodeInfo.architecture}").strip()
+    return shared(
+        "get", "nodes", "--output=jsonpath={.items[0].status.nodeInfo.architecture}"
+    ).strip()
 
 
 def test_build_chooses_its_image_node_and_secret(shared, app, arch):
@@ -79,7 +81,10 @@ def test_build_chooses_its_image_node_and_secret(shared, app, arch):
     (pod,) = shared.list("pods", "anvilmq.io/handler=build-build")
     assert pod["spec"]["nodeSelector"] == {"kubernetes.io/arch": arch}
     assert pod["spec"]["containers"][0]["image"] == images.STOCK
-    assert shared("logs", "--selector=anvilmq.io/handler=build-detect").splitlines()[-1] == "+ rm -f /tmp/lock"
+    assert (
+        shared("logs", "--selector=anvilmq.io/handler=build-detect").splitlines()[-1]
+        == "+ rm -f /tmp/lock"
+    )
 
 
 @pytest.fixture(scope="module")
@@ -113,18 +118,34 @@ def test_token_that_only_adds_jobs_can_choose_a_name_in_the_lists(producer, arch
 
 @pytest.mark.parametrize(
     ("list_name", "choice"),
-    [("images", {"builder": images.IMAGE}), ("nodes", {"arch": "gpu"}), ("secrets", {"region": "private"})],
+    [
+        ("images", {"builder": images.IMAGE}),
+        ("nodes", {"arch": "gpu"}),
+        ("secrets", {"region": "private"}),
+    ],
 )
-def test_token_that_only_adds_jobs_cannot_choose_a_name_outside_the_lists(shared, producer, arch, list_name, choice):
-    """In the run, the image comes from a result, the node from a parameter and the Secret from an item."""
+def test_token_that_only_adds_jobs_cannot_choose_a_name_outside_the_lists(
+    shared, producer, arch, list_name, choice
+):
+    """In the run, the image comes from a result, the node from a parameter and the Secret from an
+    item.
+    """
 
     def jobs():
-        return {job["metadata"]["name"] for job in shared.list("jobs", "anvilmq.io/handler=build-build")}
+        return {
+            job["metadata"]["name"] for job in shared.list("jobs", "anvilmq.io/handler=build-build")
+        }
 
     before, names = jobs(), {"builder": images.STOCK, "arch": arch, "region": "eu"} | choice
     message = rf"is not in allowedNames\.{list_name}"
     with pytest.raises(errors.JobFailed, match=message):
-        run(producer, "build", builder=names["builder"], arch=names["arch"], regions=[names["region"]])
+        run(
+            producer,
+            "build",
+            builder=names["builder"],
+            arch=names["arch"],
+            regions=[names["region"]],
+        )
     with pytest.raises(errors.JobFailed, match=message):
         add_step(producer, **names)
     assert jobs() <= before
@@ -136,11 +157,21 @@ def test_user_who_only_edits_templates_cannot_change_the_lists(shared):
     shared("create", "rolebinding", "editor", "--role=editor", "--user=editor")
 
     def edit(change):
-        options = ("--type=merge", f"--patch={json.dumps(change)}", "--as=editor", "--dry-run=server")
+        options = (
+            "--type=merge",
+            f"--patch={json.dumps(change)}",
+            "--as=editor",
+            "--dry-run=server",
+        )
         return shared.run("patch", "flowtemplate/build", *options)
 
-    wait_until(lambda: not edit({"metadata": {"labels": {"team": "a"}}}).returncode, "the role applies")
-    assert "permission to create workerpools" in edit({"spec": {"allowedNames": {"secrets": ["*"]}}}).stderr
+    wait_until(
+        lambda: not edit({"metadata": {"labels": {"team": "a"}}}).returncode, "the role applies"
+    )
+    assert (
+        "permission to create workerpools"
+        in edit({"spec": {"allowedNames": {"secrets": ["*"]}}}).stderr
+    )
 
 
 def test_pipeline_in_the_guide(shared, app):
@@ -154,13 +185,19 @@ def test_pipeline_in_the_guide(shared, app):
 
 def test_object_storage(shared, app, tmp_path):
     host, (port, tls_port) = lifecycle.select_engine().host_address(), free_ports(2)
-    variables = seaweedfs.environment(port) | {"AWS_ENDPOINT_URL": f"http://{host}:{port}", "no_proxy": host}
+    variables = seaweedfs.environment(port) | {
+        "AWS_ENDPOINT_URL": f"http://{host}:{port}",
+        "no_proxy": host,
+    }
     shared.apply(secret("object-storage", **variables))
     install(shared, example("object-storage"))
     with seaweedfs.serve(tmp_path, port, tls_port, host) as client:
         client.put_object(Bucket=seaweedfs.BUCKET, Key="names.txt", Body=b"b\nc\na\n")
         run(app, "object-storage", bucket=seaweedfs.BUCKET, key="names.txt")
-        assert client.get_object(Bucket=seaweedfs.BUCKET, Key="sorted/names.txt")["Body"].read() == b"a\nb\nc\n"
+        assert (
+            client.get_object(Bucket=seaweedfs.BUCKET, Key="sorted/names.txt")["Body"].read()
+            == b"a\nb\nc\n"
+        )
 
 
 def test_database_sidecar_is_ready_before_its_step_and_stops_after_it(shared, app):
@@ -173,7 +210,9 @@ def test_database_sidecar_is_ready_before_its_step_and_stops_after_it(shared, ap
     job |= {"maxAttempts": 1, "resultFrom": "LastLine"}
     install(shared, manifest)
     assert run(app, "database-sidecar") == {"test": 3}
-    log = shared("logs", "--selector=anvilmq.io/handler=database-sidecar-test", "--container=database")
+    log = shared(
+        "logs", "--selector=anvilmq.io/handler=database-sidecar-test", "--container=database"
+    )
     assert "database system is shut down" in log
 
 

@@ -19,7 +19,9 @@ RUN = "flowrun/shop-migrate"
 def _kubectl_image(cluster, tmp_path_factory):
     context, engine = tmp_path_factory.mktemp("kubectl"), lifecycle.select_engine()
     shutil.copy(shutil.which("kubectl", path=settings.environment()["PATH"]), context)
-    (context / "Dockerfile").write_text('ARG BASE\nFROM ${BASE}\nCOPY kubectl /bin/\nENTRYPOINT ["kubectl"]\n')
+    (context / "Dockerfile").write_text(
+        'ARG BASE\nFROM ${BASE}\nCOPY kubectl /bin/\nENTRYPOINT ["kubectl"]\n'
+    )
     engine.build("--tag", KUBECTL_IMAGE, context, base=images.STOCK)
     engine.load_into_node(KUBECTL_IMAGE)
 
@@ -30,7 +32,14 @@ class Release:
         self.database.copy_recipe("chart", chart)
 
     def helm(self, *arguments, timeout="240s"):
-        run("helm", *arguments, f"--namespace={self._kubectl.namespace}", "--wait", f"--timeout={timeout}", timeout=600)
+        run(
+            "helm",
+            *arguments,
+            f"--namespace={self._kubectl.namespace}",
+            "--wait",
+            f"--timeout={timeout}",
+            timeout=600,
+        )
 
     def upgrade(self, version, timeout="240s"):
         """Install a version, and return what the database saw."""

@@ -1,4 +1,6 @@
-"""A pipeline gives the right total or fails with the true cause, and a result arrives whole or not at all."""
+"""A pipeline gives the right total or fails with the true cause, and a result arrives whole or not
+at all.
+"""
 
 import pytest
 
@@ -51,7 +53,9 @@ def cancel_and_retry(kubectl, flow):
     anvilmq(kubectl, f"flow cancel {flow.id}")
     with pytest.raises(JobCancelled):
         flow.result_sync(timeout=WAIT)
-    wait_until(lambda: not pools.unfinished_pods(kubectl, READERS), "the cancelled pods have stopped", 240)
+    wait_until(
+        lambda: not pools.unfinished_pods(kubectl, READERS), "the cancelled pods have stopped", 240
+    )
     anvilmq(kubectl, f"flow retry {flow.id}")
 
 
@@ -64,7 +68,10 @@ def delete_template(kubectl, _):
     [
         (kill_runner, None),
         (kill_broker, None),
-        (delete_finished_pods, "not available, because the pod of Job .* was deleted before it was read"),
+        (
+            delete_finished_pods,
+            "not available, because the pod of Job .* was deleted before it was read",
+        ),
         (delete_claim, "workspace, claim .*, was deleted"),
         (edit_template, None),
         (cancel_and_retry, None),
@@ -76,7 +83,11 @@ def test_pipeline_gives_the_right_total_or_the_true_cause_and_leaves_nothing(kub
     kubectl.apply(*file_pipeline.templates(keep_failed_s), file_pipeline.run("sum", FILES))
     with pools.connected(kubectl) as app:
         flow = app.handle(file_pipeline.flow_id(kubectl, "sum"))
-        wait_until(lambda: kubectl.list("jobs", f"{READERS},anvilmq.io/reported"), "a file has been read", 400)
+        wait_until(
+            lambda: kubectl.list("jobs", f"{READERS},anvilmq.io/reported"),
+            "a file has been read",
+            400,
+        )
         fault(kubectl, flow)
         if cause is None:
             assert flow.result_sync(timeout=WAIT) == TOTAL
@@ -94,7 +105,8 @@ def pod_step(name, script, result_from="LastLine"):
 def outcomes(kubectl, writers):
     """Run each step with a reader. Return the writers' results, or the errors of their readers."""
     readers = [
-        pod_step(f"read-{name}", "true") | {"when": {"value": f"$(steps.{name}.result)", "in": [""]}}
+        pod_step(f"read-{name}", "true")
+        | {"when": {"value": f"$(steps.{name}.result)", "in": [""]}}
         for name in (step["name"] for step in writers)
     ]
     template = resource("FlowTemplate", "results", {"steps": writers + readers})
@@ -126,7 +138,9 @@ def test_message_under_the_limit_arrives_whole_and_a_longer_one_fails_its_reader
         return step
 
     limits = MESSAGE_LIMITS.items()
-    results = outcomes(kubectl, [writer(count, limit + extra) for count, limit in limits for extra in (-1, 1)])
+    results = outcomes(
+        kubectl, [writer(count, limit + extra) for count, limit in limits for extra in (-1, 1)]
+    )
     for count, limit in limits:
         assert results[f"c{count}-{limit - 1}"] == "x" * (limit - 1)
         assert f"reached the limit of {limit:,} bytes" in results[f"c{count}-{limit + 1}"].message
@@ -148,7 +162,10 @@ def test_last_line_arrives_whole_or_fails_its_reader(kubectl):
             pod_step("no-newline", "echo working; printf 1.10", result_from="LastLineText"),
             pod_step("interrupted", python(interrupted)),
             pod_step("text-interrupted", python(interrupted), result_from="LastLineText"),
-            pod_step("merged", f"exec 2>&1; {python('print(404, file=sys.stderr); print(list(range(9000)))')}"),
+            pod_step(
+                "merged",
+                f"exec 2>&1; {python('print(404, file=sys.stderr); print(list(range(9000)))')}",
+            ),
         ],
     )
     assert results["under"] == results["text-under"] == "x" * (size - 1)

@@ -1,4 +1,6 @@
-"""Thirty runs share one slot while they are cancelled, time out or are deleted. Their pods record when they ran."""
+"""Thirty runs share one slot while they are cancelled, time out or are deleted. Their pods record
+when they ran.
+"""
 
 import pytest
 
@@ -40,10 +42,19 @@ FAULTS = {
 
 def step(name, script, **job):
     env = [{"name": "STEP", "value": name}, {"name": "FAULT", "value": "$(params.fault)"}]
-    main = pools.container(script, env=env, volumeMounts=[{"name": "journal", "mountPath": "/journal"}])
+    main = pools.container(
+        script, env=env, volumeMounts=[{"name": "journal", "mountPath": "/journal"}]
+    )
     volumes = [{"name": "journal", "persistentVolumeClaim": {"claimName": "journal"}}]
-    spec = {"securityContext": {"fsGroup": 1000}, "terminationGracePeriodSeconds": 4 * STOP_S, "volumes": volumes}
-    return {"name": name, "job": {"pod": {"spec": spec | {"containers": [main]}}, "maxAttempts": 1, **job}}
+    spec = {
+        "securityContext": {"fsGroup": 1000},
+        "terminationGracePeriodSeconds": 4 * STOP_S,
+        "volumes": volumes,
+    }
+    return {
+        "name": name,
+        "job": {"pod": {"spec": spec | {"containers": [main]}}, "maxAttempts": 1, **job},
+    }
 
 
 def template(name, job=(), *, cleans_up=True, **fields):
@@ -52,11 +63,19 @@ def template(name, job=(), *, cleans_up=True, **fields):
         "concurrency": {"name": "schema", "limit": 1},
         "steps": [step("migrate", MIGRATE, **dict(job))],
     }
-    return resource("FlowTemplate", name, spec | ({"finally": [step("unlock", UNLOCK)]} if cleans_up else {}) | fields)
+    return resource(
+        "FlowTemplate",
+        name,
+        spec | ({"finally": [step("unlock", UNLOCK)]} if cleans_up else {}) | fields,
+    )
 
 
 def flow_run(name, template_name, fault="none"):
-    spec = {"templateRef": {"name": template_name}, "params": {"fault": fault}, "deletionPolicy": "CancelAndWait"}
+    spec = {
+        "templateRef": {"name": template_name},
+        "params": {"fault": fault},
+        "deletionPolicy": "CancelAndWait",
+    }
     return resource("FlowRun", name, spec)
 
 
@@ -67,9 +86,17 @@ def define(kubectl):
         template("bare", cleans_up=False),
         template("deadline", timeoutSeconds=40),
         # The pod takes longer to stop than its clean-up may take.
-        template("attempt-timeout", {"attemptTimeoutSeconds": 40}, finallyTimeoutSeconds=2 * STOP_S),
-        resource("FlowTemplate", "outer", {"steps": [{"name": "inner", "template": {"name": "migrate"}}]}),
-        resource("FlowTemplate", "reader", {"params": [{"name": "fault", "default": "none"}], "steps": [reader()]}),
+        template(
+            "attempt-timeout", {"attemptTimeoutSeconds": 40}, finallyTimeoutSeconds=2 * STOP_S
+        ),
+        resource(
+            "FlowTemplate", "outer", {"steps": [{"name": "inner", "template": {"name": "migrate"}}]}
+        ),
+        resource(
+            "FlowTemplate",
+            "reader",
+            {"params": [{"name": "fault", "default": "none"}], "steps": [reader()]},
+        ),
     )
     kubectl.wait("--for=condition=Ready", "flowtemplates", "--all", timeout=300)
 
@@ -90,19 +117,28 @@ def start_runs(kubectl):
             anvilmq(kubectl, "flow run migrate")
             anvilmq(kubectl, "schedule run nightly")
         elif number < 8:
-            kubectl.apply(flow_run(f"plain-{number}", "migrate"), resource("FlowRun", f"nested-{number}", outer))
+            kubectl.apply(
+                flow_run(f"plain-{number}", "migrate"),
+                resource("FlowRun", f"nested-{number}", outer),
+            )
 
 
 def inject(kubectl, fault):
     flow_id = kubectl.get(f"flowrun/{fault}")["status"]["flowId"]
     selector = f"anvilmq.io/flow-id={flow_id},anvilmq.io/step=migrate"
-    wait_until(lambda: "start" in kubectl.run("logs", f"--selector={selector}").stdout, f"run {fault} starts", 600)
+    wait_until(
+        lambda: "start" in kubectl.run("logs", f"--selector={selector}").stdout,
+        f"run {fault} starts",
+        600,
+    )
     if fault == "delete-flowrun":
         kubectl("delete", f"flowrun/{fault}", "--timeout=180s")
         assert not pools.unfinished_pods(kubectl, f"anvilmq.io/flow-id={flow_id}")
     elif fault in ("delete-step", "delete-flow"):
         (pod,) = kubectl.list("pods", selector)
-        job_id = flow_id if fault == "delete-flow" else pod["metadata"]["labels"]["anvilmq.io/job-id"]
+        job_id = (
+            flow_id if fault == "delete-flow" else pod["metadata"]["labels"]["anvilmq.io/job-id"]
+        )
         anvilmq(kubectl, f"job rm {job_id} --force --yes")
     else:
         anvilmq(kubectl, f"flow cancel {flow_id}")
@@ -114,7 +150,11 @@ def inject(kubectl, fault):
 
 
 def has_unfinished_jobs(app):
-    states = [types_pb2.JOB_STATE_WAITING, types_pb2.JOB_STATE_ACTIVE, types_pb2.JOB_STATE_WAITING_CHILDREN]
+    states = [
+        types_pb2.JOB_STATE_WAITING,
+        types_pb2.JOB_STATE_ACTIVE,
+        types_pb2.JOB_STATE_WAITING_CHILDREN,
+    ]
     request = job_service_pb2.ListJobsRequest(filter={"states": states})
     return app.client.call(job_service_pb2.ListJobsResponse, request, timeout_s=60).result().jobs
 
@@ -134,8 +174,16 @@ def test_no_pod_overlaps_another_run_or_its_own_clean_up(kubectl):
     edges = [(flow_id, name, event) for _, flow_id, name, event in events if event != "signalled"]
     pods = [(flow_id, name) for flow_id, name, event in edges if event == "start"]
     assert edges == [(*pod, event) for pod in pods for event in ("start", "end")]
-    # Each run's clean-up directly follows its migration. The bare run and the deleted flow have none.
+    # Each run's clean-up directly follows its migration. The bare run and the deleted flow have
+    # none.
     runs = list(dict.fromkeys(flow_id for flow_id, _ in pods))
-    bare = {kubectl.get(f"flowrun/{name}")["status"]["flowId"] for name in ("cancel-bare", "delete-flow")}
+    bare = {
+        kubectl.get(f"flowrun/{name}")["status"]["flowId"]
+        for name in ("cancel-bare", "delete-flow")
+    }
     assert len(runs) == RUNS
-    assert pods == [(run, name) for run in runs for name in (["migrate"] if run in bare else ["migrate", "unlock"])]
+    assert pods == [
+        (run, name)
+        for run in runs
+        for name in (["migrate"] if run in bare else ["migrate", "unlock"])
+    ]

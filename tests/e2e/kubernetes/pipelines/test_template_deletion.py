@@ -1,4 +1,6 @@
-"""Deleting a FlowTemplate during a run also deletes its running pods, which must not count as a tolerated failure."""
+"""Deleting a FlowTemplate during a run also deletes its running pods, which must not count as a
+tolerated failure.
+"""
 
 import pytest
 
@@ -13,17 +15,26 @@ pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 def test_run_fails_although_its_running_step_is_optional(shared, cascade):
     spec = {"containers": [pools.container("exec sleep 900")], "terminationGracePeriodSeconds": 1}
     job = {"pod": {"spec": spec}, "maxAttempts": 1}
-    steps = [{"name": "scan", "optional": True, "job": job}, {"name": "deploy", "dependsOn": ["scan"], "signal": {}}]
-    template = resource("FlowTemplate", cascade, {"steps": steps, "finally": [{"name": "destroy", "job": job}]})
+    steps = [
+        {"name": "scan", "optional": True, "job": job},
+        {"name": "deploy", "dependsOn": ["scan"], "signal": {}},
+    ]
+    template = resource(
+        "FlowTemplate", cascade, {"steps": steps, "finally": [{"name": "destroy", "job": job}]}
+    )
     shared.apply(template, run(cascade, templateRef={"name": cascade}))
     selector = f"anvilmq.io/queue=flowtemplate-{cascade}"
     wait_until(
-        lambda: [pod["status"]["phase"] for pod in shared.list("pods", selector)] == ["Running"], "scan runs", 240
+        lambda: [pod["status"]["phase"] for pod in shared.list("pods", selector)] == ["Running"],
+        "scan runs",
+        240,
     )
 
     shared("delete", f"flowtemplate/{cascade}", f"--cascade={cascade}")
 
     shared.wait_for_reason(f"flowrun/{cascade}", "Failed", type="Succeeded")
-    assert "clean-up step 'destroy'" in shared.condition(f"flowrun/{cascade}", "Succeeded")["message"]
+    assert (
+        "clean-up step 'destroy'" in shared.condition(f"flowrun/{cascade}", "Succeeded")["message"]
+    )
     assert shared.get(f"flowrun/{cascade}")["status"]["steps"][1]["state"] == "Skipped"
     assert "CleanupPrevented" in shared("events", f"--for=flowtemplate/{cascade}")

@@ -14,7 +14,8 @@ from celery import Celery
 DIRECTORY = Path(tempfile.gettempdir())
 
 app = Celery("shop", broker="anvilmq://", backend=DIRECTORY.as_uri())
-# An outage that outlasts the lease stops the task, and a busy machine can take longer than the default to replace a pod.
+# An outage that outlasts the lease stops the task, and a busy machine can take longer than the
+# default to replace a pod.
 app.conf.broker_transport_options = {"lease": "5m"}
 
 

@@ -7,7 +7,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 class Echo(BaseHTTPRequestHandler):
     def do_POST(self):
         payload = self.rfile.read(int(self.headers["Content-Length"])).decode()
-        body = json.dumps({"payload": payload, "authorization": self.headers["Authorization"]}).encode()
+        body = json.dumps(
+            {"payload": payload, "authorization": self.headers["Authorization"]}
+        ).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()

@@ -1,7 +1,9 @@
 """A load generator, and a handler that logs the start and end of each attempt.
 
-load.py produce LABEL   Add jobs until stdin closes. Print "added PAYLOAD SECONDS JOB" or "unknown PAYLOAD SECONDS".
-load.py finals LABEL    Wait for the jobs to finish. Print "final PAYLOAD JOB STATE ATTEMPT MAX_ATTEMPTS STALLED".
+load.py produce LABEL   Add jobs until stdin closes.
+                        Print "added PAYLOAD SECONDS JOB" or "unknown PAYLOAD SECONDS".
+load.py finals LABEL    Wait for the jobs to finish.
+                        Print "final PAYLOAD JOB STATE ATTEMPT MAX_ATTEMPTS STALLED".
 """
 
 from __future__ import annotations
@@ -31,7 +33,8 @@ FLAGS = Path(tempfile.gettempdir())
 app = Anvil()
 
 
-# On a slow machine, a test adds more jobs than a queue keeps by default, and the oldest would look lost.
+# On a slow machine, a test adds more jobs than a queue keeps by default, and the oldest would look
+# lost.
 @app.job(queue="reports", name="note", max_attempts=5, retain_completed="1h")
 async def note(job: Job, args: str) -> None:
     """Sleep briefly, so that a disruption always interrupts some running jobs."""
@@ -80,7 +83,9 @@ async def order(job: Job, args: None) -> str:
 
 @app.job(queue="reports", name="refund", strict=True)
 async def refund(job: Job, args: None) -> str:
-    """Save a step and sleep until the test promotes the job. A broken worker fails before it reaches that step."""
+    """Save a step and sleep until the test promotes the job. A broken worker fails before it
+    reaches that step.
+    """
 
     async def reserve() -> str:
         print("reserving", job.id, flush=True)
@@ -153,13 +158,24 @@ async def finals(label: str) -> None:
 async def _list(admin: Admin, label: str) -> list[tuple[str, str, str, int, int, int]]:
     jobs = []
     job_filter = job_service_pb2.JobFilter(queue="reports", labels={"test": label})
-    request = job_service_pb2.ListJobsRequest(filter=job_filter, view=types_pb2.JOB_VIEW_FULL, page_size=1000)
+    request = job_service_pb2.ListJobsRequest(
+        filter=job_filter, view=types_pb2.JOB_VIEW_FULL, page_size=1000
+    )
     while True:
         page = await admin.list_jobs(request)
         for job in page.jobs:
             state = types_pb2.JobState.Name(job.state).removeprefix("JOB_STATE_").lower()
             payload = json.loads(job.data)
-            jobs.append((payload, job.job_id, state, job.attempt, job.policy.max_attempts, job.stalled_count))
+            jobs.append(
+                (
+                    payload,
+                    job.job_id,
+                    state,
+                    job.attempt,
+                    job.policy.max_attempts,
+                    job.stalled_count,
+                )
+            )
         if not page.next_page_token:
             return jobs
         request.page_token = page.next_page_token

@@ -1,4 +1,6 @@
-"""Install an earlier release. Its images and the current ones are on the node under the chart's default names."""
+"""Install an earlier release. Its images and the current ones are on the node under the chart's
+default names.
+"""
 
 import json
 
@@ -10,7 +12,9 @@ from tools.cluster import chart, images, lifecycle, settings
 from tools.cluster.commands import run
 
 NOTICE_INTERVAL_S = 5
-"""This is short because the operator backs off to five times this interval while a receiver returns errors."""
+"""This is short because the operator backs off to five times this interval while a receiver returns
+errors.
+"""
 
 
 @pytest.fixture
@@ -20,7 +24,15 @@ def released_chart(cluster, checkout):
     celery = [release.CELERY_IMAGE] if release.HAS_PIPELINES else []
     engine.load_into_node(*{release.reference(name) for name in release.NAMES}, *celery)
     # Naming an image on the node is much faster than loading it again.
-    tag = ("exec", f"{settings.CLUSTER_NAME}-control-plane", "ctr", "--namespace=k8s.io", "images", "tag", "--force")
+    tag = (
+        "exec",
+        f"{settings.CLUSTER_NAME}-control-plane",
+        "ctr",
+        "--namespace=k8s.io",
+        "images",
+        "tag",
+        "--force",
+    )
     for name in release.NAMES:
         engine(*tag, release.reference(name), release.default_name(name))
         engine(*tag, images.IMAGE, release.default_name(name, release.NEW_TAG))

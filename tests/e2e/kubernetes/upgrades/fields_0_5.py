@@ -14,7 +14,8 @@ def _refused_templates():
     value = {"value": "$(steps.first.result)"}
     steps = {name: {"job": JOB, "when": value | bound} for name, bound in bounds.items()}
     steps |= {
-        f"all-{name}": {"job": JOB, "when": {"all": [value | part]}} for name, part in (comparisons | bounds).items()
+        f"all-{name}": {"job": JOB, "when": {"all": [value | part]}}
+        for name, part in (comparisons | bounds).items()
     }
     steps["result-from"] = {"job": {"pod": pod("echo 1"), "resultFrom": "LastLine"}}
     for name, step in steps.items():
@@ -31,11 +32,17 @@ REFUSED = [
     *_refused_templates(),
     template("result", _FIRST, result={"first": "$(steps.first.result)"}),
     template("version", _TRUE, updatePolicy="NewRuns", version="2"),
-    template("concurrency", _FIRST, concurrency={"limit": 2, "key": "a", "name": "shared", "timeoutSeconds": 60}),
+    template(
+        "concurrency",
+        _FIRST,
+        concurrency={"limit": 2, "key": "a", "name": "shared", "timeoutSeconds": 60},
+    ),
     scheduler("history", jobTemplate=None, flow=_PLAIN_FLOW, history={"completed": 1}),
 ]
 """Definitions that need a newer broker."""
-VERSIONED_RUN = run("version", templateRef={"name": "version", "version": "2"}, versionTimeoutSeconds=3600)
+VERSIONED_RUN = run(
+    "version", templateRef={"name": "version", "version": "2"}, versionTimeoutSeconds=3600
+)
 HOLDING_BROKER = broker(backup=LOCATION | {"restoreFrom": "latest", "restoreHold": True})
 
 _WRITE = 'echo "$FILE" > "/files/$FILE"'
@@ -52,9 +59,21 @@ PIPELINE = [
     ),
     template(
         "pipeline",
-        {"name": "count", "forEach": [2], "job": {"pod": pod('echo "$ITEM" > /dev/termination-log', ITEM="$(item)")}},
-        {"name": "write", "forEach": ["a", "b"], "template": {"name": "write", "params": {"file": "$(item)"}}},
-        {"name": "read", "dependsOn": ["write"], "job": {"pod": pod(_READ, COUNT="$(steps.count.result)")}},
+        {
+            "name": "count",
+            "forEach": [2],
+            "job": {"pod": pod('echo "$ITEM" > /dev/termination-log', ITEM="$(item)")},
+        },
+        {
+            "name": "write",
+            "forEach": ["a", "b"],
+            "template": {"name": "write", "params": {"file": "$(item)"}},
+        },
+        {
+            "name": "read",
+            "dependsOn": ["write"],
+            "job": {"pod": pod(_READ, COUNT="$(steps.count.result)")},
+        },
         updatePolicy="NewRuns",
         params=[{"name": "day"}, {"name": "size"}],
         workspace={
@@ -83,7 +102,9 @@ PIPELINE = [
 ]
 """A workspace that a nested template shares, podDefaults, and references in pods."""
 
-SCHEDULER = scheduler("last-line", jobTemplate={"pod": pod("echo working; echo done"), "resultFrom": "LastLineText"})
+SCHEDULER = scheduler(
+    "last-line", jobTemplate={"pod": pod("echo working; echo done"), "resultFrom": "LastLineText"}
+)
 POOL = pools.pool(
     "lines",
     handlers=[
@@ -96,7 +117,14 @@ CLEANUP = [
         "cleanup",
         {"name": "unserved", "job": JOB},
         finallyTimeoutSeconds=900,
-        **{"finally": [{"name": "destroy", "job": {"pod": pod("until [ -e /tmp/finish ]; do sleep 1; done")}}]},
+        **{
+            "finally": [
+                {
+                    "name": "destroy",
+                    "job": {"pod": pod("until [ -e /tmp/finish ]; do sleep 1; done")},
+                }
+            ]
+        },
     ),
     run("cleanup", templateRef={"name": "cleanup"}, deletionPolicy="CancelAndWait"),
 ]

@@ -1,4 +1,5 @@
-"""Upgrade a release's chart, CRDs and images to the working tree while producers and a worker are running.
+"""Upgrade a release's chart, CRDs and images to the working tree while producers and a worker are
+running.
 
 The workers keep the released SDK until the chart has been upgraded.
 """
@@ -25,9 +26,9 @@ def upgrade_chart(*flags):
 
 def ticks(kubectl):
     """Return the scheduled time of every job that the scheduler has created, in order."""
-    jobs = json.loads(scenarios.anvilmq(kubectl, "job", "list", "--queue=ticks", "--limit=1000", "--output=json"))[
-        "items"
-    ]
+    jobs = json.loads(
+        scenarios.anvilmq(kubectl, "job", "list", "--queue=ticks", "--limit=1000", "--output=json")
+    )["items"]
     return sorted(int(job["tickAtMs"]) for job in jobs)
 
 
@@ -41,11 +42,16 @@ def assert_upgrade_loses_nothing(kubectl, broker_tag):
     """Run a plain `helm upgrade` during every scenario. The broker must then have this tag."""
     source = load.CODE.read_text(encoding="utf-8")
     if release.TAG < "0.4.0":  # The CLI was inside the SDK, and handlers could not be strict.
-        source = source.replace("anvilmq_cli.connections", "anvilmq.cli.connections").replace(", strict=True", "")
+        source = source.replace("anvilmq_cli.connections", "anvilmq.cli.connections").replace(
+            ", strict=True", ""
+        )
     code, worker = examples.worker(source)
     worker["spec"]["template"]["spec"]["containers"][0]["image"] = release.default_name("worker")
     scheduler = resources.scheduler(
-        schedule=None, everySeconds=2, catchUpPolicy="All", jobTemplate={"queue": "ticks", "name": "tick"}
+        schedule=None,
+        everySeconds=2,
+        catchUpPolicy="All",
+        jobTemplate={"queue": "ticks", "name": "tick"},
     )
     template = resources.template({"name": "root", "job": UNSERVED_JOB})
     kubectl.apply(code, worker, scheduler, template, resources.run())
@@ -63,20 +69,26 @@ def assert_upgrade_loses_nothing(kubectl, broker_tag):
     first_tick = ticks(kubectl)[0]
 
     with ExitStack() as stack:
-        work = [stack.enter_context(closing(scenario(kubectl))) for scenario in scenarios.of_release()]
+        work = [
+            stack.enter_context(closing(scenario(kubectl))) for scenario in scenarios.of_release()
+        ]
         _advance(work)
         with load.under_load(kubectl, "release"):
             upgrade_chart()
             kubectl.wait(f"--for=jsonpath={{.status.image}}=anvilmq/broker:{broker_tag}", BROKER)
             kubectl.wait_for_rollout(STATEFULSET)
-            if broker_tag == release.TAG:  # Otherwise, the new broker shows that the new operator has acted.
+            # Otherwise, the new broker shows that the new operator has acted.
+            if broker_tag == release.TAG:
                 scenarios.wait_for_new_runner(kubectl)
         _advance(work)
         _replace_worker(kubectl)
         _advance(work)
 
     operator_pod = pools.only_pod(Kubectl(chart.NAMESPACE), chart.OPERATOR_SELECTOR)
-    for name, pod in {f"operator:{release.NEW_TAG}": operator_pod, f"broker:{broker_tag}": kubectl.get(POD)}.items():
+    for name, pod in {
+        f"operator:{release.NEW_TAG}": operator_pod,
+        f"broker:{broker_tag}": kubectl.get(POD),
+    }.items():
         (container,) = pod["spec"]["containers"]
         assert (container["image"], container["imagePullPolicy"]) == (f"anvilmq/{name}", "Never")
 
@@ -85,8 +97,11 @@ def assert_upgrade_loses_nothing(kubectl, broker_tag):
     fired = ticks(kubectl)
     assert fired == list(range(first_tick, fired[-1] + 1, 2000))
 
-    # A pool finishes the old flow, which shows that the upgrade installed the new CRD and permissions.
-    kubectl.apply(queue, pools.pool("unserved", handlers=[pools.pod_handler("step", pools.container("true"))]))
+    # A pool finishes the old flow, which shows that the upgrade installed the new CRD and
+    # permissions.
+    kubectl.apply(
+        queue, pools.pool("unserved", handlers=[pools.pod_handler("step", pools.container("true"))])
+    )
     kubectl.wait("--for=condition=Succeeded", "flowruns", "--all")
     kubectl.wait("--for=condition=Ready", BROKER, "jobscheduler/example", QUEUE)
     assert identities(kubectl) == before

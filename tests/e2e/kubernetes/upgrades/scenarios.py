@@ -1,7 +1,7 @@
 """Work that the released version starts, and that must survive an upgrade.
 
-Each scenario is a generator. The chart is upgraded at its first `yield`. At the second, if it has one, the worker is
-replaced by one with the current SDK, an empty /tmp and a new log.
+Each scenario is a generator. The chart is upgraded at its first `yield`. At the second, if it has
+one, the worker is replaced by one with the current SDK, an empty /tmp and a new log.
 """
 
 import itertools
@@ -31,7 +31,8 @@ WAIT_SCRIPT = "until [ -e /tmp/finish ]; do sleep 1; done"
 
 def of_release():
     """Return the scenarios that the release has the features for."""
-    # The notice scenario comes first, so that the operator's retry delay elapses while the other scenarios finish.
+    # The notice scenario comes first, so that the operator's retry delay elapses while the other
+    # scenarios finish.
     scenarios = [pending_notice] if release.HAS_NOTICES else []
     if release.HAS_POOLS:
         scenarios.append(unfinished_work)
@@ -64,7 +65,9 @@ def wait_for_new_runner(kubectl):
 
 
 def unfinished_work(kubectl):
-    """Keep a pod job running, a handler sleeping and a graph awaiting approval, and then finish them."""
+    """Keep a pod job running, a handler sleeping and a graph awaiting approval, and then finish
+    them.
+    """
     waiter = pools.pod_handler("wait", pools.container(WAIT_SCRIPT))
     steps = [
         {"name": "approve", "signal": {}},
@@ -76,8 +79,13 @@ def unfinished_work(kubectl):
         resources.run("gated", templateRef={"name": "gated"}),
     )
     with pools.connected(kubectl) as app:
-        pod_job, sleeper = app.ref("pods", "wait").add_sync(None), app.ref("reports", "trial").add_sync(None)
-        wait_until(lambda: pools.stored(app, sleeper).state == JOB_STATE_DELAYED, "the handler sleeps")
+        pod_job, sleeper = (
+            app.ref("pods", "wait").add_sync(None),
+            app.ref("reports", "trial").add_sync(None),
+        )
+        wait_until(
+            lambda: pools.stored(app, sleeper).state == JOB_STATE_DELAYED, "the handler sleeps"
+        )
         wait_until(lambda: kubectl.list("pods", POOL_PODS), "the job has a pod", 240)
         (pod,) = kubectl.list("pods", POOL_PODS)
         name = f"pod/{pod['metadata']['name']}"
@@ -86,11 +94,15 @@ def unfinished_work(kubectl):
 
         yield
 
-        wait_until(lambda: pools.stored(app, pod_job).starts > 1, "the new runner adopts the pod", 240)
+        wait_until(
+            lambda: pools.stored(app, pod_job).starts > 1, "the new runner adopts the pod", 240
+        )
         kubectl.exec(name, "touch", "/tmp/finish")
         pod_job.result_sync(timeout=pools.WAIT)
         assert pools.stored(app, pod_job).attempt == 1
-        assert [item["metadata"]["uid"] for item in kubectl.list("pods", POOL_PODS)] == [pod["metadata"]["uid"]]
+        assert [item["metadata"]["uid"] for item in kubectl.list("pods", POOL_PODS)] == [
+            pod["metadata"]["uid"]
+        ]
 
         assert pools.stored(app, sleeper).state == JOB_STATE_DELAYED
         sleeper.promote_sync()
@@ -115,33 +127,53 @@ def running_schedule(kubectl):
         handle.result_sync(timeout=pools.WAIT)
 
     def pod_ids():
-        return {item["metadata"]["uid"] for item in kubectl.list("pods", "anvilmq.io/scheduler=backup")}
+        return {
+            item["metadata"]["uid"] for item in kubectl.list("pods", "anvilmq.io/scheduler=backup")
+        }
 
     with pools.connected(kubectl) as app:
         runs = finished, running = app.trigger_sync("backup"), app.trigger_sync("backup")
-        wait_until(lambda: all("started" in pools.log(app, handle) for handle in runs), "both runs have started", 240)
+        wait_until(
+            lambda: all("started" in pools.log(app, handle) for handle in runs),
+            "both runs have started",
+            240,
+        )
         finish(finished)
         before = pod_ids()
 
         yield
 
-        wait_until(lambda: kubectl.list("jobs", "anvilmq.io/scheduler=backup,anvilmq.io/store-id"), "adoption", 240)
+        wait_until(
+            lambda: kubectl.list("jobs", "anvilmq.io/scheduler=backup,anvilmq.io/store-id"),
+            "adoption",
+            240,
+        )
         kubectl.wait("--for=jsonpath={.status.lastSuccessfulTime}", "jobscheduler/backup")
         finish(running)
-        assert (pod_ids(), [pools.stored(app, handle).attempt for handle in runs]) == (before, [1, 1])
+        assert (pod_ids(), [pools.stored(app, handle).attempt for handle in runs]) == (
+            before,
+            [1, 1],
+        )
         assert "started" in pools.log(app, finished)
 
 
 def saved_failures(kubectl):
-    """Keep two handlers asleep with a saved failure. Resume one on the released SDK, and one on the current SDK."""
+    """Keep two handlers asleep with a saved failure. Resume one on the released SDK, and one on the
+    current SDK.
+    """
 
     def resume(handle):
         plugin.anvilmq(kubectl, f"job promote {handle.id}")
         assert json.loads(anvilmq(kubectl, "job", "wait", handle.id)) == "card declined: 402"
 
     with pools.connected(kubectl) as app:
-        orders = first, second = [app.ref("reports", "order").add_sync(None, max_attempts=1) for _ in range(2)]
-        wait_until(lambda: all(pools.stored(app, order).state == JOB_STATE_DELAYED for order in orders), "both sleep")
+        orders = first, second = [
+            app.ref("reports", "order").add_sync(None, max_attempts=1) for _ in range(2)
+        ]
+        wait_until(
+            lambda: all(pools.stored(app, order).state == JOB_STATE_DELAYED for order in orders),
+            "both sleep",
+        )
 
     yield
 
@@ -155,10 +187,16 @@ def saved_failures(kubectl):
 
 
 def nested_approval(kubectl):
-    """Keep a nested graph awaiting approval. Its later steps use a result from before the upgrade."""
+    """Keep a nested graph awaiting approval. Its later steps use a result from before the
+    upgrade.
+    """
 
     def announce(name, text, **fields):
-        return {"name": name, "job": {"queue": "reports", "name": "announce", "data": {"text": text}}, **fields}
+        return {
+            "name": name,
+            "job": {"queue": "reports", "name": "announce", "data": {"text": text}},
+            **fields,
+        }
 
     inner = [
         announce("build", "$(params.service)"),
@@ -170,7 +208,9 @@ def nested_approval(kubectl):
         announce("notify", "done", dependsOn=["release"]),
     ]
     kubectl.apply(
-        resources.resource("FlowTemplate", "inner", {"params": [{"name": "service"}], "steps": inner}),
+        resources.resource(
+            "FlowTemplate", "inner", {"params": [{"name": "service"}], "steps": inner}
+        ),
         resources.resource("FlowTemplate", "outer", {"steps": outer}),
         resources.run("nested", templateRef={"name": "outer"}),
     )
@@ -178,9 +218,20 @@ def nested_approval(kubectl):
     flow_id = kubectl.get("flowrun/nested")["status"]["flowId"]
 
     def awaits_approval(app):
-        root = app.client.call(GetFlowResponse, GetFlowRequest(job_id=flow_id), timeout_s=60).result().root
-        requests = [GetJobRequest(job_id=node.job.job_id) for step in root.children for node in step.children]
-        jobs = [app.client.call(GetJobResponse, request, timeout_s=60).result().job for request in requests]
+        root = (
+            app.client.call(GetFlowResponse, GetFlowRequest(job_id=flow_id), timeout_s=60)
+            .result()
+            .root
+        )
+        requests = [
+            GetJobRequest(job_id=node.job.job_id)
+            for step in root.children
+            for node in step.children
+        ]
+        jobs = [
+            app.client.call(GetJobResponse, request, timeout_s=60).result().job
+            for request in requests
+        ]
         return any(job.wait.reason == WAIT_REASON_APPROVAL for job in jobs)
 
     with pools.connected(kubectl) as app:
@@ -199,14 +250,20 @@ def nested_approval(kubectl):
 def pinned_pipeline(kubectl):
     """Keep a run between two pods, the second of which reads the first one's result.
 
-    Since 0.5, the pods also share a file in a workspace. A run from 0.4 keeps a reference in a pod as text.
+    Since 0.5, the pods also share a file in a workspace. A run from 0.4 keeps a reference in a pod
+    as text.
     """
     has_workspace = release.TAG >= "0.5.0"
 
     def job(command, result, data, env=()):
-        script = f'{command if has_workspace else "true"} && printf "{result}" > /dev/termination-log'
+        script = (
+            f'{command if has_workspace else "true"} && printf "{result}" > /dev/termination-log'
+        )
         container = pools.container(script, env=list(env))
-        return {"data": data, "pod": {"spec": {"containers": [container], "securityContext": {"fsGroup": 1000}}}}
+        return {
+            "data": data,
+            "pod": {"spec": {"containers": [container], "securityContext": {"fsGroup": 1000}}},
+        }
 
     variables = {"DAY": "$(data.day)", "RAW": "$(params.day)", "SOURCE": "$(data.source)"}
     env = [{"name": name, "value": value} for name, value in variables.items()]
@@ -220,7 +277,11 @@ def pinned_pipeline(kubectl):
             "job": job("test -e /workspace/rows", "$DAY $RAW $SOURCE", data, env),
         },
     ]
-    spec = {"updatePolicy": "NewRuns", "params": [{"name": "day", "default": "monday"}], "steps": steps}
+    spec = {
+        "updatePolicy": "NewRuns",
+        "params": [{"name": "day", "default": "monday"}],
+        "steps": steps,
+    }
     spec |= {"workspace": {"size": "100Mi"}} if has_workspace else {}
     kubectl.apply(resources.resource("FlowTemplate", "pipeline", spec))
     kubectl.wait("--for=condition=Ready", "flowtemplate/pipeline")
@@ -229,7 +290,9 @@ def pinned_pipeline(kubectl):
         """Return the ID of a new run, and the name of the pod that has run its first step."""
         flow_id = plugin.anvilmq(kubectl, "flow run pipeline")
         with pools.connected(kubectl) as app:
-            return flow_id, app.handle(plugin.jobs_of(app, flow_id)["extract"].job_id).result_sync(timeout=pools.WAIT)
+            return flow_id, app.handle(plugin.jobs_of(app, flow_id)["extract"].job_id).result_sync(
+                timeout=pools.WAIT
+            )
 
     old_id, old_pod = start_and_extract()
 
@@ -242,9 +305,14 @@ def pinned_pipeline(kubectl):
     new_id, new_pod = start_and_extract()
     plugin.anvilmq(kubectl, f"flow approve {new_id} approve")
     with pools.connected(kubectl) as app:
-        results = [app.handle(flow_id).result_sync(timeout=pools.WAIT) for flow_id in (old_id, new_id)]
+        results = [
+            app.handle(flow_id).result_sync(timeout=pools.WAIT) for flow_id in (old_id, new_id)
+        ]
     old_value = "monday" if has_workspace else "$(params.day)"
-    assert results == [{"load": f"monday {old_value} {old_pod}"}, {"load": f"monday monday {new_pod}"}]
+    assert results == [
+        {"load": f"monday {old_value} {old_pod}"},
+        {"load": f"monday monday {new_pod}"},
+    ]
 
 
 def outdated_run(kubectl):
@@ -252,8 +320,13 @@ def outdated_run(kubectl):
 
     def template(version):
         pod = {"spec": {"containers": [pools.container(f"echo {version} > /dev/termination-log")]}}
-        steps = [{"name": "approve", "signal": {}}, {"name": "deploy", "dependsOn": ["approve"], "job": {"pod": pod}}]
-        return resources.resource("FlowTemplate", "edited", {"updatePolicy": "NewRuns", "steps": steps})
+        steps = [
+            {"name": "approve", "signal": {}},
+            {"name": "deploy", "dependsOn": ["approve"], "job": {"pod": pod}},
+        ]
+        return resources.resource(
+            "FlowTemplate", "edited", {"updatePolicy": "NewRuns", "steps": steps}
+        )
 
     kubectl.apply(template(1), resources.run("outdated", templateRef={"name": "edited"}))
     kubectl.wait("--for=jsonpath={.status.flowId}", "flowrun/outdated")
@@ -270,11 +343,17 @@ def outdated_run(kubectl):
 
 
 def failed_run(kubectl):
-    """A FlowRun that has failed keeps its status and does not run again, until its flow is retried."""
+    """A FlowRun that has failed keeps its status and does not run again, until its flow is
+    retried.
+    """
 
     def outcome():
         status = kubectl.get("flowrun/failed")["status"]
-        return status["flowId"], status["completionTime"], kubectl.condition("flowrun/failed", "Succeeded")
+        return (
+            status["flowId"],
+            status["completionTime"],
+            kubectl.condition("flowrun/failed", "Succeeded"),
+        )
 
     steps = [{"name": "migrate", "job": {"queue": "reports", "name": "migrate", "maxAttempts": 1}}]
     kubectl.apply(
@@ -300,11 +379,17 @@ def failed_run(kubectl):
 
 
 def pending_notice(kubectl):
-    """Keep the notice of a failed run pending, because its receiver is unavailable until after the upgrade."""
+    """Keep the notice of a failed run pending, because its receiver is unavailable until after the
+    upgrade.
+    """
 
     def reports_the_run(requests):
-        changes = [change for request in list(requests) for change in json.loads(request.body)["changes"]]
-        return ("FlowRun", "expired", True) in [(one["kind"], one["name"], one["isProblem"]) for one in changes]
+        changes = [
+            change for request in list(requests) for change in json.loads(request.body)["changes"]
+        ]
+        return ("FlowRun", "expired", True) in [
+            (one["kind"], one["name"], one["isProblem"]) for one in changes
+        ]
 
     steps = [
         {"name": "approve", "signal": {"timeoutSeconds": 1}},
@@ -318,7 +403,11 @@ def pending_notice(kubectl):
             resources.resource("FlowTemplate", "expiring", {"steps": steps}),
             resources.run("expired", templateRef={"name": "expiring"}),
         )
-        wait_until(lambda: reports_the_run(receiver.refused), "the released operator tries to send the notice", 240)
+        wait_until(
+            lambda: reports_the_run(receiver.refused),
+            "the released operator tries to send the notice",
+            240,
+        )
 
         yield
 
@@ -332,7 +421,9 @@ def pending_notice(kubectl):
 
 
 def waiting_runs(kubectl):
-    """Keep one run in its template's only slot, and two in line. They must run in order, and one at a time."""
+    """Keep one run in its template's only slot, and two in line. They must run in order, and one at
+    a time.
+    """
 
     def turn(name, **fields):
         job = {"queue": "reports", "name": "take-turn", "data": {"text": f"$(params.run) {name}"}}
@@ -358,7 +449,8 @@ def waiting_runs(kubectl):
     spec = {"params": [{"name": "run"}], "concurrency": {"limit": 1}, "steps": steps}
     kubectl.apply(resources.resource("FlowTemplate", "serial", spec))
     flow_ids = []
-    # The released operator submits FlowRuns in any order, so each is created when the previous one has its flow.
+    # The released operator submits FlowRuns in any order, so each is created when the previous one
+    # has its flow.
     for name in ("one", "two", "three"):
         kubectl.apply(resources.run(name, templateRef={"name": "serial"}, params={"run": name}))
         flow_ids.append(file_pipeline.flow_id(kubectl, name))
@@ -377,25 +469,42 @@ def waiting_runs(kubectl):
             app.handle(flow_id).result_sync(timeout=pools.WAIT)
     # A step can run twice in a row, because delivery is at least once.
     turns = [line for line, _ in itertools.groupby(logged(kubectl, "turn"))]
-    assert turns == ["one begins", "one ends", "two begins", "two ends", "three begins", "three ends"]
+    assert turns == [
+        "one begins",
+        "one ends",
+        "two begins",
+        "two ends",
+        "three begins",
+        "three ends",
+    ]
 
 
 def held_job(kubectl):
-    """A strict job that the released worker holds stays held, and finishes its only attempt on a fixed worker."""
+    """A strict job that the released worker holds stays held, and finishes its only attempt on a
+    fixed worker.
+    """
 
     def if_held():
-        """Return the job if it is held. Its attempt must come from this read, because it may start again at once."""
+        """Return the job if it is held. Its attempt must come from this read, because it may start
+        again at once.
+        """
         job = pools.stored(app, refund)
-        is_held = job.state == JOB_STATE_DELAYED and "failed before it reached 'reserve'" in job.blocked.message
+        is_held = (
+            job.state == JOB_STATE_DELAYED
+            and "failed before it reached 'reserve'" in job.blocked.message
+        )
         return job if is_held else None
 
     def promote():
-        with suppress(errors.FailedPrecondition):  # A held job also starts by itself from time to time.
+        # A held job also starts by itself from time to time.
+        with suppress(errors.FailedPrecondition):
             refund.promote_sync()
 
     with pools.connected(kubectl) as app:
         refund = app.ref("reports", "refund").add_sync(None, max_attempts=1)
-        wait_until(lambda: pools.stored(app, refund).state == JOB_STATE_DELAYED, "the refund sleeps")
+        wait_until(
+            lambda: pools.stored(app, refund).state == JOB_STATE_DELAYED, "the refund sleeps"
+        )
         kubectl("exec", examples.WORKER, "--", "touch", "/tmp/broken")
         refund.promote_sync()
         attempt = wait_until(if_held, "the refund is held").attempt
@@ -405,7 +514,10 @@ def held_job(kubectl):
         wait_until(if_held, "the refund is still held")
         holds = len(logged(kubectl, "breaking"))
         promote()
-        wait_until(lambda: len(logged(kubectl, "breaking")) > holds, "the released worker tries the refund again")
+        wait_until(
+            lambda: len(logged(kubectl, "breaking")) > holds,
+            "the released worker tries the refund again",
+        )
         assert wait_until(if_held, "the refund is held again").attempt == attempt
         assert logged(kubectl, "reserving") == [refund.id]
 
@@ -417,7 +529,9 @@ def held_job(kubectl):
 
 
 def celery_worker(name, filename):
-    """Return the manifests of a released Celery worker that has one process and is never restarted."""
+    """Return the manifests of a released Celery worker that has one process and is never
+    restarted.
+    """
     code, deployment = examples.worker(load.CODE.with_name(filename).read_text(encoding="utf-8"))
     spec = deployment["spec"]["template"]["spec"] | {"restartPolicy": "Never"}
     code["metadata"]["name"] = spec["volumes"][-1]["configMap"]["name"] = name
@@ -436,7 +550,9 @@ def running_celery_task(kubectl):
         return kubectl("exec", "pod/celery", "--", *command).splitlines()
 
     def completed():
-        return json.loads(anvilmq(kubectl, "job", "list", "--queue=celery", "--state=completed", "--output=json"))
+        return json.loads(
+            anvilmq(kubectl, "job", "list", "--queue=celery", "--state=completed", "--output=json")
+        )
 
     tasks = ["running", "queued"]
     kubectl.apply(*celery_worker("celery", "celery_tasks.py"))
@@ -448,21 +564,28 @@ def running_celery_task(kubectl):
 
     assert in_pod("cat", "/tmp/starts") == ["running"]
     in_pod("touch", "/tmp/finish")
-    assert in_pod("python", "-m", "shop.reports", "results", *tasks) == ["exported running", "exported queued"]
-    wait_until(lambda: len(completed()["items"]) == len(tasks), "the broker has recorded both results")
+    assert in_pod("python", "-m", "shop.reports", "results", *tasks) == [
+        "exported running",
+        "exported queued",
+    ]
+    wait_until(
+        lambda: len(completed()["items"]) == len(tasks), "the broker has recorded both results"
+    )
     assert in_pod("cat", "/tmp/starts") == tasks
 
 
 def celery_schedule(kubectl):
-    """Keep an entry of `beat_schedule` firing on a released worker. Each of its ticks must call the task."""
+    """Keep an entry of `beat_schedule` firing on a released worker. Each of its ticks must call the
+    task.
+    """
 
     def calls():
         return set(kubectl("exec", "pod/reminders", "--", "cat", "/tmp/calls").split())
 
     def jobs():
-        return json.loads(anvilmq(kubectl, "job", "list", "--queue=reminders", "--limit=1000", "--output=json"))[
-            "items"
-        ]
+        return json.loads(
+            anvilmq(kubectl, "job", "list", "--queue=reminders", "--limit=1000", "--output=json")
+        )["items"]
 
     kubectl.apply(*celery_worker("reminders", "celery_schedule.py"))
     kubectl.wait("--for=condition=Ready", "pod/reminders")
@@ -471,9 +594,17 @@ def celery_schedule(kubectl):
     yield
 
     before = calls()
-    wait_until(lambda: len(calls() - before) >= 2, "the schedule calls its task after the upgrade", 240)
+    wait_until(
+        lambda: len(calls() - before) >= 2, "the schedule calls its task after the upgrade", 240
+    )
     plugin.anvilmq(kubectl, "schedule suspend celery.shop:remind")
-    wait_until(lambda: {job["state"] for job in jobs()} == {"JOB_STATE_COMPLETED"}, "every job has completed", 240)
+    wait_until(
+        lambda: {job["state"] for job in jobs()} == {"JOB_STATE_COMPLETED"},
+        "every job has completed",
+        240,
+    )
     ticks = [job for job in jobs() if int(job.get("tickAtMs", 0))]
     # A tick can run twice, because delivery is at least once.
-    wait_until(lambda: len(calls()) >= len(ticks) >= 3, f"each of {len(ticks)} ticks has called the task")
+    wait_until(
+        lambda: len(calls()) >= len(ticks) >= 3, f"each of {len(ticks)} ticks has called the task"
+    )

@@ -1,4 +1,5 @@
-"""On a broker of version 0.4.0, each field and command of 0.5.0 either works or says that it needs a newer broker.
+"""On a broker of version 0.4.0, each field and command of 0.5.0 either works or says that it needs
+a newer broker.
 
 Run this with `make thorough PART=upgrades`.
 """
@@ -24,7 +25,10 @@ old_image, old = released_broker.old_image, released_broker.old
 
 def test_manifests_use_every_new_field_and_every_new_value_of_a_released_field():
     new = manifests.new_fields(manifests.baseline("0bd1a236"), manifests.baseline("63bc88ad"))
-    assert {"Broker/v1alpha1.spec.backup.restoreHold", "FlowTemplate/v1alpha1.spec.workspace.size"} <= new
+    assert {
+        "Broker/v1alpha1.spec.backup.restoreHold",
+        "FlowTemplate/v1alpha1.spec.workspace.size",
+    } <= new
     assert sorted(new - manifests.used_fields(fields.ALL)) == []
 
 
@@ -42,7 +46,10 @@ def test_refused_fields_name_the_broker_and_become_ready_when_it_is_unpinned(old
     for name in names:
         kubectl.wait_for_reason(name, "BrokerTooOld")
         assert "set a newer spec.image" in kubectl.condition(name)["message"]
-    wait_until(lambda: "needs a newer broker" in json.dumps(kubectl.get("flowrun/version")), "the run gives the cause")
+    wait_until(
+        lambda: "needs a newer broker" in json.dumps(kubectl.get("flowrun/version")),
+        "the run gives the cause",
+    )
     assert kubectl.get(POD)["metadata"]["uid"] == uid
 
     kubectl.apply(holding)
@@ -58,7 +65,10 @@ def test_workspace_pod_defaults_and_references_work(old):
     selector = f"anvilmq.io/workspace={flow_id}"
     wait_until(lambda: old.list("pvc", selector), "the run has a claim", 240)
     (claim,) = (item["spec"] for item in old.list("pvc", selector))
-    assert (claim["resources"]["requests"]["storage"], claim["accessModes"]) == ("7Mi", ["ReadWriteMany"])
+    assert (claim["resources"]["requests"]["storage"], claim["accessModes"]) == (
+        "7Mi",
+        ["ReadWriteMany"],
+    )
     with pools.connected(old) as app:
         assert app.handle(flow_id).result_sync(timeout=pools.WAIT)["read"].split() == [
             "a",
@@ -77,14 +87,22 @@ def test_result_from_and_the_trigger_annotation_work_on_a_scheduler(old):
     old("annotate", name, f"anvilmq.io/trigger={old.get(name)['metadata']['uid']}/first")
     old.wait("--for=jsonpath={.status.trigger.jobId}", name)
     with pools.connected(old) as app:
-        assert app.handle(old.get(name)["status"]["trigger"]["jobId"]).result_sync(timeout=pools.WAIT) == "done"
+        assert (
+            app.handle(old.get(name)["status"]["trigger"]["jobId"]).result_sync(timeout=pools.WAIT)
+            == "done"
+        )
 
 
 def test_result_from_works_on_a_pool_and_an_unavailable_result_fails_its_reader(old):
     reader = {"queue": "lines", "name": "json", "data": {"value": "$(steps.first.result)"}}
-    steps = {"name": "first", "job": {"queue": "lines", "name": "invalid"}}, {"name": "reader", "job": reader}
+    steps = (
+        {"name": "first", "job": {"queue": "lines", "name": "invalid"}},
+        {"name": "reader", "job": reader},
+    )
     old.apply(
-        fields.POOL, manifests.template("reader", *steps), resources.run("reader", templateRef={"name": "reader"})
+        fields.POOL,
+        manifests.template("reader", *steps),
+        resources.run("reader", templateRef={"name": "reader"}),
     )
     with pools.connected(old) as app:
         assert app.ref("lines", "json").add_sync(None).result_sync(timeout=pools.WAIT) == [7]
@@ -105,25 +123,39 @@ def test_cancel_and_wait_keeps_the_run_until_its_clean_up_has_finished(old):
     wait_until(lambda: old.list("pods", selector), "the clean-up has a pod", 240)
     pod = f"pod/{old.list('pods', selector)[0]['metadata']['name']}"
     old.wait("--for=condition=Ready", pod)
-    assert "waiting for the flow's clean-up" in old.condition("flowrun/cleanup", "Reconciling")["message"]
+    assert (
+        "waiting for the flow's clean-up"
+        in old.condition("flowrun/cleanup", "Reconciling")["message"]
+    )
     old.exec(pod, "touch", "/tmp/finish")
     old.wait("--for=delete", "flowrun/cleanup")
 
 
 def test_new_commands_work_or_name_the_broker(old):
-    step = {"name": "load", "job": {"pod": manifests.pod("echo no such file; exit 1"), "maxAttempts": 1}}
-    old.apply(manifests.template("broken", step), resources.run("broken", templateRef={"name": "broken"}))
+    step = {
+        "name": "load",
+        "job": {"pod": manifests.pod("echo no such file; exit 1"), "maxAttempts": 1},
+    }
+    old.apply(
+        manifests.template("broken", step), resources.run("broken", templateRef={"name": "broken"})
+    )
     old.wait_for_reason("flowrun/broken", "Failed", type="Succeeded")
     for flags in ("--failed", "--follow"):
-        assert re.search(r"(?m)^load .*no such file$", plugin.anvilmq(old, f"flow logs broken {flags}"))
+        assert re.search(
+            r"(?m)^load .*no such file$", plugin.anvilmq(old, f"flow logs broken {flags}")
+        )
     flow_id = file_pipeline.flow_id(old, "broken")
     assert flow_id in plugin.anvilmq(old, "flow list")
     assert "0.4.0" in plugin.anvilmq(old, "doctor")
-    assert "needs a newer broker than 0.4.0" in plugin.run(old, "admin resume --timeout 60s", code=4)
+    assert "needs a newer broker than 0.4.0" in plugin.run(
+        old, "admin resume --timeout 60s", code=4
+    )
 
     with plugin.start(old, "job retry --queue flowtemplate-broken --yes --timeout 60s") as process:
         out, err = process.communicate()
     assert process.returncode == 0, out + err
     assert "this broker is too old to skip" in err, out + err
     with pools.connected(old) as app:
-        wait_until(lambda: plugin.jobs_of(app, flow_id)["load"].starts == 2, "the step runs again", 240)
+        wait_until(
+            lambda: plugin.jobs_of(app, flow_id)["load"].starts == 2, "the step runs again", 240
+        )

@@ -1,7 +1,8 @@
-"""On a broker of version 0.5.0, each field of 0.6.0 either works or says that it needs a newer broker.
+"""On a broker of version 0.5.0, each field of 0.6.0 either works or says that it needs a newer
+broker.
 
-Run this with `make thorough PART=upgrades`. tests/e2e/processes/test_broker_0_5.py covers the commands and the HTTP
-API, and checks that the manifests use every new field.
+Run this with `make thorough PART=upgrades`. tests/e2e/processes/test_broker_0_5.py covers the
+commands and the HTTP API, and checks that the manifests use every new field.
 """
 
 import json
@@ -34,7 +35,10 @@ def test_refused_fields_name_the_broker_and_become_ready_when_it_is_unpinned(old
         assert "set a newer spec.image" in kubectl.condition(name)["message"]
     for field in fields.REFUSED_DASHBOARDS:
         kubectl.apply(fields.dashboard(field, image=old_image))
-        wait_until(lambda field=field: f"spec.dashboard.{field}" in stall()["message"], f"the Broker names {field}")
+        wait_until(
+            lambda field=field: f"spec.dashboard.{field}" in stall()["message"],
+            f"the Broker names {field}",
+        )
         assert stall()["reason"] == "BrokerTooOld"
     assert kubectl.get(POD)["metadata"]["uid"] == uid
 
@@ -49,22 +53,37 @@ def test_private_workspaces_result_fields_and_chosen_names_work(old):
     flow_id = file_pipeline.flow_id(old, "week")
     with pools.connected(old) as app:
         assert app.handle(flow_id).result_sync(timeout=pools.WAIT) == fields.PIPELINE_RESULT
-        assert app.handle(plugin.jobs_of(app, flow_id)["report"].job_id).result_sync(timeout=pools.WAIT) == {"rows": 2}
+        assert app.handle(plugin.jobs_of(app, flow_id)["report"].job_id).result_sync(
+            timeout=pools.WAIT
+        ) == {"rows": 2}
     old.wait("--for=condition=Succeeded", "flowrun/week")
-    wait_until(lambda: not old.list("pvc", "anvilmq.io/workspace"), "the workspaces are deleted", 240)
-    assert "needs a newer broker than 0.5.0" in plugin.run(old, "flow retry week --done chosen --timeout 60s", code=4)
+    wait_until(
+        lambda: not old.list("pvc", "anvilmq.io/workspace"), "the workspaces are deleted", 240
+    )
+    assert "needs a newer broker than 0.5.0" in plugin.run(
+        old, "flow retry week --done chosen --timeout 60s", code=4
+    )
 
 
 def test_secret_urls_and_result_fields_work_in_each_kind_of_handler(old):
     with Receiver() as receiver:
         url = f"http://{receiver.expose(old, 'hook')}:{receiver.port}/secret"
-        secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "hook"}, "stringData": {"url": url}}
-        old.apply(secret, *fields.HANDLERS, resources.run("announce", templateRef={"name": "announce"}))
+        secret = {
+            "apiVersion": "v1",
+            "kind": "Secret",
+            "metadata": {"name": "hook"},
+            "stringData": {"url": url},
+        }
+        old.apply(
+            secret, *fields.HANDLERS, resources.run("announce", templateRef={"name": "announce"})
+        )
         old.wait("--for=condition=Ready", "jobscheduler/post", "jobscheduler/version")
         with pools.connected(old) as app:
             posts = app.trigger_sync("post"), app.ref("tools", "post").add_sync({"from": "pool"})
             versions = app.trigger_sync("version"), app.ref("tools", "version").add_sync(None)
-            assert [job.result_sync(timeout=pools.WAIT) for job in versions] == [{"version": "1.10"}] * 2
+            assert [job.result_sync(timeout=pools.WAIT) for job in versions] == [
+                {"version": "1.10"}
+            ] * 2
             for job in posts:
                 job.result_sync(timeout=pools.WAIT)
         old.wait("--for=condition=Succeeded", "flowrun/announce")

@@ -1,8 +1,9 @@
-"""On a broker of version 0.6.0, each feature of 0.7.0 either works or says that it needs a newer broker.
+"""On a broker of version 0.6.0, each feature of 0.7.0 either works or says that it needs a newer
+broker.
 
-Run this with `make thorough PART=upgrades`. No resource has a new field in its spec, so these tests cover the commands
-and the changes to the operator and the runner. tests/e2e/processes/test_broker_0_6.py covers the SDK, the
-dashboard, notices and the HTTP API.
+Run this with `make thorough PART=upgrades`. No resource has a new field in its spec, so these tests
+cover the commands and the changes to the operator and the runner.
+tests/e2e/processes/test_broker_0_6.py covers the SDK, the dashboard, notices and the HTTP API.
 """
 
 import pytest
@@ -26,7 +27,9 @@ def start_run(kubectl, name, template):
 def test_commands_name_the_broker_and_work_when_it_is_unpinned(old_image, kubectl):
     released_broker.start(kubectl, old_image)
     failing = {"pod": manifests.pod("exit 1"), "maxAttempts": 1}
-    kubectl.apply(manifests.template("broken", {"name": "a", "job": failing}, {"name": "b", "job": failing}))
+    kubectl.apply(
+        manifests.template("broken", {"name": "a", "job": failing}, {"name": "b", "job": failing})
+    )
     start_run(kubectl, "broken", "broken")
     kubectl.wait_for_reason("flowrun/broken", "Failed", type="Succeeded")
     commands = (
@@ -35,7 +38,9 @@ def test_commands_name_the_broker_and_work_when_it_is_unpinned(old_image, kubect
         "flow run broken --at 2030-12-24 --time-zone Europe/Berlin",
     )
     for command in commands:
-        assert f"needs a newer broker than {release.TAG}" in plugin.run(kubectl, f"{command} --timeout 60s", code=4)
+        assert f"needs a newer broker than {release.TAG}" in plugin.run(
+            kubectl, f"{command} --timeout 60s", code=4
+        )
     assert "notices of failed backfills" in plugin.anvilmq(kubectl, "doctor")
 
     kubectl.apply(resources.broker())
@@ -52,27 +57,41 @@ def test_waiting_run_names_the_holder_of_its_slot(old):
     start_run(old, "holder", "serial")
     start_run(old, "waiter", "serial")
     wait_until(
-        lambda: "FlowRun holder" in old.condition("flowrun/waiter", "Succeeded")["message"], "the run names the holder"
+        lambda: "FlowRun holder" in old.condition("flowrun/waiter", "Succeeded")["message"],
+        "the run names the holder",
     )
 
 
 def test_step_starts_only_after_the_pod_of_its_dependency_has_stopped(old):
-    slow_to_stop = manifests.pod(f"trap 'sleep {STOP_S}; exit 1' TERM; while true; do sleep 1; done")
+    slow_to_stop = manifests.pod(
+        f"trap 'sleep {STOP_S}; exit 1' TERM; while true; do sleep 1; done"
+    )
     slow_to_stop["spec"]["terminationGracePeriodSeconds"] = 3 * STOP_S
     migrate = {"name": "migrate", "job": {"pod": slow_to_stop, "maxAttempts": 1}}
     waiting = manifests.pod("while true; do sleep 1; done")
-    restore = {"name": "restore", "dependsOn": ["migrate"], "runIf": "Finished", "job": {"pod": waiting}}
+    restore = {
+        "name": "restore",
+        "dependsOn": ["migrate"],
+        "runIf": "Finished",
+        "job": {"pod": waiting},
+    }
     old.apply(manifests.template("ordered", migrate, restore))
     flow_id = start_run(old, "ordered", "ordered")
 
     def running_pods(step):
-        return [pod for pod in old.list("pods", f"anvilmq.io/step={step}") if pod["status"]["phase"] == "Running"]
+        return [
+            pod
+            for pod in old.list("pods", f"anvilmq.io/step={step}")
+            if pod["status"]["phase"] == "Running"
+        ]
 
     wait_until(lambda: running_pods("migrate"), "the first step is running", 240)
     with pools.connected(old) as app:
         job_id = plugin.jobs_of(app, flow_id)["migrate"].job_id
         app.handle(job_id).cancel_sync()
-    wait_until(lambda: old.list("pods", "anvilmq.io/step=restore"), "the second step has a pod", 240)
+    wait_until(
+        lambda: old.list("pods", "anvilmq.io/step=restore"), "the second step has a pod", 240
+    )
     assert running_pods("migrate") == []
 
 

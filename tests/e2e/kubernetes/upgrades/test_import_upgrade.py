@@ -39,20 +39,31 @@ def released_chart(cluster, checkout):
 def test_imported_namespace_keeps_running_and_can_be_imported_again(released_chart, kubectl):
     cronjobs = [
         twins.cronjob("long", "until [ -e /tmp/finish ]; do sleep 1; done"),
-        twins.cronjob("short", "echo old", spec={"suspend": False, "successfulJobsHistoryLimit": 50}),
+        twins.cronjob(
+            "short", "echo old", spec={"suspend": False, "successfulJobsHistoryLimit": 50}
+        ),
     ]
     old_cli = ("exec", "--stdin", chart.OPERATOR, "--", "anvilmq", "import", "cronjobs")
-    kubectl("apply", "-f", "-", stdin=Kubectl(chart.NAMESPACE)(*old_cli, stdin=json.dumps(cronjobs)))
+    kubectl(
+        "apply", "-f", "-", stdin=Kubectl(chart.NAMESPACE)(*old_cli, stdin=json.dumps(cronjobs))
+    )
     with pools.connected(kubectl) as app:
 
         def completed():
-            return {job.id for job in app.ref("cronjob-short", "short").jobs_sync(states=["completed"])}
+            return {
+                job.id for job in app.ref("cronjob-short", "short").jobs_sync(states=["completed"])
+            }
 
         def wait_for_another_run(description):
             before = completed()
             wait_until(lambda: completed() > before, description, 240)
 
-        kubectl.wait("--for=condition=Ready", "workerpool/cronjobs", "jobschedulers/long", "jobschedulers/short")
+        kubectl.wait(
+            "--for=condition=Ready",
+            "workerpool/cronjobs",
+            "jobschedulers/long",
+            "jobschedulers/short",
+        )
         running = app.trigger_sync("long")
         wait_for_another_run("the released version runs the schedule")
         (pod,) = kubectl.list("pods", "twin=long")
@@ -61,11 +72,16 @@ def test_imported_namespace_keeps_running_and_can_be_imported_again(released_cha
         chart.install()
         kubectl.wait(f"--for=jsonpath={{.status.image}}={images.IMAGE}", "broker/default")
         kubectl.wait_for_rollout("statefulset/anvilmq")
-        wait_until(lambda: pools.stored(app, running).starts > 1, "the new runner adopts the pod", 240)
+        wait_until(
+            lambda: pools.stored(app, running).starts > 1, "the new runner adopts the pod", 240
+        )
         wait_for_another_run("the schedule runs after the upgrade")
         stray = app.ref("cronjob-short", "long").add_sync(None)
         wait_until(
-            lambda: any("no handler" in item.error.message for item in pools.stored(app, stray).attempts), "a release"
+            lambda: any(
+                "no handler" in item.error.message for item in pools.stored(app, stray).attempts
+            ),
+            "a release",
         )
         stray.cancel_sync()
 
@@ -74,6 +90,8 @@ def test_imported_namespace_keeps_running_and_can_be_imported_again(released_cha
         wait_for_another_run("the schedule runs after the second import")
         kubectl.exec(f"pod/{pod['metadata']['name']}", "touch", "/tmp/finish")
         running.result_sync(timeout=pools.WAIT)
-        assert [item["metadata"]["uid"] for item in kubectl.list("pods", "twin=long")] == [pod["metadata"]["uid"]]
+        assert [item["metadata"]["uid"] for item in kubectl.list("pods", "twin=long")] == [
+            pod["metadata"]["uid"]
+        ]
         assert (pools.stored(app, running).attempt, history <= completed()) == (1, True)
         assert not app.ref("cronjob-short", "short").jobs_sync(states=["failed"])

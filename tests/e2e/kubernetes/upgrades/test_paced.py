@@ -34,7 +34,9 @@ def image_flag(image):
 
 def having(teams, image):
     """Return the namespaces whose StatefulSet has this image, from a single list."""
-    workloads = Kubectl()("get", "statefulsets", "--all-namespaces", "--no-headers", "--output=wide").splitlines()
+    workloads = Kubectl()(
+        "get", "statefulsets", "--all-namespaces", "--no-headers", "--output=wide"
+    ).splitlines()
     namespaces = {line.split()[0] for line in workloads if line.split()[-1] == image}
     return [team for team in teams if team.namespace in namespaces]
 
@@ -53,7 +55,9 @@ def wait_for_success_after(team, time):
     def last_success():
         return team.get(SCHEDULER).get("status", {}).get("lastSuccessfulTime", "")
 
-    wait_until(lambda: last_success() > time, f"a scheduled pod completes in {team.namespace}", WAIT_S)
+    wait_until(
+        lambda: last_success() > time, f"a scheduled pod completes in {team.namespace}", WAIT_S
+    )
 
 
 def wait_for_turn(team, image):
@@ -71,7 +75,10 @@ def test_crashing_image_stops_one_broker_and_a_good_one_reaches_all(cluster, pyt
         teams = [namespaces.enter_context(temporary_namespace(pytestconfig)) for _ in range(6)]
         job = {"pod": {"spec": {"containers": [pools.container("true")]}}}
         for team in teams:
-            team.apply(resources.broker(), resources.scheduler(schedule=None, everySeconds=30, jobTemplate=job))
+            team.apply(
+                resources.broker(),
+                resources.scheduler(schedule=None, everySeconds=30, jobTemplate=job),
+            )
         for team in teams:
             team.wait("--for=condition=Ready", BROKER, SCHEDULER, timeout=WAIT_S)
         original_ids = dict(zip(teams, pod_ids(teams), strict=True))
@@ -98,11 +105,17 @@ def test_crashing_image_stops_one_broker_and_a_good_one_reaches_all(cluster, pyt
         progress("Upgrading to a good image")
         generations = [team.get(STATEFULSET)["metadata"]["generation"] for team in teams]
         with chart.upgraded(image_flag(images.UPGRADE_IMAGE), "--set=maxConcurrentUpgrades=2"):
-            wait_until(lambda: len(having(teams, images.UPGRADE_IMAGE)) >= 2, "the first turn has succeeded", WAIT_S)
+            wait_until(
+                lambda: len(having(teams, images.UPGRADE_IMAGE)) >= 2,
+                "the first turn has succeeded",
+                WAIT_S,
+            )
             selector = f"--selector={chart.OPERATOR_SELECTOR}"
             Kubectl(chart.NAMESPACE)("delete", "pod", selector, "--force", "--grace-period=0")
             assert len(having(teams, images.UPGRADE_IMAGE)) < len(teams)
             for team in teams:
                 wait_for_turn(team, images.UPGRADE_IMAGE)
-            assert [team.get(STATEFULSET)["metadata"]["generation"] - 1 for team in teams] == generations
+            assert [
+                team.get(STATEFULSET)["metadata"]["generation"] - 1 for team in teams
+            ] == generations
             namespaces.close()  # Otherwise, restoring the chart would upgrade them again.

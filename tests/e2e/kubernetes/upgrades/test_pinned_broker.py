@@ -25,7 +25,9 @@ def test_upgrade_loses_nothing_and_does_not_restart_a_pinned_broker(released_cha
     kubectl.wait_for_reason(BROKER, "Pinned", type="UpToDate")
     assert kubectl.get(POD)["metadata"]["uid"] == uid
     if release.TAG == "0.6.0":
-        wait_until(lambda: warns_of_missing_notices(kubectl), "the scheduler warns of the missing notices")
+        wait_until(
+            lambda: warns_of_missing_notices(kubectl), "the scheduler warns of the missing notices"
+        )
 
     # The chart can pin every broker instead.
     procedure.upgrade_chart("--reset-then-reuse-values", f"--set=brokerImage.tag={release.TAG}")

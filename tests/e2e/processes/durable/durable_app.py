@@ -1,4 +1,6 @@
-"""Durable handlers that record each execution and each acknowledged result of their steps in a shared file."""
+"""Durable handlers that record each execution and each acknowledged result of their steps in a
+shared file.
+"""
 
 import os
 import uuid

@@ -1,4 +1,6 @@
-"""Each run of a graph cleans up exactly once, even if the broker is killed. ANVILMQ_TEST_KILLS sets the number of kills."""
+"""Each run of a graph cleans up exactly once, even if the broker is killed. ANVILMQ_TEST_KILLS sets
+the number of kills.
+"""
 
 import asyncio
 import itertools
@@ -36,7 +38,10 @@ async def test_every_run_cleans_up_once_across_kills(broker):
 
     async def run(ending):
         while not stopping.is_set():
-            graph = Graph(idempotency_key=str(next(numbers)), timeout="100ms" if ending == "time_out" else None)
+            graph = Graph(
+                idempotency_key=str(next(numbers)),
+                timeout="100ms" if ending == "time_out" else None,
+            )
             graph.step("inner", Template("inner", {"ending": ending}))
             if ending in ("cancel", "time_out"):
                 graph.signal("never")

@@ -82,4 +82,9 @@ async def test_isolated_handlers_keep_their_path_across_a_crash_and_compensate(b
                 await handle.cancel()
                 with pytest.raises(errors.JobCancelled):
                     await handle.result()
-                assert journal.read_text().splitlines() == [*["charge in start 1"] * 3, "crash", "hold visa", "release"]
+                assert journal.read_text().splitlines() == [
+                    *["charge in start 1"] * 3,
+                    "crash",
+                    "hold visa",
+                    "release",
+                ]

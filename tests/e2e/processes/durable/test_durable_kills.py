@@ -1,4 +1,5 @@
-"""Killing the broker and its workers never repeats a saved step, and never loses a signal or a wake-up.
+"""Killing the broker and its workers never repeats a saved step, and never loses a signal or a
+wake-up.
 
 Set ANVILMQ_TEST_KILLS to change the number of kills.
 """
@@ -35,13 +36,21 @@ class Load:
     async def run(self, name):
         while not self.stopping:
             key = str(self._rng.getrandbits(64))
-            handle = await insist(self._app.ref("q", name).add, None, lease="1s", max_stalled=100, idempotency_key=key)
+            handle = await insist(
+                self._app.ref("q", name).add, None, lease="1s", max_stalled=100, idempotency_key=key
+            )
             wait = await self._first_wait(handle)
             if wait.status == "pending":
-                await asyncio.sleep((wait.due_at - datetime.now(UTC)).total_seconds() + self._rng.uniform(-0.03, 0.02))
+                await asyncio.sleep(
+                    (wait.due_at - datetime.now(UTC)).total_seconds()
+                    + self._rng.uniform(-0.03, 0.02)
+                )
             sent = await insist(handle.signal, "race", "in time")
             await insist(handle.signal, "go", handle.id)
-            assert await handle.result(timeout="120s") == [None if sent.late else "in time", handle.id]
+            assert await handle.result(timeout="120s") == [
+                None if sent.late else "in time",
+                handle.id,
+            ]
             self.outcomes[name, sent.late] += 1
 
     async def progress(self):
@@ -57,7 +66,9 @@ class Load:
 
 
 def violations(journal):
-    """List the steps that ran in a later start than the one that saved them, or that returned different values."""
+    """List the steps that ran in a later start than the one that saved them, or that returned
+    different values.
+    """
     runs, saves = defaultdict(list), defaultdict(list)
     for line in journal.splitlines():
         event, step, start, value = line.split(maxsplit=3)
@@ -66,7 +77,8 @@ def violations(journal):
     return [
         (step, runs[step], saved)
         for step, saved in saves.items()
-        if len({value for _, value in saved}) > 1 or any(start > min(saved)[0] for start, _ in runs[step])
+        if len({value for _, value in saved}) > 1
+        or any(start > min(saved)[0] for start, _ in runs[step])
     ]
 
 
@@ -76,7 +88,9 @@ def violations(journal):
 async def test_workflows_survive_kills(broker, tmp_path):
     def start_worker(index):
         flags = ("--concurrency", "2")
-        return stack.enter_context(WorkerProcess(broker, tmp_path / f"worker-{index}", "q", shop=APP, flags=flags))
+        return stack.enter_context(
+            WorkerProcess(broker, tmp_path / f"worker-{index}", "q", shop=APP, flags=flags)
+        )
 
     broker.start()
     rng = random.Random(0)
@@ -99,6 +113,8 @@ async def test_workflows_survive_kills(broker, tmp_path):
                     workers[victim].process.kill()
                     workers[victim] = start_worker(victim)
             load.stopping = True
-    print(f"{KILLS} kills; workflows by handler and by whether the signal was late: {dict(load.outcomes)}")
+    print(
+        f"{KILLS} kills; workflows by handler and by whether the signal was late: {dict(load.outcomes)}"
+    )
     assert violations((tmp_path / "journal").read_text()) == []
     assert {name for name, _ in load.outcomes} == {"in_loop", "in_child_process"}

@@ -1,6 +1,7 @@
 """Killing the broker and its worker never loses, repeats or reorders a message.
 
-Set ANVILMQ_TEST_KILLS to change the number of kills, and ANVILMQ_TEST_DATABASES=postgres to use PostgreSQL.
+Set ANVILMQ_TEST_KILLS to change the number of kills, and ANVILMQ_TEST_DATABASES=postgres to use
+PostgreSQL.
 """
 
 import asyncio
@@ -56,7 +57,11 @@ class Senders:
 
     async def run(self):
         while not self.stopping:
-            options = {"lease": "1s", "max_stalled": 100, "idempotency_key": str(self._rng.getrandbits(64))}
+            options = {
+                "lease": "1s",
+                "max_stalled": 100,
+                "idempotency_key": str(self._rng.getrandbits(64)),
+            }
             handle = await insist(self._consume.add, MESSAGES, **options)
             for number in range(MESSAGES):
                 for _ in range(self._rng.choice([1, 1, 2])):
@@ -81,7 +86,9 @@ async def test_each_message_is_consumed_once_and_in_order_across_kills(tmp_path)
         return len(seen)
 
     async def wait_for_progress():
-        """Wait until more waits have ended, so that a slow machine does more than replay between kills."""
+        """Wait until more waits have ended, so that a slow machine does more than replay between
+        kills.
+        """
         target = read_journal() + JOBS
         await until(read_journal, lambda count: count >= target, timeout=240)
 
@@ -101,7 +108,9 @@ async def test_each_message_is_consumed_once_and_in_order_across_kills(tmp_path)
             senders = Senders(app)
             for _ in range(JOBS):
                 group.create_task(senders.run())
-            for victim in itertools.islice(itertools.cycle(["worker", "engine", "worker", "engine", "broker"]), KILLS):
+            for victim in itertools.islice(
+                itertools.cycle(["worker", "engine", "worker", "engine", "broker"]), KILLS
+            ):
                 await wait_for_progress()
                 await asyncio.sleep(rng.uniform(0, 0.2))
                 if victim == "broker":

@@ -1,4 +1,6 @@
-"""A failure inside a step looks like the same failure in a plain handler, to everyone who can observe it."""
+"""A failure inside a step looks like the same failure in a plain handler, to everyone who can
+observe it.
+"""
 
 import json
 import re
@@ -80,27 +82,44 @@ JOBS = [
 
 
 async def observe(app, broker, http, queue, handles):
-    """Wait until every job has stopped, and return what the handlers, clients, alerts and dashboard have seen."""
+    """Wait until every job has stopped, and return what the handlers, clients, alerts and dashboard
+    have seen.
+    """
     jobs = []
     for handle in handles:
         info = await until(handle.info, lambda info: info.state in ("delayed", "failed"))
         journal = (broker.directory / handle.id).read_text().splitlines()
-        history = [(attempt.outcome, attempt.error.type, attempt.error.message) for attempt in info.attempts]
+        history = [
+            (attempt.outcome, attempt.error.type, attempt.error.message)
+            for attempt in info.attempts
+        ]
         jobs.append((info.state, info.finish_reason, history, list(map(json.loads, journal))))
     failures = sum(len(history) for _, _, history, _ in jobs)
     await until(
-        lambda: re.search(rf'attempts_total{{outcome="failed",queue="{queue}"}} {failures}\b', broker.get("/metrics")),
+        lambda: re.search(
+            rf'attempts_total{{outcome="failed",queue="{queue}"}} {failures}\b',
+            broker.get("/metrics"),
+        ),
         interval=0.2,
     )
     events = []
     async with app.events(queues=[queue], kinds=["retrying", "failed"], cursor="oldest") as stream:
         async for event in stream:
-            events.append((event.name, event.kind, event.error_type, event.error_message, bool(event.due_at)))
+            events.append(
+                (event.name, event.kind, event.error_type, event.error_message, bool(event.due_at))
+            )
             if len(events) == failures:
                 break
-    groups = sorted((group.failed, group.retrying) for group in await app.queue(queue).error_groups())
+    groups = sorted(
+        (group.failed, group.retrying) for group in await app.queue(queue).error_groups()
+    )
     page = text_of(await http.get("/jobs", params={"queue": queue, "state": "delayed"}))
-    return {"jobs": jobs, "events": sorted(events), "groups": groups, "dashboard": page.count("refused")}
+    return {
+        "jobs": jobs,
+        "events": sorted(events),
+        "groups": groups,
+        "dashboard": page.count("refused"),
+    }
 
 
 def cli(broker, *arguments):
@@ -125,7 +144,9 @@ async def test_step_fails_like_a_handler(broker, tmp_path):
                 for queue in QUEUES
             }
             for retrying in (9, 0):
-                plain, steps = [await observe(app, broker, http, queue, handles[queue]) for queue in QUEUES]
+                plain, steps = [
+                    await observe(app, broker, http, queue, handles[queue]) for queue in QUEUES
+                ]
                 assert steps == plain
                 assert (sum(count for _, count in steps["groups"]), bool(steps["dashboard"])) == (
                     retrying,

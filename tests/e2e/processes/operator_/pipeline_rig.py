@@ -1,4 +1,6 @@
-"""Runs templates with pods on the managed runner. The tests play the operator and the Job controller."""
+"""Runs templates with pods on the managed runner. The tests play the operator and the Job
+controller.
+"""
 
 import secrets
 
@@ -22,7 +24,12 @@ SMALL = {"size": "1Gi"}
 
 
 def step(name, *depends_on, pod=TEMPLATE, **fields):
-    return {"name": name, "job": {"pod": pod, "maxAttempts": 1}, "dependsOn": list(depends_on), **fields}
+    return {
+        "name": name,
+        "job": {"pod": pod, "maxAttempts": 1},
+        "dependsOn": list(depends_on),
+        **fields,
+    }
 
 
 class Pipelines:
@@ -34,18 +41,30 @@ class Pipelines:
 
     async def define(self, *steps, name="", **fields):
         name, spec = name or f"t{secrets.token_hex(4)}", {"steps": list(steps), **fields}
-        live = self.api.put("FlowTemplate", {"apiVersion": model.API_VERSION, "metadata": {"name": name}, "spec": spec})
+        live = self.api.put(
+            "FlowTemplate",
+            {"apiVersion": model.API_VERSION, "metadata": {"name": name}, "spec": spec},
+        )
         owner = {"kind": "FlowTemplate", "name": name, "uid": live["metadata"]["uid"]}
         self._handlers = [handler for handler in self._handlers if handler["owner"]["name"] != name]
-        self._handlers += [handler | {"owner": owner} for handler in inline.handlers("FlowTemplate", name, spec)]
-        self.api.put("WorkerPool", {"metadata": {"name": MANAGED_POOL}, "spec": {"handlers": self._handlers}})
+        self._handlers += [
+            handler | {"owner": owner} for handler in inline.handlers("FlowTemplate", name, spec)
+        ]
+        self.api.put(
+            "WorkerPool", {"metadata": {"name": MANAGED_POOL}, "spec": {"handlers": self._handlers}}
+        )
         message = convert.template(name, model.parse(spec, specs.TemplateSpec), compact_json)
-        await self.call(templates.UpsertFlowTemplateResponse, templates.UpsertFlowTemplateRequest(template=message))
+        await self.call(
+            templates.UpsertFlowTemplateResponse,
+            templates.UpsertFlowTemplateRequest(template=message),
+        )
         return name
 
     async def start(self, name, parameters="{}"):
         request = templates.RunFlowTemplateRequest(template=name, parameters_json=parameters)
-        return self.rig.app.handle((await self.call(templates.RunFlowTemplateResponse, request)).flow_id)
+        return self.rig.app.handle(
+            (await self.call(templates.RunFlowTemplateResponse, request)).flow_id
+        )
 
     async def call(self, response_type, request):
         return await self.rig.app.client.call(response_type, request)

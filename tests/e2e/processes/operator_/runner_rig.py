@@ -37,7 +37,9 @@ class Rig:
 
     @contextlib.asynccontextmanager
     async def runner(self, **options):
-        config = RunnerConfig(Pool("shop", "batch", "uid"), (self.queue,), 4, (Handler("work", TEMPLATE, **options),))
+        config = RunnerConfig(
+            Pool("shop", "batch", "uid"), (self.queue,), 4, (Handler("work", TEMPLATE, **options),)
+        )
         async with self.running(config) as controls:
             yield controls
 
@@ -65,27 +67,42 @@ class Rig:
 
     def complete(self, job, message):
         self.set_pod(job, "Succeeded", {"terminated": {"exitCode": 0, "message": message}})
-        self.api.put("Job", job | {"status": {"conditions": [{"type": "Complete", "status": "True"}]}})
+        self.api.put(
+            "Job", job | {"status": {"conditions": [{"type": "Complete", "status": "True"}]}}
+        )
 
     def fail(self, job):
         self.set_pod(job, "Failed", {"terminated": {"exitCode": 1}})
-        self.api.put("Job", job | {"status": {"conditions": [{"type": "Failed", "status": "True"}]}})
+        self.api.put(
+            "Job", job | {"status": {"conditions": [{"type": "Failed", "status": "True"}]}}
+        )
 
     async def next_job(self, *known):
         names = [item["metadata"]["name"] for item in known]
-        return (await until(lambda: [item for item in self.jobs() if item["metadata"]["name"] not in names]))[0]
+        return (
+            await until(
+                lambda: [item for item in self.jobs() if item["metadata"]["name"] not in names]
+            )
+        )[0]
 
     async def until_blocked(self, handle, reason):
         async def blocked():
             request = job_service_pb2.GetJobRequest(job_id=handle.id)
-            report = (await self.app.client.call(job_service_pb2.GetJobResponse, request)).job.blocked
+            report = (
+                await self.app.client.call(job_service_pb2.GetJobResponse, request)
+            ).job.blocked
             return report.reason == reason and (report.message or "-")
 
         return await until(blocked)
 
     async def log(self, handle):
         request = job_service_pb2.ListJobLogsRequest(job_id=handle.id)
-        return [line.line for line in (await self.app.client.call(job_service_pb2.ListJobLogsResponse, request)).lines]
+        return [
+            line.line
+            for line in (
+                await self.app.client.call(job_service_pb2.ListJobLogsResponse, request)
+            ).lines
+        ]
 
 
 @pytest.fixture

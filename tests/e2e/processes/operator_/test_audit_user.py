@@ -14,11 +14,17 @@ async def test_change_through_the_operators_connection_names_the_operator(tmp_pa
     connect = GrpcConnect()
     with BrokerProcess(tmp_path) as broker:
         transport = connect(Endpoint(broker.url, token=""))
-        await Admin(transport, timeout_s=60).upsert_flow_template(UpsertFlowTemplateRequest(template=TEMPLATE))
+        await Admin(transport, timeout_s=60).upsert_flow_template(
+            UpsertFlowTemplateRequest(template=TEMPLATE)
+        )
         await transport.close()
     connect.close()
 
-    lines = [line for line in map(json.loads, broker.log.read_text().splitlines()) if line["event"] == "audit"]
+    lines = [
+        line
+        for line in map(json.loads, broker.log.read_text().splitlines())
+        if line["event"] == "audit"
+    ]
     assert [(line["method"], line["unverified_user"]) for line in lines] == [
         ("FlowTemplateService/UpsertFlowTemplate", "anvilmq-operator")
     ]

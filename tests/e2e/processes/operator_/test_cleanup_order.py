@@ -77,21 +77,30 @@ async def test_clean_up_of_an_item_waits_only_for_the_pods_of_that_item(pipeline
         await pipelines.call(jobs.DeleteJobResponse, request)
         await rig.until_blocked(await active_step(pipelines, run, "unlock"), "CleanupDeferred")
         rig.set_pod(slow, "Failed", KILLED)
-        assert [step_of(job) for job in (first, await pipelines.complete_next())] == ["unlock", "unlock"]
+        assert [step_of(job) for job in (first, await pipelines.complete_next())] == [
+            "unlock",
+            "unlock",
+        ]
 
 
 @pytest.mark.parametrize(("slot", "waits"), [("a", True), ("b", False)])
-async def test_holder_of_a_slot_waits_for_the_terminating_pod_of_an_earlier_holder(rig, slot, waits):
+async def test_holder_of_a_slot_waits_for_the_terminating_pod_of_an_earlier_holder(
+    rig, slot, waits
+):
     async with rig.runner():
         earlier = await rig.add(None, headers={f"anvilmq-slot-{'a' * 32}": "first"})
         first = await rig.next_job()
         rig.set_pod(first, "Running", RUNNING, deletionTimestamp=SOON)
         await earlier.cancel()
         await until(lambda: not rig.jobs())
-        later = await rig.add(None, headers={f"anvilmq-slot-{slot * 32}": "second", "anvilmq-slot-x": "a b"})
+        later = await rig.add(
+            None, headers={f"anvilmq-slot-{slot * 32}": "second", "anvilmq-slot-x": "a b"}
+        )
         if waits:
             await rig.until_blocked(later, "PodTerminating")
             assert not rig.jobs()
             rig.set_pod(first, "Failed", KILLED)
         labels = (await rig.next_job())["metadata"]["labels"]
-    assert {key: labels[key] for key in labels if "slot" in key} == {f"anvilmq.io/slot-{slot * 32}": "second"}
+    assert {key: labels[key] for key in labels if "slot" in key} == {
+        f"anvilmq.io/slot-{slot * 32}": "second"
+    }

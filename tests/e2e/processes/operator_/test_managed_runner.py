@@ -1,4 +1,6 @@
-"""The runner that a namespace's resources share. The tests play the operator and the Job controller."""
+"""The runner that a namespace's resources share. The tests play the operator and the Job
+controller.
+"""
 
 import asyncio
 import copy
@@ -30,9 +32,16 @@ def runner(rig, concurrency=3, handlers=()):
 
 def publish(rig, name, **fields):
     """Add or replace a scheduler's handler, and return a reference to its job."""
-    uid, queue = rig.api.put("JobScheduler", {"metadata": {"name": name}})["metadata"]["uid"], f"{rig.queue}-{name}"
+    uid, queue = (
+        rig.api.put("JobScheduler", {"metadata": {"name": name}})["metadata"]["uid"],
+        f"{rig.queue}-{name}",
+    )
     owner = {"kind": "JobScheduler", "name": name, "uid": uid}
-    set_handler(rig, name, {"name": name, "queues": [queue], "owner": owner, **(fields or {"pod": TEMPLATE})})
+    set_handler(
+        rig,
+        name,
+        {"name": name, "queues": [queue], "owner": owner, **(fields or {"pod": TEMPLATE})},
+    )
     return rig.app.ref(queue, name)
 
 
@@ -81,13 +90,17 @@ async def test_stuck_resource_fills_only_its_own_share_while_others_come_and_go(
             await run_once(rig, ref)
         set_handler(rig, "n1")
         await explained(rig, await added[1].add(None), "no worker serves")
-        assert ", ".join(holder.id for holder in holders) in await explained(rig, waiting, "has used its share")
+        assert ", ".join(holder.id for holder in holders) in await explained(
+            rig, waiting, "has used its share"
+        )
         assert len(jobs_of(rig, "stuck")) == 3
         rig.complete(jobs_of(rig, "stuck")[0], "done")
         await until(lambda: len(jobs_of(rig, "stuck")) == 4)
 
 
-async def test_memory_limit_bounds_the_runs_of_stuck_resources_but_not_a_first_run(rig, monkeypatch):
+async def test_memory_limit_bounds_the_runs_of_stuck_resources_but_not_a_first_run(
+    rig, monkeypatch
+):
     monkeypatch.setenv(pool.MEMORY_LIMIT, "128")
     for name in "abc":
         stuck = publish(rig, name)
@@ -99,7 +112,10 @@ async def test_memory_limit_bounds_the_runs_of_stuck_resources_but_not_a_first_r
 
 
 async def test_handler_that_cannot_be_loaded_fails_alone(rig):
-    broken = [publish(rig, "url", http={"url": "http://[shop/"}), publish(rig, "type", pod=TEMPLATE, podHistory=1)]
+    broken = [
+        publish(rig, "url", http={"url": "http://[shop/"}),
+        publish(rig, "type", pod=TEMPLATE, podHistory=1),
+    ]
     async with runner(rig):
         for ref in broken:
             with pytest.raises(JobFailed, match=f"cannot load handler {ref.name}"):
@@ -118,12 +134,20 @@ async def test_old_history_of_a_removed_step_is_deleted(rig, monkeypatch):
         "removed": {},
     }
     for name in changes:
-        handler = {"name": name, "queues": [rig.queue], "owner": owner, "pod": TEMPLATE, "podHistory": {}}
+        handler = {
+            "name": name,
+            "queues": [rig.queue],
+            "owner": owner,
+            "pod": TEMPLATE,
+            "podHistory": {},
+        }
         set_handler(rig, name, handler)
     async with runner(rig):
         for name in changes:
             await run_once(rig, rig.app.ref(rig.queue, name))
-        await until(lambda: all(attempt.REPORTED in job["metadata"]["labels"] for job in rig.jobs()))
+        await until(
+            lambda: all(attempt.REPORTED in job["metadata"]["labels"] for job in rig.jobs())
+        )
         for name, metadata in changes.items():
             (job,) = jobs_of(rig, name)
             job["metadata"] |= {"creationTimestamp": LONG_AGO} | metadata
@@ -138,7 +162,9 @@ async def test_run_uses_the_latest_template_and_stops_when_its_job_is_deleted(ri
     publish(rig, "work")
     async with runner(rig):
         await several_sweeps(rig)
-        edited = publish(rig, "work", pod={"spec": {"containers": [{"name": "main", "image": "edited"}]}})
+        edited = publish(
+            rig, "work", pod={"spec": {"containers": [{"name": "main", "image": "edited"}]}}
+        )
         handle = await edited.add(None, max_attempts=3)
         job = await rig.next_job()
         assert job["spec"]["template"]["spec"]["containers"][0]["image"] == "edited"
@@ -171,11 +197,15 @@ async def test_orphaned_job_outlives_the_cancellation_of_its_run(rig):
 
 @pytest.mark.parametrize("policy", ["forbid", "replace"])
 async def test_pod_from_replaced_data_is_reported_and_stopped_only_by_replace(rig, policy):
-    await rig.app.schedule(rig.queue, publish(rig, "work").spec(None), cron="@manual", concurrency_policy=policy)
+    await rig.app.schedule(
+        rig.queue, publish(rig, "work").spec(None), cron="@manual", concurrency_policy=policy
+    )
     async with runner(rig):
         removed = await rig.app.trigger(rig.queue)
         job = copy.deepcopy(await rig.next_job())
-    await rig.app.client.call(job_service_pb2.DeleteJobResponse, job_service_pb2.DeleteJobRequest(job_id=removed.id))
+    await rig.app.client.call(
+        job_service_pb2.DeleteJobResponse, job_service_pb2.DeleteJobRequest(job_id=removed.id)
+    )
     async with runner(rig):
         await until(lambda: not rig.jobs())
         job["metadata"]["labels"][attempt.STORE_ID] = "earlier"
@@ -192,7 +222,8 @@ async def test_pod_from_replaced_data_is_reported_and_stopped_only_by_replace(ri
 async def test_running_job_gets_the_store_id_once_the_broker_is_upgraded(rig):
     work = publish(rig, "work")
     async with runner(rig):
-        with mock.patch.object(cleanup.Cleaner, "store_labels", return_value={}):  # A broker before 0.4 has no ID.
+        # A broker before 0.4 has no ID.
+        with mock.patch.object(cleanup.Cleaner, "store_labels", return_value={}):
             await work.add(None)
             assert attempt.STORE_ID not in (await rig.next_job())["metadata"]["labels"]
         await until(lambda: attempt.STORE_ID in rig.jobs()[0]["metadata"]["labels"])
@@ -209,9 +240,18 @@ async def test_hanging_requests_use_their_own_share_and_only_pods_need_kubernete
         return web.json_response("done")
 
     async with RawTestServer(respond) as server:
-        urls = {"hang": server.make_url("/hang"), "ping": server.make_url("/"), "broken": "http://[shop/"}
-        hang, ping, broken = (publish(rig, name, http={"url": str(url)}) for name, url in urls.items())
-        handlers = [model.parse(item, Handler) for item in rig.api.get("WorkerPool", MANAGED_POOL)["spec"]["handlers"]]
+        urls = {
+            "hang": server.make_url("/hang"),
+            "ping": server.make_url("/"),
+            "broken": "http://[shop/",
+        }
+        hang, ping, broken = (
+            publish(rig, name, http={"url": str(url)}) for name, url in urls.items()
+        )
+        handlers = [
+            model.parse(item, Handler)
+            for item in rig.api.get("WorkerPool", MANAGED_POOL)["spec"]["handlers"]
+        ]
         async with runner(rig, handlers=() if has_pods else handlers):
             handles = [await hang.add(None) for _ in range(4)]
             await until(lambda: len(hanging) >= 3)

@@ -1,4 +1,6 @@
-"""The operator process serves the available kinds and namespaces, and picks up the others when they appear."""
+"""The operator process serves the available kinds and namespaces, and picks up the others when they
+appear.
+"""
 
 import asyncio
 import sys
@@ -21,9 +23,14 @@ async def test_missing_queue_crd_and_namespace_do_not_stop_the_operator(tmp_path
             *("--http-address=127.0.0.1:0", "--resync-seconds=1"),
             *(f"--watch-namespace={name}" for name in namespaces),
         ]
-        process = await asyncio.create_subprocess_exec(sys.executable, "-m", "anvilmq_operator", *flags)
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", "anvilmq_operator", *flags
+        )
         try:
-            await until(lambda: (process.returncode, len(api.watches), "status" in scheduler), (None, 49 * 7, True))
+            await until(
+                lambda: (process.returncode, len(api.watches), "status" in scheduler),
+                (None, 49 * 7, True),
+            )
             api.served.add("Queue")
             api.denied_namespaces.clear()
             await until(lambda: (process.returncode, len(api.watches)), (None, 50 * 8))

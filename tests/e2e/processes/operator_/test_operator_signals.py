@@ -15,9 +15,18 @@ TIMEOUT_S = 30.0
 
 def test_operator_exits_on_sigterm_while_waiting_for_its_crds(tmp_path: Path) -> None:
     api_port, http_port = free_ports(2)
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")}
+    inherited = {
+        name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
+    }
     account = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": str(api_port)}
-    flags = ["--manager", "ns/release", "--broker-image", "broker:1", "--http-address", f"127.0.0.1:{http_port}"]
+    flags = [
+        "--manager",
+        "ns/release",
+        "--broker-image",
+        "broker:1",
+        "--http-address",
+        f"127.0.0.1:{http_port}",
+    ]
     with subprocess.Popen(
         [sys.executable, "-m", "anvilmq_operator", *flags],
         env=inherited | account,

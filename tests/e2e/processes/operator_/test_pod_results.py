@@ -1,4 +1,6 @@
-"""The results of pods, with a real broker and a fake API server. The tests play the kubelet and the Job controller."""
+"""The results of pods, with a real broker and a fake API server. The tests play the kubelet and the
+Job controller.
+"""
 
 import asyncio
 import json
@@ -17,7 +19,9 @@ LIMIT = 256 << 10
 
 
 def log(*lines):
-    return "".join(f"2027-01-15T07:00:00.{number:09}Z {line}\n" for number, line in enumerate(lines))
+    return "".join(
+        f"2027-01-15T07:00:00.{number:09}Z {line}\n" for number, line in enumerate(lines)
+    )
 
 
 def pod_name(job):
@@ -41,7 +45,9 @@ async def test_message_that_reaches_the_kubelets_limit_is_unavailable(rig, conta
             seen.append(await rig.next_job(*seen))
             rig.complete(seen[-1], message)
             pod = rig.api.get("Pod", pod_name(seen[-1]))
-            pod["spec"] = pod["spec"] | {"initContainers": [{"name": f"init-{n}"} for n in range(1, containers)]}
+            pod["spec"] = pod["spec"] | {
+                "initContainers": [{"name": f"init-{n}"} for n in range(1, containers)]
+            }
             results.append(await outcome(handle))
     assert len(results[0].encode()) == limit - 1
     assert f"reached the limit of {limit:,} bytes" in results[1].message
@@ -70,7 +76,9 @@ async def test_call_and_event_do_not_take_the_cause_for_the_result(rig):
     async with rig.runner(), Worker(rig.app), events:
         handle = await caller.add(None)
         rig.complete(await rig.next_job(), "x" * 4096)
-        with pytest.raises(JobFailed, match="call 'pod': it is not available, because the termination message"):
+        with pytest.raises(
+            JobFailed, match="call 'pod': it is not available, because the termination message"
+        ):
             await handle.result(timeout=WAIT)
         event = await anext(events)
     assert (event.result, event.result_unavailable) == (None, True)
@@ -104,12 +112,22 @@ async def test_last_line_is_the_result(rig, source, text, result):
         ("LastLine", log("1", ""), "'', is not JSON"),
         ("LastLine", log("1" * (LIMIT + 1)), "exceeds 262,144 bytes"),
         ("LastLineText", log("x" * (LIMIT - 1)), "exceeds 262,144 bytes"),
-        ("LastLineText", log("x" * 16_384 + "warning", "warning", "xxx"), "standard error interrupted"),
-        ("LastLineText", "unable to retrieve container logs", "cannot be read ('unable to retrieve container logs')"),
+        (
+            "LastLineText",
+            log("x" * 16_384 + "warning", "warning", "xxx"),
+            "standard error interrupted",
+        ),
+        (
+            "LastLineText",
+            "unable to retrieve container logs",
+            "cannot be read ('unable to retrieve container logs')",
+        ),
     ],
     ids=range(7),
 )
-async def test_missing_or_damaged_line_is_unavailable_and_the_pod_does_not_run_again(rig, source, text, cause):
+async def test_missing_or_damaged_line_is_unavailable_and_the_pod_does_not_run_again(
+    rig, source, text, cause
+):
     rig.api.pod_log = text
     async with rig.runner(result_from=source):
         handle = await rig.add(None)
@@ -177,7 +195,9 @@ async def test_text_after_a_line_of_8_kib_is_unavailable_only_on_cri_o(rig, runt
         handle = await rig.add(None)
         job = await rig.next_job()
         rig.complete(job, "")
-        rig.api.get("Pod", pod_name(job))["status"]["containerStatuses"][0]["containerID"] = f"{runtime}://1"
+        rig.api.get("Pod", pod_name(job))["status"]["containerStatuses"][0]["containerID"] = (
+            f"{runtime}://1"
+        )
         result = await outcome(handle)
     assert result == "rest" if is_available else "standard error interrupted" in result.message
 
@@ -220,9 +240,15 @@ async def test_empty_last_line_gives_a_warning(rig):
 async def test_success_with_a_process_that_was_oom_killed_gives_a_warning(rig):
     async with rig.runner():
         handle = await rig.add(None)
-        rig.set_pod(await rig.next_job(), "Succeeded", {"terminated": {"exitCode": 0, "reason": "OOMKilled"}})
+        rig.set_pod(
+            await rig.next_job(),
+            "Succeeded",
+            {"terminated": {"exitCode": 0, "reason": "OOMKilled"}},
+        )
         assert await outcome(handle) is None
-    assert "exited with code 0, but one of its processes was OOMKilled" in str(await rig.log(handle))
+    assert "exited with code 0, but one of its processes was OOMKilled" in str(
+        await rig.log(handle)
+    )
 
 
 async def test_container_that_outlives_the_first_one_is_reported(rig):
@@ -231,9 +257,13 @@ async def test_container_that_outlives_the_first_one_is_reported(rig):
         job = await rig.next_job()
         rig.set_pod(job, "Running", {"terminated": {"exitCode": 0}})
         pod = rig.api.get("Pod", pod_name(job))
-        pod["spec"] = pod["spec"] | {"containers": [{"name": "database"}, *pod["spec"]["containers"]]}
+        pod["spec"] = pod["spec"] | {
+            "containers": [{"name": "database"}, *pod["spec"]["containers"]]
+        }
         pod["status"]["containerStatuses"].append({"name": "database", "state": {"running": {}}})
-        assert "has succeeded, but database is still running" in await rig.until_blocked(handle, "SidecarRunning")
+        assert "has succeeded, but database is still running" in await rig.until_blocked(
+            handle, "SidecarRunning"
+        )
 
 
 @pytest.mark.parametrize("field", ["state", "lastState"])
@@ -246,18 +276,28 @@ async def test_native_sidecar_that_crashes_before_it_has_started_is_reported(rig
         sidecar = {"name": "database", "restartPolicy": "Always"}
         pod["spec"] = pod["spec"] | {"nodeName": "node-1", "initContainers": [sidecar]}
         status = {"name": "database", "started": False, "state": {"running": {}}}
-        pod["status"]["initContainerStatuses"] = [status | {field: {"terminated": {"exitCode": 127}}}]
-        assert "sidecar database exited with code 127" in await rig.until_blocked(handle, "PodNotStarting")
+        pod["status"]["initContainerStatuses"] = [
+            status | {field: {"terminated": {"exitCode": 127}}}
+        ]
+        assert "sidecar database exited with code 127" in await rig.until_blocked(
+            handle, "PodNotStarting"
+        )
 
 
 @pytest.mark.parametrize(
     ("text", "result"),
     [
         ("", {}),
-        ("version=1.10\nrows:=42\n\nlist:=[1, null]", {"version": "1.10", "rows": 42, "list": [1, None]}),
+        (
+            "version=1.10\nrows:=42\n\nlist:=[1, null]",
+            {"version": "1.10", "rows": 42, "list": [1, None]},
+        ),
         ('note= "a" # b \n', {"note": ' "a" # b '}),
         ("a=1\na=b:=c= é\nempty=\n", {"a": "b:=c= é", "empty": ""}),
-        ("\ufeffversion=1.10\r\n  \r\nrows:=42\r\nname=a \r", {"version": "1.10", "rows": 42, "name": "a "}),
+        (
+            "\ufeffversion=1.10\r\n  \r\nrows:=42\r\nname=a \r",
+            {"version": "1.10", "rows": 42, "name": "a "},
+        ),
     ],
     ids=range(5),
 )

@@ -1,4 +1,6 @@
-"""The pod runner with a real broker, and an API server that fails on request. The tests play the Job controller."""
+"""The pod runner with a real broker, and an API server that fails on request. The tests play the
+Job controller.
+"""
 
 import asyncio
 import itertools
@@ -14,7 +16,14 @@ from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.runner import program
 from anvilmq_operator.settings import Access
 from tests.e2e.processes.operator_ import runner_rig
-from tests.e2e.processes.operator_.runner_rig import LONG_AGO, RUNNING, SOON, TEMPLATE, WAIT, handle_is
+from tests.e2e.processes.operator_.runner_rig import (
+    LONG_AGO,
+    RUNNING,
+    SOON,
+    TEMPLATE,
+    WAIT,
+    handle_is,
+)
 from tests.support.broker_process import BrokerProcess
 from tests.support.rules import rule
 from tests.support.waiting import until
@@ -36,9 +45,15 @@ async def test_api_server_outage_uses_no_attempt_and_is_logged(rig):
 
 @pytest.mark.parametrize(
     ("code", "message"),
-    [(403, "exceeded quota: jobs"), (422, "policy denied request"), (500, "failed calling webhook")],
+    [
+        (403, "exceeded quota: jobs"),
+        (422, "policy denied request"),
+        (500, "failed calling webhook"),
+    ],
 )
-async def test_refused_job_is_reported_and_created_later_without_using_an_attempt(rig, code, message):
+async def test_refused_job_is_reported_and_created_later_without_using_an_attempt(
+    rig, code, message
+):
     rig.api.fail(code, message, times=100_000, method="POST", kind="Job")
     async with rig.runner(active_deadline_seconds=600):
         handle = await rig.add(None, max_attempts=1)
@@ -73,10 +88,14 @@ async def test_quota_of_jobs_names_the_finished_jobs_that_count_toward_it(rig):
         await first.result(timeout=WAIT)
         await until(lambda: job["metadata"]["labels"].get("anvilmq.io/reported"))
         message = await rig.until_blocked(await rig.add(None), "JobRefused")
-    assert message.endswith("to remove them, run: kubectl delete jobs -l anvilmq.io/reported -n shop")
+    assert message.endswith(
+        "to remove them, run: kubectl delete jobs -l anvilmq.io/reported -n shop"
+    )
 
 
-async def test_disrupted_pod_is_replaced_after_it_stops_whatever_its_exit_code_but_only_so_often(rig):
+async def test_disrupted_pod_is_replaced_after_it_stops_whatever_its_exit_code_but_only_so_often(
+    rig,
+):
     async with rig.runner(max_disruptions=1):
         handle = await rig.add(None, max_attempts=1)
         first = await rig.next_job()
@@ -104,13 +123,17 @@ async def test_retry_waits_for_the_pod_of_a_deleted_job(rig):
 
 
 @pytest.mark.parametrize(
-    ("policy", "deadline", "waits"), [("allow", SOON, False), ("forbid", SOON, True), ("forbid", LONG_AGO, False)]
+    ("policy", "deadline", "waits"),
+    [("allow", SOON, False), ("forbid", SOON, True), ("forbid", LONG_AGO, False)],
 )
 async def test_next_run_waits_only_for_a_pod_that_it_must_not_overlap_and_that_is_not_lost(
     rig, policy, deadline, waits
 ):
     await rig.app.schedule(
-        rig.queue, rig.app.ref(rig.queue, "work").spec(None), cron="@manual", concurrency_policy=policy
+        rig.queue,
+        rig.app.ref(rig.queue, "work").spec(None),
+        cron="@manual",
+        concurrency_policy=policy,
     )
     async with rig.runner():
         cancelled = await rig.app.trigger(rig.queue)
@@ -127,14 +150,18 @@ async def test_next_run_waits_only_for_a_pod_that_it_must_not_overlap_and_that_i
 
 async def test_deadline_covers_all_attempts(rig):
     async with rig.runner(active_deadline_seconds=600):
-        handle = await rig.add(None, max_attempts=5, backoff=exponential("400s", max="1h", jitter=0))
+        handle = await rig.add(
+            None, max_attempts=5, backoff=exponential("400s", max="1h", jitter=0)
+        )
         first = await rig.next_job()
         assert 500 < first["spec"]["activeDeadlineSeconds"] <= 600
         rig.fail(first)
         await until(lambda: handle_is(handle, "delayed"))
         await handle.promote()
         rig.fail(await rig.next_job(first))
-        with pytest.raises(JobFailed, match="no retry fits into the deadline of 600 seconds: container main"):
+        with pytest.raises(
+            JobFailed, match="no retry fits into the deadline of 600 seconds: container main"
+        ):
             await handle.result(timeout=WAIT)
 
 
@@ -146,7 +173,11 @@ async def test_only_the_latest_failed_job_is_kept_and_it_has_no_ttl(rig):
             seen.append(await rig.next_job(*seen))
             finish(seen[-1])
         await handle.result(timeout=WAIT)
-        await until(lambda: [item["metadata"]["name"] for item in rig.jobs()] == [seen[1]["metadata"]["name"]])
+        await until(
+            lambda: (
+                [item["metadata"]["name"] for item in rig.jobs()] == [seen[1]["metadata"]["name"]]
+            )
+        )
     assert "ttlSecondsAfterFinished" not in rig.jobs()[0]["spec"]
 
 
@@ -162,7 +193,9 @@ async def test_result_comes_from_the_templates_first_container_after_a_proxy_is_
 
 async def test_bound_handler_does_not_serve_the_pools_other_queues(rig, broker, tmp_path):
     queues = (rig.queue, f"{rig.queue}-other")
-    config = RunnerConfig(Pool("shop", "batch", "uid"), queues, 4, (Handler("work", TEMPLATE, queues=queues[:1]),))
+    config = RunnerConfig(
+        Pool("shop", "batch", "uid"), queues, 4, (Handler("work", TEMPLATE, queues=queues[:1]),)
+    )
     access = Access(rig.api.url, tmp_path / "token", tmp_path / "ca.crt")
     async with Anvil(broker.url) as app, program.running(app, config, access):
         handle = await rig.app.ref(queues[1], "work").add(None)
@@ -174,7 +207,11 @@ async def test_job_without_a_pod_fails_with_its_warning_event_and_is_deleted(rig
     async with rig.runner(start_timeout_seconds=3):
         handle = await rig.add(None, max_attempts=1)
         (job,) = await until(rig.jobs)
-        event = {"involvedObject": {"uid": job["metadata"]["uid"]}, "type": "Warning", "message": "exceeded quota: cpu"}
+        event = {
+            "involvedObject": {"uid": job["metadata"]["uid"]},
+            "type": "Warning",
+            "message": "exceeded quota: cpu",
+        }
         rig.api.put("Event", {"metadata": {"name": "denied"}, **event})
         with pytest.raises(JobFailed, match="did not start within 3 seconds: exceeded quota: cpu"):
             await handle.result(timeout=WAIT)
@@ -209,7 +246,12 @@ async def test_finished_job_is_kept_until_the_next_runner_has_reported_it(rig):
         await until(lambda: rig.jobs()[0]["spec"].get("ttlSecondsAfterFinished") == 600)
     assert "POST Job" not in rig.api.writes()
     pod = f"{job['metadata']['name']}-pod"
-    assert await rig.log(handle) == [f"running in pod {pod}", "line 1", f"resuming pod {pod}", "line 2"]
+    assert await rig.log(handle) == [
+        f"running in pod {pod}",
+        "line 1",
+        f"resuming pod {pod}",
+        "line 2",
+    ]
 
 
 async def test_timed_out_attempt_is_deleted_before_the_retry_is_created(rig):
@@ -218,10 +260,17 @@ async def test_timed_out_attempt_is_deleted_before_the_retry_is_created(rig):
             await (await rig.add(None)).result(timeout=WAIT)
         await until(lambda: not rig.jobs())
     methods = [call.method for call in rig.api.calls if call.is_write]
-    assert [method for method, _ in itertools.groupby(methods)] == ["POST", "DELETE", "POST", "DELETE"]
+    assert [method for method, _ in itertools.groupby(methods)] == [
+        "POST",
+        "DELETE",
+        "POST",
+        "DELETE",
+    ]
 
 
-async def test_runner_that_stops_during_a_broker_restart_releases_its_job_instead_of_stalling(rig, broker, monkeypatch):
+async def test_runner_that_stops_during_a_broker_restart_releases_its_job_instead_of_stalling(
+    rig, broker, monkeypatch
+):
     monkeypatch.setattr(dispatcher, "FINAL_ACK_TIMEOUT_S", 1)
     async with rig.runner() as (worker, stop):
         handle = await rig.add(None, lease="10m")
@@ -243,7 +292,11 @@ async def test_pod_gets_no_restart_grace_period_and_still_completes(rig, tmp_pat
                 handle = await own_rig.add(None, max_attempts=1)
                 job = await own_rig.next_job()
                 await asyncio.to_thread(own_broker.stop)
-                (line,) = [line for line in own_broker.log.read_text().splitlines() if "restart_grace_stored" in line]
+                (line,) = [
+                    line
+                    for line in own_broker.log.read_text().splitlines()
+                    if "restart_grace_stored" in line
+                ]
                 assert json.loads(line)["workers"] == 0
                 assert json.loads(line)["leases"] == 0
                 await asyncio.to_thread(own_broker.start)

@@ -1,4 +1,6 @@
-"""The requests that the runner saves by using watches and shared reads, and the reads that it must not save."""
+"""The requests that the runner saves by using watches and shared reads, and the reads that it must
+not save.
+"""
 
 import asyncio
 
@@ -7,7 +9,14 @@ import pytest
 from anvilmq import JobFailed, errors
 from anvilmq.pods import attempt
 from anvilmq.pods.handlers import PodHistory
-from anvilmq_operator.runner import cleanup, cluster, pod_attempt, predecessors, start_reports, watches
+from anvilmq_operator.runner import (
+    cleanup,
+    cluster,
+    pod_attempt,
+    predecessors,
+    start_reports,
+    watches,
+)
 from anvilmq_proto.v1 import job_service_pb2
 from anvilmq_proto.v1 import scheduler_service_pb2 as schedulers
 from tests.e2e.processes.operator_ import pipeline_rig, runner_rig
@@ -26,7 +35,11 @@ def no_checks(rig, monkeypatch):
 
 
 def reads(rig, kind, *, by_name):
-    calls = (call for call in rig.api.calls if (call.method, call.kind, call.subresource) == ("GET", kind, ""))
+    calls = (
+        call
+        for call in rig.api.calls
+        if (call.method, call.kind, call.subresource) == ("GET", kind, "")
+    )
     return [call.name for call in calls if bool(call.name) == by_name]
 
 
@@ -120,7 +133,10 @@ async def test_batch_of_finished_jobs_labels_only_those_that_stay(rig):
             rig.complete(job, "done")
         await until(lambda: len(rig.jobs()) == 1)
     *older, newest = (job["metadata"]["name"] for job in jobs)
-    assert sorted(rig.api.writes()) == [*(f"DELETE Job/{name}" for name in older), f"PATCH Job/{newest}"]
+    assert sorted(rig.api.writes()) == [
+        *(f"DELETE Job/{name}" for name in older),
+        f"PATCH Job/{newest}",
+    ]
 
 
 async def test_job_that_fails_after_its_pod_has_succeeded_is_retired_by_a_sweep(rig, monkeypatch):
@@ -140,7 +156,9 @@ async def test_job_that_a_previous_runner_left_is_read_once_while_it_waits_to_be
         await handle.result(timeout=WAIT)
     rig.api.forget()
     async with rig.runner():
-        await until(lambda: reads(rig, "Job", by_name=True) and len(reads(rig, "Job", by_name=False)) > 10)
+        await until(
+            lambda: reads(rig, "Job", by_name=True) and len(reads(rig, "Job", by_name=False)) > 10
+        )
         assert len(reads(rig, "Job", by_name=True)) == 1
         rig.complete(job, "done")
         await until(lambda: attempt.REPORTED in job["metadata"]["labels"])
@@ -149,8 +167,13 @@ async def test_job_that_a_previous_runner_left_is_read_once_while_it_waits_to_be
 async def test_job_that_is_being_deleted_is_not_deleted_again_or_counted_as_kept(rig):
     async with rig.runner(pod_history=PodHistory(succeeded=1)):
         handle, job = await running_job(rig)
-        labels = job["metadata"]["labels"] | {attempt.REPORTED: "true", attempt.OUTCOME: "succeeded"}
-        rig.api.put("Job", {"metadata": {"name": "z-newer", "labels": labels, "deletionTimestamp": SOON}})
+        labels = job["metadata"]["labels"] | {
+            attempt.REPORTED: "true",
+            attempt.OUTCOME: "succeeded",
+        }
+        rig.api.put(
+            "Job", {"metadata": {"name": "z-newer", "labels": labels, "deletionTimestamp": SOON}}
+        )
         rig.complete(job, "done")
         await handle.result(timeout=WAIT)
         await until(lambda: attempt.REPORTED in job["metadata"]["labels"])
@@ -170,7 +193,9 @@ async def schedule(pipelines, name):
 
 
 async def test_item_of_a_narrow_scheduled_loop_waits_for_the_pod_of_an_earlier_item(pipelines, rig):
-    await schedule(pipelines, name := await pipelines.define(step("each", forEach=[1, 2], parallelism=1)))
+    await schedule(
+        pipelines, name := await pipelines.define(step("each", forEach=[1, 2], parallelism=1))
+    )
     async with pipelines.runner():
         run = await rig.app.trigger(name)
         first = await pipelines.next_job()
@@ -181,7 +206,9 @@ async def test_item_of_a_narrow_scheduled_loop_waits_for_the_pod_of_an_earlier_i
         await until(lambda: not rig.jobs())
 
 
-async def test_items_of_a_wide_scheduled_loop_do_not_ask_the_broker_about_each_other(pipelines, rig, monkeypatch):
+async def test_items_of_a_wide_scheduled_loop_do_not_ask_the_broker_about_each_other(
+    pipelines, rig, monkeypatch
+):
     monkeypatch.setattr(predecessors, "WIDE_LOOP", 2)
     asked, has_ended = [], cleanup.Cleaner._has_ended
 
@@ -190,7 +217,9 @@ async def test_items_of_a_wide_scheduled_loop_do_not_ask_the_broker_about_each_o
         return await has_ended(self, metadata)
 
     monkeypatch.setattr(cleanup.Cleaner, "_has_ended", record)
-    await schedule(pipelines, name := await pipelines.define(step("each", forEach=[1, 2, 3], parallelism=2)))
+    await schedule(
+        pipelines, name := await pipelines.define(step("each", forEach=[1, 2, 3], parallelism=2))
+    )
     async with pipelines.runner():
         await rig.app.trigger(name)
         first, second = await pipelines.next_job(), await pipelines.next_job()
@@ -199,7 +228,11 @@ async def test_items_of_a_wide_scheduled_loop_do_not_ask_the_broker_about_each_o
         rig.complete(second, "")
         await pipelines.next_job()
         # A runner that is stopping no longer follows the first item, so its sweep may ask about it.
-        assert not [asked_about for asked_about in asked if asked_about.startswith(first["metadata"]["name"])]
+        assert not [
+            asked_about
+            for asked_about in asked
+            if asked_about.startswith(first["metadata"]["name"])
+        ]
 
 
 async def test_pods_that_start_slowly_share_a_list_of_warnings(rig, monkeypatch):
@@ -214,7 +247,8 @@ async def test_pods_that_start_slowly_share_a_list_of_warnings(rig, monkeypatch)
     async with rig.runner():
         for handle in [await rig.add(None) for _ in range(3)]:
             await rig.until_blocked(handle, "PodNotStarting")
-    # Each failed item of a loop leaves one of these Events, so the list would otherwise grow with the loop.
+    # Each failed item of a loop leaves one of these Events, so the list would otherwise grow with
+    # the loop.
     assert set(selectors) == {
         "type=Warning,reason!=BackoffLimitExceeded,reason!=PodFailurePolicy,reason!=DeadlineExceeded"
     }
@@ -236,7 +270,9 @@ async def test_copied_log_confirms_the_last_line(rig, no_checks):
     assert len(tails) == 1
 
 
-async def test_copied_log_that_ends_without_a_newline_does_not_confirm_the_line_before(rig, no_checks):
+async def test_copied_log_that_ends_without_a_newline_does_not_confirm_the_line_before(
+    rig, no_checks
+):
     first = "2027-01-15T07:00:00.000000001Z 1\n"
     rig.api.pod_log = first + "2027-01-15T07:00:00.000000002Z 2"
     truncated, serve = [first], rig.api._log

@@ -15,7 +15,11 @@ class Source:
     """Numbers its reads, each of which lasts until `finish` is set."""
 
     def __init__(self):
-        self.started, self.finish, self._numbers = asyncio.Event(), asyncio.Event(), itertools.count(1)
+        self.started, self.finish, self._numbers = (
+            asyncio.Event(),
+            asyncio.Event(),
+            itertools.count(1),
+        )
 
     async def read(self):
         number = next(self._numbers)
@@ -38,7 +42,12 @@ async def test_earlier_read_serves_only_callers_that_accept_its_age():
     shared, source, before = SharedReads(SystemClock()), Source(), time.monotonic()
     source.finish.set()
     calls = [("key", None), ("key", before), ("other", before), ("key", None)]
-    assert [await shared.read(key, source.read, since=since) for key, since in calls] == [1, 1, 2, 3]
+    assert [await shared.read(key, source.read, since=since) for key, since in calls] == [
+        1,
+        1,
+        2,
+        3,
+    ]
 
 
 async def test_cancelled_caller_leaves_the_read_to_the_next():
@@ -56,7 +65,9 @@ async def test_error_is_shared_but_not_remembered():
     async def fail():
         raise KubeError(503, "", f"failure {next(numbers)}")
 
-    errors = await asyncio.gather(*(shared.read("key", fail) for _ in range(2)), return_exceptions=True)
+    errors = await asyncio.gather(
+        *(shared.read("key", fail) for _ in range(2)), return_exceptions=True
+    )
     assert [error.message for error in errors] == ["failure 1", "failure 1"]
     with pytest.raises(KubeError, match="failure 2"):
         await shared.read("key", fail, since=before)

@@ -18,7 +18,9 @@ FIRST_REPORT = "the pod cannot start yet: container main: CreateContainerConfigE
 
 
 class PollingClock(FakeClock):
-    """Moves only when the test advances it. Every pause is short, so that the runner sees the new time at once."""
+    """Moves only when the test advances it. Every pause is short, so that the runner sees the new
+    time at once.
+    """
 
     async def sleep(self, seconds):
         await asyncio.sleep(min(seconds, 0.05))
@@ -60,7 +62,9 @@ async def finish(rig, handle, job):
 
 
 @pytest.mark.parametrize("start_timeout_s", [0, 20])
-async def test_pod_whose_container_has_exited_while_it_is_pending_has_started(rig, clock, observed, start_timeout_s):
+async def test_pod_whose_container_has_exited_while_it_is_pending_has_started(
+    rig, clock, observed, start_timeout_s
+):
     async with rig.runner(start_timeout_seconds=start_timeout_s):
         handle, job = await blocked_job(rig)
         rig.set_pod(job, "Pending", EXITED)

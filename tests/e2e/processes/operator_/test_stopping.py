@@ -15,7 +15,9 @@ from tests.support.waiting import until
 broker, rig, pipelines = runner_rig.broker, runner_rig.rig, pipeline_rig.pipelines
 KILLED = {"terminated": {"exitCode": 137}}
 SECOND = {"name": "second", "creationTimestamp": SOON}
-OUT_OF_TIME = {"conditions": [{"type": "FailureTarget", "status": "True", "reason": "DeadlineExceeded"}]}
+OUT_OF_TIME = {
+    "conditions": [{"type": "FailureTarget", "status": "True", "reason": "DeadlineExceeded"}]
+}
 
 
 def is_halted(rig, job):
@@ -35,8 +37,11 @@ async def test_deadline_is_reported_once_the_pod_has_stopped(rig):
             await handle.result(timeout=WAIT)
 
 
-async def test_failure_is_reported_after_the_grace_period_if_the_pod_does_not_stop(rig, monkeypatch):
-    monkeypatch.setattr(stopping, "REPORT_AFTER_S", -29.8)  # The default grace period is 30 seconds.
+async def test_failure_is_reported_after_the_grace_period_if_the_pod_does_not_stop(
+    rig, monkeypatch
+):
+    # The default grace period is 30 seconds.
+    monkeypatch.setattr(stopping, "REPORT_AFTER_S", -29.8)
     async with rig.runner(lost_pod_timeout_seconds=0):
         handle = await rig.add(None, max_attempts=1)
         job = await rig.next_job()
@@ -121,7 +126,9 @@ async def test_overloaded_api_server_is_asked_for_the_list_again_instead_of_for_
         rig.api.fail(429, times=100_000, method="GET", kind="Pod", subresource="")
         rig.api.forget()
         await until(lambda: [str(call) for call in rig.api.calls].count("GET Pod") > 3)
-        assert not [line for line in await rig.log(handle) if "waiting for the Kubernetes API" in line]
+        assert not [
+            line for line in await rig.log(handle) if "waiting for the Kubernetes API" in line
+        ]
         rig.api.stop_failing()
 
 
@@ -134,12 +141,18 @@ async def outlive_lease(pipelines, rig, name):
     return run, first
 
 
-@pytest.mark.parametrize("form", ["direct", "indirect", "loop", "template", "enclosing loop", "done", "removed"])
+@pytest.mark.parametrize(
+    "form", ["direct", "indirect", "loop", "template", "enclosing loop", "done", "removed"]
+)
 async def test_step_waits_for_the_pod_of_a_dependency_that_has_ended(pipelines, rig, form):
     inner = await pipelines.define(step("migrate", optional=True))
     restore = step("restore", "migrate", runIf="Finished")
     steps = {
-        "indirect": [step("migrate"), step("skipped", "migrate"), restore | {"dependsOn": ["skipped"]}],
+        "indirect": [
+            step("migrate"),
+            step("skipped", "migrate"),
+            restore | {"dependsOn": ["skipped"]},
+        ],
         "loop": [step("migrate", forEach=[1], maxFailures=1), restore],
         "template": [{"name": "migrate", "template": {"name": inner}}, restore],
         "enclosing loop": [step("migrate"), restore | {"forEach": [1]}],
@@ -149,9 +162,14 @@ async def test_step_waits_for_the_pod_of_a_dependency_that_has_ended(pipelines, 
     name = await pipelines.define(*steps.get(form, [step("migrate"), restore]))
     run, first = await outlive_lease(pipelines, rig, name)
     if form == "done":
-        await pipelines.call(flows.RetryFlowResponse, flows.RetryFlowRequest(flow_id=run.id, done_step="migrate"))
+        await pipelines.call(
+            flows.RetryFlowResponse, flows.RetryFlowRequest(flow_id=run.id, done_step="migrate")
+        )
     if form == "removed":
-        await pipelines.call(jobs.DeleteJobResponse, jobs.DeleteJobRequest(job_id=handle_of(rig, first).id, force=True))
+        await pipelines.call(
+            jobs.DeleteJobResponse,
+            jobs.DeleteJobRequest(job_id=handle_of(rig, first).id, force=True),
+        )
     queue = rig.app.queue(f"flowtemplate-{name}")
     await queue.pause()
     async with pipelines.runner():
@@ -160,7 +178,9 @@ async def test_step_waits_for_the_pod_of_a_dependency_that_has_ended(pipelines, 
         await rig.until_blocked(await active_step(pipelines, run, "restore"), "PodTerminating")
         assert not rig.jobs()
         rig.set_pod(first, "Failed", KILLED, deletionTimestamp=SOON)
-        assert (await pipelines.complete_next())["metadata"]["labels"]["anvilmq.io/step"] == "restore"
+        assert (await pipelines.complete_next())["metadata"]["labels"][
+            "anvilmq.io/step"
+        ] == "restore"
 
 
 async def test_wait_for_a_pod_that_has_lost_its_job_names_the_remedy(pipelines, rig):
@@ -171,7 +191,9 @@ async def test_wait_for_a_pod_that_has_lost_its_job_names_the_remedy(pipelines, 
     rig.api.drop("Job", first["metadata"]["name"])
     await handle_of(rig, first).cancel()
     async with pipelines.runner():
-        message = await rig.until_blocked(await active_step(pipelines, run, "restore"), "PodTerminating")
+        message = await rig.until_blocked(
+            await active_step(pipelines, run, "restore"), "PodTerminating"
+        )
     assert message.endswith(
         f"the runner cannot stop it; to stop it, run: kubectl delete pod {first['metadata']['name']}-pod -n shop"
     )
@@ -184,7 +206,9 @@ async def test_step_does_not_wait_for_a_pod_that_it_does_not_depend_on(pipelines
     async with pipelines.runner():
         request = flows.DecideApprovalRequest(job_id=run.id, step="approve", approve_json="true")
         await pipelines.call(flows.DecideApprovalResponse, request)
-        assert (await pipelines.complete_next())["metadata"]["labels"]["anvilmq.io/step"] == "report"
+        assert (await pipelines.complete_next())["metadata"]["labels"][
+            "anvilmq.io/step"
+        ] == "report"
 
 
 async def test_dependencies_that_have_succeeded_cost_no_request(pipelines, rig, monkeypatch):
@@ -203,4 +227,8 @@ async def test_dependencies_that_have_succeeded_cost_no_request(pipelines, rig, 
         for _ in range(3):
             await pipelines.complete_next()
         await run.result(timeout=WAIT)
-    assert not [selector for selector in selectors if attempt.JOB_ID in selector or attempt.FLOW_ID in selector]
+    assert not [
+        selector
+        for selector in selectors
+        if attempt.JOB_ID in selector or attempt.FLOW_ID in selector
+    ]

@@ -1,4 +1,6 @@
-"""The volume of a run, with a real broker. The tests play the operator, the Job controller and the garbage collector."""
+"""The volume of a run, with a real broker. The tests play the operator, the Job controller and the
+garbage collector.
+"""
 
 import re
 from unittest import mock
@@ -22,7 +24,9 @@ from tests.support.waiting import until
 broker, rig, pipelines = runner_rig.broker, runner_rig.rig, pipeline_rig.pipelines
 
 
-async def test_nested_steps_share_the_outermost_claim_until_the_clean_up_has_finished(pipelines, rig):
+async def test_nested_steps_share_the_outermost_claim_until_the_clean_up_has_finished(
+    pipelines, rig
+):
     inner = await pipelines.define(step("load"), workspace={"size": "1Mi", "mountPath": "/data"})
     outer = await pipelines.define(
         {"name": "each", "forEach": [1, 2], "template": {"name": inner}},
@@ -32,7 +36,10 @@ async def test_nested_steps_share_the_outermost_claim_until_the_clean_up_has_fin
     )
     async with pipelines.runner():
         run = await pipelines.start(outer, '{"gib": 5}')
-        loads, report = [await pipelines.complete_next() for _ in range(2)], await pipelines.next_job()
+        loads, report = (
+            [await pipelines.complete_next() for _ in range(2)],
+            await pipelines.next_job(),
+        )
         claim, owner = pipelines.claim(run), rig.api.get("Job", claim_name(run))
         await pipelines.several_sweeps()
         assert len(rig.jobs()) == 4
@@ -44,13 +51,24 @@ async def test_nested_steps_share_the_outermost_claim_until_the_clean_up_has_fin
         "resources": {"requests": {"storage": "5Gi"}},
         "storageClassName": "fast",
     }
-    assert [item["metadata"]["ownerReferences"][0]["name"] for item in (claim, owner)] == [claim_name(run), outer]
+    assert [item["metadata"]["ownerReferences"][0]["name"] for item in (claim, owner)] == [
+        claim_name(run),
+        outer,
+    ]
     assert (owner["spec"]["suspend"], owner["spec"]["parallelism"]) == (True, 0)
     assert not [write for write in rig.api.writes() if CLAIM in write]
-    for job, name, path in ((loads[0], "load", "/data"), (loads[1], "load", "/data"), (report, "report", "/workspace")):
-        assert pod_spec(job)["volumes"][-1]["persistentVolumeClaim"] == {"claimName": claim_name(run)}
+    for job, name, path in (
+        (loads[0], "load", "/data"),
+        (loads[1], "load", "/data"),
+        (report, "report", "/workspace"),
+    ):
+        assert pod_spec(job)["volumes"][-1]["persistentVolumeClaim"] == {
+            "claimName": claim_name(run)
+        }
         assert pod_spec(job)["containers"][0]["volumeMounts"][-1]["mountPath"] == path
-        (term,) = pod_spec(job)["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+        (term,) = pod_spec(job)["affinity"]["podAffinity"][
+            "requiredDuringSchedulingIgnoredDuringExecution"
+        ]
         labels = job["spec"]["template"]["metadata"]["labels"]
         assert term["labelSelector"]["matchLabels"].items() <= labels.items()
         assert (labels["anvilmq.io/flow-id"], labels["anvilmq.io/step"]) == (run.id, name)
@@ -59,7 +77,11 @@ async def test_nested_steps_share_the_outermost_claim_until_the_clean_up_has_fin
 async def test_nested_template_can_size_the_claim_and_a_shared_one_needs_no_affinity(pipelines):
     workspace = {"size": "$(params.size)", "accessMode": "ReadWriteMany"}
     inner = await pipelines.define(step("load"), params=[{"name": "size"}], workspace=workspace)
-    nested = {"name": "nested", "dependsOn": ["plain"], "template": {"name": inner, "params": {"size": "3Gi"}}}
+    nested = {
+        "name": "nested",
+        "dependsOn": ["plain"],
+        "template": {"name": inner, "params": {"size": "3Gi"}},
+    }
     outer = await pipelines.define(step("plain"), nested)
     async with pipelines.runner():
         run = await pipelines.start(outer)
@@ -68,7 +90,9 @@ async def test_nested_template_can_size_the_claim_and_a_shared_one_needs_no_affi
         assert pipelines.claim(run)["spec"]["resources"]["requests"] == {"storage": "3Gi"}
 
 
-async def test_claim_of_a_failed_run_is_kept_for_a_retry_and_collected_by_the_next_runner(pipelines, rig):
+async def test_claim_of_a_failed_run_is_kept_for_a_retry_and_collected_by_the_next_runner(
+    pipelines, rig
+):
     name = await pipelines.define(step("download"), step("load", "download"), workspace=SMALL)
     async with pipelines.runner():
         run = await pipelines.start(name)
@@ -79,7 +103,9 @@ async def test_claim_of_a_failed_run_is_kept_for_a_retry_and_collected_by_the_ne
         await pipelines.retry(run)
         await pipelines.fail_next(run)
         assert pipelines.claim(run)["metadata"]["uid"] == uid
-    rig.api.get("Job", claim_name(run))["metadata"]["labels"]["anvilmq.io/keep-failed-seconds"] = "0"
+    rig.api.get("Job", claim_name(run))["metadata"]["labels"]["anvilmq.io/keep-failed-seconds"] = (
+        "0"
+    )
     async with pipelines.runner():
         await until(lambda: not rig.jobs())
 
@@ -118,7 +144,9 @@ async def test_claim_of_a_deleted_run_is_collected_at_once(pipelines, rig):
 @pytest.mark.parametrize("fault", ["deleted", "terminating", "recreated", "items removed"])
 async def test_step_never_starts_without_the_files_of_a_completed_one(pipelines, rig, fault):
     workspace = SMALL | {"keepFailedSeconds": 3_600}
-    name = await pipelines.define(step("download", forEach=[1]), step("load", "download"), workspace=workspace)
+    name = await pipelines.define(
+        step("download", forEach=[1]), step("load", "download"), workspace=workspace
+    )
     async with pipelines.runner():
         run = await pipelines.start(name)
         item = await pipelines.complete_next()
@@ -133,16 +161,22 @@ async def test_step_never_starts_without_the_files_of_a_completed_one(pipelines,
             rig.api.drop(CLAIM, claim_name(run))
         rig.api.forget()
         await pipelines.retry(run)
-        with pytest.raises(JobFailed, match="was deleted with the files of step download; start a new run"):
+        with pytest.raises(
+            JobFailed, match="was deleted with the files of step download; start a new run"
+        ):
             await run.result(timeout=WAIT)
     assert not [write for write in rig.api.writes() if write.startswith("POST")]
 
 
-async def test_run_records_its_workspace_before_the_first_pod_and_a_late_retry_is_refused(pipelines, rig):
+async def test_run_records_its_workspace_before_the_first_pod_and_a_late_retry_is_refused(
+    pipelines, rig
+):
     workspace = SMALL | {"keepFailedSeconds": 0}
     plain = step("plain", "download")
     plain["job"] = plain["job"] | {"workspace": False}
-    name = await pipelines.define(step("download", forEach=[1]), plain, step("load", "plain"), workspace=workspace)
+    name = await pipelines.define(
+        step("download", forEach=[1]), plain, step("load", "plain"), workspace=workspace
+    )
     async with pipelines.runner():
         run = await pipelines.start(name)
         item = await pipelines.next_job()
@@ -152,7 +186,9 @@ async def test_run_records_its_workspace_before_the_first_pod_and_a_late_retry_i
         assert use.handlers == {f"flowtemplate-{name}": [f"{name}/download", f"{name}/load"]}
         rig.complete(item, "")
         await pipelines.fail_next(run)
-        with pytest.raises(errors.JobStateConflict, match=r"kept for only 0 seconds.*use --from download"):
+        with pytest.raises(
+            errors.JobStateConflict, match=r"kept for only 0 seconds.*use --from download"
+        ):
             await pipelines.retry(run)
 
 
@@ -174,7 +210,9 @@ async def test_step_runs_although_the_token_may_not_write_to_the_root(pipelines,
     assert denied == [run.id]
 
 
-async def test_pending_pod_fails_with_its_claim_and_a_retry_without_earlier_files_gets_a_new_one(pipelines, rig):
+async def test_pending_pod_fails_with_its_claim_and_a_retry_without_earlier_files_gets_a_new_one(
+    pipelines, rig
+):
     async with pipelines.runner():
         run = await pipelines.start(await pipelines.define(step("download"), workspace=SMALL))
         await pipelines.next_job()
@@ -183,14 +221,20 @@ async def test_pending_pod_fails_with_its_claim_and_a_retry_without_earlier_file
             await run.result(timeout=WAIT)
         await pipelines.retry(run)
         job = await pipelines.next_job()
-        assert job["metadata"]["labels"]["anvilmq.io/workspace-uid"] == pipelines.claim(run)["metadata"]["uid"]
+        assert (
+            job["metadata"]["labels"]["anvilmq.io/workspace-uid"]
+            == pipelines.claim(run)["metadata"]["uid"]
+        )
 
 
 async def test_claim_is_not_replaced_while_a_step_may_complete_on_the_earlier_one(pipelines, rig):
     name = await pipelines.define(step("slow"), step("flaky"), workspace=SMALL)
     async with pipelines.runner():
         await pipelines.start(name)
-        started = {(job := await pipelines.next_job())["metadata"]["labels"]["anvilmq.io/step"]: job for _ in range(2)}
+        started = {
+            (job := await pipelines.next_job())["metadata"]["labels"]["anvilmq.io/step"]: job
+            for _ in range(2)
+        }
         flaky = rig.app.handle(started["flaky"]["metadata"]["labels"][attempt.JOB_ID])
         rig.set_pod(started["slow"], "Running", runner_rig.RUNNING)
         rig.fail(started["flaky"])
@@ -203,9 +247,14 @@ async def test_claim_is_not_replaced_while_a_step_may_complete_on_the_earlier_on
             await flaky.result(timeout=WAIT)
 
 
-async def test_every_container_gets_the_mount_and_a_clean_up_never_starts_without_the_files(pipelines, rig):
+async def test_every_container_gets_the_mount_and_a_clean_up_never_starts_without_the_files(
+    pipelines, rig
+):
     (main,) = TEMPLATE["spec"]["containers"]
-    containers = {"containers": [main, main | {"name": "side"}], "initContainers": [main | {"name": "first"}]}
+    containers = {
+        "containers": [main, main | {"name": "side"}],
+        "initContainers": [main | {"name": "first"}],
+    }
     steps = step("write", pod={"spec": containers}), step("read", "write")
     name = await pipelines.define(*steps, workspace=SMALL, **{"finally": [step("report")]})
     async with pipelines.runner():
@@ -216,7 +265,10 @@ async def test_every_container_gets_the_mount_and_a_clean_up_never_starts_withou
         rig.fail(read)
         with pytest.raises(JobFailed):
             await run.result(timeout=WAIT)
-    mounts = [item["volumeMounts"][-1]["mountPath"] for item in (*pod["containers"], *pod["initContainers"])]
+    mounts = [
+        item["volumeMounts"][-1]["mountPath"]
+        for item in (*pod["containers"], *pod["initContainers"])
+    ]
     assert mounts == ["/workspace"] * 3
     flow = await pipelines.call(flows.GetFlowResponse, flows.GetFlowRequest(job_id=run.id))
     (report,) = [child.job for child in flow.root.children if child.job.name.endswith("/report")]
@@ -235,23 +287,35 @@ async def test_claim_that_cannot_be_created_or_bound_blocks_the_step(pipelines, 
         assert (await pipelines.call(flows.GetFlowResponse, request)).template == flow.root.job.name
         rig.api.stop_failing()
         await pipelines.next_job()
-        event = {"involvedObject": pipelines.claim(run)["metadata"], "type": "Warning", "message": "no such class"}
+        event = {
+            "involvedObject": pipelines.claim(run)["metadata"],
+            "type": "Warning",
+            "message": "no such class",
+        }
         rig.api.put("Event", {"metadata": {"name": "unbound"}, **event})
         assert "is not bound: no such class" in await rig.until_blocked(download, "PodNotStarting")
 
 
-AFFINITY = {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone"}]}}
+AFFINITY = {
+    "podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone"}]}
+}
 
 
 @pytest.mark.parametrize(
     ("workspace", "spec", "error"),
     [
         ({}, {}, "set workspace.size in the outermost template"),
-        (SMALL, {"affinity": AFFINITY}, "a required podAffinity cannot be combined with a ReadWriteOnce workspace"),
+        (
+            SMALL,
+            {"affinity": AFFINITY},
+            "a required podAffinity cannot be combined with a ReadWriteOnce workspace",
+        ),
     ],
 )
 async def test_unusable_workspace_fails_the_step_with_a_remedy(pipelines, workspace, spec, error):
-    name = await pipelines.define(step("download", pod={"spec": TEMPLATE["spec"] | spec}), workspace=workspace)
+    name = await pipelines.define(
+        step("download", pod={"spec": TEMPLATE["spec"] | spec}), workspace=workspace
+    )
     async with pipelines.runner():
         with pytest.raises(JobFailed, match=re.escape(error)):
             await (await pipelines.start(name)).result(timeout=WAIT)
@@ -270,11 +334,16 @@ async def test_optional_step_whose_job_is_deleted_with_its_template_fails_the_fl
 
 def with_variable(value):
     (container,) = TEMPLATE["spec"]["containers"]
-    return step("load", pod={"spec": {"containers": [container | {"env": [{"name": "DAY", "value": value}]}]}})
+    return step(
+        "load",
+        pod={"spec": {"containers": [container | {"env": [{"name": "DAY", "value": value}]}]}},
+    )
 
 
 @pytest.mark.parametrize("before", ["monday", "$(params.month)"])
-async def test_retry_fails_if_an_edit_has_added_the_first_reference_to_a_pod(pipelines, rig, before):
+async def test_retry_fails_if_an_edit_has_added_the_first_reference_to_a_pod(
+    pipelines, rig, before
+):
     params = [{"name": "day", "default": "monday"}]
     name = await pipelines.define(with_variable(before), params=params)
     async with pipelines.runner():
@@ -284,13 +353,19 @@ async def test_retry_fails_if_an_edit_has_added_the_first_reference_to_a_pod(pip
     await pipelines.define(with_variable("$(params.day)"), name=name, params=params)
     async with pipelines.runner():
         await pipelines.retry(run)
-        with pytest.raises(JobFailed, match=re.escape("no value for $(params.day); start a new run")):
+        with pytest.raises(
+            JobFailed, match=re.escape("no value for $(params.day); start a new run")
+        ):
             await run.result(timeout=WAIT)
 
 
-async def test_run_of_a_template_that_an_earlier_release_stored_gets_the_text_and_a_warning(pipelines):
+async def test_run_of_a_template_that_an_earlier_release_stored_gets_the_text_and_a_warning(
+    pipelines,
+):
     with mock.patch.object(pod_references, "plan", return_value=pod_references.Plan({}, [], {})):
-        name = await pipelines.define(with_variable("$(params.day)"), params=[{"name": "day", "default": "monday"}])
+        name = await pipelines.define(
+            with_variable("$(params.day)"), params=[{"name": "day", "default": "monday"}]
+        )
     async with pipelines.runner():
         run = await pipelines.start(name)
         job = await pipelines.complete_next()
@@ -298,7 +373,9 @@ async def test_run_of_a_template_that_an_earlier_release_stored_gets_the_text_an
     assert pod_spec(job)["containers"][0]["env"][-1]["value"] == "$(params.day)"
     request = jobs.ListJobLogsRequest(job_id=job["metadata"]["labels"][attempt.JOB_ID])
     log = await pipelines.call(jobs.ListJobLogsResponse, request)
-    assert [line.level for line in log.lines if line.line.startswith("$(params.day) stays as text")] == ["warning"]
+    assert [
+        line.level for line in log.lines if line.line.startswith("$(params.day) stays as text")
+    ] == ["warning"]
 
 
 PRIVATE = SMALL | {"private": True}
@@ -316,11 +393,17 @@ def loop_over(template, **fields):
     return {"name": "each", "forEach": [1, 2], "template": {"name": template}, **fields}
 
 
-async def test_each_item_has_a_private_claim_that_its_templates_share_and_that_ends_with_it(pipelines, rig):
+async def test_each_item_has_a_private_claim_that_its_templates_share_and_that_ends_with_it(
+    pipelines, rig
+):
     helper = await pipelines.define(step("read"), workspace={"size": "9Gi"})
     nested = {"name": "nested", "dependsOn": ["write"], "template": {"name": helper}}
     inner = await pipelines.define(step("write"), nested, workspace=PRIVATE | {"size": "2Gi"})
-    steps = step("before"), loop_over(inner, dependsOn=["before"], parallelism=1, maxFailures=1), step("after", "each")
+    steps = (
+        step("before"),
+        loop_over(inner, dependsOn=["before"], parallelism=1, maxFailures=1),
+        step("after", "each"),
+    )
     async with pipelines.runner():
         run = await pipelines.start(await pipelines.define(*steps, workspace=SMALL))
         before, write, read = [await pipelines.complete_next() for _ in range(3)]
@@ -333,9 +416,15 @@ async def test_each_item_has_a_private_claim_that_its_templates_share_and_that_e
         claim_name(run), claim_of(write), claim_of(second_write), claim_name(run),
     ]  # fmt: skip
     assert len({claim_name(run), claim_of(write), claim_of(second_write)}) == 3
-    assert rig.api.get(CLAIM, claim_of(write))["spec"]["resources"]["requests"] == {"storage": "2Gi"}
-    (term,) = pod_spec(read)["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
-    assert claim_of(read).endswith(term["labelSelector"]["matchLabels"]["anvilmq.io/workspace"].lower())
+    assert rig.api.get(CLAIM, claim_of(write))["spec"]["resources"]["requests"] == {
+        "storage": "2Gi"
+    }
+    (term,) = pod_spec(read)["affinity"]["podAffinity"][
+        "requiredDuringSchedulingIgnoredDuringExecution"
+    ]
+    assert claim_of(read).endswith(
+        term["labelSelector"]["matchLabels"]["anvilmq.io/workspace"].lower()
+    )
 
 
 async def test_edit_of_private_does_not_move_a_nested_run_that_has_files(pipelines, rig):
@@ -350,8 +439,12 @@ async def test_edit_of_private_does_not_move_a_nested_run_that_has_files(pipelin
         assert claim_of(await pipelines.next_job()) == claim_of(write)
 
 
-async def test_lost_files_name_the_first_step_to_repeat_and_repeating_it_recovers_the_run(pipelines, rig):
-    inner = await pipelines.define(step("publish", "parse"), step("parse", "fetch"), step("fetch"), workspace=PRIVATE)
+async def test_lost_files_name_the_first_step_to_repeat_and_repeating_it_recovers_the_run(
+    pipelines, rig
+):
+    inner = await pipelines.define(
+        step("publish", "parse"), step("parse", "fetch"), step("fetch"), workspace=PRIVATE
+    )
     outer = await pipelines.define({"name": "nested", "template": {"name": inner}})
     async with pipelines.runner():
         run = await pipelines.start(outer)
@@ -368,10 +461,14 @@ async def test_lost_files_name_the_first_step_to_repeat_and_repeating_it_recover
 
 
 @pytest.mark.parametrize(("outer_fields", "count"), [({}, 1), ({"workspace": {}}, 0)])
-async def test_log_of_a_run_warns_once_of_items_that_share_a_claim_by_default(pipelines, rig, outer_fields, count):
+async def test_log_of_a_run_warns_once_of_items_that_share_a_claim_by_default(
+    pipelines, rig, outer_fields, count
+):
     inner = await pipelines.define(step("load"), workspace=SMALL)
     async with pipelines.runner():
-        run = await pipelines.start(await pipelines.define(loop_over(inner, forEach=[1, 2, 3]), **outer_fields))
+        run = await pipelines.start(
+            await pipelines.define(loop_over(inner, forEach=[1, 2, 3]), **outer_fields)
+        )
         assert {claim_of(await pipelines.complete_next()) for _ in range(3)} == {claim_name(run)}
         await run.result(timeout=WAIT)
     assert [line.partition(",")[0] for line in await rig.log(run)] == [
@@ -383,8 +480,15 @@ async def test_step_without_the_workspace_runs_although_the_claim_is_refused(pip
     rig.api.fail(403, "exceeded quota: storage", times=100_000, method="POST", kind=CLAIM)
     load, alert = step("load"), step("alert")
     load["job"]["startTimeoutSeconds"], alert["job"]["workspace"] = 1, False
-    main = {"name": "main", "volumeMounts": [{"name": "anvilmq-workspace", "mountPath": "/cache", "subPath": "cache"}]}
-    fields = {"workspace": SMALL, "podDefaults": {"spec": {"containers": [main]}}, "finally": [alert]}
+    main = {
+        "name": "main",
+        "volumeMounts": [{"name": "anvilmq-workspace", "mountPath": "/cache", "subPath": "cache"}],
+    }
+    fields = {
+        "workspace": SMALL,
+        "podDefaults": {"spec": {"containers": [main]}},
+        "finally": [alert],
+    }
     async with pipelines.runner():
         await pipelines.start(await pipelines.define(load, **fields))
         job = await pipelines.next_job()
@@ -422,7 +526,11 @@ async def test_quota_error_names_the_claim_that_a_failed_run_keeps(pipelines, ri
     name = await pipelines.define(step("load"), workspace=SMALL)
     async with pipelines.runner():
         await pipelines.fail_next(failed := await pipelines.start(name))
-        await until(lambda: rig.api.get("Job", claim_name(failed))["metadata"]["labels"].get("anvilmq.io/kept"))
+        await until(
+            lambda: rig.api.get("Job", claim_name(failed))["metadata"]["labels"].get(
+                "anvilmq.io/kept"
+            )
+        )
         if kind == CLAIM:
             rig.api.fail(403, "exceeded quota: claims", times=100_000, method="POST", kind=CLAIM)
         else:
@@ -431,4 +539,6 @@ async def test_quota_error_names_the_claim_that_a_failed_run_keeps(pipelines, ri
         flow = await pipelines.call(flows.GetFlowResponse, flows.GetFlowRequest(job_id=run.id))
         message = await rig.until_blocked(rig.app.handle(flow.root.children[0].job.job_id), reason)
     kept = claim_name(failed)
-    assert message.endswith(f"keep the claims {kept}; to release one, run: kubectl delete job {kept} -n shop")
+    assert message.endswith(
+        f"keep the claims {kept}; to release one, run: kubectl delete job {kept} -n shop"
+    )

@@ -14,7 +14,11 @@ from tests.e2e.processes.load import SLOTS, Load
 
 def store_id(broker):
     with Anvil(broker.url) as app:
-        return app.client.call(GetServerInfoResponse, GetServerInfoRequest(), timeout_s=60).result().store_id
+        return (
+            app.client.call(GetServerInfoResponse, GetServerInfoRequest(), timeout_s=60)
+            .result()
+            .store_id
+        )
 
 
 def test_broker_starts_from_a_backup_only_if_it_is_intact_and_there_is_no_data(broker, tmp_path):
@@ -57,7 +61,10 @@ def test_restored_broker_stays_on_hold_across_restarts_until_it_is_resumed(broke
     if route == "command":
         assert cli.run("admin", "restore", "saved", "--data-dir", "data", "--hold").code == 0
     else:
-        broker.settings |= {"ANVILMQ_RESTORE_FROM": str(tmp_path / "saved"), "ANVILMQ_RESTORE_HOLD": "1"}
+        broker.settings |= {
+            "ANVILMQ_RESTORE_FROM": str(tmp_path / "saved"),
+            "ANVILMQ_RESTORE_HOLD": "1",
+        }
     with broker:
         assert "restore_held" in broker.tail()
     with broker:

@@ -32,7 +32,9 @@ def test_startup_check_always_recomputes_wrong_counters(tmp_path):
             return database.execute("SELECT members FROM groups").fetchall()
 
     with BrokerProcess(tmp_path) as broker:
-        assert Commands(broker.url, tmp_path).run("add", "mail", "send", "--group-id", "a").code == 0
+        assert (
+            Commands(broker.url, tmp_path).run("add", "mail", "send", "--group-id", "a").code == 0
+        )
     assert change_and_read(2) == [(3,)]
     with BrokerProcess(tmp_path, settings={"ANVILMQ_STARTUP_CHECK": "always"}):
         pass
@@ -42,13 +44,17 @@ def test_startup_check_always_recomputes_wrong_counters(tmp_path):
 def test_documented_salvage_saves_the_readable_jobs_and_lists_the_rest(tmp_path: Path) -> None:
     crash(tmp_path / "data")
     damage(tmp_path / "data")
-    (block,) = snippets.read("docs/howto/back-up-and-restore.md", "## Save the jobs of a damaged", "### Salvage on")
+    (block,) = snippets.read(
+        "docs/howto/back-up-and-restore.md", "## Save the jobs of a damaged", "### Salvage on"
+    )
     with snippets.Shell(tmp_path, {}) as shell:
         for line in block.text.splitlines():
             shell.type(snippets.Command(f"{line} 2>/dev/null", "…"))
     lost = {job["jobId"] for job in json.loads((tmp_path / "salvage.json").read_text())["lostJobs"]}
 
-    with BrokerProcess(tmp_path, settings={"ANVILMQ_DATA_DIR": str(tmp_path / "new-data")}) as broker:
+    with BrokerProcess(
+        tmp_path, settings={"ANVILMQ_DATA_DIR": str(tmp_path / "new-data")}
+    ) as broker:
         cli = Commands(broker.url, tmp_path)
         assert cli.run("admin", "resume").code == 0
         saved = set(cli.run("job", "list", "--all", "-o", "name").out.split())
@@ -57,4 +63,6 @@ def test_documented_salvage_saves_the_readable_jobs_and_lists_the_rest(tmp_path:
     assert (len(lost), len(saved), lost & saved) == (32, 169, set())
     table = cli.run("admin", "salvage", "data", "--to", "again").out.splitlines()
     assert {line.split()[0] for line in table[1:-1]} == lost
-    assert re.fullmatch(r"32 lost, and the rest saved to again/.*-salvaged\.db \(jobs: 169\)", table[-1])
+    assert re.fullmatch(
+        r"32 lost, and the rest saved to again/.*-salvaged\.db \(jobs: 169\)", table[-1]
+    )

@@ -54,9 +54,13 @@ def test_backup_on_the_data_volume_is_restored_and_the_previous_database_returns
 
 
 @pytest.mark.parametrize(("flags", "is_held"), [([], False), (["--hold"], True)])
-def test_return_to_a_replaced_database_skips_the_ticks_that_its_replacement_ran(tmp_path, flags, is_held):
+def test_return_to_a_replaced_database_skips_the_ticks_that_its_replacement_ran(
+    tmp_path, flags, is_held
+):
     def open_store(directory):
-        return StoreDriver(lambda: file_store(directory, rng=SeededRandom(), connect=drivers.connect), clock)
+        return StoreDriver(
+            lambda: file_store(directory, rng=SeededRandom(), connect=drivers.connect), clock
+        )
 
     clock, data = FakeClock(1_000_000), tmp_path / "data"
     replaced = open_store(data / "replaced/r1")
@@ -73,7 +77,9 @@ def test_return_to_a_replaced_database_skips_the_ticks_that_its_replacement_ran(
     assert bool(returned.opening.restore_held_at_ms) == is_held
 
 
-def test_broker_starts_empty_only_if_its_location_has_been_listed_and_has_no_backup(broker, tmp_path):
+def test_broker_starts_empty_only_if_its_location_has_been_listed_and_has_no_backup(
+    broker, tmp_path
+):
     cli, data, location = Commands(broker.url, tmp_path), tmp_path / "data", tmp_path / "backups"
     auto = {"ANVILMQ_RESTORE_FROM": str(location), "ANVILMQ_RESTORE_ALLOW_EMPTY": "1"}
     broker.settings |= auto | {"ANVILMQ_BACKUP_LOCATION": str(location)}
@@ -92,11 +98,15 @@ def test_broker_starts_empty_only_if_its_location_has_been_listed_and_has_no_bac
     shutil.rmtree(data)
     broker.settings["ANVILMQ_RESTORE_FROM"] = ""
     with broker:
-        assert f"the broker started empty, but {location} has {backup.name}" in cli.run("doctor").out
+        assert (
+            f"the broker started empty, but {location} has {backup.name}" in cli.run("doctor").out
+        )
 
 
 @pytest.mark.parametrize(("allow_empty", "is_scheduled"), [("0", True), ("1", False)])
-def test_hold_suspends_backups_only_with_automatic_restores(broker, tmp_path, allow_empty, is_scheduled):
+def test_hold_suspends_backups_only_with_automatic_restores(
+    broker, tmp_path, allow_empty, is_scheduled
+):
     cli, location = Commands(broker.url, tmp_path), str(tmp_path / "backups")
     broker.settings["ANVILMQ_BACKUP_LOCATION"] = location
     with broker:

@@ -1,4 +1,6 @@
-"""The broker and anvilmq.testing work where libsql is not installed, and the libSQL library cannot be loaded."""
+"""The broker and anvilmq.testing work where libsql is not installed, and the libSQL library cannot
+be loaded.
+"""
 
 import asyncio
 import re
@@ -35,7 +37,11 @@ def test_testing_env_works_without_libsql():
 
 async def test_broker_without_libsql_keeps_jobs_across_sigkill(tmp_path):
     (tmp_path / "sitecustomize.py").write_text("import sys; sys.modules['libsql'] = None")
-    settings = {"PYTHONPATH": str(tmp_path), "LD_PRELOAD": "", "ANVILMQ_LIBSQL_LIBRARY": str(tmp_path / "missing.so")}
+    settings = {
+        "PYTHONPATH": str(tmp_path),
+        "LD_PRELOAD": "",
+        "ANVILMQ_LIBSQL_LIBRARY": str(tmp_path / "missing.so"),
+    }
     with BrokerProcess(tmp_path, settings=settings) as broker:
         load = Load(broker.url)
         async with load.app:

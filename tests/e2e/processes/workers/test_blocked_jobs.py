@@ -16,8 +16,12 @@ from tests.support.waiting import until
 async def test_report_is_shown_everywhere_until_it_is_withdrawn_or_the_attempt_ends(tmp_path):
     async def reports():
         call = app.client.call
-        job = await call(job_service_pb2.GetJobResponse, job_service_pb2.GetJobRequest(job_id=handle.id))
-        queue = await call(queue_service_pb2.GetQueueResponse, queue_service_pb2.GetQueueRequest(queue="q"))
+        job = await call(
+            job_service_pb2.GetJobResponse, job_service_pb2.GetJobRequest(job_id=handle.id)
+        )
+        queue = await call(
+            queue_service_pb2.GetQueueResponse, queue_service_pb2.GetQueueRequest(queue="q")
+        )
         request = scheduler_service_pb2.GetSchedulerRequest(name="s")
         scheduler = await call(scheduler_service_pb2.GetSchedulerResponse, request)
         return job.job, [job.job.blocked, queue.queue.blocked, scheduler.scheduler.health.blocked]
@@ -53,7 +57,9 @@ async def test_report_is_shown_everywhere_until_it_is_withdrawn_or_the_attempt_e
             assert job_reasons.explain_state(job, job.blocked.since_at_ms + 60_000).endswith(
                 "but blocked for 1m: LockHeld: waiting for the ledger"
             )
-            assert 'anvilmq_jobs_blocked{queue="q"} 1' in await asyncio.to_thread(broker.get, "/metrics")
+            assert 'anvilmq_jobs_blocked{queue="q"} 1' in await asyncio.to_thread(
+                broker.get, "/metrics"
+            )
             for reason, attempt in (("", 1), ("DiskFull", 1), ("", 2)):
                 proceed.release()
                 await reported(reason, attempt)

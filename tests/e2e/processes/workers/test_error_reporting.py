@@ -102,7 +102,9 @@ app.add_middleware(OpenTelemetryMiddleware(tracer_provider=provider))
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with BrokerProcess(tmp_path_factory.mktemp("broker"), settings={"ANVILMQ_STORE": "memory"}) as started:
+    with BrokerProcess(
+        tmp_path_factory.mktemp("broker"), settings={"ANVILMQ_STORE": "memory"}
+    ) as started:
         yield started
 
 
@@ -114,7 +116,9 @@ async def shop(broker, tmp_path):
 
 
 def records(shop):
-    return [json.loads(line) for line in (shop.directory / "records.jsonl").read_text().split("\n")[:-1]]
+    return [
+        json.loads(line) for line in (shop.directory / "records.jsonl").read_text().split("\n")[:-1]
+    ]
 
 
 async def fail(shop, name, args=None, **options):
@@ -133,7 +137,11 @@ async def test_sentry_receives_each_permanent_failure_once_in_its_own_scope(shop
         await until(lambda: len(records(shop)) >= 5)
         await shop.run("succeed")
     first, second, logged, timed_out = (record for record in records(shop) if "event_id" in record)
-    assert (first["user"], first["tags"]["plan"], first["tags"]["anvilmq.job"]) == ({"id": "ada"}, "gold", "charge")
+    assert (first["user"], first["tags"]["plan"], first["tags"]["anvilmq.job"]) == (
+        {"id": "ada"},
+        "gold",
+        "charge",
+    )
     assert first["transaction"] == "charge"
     assert first["contexts"]["anvilmq"]["attempt"] == 2
     assert first["exception"]["values"][-1]["stacktrace"]["frames"][-1]["function"] == "charge"
@@ -151,7 +159,10 @@ async def test_sentry_receives_crashed_and_killed_attempts(shop):
         await fail(shop, "crash")
         await fail(shop, "hold_gil", attempt_timeout="3s")
         await until(lambda: len(records(shop)) >= 2)
-    reported = [(event["tags"]["anvilmq.job"], event["exception"]["values"][-1]["type"]) for event in records(shop)]
+    reported = [
+        (event["tags"]["anvilmq.job"], event["exception"]["values"][-1]["type"])
+        for event in records(shop)
+    ]
     assert reported == [("crash", "HandlerCrashed"), ("hold_gil", "TimeoutError")]
 
 
@@ -205,7 +216,9 @@ print(json.dumps(sorted(item for item in sent if item[1] == "send" or "outbox" i
 
 
 def test_sentry_puts_a_job_in_the_trace_of_its_request_and_ignores_relay_polls(tmp_path):
-    output = subprocess.check_output([sys.executable, "-c", SENTRY_TRACES], cwd=tmp_path, timeout=100)
+    output = subprocess.check_output(
+        [sys.executable, "-c", SENTRY_TRACES], cwd=tmp_path, timeout=100
+    )
     assert json.loads(output.splitlines()[-1]) == [
         [kind, "send", trace * 32] for kind in ("error", "span") for trace in "ab"
     ]
@@ -218,7 +231,9 @@ async def test_crash_keeps_earlier_spans_and_gets_its_own(shop):
         await shop.run("succeed")
         worker.signal(signal.SIGTERM)
         assert await worker.exit_code() == 0
-    assert records(shop) == [["succeed", "released"], ["succeed", "completed"]] * 2 + [["crash", "failed"]]
+    assert records(shop) == [["succeed", "released"], ["succeed", "completed"]] * 2 + [
+        ["crash", "failed"]
+    ]
 
 
 @pytest.mark.parametrize("name", ["sleep", "sleep_async"])
@@ -236,11 +251,23 @@ async def test_isolated_handler_cleans_up_after_a_timeout(shop, name):
     [
         ("logging.info('imported')", [], ['"order":17', "imported"], "connecting"),
         ("", ["--log-level", "debug", "--log-format", "text"], ["DEBUG   connecting"], '"event"'),
-        ("logging.basicConfig(level=10, format='SHOP %(message)s')", [], ["SHOP connecting"], '"event"'),
-        ("logging.basicConfig(format='SHOP %(message)s')", ["--log-format", "json"], ['"event":"charged"'], "SHOP"),
+        (
+            "logging.basicConfig(level=10, format='SHOP %(message)s')",
+            [],
+            ["SHOP connecting"],
+            '"event"',
+        ),
+        (
+            "logging.basicConfig(format='SHOP %(message)s')",
+            ["--log-format", "json"],
+            ['"event":"charged"'],
+            "SHOP",
+        ),
     ],
 )
-async def test_flags_override_the_applications_logging_which_overrides_the_default(shop, setup, flags, present, absent):
+async def test_flags_override_the_applications_logging_which_overrides_the_default(
+    shop, setup, flags, present, absent
+):
     with shop.worker(*flags, source=f"{HANDLERS}\n{setup}") as worker:
         await shop.run("succeed")
     output = worker.errors.read_text()

@@ -16,7 +16,9 @@ ISOLATED = ("--isolation", "process")
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with BrokerProcess(tmp_path_factory.mktemp("broker"), settings={"ANVILMQ_STORE": "memory"}) as started:
+    with BrokerProcess(
+        tmp_path_factory.mktemp("broker"), settings={"ANVILMQ_STORE": "memory"}
+    ) as started:
         yield started
 
 
@@ -34,7 +36,9 @@ def is_running(pid):
 
 
 async def test_a_segfault_and_a_hang_are_the_only_failures_among_1000_jobs(shop):
-    specs = [shop.job("double").spec(number, max_starts=1, max_attempts=1) for number in range(1_000)]
+    specs = [
+        shop.job("double").spec(number, max_starts=1, max_attempts=1) for number in range(1_000)
+    ]
     specs[300] = shop.job("segfault").spec(None)
     specs[600] = shop.job("hold_gil").spec(600, attempt_timeout="2s")
     with shop.worker(*ISOLATED, "--concurrency", "3", "--prefetch", "0") as worker:
@@ -47,7 +51,11 @@ async def test_a_segfault_and_a_hang_are_the_only_failures_among_1000_jobs(shop)
         assert list(failures) == [300, 600]
         assert "SIGSEGV" in failures[300]
         assert "timeout" in failures[600]
-        await until(lambda: all(f"in {name}" in worker.errors.read_text() for name in ("segfault", "hold_gil")))
+        await until(
+            lambda: all(
+                f"in {name}" in worker.errors.read_text() for name in ("segfault", "hold_gil")
+            )
+        )
 
 
 async def test_isolated_handlers_have_hooks_middleware_logging_and_the_job_api(shop):
@@ -55,7 +63,11 @@ async def test_isolated_handlers_have_hooks_middleware_logging_and_the_job_api(s
         assert await shop.run("use_job_api") == [42, "startup", "use_job_api"]
         assert [await worker.line(), await worker.line()] == [["shutdown"], ["shutdown"]]
         assert await worker.exit_code() == 0
-    (line,) = [json.loads(line) for line in worker.errors.read_text().splitlines() if "hello from the child" in line]
+    (line,) = [
+        json.loads(line)
+        for line in worker.errors.read_text().splitlines()
+        if "hello from the child" in line
+    ]
     assert (line["logger"], line["job_name"]) == ("shop", "use_job_api")
 
 
@@ -82,7 +94,9 @@ async def test_the_applications_formatter_receives_the_original_record_once(shop
 
 
 async def test_cancellation_kills_the_childs_process_group_and_signals_stay_inside_it(shop):
-    with shop.worker(source=APP.replace("max_attempts=1", 'max_attempts=1, isolation="process"')) as worker:
+    with shop.worker(
+        source=APP.replace("max_attempts=1", 'max_attempts=1, isolation="process"')
+    ) as worker:
         handle = await shop.job("run_command").add(None)
         pids = await worker.line()
         await handle.cancel()
@@ -121,7 +135,10 @@ async def test_a_child_over_the_memory_limit_is_replaced(shop):
 
 
 async def test_a_handler_can_set_the_time_at_which_it_is_killed(shop):
-    with shop.worker(*ISOLATED, "--concurrency", "1"), pytest.raises(JobFailed, match="killed at its time limit"):
+    with (
+        shop.worker(*ISOLATED, "--concurrency", "1"),
+        pytest.raises(JobFailed, match="killed at its time limit"),
+    ):
         await shop.run("overrun")
     with pytest.raises(RuntimeError, match='isolation="process"'):
         Job.stub().kill_after("1s")

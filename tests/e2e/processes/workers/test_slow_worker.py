@@ -17,10 +17,14 @@ from tests.support.broker_process import BrokerProcess
 JOBS = 300
 JOB_BYTES = 1_000_000
 MAX_GROWTH_MIB = 128
-"""The gateway buffers 16 MiB for the worker, and as much again can be in flight. The rest allows for overhead."""
+"""The gateway buffers 16 MiB for the worker, and as much again can be in flight. The rest allows
+for overhead.
+"""
 
 
-async def test_worker_that_never_reads_uses_bounded_memory_and_does_not_block_others(tmp_path: Path) -> None:
+async def test_worker_that_never_reads_uses_bounded_memory_and_does_not_block_others(
+    tmp_path: Path,
+) -> None:
     with BrokerProcess(tmp_path, settings={"ANVILMQ_STORE": "memory"}) as broker:
         gateway = next(pid for pid, part in broker.children().items() if part == "gateway")
         async with grpc.aio.insecure_channel(broker.url) as channel:
@@ -51,8 +55,13 @@ def _work(channel: grpc.aio.Channel, worker_id: str) -> Any:
     """Open a session with enough credit for all the jobs."""
 
     async def frames() -> AsyncIterator[bytes]:
-        identity, pools = pb.WorkerIdentity(worker_id=worker_id), [pb.Pool(id=1, queues=["large"], concurrency=1_000)]
-        yield pb.WorkRequest(open=pb.WorkRequest.Open(worker=identity, pools=pools)).SerializeToString()
+        identity, pools = (
+            pb.WorkerIdentity(worker_id=worker_id),
+            [pb.Pool(id=1, queues=["large"], concurrency=1_000)],
+        )
+        yield pb.WorkRequest(
+            open=pb.WorkRequest.Open(worker=identity, pools=pools)
+        ).SerializeToString()
         yield pb.WorkRequest(credits=[pb.Credit(pool=1, jobs=1_000)]).SerializeToString()
         await asyncio.Event().wait()
 

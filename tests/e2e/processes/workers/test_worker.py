@@ -47,7 +47,9 @@ async def _stored(app: Anvil, job_id: str) -> types_pb.Job:
 
 
 @rule("1.7")
-async def test_sigterm_finishes_the_running_job_and_exits_cleanly(broker: BrokerProcess, tmp_path: Path) -> None:
+async def test_sigterm_finishes_the_running_job_and_exits_cleanly(
+    broker: BrokerProcess, tmp_path: Path
+) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path, "term") as worker:
             handle = await app.ref("term", "hold", str, str).add(str(tmp_path / "release"))
@@ -61,7 +63,9 @@ async def test_sigterm_finishes_the_running_job_and_exits_cleanly(broker: Broker
         assert await late.state() == "waiting"
 
 
-async def test_sigterm_while_the_app_is_loading_exits_cleanly(broker: BrokerProcess, tmp_path: Path) -> None:
+async def test_sigterm_while_the_app_is_loading_exits_cleanly(
+    broker: BrokerProcess, tmp_path: Path
+) -> None:
     with WorkerProcess(broker, tmp_path, "loading", shop=SLOW_SHOP) as worker:
         assert await worker.line() == ["loading"]
         worker.signal(signal.SIGTERM)
@@ -84,7 +88,9 @@ async def test_handler_is_cancelled_and_its_job_released_when_the_grace_period_e
 
 
 @rule("1.7")
-async def test_second_signal_releases_a_job_that_blocks_the_event_loop(broker: BrokerProcess, tmp_path: Path) -> None:
+async def test_second_signal_releases_a_job_that_blocks_the_event_loop(
+    broker: BrokerProcess, tmp_path: Path
+) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path, "twice") as worker:
             handle = await app.ref("twice", "block", float).add(600.0)
@@ -97,7 +103,9 @@ async def test_second_signal_releases_a_job_that_blocks_the_event_loop(broker: B
 
 
 @rule("1.7")
-async def test_signals_delivered_to_another_thread_are_handled(broker: BrokerProcess, tmp_path: Path) -> None:
+async def test_signals_delivered_to_another_thread_are_handled(
+    broker: BrokerProcess, tmp_path: Path
+) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path, "threads") as worker:
             handle = await app.ref("threads", "block_and_signal", float).add(600.0)
@@ -107,10 +115,14 @@ async def test_signals_delivered_to_another_thread_are_handled(broker: BrokerPro
 
 
 @rule("1.4")
-async def test_paused_worker_cannot_affect_a_job_after_losing_its_lease(broker: BrokerProcess, tmp_path: Path) -> None:
+async def test_paused_worker_cannot_affect_a_job_after_losing_its_lease(
+    broker: BrokerProcess, tmp_path: Path
+) -> None:
     async with Anvil(broker.url) as app:
         with WorkerProcess(broker, tmp_path / "a", "stopped") as first:
-            handle = await app.ref("stopped", "hold", str, str).add(str(tmp_path / "release"), lease="1s")
+            handle = await app.ref("stopped", "hold", str, str).add(
+                str(tmp_path / "release"), lease="1s"
+            )
             await first.line()
             first.signal(signal.SIGSTOP)
             with WorkerProcess(broker, tmp_path / "b", "stopped") as second:

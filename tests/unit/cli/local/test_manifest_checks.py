@@ -17,8 +17,13 @@ from tests.support.manifests import resource, secret, step, template, write
 from tests.support.pod_mistakes import INVALID_PODS, VALID_PODS
 
 LINT = {"JobScheduler": ("schedule", "lint"), "FlowTemplate": ("flow", "template", "lint")}
-REJECTED = {case: manifest for case, (manifest, _) in INVALID.items() if manifest["kind"] != "Broker"}
-PASSWORD = {"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "database", "key": "pasword"}}}
+REJECTED = {
+    case: manifest for case, (manifest, _) in INVALID.items() if manifest["kind"] != "Broker"
+}
+PASSWORD = {
+    "name": "PASSWORD",
+    "valueFrom": {"secretKeyRef": {"name": "database", "key": "pasword"}},
+}
 
 
 @pytest.fixture
@@ -39,7 +44,9 @@ def with_pod(spec):
     return template({"name": "a", "job": {"pod": {"spec": spec}}})
 
 
-@pytest.mark.parametrize("case", [case for case, manifest in REJECTED.items() if manifest["kind"] in LINT])
+@pytest.mark.parametrize(
+    "case", [case for case, manifest in REJECTED.items() if manifest["kind"] in LINT]
+)
 def test_lint_reports_each_resource_that_the_api_server_rejects(run, case):
     manifest = REJECTED[case]
     code, output = run(LINT[manifest["kind"]], manifest)
@@ -48,13 +55,20 @@ def test_lint_reports_each_resource_that_the_api_server_rejects(run, case):
 
 @pytest.mark.parametrize("case", REJECTED)
 async def test_test_environment_reports_each_resource_that_the_api_server_rejects(tmp_path, case):
-    with warnings.catch_warnings(action="error"), pytest.raises((ValueError, UserWarning), match=r"pipeline\.yaml: "):
-        async with testing.env(manifests=[write(tmp_path, REJECTED[case], *referenced_template(REJECTED[case]))]):
+    with (
+        warnings.catch_warnings(action="error"),
+        pytest.raises((ValueError, UserWarning), match=r"pipeline\.yaml: "),
+    ):
+        async with testing.env(
+            manifests=[write(tmp_path, REJECTED[case], *referenced_template(REJECTED[case]))]
+        ):
             pass
 
 
 def referenced_template(manifest):
-    """Return the template that a run or a scheduler refers to, so that its absence is not the error."""
+    """Return the template that a run or a scheduler refers to, so that its absence is not the
+    error.
+    """
     return [] if manifest["kind"] == "FlowTemplate" else [template(step("a"), name="example")]
 
 
@@ -75,7 +89,9 @@ def test_valid_pod_is_not_rejected(tmp_path, case):
 
 
 def test_value_that_the_run_chooses_is_not_rejected(tmp_path):
-    manifest = template(step("a", spec={"nodeSelector": {"disk": "$(params.disk)"}}), params=[{"name": "disk"}])
+    manifest = template(
+        step("a", spec={"nodeSelector": {"disk": "$(params.disk)"}}), params=[{"name": "disk"}]
+    )
     assert bundle.load([write(tmp_path, manifest)]).rejections == []
 
 
@@ -94,8 +110,14 @@ def test_try_refuses_with_every_rejection_even_if_the_steps_are_stubbed(run, tmp
 @pytest.mark.parametrize(
     ("manifest", "warning"),
     [
-        (template(step("a"), name="nightly_Report"), "metadata.name: must have up to 63 lower-case"),
-        (template({"name": "a", "job": {"queue": "q", "name": "n", "data": "text"}}), "data: must be a mapping"),
+        (
+            template(step("a"), name="nightly_Report"),
+            "metadata.name: must have up to 63 lower-case",
+        ),
+        (
+            template({"name": "a", "job": {"queue": "q", "name": "n", "data": "text"}}),
+            "data: must be a mapping",
+        ),
         (template(step("a", spec={"dnsPolicy": "Cluster"})), "dnsPolicy: must be one of"),
         (template(step("a", main={"image": None})), "image: is required"),
     ],
@@ -107,7 +129,9 @@ def test_lint_only_warns_and_does_so_once(run, manifest, warning):
 
 
 def test_key_that_is_not_a_string_is_read_as_kubectl_reads_it(run, tmp_path):
-    manifest = template({"name": "a", "job": {"queue": "q", "name": "send", "data": {404: "missing"}}})
+    manifest = template(
+        {"name": "a", "job": {"queue": "q", "name": "send", "data": {404: "missing"}}}
+    )
     code, output = run(LINT["FlowTemplate"], manifest)
     assert code == 0
     assert "warning" not in output
@@ -116,7 +140,10 @@ def test_key_that_is_not_a_string_is_read_as_kubectl_reads_it(run, tmp_path):
 
 
 def test_lint_does_not_apply_the_rules_of_kubernetes_to_a_bare_spec(run):
-    bare = {"name": "nightly_Report", "steps": [{"name": "a", "job": {"queue": "q", "name": "n", "data": "text"}}]}
+    bare = {
+        "name": "nightly_Report",
+        "steps": [{"name": "a", "job": {"queue": "q", "name": "n", "data": "text"}}],
+    }
     code, output = run(LINT["FlowTemplate"], bare)
     assert code == 0
     assert "warning" not in output
@@ -126,9 +153,15 @@ def test_lint_does_not_apply_the_rules_of_kubernetes_to_a_bare_spec(run):
     ("manifests", "warning"),
     [
         ([template(step("a", spec={"dnsPolicy": "Cluster"}))], "dnsPolicy: must be one of"),
-        ([template(step("a", main={"env": [PASSWORD]})), secret("database", password="x")], "has no key 'pasword'"),
         (
-            [template(step("a")), resource("FlowRun", "once", templateRef={"name": "pipeline"}, params={"dya": "x"})],
+            [template(step("a", main={"env": [PASSWORD]})), secret("database", password="x")],
+            "has no key 'pasword'",
+        ),
+        (
+            [
+                template(step("a")),
+                resource("FlowRun", "once", templateRef={"name": "pipeline"}, params={"dya": "x"}),
+            ],
             "FlowRun once: .*dya",
         ),
     ],
@@ -147,7 +180,9 @@ async def test_test_environment_warns_and_still_runs(tmp_path, manifests, warnin
 
 async def test_test_environment_needs_no_secret_for_a_stub(tmp_path):
     with warnings.catch_warnings(record=True, action="always", category=UserWarning) as warned:
-        async with testing.env(manifests=[write(tmp_path, template(step("a", main={"env": [PASSWORD]})))]):
+        async with testing.env(
+            manifests=[write(tmp_path, template(step("a", main={"env": [PASSWORD]})))]
+        ):
             pass
     assert warned == []
 

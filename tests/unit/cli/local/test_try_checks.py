@@ -22,7 +22,9 @@ def check(tmp_path, monkeypatch):
     def run_command(manifests, *arguments):
         write(tmp_path, *manifests)
         err = io.StringIO()
-        environment = Environment(Terminal(io.StringIO(), io.StringIO(), err), None, main.system_clock)
+        environment = Environment(
+            Terminal(io.StringIO(), io.StringIO(), err), None, main.system_clock
+        )
         engine = f"--engine=unix://{tmp_path}/absent.sock"
         assert main.run(["try", "pipeline.yaml", *arguments, engine], environment) == 2
         return err.getvalue()
@@ -32,7 +34,10 @@ def check(tmp_path, monkeypatch):
 
 
 def variables(name, *keys, field="secretKeyRef", **options):
-    return [{"name": f"{name}_{key}", "valueFrom": {field: {"name": name, "key": key, **options}}} for key in keys]
+    return [
+        {"name": f"{name}_{key}", "valueFrom": {field: {"name": name, "key": key, **options}}}
+        for key in keys
+    ]
 
 
 def drafted(output):
@@ -44,11 +49,20 @@ def test_ten_keys_in_three_secrets_need_one_failed_command(check, tmp_path):
     items = [{"key": key, "path": key} for key in ("tls.crt", "tls.key", "ca.crt")]
     pipeline = template(
         step("load", main={"env": variables("database", "host", "port", "user", "password")}),
-        step("mail", main={"env": variables("mailer", "token", "on", "1") + variables("database", "user")}),
-        step("sign", spec={"volumes": [{"name": "tls", "secret": {"secretName": "tls", "items": items}}]}),
+        step(
+            "mail",
+            main={"env": variables("mailer", "token", "on", "1") + variables("database", "user")},
+        ),
+        step(
+            "sign",
+            spec={"volumes": [{"name": "tls", "secret": {"secretName": "tls", "items": items}}]},
+        ),
     )
     draft = drafted(check([pipeline]))
-    keys = {document["metadata"]["name"]: list(document["stringData"]) for document in yaml.safe_load_all(draft)}
+    keys = {
+        document["metadata"]["name"]: list(document["stringData"])
+        for document in yaml.safe_load_all(draft)
+    }
     assert keys == {
         "database": ["host", "password", "port", "user"],
         "mailer": ["1", "on", "token"],
@@ -64,7 +78,10 @@ def test_draft_covers_config_maps_requests_and_whole_resources(check, tmp_path):
         "env": variables("settings", "bucket", field="configMapKeyRef"),
         "envFrom": [{"secretRef": {"name": "all"}}],
     }
-    request = {"urlFrom": {"secretName": "anvilmq-http-hook"}, "headersFrom": {"secretName": "anvilmq-http-auth"}}
+    request = {
+        "urlFrom": {"secretName": "anvilmq-http-hook"},
+        "headersFrom": {"secretName": "anvilmq-http-auth"},
+    }
     pipeline = template(step("a", main=container), {"name": "b", "job": {"http": request}})
     draft = drafted(check([pipeline]))
     (tmp_path / "secrets.yaml").write_text(draft.replace('""', '"http://api.invalid"'))
@@ -87,8 +104,13 @@ def test_optional_keys_and_stubbed_steps_need_nothing(check):
 
 
 def test_different_problems_are_reported_together_and_shared_ones_once(check):
-    defaults = {"spec": {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "shop"}}]}}
-    steps = [step("a", spec={"hostNetwork": True}), step("b", main={"env": variables("mailer", "token")})]
+    defaults = {
+        "spec": {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "shop"}}]}
+    }
+    steps = [
+        step("a", spec={"hostNetwork": True}),
+        step("b", main={"env": variables("mailer", "token")}),
+    ]
     output = check([template(*steps, podDefaults=defaults)])
     assert output.startswith("error: the run cannot start, for 3 reasons:\n")
     assert output.count("--volume data=DIR") == 1
@@ -101,7 +123,9 @@ def test_ordinary_fields_are_ignored_with_a_note(check):
         "stdin": True,
         "tty": True,
         "lifecycle": {"preStop": {"exec": {"command": ["true"]}}},
-        "volumeMounts": [{"name": "data", "mountPath": "/data", "mountPropagation": "HostToContainer"}],
+        "volumeMounts": [
+            {"name": "data", "mountPath": "/data", "mountPropagation": "HostToContainer"}
+        ],
     }
     spec = {"dnsConfig": {"searches": ["shop.test"]}, "volumes": [{"name": "data", "emptyDir": {}}]}
     output = check([template(step("a", main=container, spec=spec))])
@@ -110,7 +134,9 @@ def test_ordinary_fields_are_ignored_with_a_note(check):
 
 
 def test_refused_field_can_be_ignored(check):
-    pipeline = template(step("a", main={"lifecycle": {"postStart": {"exec": {"command": ["true"]}}}}))
+    pipeline = template(
+        step("a", main={"lifecycle": {"postStart": {"exec": {"command": ["true"]}}}})
+    )
     assert "add --ignore-field postStart" in check([pipeline])
     assert PASSED in check([pipeline], "--ignore-field", "postStart")
 

@@ -13,11 +13,18 @@ ALL = ("--stub", "*=null")
 
 
 def handler_step(**job):
-    return {"name": "load", "job": {"queue": "etl", "name": "load", "data": {}, "maxAttempts": 1, **job}}
+    return {
+        "name": "load",
+        "job": {"queue": "etl", "name": "load", "data": {}, "maxAttempts": 1, **job},
+    }
 
 
 def test_failure_shows_each_start_and_its_error_once(run):
-    steps = [step("download"), step("total", dependsOn=["download"]), step("report", dependsOn=["total"])]
+    steps = [
+        step("download"),
+        step("total", dependsOn=["download"]),
+        step("report", dependsOn=["total"]),
+    ]
     _, _, err = run([template(*steps, name="sales")], *ALL, "--fail", "total")
     assert re.sub(r"\d+m?s +|\d+m?s$", "", err, flags=re.MULTILINE).startswith(
         "stubbed: download, total, report\n"
@@ -28,7 +35,9 @@ def test_failure_shows_each_start_and_its_error_once(run):
         "sales  failed"
     )
     assert err.count("failed because of --fail") == 1
-    assert err.endswith("error: sales failed in total\nto continue from here, run the command with --resume\n")
+    assert err.endswith(
+        "error: sales failed in total\nto continue from here, run the command with --resume\n"
+    )
     assert not re.search("HandlerFailed|child_failed", err)
     assert max(map(len, err.splitlines())) <= 80
 
@@ -48,7 +57,9 @@ def test_error_of_a_step_that_never_started_is_printed_once(run):
 def test_backoff_is_announced(run, server):
     backoff = {"type": "Fixed", "delaySeconds": 1}
     _, _, err = run([template(server.step("broken", job={"maxAttempts": 2, "backoff": backoff}))])
-    assert "broken | retrying in 1s (--no-retry skips this)\nbroken | starting attempt 2 of 2\n" in err
+    assert (
+        "broken | retrying in 1s (--no-retry skips this)\nbroken | starting attempt 2 of 2\n" in err
+    )
 
 
 def test_burst_from_a_pod_is_printed_whole(run, monkeypatch):
@@ -59,7 +70,9 @@ def test_burst_from_a_pod_is_printed_whole(run, monkeypatch):
 
 
 @pytest.mark.parametrize("keyword", ["def", "async def"])
-def test_handler_shows_its_start_its_whole_log_and_one_traceback(run, tmp_path, monkeypatch, keyword):
+def test_handler_shows_its_start_its_whole_log_and_one_traceback(
+    run, tmp_path, monkeypatch, keyword
+):
     source = (
         f"@app.job(queue='etl')\n{keyword} load(job, data: dict):\n"
         "    for number in range(3000):\n        job.log(f'row {number}')\n    raise ValueError('no ' + 'rows')\n"
@@ -87,7 +100,9 @@ def test_parallel_limits_the_requests_in_flight(run, server):
     assert max(counts) == 2
 
 
-def test_pause_beyond_the_lease_and_the_call_timeouts_is_harmless(run, server, tmp_path, monkeypatch):
+def test_pause_beyond_the_lease_and_the_call_timeouts_is_harmless(
+    run, server, tmp_path, monkeypatch
+):
     monkeypatch.setattr("anvilmq_cli.calls.waiting.CALL_S", 0.05)
     monkeypatch.setattr("anvilmq_cli.calls.retrying.RETRY_BUDGET_S", 0.05)
     source = "@app.job(queue='etl')\nasync def load(job, data: dict):\n    time.sleep(1.5)\n"

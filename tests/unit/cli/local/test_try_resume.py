@@ -40,7 +40,10 @@ def saved(tmp_path):
 def test_only_the_edited_step_and_the_later_ones_run(run, server, tmp_path, policy):
     spec = {"updatePolicy": policy, "finally": [server.step("tidy")]}
     assert run(chain(server, **spec))[0] == 1
-    assert resume(run, server, chain(server, "broken-again", **spec), code=1)[0] == ["broken-again", "tidy"]
+    assert resume(run, server, chain(server, "broken-again", **spec), code=1)[0] == [
+        "broken-again",
+        "tidy",
+    ]
     paths, err = resume(run, server, chain(server, "fixed", **spec))
     assert paths == ["fixed", "d", "tidy"]
     assert err.startswith("resuming after a, b\n")
@@ -65,7 +68,8 @@ def test_edited_completed_step_is_named_until_it_runs_again(run, server):
         paths, err = resume(run, server, chain(server, first="edited"), code=1)
         assert paths == ["broken"]
         assert (
-            "warning: step a was edited after it completed, and keeps its result; to run it again, add --from a" in err
+            "warning: step a was edited after it completed, and keeps its result; to run it again, add --from a"
+            in err
         )
     paths, err = resume(run, server, chain(server, "fixed", first="edited"), "--from", "a")
     assert paths == ["edited", "b", "fixed", "d"]
@@ -74,7 +78,9 @@ def test_edited_completed_step_is_named_until_it_runs_again(run, server):
 
 def test_from_also_repeats_a_failure_in_another_branch(run, server):
     run([template(server.step("a"), server.step("b"), server.step("c", "broken"))])
-    paths, _ = resume(run, server, [template(server.step("a"), server.step("b"), server.step("c"))], "--from", "a")
+    paths, _ = resume(
+        run, server, [template(server.step("a"), server.step("b"), server.step("c"))], "--from", "a"
+    )
     assert sorted(paths) == ["a", "c"]
 
 
@@ -89,9 +95,15 @@ def test_from_also_repeats_a_failure_in_another_branch(run, server):
     ],
 )
 def test_from_selects_steps_inside_a_loop(run, server, options, expected):
-    steps = [server.step(name, job={"data": {"at": f"{name} $(params.n)"}}) for name in ("parse", "save")]
+    steps = [
+        server.step(name, job={"data": {"at": f"{name} $(params.n)"}}) for name in ("parse", "save")
+    ]
     steps[1]["dependsOn"] = ["parse"]
-    each = {"name": "each", "forEach": ["0", "1"], "template": {"name": "inner", "params": {"n": "$(item)"}}}
+    each = {
+        "name": "each",
+        "forEach": ["0", "1"],
+        "template": {"name": "inner", "params": {"n": "$(item)"}},
+    }
     manifests = [
         template(*steps, name="inner", params=[{"name": "n"}]),
         template(each, **{"finally": [server.step("tidy")]}),
@@ -115,7 +127,10 @@ def test_from_replaces_a_result_that_a_later_step_could_not_use(run, server):
     run(manifests, "--stub", "a={}")
     _, err = resume(run, server, manifests, "--stub", 'a={"rows": 3}', code=1)
     assert "step a got another stub after it completed" in err
-    assert resume(run, server, manifests, "--stub", 'a={"rows": 3}', "--from", "a")[0] == ["b", "tidy"]
+    assert resume(run, server, manifests, "--stub", 'a={"rows": 3}', "--from", "a")[0] == [
+        "b",
+        "tidy",
+    ]
 
 
 def test_removed_stub_of_a_completed_step_is_refused_with_remedies_that_work(run, server):
@@ -134,7 +149,10 @@ def test_removed_stub_of_a_completed_step_is_refused_with_remedies_that_work(run
     [
         (lambda spec: spec["steps"].pop(), "FlowTemplate pipeline: spec.steps was edited"),
         (lambda spec: spec["steps"][1].update(dependsOn=[]), "spec.steps[b].dependsOn was edited"),
-        (lambda spec: spec["steps"][1]["job"].update(data={"x": 1}), "spec.steps[b].job.data was edited"),
+        (
+            lambda spec: spec["steps"][1]["job"].update(data={"x": 1}),
+            "spec.steps[b].job.data was edited",
+        ),
         (lambda spec: spec.update(timeoutSeconds=60), "spec.timeoutSeconds was edited"),
         (
             lambda spec: spec["steps"].__setitem__(
@@ -170,7 +188,9 @@ def test_edited_pod_can_start_to_use_the_parameters_and_the_time(run, original, 
         params = [{"name": "day"}, {"name": "shop", "type": "Object", "default": {"ids": [7, 8]}}]
         flow = {"templateRef": {"name": "pipeline"}, "params": {"day": "day $(run.date)"}}
         return [
-            resource("JobScheduler", "nightly", schedule="@daily", timeZone="America/New_York", flow=flow),
+            resource(
+                "JobScheduler", "nightly", schedule="@daily", timeZone="America/New_York", flow=flow
+            ),
             template(step("a", main={"env": env(**variables)}, job=job), params=params),
         ]
 
@@ -196,7 +216,9 @@ def test_nested_pod_never_gets_a_value_of_the_outer_template(run, reference):
     def manifests(**variables):
         call = {"name": "call", "template": {"name": "inner", "params": {"day": "inner"}}}
         return [
-            template(step("a", main={"env": env(**variables)}), name="inner", params=[{"name": "day"}]),
+            template(
+                step("a", main={"env": env(**variables)}), name="inner", params=[{"name": "day"}]
+            ),
             template(call, params=[{"name": "day", "default": "outer"}]),
         ]
 
@@ -229,7 +251,9 @@ def test_decided_approval_needs_an_option_only_if_it_is_repeated(run, server):
     assert resume(run, server, manifests("fixed"))[0] == ["fixed"]
 
 
-def test_superseded_workspace_stays_until_a_limit_and_never_displaces_a_resumable_run(tmp_path, monkeypatch):
+def test_superseded_workspace_stays_until_a_limit_and_never_displaces_a_resumable_run(
+    tmp_path, monkeypatch
+):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setattr(saved_runs, "MAX_RUNS", 3)
 
@@ -237,7 +261,13 @@ def test_superseded_workspace_stays_until_a_limit_and_never_displaces_a_resumabl
         key = saved_runs.Key("/", resource_name, "{}")
         outline = saved_runs.Outline({}, {})
         record = saved_runs.Record(
-            key=key, outline=outline, at_ms=None, no_retry=False, store_id=store_id, engine="engine", volumes=["files"]
+            key=key,
+            outline=outline,
+            at_ms=None,
+            no_retry=False,
+            store_id=store_id,
+            engine="engine",
+            volumes=["files"],
         )
         with saved_runs.SavedRuns() as runs:
             runs.save(record, lambda path: None, now_ms)
@@ -256,7 +286,9 @@ def test_superseded_workspace_stays_until_a_limit_and_never_displaces_a_resumabl
             runs.take(key)
 
 
-def test_run_is_selected_by_its_directory_its_name_and_its_parameters(run, server, tmp_path, monkeypatch):
+def test_run_is_selected_by_its_directory_its_name_and_its_parameters(
+    run, server, tmp_path, monkeypatch
+):
     manifests = chain(server, params=[{"name": "day"}, {"name": "shop"}])
     run(manifests, "-p", "day=1", "-p", "shop=a")
     _, err = resume(run, server, manifests, "-p", "day=2", "-p", "shop=a", code=2)
@@ -268,7 +300,10 @@ def test_run_is_selected_by_its_directory_its_name_and_its_parameters(run, serve
     (tmp_path / "elsewhere").mkdir()
     (tmp_path / "elsewhere/pipeline.yaml").symlink_to(tmp_path / "pipeline.yaml")
     monkeypatch.chdir(tmp_path / "elsewhere")
-    assert f"was in {tmp_path}; change to that directory" in resume(run, server, manifests, *same, code=2)[1]
+    assert (
+        f"was in {tmp_path}; change to that directory"
+        in resume(run, server, manifests, *same, code=2)[1]
+    )
 
 
 @pytest.mark.parametrize("runs_flow", [True, False])
@@ -276,19 +311,36 @@ def test_tick_of_a_scheduler_is_resumed(run, server, runs_flow):
     def manifests(path):
         if runs_flow:
             flow = {"templateRef": {"name": "pipeline"}}
-            return [resource("JobScheduler", "nightly", schedule="@daily", flow=flow), template(server.step("a", path))]
-        return [resource("JobScheduler", "nightly", schedule="@daily", jobTemplate=server.step("a", path)["job"])]
+            return [
+                resource("JobScheduler", "nightly", schedule="@daily", flow=flow),
+                template(server.step("a", path)),
+            ]
+        return [
+            resource(
+                "JobScheduler",
+                "nightly",
+                schedule="@daily",
+                jobTemplate=server.step("a", path)["job"],
+            )
+        ]
 
     run(manifests("broken"))
     assert resume(run, server, manifests("fixed"))[0] == ["fixed"]
 
 
 def test_corrected_handler_runs_after_the_completed_steps(run, server, tmp_path, monkeypatch):
-    load = {"name": "load", "dependsOn": ["a"], "job": {"queue": "etl", "name": "load", "data": {}, "maxAttempts": 1}}
+    load = {
+        "name": "load",
+        "dependsOn": ["a"],
+        "job": {"queue": "etl", "name": "load", "data": {}, "maxAttempts": 1},
+    }
     manifests = [template(server.step("a"), load)]
     source = "@app.job(queue='etl')\ndef load(job, data: dict):\n    return 1 // {}\n"
     assert run(manifests, write_app(tmp_path, monkeypatch, source.format(0)))[0] == 1
-    assert resume(run, server, manifests, write_app(tmp_path, monkeypatch, source.format(" 1")))[0] == []
+    assert (
+        resume(run, server, manifests, write_app(tmp_path, monkeypatch, source.format(" 1")))[0]
+        == []
+    )
 
 
 def test_no_retry_can_be_added_to_a_resumed_run(run, server):
@@ -342,7 +394,9 @@ def test_damaged_database_is_refused(run, server, tmp_path):
     run(chain(server))
     (database,) = saved(tmp_path)[0].glob("*.db")
     database.write_bytes(b"damaged" * 1_000)
-    assert "--resume: the saved run cannot be opened" in resume(run, server, chain(server), code=2)[1]
+    assert (
+        "--resume: the saved run cannot be opened" in resume(run, server, chain(server), code=2)[1]
+    )
 
 
 def test_run_that_another_command_uses_is_refused(run, server, tmp_path):
@@ -357,7 +411,11 @@ def test_run_is_saved_after_an_unexpected_error(run, server, monkeypatch):
         raise ZeroDivisionError
 
     def manifests(path):
-        return [template(server.step("a", path, job={"maxAttempts": 2, "backoff": {"delaySeconds": 600}}))]
+        return [
+            template(
+                server.step("a", path, job={"maxAttempts": 2, "backoff": {"delaySeconds": 600}})
+            )
+        ]
 
     with monkeypatch.context() as patch:
         patch.setattr(OtherLogs, "print_new_lines", fail)
@@ -372,7 +430,10 @@ def test_run_is_saved_after_an_unexpected_error(run, server, monkeypatch):
         (("--from", "a"), "--from: continues a failed run; add --resume"),
         (("--resume", "--from", "z"), "--from: the run has no step 'z'; use one of a, b, c, d"),
         (("--resume", "--at", "2020-01-01T00:00:00Z"), "--at: a resumed run keeps its time"),
-        (("--workspace", "."), "--workspace: no step that runs a container mounts the run's workspace"),
+        (
+            ("--workspace", "."),
+            "--workspace: no step that runs a container mounts the run's workspace",
+        ),
         (("--export", "out"), "--export: no step that runs a container mounts the run's workspace"),
         (("--shell",), "--shell: no step runs a container"),
     ],

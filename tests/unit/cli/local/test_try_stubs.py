@@ -9,12 +9,16 @@ from tests.support.manifests import resource, template
 from tests.support.random_pipelines import Pipeline, without_indexes
 
 
-@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(n, marks=pytest.mark.thorough) for n in range(6, 60))])
+@pytest.mark.parametrize(
+    "seed", [*range(6), *(pytest.param(n, marks=pytest.mark.thorough) for n in range(6, 60))]
+)
 def test_reported_stubs_are_exactly_the_steps_that_send_no_request(run, server, seed):
     pipeline = Pipeline(seed, server)
     code = 2
     while code == 2:
-        code, _, err = run(pipeline.manifests, *(f"--stub={pipeline.pattern()}=null" for _ in range(2)))
+        code, _, err = run(
+            pipeline.manifests, *(f"--stub={pipeline.pattern()}=null" for _ in range(2))
+        )
         assert code == 0 or re.match(
             r"error: --stub: (no step matches|step \S+ runs a template|.* more than once)", err
         )
@@ -40,11 +44,16 @@ def marked_in_table(err):
     return marked
 
 
-def test_pattern_that_matches_the_name_of_the_template_still_applies_and_gets_a_warning(run, server):
+def test_pattern_that_matches_the_name_of_the_template_still_applies_and_gets_a_warning(
+    run, server
+):
     manifests = [template(server.step("test"), server.step("deploy-eu"), name="deploy")]
     _, _, err = run(manifests, "--stub", "deploy*=null")
     assert server.paths == []
-    assert "warning: the stub 'deploy*' also replaces test, because it matches the name of the template" in err
+    assert (
+        "warning: the stub 'deploy*' also replaces test, because it matches the name of the template"
+        in err
+    )
     assert re.search(r"(?m)^test +completed .* stubbed$", err)
     assert "warning" not in run(manifests, "--stub", "deploy/*=null")[2]
 
@@ -56,12 +65,17 @@ def test_stub_that_replaces_no_job_gets_a_warning(run, server):
 
 
 def test_unused_stub_for_all_steps_gets_no_warning(run, server):
-    assert run([template(server.step("load"))], "--stub", "*=null", "--stub", "load=3", "--quiet")[2] == ""
+    assert (
+        run([template(server.step("load"))], "--stub", "*=null", "--stub", "load=3", "--quiet")[2]
+        == ""
+    )
 
 
 def test_name_of_a_step_leaves_a_nested_step_of_the_same_name_real(run, server):
     inner = template(server.step("charge", "inner"), name="invoice")
-    outer = template(server.step("charge", "outer"), {"name": "customer", "template": {"name": "invoice"}})
+    outer = template(
+        server.step("charge", "outer"), {"name": "customer", "template": {"name": "invoice"}}
+    )
     _, _, err = run([inner, outer], "--stub", "charge=null")
     assert "stubbed: charge\nreal: customer.charge\n" in err
     assert server.paths == ["inner"]

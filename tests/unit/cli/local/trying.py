@@ -25,10 +25,14 @@ def run_try(directory, manifests, *arguments):
 
 
 def write_app(directory, monkeypatch, source):
-    """Write a module whose `app` has the handlers in `source`, and return the option that loads it."""
+    """Write a module whose `app` has the handlers in `source`, and return the option that loads
+    it.
+    """
     monkeypatch.syspath_prepend(directory)
     monkeypatch.setattr("logging.root.handlers", [])
     monkeypatch.setattr("logging.root.level", 30)
     sys.modules.pop("try_app", None)
-    (directory / "try_app.py").write_text(f"import time\nfrom anvilmq import Anvil\napp = Anvil()\n{source}")
+    (directory / "try_app.py").write_text(
+        f"import time\nfrom anvilmq import Anvil\napp = Anvil()\n{source}"
+    )
     return "--app=try_app:app"

@@ -52,14 +52,21 @@ class Cluster:
         self._now_s += 100
         if self._updates:
             phase, message, *conditions = self._updates.pop(0)
-            self.broker["status"]["restore"] = self.requests[0] | {"phase": phase, "message": message}
+            self.broker["status"]["restore"] = self.requests[0] | {
+                "phase": phase,
+                "message": message,
+            }
             self.broker["status"]["conditions"][:0] = conditions
 
     async def run(self, backup=NAME, *, hold=False, dry_run=False, yes=True):
         terminal = Terminal()
         printer = Printer(terminal, Format.TABLE)
         cli = SimpleNamespace(
-            terminal=terminal, printer=printer, clock=self, connection=Connection(), now_ms=lambda: 7_201_000
+            terminal=terminal,
+            printer=printer,
+            clock=self,
+            connection=Connection(),
+            now_ms=lambda: 7_201_000,
         )
         cli.admin = self.admin
         await command.restore(cli, self, backup, hold=hold, dry_run=dry_run, yes=yes)
@@ -71,10 +78,20 @@ def _running_operator(monkeypatch):
 
 
 async def test_command_shows_the_consequences_and_waits_for_the_outcome(capsys):
-    cluster = Cluster(("Restoring", "copying"), ("Completed", "all done"), restore={"id": "r0", "phase": "Completed"})
+    cluster = Cluster(
+        ("Restoring", "copying"),
+        ("Completed", "all done"),
+        restore={"id": "r0", "phase": "Completed"},
+    )
     await cluster.run(hold=True)
     (request,) = cluster.requests
-    expected = {"brokerUid": "u1", "previousId": "r0", "backup": NAME, "image": "broker:1", "hold": True}
+    expected = {
+        "brokerUid": "u1",
+        "previousId": "r0",
+        "backup": NAME,
+        "image": "broker:1",
+        "hold": True,
+    }
     assert request.items() >= expected.items()
     output = capsys.readouterr()
     assert "since 1970-01-01T00:00:01.000Z (2h ago)" in output.out
@@ -144,7 +161,9 @@ async def test_dry_run_makes_no_request(capsys):
 
 
 async def test_backups_of_a_stopped_broker_are_listed_from_its_status(capsys):
-    cluster = Cluster(imageChanges=[{"backup": NAME}, {}], restore={"id": "r0", "phase": "Completed"})
+    cluster = Cluster(
+        imageChanges=[{"backup": NAME}, {}], restore={"id": "r0", "phase": "Completed"}
+    )
     await cluster.run(None, yes=False)
     assert [line.split()[:2] for line in capsys.readouterr().out.splitlines()[1:]] == [
         [NAME, "2h"],
@@ -171,14 +190,19 @@ async def test_return_to_a_replaced_database_says_that_it_ends_the_current_hold(
 
 
 def restarting(error):
-    """Return a cluster whose Broker still reports that it is ready, although it cannot be reached."""
+    """Return a cluster whose Broker still reports that it is ready, although it cannot be
+    reached.
+    """
     conditions = [condition("Ready", "True"), condition("DataIntact", "True")]
     cluster = Cluster(("Completed", "done"), conditions=conditions, backup={"lastBackup": NAME})
     cluster.connection_error = error
     return cluster
 
 
-OUTAGES = [exits.CommandExit(exits.UNREACHABLE, "error: cannot forward a port"), errors.Unavailable("it is down")]
+OUTAGES = [
+    exits.CommandExit(exits.UNREACHABLE, "error: cannot forward a port"),
+    errors.Unavailable("it is down"),
+]
 
 
 @pytest.mark.parametrize("error", OUTAGES)
@@ -208,7 +232,9 @@ async def test_deletion_of_the_broker_is_reported_as_an_unknown_outcome():
         await cluster.run()
 
 
-def test_kubectl_that_ctrl_c_has_ended_is_not_reported_as_a_lack_of_permissions(tmp_path, monkeypatch):
+def test_kubectl_that_ctrl_c_has_ended_is_not_reported_as_a_lack_of_permissions(
+    tmp_path, monkeypatch
+):
     program = tmp_path / "kubectl"
     program.write_text(
         f"#!{sys.executable}\n"

@@ -4,7 +4,14 @@ import pytest
 
 from anvilmq_broker.domain.messages.admin import PromoteJob, UpdateJob
 from anvilmq_broker.domain.messages.attempts import Claim, Settle
-from anvilmq_broker.domain.messages.checkpoints import Kind, NewStep, SaveSteps, SendSignal, SentSignal, Status
+from anvilmq_broker.domain.messages.checkpoints import (
+    Kind,
+    NewStep,
+    SaveSteps,
+    SendSignal,
+    SentSignal,
+    Status,
+)
 from anvilmq_broker.domain.messages.flows import MergeFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, RetryJob
 from anvilmq_broker.domain.messages.maintenance import FollowClock
@@ -12,7 +19,17 @@ from anvilmq_broker.domain.state import AttemptOutcome, State, WaitReason
 from tests.support import bundles
 from tests.support.bulk_actions import run_bulk
 from tests.support.bundles import complete, fail, lease, new_job, policy, ref
-from tests.support.durable import call, fail_step, for_call, for_message, for_signal, record, save, sleep, suspend
+from tests.support.durable import (
+    call,
+    fail_step,
+    for_call,
+    for_message,
+    for_signal,
+    record,
+    save,
+    sleep,
+    suspend,
+)
 from tests.support.rules import rule
 from tests.support.trees import flat, merge, node
 
@@ -34,7 +51,9 @@ def statuses(delivery):
 def test_first_value_of_each_step_reaches_later_runs(store, interruption):
     running = start_job(store)
     assert running.checkpoints is None
-    assert [save(store, running, name, value) for name, value in [("b", b"1"), ("a", b"2"), ("b", b"3")]] == [None] * 3
+    assert [
+        save(store, running, name, value) for name, value in [("b", b"1"), ("a", b"2"), ("b", b"3")]
+    ] == [None] * 3
     if interruption == "failure":
         store.settle(fail(running, retry_after_ms=0))
     elif interruption == "manual retry":
@@ -44,7 +63,10 @@ def test_first_value_of_each_step_reaches_later_runs(store, interruption):
         if interruption == "restart":
             store.reopen()
         store.stall(running)
-    assert [(one.name, one.value) for one in store.start().checkpoints] == [("b", b"1"), ("a", b"2")]
+    assert [(one.name, one.value) for one in store.start().checkpoints] == [
+        ("b", b"1"),
+        ("a", b"2"),
+    ]
 
 
 @rule("10.1")
@@ -52,7 +74,9 @@ def test_step_needs_the_current_lease(store):
     stale = start_job(store)
     store.stall(stale)
     current = store.start()
-    saved = store.send(SaveSteps([NewStep(lease(current), "a", b"new"), NewStep(lease(stale), "b", b"old")]))
+    saved = store.send(
+        SaveSteps([NewStep(lease(current), "a", b"new"), NewStep(lease(stale), "b", b"old")])
+    )
     assert [(error.index, error.reason) for error in saved.rejected] == [(1, "LEASE_LOST")]
     assert [one.name for one in store.job(ref(current)).checkpoints] == ["a"]
 
@@ -60,10 +84,14 @@ def test_step_needs_the_current_lease(store):
 @rule("10.1")
 def test_steps_and_waits_are_limited_but_a_repeated_save_still_succeeds(store):
     running = start_job(store)
-    assert not store.send(SaveSteps([NewStep(lease(running), str(n), b"") for n in range(2_500)])).rejected
+    assert not store.send(
+        SaveSteps([NewStep(lease(running), str(n), b"") for n in range(2_500)])
+    ).rejected
     assert save(store, running, "999") is None
     assert "2501 checkpoints" in save(store, running, "more").message
-    assert [error.reason for error in store.settle(suspend(running, sleep("nap", 1))).rejected] == ["CHECKPOINT_LIMIT"]
+    assert [error.reason for error in store.settle(suspend(running, sleep("nap", 1))).rejected] == [
+        "CHECKPOINT_LIMIT"
+    ]
     assert store.state(ref(running)) is State.ACTIVE
     assert store.send(SendSignal(ref(running), "still accepted")) == SentSignal(State.ACTIVE)
 
@@ -123,8 +151,14 @@ def test_suspended_job_blocks_its_group_and_says_what_it_waits_for(store):
     store.settle(suspend(running, for_call("child"), for_signal("go")))
     assert store.claim() == []
     wait = store.job(first).wait
-    assert (wait.reason, [one.name for one in wait.checkpoints]) == (WaitReason.SUSPENDED, ["child", "go"])
-    assert (store.job(second).wait.reason, store.job(second).wait.holder) == (WaitReason.GROUP_BACKOFF, first)
+    assert (wait.reason, [one.name for one in wait.checkpoints]) == (
+        WaitReason.SUSPENDED,
+        ["child", "go"],
+    )
+    assert (store.job(second).wait.reason, store.job(second).wait.holder) == (
+        WaitReason.GROUP_BACKOFF,
+        first,
+    )
     store.settle(complete(store.start("other")))
     assert statuses(store.start()) == {"child": Status.DONE, "go": Status.PENDING}
 
@@ -151,7 +185,10 @@ def test_wait_keeps_its_first_deadline_when_the_job_suspends_again(store):
 @pytest.mark.parametrize("in_bulk", [False, True])
 def test_promotion_ends_only_sleeps(store, in_bulk):
     sleeping, waiting = start_job(store), start_job(store)
-    store.settle(suspend(sleeping, sleep("nap", DAY), for_signal("go", DAY)), suspend(waiting, for_signal("go", DAY)))
+    store.settle(
+        suspend(sleeping, sleep("nap", DAY), for_signal("go", DAY)),
+        suspend(waiting, for_signal("go", DAY)),
+    )
     assert store.send(UpdateJob(ref(sleeping), delay_ms=0)).reason == "JOB_STATE"
     if in_bulk:
         assert run_bulk(store, "promote", states=[State.DELAYED]).changed == 0
@@ -160,7 +197,10 @@ def test_promotion_ends_only_sleeps(store, in_bulk):
     else:
         store.send(PromoteJob(ref(sleeping)))
     (resumed,) = store.claim(2)
-    assert (ref(resumed), statuses(resumed)) == (ref(sleeping), {"nap": Status.DONE, "go": Status.PENDING})
+    assert (ref(resumed), statuses(resumed)) == (
+        ref(sleeping),
+        {"nap": Status.DONE, "go": Status.PENDING},
+    )
     store.send(PromoteJob(ref(waiting)))
     assert statuses(store.start()) == {"go": Status.PENDING}
 
@@ -179,7 +219,9 @@ def test_waits_keep_their_length_when_the_clock_is_set_back(store):
 
 @rule("10.4")
 @pytest.mark.parametrize("group_id", ["", "g"])
-@pytest.mark.parametrize("sent", ["while queued", "while running", "just before", "just after", "later"])
+@pytest.mark.parametrize(
+    "sent", ["while queued", "while running", "just before", "just after", "later"]
+)
 def test_signal_is_never_lost(store, sent, group_id):
     job = store.add_one(group_id=group_id)
     signal = SendSignal(job, "go", b"7")
@@ -189,7 +231,9 @@ def test_signal_is_never_lost(store, sent, group_id):
     settle = Settle([suspend(running, for_signal("go"))])
     if sent == "while running":
         store.send(signal)
-    store.batch(*{"just before": [signal, settle], "just after": [settle, signal]}.get(sent, [settle]))
+    store.batch(
+        *{"just before": [signal, settle], "just after": [settle, signal]}.get(sent, [settle])
+    )
     if sent == "later":
         store.reopen()
         store.clock.advance(400 * DAY)
@@ -232,7 +276,10 @@ def test_signal_keeps_its_first_value_and_cannot_pose_as_a_step(store):
     job = ref(running)
     store.send(SendSignal(job, "a", b"sent"))
     assert save(store, running, "a", b"saved") is None
-    assert {one.kind: one.value for one in store.job(job).checkpoints} == {Kind.SIGNAL: b"sent", Kind.STEP: b"saved"}
+    assert {one.kind: one.value for one in store.job(job).checkpoints} == {
+        Kind.SIGNAL: b"sent",
+        Kind.STEP: b"saved",
+    }
     store.settle(complete(running))
     assert store.send(SendSignal(job, "a", b"sent")) == SentSignal(State.COMPLETED, existing=True)
     assert store.send(SendSignal(job, "a", b"other")).reason == "SIGNAL_EXISTS"
@@ -243,7 +290,10 @@ def test_signal_keeps_its_first_value_and_cannot_pose_as_a_step(store):
 def test_signals_are_limited(store):
     job = store.add_one()
     outcomes = store.batch(*(SendSignal(job, str(n), bytes(64_000)) for n in range(9)))
-    assert [getattr(outcome, "reason", "") for outcome, _ in outcomes[-2:]] == ["", "CHECKPOINT_LIMIT"]
+    assert [getattr(outcome, "reason", "") for outcome, _ in outcomes[-2:]] == [
+        "",
+        "CHECKPOINT_LIMIT",
+    ]
 
 
 @rule("10.4")
@@ -262,7 +312,9 @@ def test_signalled_job_still_waits_for_children_that_it_added(store):
 @pytest.mark.parametrize("ending", ["completes", "fails", "is cancelled", "is deleted"])
 def test_caller_wakes_when_its_child_ends(store, ending, order):
     running = start_job(store)
-    (child,) = call(store, running, node("child", queue="other", policy=policy(retain_completed_ms=0))).nodes
+    (child,) = call(
+        store, running, node("child", queue="other", policy=policy(retain_completed_ms=0))
+    ).nodes
     assert call(store, running, node("child", queue="other")).existing
     if ending == "is deleted":
         end = DeleteJob(child)
@@ -270,8 +322,12 @@ def test_caller_wakes_when_its_child_ends(store, ending, order):
         delivery = store.start("other")
         if ending == "is cancelled":
             store.cancel(child)
-        end = Settle([fail(delivery, non_retryable=True) if ending == "fails" else complete(delivery)])
-    commands = [end, Settle([suspend(running, for_call("child"))])][:: 1 if order.endswith("before") else -1]
+        end = Settle(
+            [fail(delivery, non_retryable=True) if ending == "fails" else complete(delivery)]
+        )
+    commands = [end, Settle([suspend(running, for_call("child"))])][
+        :: 1 if order.endswith("before") else -1
+    ]
     for batch in [commands] if order.startswith("same") else [[command] for command in commands]:
         store.batch(*batch)
     store.prune_all()
@@ -282,7 +338,10 @@ def test_caller_wakes_when_its_child_ends(store, ending, order):
 @rule("10.5")
 def test_child_that_starts_directly_wakes_its_caller(store):
     running = start_job(store)
-    store.send(MergeFlow(flat(node("child", queue="other")), lease=lease(running), call=True), idle=bundles.slots(1))
+    store.send(
+        MergeFlow(flat(node("child", queue="other")), lease=lease(running), call=True),
+        idle=bundles.slots(1),
+    )
     (started,) = [effect.delivery for effect in store.effects if hasattr(effect, "delivery")]
     store.settle(suspend(running, for_call("child")))
     store.settle(complete(started))
@@ -293,9 +352,15 @@ def test_child_that_starts_directly_wakes_its_caller(store):
 def test_call_into_a_group_that_a_caller_blocks_is_rejected(store):
     running = start_job(store, group_id="g")
     direct = call(store, running, node("child", node("leaf", group_id="g")))
-    assert (direct.reason, direct.field) == ("INVALID_FIELD", "children[0].children[0].job.group_id")
+    assert (direct.reason, direct.field) == (
+        "INVALID_FIELD",
+        "children[0].children[0].job.group_id",
+    )
     call(store, running, node("child", queue="other", group_id="g"))
-    assert call(store, store.start("other"), node("grandchild", group_id="g")).reason == "INVALID_FIELD"
+    assert (
+        call(store, store.start("other"), node("grandchild", group_id="g")).reason
+        == "INVALID_FIELD"
+    )
 
 
 @rule("10.5")
@@ -316,7 +381,10 @@ def test_restart_clears_checkpoints_and_called_children_unless_one_is_active(sto
     assert store.send(RetryJob(ref(running), restart=True)).reason == "JOB_ACTIVE"
     assert store.rows() == before
     store.settle(complete(child))
-    assert store.send(RetryJob(ref(running), restart=True, allowed=[bundles.QUEUE])).reason == "SCOPE_MISSING"
+    assert (
+        store.send(RetryJob(ref(running), restart=True, allowed=[bundles.QUEUE])).reason
+        == "SCOPE_MISSING"
+    )
     assert store.send(RetryJob(ref(running), restart=True)).state is State.WAITING
     assert (store.exists(called), store.exists(added)) == (False, True)
     assert store.start().checkpoints is None
@@ -328,7 +396,9 @@ def test_bulk_removal_keeps_a_finished_call_until_its_caller_has_completed(store
     running = start_job(store)
     (child,) = call(store, running, node("child", queue="other")).nodes
     store.settle(complete(store.start("other")))
-    assert run_bulk(store, action, "other", states=[State.COMPLETED]).skipped == (action == "delete")
+    assert run_bulk(store, action, "other", states=[State.COMPLETED]).skipped == (
+        action == "delete"
+    )
     assert store.exists(child)
     store.settle(complete(running))
     assert run_bulk(store, action, "other", states=[State.COMPLETED]).changed == 1
@@ -357,7 +427,11 @@ def test_repeating_a_failed_try_changes_nothing_and_the_last_failure_is_final(st
     fail_step(store, running, "a", 3, Status.PENDING)
     store.reopen()
     (failure,) = store.job(ref(running)).checkpoints
-    assert (failure.status, failure.details.tries, len(failure.details.failed_tries)) == (Status.FAILED, 2, 2)
+    assert (failure.status, failure.details.tries, len(failure.details.failed_tries)) == (
+        Status.FAILED,
+        2,
+        2,
+    )
 
 
 @rule("10.9")
@@ -385,7 +459,9 @@ def test_cancelled_run_is_followed_by_compensation_however_it_ends(store, ending
         store.stall(running)
     store.clock.advance(2 * DAY)
     running = store.start()
-    assert [(one.status, one.due_at_ms) for one in running.checkpoints] == [(Status.PENDING, store.now_ms + DAY)]
+    assert [(one.status, one.due_at_ms) for one in running.checkpoints] == [
+        (Status.PENDING, store.now_ms + DAY)
+    ]
     assert store.settle_one(complete(running)) is State.CANCELLED
     assert store.job(ref(running)).finish_message == "why"
 

@@ -23,7 +23,9 @@ def add_patched(store, decision, **options):
 def claim(store, *workers):
     store.clock.advance(1)
     batch = store.store.begin(store.now_ms)
-    started = batch.claim(QUEUE, [Slot(worker, supports_patches=worker == "new") for worker in workers])
+    started = batch.claim(
+        QUEUE, [Slot(worker, supports_patches=worker == "new") for worker in workers]
+    )
     batch.commit()
     return {one.slot.worker_id: one.delivery for one in started}
 
@@ -77,7 +79,19 @@ def test_completion_names_only_the_input_that_no_wait_received(store, settles_in
     store.send(SendSignal(job, "usage", message_id="1"))
     running = store.start()
     store.send(
-        SaveSteps([NewStep(lease(running), "wait", b"", "", Kind.SIGNAL_WAIT, details=Details(turn=1), signal="paid")])
+        SaveSteps(
+            [
+                NewStep(
+                    lease(running),
+                    "wait",
+                    b"",
+                    "",
+                    Kind.SIGNAL_WAIT,
+                    details=Details(turn=1),
+                    signal="paid",
+                )
+            ]
+        )
     )
     if not settles_in_bulk:
         store.send(SendSignal(job, "usage", message_id="2"))

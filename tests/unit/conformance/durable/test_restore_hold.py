@@ -1,4 +1,6 @@
-"""The hold after a restore is stored with the data, and lets input beat the timeouts that were pending."""
+"""The hold after a restore is stored with the data, and lets input beat the timeouts that were
+pending.
+"""
 
 import pytest
 
@@ -34,15 +36,24 @@ def test_hold_survives_restarts_and_only_input_during_it_beats_a_timeout(store, 
     assert store.send(ResumeBroker()).resumed
     assert store.send(SendSignal(jobs[1], "picked-up")).late
     assert store.reopen().restore_held_at_ms == 0
-    waits = [wait for running in store.claim(2) for wait in running.checkpoints if wait.kind is Kind.SIGNAL_WAIT]
+    waits = [
+        wait
+        for running in store.claim(2)
+        for wait in running.checkpoints
+        if wait.kind is Kind.SIGNAL_WAIT
+    ]
     assert [wait.status for wait in waits] == [Status.DONE, Status.TIMED_OUT]
 
 
 @rule("8.7")
 def test_time_limits_that_begin_during_a_hold_start_when_it_ends(store, clock):
-    cancelled = add_graph(store, step("approve", signal=0), finally_steps=[step("destroy")], finally_timeout_ms=10_000)
+    cancelled = add_graph(
+        store, step("approve", signal=0), finally_steps=[step("destroy")], finally_timeout_ms=10_000
+    )
     expiring = step("publish", "first", job={"expires_after_ms": 30_000})
-    approved = add_graph(store, step("first", signal=0), step("second", "first", signal=20_000), expiring)
+    approved = add_graph(
+        store, step("first", signal=0), step("second", "first", signal=20_000), expiring
+    )
     earlier, start_ms = store.add_one(expires_after_ms=5_000), store.now_ms
     clock.advance(1_000)
     store.store.finish_restore(store.opening, store.now_ms, hold=True)
@@ -50,18 +61,32 @@ def test_time_limits_that_begin_during_a_hold_start_when_it_ends(store, clock):
     clock.advance(1_000)
     store.send(CancelFlow(cancelled.ref))
     approved.signal("first")
-    relative, dated = store.add_one(expires_after_ms=40_000), store.add_one(expires_at_ms=start_ms + 6_000)
+    relative, dated = (
+        store.add_one(expires_after_ms=40_000),
+        store.add_one(expires_at_ms=start_ms + 6_000),
+    )
     added = add_graph(store, step("work"), timeout_ms=50_000)
     clock.advance(3_600_000)
     store.reopen()
 
     store.send(ResumeBroker())
-    timers = {effect.number: effect.at_ms - store.now_ms for effect in store.effects if isinstance(effect, Expires)}
+    timers = {
+        effect.number: effect.at_ms - store.now_ms
+        for effect in store.effects
+        if isinstance(effect, Expires)
+    }
     limited = [cancelled.ref, approved["second"], approved["publish"], relative, added.ref]
-    assert timers == dict(zip((job.number for job in limited), [10_000, 20_000, 30_000, 40_000, 50_000], strict=True))
+    assert timers == dict(
+        zip((job.number for job in limited), [10_000, 20_000, 30_000, 40_000, 50_000], strict=True)
+    )
     assert [store.job(job).expires_at_ms - start_ms for job in (earlier, dated)] == [5_000, 6_000]
     store.reap(expired=limited)
-    assert {job.name for job in store.claim(9)} == {"destroy", "publish", "work", store.job(relative).name}
+    assert {job.name for job in store.claim(9)} == {
+        "destroy",
+        "publish",
+        "work",
+        store.job(relative).name,
+    }
 
 
 def test_restore_by_another_program_is_dated_by_its_last_write_even_if_it_is_finished_twice(store):

@@ -6,9 +6,21 @@ import pytest
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import filters
-from anvilmq_broker.domain.messages.approvals import DecideApproval, Decided, Decision, ListApprovals
+from anvilmq_broker.domain.messages.approvals import (
+    DecideApproval,
+    Decided,
+    Decision,
+    ListApprovals,
+)
 from anvilmq_broker.domain.messages.checkpoints import SendSignal
-from anvilmq_broker.domain.messages.flows import CancelFlow, GetFlow, GetFlows, ListFlows, MergeFlow, RetryFlow
+from anvilmq_broker.domain.messages.flows import (
+    CancelFlow,
+    GetFlow,
+    GetFlows,
+    ListFlows,
+    MergeFlow,
+    RetryFlow,
+)
 from anvilmq_broker.domain.messages.jobs import CancelJob, RetryJob
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine import scheduler_metrics
@@ -33,36 +45,58 @@ def release(store, plan=None):
 
 def gates(store, count=1, queue=bundles.QUEUE):
     names = [f"gate-{index}" for index in range(count)]
-    return add_graph(store, *(step(name, signal=0) for name in names), step("deploy", *names, job={"queue": queue}))
+    return add_graph(
+        store,
+        *(step(name, signal=0) for name in names),
+        step("deploy", *names, job={"queue": queue}),
+    )
 
 
 def waiting(store, **options):
-    return [(one.root.number, one.step.node.key) for one in store.query(ListApprovals(**options)).approvals]
+    return [
+        (one.root.number, one.step.node.key)
+        for one in store.query(ListApprovals(**options)).approvals
+    ]
 
 
 def decision(graph):
-    return next(child.decision for child in graph.store.query(GetFlow(graph.ref)).root.children if child.job.jobless)
+    return next(
+        child.decision
+        for child in graph.store.query(GetFlow(graph.ref)).root.children
+        if child.job.jobless
+    )
 
 
 def decide(graph, approved, token_name="ops", **options):
-    return graph.store.send(DecideApproval(graph.ref, "approve", approved, token_name=token_name, **options))
+    return graph.store.send(
+        DecideApproval(graph.ref, "approve", approved, token_name=token_name, **options)
+    )
 
 
 def test_an_approval_shows_the_results_before_it_and_the_payloads_after_it(store):
     release(store, {"changes": 3})
     (approval,) = store.query(ListApprovals(include_data=True)).approvals
-    assert [(one.name, json.loads(one.data)) for one in approval.inputs] == [("plan", {"changes": 3})]
+    assert [(one.name, json.loads(one.data)) for one in approval.inputs] == [
+        ("plan", {"changes": 3})
+    ]
     payload = {"version": "1.2", "note": "$(steps.approve.result)"}
-    assert [(one.name, json.loads(one.data)) for one in approval.next_steps] == [("deploy", payload)]
+    assert [(one.name, json.loads(one.data)) for one in approval.next_steps] == [
+        ("deploy", payload)
+    ]
 
 
 def test_a_metric_counts_the_waiting_approvals_of_each_queue(store):
     def reported():
         families = {
             family.name: family
-            for family in scheduler_metrics.snapshot(store.store, scheduler_metrics.SchedulerLabels())
+            for family in scheduler_metrics.snapshot(
+                store.store, scheduler_metrics.SchedulerLabels()
+            )
         }
-        return {tuple(sample.labels): sample.value for sample in families["anvilmq_approvals_waiting"].samples}
+        return {
+            tuple(sample.labels): sample.value
+            for sample in families["anvilmq_approvals_waiting"].samples
+        }
 
     graph = release(store)
     gates(store, 2, "bank")
@@ -72,14 +106,23 @@ def test_a_metric_counts_the_waiting_approvals_of_each_queue(store):
 
 
 def test_large_data_and_the_data_of_other_queues_are_omitted(store):
-    steps = step("plan"), step("approve", "plan", signal=0), step("pay", "approve", data=1, job={"queue": "bank"})
+    steps = (
+        step("plan"),
+        step("approve", "plan", signal=0),
+        step("pay", "approve", data=1, job={"queue": "bank"}),
+    )
     add_graph(store, *steps).complete("plan", "x" * 70_000)
     (approval,) = store.query(ListApprovals(include_data=True, allowed=[bundles.QUEUE])).approvals
-    assert [(one.name, one.data) for one in (*approval.inputs, *approval.next_steps)] == [("plan", None), ("pay", None)]
+    assert [(one.name, one.data) for one in (*approval.inputs, *approval.next_steps)] == [
+        ("plan", None),
+        ("pay", None),
+    ]
 
 
 def test_only_started_and_undecided_steps_are_listed(store):
-    loop = add_graph(store, step("each", for_each=[1], job={"queue": "other"}), step("later", "each", signal=0))
+    loop = add_graph(
+        store, step("each", for_each=[1], job={"queue": "other"}), step("later", "each", signal=0)
+    )
     first, second, cancelled = gates(store, 2), gates(store, queue="bank"), gates(store)
     store.send(CancelFlow(cancelled.ref))
     a, b = first.ref.number, second.ref.number
@@ -90,7 +133,10 @@ def test_only_started_and_undecided_steps_are_listed(store):
         == waiting(store, ref=second.ref)
         == [(b, "gate-0")]
     )
-    assert (waiting(store, ref=first["gate-1"]), waiting(store, ref=loop.ref)) == ([(a, "gate-1")], [])
+    assert (waiting(store, ref=first["gate-1"]), waiting(store, ref=loop.ref)) == (
+        [(a, "gate-1")],
+        [],
+    )
     listed = store.query(ListFlows(awaiting_approval=True)).jobs
     assert [(root.number, root.waiting_approvals) for root in listed] == [(b, 1), (a, 2)]
     second.signal("gate-0")
@@ -98,7 +144,9 @@ def test_only_started_and_undecided_steps_are_listed(store):
     assert store.query(GetFlows([first.ref])).flows[0].root.waiting_approvals == 2
 
 
-@pytest.mark.parametrize("options", [{"limit": 150}, {"include_data": True}, {"queue": "bank"}], ids=str)
+@pytest.mark.parametrize(
+    "options", [{"limit": 150}, {"include_data": True}, {"queue": "bank"}], ids=str
+)
 def test_pages_cover_every_approval_once(store, options, monkeypatch):
     monkeypatch.setattr(filters, "MAX_SCANNED_ROWS", 200)
     flows = [gates(store, queue="bank"), gates(store, 250), gates(store)]
@@ -118,7 +166,9 @@ def test_the_first_decision_wins_and_is_recorded(store, approved):
     assert decide(graph, approved, "other", value=b'"go"') == Decided(first.decision, existing=True)
     opposite = decide(graph, not approved, "other")
     assert opposite.reason == "JOB_STATE"
-    assert f"was already {'approved' if approved else 'rejected'} by 'ops' at 20" in opposite.message
+    assert (
+        f"was already {'approved' if approved else 'rejected'} by 'ops' at 20" in opposite.message
+    )
     assert decision(graph) == first.decision
     if approved:
         assert decide(graph, approved, value=b'"stop"').reason == "SIGNAL_EXISTS"
@@ -162,12 +212,19 @@ def test_a_retry_deletes_the_decision_and_a_stale_one_is_refused(store):
         assert "review it again" in decide(graph, True, if_started_at_ms=seen_at_ms).message
         if graph.job("plan").state is State.WAITING:
             graph.complete("plan")
-    assert decide(graph, True, if_started_at_ms=graph.job("approve").started_at_ms).decision.approved
+    assert decide(
+        graph, True, if_started_at_ms=graph.job("approve").started_at_ms
+    ).decision.approved
 
 
 def test_a_step_is_decided_by_its_id_alone_and_other_steps_are_refused(store):
     graph = release(store)
-    for ref, name in ((graph.ref, "deploy"), (graph.ref, ""), (graph["deploy"], ""), (graph["approve"], "other")):
+    for ref, name in (
+        (graph.ref, "deploy"),
+        (graph.ref, ""),
+        (graph["deploy"], ""),
+        (graph["approve"], "other"),
+    ):
         refusal = store.send(DecideApproval(ref, name, False))
         assert (refusal.reason, refusal.field) == ("INVALID_FIELD", "step")
     assert store.send(DecideApproval(graph["approve"], "", True)).decision.approved
@@ -178,14 +235,19 @@ def test_a_loop_counts_the_items_that_the_tree_omits(store):
     graph.complete("each")
     graph.fail("each")
     (loop,) = store.query(GetFlow(graph.ref, depth=2)).root.children
-    assert loop.item_counts == dict.fromkeys([State.COMPLETED, State.FAILED, State.WAITING, State.WAITING_CHILDREN], 1)
+    assert loop.item_counts == dict.fromkeys(
+        [State.COMPLETED, State.FAILED, State.WAITING, State.WAITING_CHILDREN], 1
+    )
 
 
 def test_a_nested_approval_has_a_path_and_an_item(store):
     store_template(store, "region", step("approve", signal=0), step("deploy", "approve"))
     graph = add_graph(store, step("each", template="region", for_each=["eu", "us"]))
     listed = store.query(ListApprovals()).approvals
-    assert [(one.path, one.item) for one in listed] == [("each.1.approve", '"us"'), ("each.0.approve", '"eu"')]
+    assert [(one.path, one.item) for one in listed] == [
+        ("each.1.approve", '"us"'),
+        ("each.0.approve", '"eu"'),
+    ]
     for path in ("approve", "each.2.approve", "each.0.deploy"):
         assert store.send(DecideApproval(graph.ref, path, True)).field == "step"
     assert store.send(DecideApproval(graph.ref, "each.0.approve", True)).decision.approved
@@ -194,11 +256,16 @@ def test_a_nested_approval_has_a_path_and_an_item(store):
 
 def test_an_approval_in_a_called_graph_belongs_to_that_graphs_queue(store):
     graph = add_graph(store, step("caller"), labels={"private": "note"})
-    root, *steps = compiled_nodes(step("approve", signal=0), step("pay", "approve", job={"queue": "bank"}))
+    root, *steps = compiled_nodes(
+        step("approve", signal=0), step("pay", "approve", job={"queue": "bank"})
+    )
     lease = bundles.lease(graph.start("caller"))
     store.send(MergeFlow([replace(root, key="payment"), *steps], lease=lease, call=True))
     (approval,) = store.query(ListApprovals(allowed=["bank"])).approvals
     assert (approval.path, approval.root.labels) == ("caller.payment.approve", {})
-    for command in (DecideApproval(graph.ref, approval.path, False), SendSignal(graph.ref, "approve", b"1")):
+    for command in (
+        DecideApproval(graph.ref, approval.path, False),
+        SendSignal(graph.ref, "approve", b"1"),
+    ):
         assert store.send(replace(command, allowed=[bundles.QUEUE])).reason == "SCOPE_MISSING"
     assert store.send(DecideApproval(graph.ref, approval.path, True)).decision.approved

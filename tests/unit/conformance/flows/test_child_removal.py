@@ -27,12 +27,22 @@ async def stored(api):
 @rule("1.11")
 @pytest.mark.parametrize(
     ("queue", "remove_parents", "remaining"),
-    [("q", False, [("q", State.WAITING)]), ("q", True, []), ("parents", True, [("parents", State.WAITING)])],
+    [
+        ("q", False, [("q", State.WAITING)]),
+        ("q", True, []),
+        ("parents", True, [("parents", State.WAITING)]),
+    ],
 )
 async def test_clean_can_remove_the_parents_in_its_queue(api, queue, remove_parents, remaining):
     await add_parent(api, queue)
     await finish(api, "FAIL", non_retryable=True)
-    await api.call("CleanQueue", queue="q", states=[State.FAILED], remove_parents=remove_parents, keep_for_parent=True)
+    await api.call(
+        "CleanQueue",
+        queue="q",
+        states=[State.FAILED],
+        remove_parents=remove_parents,
+        keep_for_parent=True,
+    )
     assert await stored(api) == remaining
 
 
@@ -50,16 +60,24 @@ async def test_completed_child_can_be_kept_until_its_parent_completes(api, metho
     for _ in range(2):
         await api.call(method, **target, keep_for_parent=True)
         await api.engine.advance(60_000)
-    assert [item.value for item in (await api.call("GetChildrenValues", job_id=parent)).children] == [b"7"]
+    assert [
+        item.value for item in (await api.call("GetChildrenValues", job_id=parent)).children
+    ] == [b"7"]
     await api.settle(*await api.claim(queue="parents"))
     await api.engine.advance(60_000)
     assert await stored(api) == [("parents", State.COMPLETED)]
 
 
 @rule("5.7")
-@pytest.mark.parametrize("policy", [{"keep_failed": 0}, {"keep_failed": 1}, {"retain_failed_ms": 1_000}])
-@pytest.mark.parametrize(("headers", "state"), [({}, State.WAITING_CHILDREN), (EXPENDABLE, State.WAITING)])
-async def test_retention_removes_only_an_expendable_child_that_blocks_its_parent(api, policy, headers, state):
+@pytest.mark.parametrize(
+    "policy", [{"keep_failed": 0}, {"keep_failed": 1}, {"retain_failed_ms": 1_000}]
+)
+@pytest.mark.parametrize(
+    ("headers", "state"), [({}, State.WAITING_CHILDREN), (EXPENDABLE, State.WAITING)]
+)
+async def test_retention_removes_only_an_expendable_child_that_blocks_its_parent(
+    api, policy, headers, state
+):
     parent, _ = await add_parent(api, headers=headers, policy=policy)
     await finish(api, "FAIL", non_retryable=True)
     await api.engine.advance(1)

@@ -25,7 +25,9 @@ def grouped(group_id):
 @rule("10.5")
 async def test_called_graph_cleans_up_after_its_cancelled_caller_is_removed(api):
     (caller,) = await api.start_jobs(policy={"keep_failed": 0})
-    graph = await api.call_child(caller, graph=root(step("reserve"), finally_steps=[step("release")]).graph)
+    graph = await api.call_child(
+        caller, graph=root(step("reserve"), finally_steps=[step("release")]).graph
+    )
     await api.settle(caller, "SUSPEND", waits=CALL)
     (reserve,) = await api.claim(1, QUEUE)
     await api.call("CancelFlow", flow_id=caller.job_id)
@@ -41,7 +43,9 @@ async def test_job_whose_root_was_removed_can_call_a_graph_with_an_approval(api)
     await api.call_child(first, job={"queue": "q", "name": "second"})
     await api.settle(first)
     (second,) = await api.claim()
-    await api.call_child(second, graph=root(step("approve", signal=0), step("ship", "approve")).graph)
+    await api.call_child(
+        second, graph=root(step("approve", signal=0), step("ship", "approve")).graph
+    )
     (approval,) = (await api.call("ListApprovals")).approvals
     assert approval.flow_id == first.job_id
     await api.call("DecideApproval", job_id=approval.job_id, approve_json="true")
@@ -50,13 +54,19 @@ async def test_job_whose_root_was_removed_can_call_a_graph_with_an_approval(api)
 
 async def test_numeric_key_of_a_call_is_not_mistaken_for_an_item(api):
     (caller,) = await api.start_jobs(data=b"{}")
-    await api.call_child(caller, key="0", graph=root(step("approve", signal=0), step("ship", "approve")).graph)
-    assert [(one.step, one.item_json) for one in (await api.call("ListApprovals")).approvals] == [("0.approve", "")]
+    await api.call_child(
+        caller, key="0", graph=root(step("approve", signal=0), step("ship", "approve")).graph
+    )
+    assert [(one.step, one.item_json) for one in (await api.call("ListApprovals")).approvals] == [
+        ("0.approve", "")
+    ]
 
 
 @rule("9.9")
 @pytest.mark.parametrize("tolerance", [{"optional": True}, {"for_each": [1], "max_failures": 1}])
-@pytest.mark.parametrize("last_steps", [[], [step("approve", "charge", signal=0)]], ids=["completed", "running"])
+@pytest.mark.parametrize(
+    "last_steps", [[], [step("approve", "charge", signal=0)]], ids=["completed", "running"]
+)
 async def test_bulk_actions_skip_a_failure_that_the_graph_has_tolerated(api, tolerance, last_steps):
     await api.call("UpdateQueue", queue=QUEUE, config={"dead_letter_queue": "dead"})
     await api.add_graph(step("enrich", **tolerance), step("charge", "enrich"), *last_steps)
@@ -81,14 +91,21 @@ async def test_bulk_retry_skips_a_call_whose_failure_was_caught(api, has_complet
         await api.settle(caller)
     else:
         failure = CALL[0] | {"status": "CHECKPOINT_STATUS_FAILED", "error": {"message": "declined"}}
-        await api.call("SaveSteps", steps=[failure | {"job_id": caller.job_id, "lease_token": caller.lease_token}])
+        await api.call(
+            "SaveSteps",
+            steps=[failure | {"job_id": caller.job_id, "lease_token": caller.lease_token}],
+        )
     await api.call("RetryJobs", **FAILED)
     assert await api.work() == []
 
 
 async def test_explanations_of_a_nested_template_name_its_own_steps(api):
     await api.put_template("rollout", step("approve", signal=0), step("staging", "approve"))
-    await api.add_graph(step("build"), step("first", "build", template="rollout"), step("approve", "first", signal=0))
+    await api.add_graph(
+        step("build"),
+        step("first", "build", template="rollout"),
+        step("approve", "first", signal=0),
+    )
     await api.engine.advance(5)
     await api.work()
     (approval,) = (await api.call("ListApprovals")).approvals
@@ -134,7 +151,11 @@ async def test_called_template_with_a_step_in_the_callers_group_fails(api):
 @pytest.mark.parametrize("delay_ms", [0, 1_000])
 async def test_wait_behind_a_group_is_reported_unless_the_group_is_paused(api, delay_ms):
     (holder,) = await api.start_jobs(group_id="a")
-    await api.settle(holder, "SUSPEND", waits=[{"kind": "CHECKPOINT_KIND_SIGNAL_WAIT", "name": "go", "signal": "go"}])
+    await api.settle(
+        holder,
+        "SUSPEND",
+        waits=[{"kind": "CHECKPOINT_KIND_SIGNAL_WAIT", "name": "go", "signal": "go"}],
+    )
     await api.add(2, group_id="a", delay_ms=delay_ms)
     await api.engine.advance(60_000 + delay_ms)
     wait = (await api.call("GetQueue", queue="q")).queue.group_wait
@@ -146,7 +167,9 @@ async def test_wait_behind_a_group_is_reported_unless_the_group_is_paused(api, d
 
 @rule("3.8")
 @pytest.mark.parametrize("is_running", [True, False])
-async def test_large_paused_group_does_not_hide_the_wait_behind_another_group(api, monkeypatch, is_running):
+async def test_large_paused_group_does_not_hide_the_wait_behind_another_group(
+    api, monkeypatch, is_running
+):
     monkeypatch.setattr(group_queries, "_MAX_CHECKED_WAITS", 20)
     await api.call("PauseGroup", queue="q", group_id="paused")
     await api.add(30, group_id="paused")
@@ -160,7 +183,11 @@ async def test_large_paused_group_does_not_hide_the_wait_behind_another_group(ap
 
 
 async def schedule(api, policy, **target):
-    spec = {"schedule": {"every_ms": 8_000}, "concurrency_policy": f"CONCURRENCY_POLICY_{policy}", **target}
+    spec = {
+        "schedule": {"every_ms": 8_000},
+        "concurrency_policy": f"CONCURRENCY_POLICY_{policy}",
+        **target,
+    }
     await api.call("UpsertScheduler", scheduler={"name": "nightly", "spec": spec})
     await api.engine.advance(8_000)
 
@@ -184,8 +211,14 @@ async def test_replacement_waits_for_a_compensation_and_spares_its_calls(api):
     await schedule(api, "REPLACE", job={"queue": "q", "name": "order"})
     (run,) = await api.claim()
     saved = {"kind": "CHECKPOINT_KIND_COMPENSATION", "name": "cancel", "duration_ms": 60_000}
-    await api.call("SaveSteps", steps=[saved | {"job_id": run.job_id, "lease_token": run.lease_token}])
-    await api.settle(run, "SUSPEND", waits=[{"kind": "CHECKPOINT_KIND_SLEEP", "name": "nap", "duration_ms": 60_000}])
+    await api.call(
+        "SaveSteps", steps=[saved | {"job_id": run.job_id, "lease_token": run.lease_token}]
+    )
+    await api.settle(
+        run,
+        "SUSPEND",
+        waits=[{"kind": "CHECKPOINT_KIND_SLEEP", "name": "nap", "duration_ms": 60_000}],
+    )
     await api.engine.advance(8_000)
     (compensation,) = await api.claim(2)
     await api.call_child(compensation, job={"queue": QUEUE, "name": "refund"})
@@ -209,7 +242,9 @@ async def test_forbid_keeps_a_run_that_waits_in_the_queue_of_a_nested_template(a
 @pytest.mark.parametrize("stops", [True, False])
 async def test_clean_up_waits_a_limited_time_for_a_nested_template_past_its_deadline(api, stops):
     await api.put_template("inner", step("test"), timeout_ms=1_000)
-    await api.add_graph(step("first", template="inner"), finally_steps=[step("destroy")], finally_timeout_ms=5_000)
+    await api.add_graph(
+        step("first", template="inner"), finally_steps=[step("destroy")], finally_timeout_ms=5_000
+    )
     (test,) = await api.claim(1, QUEUE)
     await api.engine.advance(2_000)
     assert await api.work() == []
@@ -224,21 +259,40 @@ async def test_deleted_queue_frees_its_metric_label(api):
     await api.call("ObliterateQueue", queue="q0", confirm="q0")
     await api.run()
     assert api.metric("anvilmq_attempts_total")["q", "completed"] == 1
-    assert not [family.name for family in api.engine.snapshot() for one in family.samples if "q0" in one.labels]
+    assert not [
+        family.name
+        for family in api.engine.snapshot()
+        for one in family.samples
+        if "q0" in one.labels
+    ]
 
 
 @pytest.mark.parametrize("oldest_first", [True, False])
-async def test_listing_many_queues_by_finish_time_takes_few_statements(api, oldest_first, monkeypatch):
+async def test_listing_many_queues_by_finish_time_takes_few_statements(
+    api, oldest_first, monkeypatch
+):
     jobs = [
-        {"queue": f"q{index % 150 if index % 3 else 0}", "name": "job", "expires_after_ms": 1 + index % 7}
+        {
+            "queue": f"q{index % 150 if index % 3 else 0}",
+            "name": "job",
+            "expires_after_ms": 1 + index % 7,
+        }
         for index in range(600)
     ]
     await api.call("AddJobBulk", jobs=jobs)
     await api.engine.advance(10)
-    expected = sorted(await api.stored(), key=lambda job: (job.finished_at_ms, job.job_id), reverse=not oldest_first)
+    expected = sorted(
+        await api.stored(),
+        key=lambda job: (job.finished_at_ms, job.job_id),
+        reverse=not oldest_first,
+    )
     database, listed, token = Mock(wraps=api.store.database, in_transaction=False), [], ""
     monkeypatch.setattr(api.store, "database", database)
-    request = {"filter": {"states": [State.CANCELLED]}, "by_finish_time": True, "oldest_first": oldest_first}
+    request = {
+        "filter": {"states": [State.CANCELLED]},
+        "by_finish_time": True,
+        "oldest_first": oldest_first,
+    }
     for _ in range(2):
         page = await api.call("ListJobs", page_size=300, page_token=token, **request)
         listed, token = [*listed, *page.jobs], page.next_page_token
@@ -247,7 +301,9 @@ async def test_listing_many_queues_by_finish_time_takes_few_statements(api, olde
 
 
 async def test_editing_a_failed_job_with_its_own_retention_keeps_the_counts(api):
-    await api.call("UpdateJob", job_id=await api.run("FAIL", policy={"retain_failed_ms": 60_000}), data=b"1")
+    await api.call(
+        "UpdateJob", job_id=await api.run("FAIL", policy={"retain_failed_ms": 60_000}), data=b"1"
+    )
     assert api.store.violations() == []
 
 
@@ -257,7 +313,10 @@ async def test_explanation_of_a_held_job_names_its_paused_group(api):
     await api.call("PauseGroup", queue="q", group_id="a")
     await api.engine.advance(60_000)
     why = job_reasons.explain_state(await api.job(held.job_id), 0)
-    assert "the code has changed; also, its group is paused (continue with `anvilmq group resume q a`)" in why
+    assert (
+        "the code has changed; also, its group is paused (continue with `anvilmq group resume q a`)"
+        in why
+    )
 
 
 async def compensate_and_fail(api, delivery):
@@ -274,15 +333,21 @@ async def test_retry_by_filter_skips_compensated_jobs_and_their_ancestors_on_req
         await api.call("AddJob", **job)
     elif shape == "tree":
         child = job | {"key": "order", "on_failure": "CHILD_FAILURE_POLICY_FAIL_PARENT"}
-        await api.call("AddFlow", root={"job": {"queue": "q", "name": "parent"}, "children": [child]})
+        await api.call(
+            "AddFlow", root={"job": {"queue": "q", "name": "parent"}, "children": [child]}
+        )
     else:
         await api.call("AddFlow", root={"graph": {"steps": [job | {"name": "order"}]}})
-    (delivery,) = (await api.call("ClaimJobs", worker={"worker_id": "w"}, queues=["q"], max_jobs=1)).deliveries
+    (delivery,) = (
+        await api.call("ClaimJobs", worker={"worker_id": "w"}, queues=["q"], max_jobs=1)
+    ).deliveries
     await compensate_and_fail(api, delivery)
     compensated = sorted(one.job_id for one in await api.stored(queue="q"))
     await api.settle(*await api.start_jobs(), "FAIL", non_retryable=True)
     for dry_run in (True, False):
-        result = await api.call("RetryJobs", filter={"queue": "q"}, skip_compensated=True, dry_run=dry_run)
+        result = await api.call(
+            "RetryJobs", filter={"queue": "q"}, skip_compensated=True, dry_run=dry_run
+        )
         assert (result.retried_count, result.skipped_count) == (1, 1 if shape == "job" else 2)
         assert (list(result.compensated_job_ids), dict(result.skip_reasons)) == (compensated, {})
     assert set(await api.states(compensated)) == {State.FAILED}
@@ -299,9 +364,14 @@ async def test_redrive_by_filter_skips_compensated_jobs_on_request(api, by_id):
     await compensate_and_fail(api, compensated)
     await api.settle(plain, "FAIL", non_retryable=True)
     for dry_run in (True, False):
-        result = await api.call("RedriveJobs", filter={"queue": "dead"}, skip_compensated=True, dry_run=dry_run)
+        result = await api.call(
+            "RedriveJobs", filter={"queue": "dead"}, skip_compensated=True, dry_run=dry_run
+        )
         assert (result.redriven_count, result.skipped_count) == (1, 1)
-        assert (list(result.compensated_job_ids), dict(result.skip_reasons)) == ([compensated.job_id], {})
+        assert (list(result.compensated_job_ids), dict(result.skip_reasons)) == (
+            [compensated.job_id],
+            {},
+        )
     assert await api.states([compensated.job_id, plain.job_id]) == [State.FAILED, State.WAITING]
     (letter,) = await api.stored(queue="dead")
     if by_id:
@@ -329,7 +399,10 @@ async def test_clients_get_an_incomplete_result_as_plain_json(api):
 async def test_retry_of_a_flow_names_the_later_steps_unless_their_job_restarts(api, shape, retry):
     order = {"job": {"queue": "q", "name": "order"}}
     child = order | {"key": "order", "on_failure": "CHILD_FAILURE_POLICY_FAIL_PARENT"}
-    roots = {"tree": order | {"children": [child]}, "graph": {"graph": {"steps": [order | {"name": "order"}]}}}
+    roots = {
+        "tree": order | {"children": [child]},
+        "graph": {"graph": {"steps": [order | {"name": "order"}]}},
+    }
     flow_id = (await api.call("AddFlow", root=roots[shape])).flow_id
     (delivery,) = await api.claim(1, "q")
     await compensate_and_fail(api, delivery)

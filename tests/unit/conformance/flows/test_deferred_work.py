@@ -1,4 +1,6 @@
-"""Commands that are split into tasks finish correctly, even if the broker restarts between any two tasks."""
+"""Commands that are split into tasks finish correctly, even if the broker restarts between any two
+tasks.
+"""
 
 import pytest
 
@@ -21,7 +23,12 @@ from tests.unit.conformance.grouping import configure, member, members, names, r
 pytestmark = pytest.mark.usefixtures("consistent_store")
 
 HOUR = 3_600_000
-BULK = AddFlows([flat(node("root", node("leaf", data=b"%d" % n, group_id=f"g{n}"), key=f"k{n}")) for n in range(5)])
+BULK = AddFlows(
+    [
+        flat(node("root", node("leaf", data=b"%d" % n, group_id=f"g{n}"), key=f"k{n}"))
+        for n in range(5)
+    ]
+)
 
 
 @pytest.fixture(autouse=True)
@@ -32,7 +39,9 @@ def small_tasks(monkeypatch):
 
 
 def claims_between_tasks(store):
-    """Restart, claim and run the next task until none is left. Return the number of jobs in each claim."""
+    """Restart, claim and run the next task until none is left. Return the number of jobs in each
+    claim.
+    """
     claimed = []
     while store.store.has_deferred_work():
         store.reopen()
@@ -49,7 +58,12 @@ def test_accepted_bulk_add_creates_every_flow_once(store):
 
 
 def test_group_waits_for_a_later_task_with_a_lower_order_key(store):
-    jobs = [member("a2", order_key=2), *members("b1 b2 b3"), member("a1", order_key=1), member("b4")]
+    jobs = [
+        member("a2", order_key=2),
+        *members("b1 b2 b3"),
+        member("a1", order_key=1),
+        member("b4"),
+    ]
     store.send(AddFlows([[NewNode(job)] for job in jobs]))
     store.send(RunDeferred())
     store.reopen()
@@ -79,7 +93,9 @@ def test_retry_cannot_take_a_reserved_key(store):
 
 
 def test_due_jobs_start_while_a_longer_ordering_delay_is_applied(store):
-    store.add(*map(member, "abcde"), member("f", order_key=store.now_ms - HOUR), new_job(name="ungrouped"))
+    store.add(
+        *map(member, "abcde"), member("f", order_key=store.now_ms - HOUR), new_job(name="ungrouped")
+    )
     configure(store, ordering_delay_ms=500)
     assert store.store.has_deferred_work()
     assert names(store.claim(9)) == "f ungrouped"

@@ -72,7 +72,9 @@ async def test_item_or_nested_step_can_be_marked_but_not_its_container(api, opti
 
 @rule("9.15")
 async def test_approval_cannot_be_bypassed(api):
-    flow_id = await api.add_graph(step("plan"), step("approve", "plan", signal=60_000), step("apply", "approve"))
+    flow_id = await api.add_graph(
+        step("plan"), step("approve", "plan", signal=60_000), step("apply", "approve")
+    )
     assert "has not finished" in await rejection_for(api, flow_id, "plan")
     await api.work()
     await api.call("DecideApproval", job_id=flow_id, step="approve", approve_json="true")
@@ -96,7 +98,9 @@ async def test_cleanup_step_can_be_marked_once_no_other_step_has_failed(api):
 
 
 async def test_later_steps_wait_for_a_slot(api):
-    await api.put_template("migrate", step("schema"), step("seed", "schema"), concurrency={"limit": 1})
+    await api.put_template(
+        "migrate", step("schema"), step("seed", "schema"), concurrency={"limit": 1}
+    )
     failed = (await api.call("RunFlowTemplate", template="migrate")).flow_id
     await api.work(fail=["schema"])
     await api.call("RunFlowTemplate", template="migrate")
@@ -126,14 +130,20 @@ async def test_failed_call_of_the_step_does_not_run_again(api):
     assert (await api.work(), await api.states([flow_id])) == (["after"], [State.COMPLETED])
 
 
-@pytest.mark.parametrize("fields", [{"done_result_json": "1"}, {"done_step": "load", "done_result_json": "{"}])
+@pytest.mark.parametrize(
+    "fields", [{"done_result_json": "1"}, {"done_step": "load", "done_result_json": "{"}]
+)
 async def test_invalid_result_is_rejected(api, fields):
     flow_id = await api.add_graph(step("load"))
-    assert "done_result_json" in (await api.rejection("RetryFlow", flow_id=flow_id, **fields)).message
+    assert (
+        "done_result_json" in (await api.rejection("RetryFlow", flow_id=flow_id, **fields)).message
+    )
 
 
 async def fail_two_payments(api):
-    flow_id = await api.add_graph(step("pay", for_each=[0, 1, 2]), step("audit"), step("publish", "pay", "audit"))
+    flow_id = await api.add_graph(
+        step("pay", for_each=[0, 1, 2]), step("audit"), step("publish", "pay", "audit")
+    )
     for delivery in await api.claim(10, QUEUE):
         is_paid = (await api.job(delivery.job_id)).node_key == "0"
         await api.settle(delivery, "COMPLETE" if is_paid else "FAIL", non_retryable=True)
@@ -153,7 +163,10 @@ async def test_one_step_that_cannot_be_marked_refuses_the_whole_request(api):
     flow_id = await fail_two_payments(api)
     before = await api.stored()
     rejection = await api.rejection("RetryFlow", flow_id=flow_id, done_steps=["pay.1", "pay.0"])
-    assert rejection.message == "step 'pay.0' cannot be marked as done, because it has already completed"
+    assert (
+        rejection.message
+        == "step 'pay.0' cannot be marked as done, because it has already completed"
+    )
     assert await api.stored() == before
 
 
@@ -185,7 +198,9 @@ async def test_repeated_repair_with_another_result_is_rejected(api):
     flow_id = await api.add_graph(step("load"))
     await api.work(fail=["load"])
     await mark(api, flow_id, "load", "1")
-    rejection = await api.rejection("RetryFlow", flow_id=flow_id, done_step="load", done_result_json="2")
+    rejection = await api.rejection(
+        "RetryFlow", flow_id=flow_id, done_step="load", done_result_json="2"
+    )
     assert "already completed with another result" in rejection.message
 
 
@@ -205,9 +220,18 @@ async def test_wait_for_the_repair_is_not_run_time(api):
 @pytest.mark.parametrize(
     ("fields", "message"),
     [
-        ({"done_steps": ["a", "b"], "done_result_json": "1"}, "done_result_json: applies to one step"),
-        ({"done_steps": ["a"], "done_results_json": {"b": "1"}}, "done_results_json: has a result for 'b'"),
-        ({"done_steps": ["a"], "done_results_json": {"a": "{"}}, "done_results_json.a: must be valid JSON"),
+        (
+            {"done_steps": ["a", "b"], "done_result_json": "1"},
+            "done_result_json: applies to one step",
+        ),
+        (
+            {"done_steps": ["a"], "done_results_json": {"b": "1"}},
+            "done_results_json: has a result for 'b'",
+        ),
+        (
+            {"done_steps": ["a"], "done_results_json": {"a": "{"}},
+            "done_results_json.a: must be valid JSON",
+        ),
         (
             {"done_step": "a", "done_result_json": "1", "done_results_json": {"a": "1"}},
             "done_results_json: cannot be combined",
@@ -227,7 +251,11 @@ async def test_one_retry_takes_a_result_for_each_item_and_cleans_up_once(api):
     steps = step("pay", for_each=[0, 1]), step("sum", data="$(steps.pay.result)")
     flow_id = await api.add_graph(*steps, finally_steps=[step("notify")])
     await api.work(fail=["pay"])
-    request = {"flow_id": flow_id, "done_steps": ["pay.0", "pay.1"], "done_results_json": {"pay.0": "5"}}
+    request = {
+        "flow_id": flow_id,
+        "done_steps": ["pay.0", "pay.1"],
+        "done_results_json": {"pay.0": "5"},
+    }
     assert (await api.call("PlanRetry", flow=request)).warnings == [
         "step 'sum' will fail if it runs, because it needs a result for 'pay.1'; mark that step as done with a result"
     ]

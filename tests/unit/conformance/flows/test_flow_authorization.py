@@ -26,7 +26,11 @@ from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 from tests.support.trees import add_flow, node
 
-TREE = node("root", node("ours", node("below", queue="a-2"), queue="a-1"), node("theirs", node("hidden"), queue="b"))
+TREE = node(
+    "root",
+    node("ours", node("below", queue="a-2"), queue="a-1"),
+    node("theirs", node("hidden"), queue="b"),
+)
 """The nodes "root" and "hidden" are in the default queue, mail."""
 
 

@@ -9,7 +9,13 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.attempts import Delivery, ErrorInfo
 from anvilmq_broker.domain.messages.flows import CancelFlow, CancelledFlow, RetryFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeletedJobs, DeleteJob, RetryJob
-from anvilmq_broker.domain.state import AttemptOutcome, ChildFailure, FinishReason, InterruptCause, State
+from anvilmq_broker.domain.state import (
+    AttemptOutcome,
+    ChildFailure,
+    FinishReason,
+    InterruptCause,
+    State,
+)
 from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, fail, lease, policy, ref
 from tests.support.rules import rule
@@ -58,8 +64,12 @@ def test_failed_child_is_counted_but_ignored_by_default(store: StoreDriver) -> N
 
 
 @rule("5.3")
-@pytest.mark.parametrize("cause", ["attempts", "non-retryable", "stall", "timeout", "cancel", "expiry"])
-def test_fail_parent_propagates_atomically_through_opted_in_ancestors(store: StoreDriver, cause: str) -> None:
+@pytest.mark.parametrize(
+    "cause", ["attempts", "non-retryable", "stall", "timeout", "cancel", "expiry"]
+)
+def test_fail_parent_propagates_atomically_through_opted_in_ancestors(
+    store: StoreDriver, cause: str
+) -> None:
     options = policy(max_attempts=1, max_stalled=0, attempt_timeout_ms=5)
     leaf = node("leaf", on_failure=FAIL, policy=options, expires_after_ms=10)
     flow = add_flow(store, node("top", node("root", node("middle", leaf, on_failure=FAIL))))
@@ -71,12 +81,18 @@ def test_fail_parent_propagates_atomically_through_opted_in_ancestors(store: Sto
     assert middle.finish_message.startswith("child 'leaf' (")
     # `root` does not use FAIL_PARENT, so the failure does not propagate to `top`.
     assert flow.states()["top"] == "waiting"
-    ended = [(effect.number, effect.reason) for effect in store.effects if isinstance(effect, protocol.Ended)]
+    ended = [
+        (effect.number, effect.reason)
+        for effect in store.effects
+        if isinstance(effect, protocol.Ended)
+    ]
     assert [reason for _, reason in ended].count(FinishReason.CHILD_FAILED) == 2
 
 
 def test_failed_parent_reports_the_child_error(store: StoreDriver) -> None:
-    flow = add_flow(store, node("root", node("middle", node("leaf", on_failure=FAIL), on_failure=FAIL)))
+    flow = add_flow(
+        store, node("root", node("middle", node("leaf", on_failure=FAIL), on_failure=FAIL))
+    )
     store.settle(fail(store.start(), non_retryable=True, error=ErrorInfo("Blot", "on page 3")))
     assert flow.job("root").finish_message.startswith("child 'middle' (")
     assert flow.job("root").finish_message.endswith("failed: Blot: on page 3")
@@ -84,7 +100,12 @@ def test_failed_parent_reports_the_child_error(store: StoreDriver) -> None:
 
 @rule("5.3")
 def test_siblings_keep_running_after_the_parent_fails(store: StoreDriver) -> None:
-    flow = add_flow(store, node("root", node("a", on_failure=FAIL, policy=ONCE), node("b"), node("c", on_failure=FAIL)))
+    flow = add_flow(
+        store,
+        node(
+            "root", node("a", on_failure=FAIL, policy=ONCE), node("b"), node("c", on_failure=FAIL)
+        ),
+    )
     running = start(store)
     store.settle(fail(running["a"]))
     assert flow.states() == {"root": "failed", "a": "failed", "b": "active", "c": "active"}
@@ -95,7 +116,9 @@ def test_siblings_keep_running_after_the_parent_fails(store: StoreDriver) -> Non
 
 @rule("5.3")
 def test_continue_parent_releases_immediately_and_only_once(store: StoreDriver) -> None:
-    flow = add_flow(store, node("root", node("a", on_failure=CONTINUE, policy=ONCE), node("b"), node("c")))
+    flow = add_flow(
+        store, node("root", node("a", on_failure=CONTINUE, policy=ONCE), node("b"), node("c"))
+    )
     running = start(store)
     store.settle(fail(running["a"]))
     root = start(store)["root"]
@@ -122,7 +145,10 @@ def test_block_parent_waits_until_the_child_is_retried_to_success(store: StoreDr
 @rule("5.3")
 def test_wait_reason_prefers_the_blocking_child(store: StoreDriver) -> None:
     flow = add_flow(
-        store, node("root", node("a"), node("b", on_failure=BLOCK, policy=ONCE), node("c", on_failure=BLOCK))
+        store,
+        node(
+            "root", node("a"), node("b", on_failure=BLOCK, policy=ONCE), node("c", on_failure=BLOCK)
+        ),
     )
     running = start(store)
     store.settle(fail(running["b"]))
@@ -138,7 +164,11 @@ def test_wait_reason_prefers_the_blocking_child(store: StoreDriver) -> None:
     assert store.settle_one(complete(running["c"])) is State.CANCELLED
     wait = flow.job("root").wait
     assert wait is not None
-    assert (wait.holder, wait.holder_state, wait.pending_children) == (flow["c"], State.CANCELLED, 2)
+    assert (wait.holder, wait.holder_state, wait.pending_children) == (
+        flow["c"],
+        State.CANCELLED,
+        2,
+    )
 
 
 @rule("5.3")
@@ -159,7 +189,9 @@ def test_child_failure_revokes_the_lease_of_an_active_parent(store: StoreDriver)
     store.settle(fail(child))
     cause = InterruptCause.CHILD_FAILED
     interrupts = [item for item in store.effects if isinstance(item, protocol.Interrupted)]
-    assert [(item.number, item.token, item.cause) for item in interrupts] == [(parent.number, running.token, cause)]
+    assert [(item.number, item.token, item.cause) for item in interrupts] == [
+        (parent.number, running.token, cause)
+    ]
     settled = store.settle(complete(running))
     assert [item.reason for item in settled.rejected] == ["LEASE_LOST"]
     job = store.job(parent)
@@ -184,7 +216,9 @@ def test_cancellation_takes_precedence_over_child_failure(store: StoreDriver) ->
 
 @rule("5.3")
 def test_child_failure_is_ignored_after_continue_parent(store: StoreDriver) -> None:
-    flow = add_flow(store, node("root", node("a", on_failure=CONTINUE, policy=ONCE), node("b", on_failure=FAIL)))
+    flow = add_flow(
+        store, node("root", node("a", on_failure=CONTINUE, policy=ONCE), node("b", on_failure=FAIL))
+    )
     running = start(store)
     store.settle(fail(running["a"]))
     root = start(store)["root"]
@@ -215,7 +249,9 @@ def test_cancelling_a_flow_bypasses_failure_policies(store: StoreDriver) -> None
         "done": "completed",
         "runs": "active",
     }
-    assert {flow.job(key).finish_reason for key in ("root", "a", "deep")} == {FinishReason.CANCEL_REQUESTED}
+    assert {flow.job(key).finish_reason for key in ("root", "a", "deep")} == {
+        FinishReason.CANCEL_REQUESTED
+    }
     assert {flow.job(key).finish_message for key in ("root", "a", "deep")} == {"enough"}
     assert store.settle_one(complete(running["runs"])) is State.CANCELLED
     assert store.claim(9) == []
@@ -230,9 +266,19 @@ def test_descendants_are_cancelled_only_with_cascade(store: StoreDriver) -> None
     flow = add_flow(store, node("root", node("a", node("deep")), node("b")))
     other = add_flow(store, node("root", node("a", node("deep")), node("b")))
     store.cancel(flow["a"])
-    assert flow.states() == {"root": "waiting_children", "a": "cancelled", "deep": "waiting", "b": "waiting"}
+    assert flow.states() == {
+        "root": "waiting_children",
+        "a": "cancelled",
+        "deep": "waiting",
+        "b": "waiting",
+    }
     store.send(CancelJob(other["a"], "", cascade=True))
-    assert other.states() == {"root": "waiting_children", "a": "cancelled", "deep": "cancelled", "b": "waiting"}
+    assert other.states() == {
+        "root": "waiting_children",
+        "a": "cancelled",
+        "deep": "cancelled",
+        "b": "waiting",
+    }
 
 
 @rule("5.3")
@@ -246,5 +292,12 @@ def test_flow_transitions_are_logged(store: StoreDriver) -> None:
     for row in store.rows()["events"]:
         kinds.setdefault(int(str(row[2])), []).append(events.Kind(int(str(row[5]))).name)
     assert kinds[flow.ref.number] == ["ADDED", "FAILED", "RETRIED", "CHILDREN_DONE", "REMOVED"]
-    assert kinds[flow["a"].number] == ["ADDED", "CANCELLED", "RETRIED", "STARTED", "COMPLETED", "REMOVED"]
+    assert kinds[flow["a"].number] == [
+        "ADDED",
+        "CANCELLED",
+        "RETRIED",
+        "STARTED",
+        "COMPLETED",
+        "REMOVED",
+    ]
     assert ref(store.job(store.add_one())).number > flow["a"].number

@@ -27,7 +27,9 @@ def rejection_reason(outcome: Any) -> str:
 
 @rule("5.5")
 @pytest.mark.parametrize("delay_ms", [0, 60_000])
-def test_waiting_or_delayed_job_gets_children_and_waits_for_them(store: StoreDriver, delay_ms: int) -> None:
+def test_waiting_or_delayed_job_gets_children_and_waits_for_them(
+    store: StoreDriver, delay_ms: int
+) -> None:
     parent = store.add_one(name="parent", key="k", delay_ms=delay_ms)
     due = store.now_ms + delay_ms
     merged = merge(store, node("a", node("deep")), node("b"), key=KEY)
@@ -51,7 +53,9 @@ def test_merge_adds_to_existing_children(store: StoreDriver) -> None:
     flow = add_flow(store, node("root", node("parent", node("a"), key="k"), delay_ms=5))
     merged = merge(store, node("b"), key=KEY)
     assert (merged.flow, merged.target) == (flow.ref, flow["parent"])
-    assert store.job(merged.nodes[0]).node == Node(flow.ref, "b", [flow["parent"]], ChildFailure.IGNORE)
+    assert store.job(merged.nodes[0]).node == Node(
+        flow.ref, "b", [flow["parent"]], ChildFailure.IGNORE
+    )
     running = store.claim(9)
     store.settle(complete(running[0]))
     assert flow.job("parent").pending_children == 1
@@ -90,8 +94,14 @@ def test_active_job_that_is_named_by_its_id_waits_for_the_new_children(store: St
     store.settle(complete(store.start()))
     store.settle(complete(store.start()))
     assert store.state(parent) == State.COMPLETED
-    assert rejection_reason(store.send(MergeFlow(flat(node("b")), job=parent))) == "FLOW_TARGET_TERMINAL"
-    assert rejection_reason(store.send(MergeFlow(flat(node("b")), job=JobRef(99, 1)))) == "JOB_NOT_FOUND"
+    assert (
+        rejection_reason(store.send(MergeFlow(flat(node("b")), job=parent)))
+        == "FLOW_TARGET_TERMINAL"
+    )
+    assert (
+        rejection_reason(store.send(MergeFlow(flat(node("b")), job=JobRef(99, 1))))
+        == "JOB_NOT_FOUND"
+    )
 
 
 @rule("5.5")
@@ -118,25 +128,38 @@ def test_limits_apply_to_the_merged_tree_and_rejection_writes_nothing(store: Sto
     add_flow(store, node("root", node("parent", key="k"), node("other")))
     before = store.rows()
     deep = merge(store, node("a", node("b")), key=KEY)
-    assert (rejection_reason(deep), deep.metadata) == ("FLOW_TOO_DEEP", {"value": "4", "limit": "3"})
+    assert (rejection_reason(deep), deep.metadata) == (
+        "FLOW_TOO_DEEP",
+        {"value": "4", "limit": "3"},
+    )
     large = merge(store, *map(node, "abc"), key=KEY)
-    assert (rejection_reason(large), large.metadata) == ("FLOW_TOO_LARGE", {"value": "6", "limit": "5"})
+    assert (rejection_reason(large), large.metadata) == (
+        "FLOW_TOO_LARGE",
+        {"value": "6", "limit": "5"},
+    )
     store.add_one(name="x", key="held")
     before = store.rows()
     held = merge(store, node("a"), node("x", key="held"), key=KEY)
-    assert (rejection_reason(held), held.field) == ("IDEMPOTENCY_KEY_REUSED", "children[1].job.idempotency_key")
+    assert (rejection_reason(held), held.field) == (
+        "IDEMPOTENCY_KEY_REUSED",
+        "children[1].job.idempotency_key",
+    )
     assert store.rows() == before
     assert not isinstance(merge(store, node("a"), node("b"), key=KEY), Rejection)
 
 
 @rule("5.5")
-def test_attempt_adds_children_and_waits_for_them_without_consuming_an_attempt(store: StoreDriver) -> None:
+def test_attempt_adds_children_and_waits_for_them_without_consuming_an_attempt(
+    store: StoreDriver,
+) -> None:
     parent = store.add_one(name="parent", policy=policy(max_attempts=1))
     running = store.start()
     merged = merge(store, node("a"), lease=lease(running))
     assert merged.target_state == State.ACTIVE
     early = store.settle(complete(running))
-    assert [(item.reason, item.metadata["state"]) for item in early.rejected] == [("CHILDREN_PENDING", "ACTIVE")]
+    assert [(item.reason, item.metadata["state"]) for item in early.rejected] == [
+        ("CHILDREN_PENDING", "ACTIVE")
+    ]
     assert store.send(Report(lease(running), "1")) == Done()
     assert store.settle_one(await_children(running)) is State.WAITING_CHILDREN
     assert store.settle_one(await_children(running)) is State.WAITING_CHILDREN
@@ -156,13 +179,17 @@ def test_parent_can_complete_or_rerun_if_its_children_already_finished(store: St
         running = store.start()
         merge(store, node("a"), lease=lease(running))
         store.settle(complete(store.start()))
-        assert store.settle_one(settle(running)) is (State.COMPLETED if settle is complete else State.WAITING)
+        assert store.settle_one(settle(running)) is (
+            State.COMPLETED if settle is complete else State.WAITING
+        )
         assert store.claim(9)[:1] == [] or store.state(parent) is State.ACTIVE
 
 
 @rule("5.5")
 @pytest.mark.parametrize("child_first", [True, False])
-def test_parent_runs_once_when_its_last_child_races_with_await_children(store: StoreDriver, child_first: bool) -> None:
+def test_parent_runs_once_when_its_last_child_races_with_await_children(
+    store: StoreDriver, child_first: bool
+) -> None:
     parent = store.add_one(name="parent")
     running = store.start()
     merge(store, node("a"), lease=lease(running))
@@ -206,7 +233,12 @@ def test_continue_parent_allows_completion_with_unfinished_children(store: Store
     store.add_one(name="parent")
     running = store.start()
     once = policy(max_attempts=1)
-    merge(store, node("a", on_failure=ChildFailure.CONTINUE_PARENT, policy=once), node("b"), lease=lease(running))
+    merge(
+        store,
+        node("a", on_failure=ChildFailure.CONTINUE_PARENT, policy=once),
+        node("b"),
+        lease=lease(running),
+    )
     store.settle(fail(store.start()))
     assert store.settle_one(complete(running)) is State.COMPLETED
 
@@ -230,7 +262,9 @@ def test_pending_children_of_an_active_parent_survive_a_restart(store: StoreDriv
     running = store.start()
     merge(store, node("a"), lease=lease(running))
     store.reopen()
-    assert [rejection.reason for rejection in store.settle(complete(running)).rejected] == ["CHILDREN_PENDING"]
+    assert [rejection.reason for rejection in store.settle(complete(running)).rejected] == [
+        "CHILDREN_PENDING"
+    ]
 
 
 @rule("5.8")
@@ -238,4 +272,6 @@ def test_repeated_merge_is_counted_once_in_metrics(store: StoreDriver) -> None:
     store.add_one(name="parent", key="k")
     for expected in ([protocol.FlowsAdded(merged_nodes=2)], []):
         merge(store, node("a", node("b")), key=KEY)
-        assert [effect for effect in store.effects if isinstance(effect, protocol.FlowsAdded)] == expected
+        assert [
+            effect for effect in store.effects if isinstance(effect, protocol.FlowsAdded)
+        ] == expected

@@ -26,7 +26,9 @@ def rejection_reason(outcome: Any) -> str:
 
 @rule("1.5")
 def test_retry_grants_an_attempt_and_clears_stalls_and_expiry(store: StoreDriver) -> None:
-    added = store.add_one(policy=policy(max_attempts=2, max_stalled=1, max_starts=9), expires_after_ms=5)
+    added = store.add_one(
+        policy=policy(max_attempts=2, max_stalled=1, max_starts=9), expires_after_ms=5
+    )
     first = store.start()
     store.stall(first)
     store.settle(fail(store.start(), retry_after_ms=0))
@@ -171,7 +173,9 @@ def test_deleting_an_active_job_requires_force(store: StoreDriver) -> None:
     assert store.send(DeleteJob(waiting)) == DeletedJobs(1)
     assert store.claim(9) == []
     assert store.send(DeleteJob(running_ref, force=True)) == DeletedJobs(1)
-    assert [item.cause for item in store.effects if isinstance(item, protocol.Interrupted)] == [InterruptCause.REMOVED]
+    assert [item.cause for item in store.effects if isinstance(item, protocol.Interrupted)] == [
+        InterruptCause.REMOVED
+    ]
     assert [item.reason for item in store.settle(complete(running)).rejected] == ["LEASE_LOST"]
     assert rejection_reason(store.send(DeleteJob(waiting))) == "JOB_NOT_FOUND"
     assert store.send(DeleteJob(waiting, allow_missing=True)) == DeletedJobs(0)
@@ -216,7 +220,9 @@ def test_deleting_a_parent_deletes_its_descendants_atomically(store: StoreDriver
     assert store.send(DeleteJob(flow.ref, force=True)) == DeletedJobs(4)
     assert flow.states() == {}
     assert store.rows()["edges"] == store.rows()["flows"] == []
-    assert [item.reason for item in store.settle(complete(running["deep"])).rejected] == ["LEASE_LOST"]
+    assert [item.reason for item in store.settle(complete(running["deep"])).rejected] == [
+        "LEASE_LOST"
+    ]
 
 
 @rule("5.7")
@@ -229,7 +235,9 @@ def test_number_of_a_deleted_job_is_not_reused(store: StoreDriver) -> None:
 
 @rule("5.3")
 @pytest.mark.parametrize("on_failure", list(ChildFailure))
-def test_deletion_does_not_trigger_the_failure_policy(store: StoreDriver, on_failure: ChildFailure) -> None:
+def test_deletion_does_not_trigger_the_failure_policy(
+    store: StoreDriver, on_failure: ChildFailure
+) -> None:
     flow = add_flow(store, node("root", node("a", on_failure=on_failure), node("b")))
     store.send(DeleteJob(flow["a"]))
     assert flow.states() == {"root": "waiting_children", "b": "waiting"}

@@ -16,7 +16,12 @@ from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.deduplication import Deduplication
 from anvilmq_broker.domain.messages.flows import GetChildren, ListFlows
 from anvilmq_broker.domain.messages.jobs import JobRecord
-from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleasedDefinition, ReleaseDefinition
+from anvilmq_broker.domain.messages.owners import (
+    ListDefinitions,
+    Owner,
+    ReleasedDefinition,
+    ReleaseDefinition,
+)
 from anvilmq_broker.domain.messages.receipts import GetReceipt
 from anvilmq_broker.domain.messages.schedulers import (
     DeleteScheduler,
@@ -70,11 +75,15 @@ def test_upsert_is_idempotent_by_content(store: StoreDriver) -> None:
     assert upsert(store, spec()).outcome == UpsertOutcome.UNCHANGED
     assert upsert(store, spec(), dry_run=True).outcome == UpsertOutcome.UNCHANGED
     assert (
-        upsert(store, spec(parameters=(DAY, COUNT, Parameter("more"))), dry_run=True).outcome == UpsertOutcome.UPDATED
+        upsert(store, spec(parameters=(DAY, COUNT, Parameter("more"))), dry_run=True).outcome
+        == UpsertOutcome.UPDATED
     )
     assert store.rows() == before
     changed = upsert(store, spec(parameters=(DAY, COUNT, Parameter("more"))))
-    assert (changed.outcome, changed.template.updated_at_ms) == (UpsertOutcome.UPDATED, store.now_ms)
+    assert (changed.outcome, changed.template.updated_at_ms) == (
+        UpsertOutcome.UPDATED,
+        store.now_ms,
+    )
     assert changed.template.content_hash != created.template.content_hash
     assert store.query(GetTemplate("nightly")).template == changed.template
     assert expect_rejection(store.query(GetTemplate("none"))).reason == "TEMPLATE_NOT_FOUND"
@@ -120,7 +129,9 @@ def test_only_the_owner_can_change_an_owned_template(store: StoreDriver) -> None
         (node("root", headers={"h": "$(params.day"}), "root.job.headers.h"),
     ],
 )
-def test_invalid_template_is_rejected_with_the_field_path(store: StoreDriver, tree: Any, field: str) -> None:
+def test_invalid_template_is_rejected_with_the_field_path(
+    store: StoreDriver, tree: Any, field: str
+) -> None:
     before = store.rows()
     outcome = expect_rejection(upsert(store, spec(tree)))
     assert (outcome.reason, outcome.field) == ("TEMPLATE_INVALID", field)
@@ -131,7 +142,10 @@ def test_invalid_template_is_rejected_with_the_field_path(store: StoreDriver, tr
 @rule("5.9")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_flow_depth=2, max_payload_bytes=1_024)])
 def test_limits_apply_to_templates_and_rendered_flows(store: StoreDriver) -> None:
-    assert expect_rejection(upsert(store, spec(node("a", node("b", node("c")))))).reason == "FLOW_TOO_DEEP"
+    assert (
+        expect_rejection(upsert(store, spec(node("a", node("b", node("c")))))).reason
+        == "FLOW_TOO_DEEP"
+    )
     upsert(store, spec())
     before = store.rows()
     long = expect_rejection(run(store, '{"day":"%s"}' % ("x" * 129)))
@@ -174,7 +188,9 @@ def test_oversized_template_is_rejected(store: StoreDriver) -> None:
         upsert(store, spec(node("root", *(node(f"n{index}", data=data) for index in range(17)))))
     )
     assert (outcome.reason, outcome.field) == ("BATCH_TOO_LARGE", "template")
-    assert upsert(store, spec(node("root", *(node(f"n{index}", data=data) for index in range(16))))).template
+    assert upsert(
+        store, spec(node("root", *(node(f"n{index}", data=data) for index in range(16))))
+    ).template
 
 
 @rule("5.9")
@@ -190,7 +206,12 @@ def test_run_renders_parameters_and_adds_the_flow(store: StoreDriver) -> None:
     assert [ref(job) for job in store.query(ListFlows(template="nightly")).jobs] == [ran.flow]
     assert store.query(ListFlows(template="other")).jobs == []
     assert protocol.FlowsAdded(1, 2) in store.effects
-    for parameters_json, named in (("{}", "day"), ('{"day":1}', "day"), ('{"day":"a","dya":1}', "dya"), ("[]", "")):
+    for parameters_json, named in (
+        ("{}", "day"),
+        ('{"day":1}', "day"),
+        ('{"day":"a","dya":1}', "dya"),
+        ("[]", ""),
+    ):
         outcome = expect_rejection(run(store, parameters_json))
         assert (outcome.reason, outcome.metadata["parameter"]) == ("PARAMETER_INVALID", named)
 
@@ -205,7 +226,10 @@ def test_large_integers_are_rendered_exactly(store: StoreDriver, number: int) ->
     ran = run(store, parameters_json, run_key="k")
     assert store.job(ran.flow).data == b'[%d,{"n":%d}]' % (number, number)
     assert run(store, parameters_json, run_key="k").existing
-    assert expect_rejection(run(store, '{"n":1,"o":{}}', run_key="k")).reason == "IDEMPOTENCY_KEY_REUSED"
+    assert (
+        expect_rejection(run(store, '{"n":1,"o":{}}', run_key="k")).reason
+        == "IDEMPOTENCY_KEY_REUSED"
+    )
 
 
 @rule("5.9")
@@ -236,9 +260,18 @@ def test_repeated_run_key_returns_the_same_flow_after_template_edits(store: Stor
     # Passing a default explicitly counts as the same parameters.
     filled = run(store, '{"count":7,"day":"mon"}', run_key="k", expected_spec_hash="other")
     assert (filled.existing, filled.flow) == (True, first.flow)
-    upsert(store, spec(node("moved", queue="post"), parameters=(Parameter("day"), Parameter("new", 0, '"x"'))))
+    upsert(
+        store,
+        spec(
+            node("moved", queue="post"), parameters=(Parameter("day"), Parameter("new", 0, '"x"'))
+        ),
+    )
     again = run(store, run_key="k")
-    assert (again.existing, again.flow, again.content_hash) == (True, first.flow, first.content_hash)
+    assert (again.existing, again.flow, again.content_hash) == (
+        True,
+        first.flow,
+        first.content_hash,
+    )
     outcome = expect_rejection(run(store, '{"day":"tue"}', run_key="k"))
     assert (outcome.reason, outcome.metadata["flow_id"]) == (
         "IDEMPOTENCY_KEY_REUSED",
@@ -269,7 +302,9 @@ def test_run_checks_the_expected_spec_hash(store: StoreDriver) -> None:
 
 
 @rule("5.9")
-def test_template_list_is_sorted_and_omits_nodes_and_unauthorized_templates(store: StoreDriver) -> None:
+def test_template_list_is_sorted_and_omits_nodes_and_unauthorized_templates(
+    store: StoreDriver,
+) -> None:
     for name, queue in (("a1", "mail"), ("a2", "post"), ("b", "mail")):
         tree = node("root", queue=queue)
         store.send(UpsertTemplate(name, spec(tree, parameters=())))
@@ -283,12 +318,16 @@ def test_template_list_is_sorted_and_omits_nodes_and_unauthorized_templates(stor
         ("a1", 1, []),
         ("a2", 1, []),
     ]
-    assert [template.name for template in store.query(ListTemplates(allowed=["p*"])).templates] == ["a2"]
+    assert [template.name for template in store.query(ListTemplates(allowed=["p*"])).templates] == [
+        "a2"
+    ]
 
 
 @rule("5.9")
 def test_page_of_templates_ends_early_when_their_parameters_are_large(store: StoreDriver) -> None:
-    large = tuple(Parameter(f"p{index}", default_json='"%s"' % ("x" * 250_000)) for index in range(12))
+    large = tuple(
+        Parameter(f"p{index}", default_json='"%s"' % ("x" * 250_000)) for index in range(12)
+    )
     for name in ("a", "b", "c"):
         store.send(UpsertTemplate(name, spec(node("root"), parameters=large)))
     names, page = [], store.query(ListTemplates())
@@ -305,9 +344,15 @@ def test_tick_creates_one_flow(store: StoreDriver) -> None:
     define(store)
     record = tick(store)
     assert record.last_run is not None
-    assert (record.last_is_flow, record.run_count, record.last_state) == (True, 1, State.WAITING_CHILDREN)
+    assert (record.last_is_flow, record.run_count, record.last_state) == (
+        True,
+        1,
+        State.WAITING_CHILDREN,
+    )
     root, (child,) = store.job(record.last_run), children_of(store, record.last_run)
-    assert {(item.scheduler, item.tick_at_ms) for item in (root, child)} == {("hourly", record.last_tick_at_ms)}
+    assert {(item.scheduler, item.tick_at_ms) for item in (root, child)} == {
+        ("hourly", record.last_tick_at_ms)
+    }
     assert root.labels == {"day": "2027-01-15"}
     added = [item for item in store.effects if isinstance(item, protocol.Added)]
     assert added == [protocol.Added("mail", 2, source="scheduler")]
@@ -385,7 +430,12 @@ def test_replacement_flow_takes_over_singleton_keys(store: StoreDriver) -> None:
 
 @rule("6.6")
 def test_flow_is_not_cancelled_if_its_replacement_is_rejected(store: StoreDriver) -> None:
-    upsert(store, spec(node("root", node("load", key="only one", singleton=True), node("other")), parameters=()))
+    upsert(
+        store,
+        spec(
+            node("root", node("load", key="only one", singleton=True), node("other")), parameters=()
+        ),
+    )
     define(store, "{}", concurrency_policy=Concurrency.REPLACE)
     first = tick(store).last_run
     assert first is not None
@@ -430,7 +480,10 @@ def test_scheduler_requires_an_existing_template_and_valid_parameters(store: Sto
     upsert(store, spec())
     for wrong in ("{}", '{"day":"$(params.day)"}', '{"day":7}'):
         outcome = expect_rejection(define(store, wrong))
-        assert (outcome.reason, outcome.field) == ("PARAMETER_INVALID", "scheduler.spec.flow.parameters_json")
+        assert (outcome.reason, outcome.field) == (
+            "PARAMETER_INVALID",
+            "scheduler.spec.flow.parameters_json",
+        )
     assert not isinstance(define(store), Rejection)
     criteria = ListSchedulers(flow_template="nightly")
     assert [record.name for record in store.query(criteria).schedulers] == ["hourly"]
@@ -444,37 +497,60 @@ def test_unknown_time_zone_rejects_triggers_and_skips_ticks(store: StoreDriver) 
     upsert(store, spec())
     define(store, time_zone="Atlantis/Gone")
     outcome = expect_rejection(store.send(TriggerScheduler("hourly", "")))
-    assert (outcome.reason, outcome.metadata) == ("TIME_ZONE_UNKNOWN", {"time_zone": "Atlantis/Gone"})
+    assert (outcome.reason, outcome.metadata) == (
+        "TIME_ZONE_UNKNOWN",
+        {"time_zone": "Atlantis/Gone"},
+    )
     assert tick(store).skipped_count == 1
     assert store.store.counts() == {}
 
 
 def test_new_job_fields_do_not_change_the_digest_of_a_rendered_job():
-    job = NewJob("q", "n", b"1", key="k", headers={"b": "1", "a": "2"}, policy=PolicyPatch(5, Backoff()))
+    job = NewJob(
+        "q", "n", b"1", key="k", headers={"b": "1", "a": "2"}, policy=PolicyPatch(5, Backoff())
+    )
     released = "c34ed652c8d688738a9abe396d6883468fbfc07ad1ad7cfa969987da271f5618"
     assert with_digest(job).digest.hex() == released
-    assert with_digest(msgspec.structs.replace(job, deduplication=Deduplication("d"))).digest.hex() != released
+    assert (
+        with_digest(msgspec.structs.replace(job, deduplication=Deduplication("d"))).digest.hex()
+        != released
+    )
 
 
 @rule("6.9")
 async def test_name_of_a_deleted_template_is_reserved_for_the_queues_of_the_template_around_it(api):
     outer = {"graph": {"steps": [{"name": "ship", "template": {"name": "deploy"}}]}}
-    await api.call("UpsertFlowTemplate", template={"name": "deploy", "root": {"job": {"queue": "prod", "name": "x"}}})
+    await api.call(
+        "UpsertFlowTemplate",
+        template={"name": "deploy", "root": {"job": {"queue": "prod", "name": "x"}}},
+    )
     await api.call("UpsertFlowTemplate", template={"name": "release", "root": outer})
     await api.call("DeleteFlowTemplate", name="deploy")
     await api.engine.settle()
     database = api.store.database
-    assert definition_scopes.check_template_users(database, "deploy", ["team"]).reason == "SCOPE_MISSING"
+    assert (
+        definition_scopes.check_template_users(database, "deploy", ["team"]).reason
+        == "SCOPE_MISSING"
+    )
     assert definition_scopes.check_template_users(database, "deploy", ["prod"]) is None
 
 
 @rule("6.9")
 async def test_name_of_a_deleted_template_is_reserved_for_the_queue_of_a_flow_that_nests_it(api):
-    await api.call("UpsertFlowTemplate", template={"name": "deploy", "root": {"job": {"queue": "prod", "name": "x"}}})
-    steps = [{"name": "go", "signal": {}}, {"name": "ship", "depends_on": ["go"], "template": {"name": "deploy"}}]
+    await api.call(
+        "UpsertFlowTemplate",
+        template={"name": "deploy", "root": {"job": {"queue": "prod", "name": "x"}}},
+    )
+    steps = [
+        {"name": "go", "signal": {}},
+        {"name": "ship", "depends_on": ["go"], "template": {"name": "deploy"}},
+    ]
     await api.call("AddFlow", root={"graph": {"steps": steps}})
     await api.call("DeleteFlowTemplate", name="deploy")
     await api.engine.settle()
     database = api.store.database
-    assert definition_scopes.check_template_users(database, "deploy", ["team"]).reason == "SCOPE_MISSING"
+    assert (
+        definition_scopes.check_template_users(database, "deploy", ["team"]).reason
+        == "SCOPE_MISSING"
+    )
     assert definition_scopes.check_template_users(database, "deploy", ["prod"]) is None

@@ -42,9 +42,13 @@ def expect_rejection(outcome: object) -> Rejection:
 @rule("5.1")
 def test_large_flow_stores_each_node_at_its_level(store: StoreDriver) -> None:
     leaves = [[node(f"{n}-{k}", name="leaf", priority=1) for k in range(5)] for n in range(14)]
-    flow = add_flow(store, node("root", *(node(f"m{n}", *below, name="middle") for n, below in enumerate(leaves))))
+    flow = add_flow(
+        store,
+        node("root", *(node(f"m{n}", *below, name="middle") for n, below in enumerate(leaves))),
+    )
     fields = [
-        job.Job.__struct_fields__.index(name) for name in ("name", "flow", "level", "pending", "state", "priority")
+        job.Job.__struct_fields__.index(name)
+        for name in ("name", "flow", "level", "pending", "state", "priority")
     ]
     assert Counter(tuple(row[index] for index in fields) for row in store.rows()["jobs"]) == {
         ("root", flow.ref, 1, 14, State.WAITING_CHILDREN, 0): 1,
@@ -72,10 +76,17 @@ def test_leaves_are_claimable_and_parents_wait(store: StoreDriver) -> None:
 
 @rule("5.1")
 def test_every_node_reports_its_position(store: StoreDriver) -> None:
-    flow = add_flow(store, node("root", node("left", node("deep", on_failure=ChildFailure.FAIL_PARENT)), node("right")))
+    flow = add_flow(
+        store,
+        node(
+            "root", node("left", node("deep", on_failure=ChildFailure.FAIL_PARENT)), node("right")
+        ),
+    )
     assert flow.job("root").node == Node(flow.ref, "", [], 0, 2, 0)
     assert flow.job("left").node == Node(flow.ref, "left", [flow.ref], ChildFailure.IGNORE, 1, 0)
-    assert flow.job("deep").node == Node(flow.ref, "deep", [flow["left"]], ChildFailure.FAIL_PARENT, 0, 0)
+    assert flow.job("deep").node == Node(
+        flow.ref, "deep", [flow["left"]], ChildFailure.FAIL_PARENT, 0, 0
+    )
     assert flow.job("root").pending_children == 2
     assert store.start().node == flow.job("deep").node
     assert store.job(store.add_one()).node is None
@@ -147,14 +158,18 @@ def test_any_child_failure_counts_as_finished(store: StoreDriver, trouble: str) 
         if trouble == "attempts":
             store.settle(fail(running))
         else:
-            store.reap(**{{"stall": "stalled", "timeout": "timed_out"}[trouble]: [bundles.lease(running)]})
+            store.reap(
+                **{{"stall": "stalled", "timeout": "timed_out"}[trouble]: [bundles.lease(running)]}
+            )
     (root,) = store.claim(9)
     assert (root.name, root.node and root.node.failed_children) == ("root", 1)
 
 
 @rule("5.2")
 def test_parent_waits_while_a_child_retries(store: StoreDriver) -> None:
-    add_flow(store, node("root", node("a", policy=policy(max_attempts=2, backoff=bundles.NO_BACKOFF))))
+    add_flow(
+        store, node("root", node("a", policy=policy(max_attempts=2, backoff=bundles.NO_BACKOFF)))
+    )
     store.settle(fail(store.start()))
     again = store.start()
     assert again.name == "a"
@@ -169,7 +184,9 @@ def test_parent_delay_and_expiry_start_when_its_children_finish(store: StoreDriv
     store.settle(complete(store.start()))
     assert (flow.states()["root"], flow.job("root").due_at_ms) == ("delayed", store.now_ms + 50)
     assert flow.job("root").expires_at_ms == store.now_ms + 200
-    assert protocol.Expires(flow.ref.number, flow.ref.created_ms, store.now_ms + 200) in store.effects
+    assert (
+        protocol.Expires(flow.ref.number, flow.ref.created_ms, store.now_ms + 200) in store.effects
+    )
     store.clock.advance(50)
     assert store.start().priority == 7
 
@@ -177,7 +194,10 @@ def test_parent_delay_and_expiry_start_when_its_children_finish(store: StoreDriv
 @rule("5.2")
 def test_parent_keeps_its_lifo_and_run_at_options(store: StoreDriver) -> None:
     at = store.now_ms + 500
-    add_flow(store, node("root", node("later", node("a"), run_at_ms=at), node("first", node("b"), lifo=True)))
+    add_flow(
+        store,
+        node("root", node("later", node("a"), run_at_ms=at), node("first", node("b"), lifo=True)),
+    )
     store.settle(*map(complete, store.claim(2)))
     store.add_one(name="plain")
     assert [delivery.name for delivery in store.claim(9)] == ["first", "plain"]
@@ -189,7 +209,9 @@ def test_parent_keeps_its_lifo_and_run_at_options(store: StoreDriver) -> None:
 def test_waiting_parent_reports_its_reason_and_can_expire(store: StoreDriver) -> None:
     flow = add_flow(store, node("root", node("a"), node("b"), expires_at_ms=store.now_ms + 10))
     wait = flow.job("root").wait
-    assert wait == Wait(WaitReason.CHILDREN, flow["a"], since_at_ms=store.now_ms, pending_children=2)
+    assert wait == Wait(
+        WaitReason.CHILDREN, flow["a"], since_at_ms=store.now_ms, pending_children=2
+    )
     store.clock.advance(10)
     store.reap(expired=[flow.ref])
     assert flow.states() == {"root": "cancelled", "a": "waiting", "b": "waiting"}
@@ -200,7 +222,9 @@ def test_waiting_parent_reports_its_reason_and_can_expire(store: StoreDriver) ->
 @rule("5.4")
 def test_children_are_listed_in_order_in_any_state(store: StoreDriver) -> None:
     once = policy(max_attempts=1)
-    flow = add_flow(store, node("root", node("a"), node("b", policy=once), node("c", node("d")), node("e")))
+    flow = add_flow(
+        store, node("root", node("a"), node("b", policy=once), node("c", node("d")), node("e"))
+    )
     store.cancel(flow["e"], "not now")
     running = {item.name: item for item in store.claim(9)}
     error = ErrorInfo("ValueError", "no")
@@ -244,7 +268,9 @@ def test_child_result_is_kept_until_the_parent_finishes(store: StoreDriver) -> N
 
 
 @rule("1.12")
-def test_children_of_an_unfinished_parent_are_exempt_from_the_count_limit(store: StoreDriver) -> None:
+def test_children_of_an_unfinished_parent_are_exempt_from_the_count_limit(
+    store: StoreDriver,
+) -> None:
     flow = add_flow(store, node("root", node("a"), node("b")))
     first, _ = store.claim(2)
     store.settle(complete(first, b"1"))
@@ -344,7 +370,9 @@ def test_root_key_is_held_for_its_receipt_ttl(store: StoreDriver) -> None:
 @rule("5.5")
 def test_duplicate_keys_in_one_request_are_rejected(store: StoreDriver) -> None:
     same = node("a", key="k")
-    outcome = expect_rejection(store.send(AddFlows([flat(node("root", same, msgspec.structs.replace(same, key="b")))])))
+    outcome = expect_rejection(
+        store.send(AddFlows([flat(node("root", same, msgspec.structs.replace(same, key="b")))]))
+    )
     assert (outcome.reason, outcome.field) == (
         "IDEMPOTENCY_KEY_REUSED",
         "root.children[1].job.idempotency_key",
@@ -370,7 +398,9 @@ def test_flow_over_a_limit_writes_nothing(store: StoreDriver) -> None:
 
 @rule("5.1")
 def test_flow_can_be_fetched_from_any_node(store: StoreDriver) -> None:
-    flow = add_flow(store, node("root", node("a", node("deep", node("deeper"))), node("b"), node("c")))
+    flow = add_flow(
+        store, node("root", node("a", node("deep", node("deeper"))), node("b"), node("c"))
+    )
     whole = store.query(GetFlow(flow["deep"], from_root=True))
     assert whole.root.job == store.query(GetJob(flow.ref, full=False)).job
     assert [child.job.node.key for child in whole.root.children] == ["a", "b", "c"]
@@ -392,13 +422,20 @@ def test_flows_can_be_listed_and_summarized(store: StoreDriver) -> None:
     )
     (running,) = store.claim(1)
     store.settle(complete(running))
-    assert [item.number for item in store.query(ListFlows()).jobs] == [two.ref.number, one.ref.number]
+    assert [item.number for item in store.query(ListFlows()).jobs] == [
+        two.ref.number,
+        one.ref.number,
+    ]
     assert [ref(item) for item in store.query(ListFlows("post")).jobs] == [two.ref]
     assert [ref(item) for item in store.query(ListFlows(states=[State.WAITING])).jobs] == [one.ref]
-    assert store.query(ListFlows(allowed=["p*"])).jobs == [store.query(GetJob(two.ref, full=False)).job]
+    assert store.query(ListFlows(allowed=["p*"])).jobs == [
+        store.query(GetJob(two.ref, full=False)).job
+    ]
     page = store.query(ListFlows(limit=1))
     assert page.next == two.ref.number
-    assert [ref(item) for item in store.query(ListFlows(limit=1, after=page.next)).jobs] == [one.ref]
+    assert [ref(item) for item in store.query(ListFlows(limit=1, after=page.next)).jobs] == [
+        one.ref
+    ]
     result = store.query(GetFlows([one.ref, two["b"], JobRef(99, 1)])).flows
     assert [(ref(item.root), item.started_at_ms, item.counts) for item in result] == [
         (one.ref, store.now_ms, {State.COMPLETED: 1, State.WAITING: 1})

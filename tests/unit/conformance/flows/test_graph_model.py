@@ -1,4 +1,6 @@
-"""Random graphs with random failures, cancellations, removals, signals and retries behave like `model_graphs`."""
+"""Random graphs with random failures, cancellations, removals, signals and retries behave like
+`model_graphs`.
+"""
 
 import json
 import random
@@ -23,7 +25,9 @@ def random_steps(rng):
     for index in range(rng.randint(2, 8)):
         earlier = list(steps)
         with_fields = [name for name in earlier if not steps[name].loops_over]
-        step = Step(after=rng.sample(earlier, min(index, rng.randint(0, 2))), optional=rng.random() < 0.2)
+        step = Step(
+            after=rng.sample(earlier, min(index, rng.randint(0, 2))), optional=rng.random() < 0.2
+        )
         if index and rng.random() < 0.2:
             step.is_signal = True
         elif index:
@@ -46,7 +50,10 @@ def to_message(name, step):
     if step.when:
         options["when"] = (f"$(steps.{step.when}.result.go)", [True])
     if step.loops_over:
-        options |= {"for_each": f"$(steps.{step.loops_over}.result.items)", "parallelism": step.parallelism}
+        options |= {
+            "for_each": f"$(steps.{step.loops_over}.result.items)",
+            "parallelism": step.parallelism,
+        }
         data["item"] = "$(item)"
     return graphs.step(name, *step.after, data=data, **options)
 
@@ -66,11 +73,19 @@ class Run:
             self.store.reopen()
         graphs.run_deferred_work(self.store)
         self.model.settle()
-        nodes = {path: node for path, node in self.model.nodes().items() if node.status != "removed"}
-        assert self.graph.states() == {path: REPORTED.get(node.status, node.status) for path, node in nodes.items()}
+        nodes = {
+            path: node for path, node in self.model.nodes().items() if node.status != "removed"
+        }
+        assert self.graph.states() == {
+            path: REPORTED.get(node.status, node.status) for path, node in nodes.items()
+        }
 
     def pick(self, accept):
-        paths = [path for path, node in self.model.nodes().items() if node.status != "removed" and accept(path, node)]
+        paths = [
+            path
+            for path, node in self.model.nodes().items()
+            if node.status != "removed" and accept(path, node)
+        ]
         return self.rng.choice(paths) if paths else None
 
     def random_result(self):
@@ -79,17 +94,24 @@ class Run:
 
     def claim(self):
         for delivery in self.store.claim(2):
-            (path,) = [path for path, job in self.graph.records().items() if job.number == delivery.number]
+            (path,) = [
+                path for path, job in self.graph.records().items() if job.number == delivery.number
+            ]
             node = self.model.nodes()[path]
             assert (node.status, node.payload) == ("waiting", json.loads(delivery.data))
             node.status, self.deliveries[path] = "active", delivery
 
     def complete(self, status="completed"):
-        paths = self.rng.sample(sorted(self.deliveries), min(len(self.deliveries), self.rng.randint(1, 2)))
+        paths = self.rng.sample(
+            sorted(self.deliveries), min(len(self.deliveries), self.rng.randint(1, 2))
+        )
         settlements = []
         for path in paths:
             node, delivery = self.model.nodes()[path], self.deliveries.pop(path)
-            node.status, node.result = "cancelled" if node.status == "stopping" else status, self.random_result()
+            node.status, node.result = (
+                "cancelled" if node.status == "stopping" else status,
+                self.random_result(),
+            )
             done = bundles.complete(delivery, json.dumps(node.result).encode())
             settlements.append(done if status == "completed" else bundles.fail(delivery))
         assert not settlements or not self.store.settle(*settlements).rejected
@@ -107,25 +129,40 @@ class Run:
 
     def remove(self):
         # The model does not cover the loss of a result while a loop is still reading it.
-        read = {name for step in self.model.steps.values() if step.status == "started" for name in step.uses}
+        read = {
+            name
+            for step in self.model.steps.values()
+            if step.status == "started"
+            for name in step.uses
+        }
         if path := self.pick(lambda path, _: path and path not in read):
             self.store.send(DeleteJob(self.graph[path], force=True))
             self.model.remove(path)
             self.deliveries = {
-                key: job for key, job in self.deliveries.items() if self.model.nodes()[key].status in RUNNING
+                key: job
+                for key, job in self.deliveries.items()
+                if self.model.nodes()[key].status in RUNNING
             }
 
     def signal(self, accept=lambda node: True):
         if path := self.pick(
-            lambda _, node: getattr(node, "is_signal", False) and node.signal is None and accept(node)
+            lambda _, node: (
+                getattr(node, "is_signal", False) and node.signal is None and accept(node)
+            )
         ):
             step, value = self.model.steps[path], self.random_result()
-            assert isinstance(self.graph.signal(path, value), Rejection) == (step.status in FINISHED)
+            assert isinstance(self.graph.signal(path, value), Rejection) == (
+                step.status in FINISHED
+            )
             step.signal = None if step.status in FINISHED else value
 
     def time_out(self):
         self.store.clock.advance(TIMEOUT_MS)
-        steps = {name: step for name, step in self.model.steps.items() if step.is_signal and step.status != "removed"}
+        steps = {
+            name: step
+            for name, step in self.model.steps.items()
+            if step.is_signal and step.status != "removed"
+        }
         self.store.reap(expired=[self.graph[name] for name in steps])
         for step in steps.values():
             step.status = "failed" if step.status == "started" else step.status
@@ -150,7 +187,11 @@ class Run:
         for _ in range(100):
             if self.model.root.status in FINISHED and not self.deliveries:
                 break
-            for event in (self.claim, self.complete, lambda: self.signal(lambda node: node.status == "started")):
+            for event in (
+                self.claim,
+                self.complete,
+                lambda: self.signal(lambda node: node.status == "started"),
+            ):
                 event()
                 self.compare()
         assert self.model.root.status in FINISHED

@@ -1,4 +1,6 @@
-"""A graph keeps its jobs until its root completes, unless their retention is explicit or the disk is full."""
+"""A graph keeps its jobs until its root completes, unless their retention is explicit or the disk
+is full.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -202,7 +204,9 @@ def test_low_disk_space_removes_kept_items_after_other_jobs(store, monkeypatch):
     assert remaining == [2, 1, 0]
 
 
-def test_removing_a_job_outside_a_flow_runs_the_same_statements_beside_kept_jobs(store, monkeypatch):
+def test_removing_a_job_outside_a_flow_runs_the_same_statements_beside_kept_jobs(
+    store, monkeypatch
+):
     def statements_of_removal():
         store.add_one(queue="plain")
         store.settle_one(bundles.complete(store.start("plain")))
@@ -233,7 +237,9 @@ def test_removing_a_job_outside_a_flow_runs_the_same_statements_beside_kept_jobs
     ("waited_ms", "items", "state"),
     [(HOUR, 1, "waiting"), (HOUR, 2, "failed"), (2 * DAY, 3, "waiting"), (2 * DAY, 4, "failed")],
 )
-def test_items_past_their_default_retention_do_not_count_toward_the_size_limit(store, waited_ms, items, state):
+def test_items_past_their_default_retention_do_not_count_toward_the_size_limit(
+    store, waited_ms, items, state
+):
     graph = add_graph(
         store,
         step("first"),

@@ -34,7 +34,12 @@ def sales(store):
     return add_graph(
         store,
         step("list"),
-        step("convert", data={"path": "$(item)"}, for_each="$(steps.list.result.files)", parallelism=2),
+        step(
+            "convert",
+            data={"path": "$(item)"},
+            for_each="$(steps.list.result.files)",
+            parallelism=2,
+        ),
         step("check", data={"tables": "$(steps.convert.result)"}),
         step("approve", signal=1_000, when=("$(steps.check.result.suspicious)", [True])),
         step("publish", "check", "approve"),
@@ -51,7 +56,11 @@ def run_until_approval(graph):
 @rule("9.2")
 def test_a_step_waits_for_all_of_its_dependencies(store):
     graph = add_graph(
-        store, step("last", "left", "right"), step("left", "first"), step("right", "first"), step("first")
+        store,
+        step("last", "left", "right"),
+        step("left", "first"),
+        step("right", "first"),
+        step("first"),
     )
     graph.complete("first")
     graph.complete("left")
@@ -65,7 +74,9 @@ def test_a_step_waits_for_all_of_its_dependencies(store):
 
 @rule("9.2")
 def test_nodes_without_a_job_are_never_delivered(store):
-    graph = add_graph(store, step("approve", signal=0), step("work", "approve", job={"queue": "other"}))
+    graph = add_graph(
+        store, step("approve", signal=0), step("work", "approve", job={"queue": "other"})
+    )
     assert graph.job("").queue == graph.job("approve").queue == "other"
     assert store.claim(5, "other") == []
     assert store.query(GetDemand("other")).runnable == 0
@@ -77,7 +88,11 @@ def test_a_condition_skips_a_step_without_failing_the_flow(store):
     graph.complete("list", {"files": []})
     assert graph.complete("check", {"suspicious": False}) == {"tables": []}
     graph.complete("publish", "done")
-    assert [graph.states()[name] for name in ("", "approve", "alert")] == ["completed", "skipped", "skipped"]
+    assert [graph.states()[name] for name in ("", "approve", "alert")] == [
+        "completed",
+        "skipped",
+        "skipped",
+    ]
     assert graph.job("approve").finish_message == "skipped because false is not one of [true]"
     assert graph.result() == {"publish": "done"}
 
@@ -89,7 +104,11 @@ def test_a_failure_skips_dependents_runs_the_alert_and_fails_the_flow(store):
     assert graph.states()["publish"] == "skipped_by_failure"
     graph.complete("alert")
     root = graph.job("")
-    assert (root.state, root.finish_message, root.caused_by) == (State.FAILED, "step 'list' failed", graph["list"])
+    assert (root.state, root.finish_message, root.caused_by) == (
+        State.FAILED,
+        "step 'list' failed",
+        graph["list"],
+    )
 
 
 @rule("9.3")
@@ -99,7 +118,9 @@ def test_flow_names_the_cause_of_a_step_that_failed_by_stalling(store):
         store.stall(store.start())
     graph.complete("alert")
     message = graph.job("").finish_message
-    assert message == "step 'list' failed: its lease expired, for example because its worker crashed"
+    assert (
+        message == "step 'list' failed: its lease expired, for example because its worker crashed"
+    )
 
 
 @rule("9.5")
@@ -131,17 +152,34 @@ def test_references_keep_types_and_are_never_found_in_results_or_escapes(store):
             "",
             "'$(steps.a.result.x.y)': the result of step 'a' has no field 'x.y'",
         ),
-        ("$(steps.a.result.x)", b'"x=1"', "", "has no field 'x', because it is a string; to return fields from a pod"),
-        ("$(steps.a.result)", b"1", "text/plain", "'$(steps.a.result)': the result of step 'a' is not JSON"),
+        (
+            "$(steps.a.result.x)",
+            b'"x=1"',
+            "",
+            "has no field 'x', because it is a string; to return fields from a pod",
+        ),
+        (
+            "$(steps.a.result)",
+            b"1",
+            "text/plain",
+            "'$(steps.a.result)': the result of step 'a' is not JSON",
+        ),
         ("$(steps.a.result)", b'1, "admin": true', "", "is not JSON"),
         ("$(steps.a.result)", b'"\x05"', "", "is not JSON"),
         ("$(steps.a.result)", b"[" * 100_000, "", "is not JSON"),
         ("x$(steps.a.result)", b"[]", "", "'$(steps.a.result)' is an array"),
-        (["$(steps.a.result)"] * 6, f'"{LARGE}"'.encode(), "", "'$(steps.a.result)' makes the value larger than"),
+        (
+            ["$(steps.a.result)"] * 6,
+            f'"{LARGE}"'.encode(),
+            "",
+            "'$(steps.a.result)' makes the value larger than",
+        ),
     ],
     ids=lambda value: str(value)[:20],
 )
-def test_an_unusable_result_fails_the_step_and_names_the_reference(store, data, result, content_type, problem):
+def test_an_unusable_result_fails_the_step_and_names_the_reference(
+    store, data, result, content_type, problem
+):
     graph = add_graph(store, step("a"), step("b", data=data))
     store.settle_one(bundles.complete(store.start(), result, content_type))
     assert graph.job("b").finish_reason == FinishReason.INVALID_INPUT
@@ -174,7 +212,10 @@ def test_a_loop_limits_parallelism_and_orders_its_results(store):
 @pytest.mark.parametrize("bounds", [limits.Limits(max_flow_nodes=4)])
 @pytest.mark.parametrize(
     ("items", "problem"),
-    [([1, 2, 3], "the flow would have 5 nodes, but the limit is 4"), ({}, "but '$(steps.a.result)' is not")],
+    [
+        ([1, 2, 3], "the flow would have 5 nodes, but the limit is 4"),
+        ({}, "but '$(steps.a.result)' is not"),
+    ],
 )
 def test_too_many_items_or_no_array_fail_the_loop(store, items, problem):
     graph = add_graph(store, step("a"), step("loop", for_each="$(steps.a.result)"))
@@ -214,7 +255,11 @@ def test_a_signal_completes_its_step_and_can_be_repeated(store):
     graph = sales(store)
     run_until_approval(graph)
     wait = graph.job("approve").wait
-    assert (wait.reason, wait.steps, wait.until_at_ms) == (WaitReason.APPROVAL, ("approve",), store.now_ms + 1_000)
+    assert (wait.reason, wait.steps, wait.until_at_ms) == (
+        WaitReason.APPROVAL,
+        ("approve",),
+        store.now_ms + 1_000,
+    )
     assert "send one of these to the flow: approve" in graph.signal("publish").message
     assert graph.signal("approve", {"by": "ops"}).state is State.COMPLETED
     assert graph.signal("approve", {"by": "ops"}).existing
@@ -238,7 +283,9 @@ def test_the_timeout_starts_with_the_step_and_survives_a_restart(store, clock):
 
 @rule("9.8")
 def test_cancelling_roots_in_bulk_cancels_their_steps_in_other_queues(store):
-    graph = add_graph(store, step("a"), step("cleanup", "a", run_if="finished", job={"queue": "other"}))
+    graph = add_graph(
+        store, step("a"), step("cleanup", "a", run_if="finished", job={"queue": "other"})
+    )
     assert run_bulk(store, "cancel", name="flow", allowed=[bundles.QUEUE]).skipped == 1
     assert graph.states()[""] == "waiting_children"
     run_bulk(store, "cancel", name="flow")
@@ -318,9 +365,14 @@ def test_a_delay_starts_when_the_step_is_released_also_after_a_retry(store, cloc
 
 def test_a_running_step_can_add_children_but_a_held_one_cannot(store):
     graph = add_graph(store, step("a"), step("b", "a", job={"idempotency_key": "k"}))
-    assert trees.merge(store, trees.node("early"), key=FlowKey(bundles.QUEUE, "b", "k")).reason == "JOB_STATE"
+    assert (
+        trees.merge(store, trees.node("early"), key=FlowKey(bundles.QUEUE, "b", "k")).reason
+        == "JOB_STATE"
+    )
     parent = graph.start("a")
-    trees.merge(store, trees.node("child", on_failure=ChildFailure.FAIL_PARENT), lease=bundles.lease(parent))
+    trees.merge(
+        store, trees.node("child", on_failure=ChildFailure.FAIL_PARENT), lease=bundles.lease(parent)
+    )
     store.settle_one(bundles.await_children(parent))
     store.settle_one(bundles.fail(graph.start("child"), non_retryable=True))
     assert graph.states()[""] == "failed"
@@ -331,7 +383,11 @@ def test_a_running_step_can_add_children_but_a_held_one_cannot(store):
 
 
 def test_retention_keeps_results_until_the_flow_completes(store, clock):
-    graph = add_graph(store, step("a", job={"policy": {"retain_completed_ms": 0}}), step("b", data="$(steps.a.result)"))
+    graph = add_graph(
+        store,
+        step("a", job={"policy": {"retain_completed_ms": 0}}),
+        step("b", data="$(steps.a.result)"),
+    )
     graph.complete("a", 1)
     assert store.prune_all() == 0
     graph.complete("b")
@@ -342,14 +398,18 @@ def test_retention_keeps_results_until_the_flow_completes(store, clock):
 
 
 def test_a_retention_count_does_not_remove_a_result_that_a_step_needs(store):
-    graph = add_graph(store, step("a", job={"policy": {"keep_completed": 0}}), step("b", "a", signal=0))
+    graph = add_graph(
+        store, step("a", job={"policy": {"keep_completed": 0}}), step("b", "a", signal=0)
+    )
     graph.complete("a")
     store.send(Trim([], [graph["a"].number]))
     assert graph.states()["a"] == "completed"
 
 
 def test_a_scheduler_reports_the_queue_in_which_the_items_of_its_run_wait(store):
-    nodes = template_nodes(step("list"), step("each", for_each="$(steps.list.result)", job={"queue": "items"}))
+    nodes = template_nodes(
+        step("list"), step("each", for_each="$(steps.list.result)", job={"queue": "items"})
+    )
     store.send(UpsertTemplate("t", TemplateSpec(nodes)))
     store.send(UpsertScheduler("s", SchedulerSpec(every_ms=60_000, flow=FlowTarget("t"))))
     store.send(TriggerScheduler("s"))
@@ -365,11 +425,15 @@ def test_only_the_failed_job_gets_a_dead_letter(store):
 
 
 def changes_per_transaction(store, first):
-    """Run a command and the deferred tasks, and return the number of jobs that each transaction queued or finished."""
+    """Run a command and the deferred tasks, and return the number of jobs that each transaction
+    queued or finished.
+    """
     counts, command = [], first
     while command is not None:
         store.send(command)
-        counts.append(sum(isinstance(effect, protocol.Queued | protocol.Ended) for effect in store.effects))
+        counts.append(
+            sum(isinstance(effect, protocol.Queued | protocol.Ended) for effect in store.effects)
+        )
         command = RunDeferred() if store.store.has_deferred_work() else None
     return counts
 
@@ -385,7 +449,9 @@ def test_a_chain_of_1000_skips_is_split_and_survives_a_restart(store):
 
 @rule("9.10")
 def test_1000_independent_steps_are_released_in_several_transactions(store):
-    counts = changes_per_transaction(store, AddFlows([compiled_nodes(*(step(f"s{n}") for n in range(1_000)))]))
+    counts = changes_per_transaction(
+        store, AddFlows([compiled_nodes(*(step(f"s{n}") for n in range(1_000)))])
+    )
     assert (sum(counts), max(counts) <= 400) == (1_000, True)
 
 
@@ -393,7 +459,11 @@ def test_1000_independent_steps_are_released_in_several_transactions(store):
 @pytest.mark.parametrize("as_loop", [False, True])
 def test_a_large_result_is_copied_to_few_jobs_per_transaction(store, as_loop):
     data = "$(steps.a.result)"
-    readers = [step("b", data=data, for_each=[0] * 60)] if as_loop else [step(f"b{n}", data=data) for n in range(60)]
+    readers = (
+        [step("b", data=data, for_each=[0] * 60)]
+        if as_loop
+        else [step(f"b{n}", data=data) for n in range(60)]
+    )
     graph = add_graph(store, step("a"), *readers)
     graph.complete("a", LARGE)
     assert list(graph.states().values()).count("waiting") <= 20

@@ -21,7 +21,9 @@ async def job_at(api, flow_id, path):
 
 
 async def error_of(api, rpc, **fields):
-    """Return the error of a retry, after checking that its dry run has the same one and that nothing changed."""
+    """Return the error of a retry, after checking that its dry run has the same one and that
+    nothing changed.
+    """
     before = await api.stored()
     with pytest.raises(Failure) as planned:
         await api.call("PlanRetry", **{"job" if rpc == "RetryJob" else "flow": fields})
@@ -33,7 +35,9 @@ async def error_of(api, rpc, **fields):
 
 
 async def pay_with_one_failure(api, *later_steps, **loop_fields):
-    flow_id = await api.add_graph(step("pay", for_each=[0, 1, 2], job=BRIEF, **loop_fields), *later_steps)
+    flow_id = await api.add_graph(
+        step("pay", for_each=[0, 1, 2], job=BRIEF, **loop_fields), *later_steps
+    )
     *paid, declined = await api.claim(3, QUEUE)
     for delivery in paid:
         await api.settle(delivery)
@@ -42,12 +46,16 @@ async def pay_with_one_failure(api, *later_steps, **loop_fields):
 
 
 @rule("9.9")
-async def test_retry_of_an_item_is_refused_once_its_siblings_are_gone_and_the_remedy_says_what_it_repeats(api):
+async def test_retry_of_an_item_is_refused_once_its_siblings_are_gone_and_the_remedy_says_what_it_repeats(
+    api,
+):
     flow_id = await pay_with_one_failure(api, step("report", "pay"), max_failures=1)
     await api.work(fail=["report"])
     await api.engine.advance(HOUR)
     message = await error_of(api, "RetryJob", job_id=await job_at(api, flow_id, "pay.2"))
-    assert message.endswith("to run those jobs again, retry from step 'pay' (with `flow retry`, use --from pay)")
+    assert message.endswith(
+        "to run those jobs again, retry from step 'pay' (with `flow retry`, use --from pay)"
+    )
     response = await api.call("RetryJob", job_id=await job_at(api, flow_id, "pay"))
     assert response.warnings == ["step 'pay' also repeats 2 of its jobs that have been removed"]
     assert await api.work() == ["pay", "pay", "pay", "report"]
@@ -55,7 +63,9 @@ async def test_retry_of_an_item_is_refused_once_its_siblings_are_gone_and_the_re
 
 @rule("9.9")
 async def test_retry_that_needs_no_removed_item_goes_ahead(api):
-    flow_id = await pay_with_one_failure(api, step("report", "pay", data="$(steps.pay.result)"), max_failures=1)
+    flow_id = await pay_with_one_failure(
+        api, step("report", "pay", data="$(steps.pay.result)"), max_failures=1
+    )
     await api.work(fail=["report"])
     await api.engine.advance(HOUR)
     await api.call("RetryFlow", flow_id=flow_id)
@@ -64,7 +74,9 @@ async def test_retry_that_needs_no_removed_item_goes_ahead(api):
 
 @rule("9.9")
 async def test_retry_of_a_step_that_reads_removed_items_is_refused(api):
-    flow_id = await pay_with_one_failure(api, step("report", "pay", data="$(steps.pay.items)"), max_failures=1)
+    flow_id = await pay_with_one_failure(
+        api, step("report", "pay", data="$(steps.pay.items)"), max_failures=1
+    )
     await api.work(fail=["report"])
     await api.engine.advance(HOUR)
     assert (await error_of(api, "RetryFlow", flow_id=flow_id)).endswith("use --from pay)")
@@ -108,7 +120,9 @@ async def fail_after_download(api, *last_steps, keep_failed_s=3_600, item_fields
         }
         records |= {flow_id: of_run, await job_at(api, flow_id, "download"): of_run}
     for job_id, record in records.items():
-        await api.call("ReportProgress", job_id=job_id, progress_json=json.dumps(record), without_lease=True)
+        await api.call(
+            "ReportProgress", job_id=job_id, progress_json=json.dumps(record), without_lease=True
+        )
     await api.settle(item)
     await api.work(fail=["connect"])
     return flow_id
@@ -117,8 +131,12 @@ async def fail_after_download(api, *last_steps, keep_failed_s=3_600, item_fields
 @rule("9.9")
 @pytest.mark.parametrize("item_fields", [None, BRIEF], ids=["item kept", "item removed"])
 @pytest.mark.parametrize("load_fields", [{}, {"for_each": [1]}], ids=["step", "loop"])
-async def test_retry_is_refused_once_the_workspace_has_expired_and_its_remedy_works(api, item_fields, load_fields):
-    flow_id = await fail_after_download(api, step("load", "connect", **load_fields), item_fields=item_fields)
+async def test_retry_is_refused_once_the_workspace_has_expired_and_its_remedy_works(
+    api, item_fields, load_fields
+):
+    flow_id = await fail_after_download(
+        api, step("load", "connect", **load_fields), item_fields=item_fields
+    )
     await api.engine.advance(HOUR - 1_000)
     assert (await api.call("PlanRetry", flow={"flow_id": flow_id})).warnings == []
     await api.engine.advance(1_000)
@@ -159,7 +177,10 @@ async def test_retry_warns_if_a_step_may_need_the_expired_workspace(api, last_st
     flow_id = await fail_after_download(api, last_step)
     await api.engine.advance(HOUR)
     (warning,) = (await api.call("RetryFlow", flow_id=flow_id)).warnings
-    assert "if a step fails because it needs the files, start a new run, or retry from step 'download'" in warning
+    assert (
+        "if a step fails because it needs the files, start a new run, or retry from step 'download'"
+        in warning
+    )
 
 
 @rule("9.9")
@@ -172,9 +193,16 @@ async def test_retry_of_an_older_run_warns_after_the_default_keep_time(api):
 
 @rule("9.9")
 async def test_loop_with_removed_items_is_assumed_to_have_used_the_workspace_of_an_older_run(api):
-    flow_id = await api.add_graph(step("download", for_each=[1], job=BRIEF), step("load", "download"))
+    flow_id = await api.add_graph(
+        step("download", for_each=[1], job=BRIEF), step("load", "download")
+    )
     await api.work()
     load_id = await job_at(api, flow_id, "load")
-    await api.call("ReportProgress", job_id=load_id, progress_json='{"anvilmq.io/workspace": "a"}', without_lease=True)
+    await api.call(
+        "ReportProgress",
+        job_id=load_id,
+        progress_json='{"anvilmq.io/workspace": "a"}',
+        without_lease=True,
+    )
     await api.engine.advance(HOUR)
     assert (await error_of(api, "RetryJob", job_id=load_id)).endswith("use --from download)")

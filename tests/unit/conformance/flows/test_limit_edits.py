@@ -27,7 +27,9 @@ async def failed_run(api, **parameters):
 
 
 def slot_headers(delivery):
-    return {name: value for name, value in delivery.headers.items() if name.startswith("anvilmq-slot-")}
+    return {
+        name: value for name, value in delivery.headers.items() if name.startswith("anvilmq-slot-")
+    }
 
 
 async def test_raised_limit_starts_the_first_waiters(api):
@@ -64,8 +66,12 @@ async def test_runs_of_a_deleted_template_keep_their_own_limit(api):
     assert await places(api, *runs) == [0, 1]
 
 
-@pytest.mark.parametrize(("edited", "started"), [({"limit": 3, "key": "$(params.key)"}, 12), (None, 16)])
-async def test_edit_reaches_every_line_in_steps_that_survive_a_restart(api, monkeypatch, edited, started):
+@pytest.mark.parametrize(
+    ("edited", "started"), [({"limit": 3, "key": "$(params.key)"}, 12), (None, 16)]
+)
+async def test_edit_reaches_every_line_in_steps_that_survive_a_restart(
+    api, monkeypatch, edited, started
+):
     monkeypatch.setattr("anvilmq_broker.store.handlers.graphs.slots._ROWS_PER_REVIEW", 6)
     monkeypatch.setattr("anvilmq_broker.store.handlers.graphs.slots._GRANTS_PER_REVIEW", 2)
     parameters = [{"name": "key"}]
@@ -84,7 +90,10 @@ async def test_edit_reaches_every_line_in_steps_that_survive_a_restart(api, monk
 async def test_nested_run_of_a_pinned_flow_uses_the_current_limit(api):
     await store(api, {"limit": 1})
     await api.put_template(
-        "outer", step("first"), step("each", "first", template="migrate", for_each=[1, 2]), pinned=True
+        "outer",
+        step("first"),
+        step("each", "first", template="migrate", for_each=[1, 2]),
+        pinned=True,
     )
     await run(api, "outer")
     await store(api, {"limit": 2})
@@ -106,7 +115,10 @@ async def test_retried_run_joins_the_current_line_and_names_its_slot(api, earlie
     await api.settle(holder, "FAIL")
     for name in ("work", "each"):
         (delivery,) = await api.claim(10, QUEUE)
-        assert (delivery.name, slot_headers(delivery)) == (name, dict.fromkeys(slot_headers(holder), failed))
+        assert (delivery.name, slot_headers(delivery)) == (
+            name,
+            dict.fromkeys(slot_headers(holder), failed),
+        )
         await api.settle(delivery)
     assert await api.states([failed]) == [State.COMPLETED]
 
@@ -122,7 +134,9 @@ async def test_retried_run_of_a_template_without_a_limit_names_no_slot(api):
 
 @pytest.mark.parametrize("is_nested", [False, True])
 async def test_retry_renders_the_current_key_with_its_own_parameters(api, is_nested):
-    await store(api, None, parameters=[{"name": "database"}, {"name": "dropped", "default_json": '"x"'}])
+    await store(
+        api, None, parameters=[{"name": "database"}, {"name": "dropped", "default_json": '"x"'}]
+    )
     failed = []
     for database in "ab":
         if is_nested:
@@ -155,7 +169,10 @@ async def test_retry_that_would_need_the_slot_of_an_enclosing_run_is_rejected(ap
     failed = await run(api, "outer")
     await api.work(fail=["work"])
     await store(api, {"name": "schema"})
-    assert "the same slot as a run that contains" in (await api.rejection("RetryFlow", flow_id=failed)).message
+    assert (
+        "the same slot as a run that contains"
+        in (await api.rejection("RetryFlow", flow_id=failed)).message
+    )
 
 
 async def test_caller_who_may_not_run_the_template_keeps_the_settings_of_the_run(api):
@@ -183,7 +200,9 @@ async def test_template_counts_the_runs_that_its_limit_misses(api, earlier, late
     parameters = [{"name": "key", "default_json": json.dumps("a")}]
     await store(api, earlier, parameters=parameters)
     await run(api)
-    await api.add_graph(step("inner", template="migrate"), step("later", "inner", template="migrate"))
+    await api.add_graph(
+        step("inner", template="migrate"), step("later", "inner", template="migrate")
+    )
     assert (await store(api, later, parameters=parameters)).runs.uncounted == uncounted
     await api.work()
     await run(api)

@@ -1,4 +1,6 @@
-"""Random nested graphs with clean-up, deadlines and tolerant loops behave like `model_nested_graphs`."""
+"""Random nested graphs with clean-up, deadlines and tolerant loops behave like
+`model_nested_graphs`.
+"""
 
 import json
 import random
@@ -35,13 +37,22 @@ def random_graph(rng, name, depth):
 
 def to_message(store, name, step):
     data = {other: [f"$(steps.{other}.state)", f"$(steps.{other}.result?)"] for other in step.reads}
-    options = {"optional": step.optional, "data": data | ({"flow": "$(flow.state)"} if step.cleanup else {})}
+    options = {
+        "optional": step.optional,
+        "data": data | ({"flow": "$(flow.state)"} if step.cleanup else {}),
+    }
     if step.items is not None:
-        options |= {"for_each": list(range(step.items)), "parallelism": step.parallelism, "data": {"item": "$(item)"}}
+        options |= {
+            "for_each": list(range(step.items)),
+            "parallelism": step.parallelism,
+            "data": {"item": "$(item)"},
+        }
         options["max_failures"] = step.max_failures
     if step.template:
         steps, fields = to_messages(store, step.template)
-        assert not isinstance(graphs.store_template(store, step.template.name, *steps, **fields), Rejection)
+        assert not isinstance(
+            graphs.store_template(store, step.template.name, *steps, **fields), Rejection
+        )
         options |= {"template": step.template.name, "data": {}}
     return graphs.step(name, *step.after, **options)
 
@@ -70,7 +81,9 @@ class Run:
         graphs.run_deferred_work(self.store)
         self.root.settle()
         self.nodes, self.records = dict(self.root.walk()), self.graph.records()
-        expected = {path: REPORTED.get(node.status, node.status) for path, node in self.nodes.items()}
+        expected = {
+            path: REPORTED.get(node.status, node.status) for path, node in self.nodes.items()
+        }
         assert {path: graphs.state_of(job) for path, job in self.records.items()} == expected
         started = {path: node for path, node in self.nodes.items() if node.status == "started"}
         assert {path: bool(self.records[path].expires_at_ms) for path in started} == {
@@ -91,7 +104,10 @@ class Run:
     def complete(self, status="completed"):
         if path := self.pick(lambda node: node.status in RUNNING):
             node, delivery = self.nodes[path], self.deliveries.pop(path)
-            node.status, node.result = "cancelled" if node.status == "stopping" else status, self.rng.randrange(1_000)
+            node.status, node.result = (
+                "cancelled" if node.status == "stopping" else status,
+                self.rng.randrange(1_000),
+            )
             done = bundles.complete(delivery, b"%d" % node.result)
             self.store.settle_one(done if status == "completed" else bundles.fail(delivery))
 
@@ -102,16 +118,22 @@ class Run:
         path, force = self.rng.choice(["", self.pick(lambda _: True)]), self.rng.random() < 0.2
         ref = bundles.ref(self.records[path])
         self.store.send(
-            CancelJob(ref, force=force) if path or self.rng.random() < 0.5 else CancelFlow(ref, force=force)
+            CancelJob(ref, force=force)
+            if path or self.rng.random() < 0.5
+            else CancelFlow(ref, force=force)
         )
         owes_cleanup = any(node.step.cleanup and not node.finished for node in self.nodes.values())
         self.nodes[path].cancel(force=force, is_awaited=owes_cleanup)
 
     def time_out(self):
-        if (path := self.pick(lambda node: node.status == "started" and node.has_timer)) is not None:
+        if (
+            path := self.pick(lambda node: node.status == "started" and node.has_timer)
+        ) is not None:
             self.store.clock.advance(3_600_000)
             self.store.reap(expired=[bundles.ref(self.records[path])])
-            owes_cleanup = any(node.step.cleanup and not node.finished for node in self.nodes.values())
+            owes_cleanup = any(
+                node.step.cleanup and not node.finished for node in self.nodes.values()
+            )
             self.nodes[path].time_out(is_awaited=owes_cleanup)
 
     def retry(self):
@@ -121,7 +143,14 @@ class Run:
             self.root.start(None)
 
     def play(self):
-        weights = {self.claim: 25, self.complete: 25, self.fail: 7, self.cancel: 3, self.time_out: 4, self.retry: 15}
+        weights = {
+            self.claim: 25,
+            self.complete: 25,
+            self.fail: 7,
+            self.cancel: 3,
+            self.time_out: 4,
+            self.retry: 15,
+        }
         for event in self.rng.choices(list(weights), list(weights.values()), k=40):
             event()
             self.compare()

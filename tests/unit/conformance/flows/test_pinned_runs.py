@@ -12,7 +12,9 @@ async def start(api, *, pinned=True):
     await api.put_template("leaf", step("v1"))
     await api.put_template("middle", step("each", template="leaf", for_each=[1]))
     steps = step("build"), step("deploy", "build", template="middle")
-    await api.put_template("release", *steps, finally_steps=[step("last", template="leaf")], pinned=pinned)
+    await api.put_template(
+        "release", *steps, finally_steps=[step("last", template="leaf")], pinned=pinned
+    )
     return (await api.call("RunFlowTemplate", template="release")).flow_id
 
 
@@ -52,13 +54,18 @@ async def test_retry_of_a_step_that_no_longer_exists_is_rejected(api, template, 
     flow_id = await start(api)
     await api.work(fail=[name])
     await api.put_template(template, step("renamed"), pinned=template == "release")
-    assert f"no longer has the step {name!r}" in (await api.rejection("RetryFlow", flow_id=flow_id)).message
+    assert (
+        f"no longer has the step {name!r}"
+        in (await api.rejection("RetryFlow", flow_id=flow_id)).message
+    )
     assert await api.work() == []
 
 
 async def test_removed_handler_fails_the_flow_although_failures_are_tolerated(api):
     await api.put_template("tests", step("test", for_each=[1], max_failures=1, optional=True))
-    flow_id = await api.add_graph(step("verify", template="tests", optional=True), step("deploy", "verify"))
+    flow_id = await api.add_graph(
+        step("verify", template="tests", optional=True), step("deploy", "verify")
+    )
     await api.settle(*await api.claim(1, QUEUE), "FAIL", error={"type": "HandlerRemoved"})
     assert (await api.work(), await api.states([flow_id])) == ([], [State.FAILED])
 
@@ -73,12 +80,17 @@ async def test_cancellation_for_a_removed_handler_fails_the_flow_although_the_st
 @rule("9.13")
 async def test_run_that_requires_a_version_starts_and_is_retried_only_under_that_version(api):
     async def put(version):
-        assert (await api.put_template("migrate", step("schema"), pinned=True, version=version)).version == version
+        assert (
+            await api.put_template("migrate", step("schema"), pinned=True, version=version)
+        ).version == version
 
     await put("1")
     rejection = await api.rejection("RunFlowTemplate", template="migrate", version="2")
     assert (rejection.reason, await api.stored()) == ("REVISION_MISMATCH", [])
-    required, free = [(await api.call("RunFlowTemplate", template="migrate", version=one)).flow_id for one in ("1", "")]
+    required, free = [
+        (await api.call("RunFlowTemplate", template="migrate", version=one)).flow_id
+        for one in ("1", "")
+    ]
     await api.work(fail=["schema"])
     await put("2")
     await api.restart()
@@ -87,7 +99,10 @@ async def test_run_that_requires_a_version_starts_and_is_retried_only_under_that
         message = (await api.rejection(method, **target)).message
         assert "requires version '1' of template 'migrate', which has version '2'" in message
     await api.call("RetryJobs", filter={"queue": QUEUE, "states": [State.FAILED]})
-    assert (await api.work(), await api.states([required, free])) == (["schema"], [State.FAILED, State.COMPLETED])
+    assert (await api.work(), await api.states([required, free])) == (
+        ["schema"],
+        [State.FAILED, State.COMPLETED],
+    )
     await put("1")
     await api.call("RetryFlow", flow_id=required)
     assert (await api.work(), await api.states([required])) == (["schema"], [State.COMPLETED])
@@ -95,10 +110,15 @@ async def test_run_that_requires_a_version_starts_and_is_retried_only_under_that
 
 async def test_version_needs_pinned_runs(api):
     template = {"name": "migrate", "root": root(step("schema")), "version": "1"}
-    assert "needs updatePolicy: NewRuns" in (await api.rejection("UpsertFlowTemplate", template=template)).message
+    assert (
+        "needs updatePolicy: NewRuns"
+        in (await api.rejection("UpsertFlowTemplate", template=template)).message
+    )
 
 
 async def test_events_can_be_limited_to_the_roots_of_several_flows(api):
     flow_ids = [await api.add_graph(step("only")) for _ in range(3)]
     await api.work()
-    assert [event.job_id for event in await api.events("COMPLETED", job_ids=flow_ids[1:])] == flow_ids[1:]
+    assert [
+        event.job_id for event in await api.events("COMPLETED", job_ids=flow_ids[1:])
+    ] == flow_ids[1:]

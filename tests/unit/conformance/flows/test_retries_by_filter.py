@@ -12,7 +12,9 @@ UNSAVED = "paid, but the receipt was not saved"
 
 
 async def fail_with(api, delivery, message):
-    await api.settle(delivery, "FAIL", non_retryable=True, error={"type": "Error", "message": message})
+    await api.settle(
+        delivery, "FAIL", non_retryable=True, error={"type": "Error", "message": message}
+    )
 
 
 async def run_payloads(api, queue):
@@ -20,7 +22,9 @@ async def run_payloads(api, queue):
 
 
 async def retry_all(api, **fields):
-    """Retry every failed job after a dry run, check that their counts agree, and return the dry run."""
+    """Retry every failed job after a dry run, check that their counts agree, and return the dry
+    run.
+    """
     request = {"filter": fields, "all_queues": "queue" not in fields}
     before = await api.stored()
     plan = await api.call("RetryJobs", **request, dry_run=True)
@@ -45,7 +49,9 @@ async def retry_all(api, **fields):
     ],
 )
 async def test_filter_by_error_retries_only_the_items_that_had_it(api, conditions, retried):
-    await api.add_graph(step("first"), step("pay", "first", data="$(item)", for_each=[0, 1], job={"queue": "bank"}))
+    await api.add_graph(
+        step("first"), step("pay", "first", data="$(item)", for_each=[0, 1], job={"queue": "bank"})
+    )
     await api.work()
     for delivery, message in zip(await api.claim(2, "bank"), (REFUSED, UNSAVED), strict=True):
         await fail_with(api, delivery, message)
@@ -56,18 +62,29 @@ async def test_filter_by_error_retries_only_the_items_that_had_it(api, condition
 
 @rule("9.9")
 @pytest.mark.parametrize("batch_size", [1, 2, 250])
-async def test_dry_run_counts_each_job_once_when_flows_are_interleaved(api, monkeypatch, batch_size):
+async def test_dry_run_counts_each_job_once_when_flows_are_interleaved(
+    api, monkeypatch, batch_size
+):
     monkeypatch.setattr(bulk_actions, "MAX_JOBS", batch_size)
-    await api.put_template("payroll", step("first"), step("pay", "first", for_each=[0, 1]), step("report", "pay"))
+    await api.put_template(
+        "payroll", step("first"), step("pay", "first", for_each=[0, 1]), step("report", "pay")
+    )
     flow_ids = [
-        (await api.call("RunFlowTemplate", template="payroll", run_time_ms=at_ms)).flow_id for at_ms in (1_000, 2_000)
+        (await api.call("RunFlowTemplate", template="payroll", run_time_ms=at_ms)).flow_id
+        for at_ms in (1_000, 2_000)
     ]
-    child = {"key": "child", "job": {"queue": QUEUE, "name": "pay"}, "on_failure": "CHILD_FAILURE_POLICY_FAIL_PARENT"}
+    child = {
+        "key": "child",
+        "job": {"queue": QUEUE, "name": "pay"},
+        "on_failure": "CHILD_FAILURE_POLICY_FAIL_PARENT",
+    }
     await api.call("AddFlow", root={"job": {"queue": QUEUE, "name": "tree"}, "children": [child]})
     await api.work(fail=["pay"])
     plan = await retry_all(api)
     assert plan.retried_count == 12  # Each run has a root, a loop, two items and a later step.
-    assert [(run.flow_id, run.name, run.run_time_ms, list(run.steps)) for run in plan.planned_runs] == [
+    assert [
+        (run.flow_id, run.name, run.run_time_ms, list(run.steps)) for run in plan.planned_runs
+    ] == [
         (flow_ids[0], "payroll", 1_000, ["pay.0", "pay.1", "report"]),
         (flow_ids[1], "payroll", 2_000, ["pay.0", "pay.1", "report"]),
     ]
@@ -83,7 +100,10 @@ async def test_filter_does_not_reopen_a_rejected_approval_but_its_flow_id_does(a
     flow_id = await api.add_graph(step("approve", signal=0), step("deploy", "approve"))
     await reject(api, flow_id)
     (run,) = (await retry_all(api, states=states)).planned_runs
-    assert run.skip_reason == "approval 'approve' was rejected; to ask for it again, retry its flow by its ID"
+    assert (
+        run.skip_reason
+        == "approval 'approve' was rejected; to ask for it again, retry its flow by its ID"
+    )
     assert (await api.call("RetryFlow", flow_id=flow_id)).retried_count == 3
 
 
@@ -98,7 +118,9 @@ async def test_filter_retries_a_step_beside_a_rejected_approval(api):
 
 @rule("9.9")
 async def test_filter_skips_a_step_before_a_rejected_approval(api):
-    flow_id = await api.add_graph(step("check"), step("approve", "check", signal=0, run_if="finished"))
+    flow_id = await api.add_graph(
+        step("check"), step("approve", "check", signal=0, run_if="finished")
+    )
     await api.work(fail=["check"])
     await reject(api, flow_id)
     assert (await retry_all(api, name="check")).retried_count == 0
@@ -106,8 +128,14 @@ async def test_filter_skips_a_step_before_a_rejected_approval(api):
 
 @rule("9.9")
 async def test_redrive_by_filter_does_not_reopen_a_rejected_approval(api):
-    await api.call("UpdateQueue", queue=QUEUE, config={"dead_letter_queue": "dead", "dead_letter_job": "letter"})
-    flow_id = await api.add_graph(step("check"), step("approve", "check", signal=0, run_if="finished"))
+    await api.call(
+        "UpdateQueue",
+        queue=QUEUE,
+        config={"dead_letter_queue": "dead", "dead_letter_job": "letter"},
+    )
+    flow_id = await api.add_graph(
+        step("check"), step("approve", "check", signal=0, run_if="finished")
+    )
     await api.work(fail=["check"])
     await reject(api, flow_id)
     response = await api.call("RedriveJobs", filter={"queue": "dead"})

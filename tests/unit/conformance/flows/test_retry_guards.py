@@ -22,12 +22,16 @@ OUTCOMES = {
     "token":     "refused  refused  refused  refused  skipped  refused  omitted",
     "version":   "warned   refused  refused  refused  skipped  refused  runs",
 }  # fmt: skip
-"""The `job` route names the called job itself, which never has a slot. A called template requires no version."""
+"""The `job` route names the called job itself, which never has a slot. A called template requires
+no version.
+"""
 CHARGE = {"queue": "bank", "name": "charge", "idempotency_key": "k", "idempotency_mode": 2}
 
 
 class FailedRun:
-    """A limited run in which `side` failed, `work` failed because its call of `charge` did, and `files` completed."""
+    """A limited run in which `side` failed, `work` failed because its call of `charge` did, and
+    `files` completed.
+    """
 
     def __init__(self, api):
         self.api = api
@@ -38,15 +42,23 @@ class FailedRun:
 
     async def start(self, *, is_called, compensates):
         api, in_files = self.api, {"queue": "files"}
-        await api.call("UpdateQueue", queue=QUEUE, config={"dead_letter_queue": "dead", "dead_letter_job": "letter"})
-        await api.put_template("files", step("build", job=in_files), step("publish", "build", job=in_files))
+        await api.call(
+            "UpdateQueue",
+            queue=QUEUE,
+            config={"dead_letter_queue": "dead", "dead_letter_job": "letter"},
+        )
+        await api.put_template(
+            "files", step("build", job=in_files), step("publish", "build", job=in_files)
+        )
         await self.store("1")
         if is_called:
             await api.call("AddJob", job={"queue": "callers", "name": "caller"})
             (self.caller,) = await api.claim(1, "callers")
             await api.call_child(self.caller, template={"name": "migrate"})
         else:
-            self.flow_id = (await api.call("RunFlowTemplate", template="migrate", version="1")).flow_id
+            self.flow_id = (
+                await api.call("RunFlowTemplate", template="migrate", version="1")
+            ).flow_id
         await self._use_workspace()
         await api.work(fail=["side"], queue="side")
         (self.work,) = await api.claim(1, QUEUE)
@@ -62,17 +74,25 @@ class FailedRun:
         for _ in range(2):
             (self.publish,) = await api.claim(1, "files")
             (owner,) = (await api.job(self.publish.job_id)).parent_ids
-            progress = json.dumps({"anvilmq.io/workspace": "uid", "anvilmq.io/workspace-scope": owner})
+            progress = json.dumps(
+                {"anvilmq.io/workspace": "uid", "anvilmq.io/workspace-scope": owner}
+            )
             lease = {"job_id": self.publish.job_id, "lease_token": self.publish.lease_token}
             await api.call("ReportProgress", **lease, progress_json=progress)
             await api.settle(self.publish, result=b"it was lost", result_content_type=UNAVAILABLE)
 
     async def request(self, route, guard):
-        """Return an RPC and its fields. Only a step and a done step can be inside a run that has completed."""
+        """Return an RPC and its fields. Only a step and a done step can be inside a run that has
+        completed.
+        """
         if guard == "workspace" and route == "step":
             return "RetryJob", {"job_id": self.publish.job_id}
         if guard == "workspace" and route == "done":
-            return "RetryFlow", {"flow_id": self.flow_id, "done_step": "files.build", "done_result_json": "1"}
+            return "RetryFlow", {
+                "flow_id": self.flow_id,
+                "done_step": "files.build",
+                "done_result_json": "1",
+            }
         if route == "call":
             return "RetryJob", {"job_id": self.caller.job_id}
         (letter,) = await self.api.stored(queue="dead")
@@ -81,7 +101,10 @@ class FailedRun:
             "step": ("RetryJob", {"job_id": self.work.job_id}),
             "flow": ("RetryFlow", {"flow_id": self.flow_id}),
             "done": ("RetryFlow", {"flow_id": self.flow_id, "done_step": "side"}),
-            "filter": ("RetryJobs", {"filter": {"queue": QUEUE, "name": "work"}, "skip_compensated": True}),
+            "filter": (
+                "RetryJobs",
+                {"filter": {"queue": QUEUE, "name": "work"}, "skip_compensated": True},
+            ),
             "redrive": ("RedriveJob", {"job_id": letter.job_id}),
         }[route]
 
@@ -112,7 +135,9 @@ async def test_route_meets_guard(api, guard, route):
         elif (await api.job(failed.charge_id)).finished_at_ms:
             outcome = "omitted"
         else:
-            outcome = "warned" if response.warnings or getattr(response, "later_steps", ()) else "runs"
+            outcome = (
+                "warned" if response.warnings or getattr(response, "later_steps", ()) else "runs"
+            )
     assert outcome == OUTCOMES[guard].split()[ROUTES.index(route)]
     if outcome in ("refused", "skipped"):
         assert await api.stored() == before
@@ -123,7 +148,13 @@ async def test_dry_run_names_the_jobs_of_calls_and_changes_nothing(api):
     failed = await FailedRun(api).start(is_called=True, compensates=False)
     before = await api.stored()
     plan = await api.call("PlanRetry", job={"job_id": failed.caller.job_id})
-    assert [step.path for step in plan.steps] == ["", "call", "call.work", "call.work.call", "call.side"]
+    assert [step.path for step in plan.steps] == [
+        "",
+        "call",
+        "call.work",
+        "call.work.call",
+        "call.side",
+    ]
     assert await api.stored() == before
 
 

@@ -32,7 +32,9 @@ async def wait_days(api, days):
 @rule("6.14")
 async def test_each_scheduler_keeps_its_newest_runs_whole(api):
     await api.put_template("inner", step("parse"))
-    await api.put_template("outer", step("load", template="inner", for_each=[1]), step("check", "load"))
+    await api.put_template(
+        "outer", step("load", template="inner", for_each=[1]), step("check", "load")
+    )
     stored = await schedule(api, "weekly", history={"completed": 2, "failed": 1})
     assert (stored.spec.flow.history.completed, stored.spec.flow.history.failed) == (2, 1)
     await schedule(api, "hourly", history={"completed": 1})
@@ -67,13 +69,19 @@ async def test_deleting_a_scheduler_gives_its_runs_the_retention_of_their_queue(
 
 async def counted_template(api):
     child = {"queue": QUEUE, "name": "child", "policy": {"retain_completed_ms": 0}}
-    root = {"queue": QUEUE, "name": "root", "policy": {"keep_completed": 1, "retain_completed_ms": -1}}
+    root = {
+        "queue": QUEUE,
+        "name": "root",
+        "policy": {"keep_completed": 1, "retain_completed_ms": -1},
+    }
     tree = {"job": root, "children": [{"key": "child", "job": child}]}
     await api.call("UpsertFlowTemplate", template={"name": "outer", "root": tree})
 
 
 @rule("1.18")
-async def test_scheduled_flows_without_history_share_their_queues_count_and_lose_their_children(api):
+async def test_scheduled_flows_without_history_share_their_queues_count_and_lose_their_children(
+    api,
+):
     await counted_template(api)
     for name in ("weekly", "hourly"):
         await schedule(api, name)
@@ -84,7 +92,9 @@ async def test_scheduled_flows_without_history_share_their_queues_count_and_lose
 @rule("6.14")
 async def test_history_and_the_counts_of_other_jobs_do_not_affect_each_other(api):
     async def counted_job():
-        (job_id,) = await api.add(queue=QUEUE, policy={"keep_completed": 2, "retain_completed_ms": -1})
+        (job_id,) = await api.add(
+            queue=QUEUE, policy={"keep_completed": 2, "retain_completed_ms": -1}
+        )
         await api.work()
         return job_id
 

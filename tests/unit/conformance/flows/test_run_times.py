@@ -1,4 +1,6 @@
-"""A run's time and time zone are inputs, which the broker records and passes to nested templates."""
+"""A run's time and time zone are inputs, which the broker records and passes to nested
+templates.
+"""
 
 import json
 
@@ -18,8 +20,12 @@ TIME_AND_DATE = ["$(run.time)", "$(run.date)"]
 @pytest.fixture(autouse=True)
 async def templates(api):
     await api.put_template("leaf", step("third", data=TIME_AND_DATE))
-    await api.put_template("inner", step("second", data=TIME_AND_DATE), step("each", template="leaf", for_each=[1]))
-    await api.put_template("outer", step("first", data=TIME_AND_DATE), step("nested", "first", template="inner"))
+    await api.put_template(
+        "inner", step("second", data=TIME_AND_DATE), step("each", template="leaf", for_each=[1])
+    )
+    await api.put_template(
+        "outer", step("first", data=TIME_AND_DATE), step("nested", "first", template="inner")
+    )
 
 
 async def work(api):
@@ -56,7 +62,10 @@ async def test_run_is_for_the_current_time_in_utc_by_default(api):
 @rule("6.11")
 async def test_backfill_records_the_zone_that_its_scheduler_had(api):
     async def schedule(time_zone):
-        spec = {"schedule": {"cron": "30 8 1 1 *", "time_zone": time_zone}, "flow": {"template": "outer"}}
+        spec = {
+            "schedule": {"cron": "30 8 1 1 *", "time_zone": time_zone},
+            "flow": {"template": "outer"},
+        }
         await api.call("UpsertScheduler", scheduler={"name": "daily", "spec": spec})
 
     await schedule("Asia/Tokyo")
@@ -65,7 +74,9 @@ async def test_backfill_records_the_zone_that_its_scheduler_had(api):
     assert await run_time_of(api, run.flow_id) == (CHRISTMAS_EVE_MS, "Asia/Tokyo", "2019-12-25")
 
 
-@pytest.mark.parametrize("other", [{}, IN_TOKYO | {"time_zone": "UTC"}, IN_TOKYO | {"run_time_ms": 1}])
+@pytest.mark.parametrize(
+    "other", [{}, IN_TOKYO | {"time_zone": "UTC"}, IN_TOKYO | {"run_time_ms": 1}]
+)
 async def test_run_key_cannot_be_reused_for_another_time(api, other):
     first = await api.call("RunFlowTemplate", template="outer", run_key="k", **IN_TOKYO)
     again = await api.call("RunFlowTemplate", template="outer", run_key="k", **IN_TOKYO)
@@ -79,7 +90,10 @@ async def test_run_key_cannot_be_reused_for_another_time(api, other):
     [
         ({"time_zone": "Asia/Tokio"}, "use an IANA name, such as Asia/Tokyo"),
         ({"run_time_ms": -1}, "run_time_ms: must be between"),
-        ({"run_time_ms": 253_402_300_799_999, "time_zone": "Asia/Tokyo"}, "run_time_ms: must be between"),
+        (
+            {"run_time_ms": 253_402_300_799_999, "time_zone": "Asia/Tokyo"},
+            "run_time_ms: must be between",
+        ),
     ],
 )
 async def test_invalid_time_starts_nothing(api, fields, message):

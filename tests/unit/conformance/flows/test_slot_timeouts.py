@@ -1,4 +1,6 @@
-"""In a run that holds a slot, an attempt that times out stays active until its handler has stopped."""
+"""In a run that holds a slot, an attempt that times out stays active until its handler has
+stopped.
+"""
 
 import pytest
 
@@ -22,7 +24,9 @@ async def start(api):
 
 async def report(api, delivery, outcome, **fields):
     lease = {"job_id": delivery.job_id, "lease_token": delivery.lease_token}
-    response = await api.call("SettleJobs", settlements=[lease | {"outcome": f"SETTLE_OUTCOME_{outcome}", **fields}])
+    response = await api.call(
+        "SettleJobs", settlements=[lease | {"outcome": f"SETTLE_OUTCOME_{outcome}", **fields}]
+    )
     return [error.reason for error in response.errors]
 
 
@@ -49,7 +53,9 @@ async def test_any_report_ends_the_attempt_as_a_timeout_and_frees_the_slot(api, 
 async def test_worker_that_never_reports_is_interrupted_and_costs_30_seconds(api):
     delivery, waiter = await start(api)
     await api.engine.advance(1_000)
-    renewed = await api.call("RenewLeases", leases=[{"job_id": delivery.job_id, "lease_token": delivery.lease_token}])
+    renewed = await api.call(
+        "RenewLeases", leases=[{"job_id": delivery.job_id, "lease_token": delivery.lease_token}]
+    )
     assert [interrupt.cause for interrupt in renewed.interrupts] == [InterruptCause.ATTEMPT_TIMEOUT]
     await api.engine.advance(29_900)
     assert await places(api, waiter) == [1]

@@ -14,7 +14,9 @@ from tests.unit.conformance.limited_runs import child, fail_by_call, places, run
 
 
 async def store(api, template="migrate", **concurrency):
-    await api.put_template(template, step("work"), finally_steps=[step("unlock")], concurrency=concurrency)
+    await api.put_template(
+        template, step("work"), finally_steps=[step("unlock")], concurrency=concurrency
+    )
 
 
 @rule("9.14")
@@ -36,7 +38,11 @@ async def test_waiting_run_and_its_steps_name_the_holder(api):
     await store(api, timeout_ms=5_000)
     holder, waiter = await run(api), await run(api)
     job, now_ms = await api.job(waiter), api.clock.wall_ms()
-    assert (job.wait.holder_job_id, job.wait.until_at_ms, job.started_at_ms) == (holder, now_ms + 5_000, 0)
+    assert (job.wait.holder_job_id, job.wait.until_at_ms, job.started_at_ms) == (
+        holder,
+        now_ms + 5_000,
+        0,
+    )
     assert (await api.job((await child(api, waiter, "work")).job_id)).wait == job.wait
     assert (await api.call("GetFlow", job_id=waiter)).root.job.wait == job.wait
 
@@ -54,7 +60,9 @@ async def test_only_the_first_waiter_can_start_and_it_uses_its_own_limit(api):
 
 async def test_each_key_has_its_own_slots(api):
     template = {"name": "migrate", "root": root(step("work")), "parameters": [{"name": "database"}]}
-    await api.call("UpsertFlowTemplate", template=template | {"concurrency": {"key": "$(params.database)"}})
+    await api.call(
+        "UpsertFlowTemplate", template=template | {"concurrency": {"key": "$(params.database)"}}
+    )
     assert await places(api, *[await run(api, database=name) for name in "aba"]) == [0, 0, 1]
     error = await api.rejection(
         "RunFlowTemplate", template="migrate", parameters_json=json.dumps({"database": "x" * 2_000})
@@ -68,7 +76,10 @@ async def test_each_key_has_its_own_slots(api):
         ({"concurrency": {"key": "$(params.typo)"}}, "concurrency.key: unknown"),
         ({"concurrency": {"limit": 1_001}}, "concurrency.limit: must be"),
         ({"concurrency": {"name": "two words"}}, "concurrency.name: must"),
-        ({"concurrency": {}, "root": {"job": {"queue": QUEUE, "name": "job"}}}, "applies only to a graph"),
+        (
+            {"concurrency": {}, "root": {"job": {"queue": QUEUE, "name": "job"}}},
+            "applies only to a graph",
+        ),
     ],
 )
 async def test_invalid_limit_is_rejected(api, fields, message):
@@ -94,7 +105,11 @@ async def test_slot_is_held_until_a_job_that_a_step_added_has_completed(api):
     first, second = await run(api), await run(api)
     (parent,) = await api.claim(10, QUEUE)
     lease = {"job_id": parent.job_id, "lease_token": parent.lease_token}
-    await api.call("AddFlowMerge", lease=lease, children=[{"key": "extra", "job": {"queue": QUEUE, "name": "extra"}}])
+    await api.call(
+        "AddFlowMerge",
+        lease=lease,
+        children=[{"key": "extra", "job": {"queue": QUEUE, "name": "extra"}}],
+    )
     await api.settle(parent, "FAIL", non_retryable=True)
     assert ((await api.job(first)).state, await places(api, second)) == (State.FAILED, [1])
     assert await api.work() == ["extra", "work"]
@@ -119,7 +134,9 @@ async def test_deleting_the_holder_frees_its_slot(api):
 )
 async def test_waiting_run_ends_without_clean_up_and_can_be_retried(api, ending, state, reason):
     steps = step("work", optional=True), step("then", "work")
-    await api.put_template("migrate", *steps, finally_steps=[step("unlock")], concurrency={"timeout_ms": 5_000})
+    await api.put_template(
+        "migrate", *steps, finally_steps=[step("unlock")], concurrency={"timeout_ms": 5_000}
+    )
     await run(api)
     waiter = await run(api)
     if ending == "timeout":
@@ -135,7 +152,9 @@ async def test_waiting_run_ends_without_clean_up_and_can_be_retried(api, ending,
 
 async def test_deadline_begins_with_the_slot(api):
     await api.put_template("holder", step("hold"), concurrency={"name": "schema"})
-    await api.put_template("migrate", step("work"), timeout_ms=1_000, concurrency={"name": "schema"})
+    await api.put_template(
+        "migrate", step("work"), timeout_ms=1_000, concurrency={"name": "schema"}
+    )
     holder, waiter = await run(api, "holder"), await run(api)
     await api.engine.advance(10_000)
     await api.call("CancelFlow", flow_id=holder)
@@ -155,7 +174,9 @@ async def test_retry_goes_to_the_end_of_the_line(api):
 
 async def test_items_of_a_loop_take_turns_and_name_their_slot(api):
     await store(api)
-    await api.put_template("outer", step("each", template="migrate", for_each=[1, 2]), concurrency={})
+    await api.put_template(
+        "outer", step("each", template="migrate", for_each=[1, 2]), concurrency={}
+    )
     outer, holders = await run(api, "outer"), []
     for name in ("work", "unlock") * 2:
         (delivery,) = await api.claim(10, QUEUE)
@@ -164,7 +185,9 @@ async def test_items_of_a_loop_take_turns_and_name_their_slot(api):
         assert len(delivery.headers) == 2
         await api.settle(delivery)
     assert holders[0] == holders[1] != holders[2] == holders[3]
-    assert holders[0].keys() == holders[2].keys() == {"anvilmq-slot-2346a5062dbf865fda396921342dad97"}
+    assert (
+        holders[0].keys() == holders[2].keys() == {"anvilmq-slot-2346a5062dbf865fda396921342dad97"}
+    )
 
 
 async def test_cancelling_a_flow_skips_only_the_clean_up_of_its_waiting_template(api):
@@ -204,7 +227,9 @@ async def test_run_that_needs_the_slot_of_an_enclosing_run_fails_at_once(api, is
     assert "it needs the same slot as a run that contains or calls it" in job.finish_message
 
 
-@pytest.mark.parametrize(("policy", "waiting"), [("ALLOW", 3), ("FORBID", 1), ("COALESCE", 1), ("REPLACE", 1)])
+@pytest.mark.parametrize(
+    ("policy", "waiting"), [("ALLOW", 3), ("FORBID", 1), ("COALESCE", 1), ("REPLACE", 1)]
+)
 async def test_scheduler_treats_a_waiting_run_as_unfinished_and_not_started(api, policy, waiting):
     await store(api)
     await run(api)
@@ -229,7 +254,11 @@ async def test_restricted_token_cannot_share_slots_or_see_a_holder_in_another_qu
     waiter = await run(api, "own")
     job = (await team.call("GetJob", metadata=token, job_id=waiter)).job
     tree = (await team.call("GetFlow", metadata=token, job_id=waiter)).root
-    assert (job.wait.reason, job.wait.holder_job_id, tree.job.wait) == (WaitReason.SLOT, "", job.wait)
+    assert (job.wait.reason, job.wait.holder_job_id, tree.job.wait) == (
+        WaitReason.SLOT,
+        "",
+        job.wait,
+    )
 
 
 async def test_wait_does_not_expire_during_a_restore_hold(api, monkeypatch):
@@ -257,11 +286,17 @@ async def test_waits_have_no_deadline_during_a_restore_hold(api, monkeypatch):
     jobs = [await api.job(job_id) for job_id in (holder, approval, waiter)]
     jobs.append((await api.call("GetFlow", job_id=waiter)).root.job)
     reasons = [WaitReason.STEPS, WaitReason.APPROVAL, WaitReason.SLOT, WaitReason.SLOT]
-    assert [(job.wait.reason, job.wait.until_at_ms) for job in jobs] == [(reason, 0) for reason in reasons]
+    assert [(job.wait.reason, job.wait.until_at_ms) for job in jobs] == [
+        (reason, 0) for reason in reasons
+    ]
 
 
 async def test_large_template_uses_the_real_time_of_each_run_as_its_key(api):
-    template = {"name": "large", "root": root(step("work", data="x" * 20_000)), "concurrency": {"key": "$(run.time)"}}
+    template = {
+        "name": "large",
+        "root": root(step("work", data="x" * 20_000)),
+        "concurrency": {"key": "$(run.time)"},
+    }
     await api.call("UpsertFlowTemplate", template=template)
     first = await run(api, "large")
     await api.engine.advance(1_000)
@@ -298,7 +333,11 @@ async def fail_by_child(api, *, is_call):
     await api.call("AddFlowMerge", lease=lease, call=is_call, children=[extra])
     await api.work(fail=["extra"], queue="other")
     if is_call:
-        failure = {"kind": "CHECKPOINT_KIND_CALL", "name": "extra", "status": "CHECKPOINT_STATUS_FAILED"}
+        failure = {
+            "kind": "CHECKPOINT_KIND_CALL",
+            "name": "extra",
+            "status": "CHECKPOINT_STATUS_FAILED",
+        }
         await api.call("SaveSteps", steps=[lease | failure | {"error": {"message": "failed"}}])
     await api.settle(parent, "FAIL", non_retryable=True, discarded_failures=["extra"] * is_call)
     return parent.job_id
@@ -361,7 +400,9 @@ async def test_retries_in_one_transaction_do_not_share_one_free_slot(api):
     for _ in range(2):
         failed.append(await run(api))
         await fail_by_child(api, is_call=True)
-    await asyncio.gather(*(api.call("RetryFlow", flow_id=flow_id) for flow_id in failed), return_exceptions=True)
+    await asyncio.gather(
+        *(api.call("RetryFlow", flow_id=flow_id) for flow_id in failed), return_exceptions=True
+    )
     assert await api.work(queue="other") == ["extra"]
 
 
@@ -398,10 +439,14 @@ async def test_filter_retries_the_callers_that_fit_and_skips_the_rest(api):
 @rule("9.14")
 async def test_retry_that_gets_no_slot_keeps_the_record_of_what_failed(api):
     steps = step("lock"), step("work", "lock")
-    await api.put_template("migrate", *steps, finally_steps=[step("unlock")], concurrency={"timeout_ms": 5_000})
+    await api.put_template(
+        "migrate", *steps, finally_steps=[step("unlock")], concurrency={"timeout_ms": 5_000}
+    )
     failed = await run(api)
     for outcome in ("COMPLETE", "FAIL", "FAIL"):
-        await api.settle(*await api.claim(1, QUEUE), outcome, error={"type": "Busy", "message": "try later"})
+        await api.settle(
+            *await api.claim(1, QUEUE), outcome, error={"type": "Busy", "message": "try later"}
+        )
     await run(api)
     await api.call("RetryFlow", flow_id=failed)
     await api.engine.advance(5_000)
@@ -409,14 +454,18 @@ async def test_retry_that_gets_no_slot_keeps_the_record_of_what_failed(api):
     assert (await api.job(failed)).finish_message == (
         f"{did_not_start}; clean-up is still owed: 'unlock'; step 'work' had failed (and 1 more): Busy: try later"
     )
-    assert (await child(api, failed, "work")).finish_message == f"{did_not_start}; the step had failed: Busy: try later"
+    assert (
+        await child(api, failed, "work")
+    ).finish_message == f"{did_not_start}; the step had failed: Busy: try later"
     await api.work()
     await api.call("RetryFlow", flow_id=failed, done_step="work")
     assert await api.work() == ["unlock"]
 
 
 async def start_cleanup_behind_a_holder(api, *other_steps):
-    """Return a holder's running step, and a flow that has 4 of its 5 seconds left when its clean-up joins the line."""
+    """Return a holder's running step, and a flow that has 4 of its 5 seconds left when its clean-up
+    joins the line.
+    """
     await api.put_template("destroy", step("destroy"), concurrency={"timeout_ms": 20_000})
     await run(api, "destroy")
     (holder,) = await api.claim(1, QUEUE)
@@ -444,12 +493,17 @@ async def test_clock_of_clean_up_runs_while_another_clean_up_step_does(api):
     _, flow_id = await start_cleanup_behind_a_holder(api, step("notify", job={"queue": "other"}))
     await api.engine.advance(4_000)
     job = await api.job(flow_id)
-    assert job.finish_message == "clean-up exceeded its time limit while it was waiting for a concurrency slot"
+    assert (
+        job.finish_message
+        == "clean-up exceeded its time limit while it was waiting for a concurrency slot"
+    )
 
 
 @rule("9.11")
 async def test_clock_of_clean_up_stops_for_one_slot_timeout_in_total(api):
-    holder, flow_id = await start_cleanup_behind_a_holder(api, step("again", "undo", template="destroy"))
+    holder, flow_id = await start_cleanup_behind_a_holder(
+        api, step("again", "undo", template="destroy")
+    )
     await run(api, "destroy")
     await api.engine.advance(15_000)
     await api.settle(holder)

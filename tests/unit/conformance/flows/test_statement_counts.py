@@ -1,4 +1,6 @@
-"""Commands that change many flow nodes run a fixed number of statements. On PostgreSQL, each one is a round trip."""
+"""Commands that change many flow nodes run a fixed number of statements. On PostgreSQL, each one is
+a round trip.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -47,7 +49,9 @@ def workload(store, width, on_failure, grouped):
 
     def branch(n):
         options = {"key": f"{width}-{n}", "singleton": n % 2 == 0, "on_failure": on_failure}
-        leaf = node("leaf", policy=policy(max_stalled=0), group_id=f"g{n}" if grouped else "", **options)
+        leaf = node(
+            "leaf", policy=policy(max_stalled=0), group_id=f"g{n}" if grouped else "", **options
+        )
         return node(f"branch-{n}", leaf, queue="parents", **options)
 
     flow = add_flow(store, node("root", *map(branch, range(width)), queue="parents")).ref
@@ -98,7 +102,9 @@ def test_flow_queries_run_the_same_statements_for_any_number_of_results(store, s
     assert measure(2) == measure(20)
 
 
-def test_single_node_equals_the_one_in_its_tree_and_is_read_without_the_rest_of_the_flow(store, statements):
+def test_single_node_equals_the_one_in_its_tree_and_is_read_without_the_rest_of_the_flow(
+    store, statements
+):
     flow = add_graph(store, step("each", for_each=["x", "y"]), finally_steps=[step("undo")])
     for target in [flow.ref, flow["each"], flow["each/1"], flow["undo"]]:
         whole = store.query(GetFlow(target)).root
@@ -109,7 +115,9 @@ def test_single_node_equals_the_one_in_its_tree_and_is_read_without_the_rest_of_
 
 
 @pytest.mark.parametrize("limits", [{}, {"depth": 1}, {"depth": 2}, {"max_children": 1}])
-def test_subtree_equals_the_one_in_its_tree_and_is_read_without_the_rest_of_the_flow(store, statements, limits):
+def test_subtree_equals_the_one_in_its_tree_and_is_read_without_the_rest_of_the_flow(
+    store, statements, limits
+):
     def outline(tree):
         return tree.job, tree.step, tree.truncated, [outline(child) for child in tree.children]
 

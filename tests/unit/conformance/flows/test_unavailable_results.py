@@ -1,4 +1,6 @@
-"""A result that was lost or truncated fails its readers with the cause, and a missing one gives a warning."""
+"""A result that was lost or truncated fails its readers with the cause, and a missing one gives a
+warning.
+"""
 
 import pytest
 
@@ -51,7 +53,9 @@ def test_reader_fails_with_the_cause_through_loops_and_templates(store, writer, 
 def test_intact_results_of_a_nested_template_stay_readable(store):
     store_template(store, "inner", step("damaged"), step("intact"))
     store_template(store, "outer", step("inner", template="inner"))
-    graph = add_graph(store, step("a", template="outer"), step("b", data="$(steps.a.result.inner.intact)"))
+    graph = add_graph(
+        store, step("a", template="outer"), step("b", data="$(steps.a.result.inner.intact)")
+    )
     lose_result(store)
     graph.complete("intact", 7)
     assert graph.complete("b") == 7
@@ -74,7 +78,10 @@ def test_flow_whose_result_would_contain_a_lost_part_of_a_template_has_the_cause
 def test_items_of_a_loop_give_the_cause(store):
     graph = add_graph(store, step("a", for_each=[1]), step("b", data="$(steps.a.items)"))
     lose_result(store)
-    assert graph.job("b").finish_message == f"the result of item 0 of step 'a' is not available, because {CAUSE}"
+    assert (
+        graph.job("b").finish_message
+        == f"the result of item 0 of step 'a' is not available, because {CAUSE}"
+    )
 
 
 @rule("9.3")
@@ -90,7 +97,9 @@ def test_flow_completes_without_a_reader_and_its_result_has_the_cause(store):
 
 @rule("9.3")
 @pytest.mark.parametrize(
-    ("result", "content_type"), [(b"\xff", "image/png"), (b'"%s"' % (b"x" * 200_000), "")], ids=[0, 1]
+    ("result", "content_type"),
+    [(b"\xff", "image/png"), (b'"%s"' % (b"x" * 200_000), "")],
+    ids=[0, 1],
 )
 def test_flow_still_omits_a_loop_whose_results_do_not_form_an_array(store, result, content_type):
     graph = add_graph(store, step("a", for_each=[1, 2]))
@@ -110,9 +119,14 @@ def test_retry_from_the_step_replaces_its_result(store):
 
 @rule("9.4")
 @pytest.mark.parametrize("when", [{"in_json": ["0"]}, {"not_in_json": ["0"]}])
-def test_condition_on_a_step_without_a_result_warns_in_the_logs_of_the_step_and_the_flow(store, when):
+def test_condition_on_a_step_without_a_result_warns_in_the_logs_of_the_step_and_the_flow(
+    store, when
+):
     store_template(
-        store, "inner", step("count"), step("delete", when={"value_json": '"$(steps.count.result)"', **when})
+        store,
+        "inner",
+        step("count"),
+        step("delete", when={"value_json": '"$(steps.count.result)"', **when}),
     )
     graph = add_graph(store, step("nested", template="inner"))
     graph.complete("count")
@@ -134,7 +148,10 @@ def test_condition_that_expects_null_or_has_a_result_does_not_warn(store, result
 @rule("9.4")
 @pytest.mark.parametrize(("first", "warnings"), [("1", 1), ("null", 0)])
 def test_list_of_conditions_warns_unless_one_of_them_expects_null(store, first, warnings):
-    parts = [{"value_json": '"$(steps.count.result)"', "not_in_json": [option]} for option in (first, "0")]
+    parts = [
+        {"value_json": '"$(steps.count.result)"', "not_in_json": [option]}
+        for option in (first, "0")
+    ]
     graph = add_graph(store, step("count"), step("delete", when={"all": parts}))
     graph.complete("count")
     assert len(log(graph, "")) == warnings
@@ -172,7 +189,9 @@ def test_reading_a_result_that_a_template_omitted_fails_with_the_cause(store, wr
 @rule("9.3")
 @pytest.mark.parametrize(("writer", "path"), WRITERS)
 def test_the_other_results_of_that_template_can_be_read(store, writer, path):
-    graph = run_with_two_large_results(store, writer, [f"$(steps.a.result?{path}.{name}.n)" for name in ("first", "x")])
+    graph = run_with_two_large_results(
+        store, writer, [f"$(steps.a.result?{path}.{name}.n)" for name in ("first", "x")]
+    )
     assert graph.complete("b") == [1, None]
 
 
@@ -188,7 +207,10 @@ def test_reading_a_template_that_ends_with_an_oversized_loop_fails_with_the_caus
     graph = add_graph(store, step("a", template="inner"), step("b", data="$(steps.a.result?.each)"))
     for _ in range(2):
         graph.complete("each", LARGE)
-    assert "step 'each' is not available, because the results of its items total" in graph.job("b").finish_message
+    assert (
+        "step 'each' is not available, because the results of its items total"
+        in graph.job("b").finish_message
+    )
 
 
 @rule("9.3")

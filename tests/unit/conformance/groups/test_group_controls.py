@@ -3,7 +3,14 @@
 import pytest
 
 from anvilmq_broker.domain import events
-from anvilmq_broker.domain.messages.groups import GetGroup, LimitGroup, ListGroups, PauseGroup, ResumeGroup, UpdateGroup
+from anvilmq_broker.domain.messages.groups import (
+    GetGroup,
+    LimitGroup,
+    ListGroups,
+    PauseGroup,
+    ResumeGroup,
+    UpdateGroup,
+)
 from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import State, WaitReason
@@ -62,7 +69,9 @@ def test_retention_keeps_the_job_that_halts_a_group_until_it_is_resumed(store, o
 
 @rule("1.12")
 @pytest.mark.parametrize("own_retention", [None, 0])
-def test_retrying_the_job_that_halts_a_group_after_its_retention_keeps_the_counts_right(store, own_retention):
+def test_retrying_the_job_that_halts_a_group_after_its_retention_keeps_the_counts_right(
+    store, own_retention
+):
     configure(store, on_group_failure=HALT)
     failed, _ = store.add(member("a1", policy=policy(retain_failed_ms=own_retention)), member("a2"))
     store.settle(fail(store.start(), non_retryable=True))
@@ -76,7 +85,9 @@ def test_retrying_the_job_that_halts_a_group_after_its_retention_keeps_the_count
 
 @rule("8.1")
 @pytest.mark.parametrize("is_resumed", [False, True])
-def test_counters_that_an_earlier_release_left_wrong_are_recomputed_at_startup(store, monkeypatch, is_resumed):
+def test_counters_that_an_earlier_release_left_wrong_are_recomputed_at_startup(
+    store, monkeypatch, is_resumed
+):
     configure(store, on_group_failure=HALT)
     failed, *_ = store.add(*members("a1 b1 a2"))
     store.settle(*(fail(delivery, non_retryable=True) for delivery in store.claim(2)))
@@ -131,7 +142,11 @@ def test_rate_limit_allows_a_burst_and_then_refills_evenly(store):
     store.clock.advance(499)
     assert store.claim(9) == []
     wait = store.job(last).wait
-    assert (wait.reason, wait.by_group, wait.until_at_ms) == (WaitReason.RATE_LIMITED, True, store.now_ms + 1)
+    assert (wait.reason, wait.by_group, wait.until_at_ms) == (
+        WaitReason.RATE_LIMITED,
+        True,
+        store.now_ms + 1,
+    )
     store.clock.advance(1)
     assert names(store.claim(9)) == "a3"
     store.send(UpdateGroup(QUEUE, "a", rate_limit=RateLimit(1, 9_000)))
@@ -194,9 +209,16 @@ def test_listing_pages_through_a_prefix(store):
 @rule("3.7")
 def test_one_claim_respects_each_groups_limits(store):
     configure(store, group_concurrency=5)
-    store.batch(UpdateGroup(QUEUE, "a", concurrency=3), UpdateGroup(QUEUE, "b", rate_limit=RateLimit(4, 1_000)))
-    store.add(*members("a1 a2 a3 a4 b1 b2 b3 b4 b5 c1 c2 c3"), member("c4", delay_ms=1), member("c5"))
-    store.add(*members("d1 d2"), member("d3", priority=2), member("d4"), new_job(name="plain", priority=1))
+    store.batch(
+        UpdateGroup(QUEUE, "a", concurrency=3),
+        UpdateGroup(QUEUE, "b", rate_limit=RateLimit(4, 1_000)),
+    )
+    store.add(
+        *members("a1 a2 a3 a4 b1 b2 b3 b4 b5 c1 c2 c3"), member("c4", delay_ms=1), member("c5")
+    )
+    store.add(
+        *members("d1 d2"), member("d3", priority=2), member("d4"), new_job(name="plain", priority=1)
+    )
     assert names(store.claim(99)) == "a1 b1 c1 d1 a2 b2 c2 d2 a3 b3 c3 b4 plain d3 d4"
 
 

@@ -18,15 +18,23 @@ pytestmark = pytest.mark.usefixtures("consistent_store")
 
 GROUP_IDS = list("abcdefgh")
 RATE_LIMITS = [RateLimit(), RateLimit(1, 700), RateLimit(3, 10_000)]
-CHOICES = {"group_concurrency": [1, 2, 4], "group_rate_limit": RATE_LIMITS, "ordering_delay_ms": [0, 100, 5_000]}
+CHOICES = {
+    "group_concurrency": [1, 2, 4],
+    "group_rate_limit": RATE_LIMITS,
+    "ordering_delay_ms": [0, 100, 5_000],
+}
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_changing_settings_matches_evaluating_each_group(store, seed):
     rng, active, settings = random.Random(seed), [], {}
-    store.batch(groups.UpdateGroup(QUEUE, "a", 3, RateLimit(3, 4_000)), groups.PauseGroup(QUEUE, "b"))
+    store.batch(
+        groups.UpdateGroup(QUEUE, "a", 3, RateLimit(3, 4_000)), groups.PauseGroup(QUEUE, "b")
+    )
     for _ in range(50):
-        store.add(*(member(rng.choice(GROUP_IDS), delay_ms=rng.choice([0, 0, 300])) for _ in range(4)))
+        store.add(
+            *(member(rng.choice(GROUP_IDS), delay_ms=rng.choice([0, 0, 300])) for _ in range(4))
+        )
         store.send(groups.LimitGroup(QUEUE, rng.choice(GROUP_IDS), rng.choice([0, 400])))
         store.clock.advance(rng.choice([0, 50, 300]))
         active += store.claim(4)
@@ -34,7 +42,9 @@ def test_changing_settings_matches_evaluating_each_group(store, seed):
         while len(active) > 4:
             store.settle(complete(active.pop()))
         previous_delay = settings.get("ordering_delay_ms", 0)
-        settings |= {name: rng.choice(CHOICES[name]) for name in rng.sample(list(CHOICES), rng.randint(1, 2))}
+        settings |= {
+            name: rng.choice(CHOICES[name]) for name in rng.sample(list(CHOICES), rng.randint(1, 2))
+        }
         configure(store, **settings)
         for group in group_rows.load(store.store.database, 1, QueueSettings(**settings), GROUP_IDS):
             state, position = group.evaluate(store.now_ms)

@@ -47,7 +47,11 @@ def test_first_job_of_each_new_group_starts_on_an_idle_worker(store):
     configure(store)
     started = add_with_idle_workers(store, members("a1 a2 b1"), 4)
     started += add_with_idle_workers(store, members("b2 c1"), 4)
-    assert (names(started), started[0].group_id, started[0].order_key) == ("a1 b1 c1", "a", store.now_ms)
+    assert (names(started), started[0].group_id, started[0].order_key) == (
+        "a1 b1 c1",
+        "a",
+        store.now_ms,
+    )
     store.reopen()
     assert store.claim(10) == []
     store.settle(*map(complete, started))
@@ -67,7 +71,10 @@ def test_direct_starts_choose_the_same_jobs_as_claims(store, seed):
     rng, running, direct_starts = random.Random(seed), [], 0
     for step in range(80):
         store.clock.advance(rng.randrange(2))
-        added, slots = [f"{rng.choice('abcdef')}{step}{n}" for n in range(rng.randint(1, 3))], rng.randint(1, 5)
+        added, slots = (
+            [f"{rng.choice('abcdef')}{step}{n}" for n in range(rng.randint(1, 3))],
+            rng.randint(1, 5),
+        )
         started = add_with_idle_workers(store, map(member, added), slots)
         direct_starts += len(started)
         started += store.claim(slots - len(started))
@@ -135,7 +142,9 @@ def test_order_holds_when_the_clock_is_set_back_twice(store):
 @pytest.mark.parametrize("concurrency", [1, 3])
 def test_priority_orders_groups_but_not_their_members(store, concurrency):
     configure(store, group_concurrency=concurrency)
-    store.add(member("a1", priority=9), member("a2"), member("a3", priority=4), member("b1", priority=5))
+    store.add(
+        member("a1", priority=9), member("a2"), member("a3", priority=4), member("b1", priority=5)
+    )
     assert (run_all(store) if concurrency == 1 else names(store.claim(9))) == "b1 a1 a2 a3"
 
 
@@ -162,7 +171,9 @@ def test_job_in_its_ordering_delay_is_delayed_in_every_query(store):
             for state in (State.WAITING, State.DELAYED)
             if store.query(ListJobs(JobFilter(QUEUE, [state]), 9)).jobs
         ]
-        counted = [state for state, jobs in store.query(GetQueue(QUEUE)).queues[0].counts.items() if jobs]
+        counted = [
+            state for state, jobs in store.query(GetQueue(QUEUE)).queues[0].counts.items() if jobs
+        ]
         job = store.job(held)
         return {*listed, *counted, view.effective_state(job.state, job.due_at_ms, store.now_ms)}
 
@@ -207,13 +218,19 @@ def test_delayed_head_blocks_its_group(store, concurrency):
     _, head, last = store.add(member("a1"), member("a2", delay_ms=50), member("a3"))
     assert run_all(store) == "a1"
     wait = store.job(last).wait
-    assert (wait.reason, wait.holder, wait.until_at_ms) == (WaitReason.GROUP_BACKOFF, head, store.now_ms + 50)
+    assert (wait.reason, wait.holder, wait.until_at_ms) == (
+        WaitReason.GROUP_BACKOFF,
+        head,
+        store.now_ms + 50,
+    )
     store.clock.advance(50)
     assert run_all(store) == "a2 a3"
 
 
 @rule("3.2")
-@pytest.mark.parametrize("put_back", [lambda job: fail(job, retry_after_ms=50), lambda job: release(job, delay_ms=50)])
+@pytest.mark.parametrize(
+    "put_back", [lambda job: fail(job, retry_after_ms=50), lambda job: release(job, delay_ms=50)]
+)
 def test_head_that_is_put_back_blocks_only_its_own_group(store, put_back):
     store.add(*members("a1 a2 b1 b2"))
     store.settle(put_back(store.start()))
@@ -297,7 +314,9 @@ def test_new_job_does_not_overtake_a_head_that_was_freed_in_the_same_batch(store
 
 @rule("3.4")
 def test_1000_groups_of_10_are_served_in_rounds(store):
-    store.add(*(new_job(name=str(step), group_id=str(n)) for n in range(1_000) for step in range(10)))
+    store.add(
+        *(new_job(name=str(step), group_id=str(n)) for n in range(1_000) for step in range(10))
+    )
     steps = []
     while claimed := store.claim(250):
         steps += [int(delivery.name) for delivery in claimed]
@@ -308,7 +327,10 @@ def test_1000_groups_of_10_are_served_in_rounds(store):
 @rule("3.6")
 @pytest.mark.parametrize("options", [{}, {"expires_after_ms": HOUR}])
 def test_parent_holds_no_slot_and_returns_to_its_place(store, options):
-    flow = add_flow(store, node("parent", node("x", group_id="a"), node("y", group_id="a"), group_id="a", **options))
+    flow = add_flow(
+        store,
+        node("parent", node("x", group_id="a"), node("y", group_id="a"), group_id="a", **options),
+    )
     store.add(member("a9"))
     assert (flow.job("parent").wait.reason, group(store).pending) == (WaitReason.CHILDREN, 4)
     assert run_all(store) == "x y parent a9"

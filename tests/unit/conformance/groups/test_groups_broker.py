@@ -18,13 +18,17 @@ async def test_15_workers_run_3_groups_in_order(lab):
     async with lab.open() as rig:
         workers = [await rig.working(100, f"worker-{n}") for n in range(15)]
         added = await rig.add(*members("a b c " * 100))
-        while running := [job for worker in workers for job in worker.deliveries if job.token not in finished]:
+        while running := [
+            job for worker in workers for job in worker.deliveries if job.token not in finished
+        ]:
             assert len({job.group_id for job in running}) == len(running)
             done = rng.sample(running, rng.randint(1, len(running)))
             finished |= {job.token: job for job in done}
             await rig.settle(*map(complete, done))
     for index, group_id in enumerate("abc"):
-        assert [ref(job) for job in finished.values() if job.group_id == group_id] == added[index::3]
+        assert [ref(job) for job in finished.values() if job.group_id == group_id] == added[
+            index::3
+        ]
 
 
 @rule("3.6")
@@ -54,9 +58,13 @@ async def test_blocked_groups_run_no_statements_until_they_are_unblocked(lab):
         # Let the retention check that follows a write run first.
         await rig.engine.advance(100_000)
         database, spy = rig.store.database, mock.Mock()
-        with mock.patch.multiple(database, begin=spy, run=spy, run_each=spy, run_rows=spy, run_pairs=spy):
+        with mock.patch.multiple(
+            database, begin=spy, run=spy, run_each=spy, run_rows=spy, run_pairs=spy
+        ):
             await rig.engine.advance(200_000)
-        assert [rig.metric("anvilmq_groups", QUEUE, state) for state in ("busy", "paused", "delayed")] == [1, 1, 1]
+        assert [
+            rig.metric("anvilmq_groups", QUEUE, state) for state in ("busy", "paused", "delayed")
+        ] == [1, 1, 1]
         spy.assert_not_called()
         await rig.engine.advance(1_000)
         for command in (ResumeGroup(QUEUE, "b"), DeleteJob(active, force=True)):
@@ -69,7 +77,9 @@ async def test_blocked_groups_run_no_statements_until_they_are_unblocked(lab):
 async def test_runs_of_a_100_ms_scheduler_wait_for_each_other(lab):
     async with lab.open() as rig:
         worker, start = await rig.working(20), rig.clock.wall_ms()
-        await rig.broker.submit(UpsertScheduler("fast", SchedulerSpec(every_ms=100, job=member("a"))))
+        await rig.broker.submit(
+            UpsertScheduler("fast", SchedulerSpec(every_ms=100, job=member("a")))
+        )
         await rig.engine.advance(1_000)
         for step in range(1, 11):
             assert len(worker.deliveries) == step

@@ -9,13 +9,25 @@ from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, ListJobLogs, RetryJob
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 from anvilmq_broker.store import protocol
-from tests.support.bundles import NO_BACKOFF, complete, fail, lease, new_job, policy, ref, release, reported_policy
+from tests.support.bundles import (
+    NO_BACKOFF,
+    complete,
+    fail,
+    lease,
+    new_job,
+    policy,
+    ref,
+    release,
+    reported_policy,
+)
 from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
 
-def backoff(kind: Kind, delay_ms: int, max_delay_ms: int = 300_000, jitter_permille: int = 0) -> PolicyPatch:
+def backoff(
+    kind: Kind, delay_ms: int, max_delay_ms: int = 300_000, jitter_permille: int = 0
+) -> PolicyPatch:
     """Build a policy with this backoff and 50 attempts."""
     return policy(max_attempts=50, backoff=Backoff(kind, delay_ms, max_delay_ms, jitter_permille))
 
@@ -50,7 +62,9 @@ def test_single_attempt_job_is_not_retried(store: StoreDriver) -> None:
 
 
 @rule("1.6")
-def test_default_backoff_doubles_from_one_second_with_25_percent_jitter(store: StoreDriver, rng: SeededRandom) -> None:
+def test_default_backoff_doubles_from_one_second_with_25_percent_jitter(
+    store: StoreDriver, rng: SeededRandom
+) -> None:
     added = store.add_one(policy=policy(max_attempts=9))
     rng.spreads = [0.0, 0.0, 0.0, 0.999_999]
     assert delays(store, added, 3) == [1_000, 2_000, 4_000]
@@ -122,7 +136,9 @@ def test_retry_after_overrides_the_cap_and_jitter(store: StoreDriver, rng: Seede
 @rule("1.6")
 def test_non_retryable_failure_skips_remaining_attempts(store: StoreDriver) -> None:
     added = store.add_one(policy=policy(max_attempts=50))
-    assert store.settle_one(fail(store.start(), non_retryable=True, retry_after_ms=1)) is State.FAILED
+    assert (
+        store.settle_one(fail(store.start(), non_retryable=True, retry_after_ms=1)) is State.FAILED
+    )
     job = store.job(added)
     assert (job.attempt, job.finish_reason) == (1, FinishReason.NON_RETRYABLE)
 
@@ -153,8 +169,12 @@ def test_final_failure_emits_freed_and_ended_effects(store: StoreDriver) -> None
     running = store.start()
     store.settle_one(fail(running, non_retryable=True))
     assert store.effects == [
-        protocol.Freed("mail", running.name, added.number, running.token, AttemptOutcome.FAILED, store.now_ms),
-        protocol.Ended("mail", added.number, added.created_ms, State.FAILED, FinishReason.NON_RETRYABLE),
+        protocol.Freed(
+            "mail", running.name, added.number, running.token, AttemptOutcome.FAILED, store.now_ms
+        ),
+        protocol.Ended(
+            "mail", added.number, added.created_ms, State.FAILED, FinishReason.NON_RETRYABLE
+        ),
     ]
 
 
@@ -210,7 +230,9 @@ def test_repeated_releases_stop_at_max_starts(store: StoreDriver) -> None:
     assert states == [State.WAITING] * 3 + [State.FAILED]
     job = store.job(added)
     assert (job.starts, job.attempt, job.finish_reason) == (4, 0, FinishReason.MAX_STARTS)
-    assert job.finish_message == "the job reached its limit of 4 starts; the last attempt was released"
+    assert (
+        job.finish_message == "the job reached its limit of 4 starts; the last attempt was released"
+    )
 
 
 @rule("1.7")
@@ -235,7 +257,10 @@ def test_stalls_and_retries_respect_max_starts(store: StoreDriver) -> None:
     store.stall(store.start())
     store.stall(store.start())
     assert store.job(stalling).finish_reason == FinishReason.MAX_STARTS
-    assert store.job(stalling).finish_message == "the job reached its limit of 2 starts; the last attempt stalled"
+    assert (
+        store.job(stalling).finish_message
+        == "the job reached its limit of 2 starts; the last attempt stalled"
+    )
     store.settle_one(release(store.start("other")))
     # One attempt remains, but the job has reached its max_starts limit of 2.
     assert store.settle_one(fail(store.start("other"))) is State.FAILED
@@ -274,9 +299,14 @@ def test_batched_results_are_stored_with_the_right_jobs(store: StoreDriver) -> N
     added = store.add(*(new_job() for _ in range(10)))
     running = store.claim(10)
     store.settle(
-        *(complete(delivery, b"%d" % delivery.number if delivery.number % 2 else b"") for delivery in reversed(running))
+        *(
+            complete(delivery, b"%d" % delivery.number if delivery.number % 2 else b"")
+            for delivery in reversed(running)
+        )
     )
-    assert [store.job(job).result for job in added] == [b"%d" % job.number if job.number % 2 else b"" for job in added]
+    assert [store.job(job).result for job in added] == [
+        b"%d" % job.number if job.number % 2 else b"" for job in added
+    ]
 
 
 @rule("1.8")

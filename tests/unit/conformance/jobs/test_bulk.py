@@ -17,7 +17,14 @@ TEN_MINUTES = 600_000
 def conflicting_batch(store: StoreDriver) -> AddJobs:
     """Return a batch of four jobs in which the third reuses another request's key."""
     store.add_one(key="taken")
-    return AddJobs([new_job(name="a"), new_job(name="b"), new_job(key="taken", data=b"other"), new_job(name="d")])
+    return AddJobs(
+        [
+            new_job(name="a"),
+            new_job(name="b"),
+            new_job(key="taken", data=b"other"),
+            new_job(name="d"),
+        ]
+    )
 
 
 @rule("1.10")
@@ -56,7 +63,9 @@ def test_rejected_batch_consumes_no_job_numbers(store: StoreDriver) -> None:
 def test_non_atomic_batch_reports_each_item(store: StoreDriver) -> None:
     batch = conflicting_batch(store)
     result = store.send(AddJobs([*batch.jobs, new_job(key="taken")], atomic=False))
-    assert [(rejection.reason, rejection.index) for rejection in result.rejected] == [("IDEMPOTENCY_KEY_REUSED", 2)]
+    assert [(rejection.reason, rejection.index) for rejection in result.rejected] == [
+        ("IDEMPOTENCY_KEY_REUSED", 2)
+    ]
     assert [(earlier.index, earlier.ref.number) for earlier in result.earlier] == [(4, 1)]
     assert result.states == bytes([State.WAITING] * 3)
     created = [store.job(JobRef(result.first_number + n, result.created_ms)).name for n in range(3)]
@@ -66,7 +75,9 @@ def test_non_atomic_batch_reports_each_item(store: StoreDriver) -> None:
 @rule("1.10")
 def test_rejected_command_does_not_affect_others_in_its_transaction(store: StoreDriver) -> None:
     batch = conflicting_batch(store)
-    before, rejection, after = store.batch(AddJobs([new_job(name="x")]), batch, AddJobs([new_job(name="y")]))
+    before, rejection, after = store.batch(
+        AddJobs([new_job(name="x")]), batch, AddJobs([new_job(name="y")])
+    )
     assert isinstance(before.outcome, AddedJobs)
     assert isinstance(rejection.outcome, Rejection)
     assert isinstance(after.outcome, AddedJobs)
@@ -204,7 +215,9 @@ def test_full_queue_rejects_with_a_retry_delay(store: StoreDriver, bounds: limit
 
 @rule("7")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=3)])
-def test_queue_limit_counts_earlier_items_in_the_batch(store: StoreDriver, bounds: limits.Limits) -> None:
+def test_queue_limit_counts_earlier_items_in_the_batch(
+    store: StoreDriver, bounds: limits.Limits
+) -> None:
     rejection = store.send(AddJobs([new_job() for _ in range(4)]))
     assert (rejection.reason, rejection.index) == ("QUEUE_FULL", 3)
     result = store.send(AddJobs([new_job() for _ in range(5)], atomic=False))
@@ -214,7 +227,9 @@ def test_queue_limit_counts_earlier_items_in_the_batch(store: StoreDriver, bound
 
 @rule("7")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=1)])
-def test_finished_jobs_and_duplicates_do_not_count_toward_the_limit(store: StoreDriver, bounds: limits.Limits) -> None:
+def test_finished_jobs_and_duplicates_do_not_count_toward_the_limit(
+    store: StoreDriver, bounds: limits.Limits
+) -> None:
     store.add_one(key="k")
     # A duplicate creates no job, so the limit does not apply.
     assert len(store.send(AddJobs([new_job(key="k")])).earlier) == 1

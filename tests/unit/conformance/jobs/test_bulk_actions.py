@@ -111,7 +111,11 @@ def test_retry_leaves_descendants_that_do_not_match(store):
     flow = add_flow(store, node("root", node("inside"), node("outside", queue="other")))
     store.send(CancelFlow(flow.ref))
     run_bulk(store, "retry", "", states=[State.CANCELLED], allowed=[QUEUE])
-    assert flow.states() == {"root": "waiting_children", "inside": "waiting", "outside": "cancelled"}
+    assert flow.states() == {
+        "root": "waiting_children",
+        "inside": "waiting",
+        "outside": "cancelled",
+    }
 
 
 def test_retried_group_runs_in_its_original_order(store):
@@ -143,8 +147,13 @@ def test_delete_skips_jobs_with_an_active_or_unauthorized_descendant(store):
     busy = add_flow(store, node("root", node("middle", node("active")), node("idle", node("leaf"))))
     foreign = add_flow(store, node("root", node("child", queue="other")))
     store.start()
-    assert run_bulk(store, "delete", states=[State.WAITING_CHILDREN], allowed=[QUEUE]) == BulkResult(2, skipped=3)
-    assert (list(busy.states()), list(foreign.states())) == (["root", "middle", "active"], ["root", "child"])
+    assert run_bulk(
+        store, "delete", states=[State.WAITING_CHILDREN], allowed=[QUEUE]
+    ) == BulkResult(2, skipped=3)
+    assert (list(busy.states()), list(foreign.states())) == (
+        ["root", "middle", "active"],
+        ["root", "child"],
+    )
     assert run_bulk(store, "delete", states=[State.WAITING_CHILDREN], force=True) == BulkResult(5)
 
 
@@ -152,7 +161,9 @@ def test_descendants_limit_the_size_of_a_batch(store, monkeypatch):
     monkeypatch.setattr(subtrees, "MAX_DESCENDANTS", 4)
     for width in (6, 2, 2, 2, 2):
         add_flow(store, node("root", *(node(f"leaf-{n}", queue="other") for n in range(width))))
-    assert [one.changed for one in bulk_batches(store, "delete", states=[State.WAITING_CHILDREN])] == [7, 6, 6]
+    assert [
+        one.changed for one in bulk_batches(store, "delete", states=[State.WAITING_CHILDREN])
+    ] == [7, 6, 6]
 
 
 def test_action_ignores_a_queue_that_is_created_in_the_same_transaction(store):
@@ -178,7 +189,9 @@ def test_clean_respects_age_and_limit_and_reports_more(store):
     store.clock.advance(1)
     store.settle(complete(store.start()))
     store.clock.advance(999)
-    results = bulk_batches(store, "clean", states=[State.COMPLETED, State.WAITING], older_than_ms=1_000, limit=2)
+    results = bulk_batches(
+        store, "clean", states=[State.COMPLETED, State.WAITING], older_than_ms=1_000, limit=2
+    )
     assert [(one.changed, one.next is not None) for one in results] == [(2, True), (2, False)]
     assert list(filter(store.exists, jobs)) == [jobs[3]]
 

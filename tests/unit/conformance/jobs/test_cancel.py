@@ -46,7 +46,9 @@ def test_cancellation_emits_an_ended_effect(store: StoreDriver) -> None:
     added = store.add_one()
     store.cancel(added)
     assert store.effects == [
-        protocol.Ended("mail", added.number, added.created_ms, State.CANCELLED, FinishReason.CANCEL_REQUESTED)
+        protocol.Ended(
+            "mail", added.number, added.created_ms, State.CANCELLED, FinishReason.CANCEL_REQUESTED
+        )
     ]
 
 
@@ -56,7 +58,9 @@ def test_cancelling_an_active_job_interrupts_it_and_keeps_the_lease(store: Store
     running = store.start()
     assert store.cancel(added, "stop") == CancelledJob(State.ACTIVE, True)
     assert store.effects == [
-        protocol.Interrupted(added.number, added.created_ms, running.token, InterruptCause.CANCEL_REQUESTED, "stop")
+        protocol.Interrupted(
+            added.number, added.created_ms, running.token, InterruptCause.CANCEL_REQUESTED, "stop"
+        )
     ]
     job = store.job(added)
     assert (job.state, job.cancel_requested) == (State.ACTIVE, True)
@@ -106,7 +110,11 @@ def test_cancelling_a_finished_job_changes_nothing(store: StoreDriver, state: St
         store.cancel(added, "first")
     else:
         running = store.start()
-        store.settle_one(complete(running, b"42") if state is State.COMPLETED else fail(running, non_retryable=True))
+        store.settle_one(
+            complete(running, b"42")
+            if state is State.COMPLETED
+            else fail(running, non_retryable=True)
+        )
     before = store.rows()
     store.clock.advance(5)
     assert store.cancel(added, "second") == CancelledJob(state, False, True)
@@ -145,7 +153,11 @@ def test_job_not_started_by_its_expiry_is_cancelled(store: StoreDriver, at: dict
     store.clock.advance(1)
     store.reap(expired=[added])
     job = store.job(added)
-    assert (job.state, job.finish_reason, job.expires_at_ms) == (State.CANCELLED, FinishReason.EXPIRED, expires)
+    assert (job.state, job.finish_reason, job.expires_at_ms) == (
+        State.CANCELLED,
+        FinishReason.EXPIRED,
+        expires,
+    )
     assert store.claim(9) == []
 
 
@@ -166,7 +178,9 @@ def test_job_that_has_started_does_not_expire(store: StoreDriver) -> None:
     store.stall(running[stalled])
     store.clock.advance(1_000)
     store.reap(expired=[active, retried, released, stalled])
-    assert [store.state(job) for job in (active, retried, released, stalled)] == [State.ACTIVE] + [State.WAITING] * 3
+    assert [store.state(job) for job in (active, retried, released, stalled)] == [State.ACTIVE] + [
+        State.WAITING
+    ] * 3
 
 
 @rule("1.9")

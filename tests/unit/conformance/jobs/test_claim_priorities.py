@@ -17,9 +17,20 @@ def test_large_claims_match_single_claims(store, seed):
         rng = random.Random(seed)
         store.add(*(new_job(queue, data=b"stalled", priority=rng.randrange(30)) for _ in range(2)))
         stalled = [lease(job) for job in store.claim(2, queue)]
-        options = [{}, {}, {}, {"delay_ms": 500}, {"group_id": "a"}, {"group_id": "b"}, {"lifo": True}]
+        options = [
+            {},
+            {},
+            {},
+            {"delay_ms": 500},
+            {"group_id": "a"},
+            {"group_id": "b"},
+            {"lifo": True},
+        ]
         store.add(
-            *(new_job(queue, data=b"%d" % n, priority=rng.randrange(30), **rng.choice(options)) for n in range(60))
+            *(
+                new_job(queue, data=b"%d" % n, priority=rng.randrange(30), **rng.choice(options))
+                for n in range(60)
+            )
         )
         store.send(Reap(stalled=stalled))
         order = []

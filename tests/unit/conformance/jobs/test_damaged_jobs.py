@@ -72,12 +72,16 @@ async def deadline(api, name):
 
 
 async def clean_up_limit(api, name):
-    flow_id = await api.add_graph(step("ship"), name=name, finally_steps=[step("undo")], finally_timeout_ms=5_000)
+    flow_id = await api.add_graph(
+        step("ship"), name=name, finally_steps=[step("undo")], finally_timeout_ms=5_000
+    )
     await api.call("CancelFlow", flow_id=flow_id)
 
 
 async def next_step(api, name):
-    await api.add_graph(step("wait", signal=5_000, optional=True), step(name, "wait", job={"queue": "q"}))
+    await api.add_graph(
+        step("wait", signal=5_000, optional=True), step(name, "wait", job={"queue": "q"})
+    )
 
 
 @rule("8.5")
@@ -95,7 +99,9 @@ async def next_step(api, name):
         (next_step, step_rules, "release", FinishReason.COMPLETED),
     ],
 )
-async def test_error_in_a_timer_fails_only_its_job(api, damage, arrange, module, function, reason, restarts):
+async def test_error_in_a_timer_fails_only_its_job(
+    api, damage, arrange, module, function, reason, restarts
+):
     for name in NAMES:
         await arrange(api, name)
     damage(module, function)
@@ -106,7 +112,11 @@ async def test_error_in_a_timer_fails_only_its_job(api, damage, arrange, module,
     await api.restart()
     await api.work(queue="q")
     jobs = await api.stored()
-    assert [job.finish_reason for job in jobs if job.name in NAMES] == [reason, FinishReason.INTERNAL_ERROR, reason]
+    assert [job.finish_reason for job in jobs if job.name in NAMES] == [
+        reason,
+        FinishReason.INTERNAL_ERROR,
+        reason,
+    ]
     assert all(job.finished_at_ms for job in jobs)
     assert errors(api) == 0
 
@@ -130,7 +140,10 @@ async def test_error_in_deferred_graph_work_fails_only_its_step(api, damage, mon
     damage(step_rules, "release")
     flow_id = await api.add_graph(*map(step, NAMES))
     await api.restart()
-    assert "unexpected KeyError" in (await api.job((await api.stored(name="damaged"))[0].job_id)).finish_message
+    assert (
+        "unexpected KeyError"
+        in (await api.job((await api.stored(name="damaged"))[0].job_id)).finish_message
+    )
     assert await api.work() == ["before", "after"]
     assert await api.states([flow_id]) == [State.FAILED]
 
@@ -175,15 +188,24 @@ async def test_storage_error_in_a_timer_still_stops_the_engine(api, damage, monk
 
 async def test_upgrade_fails_a_graph_whose_steps_an_earlier_release_deleted(api):
     (caller,) = await api.start_jobs(policy={"keep_completed": 0})
-    graph = await api.call_child(caller, graph=root(step("reserve"), finally_steps=[step("release")]).graph)
+    graph = await api.call_child(
+        caller, graph=root(step("reserve"), finally_steps=[step("release")]).graph
+    )
     await api.settle(caller)
     await api.engine.settle()
     (migration,) = [one for one in migrations.load("sqlite") if "graph_lifetimes" in one.name]
-    for statement in ("DELETE FROM graph_steps", *(sql for sql in migration.statements if "UPDATE jobs" in sql)):
+    for statement in (
+        "DELETE FROM graph_steps",
+        *(sql for sql in migration.statements if "UPDATE jobs" in sql),
+    ):
         api.store.database.execute(statement)
     await api.restart()
     assert "an earlier release deleted this graph's steps" in (await api.job(graph)).finish_message
-    assert [job.state for job in await api.stored()] == [State.FAILED, State.CANCELLED, State.CANCELLED]
+    assert [job.state for job in await api.stored()] == [
+        State.FAILED,
+        State.CANCELLED,
+        State.CANCELLED,
+    ]
     assert (await api.rejection("RetryJob", job_id=graph)).reason == "JOB_STATE"
 
 
@@ -192,7 +214,9 @@ def logged_subjects(logs):
 
 
 def violate_a_constraint(monkeypatch):
-    """Make the statement that starts jobs fail if it includes the damaged one. PostgreSQL reports this later."""
+    """Make the statement that starts jobs fail if it includes the damaged one. PostgreSQL reports
+    this later.
+    """
     start_jobs = claims._start_jobs
 
     def broken(tx, queue, heads, slots):
@@ -208,12 +232,16 @@ def violate_a_constraint(monkeypatch):
 @pytest.mark.parametrize("has_session", [True, False])
 @pytest.mark.parametrize("is_constraint", [True, False])
 @pytest.mark.parametrize("group_id", ["", "g"])
-async def test_error_in_a_claim_fails_only_its_job(lab, damage, monkeypatch, has_session, is_constraint, group_id):
+async def test_error_in_a_claim_fails_only_its_job(
+    lab, damage, monkeypatch, has_session, is_constraint, group_id
+):
     violate_a_constraint(monkeypatch) if is_constraint else damage(DeliveryRow, "to_delivery")
     with capture_logs() as logs:
         async with lab.open() as rig:
             await rig.send(configure(group_concurrency=3))
-            _, damaged, _ = await rig.add(*(new_job(name=name, group_id=group_id) for name in NAMES))
+            _, damaged, _ = await rig.add(
+                *(new_job(name=name, group_id=group_id) for name in NAMES)
+            )
             if has_session:
                 deliveries = (await rig.working()).deliveries
             else:
@@ -223,12 +251,17 @@ async def test_error_in_a_claim_fails_only_its_job(lab, damage, monkeypatch, has
             job = await rig.job(damaged)
             assert (job.state, job.finish_reason) == (State.FAILED, FinishReason.INTERNAL_ERROR)
             assert rig.store.violations() == []
-    assert logged_subjects(logs)[-1] == f"job {ids.encode(damaged.created_ms, damaged.number)} in queue {QUEUE}"
+    assert (
+        logged_subjects(logs)[-1]
+        == f"job {ids.encode(damaged.created_ms, damaged.number)} in queue {QUEUE}"
+    )
 
 
 async def work_with_limits(rig, *names):
     worker = rig.worker()
-    worker.pools = [Pool(1, [QUEUE], 10, handlers=[HandlerLimits(QUEUE, name, 5, None) for name in names])]
+    worker.pools = [
+        Pool(1, [QUEUE], 10, handlers=[HandlerLimits(QUEUE, name, 5, None) for name in names])
+    ]
     worker.open().credit(10)
     await rig.engine.settle()
     return worker
@@ -248,16 +281,25 @@ async def test_job_whose_handler_limits_cannot_be_stored_runs_with_its_own(lab, 
         async with lab.open() as rig:
             worker = await work_with_limits(rig, *NAMES)
             _, damaged, _ = await rig.add(*(new_job(name=name) for name in NAMES))
-            assert {one.name: one.max_attempts for one in worker.deliveries} == {"before": 5, "damaged": 3, "after": 5}
+            assert {one.name: one.max_attempts for one in worker.deliveries} == {
+                "before": 5,
+                "damaged": 3,
+                "after": 5,
+            }
             assert len(worker.deliveries) == 3
-    assert logged_subjects(logs)[-1] == f"job {ids.encode(damaged.created_ms, damaged.number)} in queue {QUEUE}"
+    assert (
+        logged_subjects(logs)[-1]
+        == f"job {ids.encode(damaged.created_ms, damaged.number)} in queue {QUEUE}"
+    )
 
 
 @rule("1.15")
 async def test_handler_limit_is_capped_for_a_job_past_its_thousandth_attempt(lab):
     async with lab.open() as rig:
         await rig.add_one(name="deliver")
-        rig.store.database.execute("UPDATE jobs SET attempt = 1000, starts = 1000, past_starts = 1000")
+        rig.store.database.execute(
+            "UPDATE jobs SET attempt = 1000, starts = 1000, past_starts = 1000"
+        )
         (delivery,) = (await work_with_limits(rig, "deliver")).deliveries
         assert (delivery.attempt, delivery.max_attempts) == (1_001, 1_000)
         assert rig.metric("anvilmq_internal_errors_total") == 0

@@ -6,7 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.adding import AddJobs
-from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, BulkResult, PromoteJob, UpdateJob
+from anvilmq_broker.domain.messages.admin import (
+    BulkAction,
+    BulkBatch,
+    BulkResult,
+    PromoteJob,
+    UpdateJob,
+)
 from anvilmq_broker.domain.messages.attempts import Settle
 from anvilmq_broker.domain.messages.deduplication import (
     Deduplication,
@@ -144,7 +150,9 @@ def test_ending_a_former_holder_leaves_the_new_holder(store, option, end):
     store.send(ReleaseDeduplication(QUEUE, "d"))
     holder = add(store, option)
     store.send(end(former))
-    assert store.send(ReleaseDeduplication(QUEUE, "d", former)) == ReleasedDeduplication(False, holder)
+    assert store.send(ReleaseDeduplication(QUEUE, "d", former)) == ReleasedDeduplication(
+        False, holder
+    )
     store.send(DeleteJob(holder))
     assert store.query(GetDeduplication(QUEUE, "d")).reason == "DEDUPLICATION_NOT_FOUND"
 
@@ -207,10 +215,16 @@ def test_add_in_another_mode_is_dropped(store):
     assert {add(store, option) for option in (SIMPLE, THROTTLE, KEEP_LAST)} == {job}
 
 
-@pytest.mark.parametrize(("option", "kept"), list(zip(ALL_MODES, [b"1", b"1", b"3", b"3"], strict=True)))
-def test_bulk_add_is_decided_in_order_within_the_size_limit_and_can_be_replayed(store, option, kept):
+@pytest.mark.parametrize(
+    ("option", "kept"), list(zip(ALL_MODES, [b"1", b"1", b"3", b"3"], strict=True))
+)
+def test_bulk_add_is_decided_in_order_within_the_size_limit_and_can_be_replayed(
+    store, option, kept
+):
     store.send(configure(max_jobs=1))
-    command = bulk(option, *(new_job(data=data) for data in (b"1", b"2", b"3")), producer_id="p", seq=1)
+    command = bulk(
+        option, *(new_job(data=data) for data in (b"1", b"2", b"3")), producer_id="p", seq=1
+    )
     added = store.send(command, slots(3))
     replayed = store.send(command)
     assert (refs(replayed, 3), replayed.replaced) == (refs(added, 3), added.replaced)
@@ -222,8 +236,14 @@ def test_bulk_add_is_decided_in_order_within_the_size_limit_and_can_be_replayed(
 def test_rejected_atomic_batch_replaces_nothing(store):
     add(store, DEBOUNCE, key="k")
     before = store.rows()
-    rejection = store.send(bulk(DEBOUNCE, new_job(), new_job("new"), new_job(key="k", data=b"different")))
-    assert (rejection.reason, rejection.index, store.rows()) == ("IDEMPOTENCY_KEY_REUSED", 2, before)
+    rejection = store.send(
+        bulk(DEBOUNCE, new_job(), new_job("new"), new_job(key="k", data=b"different"))
+    )
+    assert (rejection.reason, rejection.index, store.rows()) == (
+        "IDEMPOTENCY_KEY_REUSED",
+        2,
+        before,
+    )
 
 
 def test_repeated_call_does_not_replace_a_newer_job(store):
@@ -277,7 +297,10 @@ def random_command(rng, jobs, running):
     def job():
         key = rng.choice(["", "", f"k{rng.randrange(12)}"])
         return new_job(
-            group_id=rng.choice(["", "g", "h"]), delay_ms=rng.choice([0, 0, 300]), key=key, singleton=key > "k5"
+            group_id=rng.choice(["", "g", "h"]),
+            delay_ms=rng.choice([0, 0, 300]),
+            key=key,
+            singleton=key > "k5",
         )
 
     modes = rng.choices([*ALL_MODES, KEEP_LAST, KEEP_LAST], k=2)
@@ -292,7 +315,9 @@ def random_command(rng, jobs, running):
         choices += [kind(target) for kind in (CancelJob, RetryJob, PromoteJob)]
         choices += [DeleteJob(target, force=True), UpdateJob(target, delay_ms=rng.choice([0, 200]))]
     if running:
-        choices += [Settle([rng.choice([complete, complete, fail, release])(one) for one in running[-8:]])] * 2
+        choices += [
+            Settle([rng.choice([complete, complete, fail, release])(one) for one in running[-8:]])
+        ] * 2
         choices += [Reap(stalled=[lease(running[-1])]), Reap(undelivered=[lease(running[-1])])]
     return rng.choice(choices)
 
@@ -306,7 +331,9 @@ def test_random_histories_keep_ids_exclusive_and_leave_no_job_stuck(store, seed)
         store.batch(*(random_command(rng, jobs[:8], running) for _ in range(3)))
         running += store.claim(rng.randrange(8))
         store.clock.advance(rng.choice([0, 100, 600]))
-        jobs = [job for job in store.query(ListJobs(JobFilter(), 1_000)).jobs if job.deduplication_id]
+        jobs = [
+            job for job in store.query(ListJobs(JobFilter(), 1_000)).jobs if job.deduplication_id
+        ]
         unfinished = [job for job in jobs if job.state not in TERMINAL]
         keep_last = [job for job in unfinished if job.deduplication_id == "KEEP_LAST_IF_ACTIVE"]
         assert sum(job.deduplication_id == "SIMPLE" for job in unfinished) <= 1

@@ -16,7 +16,12 @@ def test_each_kind_of_unsuccessful_attempt_is_reported(store):
         fail(failed, ErrorInfo("Down", "host 1"), non_retryable=True),
         fail(retried, ErrorInfo("Down", "host 2")),
         fail(silent),
-        release(unknown, reason="the worker has no handler for this job", delay_ms=5_000, no_handler=True),
+        release(
+            unknown,
+            reason="the worker has no handler for this job",
+            delay_ms=5_000,
+            no_handler=True,
+        ),
         release(postponed, reason="later", delay_ms=5_000),
     )
     store.stall(stalled)
@@ -29,22 +34,36 @@ def test_each_kind_of_unsuccessful_attempt_is_reported(store):
     }
     [queue] = store.query(GetQueue(QUEUE, count_due_as_waiting=True)).queues
     assert (queue.retrying, queue.retrying_is_capped) == (4, False)
-    [job] = store.query(ListJobs(JobFilter(search='"order":1', search_contents=True), previews=True)).jobs
+    [job] = store.query(
+        ListJobs(JobFilter(search='"order":1', search_contents=True), previews=True)
+    ).jobs
     assert (job.last_error, job.data_preview) == ("Down: host 2", b'{"order":1}')
 
 
 @pytest.mark.parametrize("oldest_first", [False, True])
 def test_pages_by_finish_time_list_each_job_once(store, oldest_first):
-    store.add(*(new_job(policy=policy(retain_completed_ms=9_000) if number % 2 else None) for number in range(12)))
+    store.add(
+        *(
+            new_job(policy=policy(retain_completed_ms=9_000) if number % 2 else None)
+            for number in range(12)
+        )
+    )
     deliveries, expected = store.claim(12), []
     for batch in (deliveries[8:], deliveries[:4], deliveries[4:8]):
         store.clock.advance(10)
         store.settle(fail(batch[0], non_retryable=True), *map(complete, batch[1:]))
         expected += [delivery.number for delivery in batch]
-    job_filter, listed, after, after_ms = JobFilter(states=[State.COMPLETED, State.FAILED]), [], None, 0
+    job_filter, listed, after, after_ms = (
+        JobFilter(states=[State.COMPLETED, State.FAILED]),
+        [],
+        None,
+        0,
+    )
     for _ in range(4):
         page = store.query(
-            ListJobs(job_filter, 3, after, oldest_first, by_finish_time=True, after_finished_ms=after_ms)
+            ListJobs(
+                job_filter, 3, after, oldest_first, by_finish_time=True, after_finished_ms=after_ms
+            )
         )
         listed += [job.number for job in page.jobs]
         after, after_ms = page.next, page.next_finished_ms

@@ -1,4 +1,6 @@
-"""The options of retries, drains, obliteration, logs and schedulers that the "job_controls" feature adds."""
+"""The options of retries, drains, obliteration, logs and schedulers that the "job_controls" feature
+adds.
+"""
 
 import asyncio
 
@@ -13,7 +15,9 @@ from tests.unit.gateway.samples import OWNER_MESSAGE, node, spec, upsert
 @rule("1.5")
 async def test_retry_checks_the_state_and_can_keep_counting_attempts(api):
     completed, failed = await api.run(), await api.run("FAIL", policy={"max_attempts": 1})
-    assert (await api.rejection("RetryJob", job_id=completed, if_state=State.FAILED)).reason == "JOB_STATE"
+    assert (
+        await api.rejection("RetryJob", job_id=completed, if_state=State.FAILED)
+    ).reason == "JOB_STATE"
     await api.add()
     await api.call("RetryJob", job_id=failed, if_state=State.FAILED, keep_attempts=True, lifo=True)
     (delivery,) = await api.claim()
@@ -62,12 +66,18 @@ async def test_obliterate_can_remove_schedulers(api, monkeypatch, jobs):
     monkeypatch.setattr("anvilmq_broker.store.handlers.schedulers.queue_removal.MAX_SCHEDULERS", 2)
     for name in "abcde":
         await api.call("UpsertScheduler", upsert({"every_ms": 1_000}, name=name))
-    await api.call("UpsertScheduler", upsert({"cron": "@manual"}, name="kept", job=spec(queue="other")))
+    await api.call(
+        "UpsertScheduler", upsert({"cron": "@manual"}, name="kept", job=spec(queue="other"))
+    )
     if jobs:
         await api.add()
-    assert not (await api.call("ObliterateQueue", queue="q", confirm="q", remove_schedulers=True)).more
+    assert not (
+        await api.call("ObliterateQueue", queue="q", confirm="q", remove_schedulers=True)
+    ).more
     await api.engine.advance(5_000)
-    assert [scheduler.name for scheduler in (await api.call("ListSchedulers")).schedulers] == ["kept"]
+    assert [scheduler.name for scheduler in (await api.call("ListSchedulers")).schedulers] == [
+        "kept"
+    ]
     assert await api.stored() == []
 
 
@@ -83,7 +93,10 @@ async def test_rejected_obliterate_keeps_jobs_and_schedulers(api):
 
 @rule("6.6")
 async def test_coalesce_keeps_at_most_one_unstarted_run(api):
-    await api.call("UpsertScheduler", upsert({"every_ms": 1_000}, concurrency_policy="CONCURRENCY_POLICY_COALESCE"))
+    await api.call(
+        "UpsertScheduler",
+        upsert({"every_ms": 1_000}, concurrency_policy="CONCURRENCY_POLICY_COALESCE"),
+    )
     await api.engine.advance(5_000)
     assert len(await api.claim(9)) == 1
     await api.engine.advance(5_000)
@@ -99,7 +112,9 @@ async def test_logs_and_progress_can_be_written_without_a_lease(api):
     lines = [{"line": text} for text in "abc"]
     assert (await api.call("AppendJobLogs", lines=lines, **target)).line_count == 3
     assert (await api.call("AppendJobLogs", lines=lines, keep_lines=4, **target)).line_count == 4
-    assert [line.line for line in (await api.call("ListJobLogs", job_id=target["job_id"])).lines] == list("cabc")
+    assert [
+        line.line for line in (await api.call("ListJobLogs", job_id=target["job_id"])).lines
+    ] == list("cabc")
     assert (await api.call("AppendJobLogs", keep_lines=0, **target)).line_count == 0
     await api.call("DeleteJob", job_id=target["job_id"])
     assert (await api.rejection("AppendJobLogs", lines=lines, **target)).reason == "JOB_NOT_FOUND"
@@ -110,7 +125,9 @@ async def test_logs_and_progress_can_be_written_without_a_lease(api):
     "options", [{}, {"group_id": "g"}, {"idempotency_key": "k", "policy": {"retain_failed_ms": -1}}]
 )
 async def test_copied_failure_never_runs_and_has_no_consequences(api, options):
-    await api.call("UpdateQueue", queue="q", config={"dead_letter_queue": "dead", "on_group_failure": 2})
+    await api.call(
+        "UpdateQueue", queue="q", config={"dead_letter_queue": "dead", "on_group_failure": 2}
+    )
     claim = {"worker": {"worker_id": "w"}, "queues": ["q"], "max_jobs": 9, "wait_ms": 1_000}
     waiting = asyncio.ensure_future(api.call("ClaimJobs", **claim))
     await run_until_idle()
@@ -119,7 +136,12 @@ async def test_copied_failure_never_runs_and_has_no_consequences(api, options):
     following = await api.add(group_id="g")
     assert [delivery.job_id for delivery in (await waiting).deliveries] == following
     job = await api.job(added.job_id)
-    assert (added.state, job.state, job.attempt, job.finish_message) == (State.FAILED, State.FAILED, 3, "timeout")
+    assert (added.state, job.state, job.attempt, job.finish_message) == (
+        State.FAILED,
+        State.FAILED,
+        3,
+        "timeout",
+    )
     assert job.attempts[0].error.stack == "at send"
     assert await api.stored(queue="dead") == []
     assert (await api.call("RetryJob", job_id=added.job_id)).state == State.WAITING

@@ -44,7 +44,9 @@ def test_worker_receives_the_new_payload_in_the_original_order(store):
 @pytest.mark.parametrize("group_id", ["", "g"])
 def test_new_due_time_replaces_the_old_one(store, old_delay_ms, absolute, group_id):
     job = store.add_one(delay_ms=old_delay_ms, group_id=group_id)
-    store.send(UpdateJob(job, run_at_ms=store.now_ms + 500) if absolute else UpdateJob(job, delay_ms=500))
+    store.send(
+        UpdateJob(job, run_at_ms=store.now_ms + 500) if absolute else UpdateJob(job, delay_ms=500)
+    )
     store.send(UpdateJob(job, priority=7))
     store.clock.advance(499)
     assert claim_order(store) == []
@@ -79,7 +81,11 @@ def test_lease_holder_can_replace_the_payload_for_the_next_attempt(store):
 
 def test_rejected_edits_change_nothing(store):
     active, _ = store.add_one(), store.start()
-    finished, delayed, grouped = store.add_one(), store.add_one(delay_ms=5), store.add_one(group_id="g")
+    finished, delayed, grouped = (
+        store.add_one(),
+        store.add_one(delay_ms=5),
+        store.add_one(group_id="g"),
+    )
     store.cancel(finished)
     store.send(UpdateJob(delayed, b"1"))
     store.send(UpdateJob(delayed, b"2", if_revision=1))
@@ -117,4 +123,7 @@ async def test_idle_worker_receives_edited_and_promoted_jobs_and_metrics_count_t
         await rig.send(PromoteJob(promoted))
         await rig.engine.advance(100)
         assert list(map(ref, worker.deliveries)) == [promoted, edited]
-        assert [rig.metric("anvilmq_admin_jobs_total", "mail", action) for action in ("update", "promote")] == [1, 1]
+        assert [
+            rig.metric("anvilmq_admin_jobs_total", "mail", action)
+            for action in ("update", "promote")
+        ] == [1, 1]

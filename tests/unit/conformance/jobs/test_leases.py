@@ -4,7 +4,15 @@ import msgspec
 import pytest
 
 from anvilmq_broker.domain.messages.adding import AddJobs
-from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Delivery, LogLine, Report, Settle, Settlement
+from anvilmq_broker.domain.messages.attempts import (
+    Claim,
+    Claimed,
+    Delivery,
+    LogLine,
+    Report,
+    Settle,
+    Settlement,
+)
 from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.messages.jobs import AttemptRecord
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
@@ -26,7 +34,9 @@ from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
 
-def claim(store: StoreDriver, claim_id: str, jobs: int = 9, worker_id: str = WORKER) -> list[Delivery]:
+def claim(
+    store: StoreDriver, claim_id: str, jobs: int = 9, worker_id: str = WORKER
+) -> list[Delivery]:
     """Claim jobs without a session."""
     claimed = store.send(Claim(identity(worker_id), ["mail"], jobs, claim_id=claim_id))
     assert isinstance(claimed, Claimed)
@@ -37,7 +47,9 @@ def assert_lease_lost(store: StoreDriver, item: Settlement) -> None:
     """Assert that a settlement is rejected with LEASE_LOST and changes nothing."""
     before = store.rows()
     settled = store.settle(item)
-    assert [(rejection.reason, rejection.index) for rejection in settled.rejected] == [("LEASE_LOST", 0)]
+    assert [(rejection.reason, rejection.index) for rejection in settled.rejected] == [
+        ("LEASE_LOST", 0)
+    ]
     assert settled.states == b"\x00"
     assert store.effects == []
     assert store.rows() == before
@@ -86,7 +98,9 @@ def test_batch_starts_one_job_per_idle_slot(store: StoreDriver) -> None:
     result = store.send(AddJobs([new_job() for _ in range(5)]), idle=slots(3))
     assert list(result.states).count(State.ACTIVE) == 3
     started = [effect for effect in store.effects if isinstance(effect, protocol.Started)]
-    assert [delivery.delivery.number for delivery in started] == [result.first_number + n for n in range(3)]
+    assert [delivery.delivery.number for delivery in started] == [
+        result.first_number + n for n in range(3)
+    ]
 
 
 @rule("1.4")
@@ -154,7 +168,9 @@ def test_lost_lease_does_not_affect_other_items(store: StoreDriver) -> None:
     store.stall(b)
     settled = store.settle(complete(a), complete(b), complete(c))
     assert settled.states == bytes([State.COMPLETED, 0, State.COMPLETED])
-    assert [(rejection.reason, rejection.index) for rejection in settled.rejected] == [("LEASE_LOST", 1)]
+    assert [(rejection.reason, rejection.index) for rejection in settled.rejected] == [
+        ("LEASE_LOST", 1)
+    ]
 
 
 @rule("1.4")
@@ -171,7 +187,9 @@ def test_progress_and_logs_require_a_valid_lease(store: StoreDriver) -> None:
 
 @rule("1.4")
 @pytest.mark.parametrize("settle", [complete, fail, release])
-def test_repeated_settlement_returns_the_original_result_and_writes_nothing(store: StoreDriver, settle: object) -> None:
+def test_repeated_settlement_returns_the_original_result_and_writes_nothing(
+    store: StoreDriver, settle: object
+) -> None:
     store.add_one()
     item = settle(store.start())
     first = store.settle_one(item)
@@ -257,7 +275,9 @@ def test_started_attempt_reports_its_timeout(store: StoreDriver) -> None:
 
 @rule("1.4")
 def test_timeout_counts_as_a_failed_attempt(store: StoreDriver) -> None:
-    added = store.add_one(policy=policy(attempt_timeout_ms=5_000, max_attempts=2, backoff=NO_BACKOFF))
+    added = store.add_one(
+        policy=policy(attempt_timeout_ms=5_000, max_attempts=2, backoff=NO_BACKOFF)
+    )
     first = store.start()
     store.reap(timed_out=[lease(first)])
     assert store.state(added) is State.WAITING
@@ -326,7 +346,11 @@ def test_exceeding_max_stalled_fails_the_job(store: StoreDriver, max_stalled: in
         assert store.state(added) is State.WAITING
     store.stall(store.start())
     job = store.job(added)
-    assert (job.state, job.finish_reason, job.stalled) == (State.FAILED, FinishReason.STALLED, max_stalled + 1)
+    assert (job.state, job.finish_reason, job.stalled) == (
+        State.FAILED,
+        FinishReason.STALLED,
+        max_stalled + 1,
+    )
     assert job.finished_at_ms == store.now_ms
 
 
@@ -364,7 +388,13 @@ def test_undelivered_claim_is_undone(store: StoreDriver) -> None:
     running = store.start()
     store.reap(undelivered=[lease(running)])
     job = store.job(added)
-    assert (job.state, job.attempt, job.starts, job.stalled, job.attempts) == (State.WAITING, 0, 0, 0, [])
+    assert (job.state, job.attempt, job.starts, job.stalled, job.attempts) == (
+        State.WAITING,
+        0,
+        0,
+        0,
+        [],
+    )
     again = store.start()
     assert (again.name, again.attempt, again.starts) == ("first", 1, 1)
     assert_lease_lost(store, complete(running))
@@ -372,7 +402,9 @@ def test_undelivered_claim_is_undone(store: StoreDriver) -> None:
 
 @rule("1.5")
 def test_reopened_store_reports_every_held_lease(store: StoreDriver) -> None:
-    store.add(new_job(policy=policy(lease_ms=7_000, attempt_timeout_ms=60_000)), new_job(), new_job())
+    store.add(
+        new_job(policy=policy(lease_ms=7_000, attempt_timeout_ms=60_000)), new_job(), new_job()
+    )
     (first,) = claim(store, "c1", jobs=1)
     second = store.start(worker_id="w2")
     store.cancel(ref(second))
@@ -381,10 +413,27 @@ def test_reopened_store_reports_every_held_lease(store: StoreDriver) -> None:
     held = {item.token: item for item in store.reopen().leases}
     assert held == {
         first.token: protocol.HeldLease(
-            first.number, first.created_ms, first.token, "mail", WORKER, "c1", 7_000, began + 60_000, began
+            first.number,
+            first.created_ms,
+            first.token,
+            "mail",
+            WORKER,
+            "c1",
+            7_000,
+            began + 60_000,
+            began,
         ),
         second.token: protocol.HeldLease(
-            second.number, second.created_ms, second.token, "mail", "w2", "", 30_000, 0, began, cancel_requested=True
+            second.number,
+            second.created_ms,
+            second.token,
+            "mail",
+            "w2",
+            "",
+            30_000,
+            0,
+            began,
+            cancel_requested=True,
         ),
     }
     assert store.settle_one(complete(first)) is State.COMPLETED

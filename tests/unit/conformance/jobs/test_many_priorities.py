@@ -15,7 +15,11 @@ SHAPES = {
     "consecutive": lambda rng: range(600),
     "consecutive across a region": lambda rng: range(16_100, 16_700),
     "one per block": lambda rng: range(5, 600 * 128, 128),
-    "one per region": lambda rng: [*range(128), *range(128, 16_384, 128), *range(16_384, MAX_PRIORITY, 16_384)],
+    "one per region": lambda rng: [
+        *range(128),
+        *range(128, 16_384, 128),
+        *range(16_384, MAX_PRIORITY, 16_384),
+    ],
     "scattered": lambda rng: rng.sample(range(MAX_PRIORITY), 600),
 }
 
@@ -25,19 +29,25 @@ def test_claims_counts_and_wait_times_match_a_model(store, shape):
     rng, start_ms = random.Random(shape), store.now_ms
     priorities = [*SHAPES[shape](rng), *BOUNDARIES]
     delays = rng.sample(range(1, 100_000), len(priorities))
-    refs = store.add(*(bundles.new_job(priority=p, delay_ms=d) for p, d in zip(priorities, delays, strict=True)))
+    refs = store.add(
+        *(bundles.new_job(priority=p, delay_ms=d) for p, d in zip(priorities, delays, strict=True))
+    )
     queued = sorted(zip(priorities, delays, refs, strict=True))
     for _ in range(25):
         elapsed_ms = store.now_ms - start_ms
         due = [job for job in queued if job[1] <= elapsed_ms]
         first_ms = start_ms + min(delay for _, delay, _ in queued)
         assert store.next_ready_at() == (0 if due else first_ms)
-        assert store.store.waiting_since_ms(store.now_ms) == ({bundles.QUEUE: first_ms} if due else {})
+        assert store.store.waiting_since_ms(store.now_ms) == (
+            {bundles.QUEUE: first_ms} if due else {}
+        )
         assert store.query(GetDemand(bundles.QUEUE)).runnable == len(due)
         for ahead in rng.sample(range(len(due)), min(len(due), 3)):
             assert store.job(due[ahead][2]).wait.jobs_ahead == min(ahead, MAX_JOBS_AHEAD)
         slots = rng.choice([1, 2, 20])
-        assert [bundles.ref(job) for job in store.claim(slots)] == [ref for _, _, ref in due[:slots]]
+        assert [bundles.ref(job) for job in store.claim(slots)] == [
+            ref for _, _, ref in due[:slots]
+        ]
         queued = [job for job in queued if job not in due[:slots]]
         store.clock.advance(rng.choice([0, 200, 1_000]))
 

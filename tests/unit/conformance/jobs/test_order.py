@@ -33,7 +33,9 @@ def names(store: StoreDriver, jobs: int = 100, queue: str = "mail") -> list[str]
 
 @rule("1.3")
 @pytest.mark.parametrize("urgent", [{"priority": 1}, {"priority": 5, "lifo": True}])
-def test_most_urgent_job_in_a_batch_starts_first(store: StoreDriver, urgent: dict[str, Any]) -> None:
+def test_most_urgent_job_in_a_batch_starts_first(
+    store: StoreDriver, urgent: dict[str, Any]
+) -> None:
     store.send(AddJobs([new_job(priority=5), new_job(name="urgent", **urgent)]), idle=slots(1))
     assert names(store, 2) == ["urgent", "send"]
 
@@ -41,7 +43,14 @@ def test_most_urgent_job_in_a_batch_starts_first(store: StoreDriver, urgent: dic
 @rule("1.2")
 def test_delivery_matches_the_added_job(store: StoreDriver) -> None:
     labels, headers = {"team": "blue"}, {"traceparent": "00-1"}
-    store.add_one(data=b"\x00\xff", content_type="image/png", headers=headers, labels=labels, priority=7, key="k")
+    store.add_one(
+        data=b"\x00\xff",
+        content_type="image/png",
+        headers=headers,
+        labels=labels,
+        priority=7,
+        key="k",
+    )
     delivery = store.start()
     assert (delivery.queue, delivery.name, delivery.data, delivery.content_type) == (
         "mail",
@@ -49,12 +58,19 @@ def test_delivery_matches_the_added_job(store: StoreDriver) -> None:
         b"\x00\xff",
         "image/png",
     )
-    assert (delivery.headers, delivery.labels, delivery.priority, delivery.key) == (headers, labels, 7, "k")
+    assert (delivery.headers, delivery.labels, delivery.priority, delivery.key) == (
+        headers,
+        labels,
+        7,
+        "k",
+    )
 
 
 @rule("1.2")
 def test_fetched_job_matches_the_added_job(store: StoreDriver) -> None:
-    added = store.add_one(data=b"{}", headers={"a": "b"}, labels={"c": "d"}, priority=3, policy=policy(max_attempts=9))
+    added = store.add_one(
+        data=b"{}", headers={"a": "b"}, labels={"c": "d"}, priority=3, policy=policy(max_attempts=9)
+    )
     job = store.job(added)
     assert ref(job) == added
     assert (job.data, job.headers, job.labels, job.priority) == (b"{}", {"a": "b"}, {"c": "d"}, 3)
@@ -74,8 +90,18 @@ def test_payloads_up_to_one_mebibyte_round_trip(store: StoreDriver) -> None:
 def test_unusual_strings_round_trip(store: StoreDriver, text: str) -> None:
     added = store.add_one(name=text, key=text, headers={"h": text}, labels={"l": text})
     found, delivery = store.job(added), store.start()
-    assert (found.name, found.key, found.headers, found.labels) == (text, text, {"h": text}, {"l": text})
-    assert (delivery.name, delivery.key, delivery.headers, delivery.labels) == (text, text, {"h": text}, {"l": text})
+    assert (found.name, found.key, found.headers, found.labels) == (
+        text,
+        text,
+        {"h": text},
+        {"l": text},
+    )
+    assert (delivery.name, delivery.key, delivery.headers, delivery.labels) == (
+        text,
+        text,
+        {"h": text},
+        {"l": text},
+    )
 
 
 @rule("1.2")
@@ -118,7 +144,10 @@ def test_equal_priorities_are_first_in_first_out(store: StoreDriver, priority: i
 @rule("1.3")
 def test_lifo_applies_only_within_a_priority(store: StoreDriver) -> None:
     store.add(new_job(name="urgent"), new_job(name="old", priority=5))
-    store.add(new_job(name="first lifo", priority=5, lifo=True), new_job(name="second lifo", priority=5, lifo=True))
+    store.add(
+        new_job(name="first lifo", priority=5, lifo=True),
+        new_job(name="second lifo", priority=5, lifo=True),
+    )
     store.clock.advance(1)
     store.add(new_job(name="newest lifo", priority=5, lifo=True), new_job(name="new", priority=5))
     assert names(store) == ["urgent", "newest lifo", "second lifo", "first lifo", "old", "new"]

@@ -18,7 +18,17 @@ from anvilmq_broker.domain.messages.receipts import (
     ReleaseReceipt,
 )
 from anvilmq_broker.domain.state import State
-from tests.support.bundles import NAME, NO_BACKOFF, QUEUE, complete, fail, lease, new_job, policy, release
+from tests.support.bundles import (
+    NAME,
+    NO_BACKOFF,
+    QUEUE,
+    complete,
+    fail,
+    lease,
+    new_job,
+    policy,
+    release,
+)
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 
@@ -71,7 +81,9 @@ def test_repeated_request_returns_the_original_job(store: StoreDriver) -> None:
 
 @rule("2.1")
 @pytest.mark.parametrize("state", TERMINAL_STATES)
-def test_repeated_request_returns_the_original_job_after_it_finishes(store: StoreDriver, state: State) -> None:
+def test_repeated_request_returns_the_original_job_after_it_finishes(
+    store: StoreDriver, state: State
+) -> None:
     first = store.add_one(key="k")
     finish(store, first, state)
     assert add_duplicate(store, key="k") == Earlier(0, first, state, 1)
@@ -84,14 +96,23 @@ def test_different_request_with_the_same_key_is_rejected(store: StoreDriver) -> 
     rejection = add(store, key="k", data=b"2")
     assert isinstance(rejection, Rejection)
     assert rejection.reason == "IDEMPOTENCY_KEY_REUSED"
-    assert (rejection.metadata["queue"], rejection.metadata["name"], rejection.metadata["key"]) == (QUEUE, NAME, "k")
+    assert (rejection.metadata["queue"], rejection.metadata["name"], rejection.metadata["key"]) == (
+        QUEUE,
+        NAME,
+        "k",
+    )
     assert rejection.metadata["same_request"] == "false"
     assert store.rows() == before
 
 
 @rule("2.1")
 def test_keys_are_scoped_by_queue_and_name(store: StoreDriver) -> None:
-    jobs = [new_job(key="k"), new_job(name="other", key="k"), new_job("other", key="k"), new_job(key="K")]
+    jobs = [
+        new_job(key="k"),
+        new_job(name="other", key="k"),
+        new_job("other", key="k"),
+        new_job(key="K"),
+    ]
     one_by_one = [store.add(job)[0] for job in jobs]
     assert len(set(one_by_one)) == 4
     assert store.add(*jobs) == one_by_one
@@ -149,7 +170,9 @@ def test_previous_holder_does_not_release_a_reassigned_key(
     newer = store.add_one(key="k", singleton=singleton)
     if state is State.CANCELLED:
         store.cancel(old)
-    store.settle_one(fail(running, non_retryable=True) if state is State.FAILED else complete(running))
+    store.settle_one(
+        fail(running, non_retryable=True) if state is State.FAILED else complete(running)
+    )
     assert store.state(old) is state
     assert (receipt(store).ref, receipt(store).expires_at_ms) == (newer, 0)
 
@@ -193,7 +216,9 @@ def test_singleton_that_stalls_out_or_expires_frees_its_key(store: StoreDriver) 
 
 
 @rule("2.1")
-def test_singleton_keeps_its_key_over_retry_stall_release_and_a_lost_delivery(store: StoreDriver) -> None:
+def test_singleton_keeps_its_key_over_retry_stall_release_and_a_lost_delivery(
+    store: StoreDriver,
+) -> None:
     first = store.add_one(key="k", singleton=True, policy=policy(backoff=NO_BACKOFF))
     store.settle_one(fail(store.start()))
     assert add_duplicate(store, key="k", singleton=True).ref == first
@@ -223,7 +248,9 @@ def test_receipt_can_be_looked_up(store: StoreDriver) -> None:
     created_ms = store.now_ms
     store.clock.advance(9)
     store.start()
-    assert receipt(store) == ReceiptRecord(QUEUE, NAME, "k", False, first, State.ACTIVE, job.digest, created_ms, 0)
+    assert receipt(store) == ReceiptRecord(
+        QUEUE, NAME, "k", False, first, State.ACTIVE, job.digest, created_ms, 0
+    )
     for queue, name, key in (("x", NAME, "k"), (QUEUE, "x", "k"), (QUEUE, NAME, "x")):
         assert store.query(GetReceipt(queue, name, key)).reason == "RECEIPT_NOT_FOUND"
 
@@ -231,17 +258,30 @@ def test_receipt_can_be_looked_up(store: StoreDriver) -> None:
 @rule("2.2")
 def test_singleton_receipt_has_no_digest(store: StoreDriver) -> None:
     first = store.add_one(key="k", singleton=True)
-    assert (receipt(store).singleton, receipt(store).digest, receipt(store).ref) == (True, b"", first)
+    assert (receipt(store).singleton, receipt(store).digest, receipt(store).ref) == (
+        True,
+        b"",
+        first,
+    )
 
 
 @rule("2.2")
 def test_receipts_are_listed_by_prefix_in_order_and_in_pages(store: StoreDriver) -> None:
     keys = ["order-2", "order-10", "invoice-1", "order-1", "Order-1", "order", "ordem-9"]
-    store.add(*(new_job(key=key) for key in keys), new_job(name="z", key="order-0"), new_job("other", key="order-7"))
+    store.add(
+        *(new_job(key=key) for key in keys),
+        new_job(name="z", key="order-0"),
+        new_job("other", key="order-7"),
+    )
     listed = list_receipts(store, name=NAME, key_prefix="order-", limit=2)
     assert listed == [(NAME, "order-1"), (NAME, "order-10"), (NAME, "order-2")]
     everywhere = list_receipts(store, key_prefix="order-", limit=2)
-    assert everywhere == [(NAME, "order-1"), (NAME, "order-10"), (NAME, "order-2"), ("z", "order-0")]
+    assert everywhere == [
+        (NAME, "order-1"),
+        (NAME, "order-10"),
+        (NAME, "order-2"),
+        ("z", "order-0"),
+    ]
     assert len(list_receipts(store, limit=100)) == 8
     assert list_receipts(store, queue="unknown") == []
 

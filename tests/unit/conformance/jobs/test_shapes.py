@@ -58,7 +58,8 @@ def test_batch_stores_the_same_jobs_as_separate_transactions(store, alone, seed,
     jobs = [random_job(rng, number, shared) for number in range(60)]
     if as_flows:
         trees = [
-            [NewNode(job, index - 1, "k") for index, job in enumerate(jobs[at : at + 3])] for at in range(0, 60, 3)
+            [NewNode(job, index - 1, "k") for index, job in enumerate(jobs[at : at + 3])]
+            for at in range(0, 60, 3)
         ]
         commands = [AddFlows([tree]) for tree in trees]
     else:
@@ -77,7 +78,12 @@ def test_jobs_that_start_directly_equal_jobs_that_are_claimed(store, alone, size
     rng = random.Random(size)
     shared = [options for options in SHARED if not {"lifo", "delay_ms"} & options.keys()]
     jobs = [
-        replace(random_job(rng, n, shared), priority=n // 4, group_id=f"g{n}" if grouped else "", order_key=None)
+        replace(
+            random_job(rng, n, shared),
+            priority=n // 4,
+            group_id=f"g{n}" if grouped else "",
+            order_key=None,
+        )
         for n in range(size)
     ]
     for driver in (store, alone):
@@ -93,10 +99,15 @@ def test_jobs_that_start_directly_equal_jobs_that_are_claimed(store, alone, size
 @pytest.mark.parametrize("idle", [0, 2, 4])
 def test_runs_with_the_same_options_keep_their_own_scheduler_and_tick(store, idle):
     schedules = Schedules(store)
-    expected = {f"s{n}": schedules.define(f"s{n}", cron=f"{n + 1} 0 0 1 1 *").next_tick_at_ms for n in range(4)}
+    expected = {
+        f"s{n}": schedules.define(f"s{n}", cron=f"{n + 1} 0 0 1 1 *").next_tick_at_ms
+        for n in range(4)
+    }
     store.clock.advance(max(expected.values()) - store.now_ms)
     effects = schedules.fire(*schedules.due, idle=slots(idle))
-    assert {name: schedules.ticks(name) for name in expected} == {name: [tick] for name, tick in expected.items()}
+    assert {name: schedules.ticks(name) for name in expected} == {
+        name: [tick] for name, tick in expected.items()
+    }
     deliveries = [effect.delivery for effect in effects if isinstance(effect, protocol.Started)]
     assert len(deliveries) == idle
     for delivery in deliveries:

@@ -1,4 +1,6 @@
-"""Jobs that become due one at a time are shared between workers, and a job that a worker gave up prefers another."""
+"""Jobs that become due one at a time are shared between workers, and a job that a worker gave up
+prefers another.
+"""
 
 import pytest
 
@@ -15,8 +17,12 @@ def connect(rig, name, concurrency, credit):
 
 
 @rule("1.3")
-@pytest.mark.parametrize(("concurrency", "credit"), [(4, 4), (4, 12), (10, 100), (64, 300), (500, 1_000)])
-async def test_jobs_that_become_due_one_at_a_time_reach_each_worker_in_turn(lab, concurrency, credit):
+@pytest.mark.parametrize(
+    ("concurrency", "credit"), [(4, 4), (4, 12), (10, 100), (64, 300), (500, 1_000)]
+)
+async def test_jobs_that_become_due_one_at_a_time_reach_each_worker_in_turn(
+    lab, concurrency, credit
+):
     async with lab.open() as rig:
         workers = [connect(rig, name, concurrency, credit) for name in "abc"]
         await rig.add(*(new_job(delay_ms=1_000 * number) for number in range(1, 10)))
@@ -28,7 +34,9 @@ async def test_jobs_that_become_due_one_at_a_time_reach_each_worker_in_turn(lab,
 @rule("1.3")
 @pytest.mark.parametrize("settings", [{}, {"max_active": 1}])
 @pytest.mark.parametrize("concurrency", [4, 500])
-async def test_promoted_job_that_a_worker_is_holding_reaches_the_other_worker(lab, settings, concurrency):
+async def test_promoted_job_that_a_worker_is_holding_reaches_the_other_worker(
+    lab, settings, concurrency
+):
     async with lab.open() as rig:
         await rig.send(configure(**settings))
         old = connect(rig, "old", concurrency, 2 * concurrency)
@@ -49,9 +57,12 @@ def claim_for(store, offered):
 @rule("1.3")
 @pytest.mark.parametrize("give_up", [fail, release])
 @pytest.mark.parametrize(
-    ("offered", "expected"), [("aaab", {"old": "b", "new": "a"}), ("ba", {"old": "b", "new": "a"}), ("a", {"old": "a"})]
+    ("offered", "expected"),
+    [("aaab", {"old": "b", "new": "a"}), ("ba", {"old": "b", "new": "a"}), ("a", {"old": "a"})],
 )
-def test_job_prefers_a_worker_that_has_not_given_it_up_but_does_not_wait(store, give_up, offered, expected):
+def test_job_prefers_a_worker_that_has_not_given_it_up_but_does_not_wait(
+    store, give_up, offered, expected
+):
     store.add_one(name="old")
     store.settle(give_up(store.start(worker_id="a")))
     store.clock.advance(60_000)

@@ -28,7 +28,9 @@ def find(store: StoreDriver, **criteria: Any) -> list[str]:
 def add_job_per_state(store: StoreDriver) -> dict[str, JobRef]:
     """Add one job in each state, named after that state."""
     names = ["completed", "failed", "cancelled", "active", "waiting", "delayed"]
-    added = store.add(*(new_job(name=name, delay_ms=60_000 if name == "delayed" else 0) for name in names))
+    added = store.add(
+        *(new_job(name=name, delay_ms=60_000 if name == "delayed" else 0) for name in names)
+    )
     first, second = store.claim(2)
     store.settle(complete(first), fail(second, non_retryable=True))
     store.cancel(added[2])
@@ -84,7 +86,9 @@ def test_due_job_is_stored_as_delayed_until_it_is_claimed(store: StoreDriver) ->
 @rule("1.1")
 def test_delayed_job_reports_its_due_time(store: StoreDriver) -> None:
     added = store.add_one(delay_ms=5_000)
-    assert store.job(added).wait == Wait(WaitReason.DELAY, since_at_ms=store.now_ms, until_at_ms=store.now_ms + 5_000)
+    assert store.job(added).wait == Wait(
+        WaitReason.DELAY, since_at_ms=store.now_ms, until_at_ms=store.now_ms + 5_000
+    )
 
 
 @rule("1.1")
@@ -96,7 +100,9 @@ def test_retrying_job_reports_when_its_last_attempt_ended(store: StoreDriver) ->
     store.settle_one(fail(running, retry_after_ms=700))
     since = store.now_ms
     store.clock.advance(100)
-    assert store.job(added).wait == Wait(WaitReason.DELAY, since_at_ms=since, until_at_ms=since + 700)
+    assert store.job(added).wait == Wait(
+        WaitReason.DELAY, since_at_ms=since, until_at_ms=since + 700
+    )
 
 
 @rule("1.1")
@@ -110,7 +116,9 @@ def test_released_job_reports_its_due_time(store: StoreDriver) -> None:
 
 @rule("1.1")
 def test_ready_job_reports_the_number_of_jobs_ahead(store: StoreDriver) -> None:
-    jobs = store.add(new_job(priority=1), new_job(), new_job(lifo=True), new_job(delay_ms=10), new_job("other"))
+    jobs = store.add(
+        new_job(priority=1), new_job(), new_job(lifo=True), new_job(delay_ms=10), new_job("other")
+    )
     since = store.now_ms
     store.clock.advance(5)
     assert store.job(jobs[0]).wait == Wait(WaitReason.NEXT, since_at_ms=since, jobs_ahead=2)
@@ -146,7 +154,8 @@ def test_wait_reason_is_included_only_on_request(store: StoreDriver) -> None:
 
 @rule("1.1")
 @pytest.mark.parametrize(
-    "state", [State.WAITING, State.DELAYED, State.ACTIVE, State.COMPLETED, State.FAILED, State.CANCELLED]
+    "state",
+    [State.WAITING, State.DELAYED, State.ACTIVE, State.COMPLETED, State.FAILED, State.CANCELLED],
 )
 def test_filter_by_state(store: StoreDriver, state: State) -> None:
     add_job_per_state(store)
@@ -156,7 +165,9 @@ def test_filter_by_state(store: StoreDriver, state: State) -> None:
 
 @rule("1.1")
 def test_filter_by_queue_name_labels_time_and_search(store: StoreDriver) -> None:
-    store.add(new_job("a", "one", labels={"x": "1", "y": "1"}), new_job("b", "two", labels={"x": "1"}))
+    store.add(
+        new_job("a", "one", labels={"x": "1", "y": "1"}), new_job("b", "two", labels={"x": "1"})
+    )
     store.clock.advance(10)
     three = store.add_one(queue="b", name="three", key="needle")
     at = store.now_ms
@@ -196,7 +207,9 @@ def test_only_authorized_queues_are_listed(store: StoreDriver) -> None:
 @rule("1.1")
 @pytest.mark.parametrize("oldest_first", [True, False])
 @pytest.mark.parametrize("queue", ["", "mail"])
-def test_pagination_has_no_gaps_or_duplicates(store: StoreDriver, queue: str, *, oldest_first: bool) -> None:
+def test_pagination_has_no_gaps_or_duplicates(
+    store: StoreDriver, queue: str, *, oldest_first: bool
+) -> None:
     added = store.add(*(new_job(name="odd" if n % 2 else "even") for n in range(25)))
     for delivery in store.claim(9):
         store.settle_one(complete(delivery))
@@ -220,7 +233,12 @@ def test_only_the_full_view_includes_payloads(store: StoreDriver) -> None:
     store.add_one(data=b"1", labels={"a": "b"}, headers={"h": "v"})
     basic, full = (store.query(ListJobs(JobFilter(), full=full)).jobs[0] for full in (False, True))
     assert (basic.data, basic.headers, basic.policy, basic.labels) == (b"", None, None, {"a": "b"})
-    assert (full.data, full.headers, full.policy, full.labels) == (b"1", {"h": "v"}, reported_policy(), {"a": "b"})
+    assert (full.data, full.headers, full.policy, full.labels) == (
+        b"1",
+        {"h": "v"},
+        reported_policy(),
+        {"a": "b"},
+    )
 
 
 @rule("1.1")
@@ -233,7 +251,9 @@ def test_store_does_not_handle_engine_queries(store: StoreDriver) -> None:
 
 @rule("1.1")
 def test_add_emits_added_and_queued_effects(store: StoreDriver) -> None:
-    store.add(new_job(), new_job(delay_ms=700), new_job("other"), new_job(key="k"), new_job(key="k"))
+    store.add(
+        new_job(), new_job(delay_ms=700), new_job("other"), new_job(key="k"), new_job(key="k")
+    )
     added = {effect for effect in store.effects if isinstance(effect, protocol.Added)}
     assert added == {protocol.Added("mail", 3, 1), protocol.Added("other", 1, 0)}
     queued = {
@@ -246,7 +266,9 @@ def test_add_emits_added_and_queued_effects(store: StoreDriver) -> None:
 
 @rule("1.1")
 def test_basic_and_full_views_share_core_fields(store: StoreDriver) -> None:
-    added = store.add_one(key="k", singleton=True, priority=4, policy=policy(max_attempts=2), expires_after_ms=9_000)
+    added = store.add_one(
+        key="k", singleton=True, priority=4, policy=policy(max_attempts=2), expires_after_ms=9_000
+    )
     for full in (False, True):
         job = store.query(GetJob(added, full=full)).job
         assert ref(job) == added
@@ -254,12 +276,17 @@ def test_basic_and_full_views_share_core_fields(store: StoreDriver) -> None:
         assert job.expires_at_ms == store.now_ms + 9_000
 
 
-def test_due_jobs_can_be_counted_as_waiting_up_to_a_limit(store: StoreDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_due_jobs_can_be_counted_as_waiting_up_to_a_limit(
+    store: StoreDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def counts() -> list[tuple[int, int]]:
         queues = store.query(ListQueues(count_due_as_waiting=True)).queues
         return [(queue.counts[State.WAITING], queue.counts[State.DELAYED]) for queue in queues]
 
-    store.add(*[new_job("large", delay_ms=10)] * 8, *(new_job("small", delay_ms=delay) for delay in (0, 11, 10)))
+    store.add(
+        *[new_job("large", delay_ms=10)] * 8,
+        *(new_job("small", delay_ms=delay) for delay in (0, 11, 10)),
+    )
     assert counts() == [(0, 8), (1, 2)]
     store.clock.advance(10)
     assert counts() == [(8, 0), (2, 1)]

@@ -64,7 +64,9 @@ def test_suspects_spread_over_workers_and_the_rest_is_rechecked_later(store):
 
 @rule("1.14")
 @pytest.mark.parametrize(("max_stalled", "expected"), [(99, 1), (100, 3)])
-def test_worker_with_the_highest_stall_limit_receives_suspects_together(store, max_stalled, expected):
+def test_worker_with_the_highest_stall_limit_receives_suspects_together(
+    store, max_stalled, expected
+):
     stall_together(store, 3)
     batch = store.store.begin(store.now_ms)
     started = batch.claim(QUEUE, [Slot("runner", leases=LeaseOptions(max_stalled=max_stalled))] * 4)
@@ -85,10 +87,14 @@ def test_jobs_that_reach_the_front_after_suspects_were_skipped_still_start(store
 
 
 async def run_fleet(rig, poison, count):
-    """Replace each of two workers whenever it dies of a poison job, until no job is left. Healthy jobs take longer."""
+    """Replace each of two workers whenever it dies of a poison job, until no job is left. Healthy
+    jobs take longer.
+    """
     workers, seen = [], set()
     for generation in range(2_000):
-        if not any(jobs for (_, state), jobs in rig.store.counts().items() if state < State.COMPLETED):
+        if not any(
+            jobs for (_, state), jobs in rig.store.counts().items() if state < State.COMPLETED
+        ):
             return
         while len(workers) < count:
             workers.append(await rig.working(10, f"worker-{generation}-{len(workers)}"))
@@ -119,7 +125,9 @@ async def suspect_on_its_last_start(rig, worker):
     """Queue a job that has stalled three times, while the worker is running another one."""
     await rig.add_one(name="running", policy=policy(lease_ms=3_600_000))
     suspect = await rig.add_one(name="suspect", delay_ms=1, policy=policy(lease_ms=3_600_000))
-    rig.store.database.execute(f"UPDATE jobs SET stalled = 3, starts = 3 WHERE id = {suspect.number}")
+    rig.store.database.execute(
+        f"UPDATE jobs SET stalled = 3, starts = 3 WHERE id = {suspect.number}"
+    )
     await rig.engine.advance(1)
     await rig.add_one(name="later")
     assert names(worker) == ["running"]
@@ -156,8 +164,12 @@ async def test_long_jobs_do_not_keep_a_worker_reserved(lab):
 async def test_last_start_takes_the_next_free_slot_if_the_reserved_worker_stays_full(lab):
     async with lab.open() as rig:
         long = policy(lease_ms=3_600_000)
-        suspect, *_ = await rig.add(new_job(name="suspect", policy=long), *[new_job(policy=long)] * 3)
-        rig.store.database.execute(f"UPDATE jobs SET stalled = 3, starts = 3 WHERE id = {suspect.number}")
+        suspect, *_ = await rig.add(
+            new_job(name="suspect", policy=long), *[new_job(policy=long)] * 3
+        )
+        rig.store.database.execute(
+            f"UPDATE jobs SET stalled = 3, starts = 3 WHERE id = {suspect.number}"
+        )
         worker = await rig.working(credit=1)
         await rig.engine.advance(RESERVE_MS)
         worker.credit(1)
@@ -182,7 +194,9 @@ async def test_backlog_under_a_rate_limit_does_not_starve_a_last_start(lab):
     async with lab.open() as rig:
         await rig.send(configure(rate_limit=RateLimit(1, 5_000)))
         suspect, *_ = await rig.add(new_job(name="suspect"), *[new_job()] * 3)
-        rig.store.database.execute(f"UPDATE jobs SET stalled = 3, starts = 3 WHERE id = {suspect.number}")
+        rig.store.database.execute(
+            f"UPDATE jobs SET stalled = 3, starts = 3 WHERE id = {suspect.number}"
+        )
         worker = await rig.working()
         await rig.settle(complete(worker.deliveries[0]))
         await rig.engine.advance(5_000)

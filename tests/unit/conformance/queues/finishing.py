@@ -15,6 +15,10 @@ def end(store: StoreDriver, state: State, **fields: Any) -> JobRef:
         store.cancel(added)
     else:
         running = store.start(fields.get("queue", "mail"))
-        store.settle_one(complete(running, b"1") if state is State.COMPLETED else fail(running, non_retryable=True))
+        store.settle_one(
+            complete(running, b"1")
+            if state is State.COMPLETED
+            else fail(running, non_retryable=True)
+        )
     assert store.state(added) is state
     return added

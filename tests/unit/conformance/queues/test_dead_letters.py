@@ -1,4 +1,6 @@
-"""A queue with dead-letter settings adds one follow-up job for each permanent failure (rule 1.16)."""
+"""A queue with dead-letter settings adds one follow-up job for each permanent failure (rule
+1.16).
+"""
 
 from itertools import pairwise
 
@@ -29,13 +31,19 @@ def configure(store, queue=QUEUE, **settings):
         ("attempts_exhausted", {"max_attempts": 1}, lambda store, job: store.settle(fail(job))),
         ("non_retryable", {}, lambda store, job: store.settle(fail(job, non_retryable=True))),
         ("stalled", {"max_stalled": 0}, lambda store, job: store.stall(job)),
-        ("max_starts", {"max_attempts": 1, "max_starts": 1}, lambda store, job: store.settle(release(job))),
+        (
+            "max_starts",
+            {"max_attempts": 1, "max_starts": 1},
+            lambda store, job: store.settle(release(job)),
+        ),
     ],
 )
 def test_each_kind_of_failure_adds_a_follow_up_job(store, reason, options, end):
     configure(store, dead_letter_queue="dead", dead_letter_job="report")
     store.reopen()
-    job = store.add_one(data=b'{"id":1}', headers={"tenant": "a"}, labels={"k": "v"}, policy=policy(**options))
+    job = store.add_one(
+        data=b'{"id":1}', headers={"tenant": "a"}, labels={"k": "v"}, policy=policy(**options)
+    )
     end(store, store.start())
     store.reopen()
     [follow_up] = store.claim(5, "dead")
@@ -57,7 +65,9 @@ def test_other_outcomes_and_replayed_settlements_add_nothing(store):
     done, retried, failed = store.claim(3)
     store.cancel(store.add_one())
     for _ in range(2):
-        store.settle(complete(done), fail(retried), fail(failed, ErrorInfo("E", "m"), non_retryable=True))
+        store.settle(
+            complete(done), fail(retried), fail(failed, ErrorInfo("E", "m"), non_retryable=True)
+        )
     assert [(job.name, job.data) for job in store.claim(5, "dead")] == [(new_job().name, b"2")]
 
 
@@ -90,7 +100,8 @@ def fail_next(store, queue=QUEUE):
 
 def letters(store, queue="dead"):
     return [
-        JobRef(job.number, job.created_ms) for job in store.query(ListJobs(JobFilter(queue), oldest_first=True)).jobs
+        JobRef(job.number, job.created_ms)
+        for job in store.query(ListJobs(JobFilter(queue), oldest_first=True)).jobs
     ]
 
 
@@ -101,7 +112,9 @@ def test_job_that_copies_the_headers_of_a_follow_up_job_gets_its_own(store):
     fail_next(store)
     copy = store.add_one(headers=store.start("dead").headers)
     fail_next(store)
-    assert store.start("dead").headers["anvilmq-failed-id"] == ids.encode(copy.created_ms, copy.number)
+    assert store.start("dead").headers["anvilmq-failed-id"] == ids.encode(
+        copy.created_ms, copy.number
+    )
 
 
 @rule("1.16")
@@ -126,7 +139,9 @@ def test_expired_job_has_a_follow_up_job_only_on_request(store, enabled):
     store.cancel(store.add_one())
     store.clock.advance(5)
     store.reap(expired=[job])
-    assert [job.headers["anvilmq-failed-reason"] for job in store.claim(5, "dead")] == ["expired"] * enabled
+    assert [job.headers["anvilmq-failed-reason"] for job in store.claim(5, "dead")] == [
+        "expired"
+    ] * enabled
 
 
 OPTIONS = {

@@ -21,11 +21,15 @@ async def demand(rig):
 async def test_runnable_is_what_a_new_worker_receives(open_store, seed):
     rng = random.Random(seed)
     async with Rig(open_store()) as rig:
-        await rig.send(configure(group_concurrency=rng.choice([1, 3]), max_active=rng.choice([0, 0, 6])))
+        await rig.send(
+            configure(group_concurrency=rng.choice([1, 3]), max_active=rng.choice([0, 0, 6]))
+        )
         for _ in range(50):
             group = rng.choice(["", "", "plain", "wide", "paused", "limited"])
             priority = 0 if group else rng.randrange(3)
-            await rig.add_one(group_id=group, priority=priority, delay_ms=rng.choice([0, 0, 0, 500, 60_000]))
+            await rig.add_one(
+                group_id=group, priority=priority, delay_ms=rng.choice([0, 0, 0, 500, 60_000])
+            )
         await rig.send(groups.UpdateGroup(QUEUE, "wide", concurrency=5))
         await rig.send(groups.UpdateGroup(QUEUE, "limited", rate_limit=RateLimit(2, 60_000)))
         await rig.send(groups.PauseGroup(QUEUE, "paused"))

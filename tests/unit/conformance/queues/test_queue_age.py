@@ -6,7 +6,9 @@ from tests.support.store_driver import StoreDriver
 
 def since(store: StoreDriver) -> dict[str, int]:
     """Return when each queue's oldest job started waiting, relative to START_MS."""
-    return {queue: at - START_MS for queue, at in store.store.waiting_since_ms(store.now_ms).items()}
+    return {
+        queue: at - START_MS for queue, at in store.store.waiting_since_ms(store.now_ms).items()
+    }
 
 
 def test_oldest_job_is_found_across_priorities(store: StoreDriver) -> None:

@@ -12,7 +12,18 @@ from anvilmq_broker.domain.messages.maintenance import FollowClock
 from anvilmq_broker.domain.messages.queues import LimitQueue, UpdateQueue
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import WaitReason
-from tests.support.bundles import QUEUE, complete, configure, fail, identity, new_job, policy, ref, release, slots
+from tests.support.bundles import (
+    QUEUE,
+    complete,
+    configure,
+    fail,
+    identity,
+    new_job,
+    policy,
+    ref,
+    release,
+    slots,
+)
 from tests.support.rules import rule
 from tests.support.trees import flat, node
 
@@ -85,7 +96,13 @@ async def test_rate_limit_applies_across_workers_while_delayed_jobs_fall_due(lab
         added = await rig.add(*jobs(4), new_job(name="delayed", delay_ms=100))
         start_ms = rig.clock.wall_ms()
         await rig.engine.advance(2_000)
-        assert [(await rig.job(job)).started_at_ms - start_ms for job in added] == [0, 0, 500, 1_000, 1_500]
+        assert [(await rig.job(job)).started_at_ms - start_ms for job in added] == [
+            0,
+            0,
+            500,
+            1_000,
+            1_500,
+        ]
         assert [(job.attempt, job.starts) for job in delivered(*workers)] == [(1, 1)] * 5
 
 
@@ -99,7 +116,9 @@ async def test_job_released_for_a_rate_limit_keeps_its_place_and_attempt(lab):
         await rig.engine.advance(1_999)
         assert len(worker.deliveries) == 1
         await rig.engine.advance(1)
-        assert [(job.name, job.attempt) for job in worker.deliveries[1:]] == [(name, 1) for name in "0123"]
+        assert [(job.name, job.attempt) for job in worker.deliveries[1:]] == [
+            (name, 1) for name in "0123"
+        ]
 
 
 @rule("1.11")
@@ -109,7 +128,9 @@ async def test_pause_holds_new_due_and_parent_jobs_across_a_restart(lab):
         await rig.send(AddFlows([flat(node("parent", node("child")))]))
         await rig.send(PAUSE)
         await rig.send(Settle([complete(worker.deliveries[0])]))
-        await rig.add(new_job(name="new"), new_job(name="keyed", key="k"), new_job(name="due", delay_ms=10))
+        await rig.add(
+            new_job(name="new"), new_job(name="keyed", key="k"), new_job(name="due", delay_ms=10)
+        )
         await rig.send(AddFlows([flat(node("leaf"))]))
         await rig.engine.advance(1_000)
         assert len(worker.deliveries) == 1
@@ -153,7 +174,9 @@ RESTRICTIONS = pytest.mark.parametrize(
 
 
 @RESTRICTIONS
-async def test_restricted_queue_is_not_polled_and_does_not_block_other_queues(lab, monkeypatch, restriction, reason):
+async def test_restricted_queue_is_not_polled_and_does_not_block_other_queues(
+    lab, monkeypatch, restriction, reason
+):
     async with lab.open() as rig:
         *_, last = await rig.add(*jobs(3, policy=policy(lease_ms=HOUR)))
         await rig.send(restriction)
@@ -176,7 +199,10 @@ def test_restriction_survives_a_restart(store, restriction, reason):
     store.claim(3)
     store.reopen()
     assert store.claim(3) == []
-    assert (store.job(last).wait.reason, store.job(delayed).wait.reason) == (reason, WaitReason.DELAY)
+    assert (store.job(last).wait.reason, store.job(delayed).wait.reason) == (
+        reason,
+        WaitReason.DELAY,
+    )
 
 
 def test_pause_applies_to_later_commands_in_its_batch(store):
@@ -201,7 +227,9 @@ def test_rolled_back_claim_spends_no_tokens(store):
     assert len(store.claim(5)) == 2
 
 
-@pytest.mark.parametrize("limit", [configure(rate_limit=RateLimit(1, 5_000)), LimitQueue(QUEUE, 5_000)])
+@pytest.mark.parametrize(
+    "limit", [configure(rate_limit=RateLimit(1, 5_000)), LimitQueue(QUEUE, 5_000)]
+)
 def test_setting_the_clock_back_does_not_extend_a_rate_limit(store, limit):
     store.add(*jobs(2))
     store.send(limit)

@@ -24,7 +24,16 @@ from tests.support.trees import add_flow, flat, node
 DAY = 86_400_000
 OWNER = Owner("Queue", "shop", "mail", "uid-1", 2)
 SETTINGS = QueueSettings(
-    7, RateLimit(MAX_STARTS, MAX_WINDOW_MS), 3, RateLimit(4, 5), 2, 6, policy(backoff=NO_BACKOFF), 2**53 - 1, 8, 9
+    7,
+    RateLimit(MAX_STARTS, MAX_WINDOW_MS),
+    3,
+    RateLimit(4, 5),
+    2,
+    6,
+    policy(backoff=NO_BACKOFF),
+    2**53 - 1,
+    8,
+    9,
 )
 
 
@@ -45,10 +54,19 @@ def test_every_setting_survives_a_restart(store):
 def test_defaults_apply_to_new_jobs_that_do_not_override_them(store):
     earlier = store.add_one()
     store.send(configure(defaults=policy(max_attempts=7)))
-    added = store.add(new_job(), new_job(policy=policy(max_attempts=2)), new_job(group_id="g"), new_job("other"))
+    added = store.add(
+        new_job(), new_job(policy=policy(max_attempts=2)), new_job(group_id="g"), new_job("other")
+    )
     child = add_flow(store, node("parent", node("child")))["child"]
     store.send(ResetQueue(QUEUE))
-    assert [store.job(job).policy.max_attempts for job in (earlier, *added, child)] == [3, 7, 2, 7, 3, 7]
+    assert [store.job(job).policy.max_attempts for job in (earlier, *added, child)] == [
+        3,
+        7,
+        2,
+        7,
+        3,
+        7,
+    ]
 
 
 @rule("1.12")
@@ -63,7 +81,11 @@ def test_jobs_report_and_follow_the_current_retention(store):
     assert store.prune_all() == 0
 
     store.send(configure(defaults=policy(retain_completed_ms=0)))
-    assert [store.job(job).policy.retain_completed_ms for job in (plain, later, own)] == [0, 0, 5 * DAY]
+    assert [store.job(job).policy.retain_completed_ms for job in (plain, later, own)] == [
+        0,
+        0,
+        5 * DAY,
+    ]
     assert store.prune_all() == 2
     assert store.exists(own)
 
@@ -94,8 +116,14 @@ def test_lower_size_limit_rejects_jobs_and_flows(store, max_jobs):
 def test_update_with_an_old_revision_is_rejected(store):
     store.add_one()
     revision = controls(store).revision
-    assert store.send(replace(configure(max_active=1), if_revision=revision)).outcome == UpsertOutcome.UPDATED
-    assert store.send(replace(configure(max_active=2), if_revision=revision)).reason == "REVISION_MISMATCH"
+    assert (
+        store.send(replace(configure(max_active=1), if_revision=revision)).outcome
+        == UpsertOutcome.UPDATED
+    )
+    assert (
+        store.send(replace(configure(max_active=2), if_revision=revision)).reason
+        == "REVISION_MISMATCH"
+    )
 
 
 @rule("6.7")
@@ -117,8 +145,16 @@ def test_lists_are_paged_and_limited_to_authorized_queues(store):
         store.send(ApplyQueue(name, SETTINGS, owner=replace(OWNER, name=name)))
     first = store.query(ListQueues(limit=2, allowed=["b*"]))
     last = store.query(ListQueues(limit=2, allowed=["b*"], after=first.next))
-    assert ([queue.name for queue in first.queues + last.queues], last.next) == (["b1", "b2", "b3"], "")
+    assert ([queue.name for queue in first.queues + last.queues], last.next) == (
+        ["b1", "b2", "b3"],
+        "",
+    )
 
     first = store.query(ListDefinitions(limit=3))
     last = store.query(ListDefinitions(limit=3, after=first.next))
-    assert [definition.name for definition in first.definitions + last.definitions] == ["a", "b1", "b2", "b3"]
+    assert [definition.name for definition in first.definitions + last.definitions] == [
+        "a",
+        "b1",
+        "b2",
+        "b3",
+    ]

@@ -21,7 +21,9 @@ MAX_COMPLETED = 10_000
 @pytest.mark.parametrize(
     ("state", "age"), [(State.COMPLETED, DAY), (State.FAILED, 7 * DAY), (State.CANCELLED, 7 * DAY)]
 )
-def test_retention_age_depends_on_the_terminal_state(store: StoreDriver, state: State, age: int) -> None:
+def test_retention_age_depends_on_the_terminal_state(
+    store: StoreDriver, state: State, age: int
+) -> None:
     added = end(store, state)
     store.clock.advance(age - 1)
     assert store.prune_all() == 0
@@ -46,7 +48,9 @@ def test_age_is_measured_from_the_finish_time(store: StoreDriver) -> None:
 
 @rule("1.12")
 def test_unfinished_jobs_are_never_pruned(store: StoreDriver) -> None:
-    store.add(new_job(delay_ms=1), new_job(name="waits"), new_job("other", delay_ms=400 * DAY), new_job())
+    store.add(
+        new_job(delay_ms=1), new_job(name="waits"), new_job("other", delay_ms=400 * DAY), new_job()
+    )
     store.start()
     store.clock.advance(365 * DAY)
     assert store.prune_all() == 0
@@ -99,7 +103,9 @@ def test_job_retention_overrides_the_queue_for_that_job(store: StoreDriver) -> N
 
 @rule("1.12")
 @pytest.mark.parametrize("state", [State.FAILED, State.CANCELLED])
-def test_failure_retention_does_not_apply_to_completed_jobs(store: StoreDriver, state: State) -> None:
+def test_failure_retention_does_not_apply_to_completed_jobs(
+    store: StoreDriver, state: State
+) -> None:
     own = policy(retain_failed_ms=1_000)
     failed = end(store, state, policy=own)
     completed = end(store, State.COMPLETED, policy=own)

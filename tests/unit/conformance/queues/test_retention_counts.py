@@ -1,4 +1,6 @@
-"""Jobs and workers can limit how many finished jobs are kept, or keep them indefinitely (rule 1.18)."""
+"""Jobs and workers can limit how many finished jobs are kept, or keep them indefinitely (rule
+1.18).
+"""
 
 import asyncio
 
@@ -11,7 +13,9 @@ from tests.unit.gateway.samples import node, spec
 
 
 @rule("1.18")
-@pytest.mark.parametrize(("outcome", "option"), [("COMPLETE", "keep_completed"), ("FAIL", "keep_failed")])
+@pytest.mark.parametrize(
+    ("outcome", "option"), [("COMPLETE", "keep_completed"), ("FAIL", "keep_failed")]
+)
 async def test_count_keeps_the_newest_jobs_that_have_a_count(api, outcome, option):
     uncounted = await api.run(outcome)
     counted = [await api.run(outcome, policy={option: 2}) for _ in range(4)]
@@ -46,8 +50,14 @@ async def test_worker_retention_applies_to_jobs_that_have_none(api):
     plain = await api.add(3)
     failed = await api.add()
     for delivery in await api.claim(5):
-        item = {"job_id": delivery.job_id, "lease_token": delivery.lease_token, "non_retryable": True}
-        item["outcome"] = "SETTLE_OUTCOME_FAIL" if delivery.job_id in failed else "SETTLE_OUTCOME_COMPLETE"
+        item = {
+            "job_id": delivery.job_id,
+            "lease_token": delivery.lease_token,
+            "non_retryable": True,
+        }
+        item["outcome"] = (
+            "SETTLE_OUTCOME_FAIL" if delivery.job_id in failed else "SETTLE_OUTCOME_COMPLETE"
+        )
         policy = {"keep_completed": 1, "retain_completed_ms": -1, "keep_failed": 0}
         await api.call("SettleJobs", settlements=[item], retention=policy)
     assert [job.job_id for job in await api.stored()] == [*own, plain[-1]]
@@ -91,7 +101,9 @@ async def test_replayed_event_has_the_result_or_says_that_it_is_gone(api):
 @pytest.mark.parametrize("retain_ms", [-1, 3_600_000])
 @pytest.mark.parametrize(("outcome", "state"), [("COMPLETE", "completed"), ("FAIL", "failed")])
 @pytest.mark.parametrize("count", [0, 1])
-async def test_own_retention_time_overrides_the_count_of_the_queue(api, outcome, state, retain_ms, count):
+async def test_own_retention_time_overrides_the_count_of_the_queue(
+    api, outcome, state, retain_ms, count
+):
     await api.call("UpdateQueue", queue="q", config={"defaults": {f"keep_{state}": count}})
     kept = await api.run(outcome, policy={f"retain_{state}_ms": retain_ms})
     others = [await api.run(outcome) for _ in range(3)]

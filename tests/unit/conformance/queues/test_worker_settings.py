@@ -26,7 +26,9 @@ async def take(work):
 @rule("4.2")
 async def test_strict_limit_is_never_exceeded_in_any_window(api):
     limit = {"max": 10, "window_ms": 1_000, "strict": True}
-    assert (await api.call("UpdateQueue", queue="q", config={"rate_limit": limit})).queue.config.rate_limit.strict
+    assert (
+        await api.call("UpdateQueue", queue="q", config={"rate_limit": limit})
+    ).queue.config.rate_limit.strict
     await api.add(200)
     rng, starts, began = random.Random(1), [], api.clock.wall_ms()
     for step in range(150):
@@ -34,13 +36,19 @@ async def test_strict_limit_is_never_exceeded_in_any_window(api):
         await api.engine.advance(rng.choice([1, 3, 9, 40, 150]))
         if step % 40 == 0:
             await api.restart()
-    assert all(later - earlier >= 1_000 for earlier, later in zip(starts, starts[10:], strict=False))
+    assert all(
+        later - earlier >= 1_000 for earlier, later in zip(starts, starts[10:], strict=False)
+    )
     assert len(starts) >= 10 * ((api.clock.wall_ms() - began) // 1_150)
 
 
 @rule("4.2")
 async def test_strict_limit_reports_when_it_ends_and_follows_the_clock(api):
-    await api.call("UpdateQueue", queue="q", config={"rate_limit": {"max": 2, "window_ms": 5_000, "strict": True}})
+    await api.call(
+        "UpdateQueue",
+        queue="q",
+        config={"rate_limit": {"max": 2, "window_ms": 5_000, "strict": True}},
+    )
     *_, last = await api.add(3)
     assert len(await api.claim(3)) == 2
     wait = (await api.job(last)).wait
@@ -85,7 +93,11 @@ async def test_strict_limit_delivers_only_to_free_slots(api):
     async with worker(api) as work:
         work.wire.send(Frame(credits=[pb.Credit(pool=1, jobs=9, prefetch=7)]))
         await run_until_idle()
-        await api.call("UpdateQueue", queue="q", config={"rate_limit": {"max": 8, "window_ms": 5_000, "strict": True}})
+        await api.call(
+            "UpdateQueue",
+            queue="q",
+            config={"rate_limit": {"max": 8, "window_ms": 5_000, "strict": True}},
+        )
         await api.add(8)
         assert len((await work.wire.receive()).deliveries) == 2
         work.wire.send(Frame(credits=[pb.Credit(pool=1, jobs=0, prefetch=6)]))
@@ -99,7 +111,9 @@ async def test_groups_reject_a_strict_limit(api):
     limit = {"max": 2, "window_ms": 5_000, "strict": True}
     error = await api.rejection("UpdateQueue", queue="q", config={"group_rate_limit": limit})
     assert error.field == "config.group_rate_limit.strict"
-    assert (await api.rejection("UpdateGroup", queue="q", group_id="g", rate_limit=limit)).field == "rate_limit.strict"
+    assert (
+        await api.rejection("UpdateGroup", queue="q", group_id="g", rate_limit=limit)
+    ).field == "rate_limit.strict"
 
 
 @rule("4.3")
@@ -111,14 +125,18 @@ async def test_worker_limit_covers_the_queue_until_its_last_session_ends(api):
         await api.add(9)
         assert len((await work.wire.receive()).deliveries) == 2
         assert await api.claim() == []
-        assert (await api.call("GetQueue", queue="q")).queue.rate_limited_until_at_ms == api.clock.wall_ms() + 10_000
+        assert (
+            await api.call("GetQueue", queue="q")
+        ).queue.rate_limited_until_at_ms == api.clock.wall_ms() + 10_000
     await api.restart()
     async with worker(api, "restarted", rate_limit=limit):
         assert await api.claim() == []
         await api.call("RateLimitFor", queue="q", reset_worker_limits=True)
         assert len(await api.claim(9)) == 2
         waiting = asyncio.ensure_future(
-            api.call("ClaimJobs", worker={"worker_id": "other"}, queues=["q"], max_jobs=9, wait_ms=5_000)
+            api.call(
+                "ClaimJobs", worker={"worker_id": "other"}, queues=["q"], max_jobs=9, wait_ms=5_000
+            )
         )
         await run_until_idle()
     assert len((await waiting).deliveries) == 5
@@ -150,7 +168,13 @@ async def test_resumed_lease_gets_the_worker_duration_after_a_restart(api):
 
 
 async def test_claim_can_set_the_lease(api):
-    claim = {"worker": {"worker_id": "w"}, "queues": ["q"], "max_jobs": 1, "lease_ms": 5_000, "wait_ms": 1_000}
+    claim = {
+        "worker": {"worker_id": "w"},
+        "queues": ["q"],
+        "max_jobs": 1,
+        "lease_ms": 5_000,
+        "wait_ms": 1_000,
+    }
     waiting = asyncio.ensure_future(api.call("ClaimJobs", **claim))
     await run_until_idle()
     await api.add(2)
@@ -176,8 +200,12 @@ async def test_one_worker_is_notified_of_each_failure_that_no_worker_reported(ap
         worker(api, "b", report_failures=True) as second,
         worker(api, "c") as silent,
     ):
-        await api.start_jobs(data=b'"stalls"', policy={"lease_ms": 1_000, "max_stalled": 0, "keep_failed": 0})
-        await api.start_jobs(data=b'"slow"', policy={"attempt_timeout_ms": 1_000, "max_attempts": 1})
+        await api.start_jobs(
+            data=b'"stalls"', policy={"lease_ms": 1_000, "max_stalled": 0, "keep_failed": 0}
+        )
+        await api.start_jobs(
+            data=b'"slow"', policy={"attempt_timeout_ms": 1_000, "max_attempts": 1}
+        )
         await api.call("AddFlow", root=node(node(on_failure=2), job=spec(data=b'"parent"')))
         await api.settle(*await api.claim(), "FAIL", non_retryable=True)
         (requeued,) = await api.start_jobs(policy={"lease_ms": 1_000})
@@ -199,4 +227,6 @@ async def test_failure_waits_for_a_worker_to_connect(api):
     await api.call("RetryJob", job_id=retried.job_id)
     for expected in ([failed.job_id], []):
         async with worker(api, report_failures=True) as work:
-            assert [job.job_id for frame in await received(work) for job in frame.failures] == expected
+            assert [
+                job.job_id for frame in await received(work) for job in frame.failures
+            ] == expected

@@ -60,7 +60,9 @@ def test_failures_are_counted_apart_from_those_of_other_runs(schedules, store):
     store.settle(fail(store.start()), fail(store.start()), complete(store.start()))
     health = schedules.get().health
     assert health.failures is None
-    assert health.backfill_failures == FailedRuns(2, ids.encode(runs[1].created_ms, runs[1].number), store.now_ms)
+    assert health.backfill_failures == FailedRuns(
+        2, ids.encode(runs[1].created_ms, runs[1].number), store.now_ms
+    )
 
 
 @rule("6.11")
@@ -79,7 +81,10 @@ def test_flow_gets_the_local_date_of_the_tick_and_is_not_replaced(store):
     templates.upsert(store, templates.spec())
     target = FlowTarget("nightly", '{"day":"$(run.date)"}')
     spec = SchedulerSpec(
-        cron="30 0 * * *", time_zone="Europe/Berlin", flow=target, concurrency_policy=Concurrency.REPLACE
+        cron="30 0 * * *",
+        time_zone="Europe/Berlin",
+        flow=target,
+        concurrency_policy=Concurrency.REPLACE,
     )
     store.send(UpsertScheduler("hourly", spec))
     tick = round(datetime(2025, 3, 30, 22, 30, tzinfo=UTC).timestamp() * 1_000)

@@ -13,7 +13,12 @@ from anvilmq_broker.domain.messages.repairs import (
     RepairScheduler,
     RepairState,
 )
-from anvilmq_broker.domain.messages.schedulers import DeleteScheduler, FlowTarget, SuspendScheduler, TriggerScheduler
+from anvilmq_broker.domain.messages.schedulers import (
+    DeleteScheduler,
+    FlowTarget,
+    SuspendScheduler,
+    TriggerScheduler,
+)
 from anvilmq_broker.domain.messages.tick_history import ListTicks, Outcome, TickSource
 from anvilmq_broker.domain.state import CatchUp, Concurrency, State
 from anvilmq_broker.engine import scheduler_metrics
@@ -86,7 +91,9 @@ def test_failed_ticks_run_once_in_order_across_a_restart(schedules, store):
     schedules.after(SECOND)
     assert progress(schedules) == (RepairState.COMPLETED, 3, 0, 0)
     history = store.query(ListTicks("s")).ticks
-    assert {(tick.outcome, tick.source) for tick in history} == {(Outcome.COMPLETED, TickSource.REPAIR)}
+    assert {(tick.outcome, tick.source) for tick in history} == {
+        (Outcome.COMPLETED, TickSource.REPAIR)
+    }
     assert repair(schedules).selected == 0
     assert schedules.get().run_count == 3
 
@@ -178,7 +185,9 @@ def test_repair_and_regular_ticks_take_turns(schedules, store, concurrency):
     schedules.after(SECOND)
     first = store.start()
     schedules.after(2 * HOUR, HOUR)
-    schedules.define(job=ONE_TRY, every_ms=HOUR, concurrency_policy=concurrency, starting_deadline_ms=1)
+    schedules.define(
+        job=ONE_TRY, every_ms=HOUR, concurrency_policy=concurrency, starting_deadline_ms=1
+    )
     assert store.claim(10) == []
     store.settle(complete(first))
     assert [work(schedules), work(schedules)] == [ticks[1] + 2 * HOUR, ticks[1]]
@@ -228,9 +237,15 @@ def test_most_ticks_can_be_marked_and_one_more_marks_nothing(schedules, store):
     schedules.down(10_001 * SECOND + 500)
     before = store.rows()
     rejection = repair(schedules, include=(Inclusion.MISSED,))
-    assert rejection.message == "the range has more than 10000 ticks to repair; repair a shorter range at a time"
+    assert (
+        rejection.message
+        == "the range has more than 10000 ticks to repair; repair a shorter range at a time"
+    )
     assert store.rows() == before
-    assert repair(schedules, include=(Inclusion.MISSED,), to_ms=START_MS + 10_001 * SECOND).selected == 10_000
+    assert (
+        repair(schedules, include=(Inclusion.MISSED,), to_ms=START_MS + 10_001 * SECOND).selected
+        == 10_000
+    )
 
 
 def test_tick_that_is_still_due_is_not_repaired_after_a_failed_backfill(schedules, store):
@@ -315,7 +330,10 @@ def test_repair_waits_for_a_backfill_under_forbid(schedules, store):
 
 async def fail_one_hour(api, *steps):
     job = {"queue": "q", "name": "charge", "policy": {"max_attempts": 1}}
-    await api.call("UpsertScheduler", scheduler={"name": "s", "spec": {"schedule": {"cron": "@manual"}, "job": job}})
+    await api.call(
+        "UpsertScheduler",
+        scheduler={"name": "s", "spec": {"schedule": {"cron": "@manual"}, "job": job}},
+    )
     await api.call("TriggerScheduler", name="s", tick_at_ms=START_MS - HOUR)
     [delivery] = await api.claim(1, "q")
     if steps:
@@ -390,7 +408,9 @@ def test_repair_of_a_failed_backfill_of_the_newest_tick_ends_the_failures(schedu
 
 
 def run_a_day_at_two_times(schedules, settle, *, cron="0 4 * * *"):
-    """Fail a run at 02:00, move the schedule to 04:00, settle that run too, and return both ticks."""
+    """Fail a run at 02:00, move the schedule to 04:00, settle that run too, and return both
+    ticks.
+    """
     first_ms = schedules.define(job=ONE_TRY, cron="0 2 * * *").next_tick_at_ms
     schedules.after(first_ms - schedules.store.now_ms, DAY)
     schedules.store.settle(fail(schedules.store.start()))
@@ -427,7 +447,9 @@ def test_schedule_with_two_ticks_per_day_repairs_each_of_them(schedules):
     assert repair(schedules).selected == 1
 
 
-def test_plan_lists_the_ticks_between_a_backup_and_its_restore_but_never_runs_them(schedules, store):
+def test_plan_lists_the_ticks_between_a_backup_and_its_restore_but_never_runs_them(
+    schedules, store
+):
     first_ms = schedules.define(every_ms=HOUR).next_tick_at_ms
     store.clock.advance(3 * HOUR)
     opening = store.reopen()

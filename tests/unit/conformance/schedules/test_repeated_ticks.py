@@ -5,7 +5,11 @@ import pytest
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, RedriveJob
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.jobs import DeleteJob, JobFilter, ListJobs
-from anvilmq_broker.domain.messages.schedulers import DeleteScheduler, GetScheduler, TriggerScheduler
+from anvilmq_broker.domain.messages.schedulers import (
+    DeleteScheduler,
+    GetScheduler,
+    TriggerScheduler,
+)
 from anvilmq_broker.domain.messages.templates import RunTemplate
 from anvilmq_broker.domain.messages.tick_history import ListTicks
 from anvilmq_broker.domain.state import State

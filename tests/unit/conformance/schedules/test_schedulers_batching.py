@@ -36,7 +36,9 @@ def test_large_flows_catch_up_one_at_a_time_without_delaying_other_schedulers(sc
     assert (schedules.get("flows").run_count, schedules.get("small").run_count) == (1, 1)
     schedules.fire()
     assert (schedules.get("flows").run_count, schedules.get("flows").missed_count) == (10, 5)
-    assert sorted(set(schedules.ticks("flows"))) == [first + index * SECOND for index in range(5, 15)]
+    assert sorted(set(schedules.ticks("flows"))) == [
+        first + index * SECOND for index in range(5, 15)
+    ]
 
 
 def test_many_schedulers_catch_up_over_several_transactions(schedules):
@@ -45,7 +47,9 @@ def test_many_schedulers_catch_up_over_several_transactions(schedules):
     fire_once_after_downtime(schedules)
     assert [schedules.get(name).run_count for name in "abcd"] == [10, 10, 0, 0]
     schedules.fire()
-    assert {(schedules.get(name).run_count, schedules.get(name).missed_count) for name in "abcd"} == {(10, 5)}
+    assert {
+        (schedules.get(name).run_count, schedules.get(name).missed_count) for name in "abcd"
+    } == {(10, 5)}
 
 
 @rule("6.6")

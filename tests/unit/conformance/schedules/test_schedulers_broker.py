@@ -55,7 +55,8 @@ async def test_idle_broker_fires_each_tick_exactly_on_time(lab: Lab) -> None:
             for delivery in worker.deliveries
         ]
         assert sorted(ticks) == sorted(
-            [("s", n * 1_000, n * 1_000) for n in range(1, 8)] + [("odd", n * 800, n * 800) for n in range(1, 9)]
+            [("s", n * 1_000, n * 1_000) for n in range(1, 8)]
+            + [("odd", n * 800, n * 800) for n in range(1, 9)]
         )
 
 
@@ -96,7 +97,8 @@ async def test_schedulers_catch_up_and_continue_after_a_restart(lab: Lab) -> Non
     async with lab.open() as rig:
         await rig.engine.settle()
         created = {
-            name: [run.tick_at_ms - START_MS for run in await runs(rig, name)] for name in ("latest", "all", "none")
+            name: [run.tick_at_ms - START_MS for run in await runs(rig, name)]
+            for name in ("latest", "all", "none")
         }
         assert created == {
             "latest": [MINUTE, 6 * MINUTE],
@@ -181,16 +183,23 @@ async def test_worker_of_a_replaced_run_is_interrupted(lab: Lab) -> None:
         ]
         await rig.settle(complete(first), complete(second))
         states = [(run.state, run.finish_reason) for run in await runs(rig)]
-        assert states == [(State.CANCELLED, FinishReason.REPLACED), (State.COMPLETED, FinishReason.COMPLETED)]
+        assert states == [
+            (State.CANCELLED, FinishReason.REPLACED),
+            (State.COMPLETED, FinishReason.COMPLETED),
+        ]
 
 
 @rule("6.6")
 async def test_catch_up_with_replace_leaves_the_latest_run_active(lab: Lab) -> None:
     async with lab.open() as rig:
-        await define(rig, concurrency_policy=Concurrency.REPLACE, every_ms=MINUTE, catch_up=CatchUp.ALL)
+        await define(
+            rig, concurrency_policy=Concurrency.REPLACE, every_ms=MINUTE, catch_up=CatchUp.ALL
+        )
     lab.clock.advance(3 * MINUTE + 1)
     async with lab.open() as rig:
         worker = await rig.working()
         await rig.engine.advance(1)
         assert [delivery.tick_at_ms - START_MS for delivery in worker.deliveries][-1] == 3 * MINUTE
-        assert (await rig.state(JobRef(worker.deliveries[-1].number, worker.deliveries[-1].created_ms))) is State.ACTIVE
+        assert (
+            await rig.state(JobRef(worker.deliveries[-1].number, worker.deliveries[-1].created_ms))
+        ) is State.ACTIVE

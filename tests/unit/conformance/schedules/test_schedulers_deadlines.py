@@ -39,7 +39,10 @@ def test_only_a_success_moves_the_overdue_time(schedules, store):
     store.settle(fail(store.start()))
     schedules.down(MINUTE)
     assert schedules.get().health.overdue_at_ms == first_tick + HOUR
-    assert schedules.define(**options, overdue_after_ms=SECOND).health.overdue_at_ms == first_tick + SECOND
+    assert (
+        schedules.define(**options, overdue_after_ms=SECOND).health.overdue_at_ms
+        == first_tick + SECOND
+    )
     store.settle(complete(store.start()))
     scheduler = schedules.get()
     assert scheduler.health.overdue_at_ms == scheduler.next_tick_at_ms + SECOND > store.now_ms
@@ -87,8 +90,14 @@ def test_allow_does_not_replace_a_run_that_has_started(schedules, store):
 
 @rule("6.13")
 @pytest.mark.parametrize(("deadline_ms", "late_runs"), [(0, 1), (30 * SECOND, 1), (10 * SECOND, 0)])
-def test_forbid_starts_the_latest_skipped_tick_late_until_its_deadline(schedules, store, deadline_ms, late_runs):
-    options = {"concurrency_policy": Concurrency.FORBID, "latest_waits": True, "starting_deadline_ms": deadline_ms}
+def test_forbid_starts_the_latest_skipped_tick_late_until_its_deadline(
+    schedules, store, deadline_ms, late_runs
+):
+    options = {
+        "concurrency_policy": Concurrency.FORBID,
+        "latest_waits": True,
+        "starting_deadline_ms": deadline_ms,
+    }
     first_tick = schedules.define(every_ms=MINUTE, **options).next_tick_at_ms
     schedules.after(first_tick - store.now_ms)
     running = store.start()

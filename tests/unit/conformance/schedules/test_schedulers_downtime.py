@@ -68,7 +68,9 @@ def test_catch_up_is_not_repeated(schedules: Schedules) -> None:
 
 
 @rule("6.5")
-def test_late_ticks_all_fire_if_the_broker_was_running(schedules: Schedules, store: StoreDriver) -> None:
+def test_late_ticks_all_fire_if_the_broker_was_running(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define(catch_up=CatchUp.NONE)
     store.clock.advance(7 * SECOND)
     effects = schedules.fire()
@@ -77,7 +79,9 @@ def test_late_ticks_all_fire_if_the_broker_was_running(schedules: Schedules, sto
 
 
 @rule("6.5")
-def test_suspended_time_and_time_before_an_edit_are_never_caught_up(schedules: Schedules, store: StoreDriver) -> None:
+def test_suspended_time_and_time_before_an_edit_are_never_caught_up(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     for name in ("suspended", "edited"):
         schedules.define(name, every_ms=MINUTE, catch_up=CatchUp.ALL)
     schedules.send(SuspendScheduler("suspended", True))
@@ -91,7 +95,9 @@ def test_suspended_time_and_time_before_an_edit_are_never_caught_up(schedules: S
 
 
 @rule("6.5")
-def test_reopened_store_reports_when_each_scheduler_is_due(schedules: Schedules, store: StoreDriver) -> None:
+def test_reopened_store_reports_when_each_scheduler_is_due(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define("a", every_ms=MINUTE)
     schedules.define("b", suspended=True)
     schedules.define("c", limit=1)

@@ -30,7 +30,9 @@ def expect_rejection(outcome: object) -> tuple[str, str]:
 
 
 @rule("6.1")
-def test_new_scheduler_is_stored_and_waits_for_its_first_tick(schedules: Schedules, store: StoreDriver) -> None:
+def test_new_scheduler_is_stored_and_waits_for_its_first_tick(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     job = bundles.new_job(
         "reports",
         "nightly",
@@ -46,9 +48,19 @@ def test_new_scheduler_is_stored_and_waits_for_its_first_tick(schedules: Schedul
     created = schedules.send(UpsertScheduler("n", requested))
     assert created.outcome == UpsertOutcome.CREATED
     record = schedules.get("n")
-    assert (record, record.spec, record.name, record.owner) == (created.scheduler, requested, "n", None)
+    assert (record, record.spec, record.name, record.owner) == (
+        created.scheduler,
+        requested,
+        "n",
+        None,
+    )
     assert record.next_tick_at_ms == store.now_ms + 18 * HOUR
-    assert (record.last_tick_at_ms, record.last_run, record.run_count, record.problem_reason) == (0, None, 0, "")
+    assert (record.last_tick_at_ms, record.last_run, record.run_count, record.problem_reason) == (
+        0,
+        None,
+        0,
+        "",
+    )
     assert record.created_at_ms == record.updated_at_ms == store.now_ms
     (effect,) = store.effects
     assert isinstance(effect, protocol.Ticks)
@@ -82,14 +94,20 @@ def test_concurrent_upserts_create_one_scheduler(schedules: Schedules, store: St
 @rule("6.7")
 def test_explicit_defaults_do_not_count_as_a_change(schedules: Schedules) -> None:
     schedules.define()
-    assert schedules.upsert(catch_up=1, concurrency_policy=1, suspended=False).outcome == UpsertOutcome.UNCHANGED
+    assert (
+        schedules.upsert(catch_up=1, concurrency_policy=1, suspended=False).outcome
+        == UpsertOutcome.UNCHANGED
+    )
 
 
 @rule("6.5")
 @pytest.mark.parametrize(
-    "change", [{"every_ms": 7 * SECOND}, {"cron": "*/7 * * * * *"}, {"every_ms": SECOND, "offset_ms": 1}]
+    "change",
+    [{"every_ms": 7 * SECOND}, {"cron": "*/7 * * * * *"}, {"every_ms": SECOND, "offset_ms": 1}],
 )
-def test_editing_the_timing_restarts_from_now(schedules: Schedules, store: StoreDriver, change: dict[str, Any]) -> None:
+def test_editing_the_timing_restarts_from_now(
+    schedules: Schedules, store: StoreDriver, change: dict[str, Any]
+) -> None:
     schedules.define()
     store.clock.advance(10 * MINUTE + 500)
     edited = schedules.upsert(**change)
@@ -116,9 +134,14 @@ def test_editing_the_job_keeps_the_next_tick_and_affects_only_later_runs(
 
 
 @rule("6.7")
-def test_dry_run_returns_the_result_and_writes_nothing(schedules: Schedules, store: StoreDriver) -> None:
+def test_dry_run_returns_the_result_and_writes_nothing(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     created = schedules.upsert(dry_run=True)
-    assert (created.outcome, created.scheduler.next_tick_at_ms) == (UpsertOutcome.CREATED, store.now_ms + SECOND)
+    assert (created.outcome, created.scheduler.next_tick_at_ms) == (
+        UpsertOutcome.CREATED,
+        store.now_ms + SECOND,
+    )
     assert store.effects == []
     assert store.rows()["schedulers"] == []
     schedules.define()
@@ -129,7 +152,9 @@ def test_dry_run_returns_the_result_and_writes_nothing(schedules: Schedules, sto
 
 
 @rule("6.5")
-def test_suspension_stops_ticks_and_resuming_restarts_from_now(schedules: Schedules, store: StoreDriver) -> None:
+def test_suspension_stops_ticks_and_resuming_restarts_from_now(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define()
     result = schedules.send(SuspendScheduler("s", True))
     assert (result.scheduler.spec.suspended, result.scheduler.next_tick_at_ms) == (True, 0)
@@ -161,7 +186,9 @@ def test_upsert_preserves_suspension_by_default(schedules: Schedules) -> None:
 
 
 @rule("6.7")
-def test_direct_edit_of_an_owned_scheduler_suggests_a_kubectl_command(schedules: Schedules, store: StoreDriver) -> None:
+def test_direct_edit_of_an_owned_scheduler_suggests_a_kubectl_command(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.upsert(of=owner())
     rows = store.rows()
     for command, remedy in (
@@ -180,13 +207,21 @@ def test_direct_edit_of_an_owned_scheduler_suggests_a_kubectl_command(schedules:
 
 
 @rule("6.7")
-def test_resource_cannot_change_a_scheduler_it_does_not_own(schedules: Schedules, store: StoreDriver) -> None:
+def test_resource_cannot_change_a_scheduler_it_does_not_own(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.upsert("free")
     schedules.upsert("owned", owner())
     rows = store.rows()
     other = owner("u2", name="other")
-    for name, resource, adopt in (("free", owner(), False), ("owned", other, False), ("owned", other, True)):
-        reason, _ = expect_rejection(schedules.send(UpsertScheduler(name, spec(), resource, adopt=adopt)))
+    for name, resource, adopt in (
+        ("free", owner(), False),
+        ("owned", other, False),
+        ("owned", other, True),
+    ):
+        reason, _ = expect_rejection(
+            schedules.send(UpsertScheduler(name, spec(), resource, adopt=adopt))
+        )
         assert reason == "NAME_CONFLICT"
     assert store.rows() == rows
 
@@ -198,21 +233,29 @@ def test_adoption_keeps_the_next_tick(schedules: Schedules, store: StoreDriver) 
     adopted = schedules.upsert(of=owner(), adopt=True, every_ms=MINUTE)
     assert (adopted.outcome, adopted.scheduler.owner) == (UpsertOutcome.UPDATED, owner())
     assert adopted.scheduler.next_tick_at_ms == before.next_tick_at_ms
-    assert schedules.upsert(of=owner(), adopt=True, every_ms=MINUTE).outcome == UpsertOutcome.UNCHANGED
+    assert (
+        schedules.upsert(of=owner(), adopt=True, every_ms=MINUTE).outcome == UpsertOutcome.UNCHANGED
+    )
 
 
 @rule("6.7")
-def test_lower_generation_of_the_same_owner_is_ignored(schedules: Schedules, store: StoreDriver) -> None:
+def test_lower_generation_of_the_same_owner_is_ignored(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.upsert(of=owner(generation=5))
     rows = store.rows()
     stale = schedules.upsert(of=owner(generation=4), every_ms=MINUTE)
     assert (stale.outcome, stale.scheduler) == (UpsertOutcome.STALE_GENERATION, schedules.get())
     assert store.rows() == rows
-    assert schedules.upsert(of=owner(generation=5), every_ms=MINUTE).outcome == UpsertOutcome.UPDATED
+    assert (
+        schedules.upsert(of=owner(generation=5), every_ms=MINUTE).outcome == UpsertOutcome.UPDATED
+    )
 
 
 @rule("6.7")
-def test_new_generation_with_the_same_content_updates_only_the_owner(schedules: Schedules, store: StoreDriver) -> None:
+def test_new_generation_with_the_same_content_updates_only_the_owner(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     before = schedules.upsert(of=owner()).scheduler
     store.clock.advance(10)
     newer = owner(generation=2, spec_hash="h", retain=True)
@@ -220,7 +263,10 @@ def test_new_generation_with_the_same_content_updates_only_the_owner(schedules: 
     assert again.outcome == UpsertOutcome.UNCHANGED
     after = schedules.get()
     assert after.owner == newer
-    assert (after.next_tick_at_ms, after.updated_at_ms) == (before.next_tick_at_ms, before.updated_at_ms)
+    assert (after.next_tick_at_ms, after.updated_at_ms) == (
+        before.next_tick_at_ms,
+        before.updated_at_ms,
+    )
     assert schedules.upsert(of=owner(generation=1)).outcome == UpsertOutcome.STALE_GENERATION
 
 

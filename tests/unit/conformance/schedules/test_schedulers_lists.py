@@ -49,7 +49,9 @@ def named(schedules: Schedules) -> Schedules:
 
 @rule("6.7")
 @pytest.mark.parametrize("limit", [1, 3, 100])
-def test_schedulers_are_listed_once_in_name_order(named: Schedules, store: StoreDriver, limit: int) -> None:
+def test_schedulers_are_listed_once_in_name_order(
+    named: Schedules, store: StoreDriver, limit: int
+) -> None:
     assert names(store, limit=limit) == NAMES
     page = store.query(ListSchedulers(limit=limit))
     assert page.schedulers[0] == named.get("A")
@@ -78,7 +80,9 @@ def test_all_filters_must_match(
 
 
 @rule("6.7")
-def test_page_ends_before_its_data_grows_too_large(schedules: Schedules, store: StoreDriver) -> None:
+def test_page_ends_before_its_data_grows_too_large(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     for name in "abc":
         schedules.define(name, job=bundles.new_job(data=bytes(scheduler_queries.PAGE_BYTES // 2)))
     schedules.define("d", job=bundles.new_job(data=bytes(scheduler_queries.PAGE_BYTES + 1)))
@@ -109,11 +113,15 @@ def test_page_size_includes_flow_parameters_and_headers(store: StoreDriver) -> N
 
 
 @rule("6.7")
-def test_owned_definitions_are_ordered_and_filtered_by_owner(schedules: Schedules, store: StoreDriver) -> None:
+def test_owned_definitions_are_ordered_and_filtered_by_owner(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define("free")
     resources = [("B", "n", "r"), ("A", "n", "s"), ("A", "n", "r"), ("A", "m", "z")]
     for n, (kind, namespace, name) in enumerate(resources):
-        schedules.upsert(f"d{n}", owner(f"u{n}", kind=kind, namespace=namespace, name=name, manager=f"m{n % 2}"))
+        schedules.upsert(
+            f"d{n}", owner(f"u{n}", kind=kind, namespace=namespace, name=name, manager=f"m{n % 2}")
+        )
     schedules.upsert("e2", owner("u2", kind="A", namespace="n", name="r", manager="m0"))
     in_order = ["d3", "d2", "e2", "d1", "d0"]
     for limit in (1, 2, 9):
@@ -135,9 +143,17 @@ def test_owned_definition_reports_its_status(schedules: Schedules, store: StoreD
     schedules.upsert("runs", owner("u2", name="zz"))
     schedules.after(SECOND)
     bad, good = store.query(ListDefinitions()).definitions
-    assert (bad.type, bad.name, bad.owner, bad.problem_reason) == (1, "s", resource, "TEMPLATE_NOT_FOUND")
+    assert (bad.type, bad.name, bad.owner, bad.problem_reason) == (
+        1,
+        "s",
+        resource,
+        "TEMPLATE_NOT_FOUND",
+    )
     record = schedules.get("runs")
-    assert (good.next_tick_at_ms, good.last_tick_at_ms) == (record.next_tick_at_ms, record.last_tick_at_ms)
+    assert (good.next_tick_at_ms, good.last_tick_at_ms) == (
+        record.next_tick_at_ms,
+        record.last_tick_at_ms,
+    )
     assert good.last_run == record.last_run is not None
 
 

@@ -33,7 +33,9 @@ def test_allow_lets_runs_overlap(schedules: Schedules, store: StoreDriver) -> No
 
 
 @rule("6.6")
-def test_forbid_skips_ticks_until_the_run_and_its_retries_finish(schedules: Schedules, store: StoreDriver) -> None:
+def test_forbid_skips_ticks_until_the_run_and_its_retries_finish(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define(concurrency_policy=FORBID, job=new_job(policy=policy(max_attempts=2)))
     schedules.after(2 * SECOND)
     running = store.start()
@@ -49,23 +51,33 @@ def test_forbid_skips_ticks_until_the_run_and_its_retries_finish(schedules: Sche
 
 
 @rule("6.6")
-def test_replace_cancels_a_waiting_run_and_records_its_replacement(schedules: Schedules, store: StoreDriver) -> None:
+def test_replace_cancels_a_waiting_run_and_records_its_replacement(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define(concurrency_policy=REPLACE)
     schedules.after(2 * SECOND)
     first, second = schedules.runs()
-    assert (first.state, first.finish_reason, first.caused_by) == (State.CANCELLED, FinishReason.REPLACED, ref(second))
+    assert (first.state, first.finish_reason, first.caused_by) == (
+        State.CANCELLED,
+        FinishReason.REPLACED,
+        ref(second),
+    )
     assert (second.state, second.caused_by) == (State.WAITING, None)
     assert [delivery.number for delivery in store.claim(5)] == [second.number]
 
 
 @rule("6.6")
-def test_replace_interrupts_an_active_run_without_waiting(schedules: Schedules, store: StoreDriver) -> None:
+def test_replace_interrupts_an_active_run_without_waiting(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define(concurrency_policy=REPLACE)
     schedules.after(SECOND)
     running = store.start()
     store.clock.advance(SECOND)
     effects = schedules.fire()
-    interrupt = protocol.Interrupted(running.number, running.created_ms, running.token, InterruptCause.CANCEL_REQUESTED)
+    interrupt = protocol.Interrupted(
+        running.number, running.created_ms, running.token, InterruptCause.CANCEL_REQUESTED
+    )
     assert interrupt in effects
     assert states(schedules) == [State.ACTIVE, State.WAITING]
     assert store.job(ref(running)).cancel_requested
@@ -90,13 +102,21 @@ def test_replaced_run_ends_as_replaced_however_its_attempt_ends(
     if end in ("fail", "release"):
         store.settle_one(getattr(bundles, end)(running))
     else:
-        store.reap(**{{"stall": "stalled", "time out": "timed_out", "undeliver": "undelivered"}[end]: [lease(running)]})
+        store.reap(
+            **{
+                {"stall": "stalled", "time out": "timed_out", "undeliver": "undelivered"}[end]: [
+                    lease(running)
+                ]
+            }
+        )
     job = store.job(ref(running))
     assert (job.state, job.finish_reason) == (State.CANCELLED, FinishReason.REPLACED)
 
 
 @rule("6.6")
-def test_replace_keeps_an_earlier_cancellation_reason(schedules: Schedules, store: StoreDriver) -> None:
+def test_replace_keeps_an_earlier_cancellation_reason(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define(concurrency_policy=REPLACE)
     schedules.after(SECOND)
     running = store.start()
@@ -124,7 +144,9 @@ def test_forbid_considers_every_unfinished_run(schedules: Schedules, store: Stor
 
 @rule("6.6")
 @pytest.mark.parametrize("concurrency", [Concurrency.ALLOW, FORBID, REPLACE, Concurrency.COALESCE])
-def test_manual_run_starts_beside_an_unfinished_run(schedules: Schedules, concurrency: Concurrency) -> None:
+def test_manual_run_starts_beside_an_unfinished_run(
+    schedules: Schedules, concurrency: Concurrency
+) -> None:
     schedules.define(concurrency_policy=concurrency)
     schedules.after(SECOND)
     schedules.trigger()
@@ -170,7 +192,9 @@ def test_run_is_not_cancelled_if_the_queue_cannot_hold_its_replacement(
 
 @rule("6.6")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=1)])
-def test_replacing_a_waiting_run_frees_queue_capacity(schedules: Schedules, store: StoreDriver) -> None:
+def test_replacing_a_waiting_run_frees_queue_capacity(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define(concurrency_policy=REPLACE)
     schedules.after(2 * SECOND)
     assert states(schedules) == [State.CANCELLED, State.WAITING]
@@ -187,7 +211,9 @@ def test_policy_ignores_unrelated_jobs(schedules: Schedules, store: StoreDriver)
 
 
 @rule("6.7")
-def test_trigger_ignores_suspension_limit_and_policy(schedules: Schedules, store: StoreDriver) -> None:
+def test_trigger_ignores_suspension_limit_and_policy(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define(every_ms=HOUR, suspended=True, limit=1, concurrency_policy=FORBID)
     store.clock.advance(5)
     runs = [schedules.trigger(), schedules.trigger()]
@@ -232,7 +258,9 @@ def test_same_run_key_gets_the_same_run_for_a_day(schedules: Schedules, store: S
 
 @rule("6.7")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=1)])
-def test_trigger_into_a_full_queue_is_rejected_and_writes_nothing(schedules: Schedules, store: StoreDriver) -> None:
+def test_trigger_into_a_full_queue_is_rejected_and_writes_nothing(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define()
     store.add_one()
     rows = store.rows()
@@ -244,7 +272,9 @@ def test_trigger_into_a_full_queue_is_rejected_and_writes_nothing(schedules: Sch
 
 @rule("6.6")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=1)])
-@pytest.mark.parametrize(("count", "rejected"), [(9, ()), (9, (0,)), (9, (4, 8)), (150, range(0, 150, 2))])
+@pytest.mark.parametrize(
+    ("count", "rejected"), [(9, ()), (9, (0,)), (9, (4, 8)), (150, range(0, 150, 2))]
+)
 def test_rejected_replacement_keeps_its_predecessor_and_does_not_affect_other_schedulers(
     schedules, store, count, rejected
 ):

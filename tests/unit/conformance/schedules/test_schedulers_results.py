@@ -15,7 +15,9 @@ from tests.unit.conformance.scheduling import SECOND
 
 @rule("6.10")
 @pytest.mark.parametrize("batched", [True, False])
-def test_failures_are_counted_since_the_last_success_and_survive_a_restart(schedules, store, batched):
+def test_failures_are_counted_since_the_last_success_and_survive_a_restart(
+    schedules, store, batched
+):
     schedules.define(job=new_job(policy=policy(max_attempts=1)))
     schedules.after(4 * SECOND)
     settlements = [settle(store.start()) for settle in (fail, complete, fail, fail)]
@@ -35,7 +37,9 @@ def test_failures_are_counted_since_the_last_success_and_survive_a_restart(sched
 
 @rule("6.10")
 def test_retried_attempts_and_cancelled_runs_are_not_failures(schedules, store):
-    schedules.define(concurrency_policy=Concurrency.REPLACE, job=new_job(policy=policy(max_attempts=2)))
+    schedules.define(
+        concurrency_policy=Concurrency.REPLACE, job=new_job(policy=policy(max_attempts=2))
+    )
     schedules.after(SECOND)
     store.settle(fail(store.start()))
     assert not schedules.get().health.last_result
@@ -52,7 +56,10 @@ def test_run_that_is_replaced_before_it_starts_has_no_result(schedules, store):
     store.settle(complete(store.start()))
     for _ in range(2):
         schedules.after(SECOND)
-    assert (schedules.runs()[1].state, schedules.get().health.last_result) == (State.CANCELLED, State.COMPLETED)
+    assert (schedules.runs()[1].state, schedules.get().health.last_result) == (
+        State.CANCELLED,
+        State.COMPLETED,
+    )
 
 
 @rule("6.10")
@@ -84,7 +91,9 @@ def labelled_schedulers(store, labels):
 
 
 @pytest.mark.parametrize(("page_size", "scrapes"), [(100, 1), (1, 2)])
-def test_failing_scheduler_takes_the_label_of_a_healthy_one(schedules, store, monkeypatch, page_size, scrapes):
+def test_failing_scheduler_takes_the_label_of_a_healthy_one(
+    schedules, store, monkeypatch, page_size, scrapes
+):
     monkeypatch.setattr(scheduler_metrics, "MAX_SCHEDULERS", 1)
     monkeypatch.setattr(scheduler_metrics, "PAGE_SIZE", page_size)
     schedules.define("old")
@@ -114,8 +123,12 @@ def test_healthy_scheduler_takes_the_label_of_a_suspended_one(schedules, store, 
 
 
 @rule("6.6")
-@pytest.mark.parametrize(("started", "expected"), [(False, [State.CANCELLED, State.WAITING]), (True, [State.ACTIVE])])
-def test_changing_the_queue_replaces_a_forbidden_run_unless_it_has_started(schedules, store, started, expected):
+@pytest.mark.parametrize(
+    ("started", "expected"), [(False, [State.CANCELLED, State.WAITING]), (True, [State.ACTIVE])]
+)
+def test_changing_the_queue_replaces_a_forbidden_run_unless_it_has_started(
+    schedules, store, started, expected
+):
     schedules.define(concurrency_policy=Concurrency.FORBID)
     schedules.after(2 * SECOND)
     if started:

@@ -3,7 +3,12 @@
 import pytest
 
 from anvilmq_broker.domain import events
-from anvilmq_broker.domain.messages.schedulers import DeleteScheduler, FireDue, Reanchored, ReanchorSchedulers
+from anvilmq_broker.domain.messages.schedulers import (
+    DeleteScheduler,
+    FireDue,
+    Reanchored,
+    ReanchorSchedulers,
+)
 from anvilmq_broker.domain.queues import limits, retention
 from anvilmq_broker.domain.schedules import localtime, scheduler
 from anvilmq_broker.domain.state import State
@@ -21,18 +26,33 @@ ONE_JOB = limits.Limits(max_queue_jobs=1)
 @rule("6.2")
 def test_tick_creates_the_configured_job(schedules: Schedules, store: StoreDriver) -> None:
     job = bundles.new_job(
-        "reports", "n", data=b"\x00", labels={"l": "1"}, headers={"h": "1"}, priority=7, content_type="t/t"
+        "reports",
+        "n",
+        data=b"\x00",
+        labels={"l": "1"},
+        headers={"h": "1"},
+        priority=7,
+        content_type="t/t",
     )
     created = schedules.define(job=job)
     schedules.after(SECOND)
     (run,) = schedules.runs()
     assert (run.created_ms, run.tick_at_ms, run.scheduler) == (store.now_ms, START_MS + SECOND, "s")
     delivery = store.start("reports")
-    assert (delivery.name, delivery.data, delivery.content_type, delivery.priority) == ("n", b"\x00", "t/t", 7)
+    assert (delivery.name, delivery.data, delivery.content_type, delivery.priority) == (
+        "n",
+        b"\x00",
+        "t/t",
+        7,
+    )
     assert (delivery.labels, delivery.headers) == ({"l": "1"}, {"h": "1"})
     assert (delivery.scheduler, delivery.tick_at_ms) == ("s", START_MS + SECOND)
     record = schedules.get()
-    assert (record.run_count, record.last_run, record.last_tick_at_ms) == (1, ref(run), START_MS + SECOND)
+    assert (record.run_count, record.last_run, record.last_tick_at_ms) == (
+        1,
+        ref(run),
+        START_MS + SECOND,
+    )
     assert (record.last_state, record.next_tick_at_ms) == (State.ACTIVE, START_MS + 2 * SECOND)
     assert record.uid == created.uid
 
@@ -72,7 +92,9 @@ def test_no_tick_fires_before_its_time(schedules: Schedules, store: StoreDriver)
 
 
 @rule("6.3")
-def test_jitter_delays_a_run_by_the_same_time_after_a_restart(schedules: Schedules, store: StoreDriver) -> None:
+def test_jitter_delays_a_run_by_the_same_time_after_a_restart(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     created = schedules.define(every_ms=HOUR, jitter_ms=10 * MINUTE)
     due = schedules.due[created.uid]
     assert due is not None
@@ -101,7 +123,11 @@ def test_start_end_and_limit_are_respected(schedules: Schedules, store: StoreDri
     schedules.define("limited", limit=2)
     schedules.after(5 * SECOND)
     assert schedules.ticks("started") == [START_MS + n * SECOND for n in (3, 4, 5)]
-    assert schedules.ticks("ended") == schedules.ticks("limited") == [START_MS + n * SECOND for n in (1, 2)]
+    assert (
+        schedules.ticks("ended")
+        == schedules.ticks("limited")
+        == [START_MS + n * SECOND for n in (1, 2)]
+    )
     for name in ("ended", "limited"):
         assert schedules.get(name).next_tick_at_ms == 0
         assert schedules.due[schedules.get(name).uid] is None
@@ -120,7 +146,9 @@ def test_repeated_tick_creates_no_second_job(schedules: Schedules, store: StoreD
 
 
 @rule("6.2")
-def test_rolled_back_tick_leaves_nothing_and_fires_again(schedules: Schedules, store: StoreDriver) -> None:
+def test_rolled_back_tick_leaves_nothing_and_fires_again(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     uid = schedules.define().uid
     store.clock.advance(SECOND)
     rows = store.rows()
@@ -134,7 +162,9 @@ def test_rolled_back_tick_leaves_nothing_and_fires_again(schedules: Schedules, s
 
 @rule("6.2")
 @pytest.mark.parametrize("back_ms", [90 * SECOND, 3 * HOUR])
-def test_clock_set_back_and_forth_fires_no_tick_twice(schedules: Schedules, store: StoreDriver, back_ms: int) -> None:
+def test_clock_set_back_and_forth_fires_no_tick_twice(
+    schedules: Schedules, store: StoreDriver, back_ms: int
+) -> None:
     schedules.define(every_ms=30 * SECOND)
     schedules.after(4 * HOUR, 30 * SECOND)
     fired = schedules.ticks()
@@ -145,9 +175,15 @@ def test_clock_set_back_and_forth_fires_no_tick_twice(schedules: Schedules, stor
 
 
 @rule("6.4")
-def test_schedulers_keep_firing_after_a_backward_clock_step(schedules: Schedules, store: StoreDriver) -> None:
+def test_schedulers_keep_firing_after_a_backward_clock_step(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     store.clock.set_wall(START_MS + 30 * DAY)
-    for name, fields in (("a", {}), ("b", {"limit": 1, "start_at_ms": START_MS}), ("c", {"suspended": True})):
+    for name, fields in (
+        ("a", {}),
+        ("b", {"limit": 1, "start_at_ms": START_MS}),
+        ("c", {"suspended": True}),
+    ):
         schedules.define(name, **fields)
     store.clock.set_wall(START_MS)
     after, effects = "", []
@@ -158,7 +194,11 @@ def test_schedulers_keep_firing_after_a_backward_clock_step(schedules: Schedules
         if not after:
             break
     assert (
-        sorted(effect.due_ms for effect in effects if isinstance(effect, protocol.Ticks) and effect.due_ms)
+        sorted(
+            effect.due_ms
+            for effect in effects
+            if isinstance(effect, protocol.Ticks) and effect.due_ms
+        )
         == [START_MS + SECOND] * 2
     )
     schedules.after(SECOND)
@@ -211,7 +251,9 @@ def test_full_queue_skips_ticks_and_reports_a_problem_until_one_succeeds(
 
 @rule("6.4")
 @pytest.mark.parametrize("bounds", [limits.Limits(max_queue_jobs=3)])
-def test_simultaneous_ticks_fill_a_queue_to_its_limit(schedules: Schedules, store: StoreDriver) -> None:
+def test_simultaneous_ticks_fill_a_queue_to_its_limit(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     for n in range(5):
         schedules.define(f"s{n}")
     schedules.define("elsewhere", job=bundles.new_job("post"))
@@ -221,7 +263,9 @@ def test_simultaneous_ticks_fill_a_queue_to_its_limit(schedules: Schedules, stor
 
 
 @rule("6.4")
-def test_scheduler_without_a_target_skips_ticks_with_a_problem(schedules: Schedules, store: StoreDriver) -> None:
+def test_scheduler_without_a_target_skips_ticks_with_a_problem(
+    schedules: Schedules, store: StoreDriver
+) -> None:
     schedules.define(job=None)
     schedules.after(2 * SECOND)
     record = schedules.get()
@@ -231,7 +275,10 @@ def test_scheduler_without_a_target_skips_ticks_with_a_problem(schedules: Schedu
 @rule("6.4")
 @pytest.mark.parametrize(
     ("fields", "reason"),
-    [({"cron": "no cron"}, "SCHEDULE_INVALID"), ({"cron": "* * * * *", "time_zone": "Gone/Away"}, "TIME_ZONE_UNKNOWN")],
+    [
+        ({"cron": "no cron"}, "SCHEDULE_INVALID"),
+        ({"cron": "* * * * *", "time_zone": "Gone/Away"}, "TIME_ZONE_UNKNOWN"),
+    ],
 )
 def test_invalid_schedule_does_not_affect_other_schedulers(
     schedules: Schedules, store: StoreDriver, fields: dict[str, str], reason: str
@@ -250,7 +297,9 @@ def test_invalid_schedule_does_not_affect_other_schedulers(
 
 
 @rule("6.4")
-def test_scheduler_recovers_when_its_time_zone_returns(schedules: Schedules, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scheduler_recovers_when_its_time_zone_returns(
+    schedules: Schedules, monkeypatch: pytest.MonkeyPatch
+) -> None:
     known = frozenset({"Etc/UTC"})
     monkeypatch.setattr(localtime, "available_timezones", lambda: known)
     localtime.refresh_zone_names()
@@ -315,7 +364,9 @@ def test_scheduler_events_are_logged(schedules: Schedules, store: StoreDriver) -
 
 @rule("6.1")
 @pytest.mark.parametrize("cron", ["@manual", "0 0 31 2 *"])
-def test_manual_scheduler_runs_only_when_triggered_until_it_gets_a_schedule(schedules: Schedules, cron: str) -> None:
+def test_manual_scheduler_runs_only_when_triggered_until_it_gets_a_schedule(
+    schedules: Schedules, cron: str
+) -> None:
     schedules.define(cron=cron)
     schedules.down(400 * DAY)
     record = schedules.get()

@@ -11,7 +11,12 @@ from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.jobs import DeleteJob, JobFilter, RetryJob
 from anvilmq_broker.domain.messages.maintenance import Prune
 from anvilmq_broker.domain.messages.queues import QueueSettings, UpdateQueue
-from anvilmq_broker.domain.messages.schedulers import DeleteScheduler, FlowTarget, SuspendScheduler, TriggerScheduler
+from anvilmq_broker.domain.messages.schedulers import (
+    DeleteScheduler,
+    FlowTarget,
+    SuspendScheduler,
+    TriggerScheduler,
+)
 from anvilmq_broker.domain.messages.tick_history import ListTicks, TickSource
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.schedules import scheduler
@@ -28,7 +33,10 @@ ONE_TRY = new_job(policy=policy(max_attempts=1))
 def history(store, name="s", **fields):
     """Return each record's first second, number of ticks and outcome, oldest first."""
     ticks = store.query(ListTicks(name, limit=1_000, **fields)).ticks
-    return [((tick.at_ms - START_MS) // SECOND, tick.count, tick.outcome.name.lower()) for tick in reversed(ticks)]
+    return [
+        ((tick.at_ms - START_MS) // SECOND, tick.count, tick.outcome.name.lower())
+        for tick in reversed(ticks)
+    ]
 
 
 def refs(schedules):
@@ -121,7 +129,9 @@ def test_backfill_splits_a_missed_range_after_an_edit(schedules, store):
     backfill(schedules, 4)
     store.settle(complete(store.start()))
     assert history(store) == [(1, 3, "missed"), (4, 1, "completed"), (5, 6, "missed")]
-    assert history(store, from_ms=START_MS + 7 * SECOND, to_ms=START_MS + 9 * SECOND) == [(7, 2, "missed")]
+    assert history(store, from_ms=START_MS + 7 * SECOND, to_ms=START_MS + 9 * SECOND) == [
+        (7, 2, "missed")
+    ]
     [day] = store.query(ListTicks("s", day_count=400)).days
     assert (day.unfinished, day.completed, day.missed) == (0, 1, 9)
 
@@ -163,7 +173,9 @@ def test_days_are_counted_in_the_time_zone_of_the_schedule(schedules, store):
 
 
 @rule("6.15")
-def test_old_records_are_kept_by_count_and_removed_with_their_scheduler(schedules, store, monkeypatch):
+def test_old_records_are_kept_by_count_and_removed_with_their_scheduler(
+    schedules, store, monkeypatch
+):
     monkeypatch.setattr(retention, "OLD_TICKS_KEPT", 2)
     schedules.define(job=ONE_TRY, limit=4)
     fail_ticks(schedules, 4)
@@ -220,7 +232,11 @@ def test_last_three_flows_are_kept_whole_until_the_scheduler_is_deleted(schedule
 
 @rule("6.14")
 def test_explicit_retention_removes_kept_flows(schedules, store):
-    store.send(UpdateQueue(ONE_TRY.queue, QueueSettings(defaults=policy(retain_completed_ms=DAY)), ["defaults"]))
+    store.send(
+        UpdateQueue(
+            ONE_TRY.queue, QueueSettings(defaults=policy(retain_completed_ms=DAY)), ["defaults"]
+        )
+    )
     run_flows(schedules, store, 1)
     assert schedules.runs() == []
 
@@ -233,8 +249,12 @@ def test_flows_beyond_the_total_are_not_kept(schedules, store, monkeypatch):
 
 
 @rule("6.10")
-@pytest.mark.parametrize(("index", "result", "failures"), [(0, State.FAILED, 3), (2, State.COMPLETED, 0)])
-def test_only_a_retry_of_the_newest_tick_changes_the_result(schedules, store, index, result, failures):
+@pytest.mark.parametrize(
+    ("index", "result", "failures"), [(0, State.FAILED, 3), (2, State.COMPLETED, 0)]
+)
+def test_only_a_retry_of_the_newest_tick_changes_the_result(
+    schedules, store, index, result, failures
+):
     schedules.define(job=ONE_TRY)
     runs = fail_ticks(schedules, 3)
     store.send(RetryJob(runs[index]))
@@ -268,7 +288,9 @@ def test_scheduler_that_missed_its_only_tick_stops_being_overdue_after_a_week(sc
 
 @rule("6.16")
 def test_redrive_by_filter_skips_a_backfilled_tick(schedules, store):
-    store.send(UpdateQueue(ONE_TRY.queue, QueueSettings(dead_letter_queue="dead"), ["dead_letter_queue"]))
+    store.send(
+        UpdateQueue(ONE_TRY.queue, QueueSettings(dead_letter_queue="dead"), ["dead_letter_queue"])
+    )
     schedules.define(job=ONE_TRY)
     first, second = fail_ticks(schedules, 2)
     backfill(schedules, 1)
@@ -325,7 +347,9 @@ def test_retry_warns_about_replace(schedules, store):
 def test_tick_fires_once_after_zone_data_has_moved_it(stored_shift_ms):
     tick_ms = round(datetime(2040, 12, 1, 2, tzinfo=UTC).timestamp() * SECOND)
     monthly = spec(cron="0 3 1 * *", time_zone="Europe/Berlin")
-    current = scheduler.Scheduler("u", "s", monthly, "", 0, 0, 0, next_tick_ms=tick_ms + stored_shift_ms)
+    current = scheduler.Scheduler(
+        "u", "s", monthly, "", 0, 0, 0, next_tick_ms=tick_ms + stored_shift_ms
+    )
     fired = []
     for hour in range(-2, 3):
         plan = scheduler.plan(current, tick_ms + hour * HOUR, 0)

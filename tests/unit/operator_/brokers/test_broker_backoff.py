@@ -8,7 +8,9 @@ from tests.unit.operator_.harness import OperatorHarness
 from tests.unit.operator_.timers import next_check_s
 
 
-async def test_rejected_expansion_stalls_and_is_not_retried_immediately(harness: OperatorHarness) -> None:
+async def test_rejected_expansion_stalls_and_is_not_retried_immediately(
+    harness: OperatorHarness,
+) -> None:
     await reject_expansion(harness)
     assert harness.reason("Broker", "default") == "Available"
     harness.api.forget()
@@ -28,7 +30,9 @@ async def test_expansion_is_retried_without_an_edit(harness: OperatorHarness) ->
     assert harness.reason("Broker", "default", "Stalled") == "OK"
 
 
-async def test_rejected_expansion_backs_off_without_changing_the_status(harness: OperatorHarness) -> None:
+async def test_rejected_expansion_backs_off_without_changing_the_status(
+    harness: OperatorHarness,
+) -> None:
     await reject_expansion(harness)
     status = harness.status("Broker", "default")
     tries = []
@@ -50,7 +54,9 @@ async def test_editing_the_broker_retries_expansion_immediately(harness: Operato
     assert requested_size(harness) == "30Gi"
 
 
-async def test_checks_of_an_unresponsive_broker_back_off_and_reset_on_recovery(harness: OperatorHarness) -> None:
+async def test_checks_of_an_unresponsive_broker_back_off_and_reset_on_recovery(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
     harness.link.is_down = True
     await harness.deliver("Broker", "default")
@@ -68,7 +74,9 @@ async def test_checks_of_an_unresponsive_broker_back_off_and_reset_on_recovery(h
 
 
 async def reject_expansion(harness: OperatorHarness, *, times: int = 999) -> None:
-    """Request an expansion from 10Gi to 20Gi, which the API server rejects the given number of times."""
+    """Request an expansion from 10Gi to 20Gi, which the API server rejects the given number of
+    times.
+    """
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim())
     harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))

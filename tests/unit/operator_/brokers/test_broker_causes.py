@@ -15,7 +15,12 @@ async def apply(harness, **spec):
 async def test_quota_error_is_reported_and_retried_once_per_minute(harness):
     await apply(harness)
     subject = harness.api.get("StatefulSet", "anvilmq")["metadata"]
-    event = {"metadata": {"name": "e"}, "involvedObject": subject, "type": "Warning", "message": "exceeded quota"}
+    event = {
+        "metadata": {"name": "e"},
+        "involvedObject": subject,
+        "type": "Warning",
+        "message": "exceeded quota",
+    }
     harness.api.put("Event", event)
     harness.api.forget()
     for elapsed_ms in (0, 0, 60_000):
@@ -27,7 +32,11 @@ async def test_quota_error_is_reported_and_retried_once_per_minute(harness):
 
 async def test_image_error_is_reported_without_a_watch_event(harness):
     await apply(harness)
-    status = {"containerStatuses": [{"state": {"waiting": {"reason": "ErrImagePull", "message": "not found"}}}]}
+    status = {
+        "containerStatuses": [
+            {"state": {"waiting": {"reason": "ErrImagePull", "message": "not found"}}}
+        ]
+    }
     harness.api.put("Pod", {"metadata": {"name": "anvilmq-0"}, "status": status})
     await harness.settle(within_s=5)
     assert message(harness, "Ready") == "ErrImagePull: not found"
@@ -37,7 +46,11 @@ KILLED = {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}
 
 
 @pytest.mark.parametrize(
-    "states", [{"state": KILLED}, {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": KILLED}]
+    "states",
+    [
+        {"state": KILLED},
+        {"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": KILLED},
+    ],
 )
 async def test_crash_is_reported_with_its_cause(harness, states):
     await apply(harness)
@@ -59,7 +72,9 @@ async def test_connection_error_is_reported_until_it_is_fixed(harness):
 @pytest.mark.parametrize(
     ("labels", "volume", "replaced"), [(LABELS, "", True), (LABELS, "pv-1", False), ({}, "", False)]
 )
-async def test_naming_a_class_replaces_only_our_own_unbound_claim(harness, labels, volume, replaced):
+async def test_naming_a_class_replaces_only_our_own_unbound_claim(
+    harness, labels, volume, replaced
+):
     await apply(harness)
     claim = make_claim(storageClassName=None, volumeName=volume) | {"status": {"phase": "Pending"}}
     claim["metadata"]["labels"] = dict(labels)
@@ -73,7 +88,11 @@ async def test_naming_a_class_replaces_only_our_own_unbound_claim(harness, label
 
 
 def test_startup_failure_is_forgotten_once_the_pod_is_ready():
-    status = {"containerStatuses": [{"lastState": {"terminated": {"message": '{"reason": "TlsInvalid"}'}}}]}
+    status = {
+        "containerStatuses": [
+            {"lastState": {"terminated": {"message": '{"reason": "TlsInvalid"}'}}}
+        ]
+    }
     assert pods.termination_reason({"status": status})[0] == "InvalidSpec"
     status["conditions"] = [{"type": "Ready", "status": "True"}]
     assert pods.termination_reason({"status": status}) == (None, "")

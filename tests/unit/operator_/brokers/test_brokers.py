@@ -18,7 +18,10 @@ POD = {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": 
 
 
 def tokens(harness: OperatorHarness) -> dict[str, str]:
-    return {item["name"]: item["token"] for item in yaml.safe_load(secret(harness, "anvilmq-admin", "tokens.yaml"))}
+    return {
+        item["name"]: item["token"]
+        for item in yaml.safe_load(secret(harness, "anvilmq-admin", "tokens.yaml"))
+    }
 
 
 def make_tls_secret(**more: str) -> dict[str, Any]:
@@ -88,20 +91,32 @@ async def test_converged_broker_causes_no_writes(harness: OperatorHarness) -> No
 
 @pytest.mark.parametrize(
     ("kind", "name"),
-    [("Service", "anvilmq"), ("Secret", "anvilmq-binding"), ("ServiceAccount", "anvilmq"), ("StatefulSet", "anvilmq")],
+    [
+        ("Service", "anvilmq"),
+        ("Secret", "anvilmq-binding"),
+        ("ServiceAccount", "anvilmq"),
+        ("StatefulSet", "anvilmq"),
+    ],
 )
-async def test_resync_restores_deleted_objects(harness: OperatorHarness, kind: str, name: str) -> None:
+async def test_resync_restores_deleted_objects(
+    harness: OperatorHarness, kind: str, name: str
+) -> None:
     await harness.broker_ready()
     harness.api.drop(kind, name)
     await harness.reconciler.resync.sync_namespace("shop")
     await harness.settle()
-    assert harness.api.get(kind, name)["metadata"]["labels"]["app.kubernetes.io/managed-by"] == "anvilmq-operator"
+    assert (
+        harness.api.get(kind, name)["metadata"]["labels"]["app.kubernetes.io/managed-by"]
+        == "anvilmq-operator"
+    )
 
 
 async def test_recreated_stateful_set_matches_the_existing_claim(harness: OperatorHarness) -> None:
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim("30Gi"))
-    harness.reconciler.handle_event("StatefulSet", "DELETED", harness.api.drop("StatefulSet", "anvilmq"))
+    harness.reconciler.handle_event(
+        "StatefulSet", "DELETED", harness.api.drop("StatefulSet", "anvilmq")
+    )
     await harness.settle()
     (template,) = harness.api.get("StatefulSet", "anvilmq")["spec"]["volumeClaimTemplates"]
     assert template["spec"]["resources"]["requests"]["storage"] == "30Gi"
@@ -117,7 +132,9 @@ async def test_unmanaged_object_is_not_modified(harness: OperatorHarness) -> Non
     assert "Service anvilmq" in message(harness, "Stalled")
 
 
-async def test_new_broker_waits_for_previous_objects_to_be_deleted(harness: OperatorHarness) -> None:
+async def test_new_broker_waits_for_previous_objects_to_be_deleted(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
     old = harness.api.drop("Broker", "default")
     harness.api.put("Broker", make_broker())
@@ -135,7 +152,11 @@ async def test_new_broker_waits_for_previous_objects_to_be_deleted(harness: Oper
 
 async def test_invalid_object_stalls_with_the_api_error_message(harness: OperatorHarness) -> None:
     harness.api.fail(
-        422, "spec.template.spec.priorityClassName: not found", kind="StatefulSet", method="PATCH", times=9
+        422,
+        "spec.template.spec.priorityClassName: not found",
+        kind="StatefulSet",
+        method="PATCH",
+        times=9,
     )
     harness.api.put("Broker", make_broker())
     await harness.converge("Broker", "default")
@@ -204,14 +225,18 @@ async def test_resumed_broker_receives_pending_definitions(harness: OperatorHarn
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_deleted_broker_is_recreated_while_definitions_exist(harness: OperatorHarness) -> None:
+async def test_deleted_broker_is_recreated_while_definitions_exist(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
     await harness.delete("Broker", "default")
     await harness.settle()
     await harness.settle(within_s=5)
-    assert harness.api.get("Broker", "default")["metadata"]["labels"] == {"anvilmq.io/implicit": "true"}
+    assert harness.api.get("Broker", "default")["metadata"]["labels"] == {
+        "anvilmq.io/implicit": "true"
+    }
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
@@ -235,14 +260,17 @@ async def test_paused_broker_is_not_reconciled(harness: OperatorHarness) -> None
     assert harness.conditions("Broker", "default") == {"Reconciling": "False/Paused"}
 
 
-# ------------------------------------------------------------------------------------------------ pods
+# --------------------------------------------------------------------------------------------- pods
 
 
 async def test_unready_pod_with_an_old_revision_is_deleted(harness: OperatorHarness) -> None:
     await harness.broker_ready()
     harness.pod_ready(ready=False)
     harness.api.get("StatefulSet", "anvilmq")["status"]["updateRevision"] = "anvilmq-2"
-    harness.api.put("Pod", {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}})
+    harness.api.put(
+        "Pod",
+        {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}},
+    )
     harness.api.forget()
     await harness.converge("StatefulSet", "anvilmq")
     assert "DELETE Pod/anvilmq-0" in harness.api.writes()
@@ -252,7 +280,10 @@ async def test_unready_pod_with_the_current_revision_is_kept(harness: OperatorHa
     await harness.broker_ready()
     harness.clock.advance(60_000)
     harness.pod_ready(ready=False)
-    harness.api.put("Pod", {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}})
+    harness.api.put(
+        "Pod",
+        {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}},
+    )
     await harness.converge("StatefulSet", "anvilmq")
     assert ("Pod", "shop", "anvilmq-0") in harness.api.objects
     assert harness.reason("Broker", "default") == "PodNotReady"
@@ -270,7 +301,8 @@ async def test_missing_pod_message_includes_the_claim_phase(harness: OperatorHar
 
 
 @pytest.mark.parametrize(
-    ("exit_reason", "reason"), [("SettingsInvalid", "InvalidSpec"), ("SchemaTooNew", "DowngradeRefused")]
+    ("exit_reason", "reason"),
+    [("SettingsInvalid", "InvalidSpec"), ("SchemaTooNew", "DowngradeRefused")],
 )
 async def test_termination_message_is_copied_to_the_status(
     harness: OperatorHarness, exit_reason: str, reason: str
@@ -278,7 +310,9 @@ async def test_termination_message_is_copied_to_the_status(
     await harness.broker_ready()
     harness.pod_ready(ready=False)
     words = f'a line before\n{{"reason": "{exit_reason}", "message": "what is wrong"}}'
-    pod: dict[str, Any] = {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}}
+    pod: dict[str, Any] = {
+        "metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}
+    }
     pod["status"] = {"containerStatuses": [{"lastState": {"terminated": {"message": words}}}]}
     harness.api.put("Pod", pod)
     await harness.converge("StatefulSet", "anvilmq")
@@ -286,10 +320,15 @@ async def test_termination_message_is_copied_to_the_status(
     assert message(harness, "Stalled") == f"{exit_reason}: what is wrong"
 
 
-async def test_broker_exceeds_its_deadline_after_ten_unready_minutes(harness: OperatorHarness) -> None:
+async def test_broker_exceeds_its_deadline_after_ten_unready_minutes(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
     harness.pod_ready(ready=False)
-    harness.api.put("Pod", {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}})
+    harness.api.put(
+        "Pod",
+        {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}},
+    )
     await harness.converge("StatefulSet", "anvilmq")
     assert harness.conditions("Broker", "default")["Reconciling"] == "True/Progressing"
     harness.clock.advance(601_000)
@@ -300,7 +339,9 @@ async def test_broker_exceeds_its_deadline_after_ten_unready_minutes(harness: Op
     assert (await harness.broker_status())["Stalled"] == "False/OK: "
 
 
-async def test_time_spent_suspended_does_not_count_against_the_deadline(harness: OperatorHarness) -> None:
+async def test_time_spent_suspended_does_not_count_against_the_deadline(
+    harness: OperatorHarness,
+) -> None:
     await harness.set_broker(suspend=True)
     harness.pod_ready()
     await harness.broker_status()
@@ -329,25 +370,35 @@ async def test_failed_call_does_not_make_a_ready_broker_unready(harness: Operato
     assert harness.conditions("Broker", "default")["Ready"] == "True/Available"
     assert "cannot reach" in message(harness, "Reachable")
     conditions = harness.conditions("Broker", "default")
-    assert (conditions["Reachable"], conditions["Reconciling"]) == ("False/Unreachable", "True/Retrying")
+    assert (conditions["Reachable"], conditions["Reconciling"]) == (
+        "False/Unreachable",
+        "True/Retrying",
+    )
     assert harness.status("Broker", "default")["reason"] == "Unreachable"
     assert harness.api.events() == ["Unreachable"]
     harness.link.is_down = False
     assert (await harness.broker_status())["reason"] == "Available"
 
 
-# -------------------------------------------------------------------------------------------- the volume
+# --------------------------------------------------------------------------------------- the volume
 
 
-async def test_expansion_patches_the_claim_and_recreates_the_stateful_set(harness: OperatorHarness) -> None:
+async def test_expansion_patches_the_claim_and_recreates_the_stateful_set(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim())
     harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
     harness.api.forget()
     await harness.deliver("Broker", "default")
-    assert harness.api.writes()[1:3] == ["PATCH PersistentVolumeClaim/data-anvilmq-0", "DELETE StatefulSet/anvilmq"]
+    assert harness.api.writes()[1:3] == [
+        "PATCH PersistentVolumeClaim/data-anvilmq-0",
+        "DELETE StatefulSet/anvilmq",
+    ]
     deletion = next(
-        body for call, body in zip(harness.api.calls, harness.api.bodies, strict=True) if call.method == "DELETE"
+        body
+        for call, body in zip(harness.api.calls, harness.api.bodies, strict=True)
+        if call.method == "DELETE"
     )
     assert deletion["propagationPolicy"] == "Orphan"
     assert deletion["preconditions"]["uid"]
@@ -356,11 +407,16 @@ async def test_expansion_patches_the_claim_and_recreates_the_stateful_set(harnes
     harness.pod_ready()
     await harness.converge("StatefulSet", "anvilmq")
     assert harness.conditions("Broker", "default")["Reconciling"] == "True/Resizing"
-    harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["status"]["capacity"]["storage"] = "20Gi"
+    harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["status"]["capacity"]["storage"] = (
+        "20Gi"
+    )
     await harness.reconciler.resync.sync_namespace("shop")
     await harness.settle()
     assert harness.conditions("Broker", "default")["Reconciling"] == "False/Done"
-    assert harness.status("Broker", "default")["storage"] == {"requested": "20Gi", "capacity": "20Gi"}
+    assert harness.status("Broker", "default")["storage"] == {
+        "requested": "20Gi",
+        "capacity": "20Gi",
+    }
     assert "Resized" in harness.api.events()
 
 
@@ -377,12 +433,17 @@ async def test_rbac_denial_during_expansion_is_retried(harness: OperatorHarness)
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim())
     harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
-    harness.api.fail(403, "cannot patch persistentvolumeclaims", kind="PersistentVolumeClaim", method="PATCH")
+    harness.api.fail(
+        403, "cannot patch persistentvolumeclaims", kind="PersistentVolumeClaim", method="PATCH"
+    )
     await harness.deliver("Broker", "default")
     assert context.broker_key("shop") in harness.waiting()
     await harness.settle(within_s=5)
     assert (
-        harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["spec"]["resources"]["requests"]["storage"] == "20Gi"
+        harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["spec"]["resources"]["requests"][
+            "storage"
+        ]
+        == "20Gi"
     )
 
 
@@ -407,7 +468,9 @@ async def test_storage_class_mismatch_stalls_the_broker(harness: OperatorHarness
 
 
 async def test_changed_chart_defaults_do_not_cause_a_storage_mismatch(tmp_path: Path) -> None:
-    async with running(tmp_path, storage={"storageClassName": "slow", "accessMode": "ReadWriteOncePod"}) as harness:
+    async with running(
+        tmp_path, storage={"storageClassName": "slow", "accessMode": "ReadWriteOncePod"}
+    ) as harness:
         harness.api.put("PersistentVolumeClaim", make_claim())
         await harness.broker_ready()
         assert harness.conditions("Broker", "default")["Stalled"] == "False/OK"
@@ -420,14 +483,22 @@ async def test_broker_owns_the_claim_only_with_the_delete_policy(harness: Operat
     harness.api.put("PersistentVolumeClaim", make_claim())
     harness.api.put("Broker", make_broker(storage={"deletionPolicy": "Delete"}))
     await harness.converge("Broker", "default")
-    (owner,) = harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["metadata"]["ownerReferences"]
-    assert (owner["kind"], owner["uid"]) == ("Broker", harness.api.get("Broker", "default")["metadata"]["uid"])
+    (owner,) = harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["metadata"][
+        "ownerReferences"
+    ]
+    assert (owner["kind"], owner["uid"]) == (
+        "Broker",
+        harness.api.get("Broker", "default")["metadata"]["uid"],
+    )
     harness.api.put("Broker", make_broker(storage={"deletionPolicy": "Retain"}))
     await harness.converge("Broker", "default")
-    assert harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["metadata"]["ownerReferences"] == []
+    assert (
+        harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["metadata"]["ownerReferences"]
+        == []
+    )
 
 
-# ------------------------------------------------------------------------------------------------ tokens
+# ------------------------------------------------------------------------------------------- tokens
 
 
 async def test_tokens_are_generated_once(harness: OperatorHarness) -> None:
@@ -440,10 +511,14 @@ async def test_tokens_are_generated_once(harness: OperatorHarness) -> None:
     assert tokens(harness) == before
 
 
-async def test_rotated_token_is_published_only_after_the_broker_accepts_it(harness: OperatorHarness) -> None:
+async def test_rotated_token_is_published_only_after_the_broker_accepts_it(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
     old = tokens(harness)
-    harness.api.get("Broker", "default")["metadata"]["annotations"] = {"anvilmq.io/rotate-token": "1"}
+    harness.api.get("Broker", "default")["metadata"]["annotations"] = {
+        "anvilmq.io/rotate-token": "1"
+    }
     harness.link.token = old["admin"]
     await harness.converge("Broker", "default")
     new = tokens(harness)
@@ -467,7 +542,9 @@ async def test_second_rotation_revokes_the_original_tokens(harness: OperatorHarn
     await harness.broker_ready()
     first = tokens(harness)
     for round_ in ("1", "2"):
-        harness.api.get("Broker", "default")["metadata"]["annotations"] = {"anvilmq.io/rotate-token": round_}
+        harness.api.get("Broker", "default")["metadata"]["annotations"] = {
+            "anvilmq.io/rotate-token": round_
+        }
         await harness.converge("Broker", "default")
         await harness.settle(within_s=6)
     assert not set(first.values()) & set(tokens(harness).values())
@@ -475,11 +552,17 @@ async def test_second_rotation_revokes_the_original_tokens(harness: OperatorHarn
 
 async def test_rotation_preserves_user_added_tokens(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    mine = {"name": "importer", "token": "t-1", "scopes": [{"scope": "produce", "queues": ["imports"]}]}
+    mine = {
+        "name": "importer",
+        "token": "t-1",
+        "scopes": [{"scope": "produce", "queues": ["imports"]}],
+    }
     entries = [*yaml.safe_load(secret(harness, "anvilmq-admin", "tokens.yaml")), mine]
     live = harness.api.get("Secret", "anvilmq-admin")
     live["data"]["tokens.yaml"] = base64.b64encode(yaml.safe_dump(entries).encode()).decode()
-    harness.api.get("Broker", "default")["metadata"]["annotations"] = {"anvilmq.io/rotate-token": "1"}
+    harness.api.get("Broker", "default")["metadata"]["annotations"] = {
+        "anvilmq.io/rotate-token": "1"
+    }
     await harness.converge("Broker", "default")
     await harness.settle(within_s=6)
     assert mine in yaml.safe_load(secret(harness, "anvilmq-admin", "tokens.yaml"))
@@ -508,14 +591,18 @@ async def test_tls_is_used_without_a_custom_ca(harness: OperatorHarness) -> None
 
 
 async def test_broker_features_are_cached(harness: OperatorHarness) -> None:
-    info = system_service_pb2.GetServerInfoResponse(version="9.9", features=["schedulers", "templates"])
+    info = system_service_pb2.GetServerInfoResponse(
+        version="9.9", features=["schedulers", "templates"]
+    )
     harness.link.responses["GetServerInfo"] = info
     await harness.broker_ready()
     assert harness.ctx.registry.brokers["shop"].features == frozenset({"schedulers", "templates"})
     assert harness.status("Broker", "default")["version"] == "9.9"
 
 
-async def test_dependents_are_queued_when_a_read_precedes_the_ready_event(harness: OperatorHarness) -> None:
+async def test_dependents_are_queued_when_a_read_precedes_the_ready_event(
+    harness: OperatorHarness,
+) -> None:
     harness.api.put("Broker", make_broker())
     await harness.converge("Broker", "default")
     harness.api.put("JobScheduler", make_scheduler())
@@ -527,14 +614,20 @@ async def test_dependents_are_queued_when_a_read_precedes_the_ready_event(harnes
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_broker_stays_ready_while_its_stateful_set_is_recreated(harness: OperatorHarness) -> None:
+async def test_broker_stays_ready_while_its_stateful_set_is_recreated(
+    harness: OperatorHarness,
+) -> None:
     await harness.broker_ready()
-    pod: dict[str, Any] = {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}}
+    pod: dict[str, Any] = {
+        "metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}
+    }
     pod["spec"] = harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]
     pod["status"] = {"conditions": [{"type": "Ready", "status": "True"}]}
     harness.api.put("Pod", pod)
     harness.api.put("PersistentVolumeClaim", make_claim())
     harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
     await harness.converge("Broker", "default")
-    assert "status" not in harness.api.get("StatefulSet", "anvilmq"), "its controller has not seen it yet"
+    assert "status" not in harness.api.get("StatefulSet", "anvilmq"), (
+        "its controller has not seen it yet"
+    )
     assert harness.reason("Broker", "default") == "Available"

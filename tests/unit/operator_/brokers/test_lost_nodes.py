@@ -16,21 +16,30 @@ RUNNER = {"handlers": [{"name": "warm", "http": {"url": "http://shop/warm"}}]}
 
 def running(ready="False", containers_ready="True"):
     states = {"Ready": ready, "ContainersReady": containers_ready}
-    return {"phase": "Running", "conditions": [{"type": name, "status": value} for name, value in states.items()]}
+    return {
+        "phase": "Running",
+        "conditions": [{"type": name, "status": value} for name, value in states.items()],
+    }
 
 
 async def stop_serving(harness, status, overdue_s=None, **spec):
     metadata = {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}
     if overdue_s is not None:
-        metadata["deletionTimestamp"] = conditions.rfc3339(harness.clock.wall_ms() - overdue_s * 1_000)
+        metadata["deletionTimestamp"] = conditions.rfc3339(
+            harness.clock.wall_ms() - overdue_s * 1_000
+        )
     harness.pod_ready(ready=False)
     harness.api.objects.pop(("Pod", NAMESPACE, "anvilmq-0"), None)
-    harness.api.put("Pod", {"metadata": metadata, "spec": {"nodeName": "n1", **spec}, "status": status})
+    harness.api.put(
+        "Pod", {"metadata": metadata, "spec": {"nodeName": "n1", **spec}, "status": status}
+    )
     return await harness.broker_status()
 
 
 async def apply_pool(harness, **spec):
-    harness.api.put("WorkerPool", {"metadata": {"name": "web"}, "spec": {"queues": ["web"], **spec}})
+    harness.api.put(
+        "WorkerPool", {"metadata": {"name": "web"}, "spec": {"queues": ["web"], **spec}}
+    )
     await harness.converge("WorkerPool", "web")
 
 
@@ -45,7 +54,9 @@ async def apply_pool(harness, **spec):
         ({"phase": "Succeeded"}, 600, {}, False),
     ],
 )
-async def test_broker_on_a_volume_names_a_lost_node_and_leaves_its_pod_alone(harness, status, overdue_s, spec, is_lost):
+async def test_broker_on_a_volume_names_a_lost_node_and_leaves_its_pod_alone(
+    harness, status, overdue_s, spec, is_lost
+):
     await harness.broker_ready()
     result = await stop_serving(harness, status, overdue_s, **spec)
     assert (result["Ready"] == f"False/NodeNotReady: {REMEDY}") == is_lost
@@ -58,7 +69,9 @@ async def test_schedulers_and_the_metric_follow_the_loss_and_the_recovery(harnes
         await harness.reconciler.resync.check_health(NAMESPACE)
         await harness.settle(1)
         harness.reconciler.resync._measure()
-        return harness.status("JobScheduler", "nightly").get("problem"), METRIC in harness.ctx.telemetry.text().decode()
+        return harness.status("JobScheduler", "nightly").get(
+            "problem"
+        ), METRIC in harness.ctx.telemetry.text().decode()
 
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
@@ -80,7 +93,9 @@ async def test_replica_on_a_lost_node_is_named_without_the_taint(harness):
     add_pod(harness, "a", running())["spec"] = {"nodeName": "n1"}
     roll_out(harness, readyReplicas=1)
     status = await harness.broker_status()
-    assert status["Reconciling"].endswith("1 ready of 2 desired replicas; node n1 of pod a is not responding")
+    assert status["Reconciling"].endswith(
+        "1 ready of 2 desired replicas; node n1 of pod a is not responding"
+    )
     assert "lostNode" not in status
 
 
@@ -113,21 +128,25 @@ async def test_pool_names_the_lost_node_of_its_worker(harness):
         ([{"operator": "Exists"}], []),
     ],
 )
-async def test_replicas_and_runners_leave_a_lost_node_early_unless_the_user_covers_the_taint(harness, own, added):
+async def test_replicas_and_runners_leave_a_lost_node_early_unless_the_user_covers_the_taint(
+    harness, own, added
+):
     await harness.set_broker(storage=STORAGE, podTemplate={"tolerations": own})
     await apply_pool(harness, **RUNNER, podTemplate={"spec": {"tolerations": own}})
     brief = {"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 20}
     expected = own + [{"key": f"node.kubernetes.io/{key}", **brief} for key in added]
-    assert [template(harness, name)["spec"]["tolerations"] for name in ("anvilmq", "anvilmq-pool-web")] == [
-        expected
-    ] * 2
+    assert [
+        template(harness, name)["spec"]["tolerations"] for name in ("anvilmq", "anvilmq-pool-web")
+    ] == [expected] * 2
 
 
 async def test_workers_and_a_broker_on_a_volume_keep_the_clusters_tolerations(harness):
     await harness.broker_ready()
     await apply_pool(harness, image="registry.test/web:1", app="shop:app")
     assert "tolerations" not in template(harness, "anvilmq-pool-web")["spec"]
-    assert "tolerations" not in harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]
+    assert (
+        "tolerations" not in harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]
+    )
 
 
 @pytest.mark.parametrize("spec", [RUNNER, {"image": "registry.test/web:1", "app": "shop:app"}])
@@ -143,4 +162,7 @@ async def test_malformed_tolerations_are_reported(harness, tolerations):
     await harness.broker_ready()
     await apply_pool(harness, **RUNNER, podTemplate={"spec": {"tolerations": tolerations}})
     ready = conditions.find(harness.status("WorkerPool", "web"), "Ready")
-    assert (ready["reason"], ready["message"].partition(":")[0]) == ("InvalidSpec", "spec.podTemplate.spec.tolerations")
+    assert (ready["reason"], ready["message"].partition(":")[0]) == (
+        "InvalidSpec",
+        "spec.podTemplate.spec.tolerations",
+    )

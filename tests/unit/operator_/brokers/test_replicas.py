@@ -10,7 +10,15 @@ from aiohttp.test_utils import RawTestServer
 from anvilmq_operator.app import scope
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render.tokens import decoded
-from tests.unit.operator_.replicas import POSTGRES, STORAGE, add_pod, environment, exited, roll_out, template
+from tests.unit.operator_.replicas import (
+    POSTGRES,
+    STORAGE,
+    add_pod,
+    environment,
+    exited,
+    roll_out,
+    template,
+)
 
 RUNNING = {"phase": "Running", "podIP": "127.0.0.1"}
 
@@ -22,7 +30,9 @@ def waiting(message):
 
 @pytest.fixture
 async def report(monkeypatch):
-    """Serve /statusz for the pods whose address is the loopback interface. An iterator gives each pod a value."""
+    """Serve /statusz for the pods whose address is the loopback interface. An iterator gives each
+    pod a value.
+    """
     body = {"leader": "a", "epoch": 1, "database": {"available": True, "reason": "Connected"}}
 
     async def respond(_):
@@ -68,7 +78,9 @@ async def test_only_replicas_can_connect_to_the_link_port(harness):
     rules = harness.api.get("NetworkPolicy", "anvilmq")["spec"]["ingress"]
     peers = {rule["ports"][0]["port"]: rule["from"] for rule in rules}
     assert peers["link"] == [{"podSelector": {"matchLabels": n.SELECTOR}}]
-    assert peers.keys() == {port["name"] for port in template(harness)["spec"]["containers"][0]["ports"]}
+    assert peers.keys() == {
+        port["name"] for port in template(harness)["spec"]["containers"][0]["ports"]
+    }
 
 
 async def test_status_and_events_follow_the_leader_and_a_database_outage(harness, report):
@@ -76,11 +88,20 @@ async def test_status_and_events_follow_the_leader_and_a_database_outage(harness
     add_pod(harness, "a", RUNNING)
     roll_out(harness)
     status = await harness.broker_status()
-    assert (status["store"], status["readyReplicas"], status["leader"], status["epoch"]) == ("Postgres", 3, "a", 1)
+    assert (status["store"], status["readyReplicas"], status["leader"], status["epoch"]) == (
+        "Postgres",
+        3,
+        "a",
+        1,
+    )
 
     harness.clock.advance(60_000)
     connected = report["database"]
-    report["database"] = {"available": False, "reason": "DatabaseUnreachable", "message": "connection refused"}
+    report["database"] = {
+        "available": False,
+        "reason": "DatabaseUnreachable",
+        "message": "connection refused",
+    }
     roll_out(harness, readyReplicas=0)
     status = await harness.broker_status()
     assert status["DatabaseAvailable"] == "False/DatabaseUnreachable: connection refused"
@@ -91,30 +112,49 @@ async def test_status_and_events_follow_the_leader_and_a_database_outage(harness
     roll_out(harness)
     assert (await harness.broker_status())["leader"] == "b"
     recovery = ["LeaderElected", "DatabaseAvailable"]
-    assert harness.api.events() == [*recovery, "BrokerUnavailable", "DatabaseUnavailable", *recovery]
+    assert harness.api.events() == [
+        *recovery,
+        "BrokerUnavailable",
+        "DatabaseUnavailable",
+        *recovery,
+    ]
 
 
 @pytest.mark.parametrize("reason", ["DatabaseReplicationStalled", "DatabaseLocked"])
-async def test_blocked_leader_is_reported_although_another_replica_is_connected(harness, report, reason):
+async def test_blocked_leader_is_reported_although_another_replica_is_connected(
+    harness, report, reason
+):
     await harness.set_broker(storage=STORAGE, replicas=2)
     add_pod(harness, "a", RUNNING)
     add_pod(harness, "b", RUNNING)
     roll_out(harness, readyReplicas=0)
     stalled = {"available": False, "reason": reason, "message": "no standby"}
     report["database"] = itertools.cycle([report["database"], stalled])
-    assert (await harness.broker_status())["DatabaseAvailable"] == "False/DatabaseUnreachable: no standby"
+    assert (await harness.broker_status())[
+        "DatabaseAvailable"
+    ] == "False/DatabaseUnreachable: no standby"
 
 
 @pytest.mark.parametrize(
     ("pod", "expected", "is_stalled"),
     [
-        (waiting('secret "anvilmq-postgres-app" not found'), "SecretMissing: spec.storage.postgres.secretRef", False),
-        (waiting("couldn't find key uri in Secret shop/anvilmq-postgres-app"), "find key uri", False),
+        (
+            waiting('secret "anvilmq-postgres-app" not found'),
+            "SecretMissing: spec.storage.postgres.secretRef",
+            False,
+        ),
+        (
+            waiting("couldn't find key uri in Secret shop/anvilmq-postgres-app"),
+            "find key uri",
+            False,
+        ),
         (exited(78, "DatabaseAuthFailed"), "False/DatabaseAuthFailed", True),
         (exited(78, "DatabasePooled"), "False/DatabaseUnusable: DatabasePooled: details", True),
     ],
 )
-async def test_startup_failure_is_reported_until_a_newer_pod_exists(harness, pod, expected, is_stalled):
+async def test_startup_failure_is_reported_until_a_newer_pod_exists(
+    harness, pod, expected, is_stalled
+):
     await harness.set_broker(storage=STORAGE)
     add_pod(harness, "old", pod)
     roll_out(harness, readyReplicas=0)
@@ -130,7 +170,10 @@ async def test_broker_stays_ready_while_a_rollout_is_stuck(harness):
     conditions = [{"type": "ReplicaFailure", "message": "exceeded quota"}]
     roll_out(harness, updatedReplicas=1, conditions=conditions)
     status = await harness.broker_status()
-    assert status["Reconciling"] == "True/RollingOut: 1 updated and 3 ready of 3 desired replicas; exceeded quota"
+    assert (
+        status["Reconciling"]
+        == "True/RollingOut: 1 updated and 3 ready of 3 desired replicas; exceeded quota"
+    )
     conditions.append({"type": "Progressing", "reason": "ProgressDeadlineExceeded"})
     status = await harness.broker_status()
     assert status["Reconciling"].startswith("False/DeadlineExceeded")
@@ -146,7 +189,9 @@ async def test_new_token_is_published_only_when_every_replica_accepts_it(harness
         add_pod(harness, name, RUNNING | {"conditions": [{"type": "Ready", "status": "True"}]})
     roll_out(harness)
     old = harness.link.tokens_by_address["127.0.0.1:50051"] = published()
-    harness.api.get("Broker", "default")["metadata"]["annotations"] = {"anvilmq.io/rotate-token": "1"}
+    harness.api.get("Broker", "default")["metadata"]["annotations"] = {
+        "anvilmq.io/rotate-token": "1"
+    }
     await harness.broker_status()
     assert published() == old
     harness.link.tokens_by_address.clear()
@@ -158,7 +203,9 @@ async def test_users_own_object_conflicts_only_if_its_name_is_needed(harness):
     harness.api.put("PodDisruptionBudget", {"metadata": {"name": "anvilmq"}})
     await harness.broker_ready()
     await harness.set_broker(storage={"postgres": POSTGRES | {"migrateFromVolume": True}})
-    assert (await harness.broker_status())["Stalled"].startswith("True/NameConflict: PodDisruptionBudget")
+    assert (await harness.broker_status())["Stalled"].startswith(
+        "True/NameConflict: PodDisruptionBudget"
+    )
 
 
 async def test_role_without_access_to_deployments_still_runs_a_broker_on_a_volume(harness):

@@ -40,7 +40,9 @@ async def released(harness, monkeypatch):
     ],
 )
 def test_broker_reads_the_rendered_period(spec, period_ms):
-    (container,) = rendered(spec | {"auth": {"mode": "None"}})[-1]["spec"]["template"]["spec"]["containers"]
+    (container,) = rendered(spec | {"auth": {"mode": "None"}})[-1]["spec"]["template"]["spec"][
+        "containers"
+    ]
     environ = {item["name"]: item["value"] for item in container["env"]}
     assert settings.read([], environ).restart_grace == period_ms
 
@@ -59,7 +61,9 @@ async def test_existing_broker_is_not_restarted_for_the_default(released):
 
 async def test_existing_broker_is_not_restarted_when_its_volume_grows(released):
     before = copy.deepcopy(template(released))
-    released.api.put("Pod", {"metadata": before["metadata"] | {"name": "anvilmq-0"}, "spec": before["spec"]})
+    released.api.put(
+        "Pod", {"metadata": before["metadata"] | {"name": "anvilmq-0"}, "spec": before["spec"]}
+    )
     released.api.put("PersistentVolumeClaim", make_claim())
     await released.set_broker(storage={"size": "20Gi"})
     (claim,) = released.api.get("StatefulSet", "anvilmq")["spec"]["volumeClaimTemplates"]
@@ -68,8 +72,11 @@ async def test_existing_broker_is_not_restarted_when_its_volume_grows(released):
 
 
 @pytest.mark.parametrize(
-    ("spec", "expected"), [({"image": "registry.test/broker:2"}, "300s"), ({"restartGraceSeconds": 60}, "60s")]
+    ("spec", "expected"),
+    [({"image": "registry.test/broker:2"}, "300s"), ({"restartGraceSeconds": 60}, "60s")],
 )
-async def test_existing_broker_gets_a_period_with_a_new_image_or_on_request(released, spec, expected):
+async def test_existing_broker_gets_a_period_with_a_new_image_or_on_request(
+    released, spec, expected
+):
     await released.set_broker(**spec)
     assert period(released) == expected

@@ -26,18 +26,27 @@ class Cluster:
         self.serve("first")
 
     async def start(self, **spec):
-        claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}, "volumeName": "pv"}
+        claim = {
+            "accessModes": ["ReadWriteOnce"],
+            "resources": {"requests": {"storage": "10Gi"}},
+            "volumeName": "pv",
+        }
         self.api.put(
-            "PersistentVolumeClaim", {"metadata": {"name": CLAIM}, "spec": claim, "status": {"phase": "Bound"}}
+            "PersistentVolumeClaim",
+            {"metadata": {"name": CLAIM}, "spec": claim, "status": {"phase": "Bound"}},
         )
         self.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"backup": BACKUP} | spec})
         await self.harness.broker_ready()
         return self
 
-    def serve(self, store_id, backup=None, *, features=("restore_hold", "restore_checks"), **fields):
+    def serve(
+        self, store_id, backup=None, *, features=("restore_hold", "restore_checks"), **fields
+    ):
         """Choose the database that the broker reports."""
         if backup:
-            fields["restore_origin"] = pb.RestoreOrigin(restored_at_ms=7_200_000, backup=backup, backup_at_ms=0)
+            fields["restore_origin"] = pb.RestoreOrigin(
+                restored_at_ms=7_200_000, backup=backup, backup_at_ms=0
+            )
         info = pb.GetServerInfoResponse(version="1", features=features, store_id=store_id, **fields)
         self.responses["GetServerInfo"] = info
 
@@ -55,7 +64,9 @@ class Cluster:
 
     @property
     def image(self):
-        return self.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]["containers"][0]["image"]
+        return self.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]["containers"][0][
+            "image"
+        ]
 
     def annotate(self, name, value):
         self.broker["metadata"].setdefault("annotations", {})[f"anvilmq.io/{name}"] = value

@@ -1,4 +1,6 @@
-"""A Broker reports a loss of its data until someone acknowledges it, and sends notices of other threats to it."""
+"""A Broker reports a loss of its data until someone acknowledges it, and sends notices of other
+threats to it.
+"""
 
 import msgspec
 import pytest
@@ -14,11 +16,19 @@ def new_notices(cluster, record=None):
     record = record or notices.Record()
     resource = model.resource("Broker", cluster.broker)
     subject = notice_subjects.Subject(resource.key, resource.uid, notice_subjects.read(resource))
-    situation = notices.Situation(subject, cluster.harness.clock.wall_ms(), settle_ms=300_000, repeat_ms=0)
-    changes = [change for topic in notices.Topic if (change := notices.change_of(topic, subject, record, situation))]
+    situation = notices.Situation(
+        subject, cluster.harness.clock.wall_ms(), settle_ms=300_000, repeat_ms=0
+    )
+    changes = [
+        change
+        for topic in notices.Topic
+        if (change := notices.change_of(topic, subject, record, situation))
+    ]
     for change in changes:
         record = msgspec.structs.replace(record, **change.updates)
-    text = notice_bodies.body(notice_bodies.Notice("shop", changes, {}), notice_bodies.Format.TEXT)["text"]
+    text = notice_bodies.body(notice_bodies.Notice("shop", changes, {}), notice_bodies.Format.TEXT)[
+        "text"
+    ]
     return [line.partition(" Run ")[0] for line in text.splitlines()[1:]], record
 
 
@@ -27,7 +37,9 @@ async def test_new_database_is_reported_until_it_is_acknowledged(cluster):
     cluster.serve("second")
     for _ in range(2):
         status = await cluster.step()
-        assert status["DataIntact"].startswith("False/DatabaseReplaced: the database was replaced without a restore")
+        assert status["DataIntact"].startswith(
+            "False/DatabaseReplaced: the database was replaced without a restore"
+        )
     assert status["Ready"] == "True/Available: "
     assert status["reason"] == "DatabaseReplaced"
     assert "anvilmq.io/acknowledge-database=second" in status["DataIntact"]
@@ -47,7 +59,9 @@ async def test_metric_shows_the_loss(cluster):
     cluster.serve("second")
     await cluster.step()
     cluster.harness.reconciler.resync._measure()
-    sample = 'anvilmq_operator_broker_data_lost{broker_namespace="shop",reason="DatabaseReplaced"} 1.0'
+    sample = (
+        'anvilmq_operator_broker_data_lost{broker_namespace="shop",reason="DatabaseReplaced"} 1.0'
+    )
     assert sample in cluster.harness.ctx.telemetry.text().decode()
 
 
@@ -93,18 +107,24 @@ async def test_new_broker_reports_the_backups_of_another_database(harness):
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"backup": BACKUP}})
     await cluster.step()
     status = await cluster.step()
-    assert status["DataIntact"].startswith("False/BackupNotRestored: the broker started empty, but its backup location")
+    assert status["DataIntact"].startswith(
+        "False/BackupNotRestored: the broker started empty, but its backup location"
+    )
     await cluster.step()
     assert harness.link.calls.count("ListBackups") == 1
 
 
 async def test_claim_that_is_being_deleted_is_reported_and_stops_an_upgrade(cluster):
-    cluster.api.get("PersistentVolumeClaim", CLAIM)["metadata"]["deletionTimestamp"] = "2030-01-01T00:00:00Z"
+    cluster.api.get("PersistentVolumeClaim", CLAIM)["metadata"]["deletionTimestamp"] = (
+        "2030-01-01T00:00:00Z"
+    )
     await cluster.harness.set_broker(backup=BACKUP, image="registry.test/broker:2")
     status = await cluster.step()
     assert status["reason"] == "VolumeDeleting"
     assert cluster.image == IMAGE
-    assert new_notices(cluster)[0] == ["Broker `default` will lose its data when it next restarts (VolumeDeleting)."]
+    assert new_notices(cluster)[0] == [
+        "Broker `default` will lose its data when it next restarts (VolumeDeleting)."
+    ]
 
 
 async def test_each_series_of_failed_backups_sends_one_notice(cluster):
@@ -124,7 +144,9 @@ async def test_only_an_older_broker_warns_that_auto_needs_a_newer_one(cluster, f
     cluster.serve("first", features=features)
     await cluster.harness.set_broker(backup=BACKUP | {"restoreFrom": "auto"})
     status = await cluster.step()
-    assert ("auto needs a broker of version 0.8" in status["Ready"]) == ("restore_checks" not in features)
+    assert ("auto needs a broker of version 0.8" in status["Ready"]) == (
+        "restore_checks" not in features
+    )
     assert status["Stalled"] == "False/OK: "
 
 
@@ -135,7 +157,10 @@ async def test_only_a_certificate_whose_renewal_is_overdue_sends_a_notice(cluste
     assert new_notices(cluster)[0] == []
 
     cluster.serve("first", certificates=[certificate | {"renewal_overdue": True}])
-    assert (await cluster.step())["expiringCertificate"] == {"name": "tls", "expiryTime": "2027-01-26T21:46:40Z"}
+    assert (await cluster.step())["expiringCertificate"] == {
+        "name": "tls",
+        "expiryTime": "2027-01-26T21:46:40Z",
+    }
     (line,), record = new_notices(cluster)
     assert "has a certificate that must be renewed before it expires (CertificateExpiring)" in line
     assert new_notices(cluster, record)[0] == []

@@ -30,10 +30,22 @@ async def test_restore_verifies_stops_swaps_starts_and_backs_up(cluster):
 
     await finish(cluster)
 
-    phases = [status["restore"]["phase"] for _, status in cluster.api.statuses if "restore" in status]
-    assert list(dict.fromkeys(phases)) == ["Verifying", "Stopping", "Restoring", "Starting", "BackingUp", "Completed"]
+    phases = [
+        status["restore"]["phase"] for _, status in cluster.api.statuses if "restore" in status
+    ]
+    assert list(dict.fromkeys(phases)) == [
+        "Verifying",
+        "Stopping",
+        "Restoring",
+        "Starting",
+        "BackingUp",
+        "Completed",
+    ]
     status = await cluster.step()
-    assert status["DataIntact"] == "True/Restored: restored at 1970-01-01T02:00:00Z from a.db, which was 2h old"
+    assert (
+        status["DataIntact"]
+        == "True/Restored: restored at 1970-01-01T02:00:00Z from a.db, which was 2h old"
+    )
     assert status["restore"]["message"] == "restored a.db; the previous database is replaced/r1"
     assert cluster.harness.link.calls.count("CreateBackup") == 1
     assert cluster.created_pods() == 1
@@ -159,12 +171,18 @@ async def test_denied_pod_refuses_the_restore(cluster):
 async def test_edits_during_the_restore_change_neither_its_backup_nor_its_image(cluster):
     first = await start_pod(cluster)
     cluster.request(id="other", backup="b.db")
-    cluster.broker["spec"] = {"image": "registry.test/broker:2", "backup": BACKUP | {"restoreFrom": "latest"}}
+    cluster.broker["spec"] = {
+        "image": "registry.test/broker:2",
+        "backup": BACKUP | {"restoreFrom": "latest"},
+    }
     cluster.api.drop("Pod", POD)
     status = await cluster.step()
     assert cluster.api.get("Pod", POD)["spec"]["containers"][0] == first
     assert (cluster.image, cluster.replicas) == (IMAGE, 0)
-    assert status["UpToDate"] == "False/AwaitingTurn: the image does not change until the restore has finished"
+    assert (
+        status["UpToDate"]
+        == "False/AwaitingTurn: the image does not change until the restore has finished"
+    )
 
 
 async def test_earlier_annotation_is_not_executed_again(cluster):
@@ -177,7 +195,9 @@ async def test_earlier_annotation_is_not_executed_again(cluster):
     assert (cluster.restore["id"], cluster.restore["phase"]) == ("r2", "Completed")
 
 
-@pytest.mark.parametrize("fields", [{"brokerUid": "original"}, {"backup": "../a.db"}, {"id": "../r1"}])
+@pytest.mark.parametrize(
+    "fields", [{"brokerUid": "original"}, {"backup": "../a.db"}, {"id": "../r1"}]
+)
 async def test_copied_or_malformed_request_is_ignored(cluster, fields):
     cluster.request(**fields)
     await cluster.step()
@@ -198,7 +218,9 @@ async def test_outdated_request_is_refused(cluster, fields, message):
 
 
 async def test_broker_whose_claim_is_being_deleted_is_not_stopped(cluster):
-    cluster.api.get("PersistentVolumeClaim", CLAIM)["metadata"]["deletionTimestamp"] = "2030-01-01T00:00:00Z"
+    cluster.api.get("PersistentVolumeClaim", CLAIM)["metadata"]["deletionTimestamp"] = (
+        "2030-01-01T00:00:00Z"
+    )
     cluster.request()
     await cluster.until("Refused")
     assert cluster.replicas == 1

@@ -6,11 +6,15 @@ from anvilmq_broker.app import settings as broker_settings
 from anvilmq_operator import model
 from anvilmq_operator.render import backup as render
 
-DEFAULTS = model.BrokerDefaults(backup={"s3": {"url": "s3://all/"}, "schedule": "@hourly", "restoreFrom": "auto"})
+DEFAULTS = model.BrokerDefaults(
+    backup={"s3": {"url": "s3://all/"}, "schedule": "@hourly", "restoreFrom": "auto"}
+)
 
 
 def settings(spec, defaults=DEFAULTS):
-    return broker_settings.read(["--auth=none"], render.settings(model.broker_spec(spec, defaults, "shop").backup))
+    return broker_settings.read(
+        ["--auth=none"], render.settings(model.broker_spec(spec, defaults, "shop").backup)
+    )
 
 
 def test_auto_restores_the_namespaces_newest_backup_with_a_hold_or_starts_empty():
@@ -33,7 +37,11 @@ def test_backup_without_a_location_inherits_every_unset_field():
 
 def test_backup_with_its_own_location_inherits_nothing():
     result = settings({"backup": {"claimName": "anvilmq-backups"}})
-    assert (result.backup_location, result.backup_schedule, result.restore_from) == ("/backups", "", "")
+    assert (result.backup_location, result.backup_schedule, result.restore_from) == (
+        "/backups",
+        "",
+        "",
+    )
 
 
 @pytest.mark.parametrize(

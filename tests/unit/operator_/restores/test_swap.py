@@ -25,7 +25,9 @@ def contents(directory):
 
 
 @pytest.mark.parametrize("source", ["/backups/a.db", "replaced/r0"])
-def test_crash_at_each_step_gives_the_new_database_and_keeps_the_old_one(tmp_path, monkeypatch, source):
+def test_crash_at_each_step_gives_the_new_database_and_keeps_the_old_one(
+    tmp_path, monkeypatch, source
+):
     def run_admin(command, *arguments):
         if command == "restore":
             write_database(Path(arguments[2]), "new")
@@ -69,7 +71,9 @@ def test_directory_of_a_running_broker_is_left_alone(tmp_path):
 
 
 def install_broker_command(tmp_path, monkeypatch, body):
-    """Create a replaced database, and an `anvilmq-broker` command that runs the shell code `body`."""
+    """Create a replaced database, and an `anvilmq-broker` command that runs the shell code
+    `body`.
+    """
     command = tmp_path / "anvilmq-broker"
     command.write_text(f"#!/bin/sh\n{body}\n")
     command.chmod(0o700)
@@ -89,7 +93,10 @@ def test_earlier_image_returns_to_a_replaced_database_without_preparing_it(tmp_p
     ("body", "message"),
     [
         ("exit 2", "too old to hold a replaced database"),
-        ("""echo '{"reason": "Any", "message": "the disk is full"}' >&2; exit 78""", "^the disk is full$"),
+        (
+            """echo '{"reason": "Any", "message": "the disk is full"}' >&2; exit 78""",
+            "^the disk is full$",
+        ),
     ],
 )
 def test_replaced_database_that_cannot_be_prepared_is_refused(tmp_path, monkeypatch, body, message):

@@ -1,4 +1,6 @@
-"""Several namespaces under one operator that can restart, with a stand-in for the workload controllers."""
+"""Several namespaces under one operator that can restart, with a stand-in for the workload
+controllers.
+"""
 
 import asyncio
 
@@ -35,7 +37,11 @@ class Fleet:
             await self.harness.work(broker_key(namespace))
 
     async def edit(self, namespace, annotations=None, **spec):
-        self.api.put("Broker", {"metadata": {"name": "default", "annotations": annotations}, "spec": spec}, namespace)
+        self.api.put(
+            "Broker",
+            {"metadata": {"name": "default", "annotations": annotations}, "spec": spec},
+            namespace,
+        )
         await self.settle()
 
     def make_released(self, namespace):
@@ -57,7 +63,9 @@ class Fleet:
         """Replace the operator with one that remembers nothing."""
         harness, before = self.harness, self.harness.ctx
         await before.queue.stop()
-        changed = replace(before.settings, broker_image=image or before.settings.broker_image, **settings)
+        changed = replace(
+            before.settings, broker_image=image or before.settings.broker_image, **settings
+        )
         harness.ctx = Context(changed, before.kube, before.brokers, before.clock, before.telemetry)
         harness.reconciler = manual_reconciler(harness.ctx)
         await harness.reconciler.load_brokers()
@@ -88,7 +96,9 @@ class Fleet:
         await self.settle()
 
     async def roll_out(self, namespace, **counts):
-        """Report that a workload's pods have been replaced. They are ready unless their image crashes."""
+        """Report that a workload's pods have been replaced. They are ready unless their image
+        crashes.
+        """
         self._replace_pods(namespace, **counts)
         await self.reconcile(namespace)
 

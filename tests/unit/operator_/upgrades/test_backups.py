@@ -5,7 +5,11 @@ import json
 import pytest
 
 from anvilmq import errors
-from anvilmq_proto.v1.system_service_pb2 import CreateBackupResponse, GetServerInfoResponse, GetStorageInfoResponse
+from anvilmq_proto.v1.system_service_pb2 import (
+    CreateBackupResponse,
+    GetServerInfoResponse,
+    GetStorageInfoResponse,
+)
 from tests.unit.operator_.upgrades.fleet import BAD, NEW, OLD
 
 BACKUP = {"claimName": "anvilmq-backups"}
@@ -14,7 +18,9 @@ NAME = "anvilmq-20270115T080000.000Z-before-upgrade.db"
 
 @pytest.fixture
 def backups(fleet):
-    """Provide the label of each requested backup, with the image that the first Broker had at that time."""
+    """Provide the label of each requested backup, with the image that the first Broker had at that
+    time.
+    """
     requests = []
 
     def create(request):
@@ -26,12 +32,17 @@ def backups(fleet):
 
 
 def keep_busy(fleet):
-    fleet.harness.link.failures["CreateBackup"] = [errors.ResourceExhausted("busy", reason="OVERLOADED")] * 100
+    fleet.harness.link.failures["CreateBackup"] = [
+        errors.ResourceExhausted("busy", reason="OVERLOADED")
+    ] * 100
 
 
 def changes(fleet):
     records = fleet.status("alpha")["imageChanges"]
-    return [(item["previousImage"], item["image"], item.get("backup") or item.get("message")) for item in records]
+    return [
+        (item["previousImage"], item["image"], item.get("backup") or item.get("message"))
+        for item in records
+    ]
 
 
 async def test_backup_is_made_once_and_survives_a_rollback_in_the_status(fleet, backups):
@@ -45,7 +56,10 @@ async def test_backup_is_made_once_and_survives_a_rollback_in_the_status(fleet, 
     assert fleet.api.events().count("BackedUp") == 1
 
     await fleet.restart(OLD)
-    assert changes(fleet) == [(BAD, OLD, "there is no backup, because the broker was not responding"), (OLD, BAD, NAME)]
+    assert changes(fleet) == [
+        (BAD, OLD, "there is no backup, because the broker was not responding"),
+        (OLD, BAD, NAME),
+    ]
 
 
 async def test_edit_of_the_image_is_backed_up_but_undoing_it_is_not(fleet, backups):
@@ -54,7 +68,10 @@ async def test_edit_of_the_image_is_backed_up_but_undoing_it_is_not(fleet, backu
     await fleet.roll_out("alpha")
     await fleet.edit("alpha", backup=BACKUP | {"restoreFrom": NAME}, image=OLD, suspend=True)
     assert (fleet.image("alpha"), backups) == (OLD, [("before-upgrade", OLD)])
-    assert changes(fleet) == [(NEW, OLD, "there is no backup, because the Broker is suspended"), (OLD, NEW, NAME)]
+    assert changes(fleet) == [
+        (NEW, OLD, "there is no backup, because the Broker is suspended"),
+        (OLD, NEW, NAME),
+    ]
 
 
 async def test_changes_without_a_backup_do_not_displace_one_that_has_it(fleet, backups):
@@ -70,15 +87,23 @@ async def test_changes_without_a_backup_do_not_displace_one_that_has_it(fleet, b
 async def test_status_says_that_a_broker_without_spec_backup_has_none(fleet, backups):
     await fleet.create("alpha")
     await fleet.restart(NEW)
-    assert (changes(fleet), backups) == ([(OLD, NEW, "there is no backup, because spec.backup is not set")], [])
+    assert (changes(fleet), backups) == (
+        [(OLD, NEW, "there is no backup, because spec.backup is not set")],
+        [],
+    )
 
 
 async def test_failed_backup_is_reported_and_the_upgrade_continues(fleet):
     await fleet.create("alpha", backup=BACKUP)
-    fleet.harness.link.failures["CreateBackup"] = [errors.ResourceExhausted("the disk is full", reason="STORAGE_FULL")]
+    fleet.harness.link.failures["CreateBackup"] = [
+        errors.ResourceExhausted("the disk is full", reason="STORAGE_FULL")
+    ]
     await fleet.restart(NEW)
     assert fleet.image("alpha") == NEW
-    assert "there is no backup, because it failed: STORAGE_FULL: the disk is full" in changes(fleet)[0][2]
+    assert (
+        "there is no backup, because it failed: STORAGE_FULL: the disk is full"
+        in changes(fleet)[0][2]
+    )
     assert "NotBackedUp" in fleet.api.events()
 
 
@@ -96,7 +121,9 @@ async def test_slow_backup_blocks_no_other_broker_and_does_not_shorten_the_turn(
 
     await fleet.let_time_run_out("alpha")
     await fleet.reconcile("alpha")
-    assert changes(fleet) == [(OLD, NEW, "there is no backup, because it did not finish within 600 seconds")]
+    assert changes(fleet) == [
+        (OLD, NEW, "there is no backup, because it did not finish within 600 seconds")
+    ]
     assert (fleet.image("alpha"), fleet.reason("alpha")) == (NEW, "Upgrading")
 
 
@@ -104,7 +131,9 @@ async def test_backup_that_finishes_while_the_operator_is_down_is_not_repeated(f
     await fleet.create("alpha", backup=BACKUP)
     keep_busy(fleet)
     await fleet.restart(NEW)
-    finished = GetStorageInfoResponse(last_backup_path=NAME, last_backup_at_ms=fleet.harness.clock.wall_ms())
+    finished = GetStorageInfoResponse(
+        last_backup_path=NAME, last_backup_at_ms=fleet.harness.clock.wall_ms()
+    )
     fleet.harness.link.responses["GetStorageInfo"] = finished
     fleet.harness.link.failures.clear()
     fleet.harness.clock.advance(3_600_000)
@@ -123,20 +152,29 @@ async def test_location_that_is_as_new_as_the_image_is_applied_first(fleet, back
 async def test_backup_settings_that_only_the_new_image_accepts_do_not_delay_it(fleet, backups):
     fleet.harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.4.0")
     await fleet.create("alpha")
-    await fleet.edit("alpha", backup=BACKUP | {"restoreFrom": "latest", "restoreHold": True}, image=NEW)
-    assert changes(fleet) == [(OLD, NEW, "there is no backup, because the previous image rejects spec.backup")]
+    await fleet.edit(
+        "alpha", backup=BACKUP | {"restoreFrom": "latest", "restoreHold": True}, image=NEW
+    )
+    assert changes(fleet) == [
+        (OLD, NEW, "there is no backup, because the previous image rejects spec.backup")
+    ]
     assert fleet.image("alpha") == NEW
 
 
 @pytest.mark.parametrize(("returns", "backup"), [(True, NAME), (False, None)])
-async def test_broker_that_has_just_become_unready_is_awaited_for_its_backup(fleet, backups, returns, backup):
+async def test_broker_that_has_just_become_unready_is_awaited_for_its_backup(
+    fleet, backups, returns, backup
+):
     await fleet.create("alpha", backup=BACKUP)
     await fleet.roll_out("alpha", readyReplicas=0)
     await fleet.restart(NEW)
     assert fleet.image("alpha") == OLD
     fleet.harness.clock.advance(120_000)
     await fleet.roll_out("alpha", readyReplicas=int(returns))
-    assert (fleet.image("alpha"), fleet.status("alpha")["imageChanges"][0].get("backup")) == (NEW, backup)
+    assert (fleet.image("alpha"), fleet.status("alpha")["imageChanges"][0].get("backup")) == (
+        NEW,
+        backup,
+    )
 
 
 async def test_upgrade_after_an_earlier_operator_undid_it_gets_a_new_backup(fleet, backups):
@@ -152,10 +190,17 @@ async def test_upgrade_after_an_earlier_operator_undid_it_gets_a_new_backup(flee
 
 @pytest.mark.parametrize(
     ("restore_from", "outcome"),
-    [("latest", NAME), ("auto", "there is no backup, because the broker is on hold after a restore")],
+    [
+        ("latest", NAME),
+        ("auto", "there is no backup, because the broker is on hold after a restore"),
+    ],
 )
-async def test_hold_prevents_the_backup_only_with_automatic_restores(fleet, backups, restore_from, outcome):
-    info = GetServerInfoResponse(version="0.8.0", features=["restore_hold"], restore_held_at_ms=86_400_000)
+async def test_hold_prevents_the_backup_only_with_automatic_restores(
+    fleet, backups, restore_from, outcome
+):
+    info = GetServerInfoResponse(
+        version="0.8.0", features=["restore_hold"], restore_held_at_ms=86_400_000
+    )
     fleet.harness.link.responses["GetServerInfo"] = info
     await fleet.create("alpha", backup=BACKUP | {"restoreFrom": restore_from, "restoreHold": True})
     await fleet.restart(NEW)

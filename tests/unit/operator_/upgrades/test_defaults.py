@@ -11,7 +11,11 @@ from tests.unit.operator_.replicas import STORAGE
 from tests.unit.operator_.upgrades.fleet import BAD, NEW, OLD
 
 MISSPELLED = {"podTemplate": {"nodeSelector": {"pool": "misspelled"}}}
-NODES = {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "preference": {}}]}}
+NODES = {
+    "nodeAffinity": {
+        "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 1, "preference": {}}]
+    }
+}
 SAMPLES = {
     "imagePullPolicy": {"imagePullPolicy": "Always"},
     "imagePullSecrets": {"imagePullSecrets": [{"name": "registry"}]},
@@ -21,7 +25,11 @@ SAMPLES = {
     "serviceAccount": {"serviceAccount": {"annotations": {"role": "backups"}}},
     "backup": {
         "backup": {
-            "s3": {"url": "s3://b/all", "region": "eu", "caSecretRef": {"name": "anvilmq-backup-ca"}},
+            "s3": {
+                "url": "s3://b/all",
+                "region": "eu",
+                "caSecretRef": {"name": "anvilmq-backup-ca"},
+            },
             "schedule": "@daily",
             "keep": 3,
         }
@@ -38,7 +46,9 @@ SAMPLES = {
 
 
 async def install(fleet, defaults, image=None, **settings):
-    await fleet.restart(image, broker_defaults=msgspec.convert(defaults, model.BrokerDefaults), **settings)
+    await fleet.restart(
+        image, broker_defaults=msgspec.convert(defaults, model.BrokerDefaults), **settings
+    )
 
 
 def template(fleet, namespace):
@@ -48,14 +58,18 @@ def template(fleet, namespace):
 def objects(fleet, namespace):
     """Return what a namespace's pods and clients depend on."""
     return {
-        (kind, name): copy.deepcopy([body.get("spec"), body.get("data"), body["metadata"]["labels"]])
+        (kind, name): copy.deepcopy(
+            [body.get("spec"), body.get("data"), body["metadata"]["labels"]]
+        )
         for (kind, place, name), body in fleet.api.objects.items()
         if place == namespace and kind not in ("Broker", "Event")
     }
 
 
 def misplaced(fleet):
-    return [name for name in fleet.namespaces if "pool" in template(fleet, name)["spec"]["nodeSelector"]]
+    return [
+        name for name in fleet.namespaces if "pool" in template(fleet, name)["spec"]["nodeSelector"]
+    ]
 
 
 async def fail_turn(fleet, namespace):
@@ -83,11 +97,15 @@ async def test_each_default_waits_for_the_turn(fleet, field, change):
     assert objects(fleet, "beta") != original
 
 
-@pytest.mark.parametrize("spec", [{}, {"storage": STORAGE, "replicas": 2}], ids=["volume", "postgres"])
+@pytest.mark.parametrize(
+    "spec", [{}, {"storage": STORAGE, "replicas": 2}], ids=["volume", "postgres"]
+)
 async def test_new_operator_restarts_no_broker_for_unchanged_defaults(fleet, spec):
     defaults = {name: value for sample in SAMPLES.values() for name, value in sample.items()}
     defaults["podTemplate"] = {
-        name: value for sample in SAMPLES.values() for name, value in sample.get("podTemplate", {}).items()
+        name: value
+        for sample in SAMPLES.values()
+        for name, value in sample.get("podTemplate", {}).items()
     }
     await install(fleet, defaults)
     await fleet.create("alpha", **spec)
@@ -98,7 +116,9 @@ async def test_new_operator_restarts_no_broker_for_unchanged_defaults(fleet, spe
     assert "upgrade" not in fleet.status("alpha")
 
 
-async def test_leftover_selector_of_an_earlier_operator_causes_no_restart_until_the_next_edit(fleet):
+async def test_leftover_selector_of_an_earlier_operator_causes_no_restart_until_the_next_edit(
+    fleet,
+):
     await fleet.create("alpha", podTemplate={"nodeSelector": {"disk": "fast"}})
     fleet.remove_records("alpha")
     fleet.workload("alpha")["spec"]["template"]["spec"]["nodeSelector"]["pool"] = "retired"
@@ -114,13 +134,21 @@ async def test_bad_default_harms_one_broker_and_its_revert_restarts_no_other(fle
     await install(fleet, MISSPELLED)
     await fail_turn(fleet, "alpha")
     assert misplaced(fleet) == ["alpha"]
-    assert [fleet.reason(name) for name in fleet.namespaces] == ["UpgradeFailed", "UpgradeStopped", "UpgradeStopped"]
+    assert [fleet.reason(name) for name in fleet.namespaces] == [
+        "UpgradeFailed",
+        "UpgradeStopped",
+        "UpgradeStopped",
+    ]
 
     await install(fleet, {})
     await fleet.roll_out("alpha")
     assert misplaced(fleet) == []
     assert [fleet.reason(name) for name in fleet.namespaces] == ["Current", "Current", "Pinned"]
-    assert [fleet.workload(name)["metadata"]["generation"] for name in fleet.namespaces] == [3, 1, 1]
+    assert [fleet.workload(name)["metadata"]["generation"] for name in fleet.namespaces] == [
+        3,
+        1,
+        1,
+    ]
 
 
 async def test_pinned_broker_takes_a_turn_and_keeps_its_image(fleet):

@@ -29,15 +29,35 @@ CASES = {
     "one goes first": ([old("b"), old("a"), old("c")], "a", "", False),
     "the others wait for it": ([turned("a", Phase.RESTARTING), old("b"), SICK], "", "", False),
     "a few follow a success": ([PROOF, old("a"), old("b"), old("c")], "ab", "", False),
-    "a later outage stops nothing": ([replace(PROOF, is_healthy=False), old("a"), old("b")], "ab", "", False),
+    "a later outage stops nothing": (
+        [replace(PROOF, is_healthy=False), old("a"), old("b")],
+        "ab",
+        "",
+        False,
+    ),
     "a new broker proves nothing": ([Member("n", "new"), old("a"), old("b")], "a", "", False),
-    "a first failure stops the upgrade": ([turned("a", Phase.FAILED), old("b"), SICK], "", "", True),
-    "also after it was undone": ([turned("a", Phase.FAILED, pinned_image="old"), old("b")], "", "", True),
+    "a first failure stops the upgrade": (
+        [turned("a", Phase.FAILED), old("b"), SICK],
+        "",
+        "",
+        True,
+    ),
+    "also after it was undone": (
+        [turned("a", Phase.FAILED, pinned_image="old"), old("b")],
+        "",
+        "",
+        True,
+    ),
     "also if it was paused": (
         [turned("a", Phase.RESTARTING, age_ms=TIMEOUT_MS, is_absent=True), old("b")],
         *("", "", True),
     ),
-    "a later failure keeps its place": ([PROOF, turned("a", Phase.FAILED), old("b"), old("c")], "b", "", False),
+    "a later failure keeps its place": (
+        [PROOF, turned("a", Phase.FAILED), old("b"), old("c")],
+        "b",
+        "",
+        False,
+    ),
     "failures can fill every place": (
         [PROOF, turned("a", Phase.FAILED), turned("b", Phase.FAILED), old("c")],
         *("", "", True),
@@ -46,19 +66,35 @@ CASES = {
         [PROOF, turned("a", Phase.FAILED, is_absent=True), old("b"), old("c")],
         *("bc", "", False),
     ),
-    "the failed broker goes first": ([old("a"), turned("b", Phase.FAILED, "bad", is_healthy=False)], "b", "", False),
+    "the failed broker goes first": (
+        [old("a"), turned("b", Phase.FAILED, "bad", is_healthy=False)],
+        "b",
+        "",
+        False,
+    ),
     "a needed broker goes next": ([old("a"), old("b", is_needed=True)], "b", "", False),
     "but not after a stop": ([turned("a", Phase.FAILED), old("b", is_needed=True)], "", "", True),
     "bystanders cause no delay": ([old("a", is_absent=True), SICK, old("t")], "t", "", False),
-    "bystanders follow a success": ([PROOF, old("a", is_absent=True), SICK, old("t"), old("u")], "tu", "as", False),
+    "bystanders follow a success": (
+        [PROOF, old("a", is_absent=True), SICK, old("t"), old("u")],
+        "tu",
+        "as",
+        False,
+    ),
     "bystanders go if there is no other": ([SICK, old("p", pinned_image="old")], "", "s", False),
 }
 
 
-@pytest.mark.parametrize(("members", "turns", "bystanders", "is_stopped"), CASES.values(), ids=CASES)
+@pytest.mark.parametrize(
+    ("members", "turns", "bystanders", "is_stopped"), CASES.values(), ids=CASES
+)
 def test_progress(members, turns, bystanders, is_stopped):
     state = upgrade.progress(members, POLICY, NOW_MS)
-    assert (state.next_turns, state.bystanders, state.is_stopped) == (set(turns), set(bystanders), is_stopped)
+    assert (state.next_turns, state.bystanders, state.is_stopped) == (
+        set(turns),
+        set(bystanders),
+        is_stopped,
+    )
 
 
 def test_limit_of_zero_upgrades_every_broker_despite_failures():
@@ -74,17 +110,44 @@ DECISIONS = {
     "a pin to the image is a turn": (old("b", pinned_image="new"), False, "new", Phase.BACKING_UP),
     "so is the removal of a pin": (old("b", was_pinned=True), False, "new", Phase.BACKING_UP),
     "a turn succeeds": (turned("b", Phase.RESTARTING), True, "new", Phase.SUCCEEDED),
-    "but not on the old image": (replace(turned("b", Phase.RESTARTING), image="old"), True, "new", Phase.RESTARTING),
-    "a turn lasts": (turned("b", Phase.RESTARTING, age_ms=TIMEOUT_MS - 1_000), False, "new", Phase.RESTARTING),
-    "and then fails": (turned("b", Phase.RESTARTING, age_ms=TIMEOUT_MS), False, "new", Phase.FAILED),
+    "but not on the old image": (
+        replace(turned("b", Phase.RESTARTING), image="old"),
+        True,
+        "new",
+        Phase.RESTARTING,
+    ),
+    "a turn lasts": (
+        turned("b", Phase.RESTARTING, age_ms=TIMEOUT_MS - 1_000),
+        False,
+        "new",
+        Phase.RESTARTING,
+    ),
+    "and then fails": (
+        turned("b", Phase.RESTARTING, age_ms=TIMEOUT_MS),
+        False,
+        "new",
+        Phase.FAILED,
+    ),
     "a failure can recover": (turned("b", Phase.FAILED), True, "new", Phase.SUCCEEDED),
-    "a success stays": (turned("b", Phase.SUCCEEDED, age_ms=TIMEOUT_MS), False, "new", Phase.SUCCEEDED),
-    "undoing a turn fails it": (turned("b", Phase.RESTARTING, pinned_image="old"), False, "old", Phase.FAILED),
+    "a success stays": (
+        turned("b", Phase.SUCCEEDED, age_ms=TIMEOUT_MS),
+        False,
+        "new",
+        Phase.SUCCEEDED,
+    ),
+    "undoing a turn fails it": (
+        turned("b", Phase.RESTARTING, pinned_image="old"),
+        False,
+        "old",
+        Phase.FAILED,
+    ),
     "an earlier success is forgotten": (turned("b", Phase.SUCCEEDED, "old"), True, "old", None),
 }
 
 
-@pytest.mark.parametrize(("member", "is_running", "image", "phase"), DECISIONS.values(), ids=DECISIONS)
+@pytest.mark.parametrize(
+    ("member", "is_running", "image", "phase"), DECISIONS.values(), ids=DECISIONS
+)
 def test_decision_while_another_broker_has_the_first_turn(member, is_running, image, phase):
     state = upgrade.progress([turned("a", Phase.RESTARTING), member], POLICY, NOW_MS)
     decision = upgrade.decide(member, state, POLICY, NOW_MS, is_running=is_running)
@@ -121,7 +184,9 @@ class History:
             self.members[other] = replace(member, is_healthy=self.works(other))
         member = self.members[name]
         state = upgrade.progress(self.members.values(), self.policy, self.now_ms)
-        decision = upgrade.decide(member, state, self.policy, self.now_ms, is_running=self.works(name))
+        decision = upgrade.decide(
+            member, state, self.policy, self.now_ms, is_running=self.works(name)
+        )
         self.has_worked |= self.works(name) and member.image == self.policy.image
         if member.pinned_image:
             assert decision.image == member.pinned_image
@@ -131,7 +196,11 @@ class History:
             self.members[name] = replace(member, turn=decision.turn)
             return
         is_retry = member.turn is not None and member.turn.phase in (Phase.RESTARTING, Phase.FAILED)
-        if decision.image != member.image and self.works(name) and not (member.pinned_image or is_retry):
+        if (
+            decision.image != member.image
+            and self.works(name)
+            and not (member.pinned_image or is_retry)
+        ):
             self.exposed.add(name)
         turn = upgrade.after_backup(decision.turn, self.now_ms)
         self.members[name] = replace(member, image=decision.image, turn=turn)
@@ -141,11 +210,15 @@ class History:
 def test_random_histories_expose_one_broker_to_an_unproven_image_and_converge(seed):
     rng = random.Random(seed)
     names = [f"team-{number}" for number in range(rng.randint(1, 8))]
-    history = History({name: old(name) for name in names}, Policy("good", rng.randint(1, 3), TIMEOUT_MS))
+    history = History(
+        {name: old(name) for name in names}, Policy("good", rng.randint(1, 3), TIMEOUT_MS)
+    )
     for step in range(120):
         name = rng.choice(names)
         member = history.members[name]
-        match rng.choices(["reconcile", "image", "outage", "suspend", "pin", "time"], [30, 1, 2, 2, 1, 3])[0]:
+        match rng.choices(
+            ["reconcile", "image", "outage", "suspend", "pin", "time"], [30, 1, 2, 2, 1, 3]
+        )[0]:
             case "reconcile":
                 history.reconcile(name, finishes_backup=rng.random() < 0.7)
             case "image":
@@ -154,7 +227,9 @@ def test_random_histories_expose_one_broker_to_an_unproven_image_and_converge(se
                 history.down ^= {name}
             case "suspend":
                 history.members[name] = (
-                    replace(member, is_absent=False) if member.is_absent else upgrade.set_aside(member)
+                    replace(member, is_absent=False)
+                    if member.is_absent
+                    else upgrade.set_aside(member)
                 )
             case "pin":
                 history.members[name] = replace(member, pinned_image="mine")
@@ -163,11 +238,17 @@ def test_random_histories_expose_one_broker_to_an_unproven_image_and_converge(se
         assert history.has_worked or len(history.exposed) <= 1
 
     history.down.clear()
-    history.members = {name: replace(member, is_absent=False) for name, member in history.members.items()}
+    history.members = {
+        name: replace(member, is_absent=False) for name, member in history.members.items()
+    }
     history.change_image("final")
     retries = sum(member.turn is not None for member in history.members.values())
     for name in names * (2 * len(names) + 2):
         history.reconcile(name)
-        in_turn = sum(upgrade.is_in_turn(member, history.policy) for member in history.members.values())
+        in_turn = sum(
+            upgrade.is_in_turn(member, history.policy) for member in history.members.values()
+        )
         assert in_turn <= max(history.policy.limit, retries)
-    assert all(member.image == (member.pinned_image or "final") for member in history.members.values())
+    assert all(
+        member.image == (member.pinned_image or "final") for member in history.members.values()
+    )

@@ -10,7 +10,9 @@ from tests.unit.operator_.upgrades.fleet import TIMEOUT_MS
 
 OLD = "registry.test/operator:1"
 NEW = "registry.test/operator:2"
-HANDLERS = [{"name": "dump", "pod": {"spec": {"containers": [{"name": "main", "image": "dump:1"}]}}}]
+HANDLERS = [
+    {"name": "dump", "pod": {"spec": {"containers": [{"name": "main", "image": "dump:1"}]}}}
+]
 
 
 class Runners:
@@ -32,7 +34,9 @@ class Runners:
         await self.reconcile(namespace)
 
     async def restart(self, image=None, **settings):
-        await self.fleet.restart(runner_image=image or self.fleet.harness.ctx.settings.runner_image, **settings)
+        await self.fleet.restart(
+            runner_image=image or self.fleet.harness.ctx.settings.runner_image, **settings
+        )
         await self.reconcile(*self.fleet.namespaces)
 
     async def reconcile(self, *namespaces):
@@ -58,10 +62,16 @@ class Runners:
         return self.deployment(namespace)["spec"]["template"]["spec"]
 
     def having(self, image):
-        return [name for name in self.fleet.namespaces if self.pod_spec(name)["containers"][0]["image"] == image]
+        return [
+            name
+            for name in self.fleet.namespaces
+            if self.pod_spec(name)["containers"][0]["image"] == image
+        ]
 
     def condition(self, namespace):
-        return conditions.find(self.fleet.api.get("WorkerPool", "reports", namespace)["status"], "UpToDate")
+        return conditions.find(
+            self.fleet.api.get("WorkerPool", "reports", namespace)["status"], "UpToDate"
+        )
 
     def reasons(self):
         return [self.condition(name).get("reason") for name in self.fleet.namespaces]
@@ -109,7 +119,10 @@ async def test_failed_runner_returns_and_stops_the_upgrade_until_it_is_retried(r
 async def test_crash_ends_the_trial_after_a_minute(runners):
     await runners.restart(NEW)
     metadata = runners.deployment("alpha")["spec"]["template"]["metadata"] | {"name": "runner"}
-    container = {"name": "worker", "lastState": {"terminated": {"exitCode": 1, "message": "ImportError"}}}
+    container = {
+        "name": "worker",
+        "lastState": {"terminated": {"exitCode": 1, "message": "ImportError"}},
+    }
     pod = {"metadata": metadata, "status": {"phase": "Running", "containerStatuses": [container]}}
     runners.fleet.api.put("Pod", pod, "alpha")
     await runners.roll_out("alpha", ready=0)
@@ -152,7 +165,9 @@ async def test_all_are_updated_if_none_is_ready(runners):
 
 
 async def test_watched_namespace_that_has_lost_its_role_does_not_hold_up_the_others(runners):
-    await runners.fleet.restart(runner_image=NEW, watch_namespaces=("gone", *runners.fleet.namespaces))
+    await runners.fleet.restart(
+        runner_image=NEW, watch_namespaces=("gone", *runners.fleet.namespaces)
+    )
     runners.fleet.api.denied_namespaces.add("gone")
     await runners.reconcile("alpha")
     assert runners.having(NEW) == ["alpha"]
@@ -164,8 +179,12 @@ async def test_limit_of_zero_updates_all(runners):
 
 
 async def test_new_node_selector_is_tried_by_one_runner(runners):
-    await runners.restart(runner_defaults=model.RunnerDefaults(node_selector={"pool": "misspelled"}))
-    assert ["pool" in runners.pod_spec(name)["nodeSelector"] for name in runners.fleet.namespaces] == [
+    await runners.restart(
+        runner_defaults=model.RunnerDefaults(node_selector={"pool": "misspelled"})
+    )
+    assert [
+        "pool" in runners.pod_spec(name)["nodeSelector"] for name in runners.fleet.namespaces
+    ] == [
         True,
         False,
         False,
@@ -181,10 +200,14 @@ async def test_waiting_runner_gets_its_own_edits(runners):
 
 async def test_runner_of_an_earlier_operator_gets_no_other_template_before_its_turn(runners):
     del runners.deployment("beta")["metadata"]["annotations"]
-    runners.deployment("beta")["spec"]["template"]["metadata"]["annotations"]["anvilmq.io/template-hash"] = "earlier"
+    runners.deployment("beta")["spec"]["template"]["metadata"]["annotations"][
+        "anvilmq.io/template-hash"
+    ] = "earlier"
     before = copy.deepcopy(runners.deployment("beta")["spec"])
     await runners.restart(NEW)
     assert runners.deployment("beta")["spec"] == before
-    assert runners.condition("beta")["message"].endswith("changes to the pool wait for the newer runner")
+    assert runners.condition("beta")["message"].endswith(
+        "changes to the pool wait for the newer runner"
+    )
     await runners.roll_out("alpha")
     assert runners.having(OLD) == []

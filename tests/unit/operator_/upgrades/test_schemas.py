@@ -26,7 +26,10 @@ def _schemas_of_images(fleet, monkeypatch):
 
 
 async def refuse_database(fleet, namespace, revision="current"):
-    ended = {"exitCode": 1, "message": json.dumps({"reason": "SchemaTooNew", "message": "the database has schema 7"})}
+    ended = {
+        "exitCode": 1,
+        "message": json.dumps({"reason": "SchemaTooNew", "message": "the database has schema 7"}),
+    }
     pod = {
         "metadata": {"name": POD, "labels": {"controller-revision-hash": revision}},
         "status": {"containerStatuses": [{"name": "broker", "lastState": {"terminated": ended}}]},
@@ -47,8 +50,15 @@ async def test_revert_recovers_the_failed_broker_and_spares_those_that_migrated(
     await fleet.restart(OLD)
     await fleet.roll_out("gamma")
     assert fleet.having(NEW) == ["alpha", "beta"]
-    assert [fleet.reason(name) for name in fleet.namespaces] == ["DatabaseTooNew", "DatabaseTooNew", "Current"]
-    assert fleet.status("alpha")["schemas"] == [{"image": NEW, "version": 8}, {"image": OLD, "version": 7}]
+    assert [fleet.reason(name) for name in fleet.namespaces] == [
+        "DatabaseTooNew",
+        "DatabaseTooNew",
+        "Current",
+    ]
+    assert fleet.status("alpha")["schemas"] == [
+        {"image": NEW, "version": 8},
+        {"image": OLD, "version": 7},
+    ]
 
     await fleet.restart("registry.test/broker:3")
     await fleet.roll_out("alpha")

@@ -23,7 +23,9 @@ async def test_released_brokers_are_upgraded_in_turns_across_restarts(fleet):
     await fleet.restart()
     assert fleet.having(NEW) == ["alpha"]
     assert fleet.workload("gamma")["spec"] == before
-    reasons = [fleet.reason("gamma", name) for name in ("UpToDate", "Ready", "Reconciling", "Stalled")]
+    reasons = [
+        fleet.reason("gamma", name) for name in ("UpToDate", "Ready", "Reconciling", "Stalled")
+    ]
     assert reasons == ["AwaitingTurn", "Available", "Done", "OK"]
     assert fleet.status("gamma")["image"] == OLD
     assert "alpha" not in json.dumps(fleet.status("gamma"))
@@ -34,7 +36,10 @@ async def test_released_brokers_are_upgraded_in_turns_across_restarts(fleet):
     await fleet.restart()
     await fleet.roll_out("beta")
     assert fleet.having(OLD) == []
-    assert (fleet.status("alpha")["upgrade"]["phase"], fleet.reason("beta")) == ("Succeeded", "Current")
+    assert (fleet.status("alpha")["upgrade"]["phase"], fleet.reason("beta")) == (
+        "Succeeded",
+        "Current",
+    )
 
 
 async def test_failed_first_turn_stops_the_upgrade_until_the_image_changes(fleet):
@@ -48,7 +53,9 @@ async def test_failed_first_turn_stops_the_upgrade_until_the_image_changes(fleet
     fleet.harness.reconciler.resync._measure()
     metrics = fleet.harness.ctx.telemetry.text().decode()
     assert 'anvilmq_operator_broker_upgrade{broker_namespace="beta",state="failed"} 1.0' in metrics
-    assert 'anvilmq_operator_broker_upgrade{broker_namespace="gamma",state="waiting"} 1.0' in metrics
+    assert (
+        'anvilmq_operator_broker_upgrade{broker_namespace="gamma",state="waiting"} 1.0' in metrics
+    )
 
     await fleet.restart(NEW)
     assert (fleet.having(NEW), fleet.reason("gamma")) == (["beta"], "AwaitingTurn")
@@ -66,7 +73,10 @@ async def test_previous_image_replaces_a_crashing_pod_and_restarts_no_other(flee
     await fleet.restart(OLD)
     await fleet.roll_out("alpha", readyReplicas=0)
     assert ("Pod", "alpha", "anvilmq-0") not in fleet.api.objects
-    assert (fleet.having(OLD), fleet.workload("beta")["metadata"]["generation"]) == (["alpha", "beta"], 1)
+    assert (fleet.having(OLD), fleet.workload("beta")["metadata"]["generation"]) == (
+        ["alpha", "beta"],
+        1,
+    )
 
 
 async def test_undoing_the_first_upgrade_does_not_expose_the_next_broker(fleet):
@@ -82,7 +92,10 @@ async def test_broker_whose_volume_was_replaced_does_not_prove_the_image(fleet):
     await fleet.restart(NEW)
     await fleet.roll_out("alpha", readyReplicas=0)
     await fleet.let_time_run_out("alpha")
-    metadata = {"name": CLAIM, "creationTimestamp": conditions.rfc3339(fleet.harness.clock.wall_ms())}
+    metadata = {
+        "name": CLAIM,
+        "creationTimestamp": conditions.rfc3339(fleet.harness.clock.wall_ms()),
+    }
     spec = {"resources": {"requests": {"storage": "1Gi"}}}
     fleet.api.put("PersistentVolumeClaim", {"metadata": metadata, "spec": spec}, "alpha")
     await fleet.edit("alpha", image=NEW)
@@ -100,7 +113,13 @@ async def test_broker_that_was_restored_does_not_prove_the_image(fleet):
     await fleet.roll_out("alpha", readyReplicas=0)
     await fleet.let_time_run_out("alpha")
     now = conditions.rfc3339(fleet.harness.clock.wall_ms())
-    fleet.status("alpha")["restore"] = {"id": "1", "backup": "a.db", "image": NEW, "phase": "Completed", "time": now}
+    fleet.status("alpha")["restore"] = {
+        "id": "1",
+        "backup": "a.db",
+        "image": NEW,
+        "phase": "Completed",
+        "time": now,
+    }
     await fleet.roll_out("alpha")
     assert fleet.reason("beta") == "UpgradeStopped"
 
@@ -115,13 +134,20 @@ async def test_failure_causes_one_notice(fleet):
     situation = notices.Situation(subject, fleet.harness.clock.wall_ms(), 300_000, 0)
 
     change = notices.change_of(notices.Topic.UPGRADE, subject, notices.Record(), situation)
-    text = notice_bodies.body(notice_bodies.Notice("alpha", [change], {}), notice_bodies.Format.TEXT)["text"]
+    text = notice_bodies.body(
+        notice_bodies.Notice("alpha", [change], {}), notice_bodies.Format.TEXT
+    )["text"]
     assert text.endswith(
         "Broker `default` has failed its upgrade (UpgradeFailed). "
         f"The broker did not become ready with {BAD} during its turn, so no other broker is upgraded. "
         "Run `kubectl describe brokers.anvilmq.io default -n alpha`."
     )
-    assert notices.change_of(notices.Topic.UPGRADE, subject, notices.Record(**change.updates), situation) is None
+    assert (
+        notices.change_of(
+            notices.Topic.UPGRADE, subject, notices.Record(**change.updates), situation
+        )
+        is None
+    )
 
 
 async def test_waiting_broker_receives_edits_and_a_new_broker_gets_the_new_image(fleet):
@@ -165,7 +191,9 @@ async def test_brokers_that_cannot_take_a_turn_do_not_delay_the_others(fleet):
     await fleet.edit("a-paused", annotations={model.PAUSE: "paused"})
     await fleet.edit("b-suspended", suspend=True)
     await fleet.roll_out("c-unready", readyReplicas=0)
-    fleet.api.get("Namespace", "d-terminating")["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
+    fleet.api.get("Namespace", "d-terminating")["metadata"]["deletionTimestamp"] = (
+        "2027-01-15T08:00:00Z"
+    )
 
     await fleet.restart(NEW, max_concurrent_upgrades=1)
     assert fleet.having(NEW) == ["healthy"]
@@ -249,7 +277,10 @@ async def test_resources_that_need_the_new_version_stall_once_the_upgrade_has_st
     await fleet.edit("shop", dashboard={"enabled": True, "api": True})
     fleet.api.put("JobScheduler", make_scheduler())
     await harness.converge("JobScheduler", "nightly")
-    assert (fleet.reason("shop", "Stalled"), fleet.reason("shop", "Reconciling")) == ("OK", "Progressing")
+    assert (fleet.reason("shop", "Stalled"), fleet.reason("shop", "Reconciling")) == (
+        "OK",
+        "Progressing",
+    )
 
     await fleet.let_time_run_out("alpha")
     assert fleet.reason("shop", "Stalled") == "BrokerTooOld"

@@ -1,4 +1,6 @@
-"""A cancellation reaches the handler through its branches, and stops the jobs that a strict handler called."""
+"""A cancellation reaches the handler through its branches, and stops the jobs that a strict handler
+called.
+"""
 
 import asyncio
 import contextlib
@@ -35,7 +37,13 @@ async def cancel_during(shop, block, **options):
 @rule("10.10")
 @pytest.mark.parametrize(
     ("join", "raises"),
-    [("gather", True), ("gather_exceptions", True), ("gather", False), ("task_group", False), ("anyio_group", False)],
+    [
+        ("gather", True),
+        ("gather_exceptions", True),
+        ("gather", False),
+        ("task_group", False),
+        ("anyio_group", False),
+    ],
 )
 async def test_branches_still_compensate_for_themselves(join, raises):
     async def book(job, name):
@@ -48,7 +56,9 @@ async def test_branches_still_compensate_for_themselves(join, raises):
                 raise
 
     shop = Deployment()
-    state = await cancel_during(shop, lambda job: JOINS[join]([functools.partial(book, job, name) for name in "ab"]))
+    state = await cancel_during(
+        shop, lambda job: JOINS[join]([functools.partial(book, job, name) for name in "ab"])
+    )
     assert (state, sorted(shop.effects)) == ("cancelled", ["release a", "release b", "unlock"])
 
 
@@ -59,7 +69,9 @@ async def test_failed_compensation_of_a_branch_fails_the_job(join):
             await job.wait_for_signal("go")
         await job.step("release", int, "x")
 
-    assert await cancel_during(Deployment(), lambda job: JOINS[join]([lambda: book(job)])) == "failed"
+    assert (
+        await cancel_during(Deployment(), lambda job: JOINS[join]([lambda: book(job)])) == "failed"
+    )
 
 
 async def test_branch_behind_a_semaphore_does_not_start_after_the_cancellation():

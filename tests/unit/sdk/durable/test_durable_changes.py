@@ -51,7 +51,9 @@ async def test_job_keeps_its_first_version_or_is_held(shop, first, second, reaso
         await shop.step(job, "ship")
 
     shop.version = first
-    async with shop.started(work, max_starts=2, on_final_failure=lambda *_: shop.effects.append("failed")) as handle:
+    async with shop.started(
+        work, max_starts=2, on_final_failure=lambda *_: shop.effects.append("failed")
+    ) as handle:
         held = await shop.resume(handle, second)
         assert reason in held
         assert bool(held) == bool(reason)
@@ -85,7 +87,9 @@ async def test_patch_is_an_error_inside_a_step_and_true_for_a_stub(shop):
 
 
 @rule("10.12")
-@pytest.mark.parametrize("cause", [OSError(), Release(), None], ids=["failure", "release", "cancellation"])
+@pytest.mark.parametrize(
+    "cause", [OSError(), Release(), None], ids=["failure", "release", "cancellation"]
+)
 async def test_patch_on_a_discarded_path_holds_nothing(shop, cause):
     async def work(job: Job) -> bool:
         await job.compensate_on_cancel()
@@ -115,7 +119,10 @@ async def test_patch_at_the_end_of_a_racing_branch_keeps_the_winner(shop):
             if shop.version == 2 and await job.patched("audit"):
                 await shop.step(job, "audit")
 
-        tasks = [asyncio.create_task(quick()), asyncio.create_task(job.step("slow", asyncio.sleep, 60))]
+        tasks = [
+            asyncio.create_task(quick()),
+            asyncio.create_task(job.step("slow", asyncio.sleep, 60)),
+        ]
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         tasks[1].cancel()
         await job.wait_for_signal("go")
@@ -145,7 +152,9 @@ class Charge:
 
 @rule("10.11")
 @pytest.mark.parametrize("changed", ["payload", "step", "call", "signal", "message"])
-async def test_value_that_no_longer_decodes_holds_the_job_and_cannot_be_caught(shop, changed, monkeypatch):
+async def test_value_that_no_longer_decodes_holds_the_job_and_cannot_be_caught(
+    shop, changed, monkeypatch
+):
     def type_of(part):
         return Charge if shop.version == 2 and part == changed else dict
 
@@ -159,7 +168,9 @@ async def test_value_that_no_longer_decodes_holds_the_job_and_cannot_be_caught(s
 
         try:
             await job.step("charge", charge)
-            await job.call("child", shop.app.ref("q", "child", type(None), type_of("call")).spec(None))
+            await job.call(
+                "child", shop.app.ref("q", "child", type(None), type_of("call")).spec(None)
+            )
             await job.wait_for_signal("signal", type_of("signal"))
             await job.receive("message", "message", type_of("message"))
             await job.wait_for_signal("go")
@@ -213,14 +224,20 @@ async def test_renamed_step_logs_a_warning(shop, caplog):
 
 @rule("10.7")
 @pytest.mark.parametrize("library", real_errors.LIBRARIES)
-async def test_every_run_reads_the_same_from_a_real_error_and_no_secret_is_saved(shop, library, caplog):
+async def test_every_run_reads_the_same_from_a_real_error_and_no_secret_is_saved(
+    shop, library, caplog
+):
     fail, kind, read = real_errors.LIBRARIES[library]
 
     async def work(job: Job) -> None:
         try:
             await job.step("charge", fail)
         except kind as error:
-            assert isinstance(error, StepFailed) if library in ("botocore", "pydantic") else type(error) is kind  # noqa: PT017
+            assert (  # noqa: PT017
+                isinstance(error, StepFailed)
+                if library in ("botocore", "pydantic")
+                else type(error) is kind
+            )
             shop.effects.append(read(error))
             logging.getLogger(__name__).exception("%s %r", error, error)
             traceback.format_exception(error)
@@ -242,10 +259,15 @@ async def test_every_run_reads_the_same_from_a_real_error_and_no_secret_is_saved
     ("attribute", "read"),
     [
         ("request", lambda error: getattr(error, "request", None)),
-        ("response.json", lambda error: hasattr(error, "response") and error.response.json().get("detail")[:9]),
+        (
+            "response.json",
+            lambda error: hasattr(error, "response") and error.response.json().get("detail")[:9],
+        ),
     ],
 )
-async def test_reading_an_omitted_attribute_warns_or_holds_a_strict_job(shop, options, attribute, read, caplog):
+async def test_reading_an_omitted_attribute_warns_or_holds_a_strict_job(
+    shop, options, attribute, read, caplog
+):
     async def work(job: Job) -> None:
         try:
             await job.step("charge", real_errors.LIBRARIES["httpx"][0])
@@ -257,7 +279,9 @@ async def test_reading_an_omitted_attribute_warns_or_holds_a_strict_job(shop, op
 
     async with shop.started(work, **options) as handle:
         held = await shop.resume(handle, 1)
-        assert f"read {attribute!r} from the error of step 'charge'" in (held if options else caplog.text)
+        assert f"read {attribute!r} from the error of step 'charge'" in (
+            held if options else caplog.text
+        )
         assert shop.effects == ([] if options else ["release"])
         await shop.resume(handle, 2)
         assert await handle.state() == "completed"
@@ -268,7 +292,9 @@ async def test_reading_an_omitted_attribute_warns_or_holds_a_strict_job(shop, op
     ("step", "options", "tries"),
     [("charge", {}, 3), ("charge", {"no_retry_on": OSError}, 1), (StepOptions("charge", 1), {}, 1)],
 )
-async def test_tries_within_one_run_are_visible_and_the_final_failure_is_the_last(shop, step, options, tries):
+async def test_tries_within_one_run_are_visible_and_the_final_failure_is_the_last(
+    shop, step, options, tries
+):
     class Observer(Middleware):
         @contextlib.contextmanager
         def step_try(self, job, name):
@@ -288,21 +314,27 @@ async def test_tries_within_one_run_are_visible_and_the_final_failure_is_the_las
     async with shop.started(work, max_attempts=3, backoff=fixed("0"), **options):
         assert shop.effects == [*["charge"] * tries, (1, True)]
         async with shop.app.events(kinds=["retrying", "failed"], cursor="oldest") as events:
-            assert [(await anext(events)).kind for _ in range(tries)] == [*["retrying"] * (tries - 1), "failed"]
+            assert [(await anext(events)).kind for _ in range(tries)] == [
+                *["retrying"] * (tries - 1),
+                "failed",
+            ]
 
 
 @rule("10.7")
 async def test_job_counts_as_retrying_until_its_step_recovers(shop):
     async def work(job: Job) -> None:
         await asyncio.gather(
-            job.step("charge", failing([], "", OSError(), times=job.starts == 1)), job.sleep("nap", "1m")
+            job.step("charge", failing([], "", OSError(), times=job.starts == 1)),
+            job.sleep("nap", "1m"),
         )
         await job.wait_for_signal("go")
 
     async with shop.started(work, max_attempts=2, backoff=fixed("1h")) as handle:
         for duration, retrying in [("1s", [1]), ("5m", [1]), ("2h", [])]:
             await shop.env.advance(duration)
-            assert [group.retrying for group in await shop.app.queue("q").error_groups()] == retrying
+            assert [
+                group.retrying for group in await shop.app.queue("q").error_groups()
+            ] == retrying
             assert len((await handle.info()).attempts) == 1
 
 

@@ -10,7 +10,19 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from anvilmq import Anvil, CancelRequested, Fail, Job, Release, Retry, StepFailed, StepOptions, errors, fixed, testing
+from anvilmq import (
+    Anvil,
+    CancelRequested,
+    Fail,
+    Job,
+    Release,
+    Retry,
+    StepFailed,
+    StepOptions,
+    errors,
+    fixed,
+    testing,
+)
 from tests.support.rules import rule
 from tests.unit.sdk.durable.failures import failing
 
@@ -80,11 +92,17 @@ async def test_each_step_has_its_own_tries_and_the_handler_sees_none_of_them(app
     ("error", "seen"),
     [
         (DeclinedError(code=51, response=object()), ["DeclinedError", "declined with 51", 51]),
-        (FileNotFoundError(2, "missing", "a.txt"), ["FileNotFoundError", "[Errno 2] missing: 'a.txt'", 2]),
+        (
+            FileNotFoundError(2, "missing", "a.txt"),
+            ["FileNotFoundError", "[Errno 2] missing: 'a.txt'", 2],
+        ),
         (KeyError("card"), ["KeyError", "'card'", None]),
         (DescribedError(), ["DescribedError", "http://pay", None]),
         (Fail("no"), ["Fail", "no", None]),
-        (SealedError(key="k"), ["StepFailed", f"step 'charge' failed: {__name__}.SealedError: k", None]),
+        (
+            SealedError(key="k"),
+            ["StepFailed", f"step 'charge' failed: {__name__}.SealedError: k", None],
+        ),
     ],
 )
 async def test_every_run_sees_the_same_exception(app, effects, error, seen):
@@ -94,14 +112,22 @@ async def test_every_run_sees_the_same_exception(app, effects, error, seen):
         try:
             await job.step("charge", failing(effects, "charge", error))
         except (type(error), StepFailed) as raised:
-            caught.append([type(raised).__name__, str(raised), getattr(raised, "code", getattr(raised, "errno", None))])
+            caught.append(
+                [
+                    type(raised).__name__,
+                    str(raised),
+                    getattr(raised, "code", getattr(raised, "errno", None)),
+                ]
+            )
             await job.sleep("nap", "1s")
 
     await run(app, work, max_attempts=1)
     assert (caught, effects) == ([seen, seen], ["charge"])
 
 
-async def test_class_that_is_not_loaded_is_replaced_by_its_base_and_never_imported(app, monkeypatch):
+async def test_class_that_is_not_loaded_is_replaced_by_its_base_and_never_imported(
+    app, monkeypatch
+):
     module = types.ModuleType("payment_gateway")
     module.Down = type("Down", (ConnectionError,), {"__module__": module.__name__})
     monkeypatch.setitem(sys.modules, module.__name__, module)
@@ -121,9 +147,15 @@ async def test_class_that_is_not_loaded_is_replaced_by_its_base_and_never_import
 @rule("10.7")
 @pytest.mark.parametrize(
     ("error", "tries", "reason"),
-    [(OSError(), 3, "attempts_exhausted"), (Fail(), 1, "non_retryable"), (KeyError(), 1, "non_retryable")],
+    [
+        (OSError(), 3, "attempts_exhausted"),
+        (Fail(), 1, "non_retryable"),
+        (KeyError(), 1, "non_retryable"),
+    ],
 )
-async def test_uncaught_failure_ends_the_job_without_further_attempts(app, effects, error, tries, reason):
+async def test_uncaught_failure_ends_the_job_without_further_attempts(
+    app, effects, error, tries, reason
+):
     async def work(job: Job, args: None) -> None:
         await job.step("a", failing(effects, "a", error))
 
@@ -143,10 +175,17 @@ async def test_step_options_replace_the_policy_and_a_long_backoff_suspends(app, 
 
     async with testing.env(app) as env:
         handle = await work.add(None)
-        for wait, error in [(timedelta(hours=1), "OSError: down"), (timedelta(days=2), "Retry: busy")]:
+        for wait, error in [
+            (timedelta(hours=1), "OSError: down"),
+            (timedelta(days=2), "Retry: busy"),
+        ]:
             await env.run_until_idle()
             why = await handle.why()
-            assert (why.reason, why.until - env.now, why.checkpoints[0].error) == ("suspended", wait, error)
+            assert (why.reason, why.until - env.now, why.checkpoints[0].error) == (
+                "suspended",
+                wait,
+                error,
+            )
             await env.advance(wait)
         assert await handle.state() == "failed"
     assert effects == [(1, False), (2, False), (3, True)]
@@ -216,7 +255,9 @@ async def test_manual_retry_discards_only_the_failure_that_ended_the_job(app, ef
 
 @rule("10.6")
 @pytest.mark.parametrize(("queue", "action"), [("q", "retry_jobs"), ("dead", "redrive_jobs")])
-async def test_bulk_action_can_skip_a_caller_whose_call_has_compensated(app, effects, queue, action):
+async def test_bulk_action_can_skip_a_caller_whose_call_has_compensated(
+    app, effects, queue, action
+):
     @app.job(queue="payments", max_attempts=1)
     async def pay(job: Job, args: None) -> None:
         try:
@@ -264,9 +305,11 @@ async def test_manual_retry_also_retries_the_calls_that_made_the_job_fail(app, e
         with pytest.raises(errors.JobFailed, match="jammed") as caught:
             await handle.result()
         assert caught.value.attempts == 1
-        await {"job": handle.retry, "queue": app.queue("q").retry_jobs, "flow": app.flow(work, handle.id).retry}[
-            target
-        ]()
+        await {
+            "job": handle.retry,
+            "queue": app.queue("q").retry_jobs,
+            "flow": app.flow(work, handle.id).retry,
+        }[target]()
         assert await handle.result() == [None, "label"]
         assert len(await env.jobs(state="failed")) == 1
     assert effects == ["gift", "label", "label"]
@@ -296,7 +339,9 @@ async def test_caught_failure_of_a_call_stays_after_the_child_is_retried(app, ef
         assert (await handle.result(), effects) == ("declined", ["child", "child"])
 
 
-async def test_steps_keep_the_types_of_threads_and_the_standard_library_and_report_others(app, caplog):
+async def test_steps_keep_the_types_of_threads_and_the_standard_library_and_report_others(
+    app, caplog
+):
     def charge(name: str) -> Charge:
         return Charge(name)
 
@@ -311,7 +356,9 @@ async def test_steps_keep_the_types_of_threads_and_the_standard_library_and_repo
         return [type(value).__name__ for value in values]
 
     assert await run(app, work) == ["Charge", "datetime", "UUID", "dict"]
-    assert caplog.text.count("step 'lambda' returned Charge, which the handler receives as dict") == 1
+    assert (
+        caplog.text.count("step 'lambda' returned Charge, which the handler receives as dict") == 1
+    )
 
 
 async def test_agent_loop_of_200_large_steps_fits_the_default_limits(app, effects):
@@ -393,7 +440,9 @@ async def test_cancelled_handler_compensates_once_even_after_its_wait_would_have
 
 
 @rule("10.10")
-@pytest.mark.parametrize(("first", "expected"), [(True, ["reserve"]), (False, ["reserve", "release"])])
+@pytest.mark.parametrize(
+    ("first", "expected"), [(True, ["reserve"]), (False, ["reserve", "release"])]
+)
 async def test_forced_cancellation_skips_or_stops_compensation(app, effects, first, expected):
     booking = define_booking(app, effects, hold)
     async with testing.env(app) as env:
@@ -459,7 +508,9 @@ async def test_handler_that_has_not_opted_in_is_cancelled_at_once(app, effects):
 
 @rule("10.6")
 @pytest.mark.parametrize("reraises", [True, False])
-async def test_call_of_a_handler_that_has_compensated_is_skipped_or_warned_about(app, effects, caplog, reraises):
+async def test_call_of_a_handler_that_has_compensated_is_skipped_or_warned_about(
+    app, effects, caplog, reraises
+):
     @app.job(queue="payments", max_attempts=1)
     async def pay(job: Job, args: None) -> None:
         failing(effects, "charge", OSError(), times=1)()

@@ -69,7 +69,9 @@ async def test_workflow_resumes_after_each_wait_without_holding_a_slot(app, call
         await env.advance("2d")
         why = await handle.why()
         assert (why.reason, why.until - env.now) == ("suspended", timedelta(days=1))
-        assert [(wait.kind, wait.signal) for wait in why.checkpoints] == [("signal_wait", "picked-up")]
+        assert [(wait.kind, wait.signal) for wait in why.checkpoints] == [
+            ("signal_wait", "picked-up")
+        ]
         sent = await app.signal(fulfil, "picked-up", Charge("dhl", ()), idempotency_key="order-1")
         assert (sent.job_id, sent.existing, sent.late) == (handle.id, False, False)
         await env.advance("6d23h")
@@ -272,10 +274,19 @@ async def too_many_steps(job):
         (lambda job: job.call("a", job._attempt.definition), "must be a Spec"),
         (lambda job: job.step_sync("a", int), "blocks the running event loop"),
         (lambda job: job.step("a", asyncio.sleep(0)), "needs a function, got coroutine"),
-        (lambda job: job.step("a", lambda: object()), "the result of step 'a': object cannot be encoded"),
-        (lambda job: job.step("a", wrong_type), "the result of step 'a': Expected `object`, got `str`"),
+        (
+            lambda job: job.step("a", lambda: object()),
+            "the result of step 'a': object cannot be encoded",
+        ),
+        (
+            lambda job: job.step("a", wrong_type),
+            "the result of step 'a': Expected `object`, got `str`",
+        ),
         (lambda job: job.step("a", bytes, 300_000), "step 'a' is 300000 bytes"),
-        (lambda job: job.call("a", job._attempt.definition.spec(None, group_id="g")), "would never start"),
+        (
+            lambda job: job.call("a", job._attempt.definition.spec(None, group_id="g")),
+            "would never start",
+        ),
     ],
 )
 async def test_misuse_fails_the_job_without_a_retry(app, misuse, message):
@@ -307,8 +318,12 @@ def without_features(monkeypatch, *names):
     monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - set(names)))
 
 
-@pytest.mark.parametrize("method", ["step", "sleep", "wait_for_signal", "call", "receive", "compensate_on_cancel"])
-async def test_broker_without_durable_handlers_is_reported_before_any_side_effect(app, calls, monkeypatch, method):
+@pytest.mark.parametrize(
+    "method", ["step", "sleep", "wait_for_signal", "call", "receive", "compensate_on_cancel"]
+)
+async def test_broker_without_durable_handlers_is_reported_before_any_side_effect(
+    app, calls, monkeypatch, method
+):
     without_features(monkeypatch, "durable_handlers", "durable_outcomes")
 
     @app.job(queue="q", max_attempts=1)

@@ -1,4 +1,6 @@
-"""Durable jobs that meet a refusal by the broker, code without a patch, a restore, or input that they never read."""
+"""Durable jobs that meet a refusal by the broker, code without a patch, a restore, or input that
+they never read.
+"""
 
 import asyncio
 import contextlib
@@ -44,7 +46,10 @@ async def test_call_into_a_full_queue_waits_without_using_an_attempt(shop):
         assert "QUEUE_FULL" in (await held_reasons(shop))[0]
         await other.cancel()
         await shop.env.advance("5m")
-        assert ([wait.name for wait in (await handle.why()).checkpoints], await held_reasons(shop)) == (["first"], [])
+        assert (
+            [wait.name for wait in (await handle.why()).checkpoints],
+            await held_reasons(shop),
+        ) == (["first"], [])
 
 
 @rule("10.11")
@@ -60,7 +65,9 @@ async def test_call_into_a_full_queue_waits_without_using_an_attempt(shop):
     ],
     ids=lambda value: value if isinstance(value, str) else type(value).__name__,
 )
-async def test_only_a_temporary_refusal_uses_no_attempt(shop, monkeypatch, request_name, error, state):
+async def test_only_a_temporary_refusal_uses_no_attempt(
+    shop, monkeypatch, request_name, error, state
+):
     @shop.app.job(queue="q")
     async def label() -> None:
         pass
@@ -73,7 +80,9 @@ async def test_only_a_temporary_refusal_uses_no_attempt(shop, monkeypatch, reque
         refused.set_exception(error)
         return Reply(refused)
 
-    monkeypatch.setattr(Session if request_name == "save_step" else flow_calls, request_name, refuse)
+    monkeypatch.setattr(
+        Session if request_name == "save_step" else flow_calls, request_name, refuse
+    )
     async with shop.started(work) as handle:
         await shop.env.advance("10s")
         monkeypatch.undo()
@@ -137,7 +146,9 @@ async def test_any_unreached_work_holds_any_new_work(shop, form, saved_work, new
         await job.wait_for_signal("go")
 
     async def work(job: Job) -> None:
-        await (branch(job) if form == "async" else asyncio.gather(branch(job), job.sleep("nap", "1d")))
+        await (
+            branch(job) if form == "async" else asyncio.gather(branch(job), job.sleep("nap", "1d"))
+        )
 
     def work_sync(job: Job) -> None:
         begin(job, "_sync")
@@ -216,7 +227,9 @@ async def test_unchanged_handler_is_not_held_when_its_runs_differ_in_timing(shop
                 await wait()
 
         if shape == "slow branch":
-            await asyncio.gather(job.wait_for_signal("go"), later(job, lambda: shop.step(job, "other")))
+            await asyncio.gather(
+                job.wait_for_signal("go"), later(job, lambda: shop.step(job, "other"))
+            )
         elif shape == "slow loser":
             loser = asyncio.create_task(later(job, lambda: job.wait_for_signal("never")))
             await job.sleep("winner", "1s")
@@ -229,7 +242,9 @@ async def test_unchanged_handler_is_not_held_when_its_runs_differ_in_timing(shop
             )
         elif shape == "thread":
             with ThreadPoolExecutor() as pool:
-                other = later(job, lambda: asyncio.wrap_future(pool.submit(job.step_sync, "other", str)))
+                other = later(
+                    job, lambda: asyncio.wrap_future(pool.submit(job.step_sync, "other", str))
+                )
                 await asyncio.gather(job.wait_for_signal("go"), other)
         else:
             with contextlib.suppress(errors.InvalidArgument):
@@ -260,14 +275,20 @@ async def test_job_that_completes_with_unread_input_reports_it(shop, has_steps):
 
     async def log_of(handle):
         await handle.result()
-        logs = await Admin(shop.app.client.transport()).list_job_logs(ListJobLogsRequest(job_id=handle.id))
+        logs = await Admin(shop.app.client.transport()).list_job_logs(
+            ListJobLogsRequest(job_id=handle.id)
+        )
         return [line.line for line in logs.lines]
 
     async with shop.started(work) as handle:
         assert await log_of(handle) == [
             "the job completed without reading these signals or messages: 'closed', 'usage'"
         ]
-        (unread,) = (one for one in shop.env._engine.snapshot() if one.name == "anvilmq_unread_input_jobs_total")
+        (unread,) = (
+            one
+            for one in shop.env._engine.snapshot()
+            if one.name == "anvilmq_unread_input_jobs_total"
+        )
         assert [sample.value for sample in unread.samples] == [1]
         shop.version = 2
         if not has_steps:
@@ -278,7 +299,9 @@ async def test_job_that_completes_with_unread_input_reports_it(shop, has_steps):
 @pytest.mark.parametrize("wait", ["signal", "message", "any", "race"])
 async def test_input_during_a_restores_hold_beats_an_overdue_timeout(shop, wait):
     async def race(job):
-        nap, signal = map(asyncio.create_task, (job.sleep("limit", "1d"), job.wait_for_signal("picked-up")))
+        nap, signal = map(
+            asyncio.create_task, (job.sleep("limit", "1d"), job.wait_for_signal("picked-up"))
+        )
         done, _ = await asyncio.wait([nap, signal], return_when=asyncio.FIRST_COMPLETED)
         return done == {signal}
 
@@ -299,6 +322,9 @@ async def test_input_during_a_restores_hold_beats_an_overdue_timeout(shop, wait)
         engine._engine.memory.restore(restores.restore_in_place(engine._store, now_ms), now_ms)
         await shop.env.advance("25h")
         await (delivered.send if wait == "message" else delivered.signal)("picked-up")
-        assert (await cancelled.cancel(), (await forgotten.why()).reason) == ("cancelled", "restore_hold")
+        assert (await cancelled.cancel(), (await forgotten.why()).reason) == (
+            "cancelled",
+            "restore_hold",
+        )
         await Admin(shop.app.client.transport()).resume_broker(ResumeBrokerRequest())
         assert [await delivered.result(), await forgotten.result()] == ["delivered", "refunded"]

@@ -1,7 +1,8 @@
 """A durable handler does what it would do if it ran once, in one process that never crashed.
 
-Each generated handler runs as plain Python, and again as a job that is suspended and crashed at random points. Others
-also live through a deployment, a rollback and a cancellation. Set ANVILMQ_ORACLE_RUNS to change the number of handlers.
+Each generated handler runs as plain Python, and again as a job that is suspended and crashed at
+random points. Others also live through a deployment, a rollback and a cancellation. Set
+ANVILMQ_ORACLE_RUNS to change the number of handlers.
 """
 
 import asyncio
@@ -56,7 +57,12 @@ class DurableRun:
         self._program, self._seed, self._rng = program, seed, random.Random(seed)
         self._crashes, self._sent = 0, Counter()
         self._app, self._loop = Anvil(), asyncio.get_running_loop()
-        options = {"queue": "q", "max_attempts": programs.MAX_TRIES, "max_stalled": 100, "lease": "1s"}
+        options = {
+            "queue": "q",
+            "max_attempts": programs.MAX_TRIES,
+            "max_stalled": 100,
+            "lease": "1s",
+        }
         backoff = fixed(self._rng.choice(["0", "1s"]))
 
         async def child(job: Job, arguments: tuple[str, bool]) -> str:
@@ -74,13 +80,17 @@ class DurableRun:
             return finish(self._interpret(job, SyncJob(job)))
 
         self._child = self._app.job(**options)(child)
-        self._handler = self._app.job(**options, backoff=backoff, strict=strict)(in_loop if is_async else in_thread)
+        self._handler = self._app.job(**options, backoff=backoff, strict=strict)(
+            in_loop if is_async else in_thread
+        )
 
     async def outcome(self):
         async with testing.env(self._app, seed=self._seed) as self._env:
             handle = await self._handler.add(None)
             for _ in range(500):
-                await self._env.advance(self._rng.choice(["500ms", "2s"]) if self.runs[-1:] != ["unfit"] else "10s")
+                await self._env.advance(
+                    self._rng.choice(["500ms", "2s"]) if self.runs[-1:] != ["unfit"] else "10s"
+                )
                 if await handle.state() in ("completed", "failed", "cancelled"):
                     break
                 await self._send_values(handle)
@@ -95,7 +105,9 @@ class DurableRun:
 
     async def _send_values(self, handle):
         why = await handle.why()
-        waits = [wait for wait in why.checkpoints if not wait.name.startswith("never")] if why else []
+        waits = (
+            [wait for wait in why.checkpoints if not wait.name.startswith("never")] if why else []
+        )
         if why and why.checkpoints and not waits:
             await handle.cancel()
         for wait in waits:
@@ -119,7 +131,8 @@ class DurableRun:
                 self._crashes += 1
                 if methods is job:
                     await asyncio.shield(self._crash())
-                    raise asyncio.CancelledError  # The crash does not cancel a branch that the handler has shielded.
+                    # The crash does not cancel a branch that the handler has shielded.
+                    raise asyncio.CancelledError
                 asyncio.run_coroutine_threadsafe(self._crash(), self._loop).result()
                 job.check()
 
@@ -136,7 +149,9 @@ class DurableRun:
         unfinished, earlier = set(self.world.unfinished), len(self.world.effects)
         await self._env._crash_now()
         # Another branch can start a step before the crash has taken effect.
-        self.world.interrupted.update(unfinished | {name for _, name in self.world.effects[earlier:]})
+        self.world.interrupted.update(
+            unfinished | {name for _, name in self.world.effects[earlier:]}
+        )
 
 
 async def disagreement(seed, *, is_async, strict):
@@ -165,18 +180,28 @@ async def test_generated_handlers_agree_with_plain_python(is_async, strict, capl
 @rule("10.12")
 @pytest.mark.timeout(120 + 2 * RUNS)
 @pytest.mark.parametrize("is_async", [True, False])
-async def test_generated_handlers_survive_a_deployment_a_rollback_and_a_cancellation(is_async, caplog):
+async def test_generated_handlers_survive_a_deployment_a_rollback_and_a_cancellation(
+    is_async, caplog
+):
     results, covered = [], set()
     for seed in range(RUNS if is_async else RUNS // 2):
         rng = random.Random(seed)
-        generator = programs.Generator(rng, concurrent=is_async, changes=("patch", "patch", "real_error"))
+        generator = programs.Generator(
+            rng, concurrent=is_async, changes=("patch", "patch", "real_error")
+        )
         program = generator.block(2)
         if seed % 2:
             tail = generator.cancelled_tail(list(JOINS)[seed // 2 % len(JOINS)])
             program = [["try", "body", program, "Exception", [], []], tail]
-        before, side_by_side, rolled_back = [1] * rng.randint(0, 4), rng.choices([1, 2], k=4), [1, 1]
+        before, side_by_side, rolled_back = (
+            [1] * rng.randint(0, 4),
+            rng.choices([1, 2], k=4),
+            [1, 1],
+        )
         versions = [2] if seed % 5 == 4 else [*before, 2, *side_by_side, *rolled_back, 2]
-        durable = DurableRun(program, seed, is_async=is_async, versions=versions, strict=seed % 4 < 3)
+        durable = DurableRun(
+            program, seed, is_async=is_async, versions=versions, strict=seed % 4 < 3
+        )
         outcome = await durable.outcome()
         decisions = durable.world.paths.get("patch", set())
         covered |= {str(outcome), *map(str, (*decisions, *durable.runs))}
@@ -185,5 +210,11 @@ async def test_generated_handlers_survive_a_deployment_a_rollback_and_a_cancella
         results.append(await compare(seed, program, outcome, durable.world))
     assert list(filter(None, results)) == []
     assert covered >= {"True", "False", "unfit", "CancelRequested"}
-    for warning in ("without reaching", "has not reached", "was not saved", "still busy", "never retrieved"):
+    for warning in (
+        "without reaching",
+        "has not reached",
+        "was not saved",
+        "still busy",
+        "never retrieved",
+    ):
         assert warning not in caplog.text

@@ -47,11 +47,17 @@ async def first_of(**awaitables):
 async def test_each_wait_consumes_one_message_and_a_late_one_stays_for_the_next(app):
     @app.job(queue="q")
     async def work(job: Job, args: None) -> list:
-        return [await job.receive(f"answer-{index}", "approval", int, timeout="1d") for index in range(5)]
+        return [
+            await job.receive(f"answer-{index}", "approval", int, timeout="1d")
+            for index in range(5)
+        ]
 
     async with testing.env(app) as env:
         handle = await work.add(None, idempotency_key="k")
-        sent = [await app.send(work, "approval", 1, message_id="a", idempotency_key="k") for _ in range(2)]
+        sent = [
+            await app.send(work, "approval", 1, message_id="a", idempotency_key="k")
+            for _ in range(2)
+        ]
         assert [one.existing for one in sent] == [False, True]
         with pytest.raises(errors.SignalExists, match="new message ID"):
             await handle.send("approval", 9, message_id="a")
@@ -85,7 +91,9 @@ async def test_second_wait_for_a_signal_warns_and_points_to_messages(app, caplog
 @rule("10.4")
 @pytest.mark.parametrize("early", [True, False])
 @pytest.mark.parametrize("method", ["signal", "send"])
-async def test_value_of_the_wrong_type_is_set_aside_and_the_wait_keeps_its_deadline(app, method, early):
+async def test_value_of_the_wrong_type_is_set_aside_and_the_wait_keeps_its_deadline(
+    app, method, early
+):
     @app.job(queue="q")
     async def work(job: Job, args: None) -> str:
         if method == "signal":
@@ -101,7 +109,9 @@ async def test_value_of_the_wrong_type_is_set_aside_and_the_wait_keeps_its_deadl
             assert (await handle.why()).until == deadline
         await getattr(handle, method)("picked-up", Pickup("DHL"))
         assert await handle.result() == "DHL"
-        set_aside = [one.error for one in (await handle.info()).checkpoints if one.status == "failed"]
+        set_aside = [
+            one.error for one in (await handle.info()).checkpoints if one.status == "failed"
+        ]
     assert len(set_aside) == 2
     assert "Expected `object`, got `bool`" in set_aside[0]
 
@@ -112,7 +122,9 @@ async def test_first_arrival_wins_a_race_in_every_run(app, effects, style):
     @app.job(queue="q")
     async def work(job: Job, args: None) -> None:
         if style == "wait_for_any":
-            effects.append([(await job.wait_for_any("decision", {"approve": bool, "reject": str})).name])
+            effects.append(
+                [(await job.wait_for_any("decision", {"approve": bool, "reject": str})).name]
+            )
         else:
             waits = {name: job.wait_for_signal(name) for name in ("approve", "reject")}
             effects.append(await first_of(**waits, timeout=job.sleep("deadline", "1m")))
@@ -157,7 +169,9 @@ async def test_gather_raises_the_same_error_in_every_run(app, effects):
 
     async def work(job: Job, args: None) -> None:
         try:
-            await asyncio.gather(job.step("slow", fail, KeyError(), 0.05), job.step("fast", fail, OSError(), 0))
+            await asyncio.gather(
+                job.step("slow", fail, KeyError(), 0.05), job.step("fast", fail, OSError(), 0)
+            )
         except (KeyError, OSError) as error:
             effects.append(type(error))
             await job.sleep("nap", "1s")
@@ -239,7 +253,9 @@ async def test_timeout_block_around_a_wait_logs_a_warning(app, caplog):
 
 @rule("10.2")
 @pytest.mark.parametrize("style", ["gather", "task", "thread"])
-async def test_job_suspends_only_after_a_branch_in_plain_code_has_sent_its_request(app, effects, style):
+async def test_job_suspends_only_after_a_branch_in_plain_code_has_sent_its_request(
+    app, effects, style
+):
     async def ask(job):
         await (asyncio.to_thread(sum, range(500_000)) if style == "thread" else asyncio.sleep(0.05))
         await asyncio.gather(job.step("request", effects.append, "request"))
@@ -259,7 +275,9 @@ async def test_job_suspends_only_after_a_branch_in_plain_code_has_sent_its_reque
         assert (await handle.state(), effects) == ("delayed", ["request"])
 
 
-async def test_endless_task_delays_a_suspension_only_briefly_and_is_reported(app, monkeypatch, caplog):
+async def test_endless_task_delays_a_suspension_only_briefly_and_is_reported(
+    app, monkeypatch, caplog
+):
     monkeypatch.setattr(branches, "BACKGROUND_S", 0.3)
 
     async def heartbeat():

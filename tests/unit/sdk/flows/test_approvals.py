@@ -29,14 +29,23 @@ async def test_an_approver_lists_inspects_and_decides():
             {"team": "web"},
             "approve",
         )
-        assert (older.inputs, older.next_steps["deploy"]["version"]) == ({"plan": {"changes": 3}}, "1.2")
+        assert (older.inputs, older.next_steps["deploy"]["version"]) == (
+            {"plan": {"changes": 3}},
+            "1.2",
+        )
         assert older.expires_at - older.started_at == timedelta(hours=1)
         assert [one.id for one in await jobs.app.approvals(limit=1)] == [newer.id]
         assert [one.id for one in await jobs.app.approvals(flow_id=first.id)] == [older.id]
 
         decision = await older.approve("go")
-        assert await jobs.app.flow(first.id).result() == {"deploy": {"version": "1.2", "note": "go"}}
-        assert [node.decision for node in (await first.tree()).root.children] == [None, decision, None]
+        assert await jobs.app.flow(first.id).result() == {
+            "deploy": {"version": "1.2", "note": "go"}
+        }
+        assert [node.decision for node in (await first.tree()).root.children] == [
+            None,
+            decision,
+            None,
+        ]
         with pytest.raises(errors.JobStateConflict, match="was already approved"):
             await older.reject()
 

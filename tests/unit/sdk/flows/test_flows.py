@@ -46,7 +46,12 @@ def tree(app: Anvil, **options: Any) -> Spec[str]:
 
 def test_request_includes_keys_policies_and_options(harness: SdkHarness) -> None:
     root = to_root(tree(harness.app, labels={"a": "b"}))
-    assert (root.key, root.job.queue, dict(root.job.labels), root.job.data) == ("", "albums", {"a": "b"}, b'"a"')
+    assert (root.key, root.job.queue, dict(root.job.labels), root.job.data) == (
+        "",
+        "albums",
+        {"a": "b"},
+        b'"a"',
+    )
     cover, back = root.children
     assert (cover.key, cover.on_failure, cover.job.policy.max_attempts) == ("cover", 2, 5)
     assert (back.key, back.on_failure, len(back.children)) == ("back", 0, 0)
@@ -56,7 +61,8 @@ def test_request_includes_keys_policies_and_options(harness: SdkHarness) -> None
 def test_unknown_failure_policy_lists_valid_values(harness: SdkHarness) -> None:
     _, resize = jobs_of(harness.app)
     with pytest.raises(
-        ValueError, match="must be one of ignore, fail_parent, continue_parent, block_parent, got 'explode'"
+        ValueError,
+        match="must be one of ignore, fail_parent, continue_parent, block_parent, got 'explode'",
     ):
         to_root(resize.spec(1, on_failure="explode"))
 
@@ -72,17 +78,29 @@ async def test_bulk_and_schedule_reject_flows(harness: SdkHarness) -> None:
 async def test_passing_a_definition_suggests_spec(harness: SdkHarness) -> None:
     album, resize = jobs_of(harness.app)
     wrong: Any = resize
-    with pytest.raises(TypeError, match=r"^add_flow requires a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
+    with pytest.raises(
+        TypeError, match=r"^add_flow requires a Spec\. Use resize\.spec\(\.\.\.\)\.$"
+    ):
         await harness.app.add_flow(wrong)
-    with pytest.raises(TypeError, match=r"^add_flow(_bulk)? requires a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
+    with pytest.raises(
+        TypeError, match=r"^add_flow(_bulk)? requires a Spec\. Use resize\.spec\(\.\.\.\)\.$"
+    ):
         await harness.app.add_flow_bulk([wrong])
-    with pytest.raises(TypeError, match=r"^each add_bulk item must be a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
+    with pytest.raises(
+        TypeError, match=r"^each add_bulk item must be a Spec\. Use resize\.spec\(\.\.\.\)\.$"
+    ):
         await harness.app.add_bulk([wrong])
-    with pytest.raises(TypeError, match=r"^schedule requires a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
+    with pytest.raises(
+        TypeError, match=r"^schedule requires a Spec\. Use resize\.spec\(\.\.\.\)\.$"
+    ):
         await harness.app.schedule("nightly", wrong, every="1h")
-    with pytest.raises(TypeError, match=r"^each child must be a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
+    with pytest.raises(
+        TypeError, match=r"^each child must be a Spec\. Use resize\.spec\(\.\.\.\)\.$"
+    ):
         album.spec("a", children={"cover": wrong})
-    with pytest.raises(TypeError, match=r"^each child must be a Spec\. Use resize\.spec\(\.\.\.\)\.$"):
+    with pytest.raises(
+        TypeError, match=r"^each child must be a Spec\. Use resize\.spec\(\.\.\.\)\.$"
+    ):
         await harness.app.add_flow_merge(album, "album-7", {"cover": wrong})
     with pytest.raises(TypeError, match=r"^add_flow requires a Spec, got str\. Create one"):
         await harness.app.add_flow("resize")  # type: ignore[arg-type]
@@ -171,7 +189,12 @@ async def test_tree_includes_nodes_and_counts(harness: SdkHarness) -> None:
     album, _ = jobs_of(harness.app)
     flow = harness.app.flow(album, (await harness.app.add_flow(tree(harness.app))).id)
     root = (await flow.tree(max_children=1)).root
-    assert (root.on_failure, root.finish_reason, root.child_count, len(root.children)) == ("ignore", "", 2, 1)
+    assert (root.on_failure, root.finish_reason, root.child_count, len(root.children)) == (
+        "ignore",
+        "",
+        2,
+        1,
+    )
     await harness.settle_next()
     await harness.settle_next("FAIL", non_retryable=True)
     snapshot = await flow.tree(depth=2)
@@ -192,7 +215,10 @@ async def test_cancel_and_retry_apply_to_the_whole_flow(harness: SdkHarness) -> 
     with pytest.raises(errors.Unavailable):
         await flow.retry()
     assert harness.transport.requests("CancelFlow")[0].reason == "not needed"
-    assert [request.reset_attempts for request in harness.transport.requests("RetryFlow")] == [True, False]
+    assert [request.reset_attempts for request in harness.transport.requests("RetryFlow")] == [
+        True,
+        False,
+    ]
 
 
 async def running_album(harness):
@@ -206,17 +232,29 @@ async def running_album(harness):
 async def test_children_have_states_typed_values_and_errors(harness: SdkHarness) -> None:
     _, resize = jobs_of(harness.app)
     job = await running_album(harness)
-    await job.add_children({key: resize.spec(1, expires_after="1s" if key == "c" else None) for key in "abcd"})
+    await job.add_children(
+        {key: resize.spec(1, expires_after="1s" if key == "c" else None) for key in "abcd"}
+    )
     await harness.settle_next(result=b'{"number":4}')
-    await harness.settle_next("FAIL", non_retryable=True, error={"type": "ValueError", "message": "no"})
+    await harness.settle_next(
+        "FAIL", non_retryable=True, error={"type": "ValueError", "message": "no"}
+    )
     await harness.advance(2)
-    short_page = await harness.admin.get_children_values(pb.GetChildrenValuesRequest(job_id=job.id, page_size=2))
+    short_page = await harness.admin.get_children_values(
+        pb.GetChildrenValuesRequest(job_id=job.id, page_size=2)
+    )
     harness.transport.inject("GetChildrenValues", short_page)
     children = await job.children(Page)
     assert list(children) == ["a", "b", "c", "d"]
-    assert (children["a"].value, children["a"].result(), children["a"].error) == (Page(4), Page(4), None)
+    assert (children["a"].value, children["a"].result(), children["a"].error) == (
+        Page(4),
+        Page(4),
+        None,
+    )
     assert (children["b"].state, children["b"].value) == ("failed", None)
-    with pytest.raises(errors.JobFailed, match=r"child 'b' failed \(non_retryable\): ValueError: no"):
+    with pytest.raises(
+        errors.JobFailed, match=r"child 'b' failed \(non_retryable\): ValueError: no"
+    ):
         children["b"].result()
     with pytest.raises(errors.JobCancelled, match=r"child 'c' was cancelled: .*expire"):
         children["c"].result()

@@ -58,14 +58,21 @@ def shop() -> Shop:
 async def test_parent_runs_after_its_children_and_reads_their_results(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         tree = shop.chapter.spec(
-            "book", children={"one": shop.chapter_spec("a", "bb"), "two": shop.page.spec(Page("ccc"))}
+            "book",
+            children={"one": shop.chapter_spec("a", "bb"), "two": shop.page.spec(Page("ccc"))},
         )
         flow = await shop.app.add_flow(tree)
         assert await flow.result() == 6
         assert shop.ran[-2:] == ["chapter", "book"]
         snapshot = await flow.tree()
         assert [(node.key, node.state) for node in snapshot.root.walk()] == [
-            *(("", "completed"), ("one", "completed"), ("p0", "completed"), ("p1", "completed"), ("two", "completed"))
+            *(
+                ("", "completed"),
+                ("one", "completed"),
+                ("p0", "completed"),
+                ("p1", "completed"),
+                ("two", "completed"),
+            )
         ]
         assert snapshot.counts == {"completed": 5}
         assert {job.flow_id for job in await env.jobs()} == {flow.id}
@@ -141,7 +148,9 @@ def _returning(value: int) -> Callable[..., Any]:
 
 async def test_sync_handler_reads_its_children(shop: Shop) -> None:
     async with testing.env(shop.app):
-        tree = shop.sync_chapter.spec("t", children={"a": shop.page.spec(Page("a")), "b": shop.page.spec(Page("blot"))})
+        tree = shop.sync_chapter.spec(
+            "t", children={"a": shop.page.spec(Page("a")), "b": shop.page.spec(Page("blot"))}
+        )
         flow = await shop.app.add_flow(tree)
         assert await flow.result() == ["completed", "failed"]
 
@@ -164,7 +173,9 @@ async def test_a_handler_adds_children_awaits_them_and_runs_again(shop: Shop) ->
         assert starts == [1, 1]
 
 
-async def test_returning_with_pending_children_fails_permanently(shop: Shop, caplog: pytest.LogCaptureFixture) -> None:
+async def test_returning_with_pending_children_fails_permanently(
+    shop: Shop, caplog: pytest.LogCaptureFixture
+) -> None:
     @shop.app.job(queue="books")
     async def hasty(job: Job, args: None) -> None:
         await job.add_children({"late": shop.page.spec(Page("a"), delay="5m")})
@@ -177,14 +188,21 @@ async def test_returning_with_pending_children_fails_permanently(shop: Shop, cap
         assert caught.value.finish_reason == "non_retryable"
         assert caught.value.error_type == "anvilmq.errors.ChildrenPending"
         assert "raise AwaitChildren()" in caught.value.error_message
-        [line] = [record.getMessage() for record in caplog.records if "attempt_failed" in record.msg]
-        assert "(books/hasty), attempt 1 of 3, will not be retried: anvilmq.errors.ChildrenPending" in line
+        [line] = [
+            record.getMessage() for record in caplog.records if "attempt_failed" in record.msg
+        ]
+        assert (
+            "(books/hasty), attempt 1 of 3, will not be retried: anvilmq.errors.ChildrenPending"
+            in line
+        )
 
 
 async def test_merge_is_idempotent(shop: Shop) -> None:
     async with testing.env(shop.app) as env:
         later = shop.page.spec(Page("a"), delay="1m")
-        flow = await shop.app.add_flow(shop.chapter.spec("t", children={"first": later}, idempotency_key="k"))
+        flow = await shop.app.add_flow(
+            shop.chapter.spec("t", children={"first": later}, idempotency_key="k")
+        )
         more = {"second": shop.page.spec(Page("bb"))}
         merged = await shop.app.add_flow_merge(shop.chapter, "k", more)
         assert (merged.flow_id, merged.target.id, merged.existing) == (flow.id, flow.id, False)
@@ -206,7 +224,9 @@ async def test_lost_add_response_creates_no_duplicate_flow(shop: Shop) -> None:
         flow = await adding
         assert (flow.existing, await flow.result()) == (False, 1)
         env.lose_answer("AddFlowBulk")
-        bulk = asyncio.create_task(shop.app.add_flow_bulk([shop.chapter_spec("bb"), shop.chapter_spec("ccc")]))
+        bulk = asyncio.create_task(
+            shop.app.add_flow_bulk([shop.chapter_spec("bb"), shop.chapter_spec("ccc")])
+        )
         await env.advance("1s")
         assert [await each.result() for each in await bulk] == [2, 3]
         assert len(await env.jobs(shop.chapter)) == 3
@@ -214,7 +234,9 @@ async def test_lost_add_response_creates_no_duplicate_flow(shop: Shop) -> None:
 
 async def test_idempotency_key_deduplicates_flows(shop: Shop) -> None:
     def keyed(text: str) -> Any:
-        return shop.chapter.spec("t", children={"a": shop.page.spec(Page(text))}, idempotency_key="k")
+        return shop.chapter.spec(
+            "t", children={"a": shop.page.spec(Page(text))}, idempotency_key="k"
+        )
 
     async with testing.env(shop.app):
         first = await shop.app.add_flow(keyed("a"))

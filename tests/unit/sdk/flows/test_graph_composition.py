@@ -28,7 +28,14 @@ async def test_steps_read_outcomes_and_clean_up_after_a_deadline(jobs):
     graph = Graph(timeout="1h", finally_timeout="5m")
     loop = graph.step("loop", jobs.double, for_each=[1, 2], parallelism=1, max_failures=1)
     approve = graph.signal("approve", depends_on=[loop])
-    data = [flow_state, flow_errors, approve.state, approve.error, approve.optional_result["by"], loop.items]
+    data = [
+        flow_state,
+        flow_errors,
+        approve.state,
+        approve.error,
+        approve.optional_result["by"],
+        loop.items,
+    ]
     graph.finally_step("report", jobs.echo, data)
     async with testing.env(jobs.app) as env:
         flow = await jobs.app.add_flow(graph)
@@ -40,7 +47,9 @@ async def test_steps_read_outcomes_and_clean_up_after_a_deadline(jobs):
         {"item": 1, "state": "failed", "result": None, "error": "Fail: not now"},
         {"item": 2, "state": "completed", "result": 4, "error": None},
     ]
-    assert jobs.echoed == [["failed", [], "cancelled", "the flow exceeded its time limit", None, items]]
+    assert jobs.echoed == [
+        ["failed", [], "cancelled", "the flow exceeded its time limit", None, items]
+    ]
 
 
 async def test_a_graph_can_consist_of_graph_and_tree_templates(jobs):
@@ -49,7 +58,9 @@ async def test_a_graph_can_consist_of_graph_and_tree_templates(jobs):
     graph.step("tree", Template("tree"))
     async with testing.env(jobs.app):
         await jobs.app.store_template("doubling", doubling(jobs, param("n")), parameters={"n": int})
-        await jobs.app.store_template("tree", jobs.double.spec(5, children={"leaf": jobs.double.spec(1)}))
+        await jobs.app.store_template(
+            "tree", jobs.double.spec(5, children={"leaf": jobs.double.spec(1)})
+        )
         flow = await jobs.app.add_flow(graph)
         assert await flow.result() == {"each": [{"double": 2}, {"double": 4}], "tree": 10}
         assert (await jobs.app.add_flow(graph)).id == flow.id
@@ -58,7 +69,9 @@ async def test_a_graph_can_consist_of_graph_and_tree_templates(jobs):
     assert jobs.echoed == ["completed"] * 3
 
 
-async def test_scheduling_a_graph_of_templates_needs_only_the_queues_of_those_templates(jobs, monkeypatch):
+async def test_scheduling_a_graph_of_templates_needs_only_the_queues_of_those_templates(
+    jobs, monkeypatch
+):
     checked, require = set(), Caller.require
 
     def record(caller, scopes, *queues):
@@ -140,7 +153,9 @@ async def test_a_signal_for_the_flow_reaches_a_durable_step_of_a_nested_template
 
 
 async def test_an_older_broker_is_not_sent_clean_up_steps(jobs, monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"graph_composition"}))
+    monkeypatch.setattr(
+        features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"graph_composition"})
+    )
     async with testing.env(jobs.app) as env:
         with pytest.raises(errors.Unimplemented, match="finally_steps needs a newer broker"):
             await jobs.app.add_flow(doubling(jobs, 1))
@@ -167,11 +182,15 @@ async def test_runs_with_the_same_key_take_turns(jobs):
     async with testing.env(jobs.app):
         await jobs.app.store_template("doubling", doubling(jobs, 1))
         concurrency = Concurrency(key=param("database"), timeout="1h")
-        await jobs.app.store_template("migrate", graph, parameters={"database": str}, concurrency=concurrency)
+        await jobs.app.store_template(
+            "migrate", graph, parameters={"database": str}, concurrency=concurrency
+        )
         runs = [await jobs.app.run_template("migrate", {"database": name}) for name in "aba"]
         assert [(await run.why()).reason for run in runs] == ["steps", "steps", "slot"]
         for run in runs[::2]:
             await run.signal("approve")
             assert await run.result() == {"one": {"double": 2}}
-        with pytest.raises(ValueError, match=r"concurrency\.limit: must be an integer from 1 to 1000"):
+        with pytest.raises(
+            ValueError, match=r"concurrency\.limit: must be an integer from 1 to 1000"
+        ):
             await jobs.app.store_template("migrate", graph, concurrency=Concurrency(limit=0))

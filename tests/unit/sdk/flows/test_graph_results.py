@@ -37,16 +37,25 @@ async def state_after(jobs, value, condition):
 )
 async def test_conditions_in_a_list_are_checked_in_order(jobs, value, expected):
     def in_range(result):
-        return [result["n"].not_in(None), result["n"].greater_than(0), result["n"].less_than(result["limit"])]
+        return [
+            result["n"].not_in(None),
+            result["n"].greater_than(0),
+            result["n"].less_than(result["limit"]),
+        ]
 
     assert await state_after(jobs, value, in_range) == expected
 
 
 async def test_large_integers_are_compared_exactly(jobs):
-    assert await state_after(jobs, 2**53 + 1, lambda result: result["n"].greater_than(2.0**53)) == ["completed", None]
+    assert await state_after(jobs, 2**53 + 1, lambda result: result["n"].greater_than(2.0**53)) == [
+        "completed",
+        None,
+    ]
 
 
-@pytest.mark.parametrize(("value", "text"), [("5", '"5"'), (None, "null"), (True, "true"), ([1], "[1]")])
+@pytest.mark.parametrize(
+    ("value", "text"), [("5", '"5"'), (None, "null"), (True, "true"), ([1], "[1]")]
+)
 async def test_a_value_that_is_not_a_number_fails_the_step(jobs, value, text):
     assert await state_after(jobs, value, lambda result: result["n"].greater_than(0)) == [
         "failed",
@@ -73,15 +82,23 @@ async def test_a_templates_result_is_that_of_its_flow_and_of_the_step_that_runs_
 @pytest.mark.parametrize(
     ("choose", "cause"),
     [
-        (lambda done, skipped: skipped.result, r"step 'skipped' was skipped; write '\$\(steps.skipped.result\?\)'"),
-        (lambda done, skipped: done.result["rows"], "the result of step 'done' has no field 'rows'"),
+        (
+            lambda done, skipped: skipped.result,
+            r"step 'skipped' was skipped; write '\$\(steps.skipped.result\?\)'",
+        ),
+        (
+            lambda done, skipped: done.result["rows"],
+            "the result of step 'done' has no field 'rows'",
+        ),
         (lambda done, skipped: [done.result] * 3, "larger than the limit of 262144 bytes"),
     ],
 )
 async def test_a_result_that_cannot_be_built_fails_only_its_readers(jobs, choose, cause):
     inner = Graph()
     done = inner.step("done", jobs.echo, "x" * 100_000)
-    inner.set_result(choose(done, inner.step("skipped", jobs.double, 1, when=done.state.is_in("failed"))))
+    inner.set_result(
+        choose(done, inner.step("skipped", jobs.double, 1, when=done.state.is_in("failed")))
+    )
     outer = Graph()
     outer.step("reader", jobs.echo, outer.step("inner", Template("inner")).optional_result)
     async with testing.env(jobs.app):
@@ -100,7 +117,9 @@ async def test_a_number_for_a_string_parameter_gets_a_remedy(jobs):
     outer.step("inner", Template("inner", {"version": outer.step("build", jobs.echo, 1.5).result}))
     async with testing.env(jobs.app):
         await jobs.app.store_template("inner", inner, parameters={"version": str})
-        with pytest.raises(errors.JobFailed, match=r"version must be a string; .* set resultFrom: Fields"):
+        with pytest.raises(
+            errors.JobFailed, match=r"version must be a string; .* set resultFrom: Fields"
+        ):
             await (await jobs.app.add_flow(outer)).result()
 
 
@@ -109,9 +128,14 @@ async def test_an_older_broker_is_sent_neither_addition(jobs, monkeypatch):
     monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - newer))
     with_result, with_bound = Graph(), Graph()
     with_result.set_result(with_result.step("a", jobs.double, 1).result)
-    with_bound.step("b", jobs.double, 1, when=with_bound.step("a", jobs.double, 1).result.less_than(1))
+    with_bound.step(
+        "b", jobs.double, 1, when=with_bound.step("a", jobs.double, 1).result.less_than(1)
+    )
     async with testing.env(jobs.app) as env:
-        for graph, subject in ((with_result, "a graph's own result"), (with_bound, "comparing numbers")):
+        for graph, subject in (
+            (with_result, "a graph's own result"),
+            (with_bound, "comparing numbers"),
+        ):
             with pytest.raises(errors.Unimplemented, match=f"{subject} needs a newer broker"):
                 await jobs.app.add_flow(graph)
         assert await env.jobs() == []
@@ -132,12 +156,16 @@ async def test_null_for_a_parameter_of_a_nested_template_selects_its_default(job
     inner.step("echo", jobs.echo, param("version"))
     outer.step("inner", Template("inner", {"version": outer.step("build", jobs.echo, None).result}))
     async with testing.env(jobs.app):
-        await jobs.app.store_template("inner", inner, parameters={"version": "latest" if has_default else str})
+        await jobs.app.store_template(
+            "inner", inner, parameters={"version": "latest" if has_default else str}
+        )
         flow = await jobs.app.add_flow(outer)
         if has_default:
             assert await flow.result() == {"inner": {"echo": "latest"}}
         else:
-            with pytest.raises(errors.JobFailed, match="version must be a string; it is null, so give it a default"):
+            with pytest.raises(
+                errors.JobFailed, match="version must be a string; it is null, so give it a default"
+            ):
                 await flow.result()
 
 
@@ -146,7 +174,9 @@ async def test_fields_of_a_parameter_are_selected_and_a_missing_one_rejects_the_
     graph.step("echo", jobs.echo, [build["tags"][1], build["tags"]], when=build["push"].is_in(True))
     async with testing.env(jobs.app):
         await jobs.app.store_template("build", graph, parameters={"build": dict})
-        flow = await jobs.app.run_template("build", {"build": {"tags": ["a", "$(item)"], "push": True}})
+        flow = await jobs.app.run_template(
+            "build", {"build": {"tags": ["a", "$(item)"], "push": True}}
+        )
         assert await flow.result() == {"echo": ["$(item)", ["a", "$(item)"]]}
         with pytest.raises(errors.AnvilError, match="needs the field '1'"):
             await jobs.app.run_template("build", {"build": {"tags": ["a"], "push": True}})
@@ -154,7 +184,9 @@ async def test_fields_of_a_parameter_are_selected_and_a_missing_one_rejects_the_
             await jobs.app.store_template("text", graph, parameters={"build": str})
 
 
-@pytest.mark.parametrize("condition", [Step("count").result.is_in(1), Step("count").result.less_than(9)])
+@pytest.mark.parametrize(
+    "condition", [Step("count").result.is_in(1), Step("count").result.less_than(9)]
+)
 def test_condition_used_as_a_boolean_is_true_and_warns_at_the_caller(condition):
     with pytest.warns(RuntimeWarning, match=r"Use when=\[first, second\]") as caught:
         assert (condition and "second") == "second"

@@ -1,4 +1,6 @@
-"""Graphs, chains and templates that are built in Python, executed by a worker in the test environment."""
+"""Graphs, chains and templates that are built in Python, executed by a worker in the test
+environment.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,9 @@ async def test_a_graph_passes_results_waits_for_approval_and_can_be_retried(jobs
     summed = graph.step("sum", jobs.total, doubled.result, depends_on=["first"])
     approve = graph.signal("approve", timeout="1h", when=summed.result["x"].not_in(0))
     publish = graph.step(
-        "publish", jobs.echo, [Point(summed.result["x"]), approve.result, listing.result["note"], "$("]
+        "publish",
+        jobs.echo,
+        [Point(summed.result["x"]), approve.result, listing.result["note"], "$("],
     )
     graph.step("alert", jobs.echo, "alert", depends_on=[publish], run_if="failed")
     async with testing.env(jobs.app) as env:
@@ -54,13 +58,21 @@ async def test_chain_and_parallel_pass_results_and_return_declared_types(jobs):
             parallel(jobs.large, jobs.large),
         ]
         flows = await jobs.app.add_flow_bulk(pipelines)
-        assert [await flow.result() for flow in flows] == [Point(112), [Point(1), [4]], Point(0), ["x" * 200_000] * 2]
+        assert [await flow.result() for flow in flows] == [
+            Point(112),
+            [Point(1), [4]],
+            Point(0),
+            ["x" * 200_000] * 2,
+        ]
 
 
 def test_a_failed_chain_skips_the_rest_and_a_key_returns_the_same_flow(jobs):
     jobs.failures = 1
     with testing.env_sync(jobs.app):
-        flows = [jobs.app.add_flow_sync(chain(jobs.double.spec(1), jobs.echo, idempotency_key="k")) for _ in range(2)]
+        flows = [
+            jobs.app.add_flow_sync(chain(jobs.double.spec(1), jobs.echo, idempotency_key="k"))
+            for _ in range(2)
+        ]
         assert (flows[1].id, flows[1].existing) == (flows[0].id, True)
         with pytest.raises(errors.JobFailed, match="not now"):
             flows[0].result_sync()
@@ -71,10 +83,18 @@ def test_a_failed_chain_skips_the_rest_and_a_key_returns_the_same_flow(jobs):
 
 async def test_a_stored_template_takes_parameters_and_keeps_literal_text(jobs):
     graph = Graph("echo", labels={"price": "$(5)"})
-    graph.step("each", jobs.echo, [item, param("unit"), "$(x)"], for_each=param("sizes"), labels={"a": "$(b)"})
+    graph.step(
+        "each",
+        jobs.echo,
+        [item, param("unit"), "$(x)"],
+        for_each=param("sizes"),
+        labels={"a": "$(b)"},
+    )
     async with testing.env(jobs.app):
         parameters = {"sizes": list, "unit": "cm"}
-        assert [await jobs.app.store_template("t", graph, parameters=parameters) for _ in range(2)] == [True, False]
+        assert [
+            await jobs.app.store_template("t", graph, parameters=parameters) for _ in range(2)
+        ] == [True, False]
         flow = await jobs.app.run_template("t", {"sizes": [1]})
         assert await flow.result() == {"each": [[1, "cm", "$(x)"]]}
         with pytest.raises(errors.TemplateInvalid, match=r"params\.sizes"):
@@ -87,7 +107,9 @@ async def test_a_scheduled_graph_receives_the_date_of_each_run(jobs):
     graph = Graph()
     graph.step("date", jobs.echo, run_date, delay="1s")
     async with testing.env(jobs.app) as env:
-        assert (await jobs.app.schedule("daily", graph, cron="0 2 * * *")).template == "schedule:daily"
+        assert (
+            await jobs.app.schedule("daily", graph, cron="0 2 * * *")
+        ).template == "schedule:daily"
         assert (await jobs.app.schedule("daily", graph, cron="0 2 * * *")).outcome == "unchanged"
         await env.advance("1d")
         await env.advance("1d")
@@ -105,7 +127,10 @@ async def test_middleware_adds_its_headers_to_every_step():
     jobs.app.middleware.append(Tenant())
     async with testing.env(jobs.app) as env:
         await (await jobs.app.add_flow(chain(jobs.double.spec(1), jobs.echo))).result()
-        assert sorted(job.name for job in await env.jobs() if job.headers == {"tenant": "a"}) == ["double", "echo"]
+        assert sorted(job.name for job in await env.jobs() if job.headers == {"tenant": "a"}) == [
+            "double",
+            "echo",
+        ]
 
 
 async def test_an_older_broker_is_detected_before_anything_is_sent(jobs, monkeypatch):
@@ -132,13 +157,28 @@ async def test_a_spec_that_appears_twice_in_a_tree_gets_one_warning(jobs, caplog
         (lambda jobs, graph, first: f"s3://{first.result}", "has no value until the flow runs"),
         (lambda jobs, graph, first: bool(first.result), "has no value until the flow runs"),
         (lambda jobs, graph, first: first.result["a.b"], "a field must be"),
-        (lambda jobs, graph, first: graph.step("first", jobs.echo), "already has a step named 'first'"),
-        (lambda jobs, graph, first: graph.step("b", jobs.echo, depends_on="first"), "must be a list"),
+        (
+            lambda jobs, graph, first: graph.step("first", jobs.echo),
+            "already has a step named 'first'",
+        ),
+        (
+            lambda jobs, graph, first: graph.step("b", jobs.echo, depends_on="first"),
+            "must be a list",
+        ),
         (lambda jobs, graph, first: graph.step("b", jobs.echo, when=True), "must be a condition"),
-        (lambda jobs, graph, first: graph.step("b", jobs.echo, run_if="always"), "run_if: must be one of"),
+        (
+            lambda jobs, graph, first: graph.step("b", jobs.echo, run_if="always"),
+            "run_if: must be one of",
+        ),
         (lambda jobs, graph, first: graph.step("b", jobs.echo, first), "Pass step.result"),
-        (lambda jobs, graph, first: graph.step("b", jobs.echo, first.result, retries=1), "unknown job option"),
-        (lambda jobs, graph, first: graph.step("b", jobs.echo.spec(1), 2), "already has its payload"),
+        (
+            lambda jobs, graph, first: graph.step("b", jobs.echo, first.result, retries=1),
+            "unknown job option",
+        ),
+        (
+            lambda jobs, graph, first: graph.step("b", jobs.echo.spec(1), 2),
+            "already has its payload",
+        ),
         (lambda jobs, graph, first: graph.signal("b", for_each=[1]), "unknown option 'for_each'"),
     ],
 )
@@ -152,7 +192,9 @@ class Total(pydantic.BaseModel):
     rows: int
 
 
-@pytest.mark.parametrize(("result", "expected"), [(7, 7), (None, None), (Total(rows=7), {"rows": 7})])
+@pytest.mark.parametrize(
+    ("result", "expected"), [(7, 7), (None, None), (Total(rows=7), {"rows": 7})]
+)
 async def test_failed_step_is_marked_as_done(jobs, result, expected):
     graph = Graph()
     graph.step("report", jobs.echo, graph.step("double", jobs.double, 1).result)

@@ -1,4 +1,6 @@
-"""Runs the templates in examples/pipelines. A local shell runs each pod's command, with the variables that it would get."""
+"""Runs the templates in examples/pipelines. A local shell runs each pod's command, with the
+variables that it would get.
+"""
 
 import asyncio
 import contextlib
@@ -24,7 +26,12 @@ CASES = [
     ("if-else", {}, {"join": None}, ["1 null"]),
     ("if-else", {"rows": 1000}, {"join": None}, ["null 2"]),
     ("partial-results", {}, {"collect": None}, ['[{"quotient":5},{"quotient":4}]']),
-    ("fail-fast", {}, "step 'deploy' failed: item '1' failed", ["deploying to eu", "deploying to us"]),
+    (
+        "fail-fast",
+        {},
+        "step 'deploy' failed: item '1' failed",
+        ["deploying to eu", "deploying to us"],
+    ),
     ("loop-over-template", {}, ["api:v2", "web:v2"], ["pushed api:v2", "pushed web:v2"]),
     ("deadline", {}, TOO_LATE, ["locked", f"unlocked because {TOO_LATE}"]),
     ("shared-volume", {}, {"read": None}, ["1000"]),
@@ -33,7 +40,10 @@ CASES = [
 
 
 def finished_pod(container, message):
-    status = {"name": container["name"], "state": {"terminated": {"exitCode": 0, "message": message}}}
+    status = {
+        "name": container["name"],
+        "state": {"terminated": {"exitCode": 0, "message": message}},
+    }
     return {
         "metadata": {"name": "example"},
         "spec": {"containers": [container]},
@@ -42,7 +52,9 @@ def finished_pod(container, message):
 
 
 def register(app, handler, directory, output):
-    parsed = Handler(handler["name"], handler["pod"], owner=HandlerOwner("FlowTemplate", "example", "uid"))
+    parsed = Handler(
+        handler["name"], handler["pod"], owner=HandlerOwner("FlowTemplate", "example", "uid")
+    )
     pool, source = Pool("shop", "runner", "uid"), handler.get("resultFrom")
 
     @app.job(queue=handler["queues"][0], name=handler["name"])
@@ -55,15 +67,22 @@ def register(app, handler, directory, output):
             word.replace("/workspace", str(directory)).replace("/dev/termination-log", str(message))
             for word in (*container["command"], *container.get("args", ()))
         ]
-        variables, pipe = {one["name"]: one["value"] for one in container["env"]}, asyncio.subprocess.PIPE
+        variables, pipe = (
+            {one["name"]: one["value"] for one in container["env"]},
+            asyncio.subprocess.PIPE,
+        )
         variables[attempt.RESULT_FILE] = str(message)
-        process = await asyncio.create_subprocess_exec(*command, env=os.environ | variables, stdout=pipe, stderr=pipe)
+        process = await asyncio.create_subprocess_exec(
+            *command, env=os.environ | variables, stdout=pipe, stderr=pipe
+        )
         lines = (await process.communicate())[0].decode().splitlines()
         output.extend(() if source else lines)
         if process.returncode:
             raise Fail(message.read_text().strip() if message.exists() else "")
         if source == "Fields":
-            return results.from_message(job, finished_pod(container, message.read_text()), container["name"], source)
+            return results.from_message(
+                job, finished_pod(container, message.read_text()), container["name"], source
+            )
         if source == "LastLine":
             return json.loads(lines[-1])
         return None
@@ -77,16 +96,24 @@ def test_every_example_is_run():
 async def test_example(tmp_path, name, params, outcome, expected):
     app, output = Anvil(), []
     documents = yaml.safe_load_all((DIRECTORY / f"{name}.yaml").read_text())
-    manifests = [manifest for document in documents for manifest in document.get("items", [document])]
+    manifests = [
+        manifest for document in documents for manifest in document.get("items", [document])
+    ]
     for manifest in manifests:
         assert flow_files.warnings(manifest) == []
-        for handler in inline.handlers("FlowTemplate", manifest["metadata"]["name"], manifest["spec"]):
+        for handler in inline.handlers(
+            "FlowTemplate", manifest["metadata"]["name"], manifest["spec"]
+        ):
             register(app, handler, tmp_path, output)
     async with testing.env(app) as env:
         for manifest in manifests:
             await app.client.run(flow_templates.store, flow_files.to_template(manifest))
         flow = await app.run_template(name, params)
         await env.advance("2h")
-        with pytest.raises(errors.JobFailed, match=outcome) if isinstance(outcome, str) else contextlib.nullcontext():
+        with (
+            pytest.raises(errors.JobFailed, match=outcome)
+            if isinstance(outcome, str)
+            else contextlib.nullcontext()
+        ):
             assert await flow.result() == outcome
     assert output == expected

@@ -1,4 +1,6 @@
-"""A reference is treated alike in a step's data, in its pod and in the dashboard's picture of the template."""
+"""A reference is treated alike in a step's data, in its pod and in the dashboard's picture of the
+template.
+"""
 
 import msgspec
 import pytest
@@ -27,7 +29,8 @@ REFERENCES = {
     "$(flow.state)": None,
     "$(run.name)": None,
 }
-"""The dependencies that each reference gives an ordinary step, or None if that step cannot use it."""
+"""The dependencies that each reference gives an ordinary step, or None if that step cannot use it.
+"""
 
 
 def template(job):
@@ -37,7 +40,9 @@ def template(job):
         {"name": "loop", "job": plain, "forEach": [1]},
         {"name": "user", "job": job},
     ]
-    return msgspec.convert({"steps": steps, "finally": [{"name": "tidy", "job": plain}]}, specs.TemplateSpec)
+    return msgspec.convert(
+        {"steps": steps, "finally": [{"name": "tidy", "job": plain}]}, specs.TemplateSpec
+    )
 
 
 @pytest.mark.parametrize(("reference", "dependencies"), REFERENCES.items())
@@ -47,15 +52,27 @@ def test_data_pods_and_the_dashboard_agree(reference, dependencies):
         NewNode(job, step=Step(StepKind.ROOT, cleanup_steps=1)),
         NewNode(job, key="job", step=Step(StepKind.JOB)),
         NewNode(job, key="loop", step=Step(StepKind.FOR_EACH, for_each=b"[1]")),
-        NewNode(NewJob("q", "n", data=msgspec.json.encode(reference)), key="user", step=Step(StepKind.JOB)),
+        NewNode(
+            NewJob("q", "n", data=msgspec.json.encode(reference)),
+            key="user",
+            step=Step(StepKind.JOB),
+        ),
         NewNode(job, key="tidy", step=Step(StepKind.JOB, cleanup=True)),
     ]
     assert (graph.check(nodes, [], "root") is None) == (dependencies is not None)
 
-    pod = {"spec": {"containers": [{"name": "main", "env": [{"name": "VALUE", "value": reference}]}]}}
+    pod = {
+        "spec": {"containers": [{"name": "main", "env": [{"name": "VALUE", "value": reference}]}]}
+    }
     in_pod = template({"pod": pod})
-    assert pod_references.plan(in_pod).reserved == ({} if dependencies is None else {"user": {reference: reference}})
+    assert pod_references.plan(in_pod).reserved == (
+        {} if dependencies is None else {"user": {reference: reference}}
+    )
 
-    for spec in () if dependencies is None else (in_pod, template({"queue": "q", "name": "n", "data": reference})):
+    for spec in (
+        ()
+        if dependencies is None
+        else (in_pod, template({"queue": "q", "name": "n", "data": reference}))
+    ):
         picture = template_steps.unstarted(convert.template("t", spec, msgspec.json.encode).root)
         assert picture.children[2].step.depends_on == dependencies

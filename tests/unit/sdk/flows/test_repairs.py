@@ -27,7 +27,9 @@ async def test_plan_names_the_steps_and_several_can_be_marked_as_done():
         flow = await app.add_flow(graph)
         with pytest.raises(errors.JobFailed):
             await flow.result()
-        assert [(step.path, step.state) for step in await flow.plan_retry(done="pay.1")] == [("pay.2", "failed")]
+        assert [(step.path, step.state) for step in await flow.plan_retry(done="pay.1")] == [
+            ("pay.2", "failed")
+        ]
         await flow.retry(done=["pay.1", "pay.2"])
         assert await flow.state() == "completed"
         assert await flow.retry(done=["pay.1", "pay.2"]) == 0
@@ -80,7 +82,9 @@ async def test_next_run_starts_as_soon_as_a_handler_that_timed_out_has_stopped(c
         await env.advance("1s")
         assert events == ["start", "end", "start", "end"]
         assert (await first.state(), await second.state()) == ("failed", "completed")
-        with pytest.raises(errors.JobFailed, match="step 'migrate' failed: its last attempt timed out"):
+        with pytest.raises(
+            errors.JobFailed, match="step 'migrate' failed: its last attempt timed out"
+        ):
             await first.result()
     assert "settlement_came_too_late" not in caplog.text
 

@@ -71,7 +71,9 @@ async def test_a_frame_has_at_most_256_jobs(harness: SdkHarness) -> None:
 
 async def test_frames_are_split_at_one_mebibyte(harness: SdkHarness) -> None:
     large = b"x" * (3 << 20)
-    await asyncio.gather(*add(harness, b"y" * (600 << 10), b"z" * (600 << 10), large), return_exceptions=True)
+    await asyncio.gather(
+        *add(harness, b"y" * (600 << 10), b"z" * (600 << 10), large), return_exceptions=True
+    )
     assert [len(frame.jobs) for frame in harness.batches] == [1, 1, 1]
 
 
@@ -116,7 +118,9 @@ async def test_overloaded_broker_is_retried_after_the_requested_delay(harness: S
     assert len(harness.batches) == 1
     await harness.advance(0.3)
     assert await ids(adding) == await harness.ids()
-    assert [frame.seq for frame in harness.batches] == [1, 1], "a rejected frame must not consume a sequence number"
+    assert [frame.seq for frame in harness.batches] == [1, 1], (
+        "a rejected frame must not consume a sequence number"
+    )
 
 
 async def test_unreachable_broker_times_out_as_not_sent(harness: SdkHarness) -> None:
@@ -218,8 +222,11 @@ async def test_rejected_job_fails_only_its_own_call(harness: SdkHarness) -> None
         metadata={"queue": "images"},
         retry_after_ms=500,
     )
-    # The broker rejects the invalid priority, and the fault replaces that error with one that has a retry delay.
-    harness.transport.inject("AddJobStream", lambda response: response.errors[0].CopyFrom(rejection))
+    # The broker rejects the invalid priority, and the fault replaces that error with one that has a
+    # retry delay.
+    harness.transport.inject(
+        "AddJobStream", lambda response: response.errors[0].CopyFrom(rejection)
+    )
     first, second, third = (
         asyncio.create_task(ref(harness).add(b"x", priority=priority)) for priority in (0, 2**22, 0)
     )
@@ -243,7 +250,9 @@ async def test_handle_reports_an_existing_job(harness: SdkHarness) -> None:
 async def test_frame_is_resent_without_the_rejected_item(harness: SdkHarness) -> None:
     harness.transport.inject(
         "AddJobStream",
-        wire.AddJobStreamResponse(refused=types.ItemError(code=3, reason="INVALID_FIELD", metadata={"index": "1"})),
+        wire.AddJobStreamResponse(
+            refused=types.ItemError(code=3, reason="INVALID_FIELD", metadata={"index": "1"})
+        ),
     )
     first, second, third = add(harness, b"a", b"b", b"c")
     assert (await first).id == (await harness.ids())[0]
@@ -254,7 +263,9 @@ async def test_frame_is_resent_without_the_rejected_item(harness: SdkHarness) ->
 async def test_rejected_frame_fails_every_call(harness: SdkHarness) -> None:
     harness.transport.inject(
         "AddJobStream",
-        wire.AddJobStreamResponse(refused=types.ItemError(code=8, reason="STORAGE_FULL", message="the disk is full")),
+        wire.AddJobStreamResponse(
+            refused=types.ItemError(code=8, reason="STORAGE_FULL", message="the disk is full")
+        ),
     )
     first, second = add(harness, b"a", b"b")
     failures = [await failure_of(first), await failure_of(second)]
@@ -273,7 +284,9 @@ async def test_rejected_token_is_retried_once(harness: SdkHarness) -> None:
 async def test_token_rotation_is_transparent(harness: SdkHarness) -> None:
     await ids(add(harness, b"a"))
     for _ in range(2):
-        harness.transport.inject("AddJobStream", errors.Unauthenticated("no", reason="TOKEN_INVALID"))
+        harness.transport.inject(
+            "AddJobStream", errors.Unauthenticated("no", reason="TOKEN_INVALID")
+        )
         await ids(add(harness, b"b"))
     assert len(await harness.payloads()) == 3
 
@@ -398,7 +411,9 @@ async def test_cancelled_close_fails_pending_adds(
 
 
 @pytest.mark.parametrize("cancel", [True, False])
-async def test_close_does_not_wait_for_an_abandoned_frame(harness: SdkHarness, cancel: bool) -> None:
+async def test_close_does_not_wait_for_an_abandoned_frame(
+    harness: SdkHarness, cancel: bool
+) -> None:
     harness.transport.down = errors.Unavailable("away")
     (adding,) = add(harness, b"a")
     await harness.advance(29 if cancel else 31)

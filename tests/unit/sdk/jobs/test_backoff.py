@@ -31,4 +31,6 @@ async def test_default_cap_does_not_shorten_a_long_delay(kind, place):
 
 
 async def test_explicit_cap_applies():
-    assert await first_retry_delay(exponential("1h", max="10m", jitter=0), "call") == timedelta(minutes=10)
+    assert await first_retry_delay(exponential("1h", max="10m", jitter=0), "call") == timedelta(
+        minutes=10
+    )

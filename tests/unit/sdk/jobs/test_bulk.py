@@ -21,7 +21,9 @@ def specs(harness: SdkHarness, *payloads: bytes) -> list[Spec[bytes]]:
 async def test_jobs_are_batched_in_order(harness: SdkHarness) -> None:
     progress: list[tuple[int, int | None]] = []
     payloads = [b"%d" % number for number in range(2_500)]
-    result = await harness.app.add_bulk(specs(harness, *payloads), on_progress=lambda *seen: progress.append(seen))
+    result = await harness.app.add_bulk(
+        specs(harness, *payloads), on_progress=lambda *seen: progress.append(seen)
+    )
     assert await harness.payloads() == payloads
     assert [len(frame.jobs) for frame in harness.batches] == [1_000, 1_000, 500]
     assert progress == [(1_000, 2_500), (2_000, 2_500), (2_500, 2_500)]
@@ -65,7 +67,9 @@ async def test_each_item_has_its_own_result(harness: SdkHarness) -> None:
     assert result.ids == [(await harness.ids())[1], "", earlier.id]
     assert result.existing == 1
     assert repr(result) == "<bulk of 3 jobs, 1 rejected>"
-    assert [(index, list(error.fields)) for index, error in result.errors.items()] == [(1, ["priority"])]
+    assert [(index, list(error.fields)) for index, error in result.errors.items()] == [
+        (1, ["priority"])
+    ]
     assert result[2].existing
     for access in (lambda: result[1], result.raise_for_errors, lambda: list(result)):
         with pytest.raises(errors.InvalidArgument):
@@ -86,14 +90,18 @@ async def test_lost_response_is_retried_without_duplicates(harness: SdkHarness) 
 async def test_lanes_are_reused_but_not_shared_concurrently(harness: SdkHarness) -> None:
     await harness.app.add_bulk(specs(harness, b"a"))
     await harness.app.add_bulk(specs(harness, b"b"))
-    await asyncio.gather(harness.app.add_bulk(specs(harness, b"c")), harness.app.add_bulk(specs(harness, b"d")))
+    await asyncio.gather(
+        harness.app.add_bulk(specs(harness, b"c")), harness.app.add_bulk(specs(harness, b"d"))
+    )
     lanes = [(frame.producer_id, frame.seq) for frame in harness.batches]
     assert sorted(seq for _, seq in lanes) == [1, 1, 2, 3]
     assert len({producer for producer, _ in lanes}) == 2
 
 
 async def test_failed_batch_raises_with_partial_results(harness: SdkHarness) -> None:
-    adding = asyncio.create_task(harness.app.add_bulk(specs(harness, *[b"x"] * 1_500), timeout="5s"))
+    adding = asyncio.create_task(
+        harness.app.add_bulk(specs(harness, *[b"x"] * 1_500), timeout="5s")
+    )
     harness.transport.inject("AddJobBulk", None, *[DROP_REQUEST] * 50)
     harness.transport.inject("AddJobStream", DROP_REQUEST)
     await harness.advance(6)
@@ -116,7 +124,9 @@ async def test_repeated_small_batches_share_one_stream(harness):
 @pytest.mark.parametrize("fault", [None, DROP_REQUEST, DROP_RESPONSE])
 async def test_concurrent_batches_are_added_once_and_get_their_own_results(harness, fault):
     async def add(*payloads):
-        results = await asyncio.gather(*(harness.app.add_bulk(specs(harness, payload)) for payload in payloads))
+        results = await asyncio.gather(
+            *(harness.app.add_bulk(specs(harness, payload)) for payload in payloads)
+        )
         return {result.ids[0]: payload for result, payload in zip(results, payloads, strict=True)}
 
     harness.transport.inject("AddJobStream", fault)
@@ -141,7 +151,9 @@ async def test_cancelled_batch_does_not_pass_its_response_to_the_next_one(harnes
 
 async def test_streamed_batch_waits_for_the_delay_that_the_broker_requests(harness):
     await harness.app.add_bulk(specs(harness, b"a"))
-    overloaded = wire.AddJobStreamResponse(refused={"code": 8, "reason": "OVERLOADED", "retry_after_ms": 2_000})
+    overloaded = wire.AddJobStreamResponse(
+        refused={"code": 8, "reason": "OVERLOADED", "retry_after_ms": 2_000}
+    )
     harness.transport.inject("AddJobStream", overloaded)
     adding = asyncio.create_task(harness.app.add_bulk(specs(harness, b"b")))
     await harness.advance(1)
@@ -152,7 +164,9 @@ async def test_streamed_batch_waits_for_the_delay_that_the_broker_requests(harne
 
 async def test_losing_permission_while_the_stream_is_open_raises(harness):
     await harness.app.add_bulk(specs(harness, b"a"))
-    harness.transport.inject("AddJobStream", wire.AddJobStreamResponse(job_ids=[""], errors=[{"message": "no scope"}]))
+    harness.transport.inject(
+        "AddJobStream", wire.AddJobStreamResponse(job_ids=[""], errors=[{"message": "no scope"}])
+    )
     harness.transport.inject("AddJobBulk", errors.PermissionDenied("no scope"))
     with pytest.raises(errors.BulkStopped, match="no scope"):
         await harness.app.add_bulk(specs(harness, b"b"))

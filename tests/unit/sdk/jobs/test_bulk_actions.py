@@ -64,13 +64,25 @@ async def test_each_action_applies_to_the_matching_jobs(harness, call):
 async def test_action_continues_across_calls_and_reports_progress(harness, call):
     await harness.app.add_bulk([harness.app.ref("mail", "send").spec(1)] * 1_001)
     progress = []
-    await call(harness.app.queue("mail").clean, states=["waiting"], older_than="0s", on_progress=progress.append)
+    await call(
+        harness.app.queue("mail").clean,
+        states=["waiting"],
+        older_than="0s",
+        on_progress=progress.append,
+    )
     assert [result.changed for result in progress] == [1_000, 1_001]
 
 
 @pytest.mark.parametrize(
     ("option", "value"),
-    [("label", {"a": "b"}), ("name", ""), ("name", None), ("labels", {}), ("states", "waiting"), ("states", ["x"])],
+    [
+        ("label", {"a": "b"}),
+        ("name", ""),
+        ("name", None),
+        ("labels", {}),
+        ("states", "waiting"),
+        ("states", ["x"]),
+    ],
 )
 async def test_mistaken_filter_is_rejected_instead_of_matching_every_job(harness, option, value):
     with pytest.raises((TypeError, ValueError), match=option):

@@ -22,7 +22,9 @@ async def test_custom_id_names_one_job_while_it_is_stored():
         assert await first.result() == "a"
         again = await invoice.add(2, custom_id="a")
         assert (again.id, again.existing, again.matched_by) == (first.id, True, "custom_id")
-        assert [(job.id, job.custom_id) for job in await queue.jobs(custom_id="a")] == [(first.id, "a")]
+        assert [(job.id, job.custom_id) for job in await queue.jobs(custom_id="a")] == [
+            (first.id, "a")
+        ]
         with pytest.raises(errors.CustomIdInUse):
             await app.add_flow(invoice.spec(3, children={"child": invoice.spec(4, custom_id="a")}))
         with pytest.raises(ValueError, match="custom_id: must not be empty"):
@@ -60,7 +62,8 @@ async def test_older_broker_is_not_sent_fields_that_it_would_ignore(monkeypatch)
             lambda: queue.update(rate_limit="1/s,strict"),
         ):
             with pytest.raises(
-                (errors.Unimplemented, errors.BulkStopped), match=r"(custom_id|keep_failed|strict) needs a newer broker"
+                (errors.Unimplemented, errors.BulkStopped),
+                match=r"(custom_id|keep_failed|strict) needs a newer broker",
             ):
                 await call()
         assert await env.jobs() == []

@@ -21,7 +21,9 @@ async def test_bulk_results_line_up_with_rejected_dropped_and_replacing_items(ha
         simple("s"),
     ]
     jobs = [resize.spec(index, deduplication=option).wire for index, option in enumerate(options)]
-    response = await harness.admin.add_job_bulk(AddJobBulkRequest(jobs=jobs, atomic="ATOMICITY_PER_ITEM"))
+    response = await harness.admin.add_job_bulk(
+        AddJobBulkRequest(jobs=jobs, atomic="ATOMICITY_PER_ITEM")
+    )
     ids = response.job_ids
     assert [error.index for error in response.errors] == [0]
     assert [(one.index, one.existing, one.replaced_job_id) for one in response.earlier] == [
@@ -39,7 +41,11 @@ async def test_keep_last_reports_the_replaced_and_the_blocking_job(harness, resi
     assert (third.existing, third.replaced_job_id) == (False, second.id)
     wait, info = await third.why(), await harness.app.queue("images").deduplication("k")
     assert (wait.reason, wait.holder_job_id) == ("deduplication", first.id)
-    assert (info.mode, info.job_id, info.pending_job_id) == ("keep_last_if_active", first.id, third.id)
+    assert (info.mode, info.job_id, info.pending_job_id) == (
+        "keep_last_if_active",
+        first.id,
+        third.id,
+    )
 
 
 async def test_released_id_can_be_used_again(harness, resize):
@@ -54,10 +60,14 @@ async def test_released_id_can_be_used_again(harness, resize):
 async def test_flow_rejects_the_option_even_after_an_identical_job_was_accepted(harness, resize):
     await resize.add(1, deduplication=simple("s"))
     with pytest.raises(errors.InvalidArgument, match="deduplication: is not allowed in a flow"):
-        await harness.app.add_flow(resize.spec(0, children={"a": resize.spec(1, deduplication=simple("s"))}))
+        await harness.app.add_flow(
+            resize.spec(0, children={"a": resize.spec(1, deduplication=simple("s"))})
+        )
 
 
-@pytest.mark.parametrize(("value", "error"), [("id", TypeError), (simple(7), TypeError), (simple(""), ValueError)])
+@pytest.mark.parametrize(
+    ("value", "error"), [("id", TypeError), (simple(7), TypeError), (simple(""), ValueError)]
+)
 async def test_invalid_option_is_named(resize, value, error):
     with pytest.raises(error, match=r"^deduplication: "):
         resize.spec(1, deduplication=value)

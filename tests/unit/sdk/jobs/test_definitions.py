@@ -59,7 +59,9 @@ async def test_decorator_that_runs_the_coroutine_itself_stays_sync(app):
     async def double(job, number):
         return 2 * number
 
-    definition = app.job(queue="q")(functools.wraps(double)(lambda job, number: asyncio.run(double(job, number))))
+    definition = app.job(queue="q")(
+        functools.wraps(double)(lambda job, number: asyncio.run(double(job, number)))
+    )
     async with testing.env(app):
         assert await (await definition.add(2)).result() == 4
 
@@ -120,7 +122,13 @@ async def test_retry_message_includes_its_cause(app):
 
 @pytest.mark.parametrize(
     ("signature", "warns"),
-    [("x, y", True), ("job: int, y", True), ("job, y", False), ("_, y", False), ("x: 'anvilmq.Job', y", False)],
+    [
+        ("x, y", True),
+        ("job: int, y", True),
+        ("job, y", False),
+        ("_, y", False),
+        ("x: 'anvilmq.Job', y", False),
+    ],
 )
 def test_first_parameter_that_is_not_a_job_is_reported(app, caplog, signature, warns):
     exec(f"@app.job(queue='q')\ndef add({signature}): ...", {"app": app})
@@ -129,7 +137,9 @@ def test_first_parameter_that_is_not_a_job_is_reported(app, caplog, signature, w
 
 @pytest.mark.parametrize("interactive", [True, False])
 def test_only_an_interactive_session_replaces_a_definition(app, interactive):
-    namespace = {"__name__": "__main__", "app": app} | ({} if interactive else {"__file__": "shop.py"})
+    namespace = {"__name__": "__main__", "app": app} | (
+        {} if interactive else {"__file__": "shop.py"}
+    )
     cell = "@app.job(queue='q')\ndef scale(job, number): return {} * number"
     exec(cell.format(2), namespace)
     if interactive:
@@ -160,7 +170,10 @@ async def test_call_can_choose_any_queue_that_the_handler_serves(app):
     async with testing.env(app):
         assert await (await send.add(None)).result() == ["mail", 7]
         assert await (await send.add(None, queue="urgent")).result() == ["urgent", 7]
-        assert await (await app.ref("other", "send").add(None, queue="urgent")).result() == ["urgent", 7]
+        assert await (await app.ref("other", "send").add(None, queue="urgent")).result() == [
+            "urgent",
+            7,
+        ]
         with pytest.raises(ValueError, match=r"queue: .*extra_queues=\['bulk'\]"):
             await send.add(None, queue="bulk")
 
@@ -176,7 +189,9 @@ async def test_waiting_for_a_result_in_a_handler_warns_once(app, caplog):
 
     async with testing.env(app):
         await (await outer.add(None)).result()
-    [warning] = [message for message in caplog.messages if message.startswith("result_awaited_in_handler")]
+    [warning] = [
+        message for message in caplog.messages if message.startswith("result_awaited_in_handler")
+    ]
     assert "job.call()" in warning
 
 
@@ -190,4 +205,6 @@ async def test_timeout_of_the_last_attempt_is_logged_as_an_error(app, caplog, ma
         await slow.add(None)
         await env.advance("2s")
     logged = [record.getMessage() for record in caplog.records if record.levelno == logging.ERROR]
-    assert ["will not be retried: attempt_timeout" in message for message in logged] == [True] * errors
+    assert ["will not be retried: attempt_timeout" in message for message in logged] == [
+        True
+    ] * errors

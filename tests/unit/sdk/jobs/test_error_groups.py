@@ -44,8 +44,16 @@ class Mail(socketserver.StreamRequestHandler):
     def handle(self):
         self.wfile.write(b"220 ready\r\n")
         for line in self.rfile:
-            recipient = line.strip().partition(b"<")[2].rstrip(b">") if line.lower().startswith(b"rcpt") else b""
-            self.wfile.write(b"%s <%s> rejected\r\n" % (recipient[-3:], recipient) if recipient else b"250 ok\r\n")
+            recipient = (
+                line.strip().partition(b"<")[2].rstrip(b">")
+                if line.lower().startswith(b"rcpt")
+                else b""
+            )
+            self.wfile.write(
+                b"%s <%s> rejected\r\n" % (recipient[-3:], recipient)
+                if recipient
+                else b"250 ok\r\n"
+            )
 
 
 @contextlib.contextmanager
@@ -90,7 +98,12 @@ def with_aiohttp(base, slug):
 def s3(endpoint):
     config = Config(retries={"total_max_attempts": 1}, s3={"addressing_style": "path"})
     return boto3.client(
-        "s3", "us-east-1", endpoint_url=endpoint, aws_access_key_id="a", aws_secret_access_key="b", config=config
+        "s3",
+        "us-east-1",
+        endpoint_url=endpoint,
+        aws_access_key_id="a",
+        aws_secret_access_key="b",
+        config=config,
     )
 
 
@@ -103,9 +116,14 @@ def with_boto3(base, slug):
 @pytest.mark.parametrize("call", [with_requests, with_httpx, with_aiohttp, with_boto3])
 def test_http_clients(call, refusing_port):
     with serving(Web) as port:
-        bases = {path: f"http://127.0.0.1:{port}/{path}" for path in ("403", "404", "429", "500", "503", "drop")}
+        bases = {
+            path: f"http://127.0.0.1:{port}/{path}"
+            for path in ("403", "404", "429", "500", "503", "drop")
+        }
         bases["refused"] = f"http://127.0.0.1:{refusing_port}/200"
-        assert_one_group_per_cause({name: functools.partial(call, base) for name, base in bases.items()})
+        assert_one_group_per_cause(
+            {name: functools.partial(call, base) for name, base in bases.items()}
+        )
 
 
 async def time_out_with_aiohttp(url):
@@ -115,7 +133,9 @@ async def time_out_with_aiohttp(url):
 
 TIMEOUTS = {
     "requests": lambda url: requests.get(url, timeout=(30, 0.02)),
-    "httpx": lambda url: httpx.get(url, timeout=httpx.Timeout(30, read=0.02), verify=False, trust_env=False),
+    "httpx": lambda url: httpx.get(
+        url, timeout=httpx.Timeout(30, read=0.02), verify=False, trust_env=False
+    ),
     "aiohttp": lambda url: asyncio.run(time_out_with_aiohttp(url)),
 }
 
@@ -125,8 +145,13 @@ def test_timeouts_of_two_services_form_two_groups(library):
     def call(server, slug):
         TIMEOUTS[library](f"http://127.0.0.1:{server.getsockname()[1]}/{slug}")
 
-    with socket.create_server(("127.0.0.1", 0)) as payments, socket.create_server(("127.0.0.1", 0)) as mail:
-        assert_one_group_per_cause({"pay": functools.partial(call, payments), "mail": functools.partial(call, mail)})
+    with (
+        socket.create_server(("127.0.0.1", 0)) as payments,
+        socket.create_server(("127.0.0.1", 0)) as mail,
+    ):
+        assert_one_group_per_cause(
+            {"pay": functools.partial(call, payments), "mail": functools.partial(call, mail)}
+        )
 
 
 @pytest.mark.parametrize("call", [with_requests, with_httpx, with_aiohttp, with_boto3])
@@ -134,7 +159,10 @@ def test_same_failure_of_two_services_forms_two_groups(call):
     path = "drop" if call is with_boto3 else "503"
     with serving(Web) as first, serving(Web) as second:
         assert_one_group_per_cause(
-            {str(port): functools.partial(call, f"http://127.0.0.1:{port}/{path}") for port in (first, second)}
+            {
+                str(port): functools.partial(call, f"http://127.0.0.1:{port}/{path}")
+                for port in (first, second)
+            }
         )
 
 
@@ -156,20 +184,31 @@ def test_groups_span_handlers_and_their_patterns_select_their_jobs(hosts, sizes)
         raise urllib3.exceptions.ReadTimeoutError(pool, "/", "Read timed out.")
 
     app = Anvil()
-    queue, jobs = app.queue("q"), [app.job(queue="q", name=name, max_attempts=1)(time_out) for name in "ab"]
-    general = "urllib3.exceptions.ReadTimeoutError: HTTPSConnectionPool(host=*, port=*): Read timed out."
+    queue, jobs = (
+        app.queue("q"),
+        [app.job(queue="q", name=name, max_attempts=1)(time_out) for name in "ab"],
+    )
+    general = (
+        "urllib3.exceptions.ReadTimeoutError: HTTPSConnectionPool(host=*, port=*): Read timed out."
+    )
     with testing.env_sync(app) as env:
         app.add_bulk_sync([job.spec(host) for job in jobs for host in hosts])
         env.run_until_idle()
-        assert {group.pattern.removeprefix(general): group.failed for group in queue.error_groups_sync()} == sizes
-        assert {suffix: len(queue.jobs_sync(error_group=general + suffix)) for suffix in sizes} == sizes
+        assert {
+            group.pattern.removeprefix(general): group.failed for group in queue.error_groups_sync()
+        } == sizes
+        assert {
+            suffix: len(queue.jobs_sync(error_group=general + suffix)) for suffix in sizes
+        } == sizes
         assert len(queue.jobs_sync(error_group=general)) == 2 * len(hosts)
 
 
 def test_smtplib(refusing_port):
     def send(port, code, slug):
         with contextlib.closing(smtplib.SMTP("127.0.0.1", port, "localhost")) as client:
-            client.sendmail("shop@localhost", [f"{name}@{code}" for name in slug.split("-")], "Hello")
+            client.sendmail(
+                "shop@localhost", [f"{name}@{code}" for name in slug.split("-")], "Hello"
+            )
 
     with serving(Mail) as port:
         causes = {str(code): functools.partial(send, port, code) for code in (450, 550, 552)}
@@ -184,7 +223,10 @@ def test_sqlalchemy_and_a_database_that_is_down(tmp_path, refusing_port):
         with engine.begin() as connection:
             connection.execute(sa.text(statement), {"slug": slug})
 
-    execute("create table users (name text unique, email text unique, plan text not null default 'free')", "")
+    execute(
+        "create table users (name text unique, email text unique, plan text not null default 'free')",
+        "",
+    )
     statements = {
         "name": "insert into users (name) values (:slug), (:slug)",
         "email": "insert into users (email) values (:slug), (:slug)",
@@ -193,5 +235,7 @@ def test_sqlalchemy_and_a_database_that_is_down(tmp_path, refusing_port):
     }
     causes = {name: functools.partial(execute, statement) for name, statement in statements.items()}
     causes["down"] = lambda slug: down.connect()
-    causes["psycopg"] = lambda slug: psycopg.connect(host="127.0.0.1", port=refusing_port, dbname=slug)
+    causes["psycopg"] = lambda slug: psycopg.connect(
+        host="127.0.0.1", port=refusing_port, dbname=slug
+    )
     assert_one_group_per_cause(causes)

@@ -28,8 +28,14 @@ async def call(job, args):
     [
         ("S3Error: order 1017 for ada@example.com failed\nmore", "S3Error: order * for * failed"),
         ("KeyError: 'sku'", "KeyError: *"),
-        ("HTTPError: HTTP 503 from 10.0.0.7:443 after 1.5s", "HTTPError: HTTP 503 from *:* after *"),
-        ("OSError: [Errno 111] can't reach 9f1c-77aa, it's down", "OSError: [Errno 111] can't reach *, it's down"),
+        (
+            "HTTPError: HTTP 503 from 10.0.0.7:443 after 1.5s",
+            "HTTPError: HTTP 503 from *:* after *",
+        ),
+        (
+            "OSError: [Errno 111] can't reach 9f1c-77aa, it's down",
+            "OSError: [Errno 111] can't reach *, it's down",
+        ),
     ],
 )
 def test_pattern_keeps_the_type_and_error_codes(error, pattern):
@@ -40,8 +46,14 @@ def test_pattern_keeps_the_type_and_error_codes(error, pattern):
     ("error", "suffix"),
     [
         ("Error: cannot use redis://ada:p@s/s@cache.invalid:6379/0", " @cache.invalid:6379"),
-        ("HTTPError: 503 for url: https://api.invalid:8443/users/ada@example.com/orders", " @api.invalid:8443"),
-        ('OperationalError: connection to server at "db" (10.0.0.7), port 5432 failed', " @db:5432"),
+        (
+            "HTTPError: 503 for url: https://api.invalid:8443/users/ada@example.com/orders",
+            " @api.invalid:8443",
+        ),
+        (
+            'OperationalError: connection to server at "db" (10.0.0.7), port 5432 failed',
+            " @db:5432",
+        ),
         ("Error: connect ETIMEDOUT 10.0.0.7:443", " @job:call"),
         ("ValueError: closed from 12:30 to 13:45", ""),
         ("the attempt timed out", ""),
@@ -53,20 +65,28 @@ def test_group_names_the_service(error, suffix):
 
 async def test_groups_cover_retrying_and_failed_jobs_across_pages_and_select_a_retry():
     async with testing.env(app, concurrency=100) as env:
-        await app.add_bulk(call.spec({"retry": f"host {number} is down"}) for number in range(1_100))
+        await app.add_bulk(
+            call.spec({"retry": f"host {number} is down"}) for number in range(1_100)
+        )
         await app.add_bulk(call.spec({"fail": f"bad order {number}"}) for number in range(1_200))
-        await app.add_bulk(call.spec(args) for args in ({"fail": "no stock"}, {"release": True}, {}))
+        await app.add_bulk(
+            call.spec(args) for args in ({"fail": "no stock"}, {"release": True}, {})
+        )
         await call.add({}, delay="1h")
         await app.ref("q", "misspelled").add(None)
         await env.run_until_idle()
-        assert [(group.pattern, group.failed, group.retrying) for group in await queue.error_groups()] == [
+        assert [
+            (group.pattern, group.failed, group.retrying) for group in await queue.error_groups()
+        ] == [
             ("Fail: bad order *", 1_200, 0),
             ("ConnectionError: host * is down", 0, 1_100),
             ("the worker has no handler for this job", 0, 1),
             ("Fail: no stock", 1, 0),
         ]
         assert len(await queue.jobs(retrying=True, limit=None)) == 1_101
-        assert [job.payload for job in await queue.jobs(error="host 17 ")] == [{"retry": "host 17 is down"}]
+        assert [job.payload for job in await queue.jobs(error="host 17 ")] == [
+            {"retry": "host 17 is down"}
+        ]
         await queue.pause()
         assert (await queue.retry_jobs(error_group="Fail: no stock")).changed == 1
         assert (await queue.promote_jobs(retrying=True, name="call")).changed == 1_100
@@ -78,11 +98,16 @@ async def test_finished_jobs_are_ordered_and_filtered_by_finish_time(state):
         began, minutes = env.now, [3, 1, 4, 2]
         for index, delay in enumerate(minutes):
             args = {"fail": "no" if state == "failed" else "", "minute": delay}
-            await call.add(args, delay=f"{delay}m", **{"retain_completed": "1h"} if index % 2 else {})
+            await call.add(
+                args, delay=f"{delay}m", **{"retain_completed": "1h"} if index % 2 else {}
+            )
         await env.advance("5m")
 
         async def listed(**options):
-            return [job.payload["minute"] for job in await queue.jobs(states=[state], by_finish_time=True, **options)]
+            return [
+                job.payload["minute"]
+                for job in await queue.jobs(states=[state], by_finish_time=True, **options)
+            ]
 
         assert (await listed(), await listed(oldest_first=True)) == ([4, 3, 2, 1], [1, 2, 3, 4])
         span = (env.now - began) / 5
@@ -133,7 +158,9 @@ async def test_wait_percentile_is_within_a_quarter_of_the_real_wait(seconds):
         await env.advance(f"{seconds}s")
         await queue.resume()
         await env.run_until_idle()
-        [reported] = [point.wait_p95.total_seconds() for point in await queue.metrics() if point.completed]
+        [reported] = [
+            point.wait_p95.total_seconds() for point in await queue.metrics() if point.completed
+        ]
         assert reported == pytest.approx(seconds, rel=0.25)
 
 
@@ -170,10 +197,18 @@ async def test_follow_up_job_reports_timeouts_and_failed_children():
     async with testing.env(shop) as env:
         updated = await shop.queue("orders").update(dead_letter_job="report")
         assert updated.settings["dead_letter_job"] == "report"
-        await shop.add_flow(hang.spec("parent", children={"a": hang.spec("child", on_failure="fail_parent")}))
+        await shop.add_flow(
+            hang.spec("parent", children={"a": hang.spec("child", on_failure="fail_parent")})
+        )
         await env.advance("5m")
-        assert sorted(failures) == [("child", "hang", "attempt_timeout"), ("parent", "hang", "child_failed")]
-        assert "dead_letter_job" not in (await shop.queue("orders").update(dead_letter_job="")).settings
+        assert sorted(failures) == [
+            ("child", "hang", "attempt_timeout"),
+            ("parent", "hang", "child_failed"),
+        ]
+        assert (
+            "dead_letter_job"
+            not in (await shop.queue("orders").update(dead_letter_job="")).settings
+        )
 
 
 async def test_expired_job_can_be_sent_back_from_the_dead_letter_queue():
@@ -217,7 +252,9 @@ async def test_release_counts_as_a_missing_handler_only_if_the_worker_has_none()
 
 async def test_failures_that_a_flow_inherits_are_grouped_under_their_cause():
     inner, outer = Graph("inner"), Graph("outer")
-    inner.step("loop", call, for_each=[{"fail": f"order {number} is unknown"} for number in range(3)])
+    inner.step(
+        "loop", call, for_each=[{"fail": f"order {number} is unknown"} for number in range(3)]
+    )
     outer.step("nested", Template("inner"))
     child = call.spec({"fail": "order 9 is unknown"}, on_failure="fail_parent")
     async with testing.env(app) as env:

@@ -25,7 +25,9 @@ async def add(harness, **options):
 async def test_state_returns_the_state_name(harness: SdkHarness) -> None:
     handle = await add(harness, delay="1m")
     assert await handle.state() == "delayed"
-    assert harness.transport.requests("GetJob") == [wire.GetJobRequest(job_id=handle.id, view=types.JOB_VIEW_BASIC)]
+    assert harness.transport.requests("GetJob") == [
+        wire.GetJobRequest(job_id=handle.id, view=types.JOB_VIEW_BASIC)
+    ]
 
 
 async def test_state_retries_connection_errors(harness: SdkHarness) -> None:
@@ -69,7 +71,9 @@ async def test_retry_returns_the_new_state_and_is_sent_once(harness: SdkHarness)
     handle = await add(harness)
     await handle.cancel()
     assert await handle.retry(reset_attempts=True) == "waiting"
-    assert harness.transport.requests("RetryJob") == [wire.RetryJobRequest(job_id=handle.id, reset_attempts=True)]
+    assert harness.transport.requests("RetryJob") == [
+        wire.RetryJobRequest(job_id=handle.id, reset_attempts=True)
+    ]
     harness.transport.inject("RetryJob", DROP_REQUEST)
     with pytest.raises(errors.Unavailable):
         await handle.retry()
@@ -85,7 +89,9 @@ async def test_result_is_decoded_to_the_declared_type(harness: SdkHarness) -> No
 async def test_result_type_error_includes_job_and_path(harness: SdkHarness) -> None:
     handle = await add(harness)
     await harness.settle_next(result=b'{"url":5}')
-    with pytest.raises(errors.PayloadInvalid, match=f"result of job {handle.id}: Expected `str`, got `int`") as caught:
+    with pytest.raises(
+        errors.PayloadInvalid, match=f"result of job {handle.id}: Expected `str`, got `int`"
+    ) as caught:
         await handle.result()
     assert caught.value.path == "$.url"
 
@@ -104,10 +110,17 @@ async def test_timeout_includes_the_wait_reason(harness: SdkHarness) -> None:
     handle = await add(harness)
     waiting = asyncio.create_task(handle.result(timeout="90s"))
     await harness.advance(90)
-    with pytest.raises(errors.WaitTimeout, match=f"job {handle.id} is waiting: no worker serves this queue"):
+    with pytest.raises(
+        errors.WaitTimeout, match=f"job {handle.id} is waiting: no worker serves this queue"
+    ):
         await waiting
-    assert [request.wait_ms for request in harness.transport.requests("WaitJob")] == [60_000, 30_000]
-    assert harness.transport.requests("GetJob") == [wire.GetJobRequest(job_id=handle.id, view=types.JOB_VIEW_FULL)]
+    assert [request.wait_ms for request in harness.transport.requests("WaitJob")] == [
+        60_000,
+        30_000,
+    ]
+    assert harness.transport.requests("GetJob") == [
+        wire.GetJobRequest(job_id=handle.id, view=types.JOB_VIEW_FULL)
+    ]
 
 
 async def test_timeout_falls_back_to_the_state(harness: SdkHarness) -> None:
@@ -148,12 +161,24 @@ async def test_timeout_applies_during_an_outage(harness: SdkHarness) -> None:
 async def test_failed_job_raises_its_last_error(harness: SdkHarness) -> None:
     handle = await add(harness, max_attempts=2)
     await harness.settle_next("FAIL", error={"type": "KeyError"}, retry_after_ms=0)
-    await harness.settle_next("FAIL", error={"type": "ValueError", "message": "too wide", "stack": "..."})
-    with pytest.raises(errors.JobFailed, match=r"failed \(attempts_exhausted\): ValueError: too wide") as caught:
+    await harness.settle_next(
+        "FAIL", error={"type": "ValueError", "message": "too wide", "stack": "..."}
+    )
+    with pytest.raises(
+        errors.JobFailed, match=r"failed \(attempts_exhausted\): ValueError: too wide"
+    ) as caught:
         await handle.result()
     error = caught.value
-    assert (error.job_id, error.finish_reason, error.attempts) == (handle.id, "attempts_exhausted", 2)
-    assert (error.error_type, error.error_message, error.error_stack) == ("ValueError", "too wide", "...")
+    assert (error.job_id, error.finish_reason, error.attempts) == (
+        handle.id,
+        "attempts_exhausted",
+        2,
+    )
+    assert (error.error_type, error.error_message, error.error_stack) == (
+        "ValueError",
+        "too wide",
+        "...",
+    )
 
 
 @rule("1.9")
@@ -184,7 +209,9 @@ async def test_unknown_state_is_unspecified(harness: SdkHarness) -> None:
     assert await handle.state() == "unspecified"
 
 
-async def test_proxys_response_timeout_does_not_delay_the_next_poll(harness: SdkHarness, monkeypatch) -> None:
+async def test_proxys_response_timeout_does_not_delay_the_next_poll(
+    harness: SdkHarness, monkeypatch
+) -> None:
     handle = await add(harness)
     sent_at = []
 

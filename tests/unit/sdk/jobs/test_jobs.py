@@ -32,7 +32,12 @@ def wire_of(**options: Any) -> types.JobSpec:
 def test_definition_reflects_its_handler() -> None:
     app = Anvil()
     job = app.job(queue="images", no_retry_on=[ValueError])(resize)
-    assert (job.queue, job.name, job.is_async, job.no_retry_on) == ("images", "resize", True, (ValueError,))
+    assert (job.queue, job.name, job.is_async, job.no_retry_on) == (
+        "images",
+        "resize",
+        True,
+        (ValueError,),
+    )
     assert (job.payload_type, job.result_type) == (Resize, str)
     assert job.__doc__ == "Makes it smaller."
     assert app.registry.find("images", "resize") is job
@@ -135,7 +140,9 @@ def test_options_map_to_protobuf_fields() -> None:
 
 
 def test_unset_options_are_not_sent() -> None:
-    assert wire_of() == types.JobSpec(queue="images", name="resize", data=b'{"url":"u","width":800}')
+    assert wire_of() == types.JobSpec(
+        queue="images", name="resize", data=b'{"url":"u","width":800}'
+    )
     assert wire_of(backoff=exponential("1s")).policy.backoff == types.Backoff(
         kind=types.BACKOFF_KIND_EXPONENTIAL, delay_ms=1_000
     )
@@ -143,12 +150,18 @@ def test_unset_options_are_not_sent() -> None:
 
 def test_add_options_override_or_clear_defaults() -> None:
     job = Anvil().job(
-        queue="images", priority=5, max_attempts=7, labels={"a": "1"}, backoff=exponential("1s", max="5m", jitter=1)
+        queue="images",
+        priority=5,
+        max_attempts=7,
+        labels={"a": "1"},
+        backoff=exponential("1s", max="5m", jitter=1),
     )(resize)
     plain = job.spec(Resize("u")).wire
     assert (plain.priority, plain.policy.max_attempts, dict(plain.labels)) == (5, 7, {"a": "1"})
     assert plain.policy.backoff.max_delay_ms == 300_000
-    other = job.spec(Resize("u"), priority=0, max_attempts=None, labels={"b": "2"}, backoff=fixed("2s")).wire
+    other = job.spec(
+        Resize("u"), priority=0, max_attempts=None, labels={"b": "2"}, backoff=fixed("2s")
+    ).wire
     assert (other.priority, dict(other.labels)) == (0, {"b": "2"})
     assert not other.policy.HasField("max_attempts")
     assert other.policy.backoff == types.Backoff(kind=types.BACKOFF_KIND_FIXED, delay_ms=2_000)
@@ -191,7 +204,9 @@ def test_every_supported_protobuf_field_has_an_option() -> None:
         ({"idempotency_mode": "always"}, ValueError, "idempotency_mode: must be "),
     ],
 )
-def test_invalid_option_error_names_the_option(options: dict[str, Any], kind: type[Exception], text: str) -> None:
+def test_invalid_option_error_names_the_option(
+    options: dict[str, Any], kind: type[Exception], text: str
+) -> None:
     with pytest.raises(kind, match=f"^{text}"):
         wire_of(**options)
 
@@ -210,7 +225,10 @@ def test_payload_above_the_protocol_limit_is_rejected_locally() -> None:
 
 def test_spec_size_approximates_the_encoded_size() -> None:
     job = Anvil().job(queue="images", labels={"a": "b"})(resize)
-    for spec in (job.spec(Resize("u" * 1_000)), job.spec(Resize("u" * 1_000), headers={"a": "b" * 500})):
+    for spec in (
+        job.spec(Resize("u" * 1_000)),
+        job.spec(Resize("u" * 1_000), headers={"a": "b" * 500}),
+    ):
         assert spec.wire.ByteSize() <= spec.size <= spec.wire.ByteSize() + 32
 
 

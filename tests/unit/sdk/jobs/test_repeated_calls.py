@@ -1,4 +1,6 @@
-"""A repeated call with an idempotency key returns the first job, although its request can differ."""
+"""A repeated call with an idempotency key returns the first job, although its request can
+differ.
+"""
 
 import dataclasses
 import os
@@ -39,7 +41,8 @@ class RequestIds(Middleware):
         yield
 
 
-# These numbers collide in a small set, which therefore keeps them in the order in which they were added.
+# These numbers collide in a small set, which therefore keeps them in the order in which they were
+# added.
 ORDERS = ([0, 8], [8, 0])
 PAYLOADS = {
     "set": set,
@@ -70,7 +73,9 @@ async def add_in_bulk(app, ref, args, **options):
 
 async def add_tree(app, ref, args, match_key_only=False, **options):
     children = {"child": ref.spec(args, **options)}
-    return await app.add_flow(ref.spec(None, children=children, idempotency_key="k", match_key_only=match_key_only))
+    return await app.add_flow(
+        ref.spec(None, children=children, idempotency_key="k", match_key_only=match_key_only)
+    )
 
 
 async def add_graph(app, ref, args, match_key_only=False, **options):
@@ -95,9 +100,13 @@ async def test_order_of_sets_and_keys_does_not_matter(app, kind):
 
 @each_call
 async def test_deployment_can_change_defaults_and_middleware(app, add):
-    first = await add(app, app.ref("q", "n", set[int], max_attempts=5, priority=1), {0, 8}, group_id="g")
+    first = await add(
+        app, app.ref("q", "n", set[int], max_attempts=5, priority=1), {0, 8}, group_id="g"
+    )
     app.add_middleware(RequestIds())
-    changed = app.ref("q", "n", set[int], max_attempts=8, backoff=exponential("2s"), labels={"team": "a"})
+    changed = app.ref(
+        "q", "n", set[int], max_attempts=8, backoff=exponential("2s"), labels={"team": "a"}
+    )
     again = await add(app, changed, set(ORDERS[1]), group_id="g")
     assert (again.id, again.existing) == (first.id, True)
 
@@ -112,10 +121,14 @@ async def test_deployment_can_change_defaults_and_middleware(app, add):
         ([0, 8], {"headers": {"tenant": "b"}}, "other options"),
     ],
 )
-async def test_different_call_is_rejected_unless_only_the_key_is_compared(app, add, args, options, difference):
+async def test_different_call_is_rejected_unless_only_the_key_is_compared(
+    app, add, args, options, difference
+):
     ref = app.ref("q", "n", priority=1)
     first = await add(app, ref, [0, 8])
-    with pytest.raises(errors.IdempotencyKeyReused, match=f"which had {difference}.*match_key_only"):
+    with pytest.raises(
+        errors.IdempotencyKeyReused, match=f"which had {difference}.*match_key_only"
+    ):
         await add(app, ref, args, **options)
     again = await add(app, ref, args, match_key_only=True, **options)
     assert (again.id, again.existing) == (first.id, True)
@@ -126,23 +139,34 @@ async def test_repeated_call_returns_the_id_of_a_deleted_job(app, add):
     ref = app.ref("q", "n")
     first = await add(app, ref, 1)
     await first.cancel()
-    await app.client.call(job_service_pb2.DeleteJobResponse, job_service_pb2.DeleteJobRequest(job_id=first.id))
+    await app.client.call(
+        job_service_pb2.DeleteJobResponse, job_service_pb2.DeleteJobRequest(job_id=first.id)
+    )
     assert (await add(app, ref, 1)).id == first.id
 
 
 @pytest.mark.parametrize("older_first", [True, False])
 async def test_client_without_call_digests_shares_the_receipt(app, older_first):
-    spec = types_pb2.JobSpec(queue="q", name="n", data=b"1", idempotency_key="k", policy={"max_attempts": 5})
+    spec = types_pb2.JobSpec(
+        queue="q", name="n", data=b"1", idempotency_key="k", policy={"max_attempts": 5}
+    )
 
     async def older():
-        return (await app.client.call(job_service_pb2.AddJobResponse, job_service_pb2.AddJobRequest(job=spec))).job_id
+        return (
+            await app.client.call(
+                job_service_pb2.AddJobResponse, job_service_pb2.AddJobRequest(job=spec)
+            )
+        ).job_id
 
     async def newer():
         return (await add_job(app, app.ref("q", "n", max_attempts=5), 1)).id
 
     assert len({await add() for add in ((older, newer) if older_first else (newer, older))}) == 1
     request = receipt_service_pb2.GetReceiptRequest(queue="q", name="n", idempotency_key="k")
-    assert len((await app.client.call(receipt_service_pb2.GetReceiptResponse, request)).receipt.digest) == 64
+    assert (
+        len((await app.client.call(receipt_service_pb2.GetReceiptResponse, request)).receipt.digest)
+        == 64
+    )
 
 
 @each_call
@@ -150,7 +174,9 @@ async def test_older_broker_refuses_to_compare_only_the_key(monkeypatch, add):
     monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"match_key_only"}))
     app = Anvil()
     async with testing.env(app) as env:
-        with pytest.raises((errors.Unimplemented, errors.BulkStopped), match="match_key_only needs a newer broker"):
+        with pytest.raises(
+            (errors.Unimplemented, errors.BulkStopped), match="match_key_only needs a newer broker"
+        ):
             await add(app, app.ref("q", "n"), 1, match_key_only=True)
         assert await env.jobs() == []
 
@@ -159,7 +185,10 @@ async def test_only_the_root_of_a_new_flow_can_compare_only_its_key(app):
     ref = app.ref("q", "n")
     tree = ref.spec(0, children={"child": ref.spec(1, idempotency_key="c", match_key_only=True)})
     for call in (lambda: app.add_flow(tree), lambda: app.store_template("t", tree)):
-        with pytest.raises(errors.InvalidArgument, match="match_key_only: is allowed only on a single job or the root"):
+        with pytest.raises(
+            errors.InvalidArgument,
+            match="match_key_only: is allowed only on a single job or the root",
+        ):
             await call()
 
 
@@ -176,9 +205,18 @@ def test_digest_does_not_reveal_an_encrypted_payload():
         def encode(self, data, content_type):
             return os.urandom(16), "application/x-encrypted"
 
-    assert call_digests.of_payload(1234, Randomized()) != call_digests.of_payload(1234, Randomized())
+    assert call_digests.of_payload(1234, Randomized()) != call_digests.of_payload(
+        1234, Randomized()
+    )
 
 
 def test_encoding_of_stored_digests_does_not_change():
-    spec = Anvil().ref("q", "n").spec({"b": {2, 1}, "a": None}, idempotency_key="k", group_id="g", max_attempts=2)
-    assert spec.wire.call_digest.hex() == "8aa658318960d6ce455fb4b4d0bcad7a364de41d7a2b3be87452888bf8ed3f37"
+    spec = (
+        Anvil()
+        .ref("q", "n")
+        .spec({"b": {2, 1}, "a": None}, idempotency_key="k", group_id="g", max_attempts=2)
+    )
+    assert (
+        spec.wire.call_digest.hex()
+        == "8aa658318960d6ce455fb4b4d0bcad7a364de41d7a2b3be87452888bf8ed3f37"
+    )

@@ -24,7 +24,9 @@ def directory(monkeypatch):
     """A directory that has the default sockets, the only programs, and Docker's settings."""
     with tempfile.TemporaryDirectory() as name:  # A socket's path must be short.
         path = Path(name)
-        monkeypatch.setattr(settings, "default_sockets", lambda: [path / "docker.sock", path / "podman.sock"])
+        monkeypatch.setattr(
+            settings, "default_sockets", lambda: [path / "docker.sock", path / "podman.sock"]
+        )
         monkeypatch.setenv("PATH", name)
         monkeypatch.setenv("DOCKER_CONFIG", name)
         monkeypatch.setenv("DOCKER_CONTEXT", "default")
@@ -35,7 +37,9 @@ def directory(monkeypatch):
 @contextlib.contextmanager
 def serving(path, component="Engine", api_version="1.45"):
     """Serve the engine's version at a socket."""
-    body = json.dumps({"Version": "1", "ApiVersion": api_version, "Components": [{"Name": component}]}).encode()
+    body = json.dumps(
+        {"Version": "1", "ApiVersion": api_version, "Components": [{"Name": component}]}
+    ).encode()
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
@@ -67,7 +71,9 @@ def install_podman(directory, script):
 
 
 def deny_access(monkeypatch, path):
-    """Make connections to a socket fail as they do for an ordinary user. Root ignores a file's mode."""
+    """Make connections to a socket fail as they do for an ordinary user. Root ignores a file's
+    mode.
+    """
     leave_dead_socket(path)
     connect = socket.socket.connect
 
@@ -98,7 +104,10 @@ async def test_inaccessible_docker_socket_is_skipped(directory, monkeypatch):
 
 async def test_chosen_engine_is_never_replaced_by_another(directory, monkeypatch):
     monkeypatch.setenv("DOCKER_HOST", f"unix://{directory}/chosen.sock")
-    with serving(directory / "docker.sock"), pytest.raises(EngineError, match="which DOCKER_HOST selects"):
+    with (
+        serving(directory / "docker.sock"),
+        pytest.raises(EngineError, match="which DOCKER_HOST selects"),
+    ):
         await find_engine()
 
 
@@ -107,7 +116,9 @@ async def test_user_outside_the_group_of_the_socket_is_advised_to_join_it(direct
     if os.geteuid() == 0:
         os.chown(directory / "docker.sock", -1, 999)
     monkeypatch.setattr(connection.grp, "getgrgid", lambda _: SimpleNamespace(gr_name="docker"))
-    with pytest.raises(EngineError, match=r"docker.sock.*\(Permission denied\); .*usermod -aG docker"):
+    with pytest.raises(
+        EngineError, match=r"docker.sock.*\(Permission denied\); .*usermod -aG docker"
+    ):
         await find_engine()
 
 
@@ -124,7 +135,9 @@ async def test_problems_of_both_engines_are_reported(directory, monkeypatch):
     monkeypatch.setattr(connection, "sys", SimpleNamespace(platform="darwin"))
     leave_dead_socket(directory / "docker.sock")
     install_podman(directory, "echo 'Error: VM does not exist' >&2; exit 125")
-    with pytest.raises(EngineError, match=r"docker.sock.*\n.*VM does not exist.*podman machine init"):
+    with pytest.raises(
+        EngineError, match=r"docker.sock.*\n.*VM does not exist.*podman machine init"
+    ):
         await find_engine()
 
 
@@ -138,6 +151,8 @@ async def test_ssh_address_names_the_missing_extra(directory, monkeypatch):
     ("component", "api_version", "expected"),
     [("Engine", "1.44", False), ("Engine", "1.45", True), ("Podman Engine", "1.45", False)],
 )
-async def test_only_docker_26_or_newer_mounts_sub_paths(directory, component, api_version, expected):
+async def test_only_docker_26_or_newer_mounts_sub_paths(
+    directory, component, api_version, expected
+):
     with serving(directory / "docker.sock", component, api_version):
         assert (await find_engine()).mounts_sub_paths is expected

@@ -1,4 +1,6 @@
-"""Files enter a workspace without their links being followed, and an export stays in its directory."""
+"""Files enter a workspace without their links being followed, and an export stays in its
+directory.
+"""
 
 import io
 import os
@@ -36,7 +38,9 @@ def out(tmp_path):
     (tmp_path / "out").mkdir()
     yield tmp_path / "out"
     assert sorted(path.name for path in tmp_path.iterdir()) == ["out", "private"]
-    assert {path.name: path.read_text() for path in (tmp_path / "private").iterdir()} == {"key": "mine"}
+    assert {path.name: path.read_text() for path in (tmp_path / "private").iterdir()} == {
+        "key": "mine"
+    }
 
 
 def test_files_directories_and_downward_links_are_exported(out):
@@ -83,7 +87,9 @@ def test_path_through_a_link_or_a_parent_is_refused(out, member):
 
 def test_scan_lists_a_link_without_following_it(out):
     (out / "link").symlink_to("../private")
-    assert [(fixture.name, stat.S_ISLNK(fixture.mode)) for fixture in fixtures.scan(out)] == [("link", True)]
+    assert [(fixture.name, stat.S_ISLNK(fixture.mode)) for fixture in fixtures.scan(out)] == [
+        ("link", True)
+    ]
 
 
 def test_scan_refuses_what_cannot_be_copied(out):

@@ -1,4 +1,6 @@
-"""Pull policies, platforms and credential helpers, with a stand-in for the engine and its registry."""
+"""Pull policies, platforms and credential helpers, with a stand-in for the engine and its
+registry.
+"""
 
 import json
 
@@ -33,7 +35,9 @@ class ArmApi:
         return []
 
     async def provide(self, image="shop:1", **options):
-        engine = Engine(self, "unix:///unused", {"Version": "28", "Arch": "arm64"}, is_own_service=False)
+        engine = Engine(
+            self, "unix:///unused", {"Version": "28", "Arch": "arm64"}, is_own_service=False
+        )
         return await Images(engine, {}, self.notes.append, **options).provide({"image": image})
 
 
@@ -74,12 +78,20 @@ async def test_local_build_for_another_platform_still_runs_with_a_warning(monkey
     monkeypatch.setenv("DOCKER_DEFAULT_PLATFORM", "linux/amd64")
     api = ArmApi(local="arm64")
     assert (await api.provide()).platform is None
-    assert api.notes[-1] == "warning: shop:1 is not available for linux/amd64; using the local image for arm64"
+    assert (
+        api.notes[-1]
+        == "warning: shop:1 is not available for linux/amd64; using the local image for arm64"
+    )
 
 
 @pytest.mark.parametrize(
     ("image", "pull", "pulls"),
-    [("shop:latest", None, 1), ("shop:latest", "never", 0), ("shop:latest", "missing", 0), ("shop:1", "always", 1)],
+    [
+        ("shop:latest", None, 1),
+        ("shop:latest", "never", 0),
+        ("shop:latest", "missing", 0),
+        ("shop:1", "always", 1),
+    ],
 )
 async def test_pull_option_overrides_the_policy(image, pull, pulls):
     api = ArmApi("arm64", local="arm64")

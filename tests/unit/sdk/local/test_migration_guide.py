@@ -1,4 +1,6 @@
-"""The rows of the guide "Migrate from Argo Workflows" that no test of the broker or the runner states directly."""
+"""The rows of the guide "Migrate from Argo Workflows" that no test of the broker or the runner
+states directly.
+"""
 
 import re
 from pathlib import Path
@@ -20,7 +22,10 @@ def run(tmp_path):
         async with testing.env(manifests=[write(tmp_path, *manifests)]) as env:
             stubs = [env.stub("*", duration=duration)]
             stubs += [env.stub(name, error="broken") for name in failing]
-            stubs += [env.stub(name, result=result, duration="1m") for name, result in dict(results).items()]
+            stubs += [
+                env.stub(name, result=result, duration="1m")
+                for name, result in dict(results).items()
+            ]
             handle = await env.app.run_template("pipeline")
             await env.advance("3h")
             calls = {}
@@ -48,8 +53,15 @@ async def test_condition_does_not_match_a_result_of_another_type(run):
 
 async def test_dependent_of_a_skipped_step_runs_unless_it_repeats_the_condition(run):
     when = {"value": "$(steps.a.result)", "in": [True]}
-    steps = [step("a"), step("b", when=when), step("c", dependsOn=["b"]), step("d", dependsOn=["b"], when=when)]
-    state, calls = await run(template(*steps, **{"finally": [reading("e", "$(flow.state)")]}), results={"a": False})
+    steps = [
+        step("a"),
+        step("b", when=when),
+        step("c", dependsOn=["b"]),
+        step("d", dependsOn=["b"], when=when),
+    ]
+    state, calls = await run(
+        template(*steps, **{"finally": [reading("e", "$(flow.state)")]}), results={"a": False}
+    )
     assert (state, sorted(calls)) == ("completed", ["a", "c", "e"])
     assert calls["e"][0].env["VALUE"] == "completed"
 
@@ -63,25 +75,40 @@ async def test_run_completes_if_both_optional_branches_fail(run):
 
 async def test_other_branches_and_items_continue_after_a_failure(run):
     loop = step("loop", forEach=[1, 2], parallelism=1)
-    steps = [loop, step("after", dependsOn=["loop"]), step("slow"), step("later", dependsOn=["slow"])]
+    steps = [
+        loop,
+        step("after", dependsOn=["loop"]),
+        step("slow"),
+        step("later", dependsOn=["slow"]),
+    ]
     state, calls = await run(template(*steps), failing=["loop.0"], results={"slow": 1})
     assert (state, sorted(calls)) == ("failed", ["later", "loop.0", "loop.1", "slow"])
 
 
 async def test_pod_has_three_attempts_and_each_has_its_init_containers(run):
-    retried = step("a", spec={"initContainers": [container(name="first")]}, job={"maxAttempts": None})
+    retried = step(
+        "a", spec={"initContainers": [container(name="first")]}, job={"maxAttempts": None}
+    )
     _, calls = await run(template(retried), failing="a")
     assert [call.pod["spec"]["initContainers"][0]["name"] for call in calls["a"]] == ["first"] * 3
 
 
 async def test_reader_of_a_failed_optional_step_is_skipped_and_its_dependent_runs(run):
-    steps = [step("scan", optional=True), reading("gate", "$(steps.scan.result)"), step("publish", dependsOn=["gate"])]
+    steps = [
+        step("scan", optional=True),
+        reading("gate", "$(steps.scan.result)"),
+        step("publish", dependsOn=["gate"]),
+    ]
     state, calls = await run(template(*steps), failing=["scan"])
     assert (state, sorted(calls)) == ("completed", ["publish", "scan"])
 
 
 async def test_step_after_a_skipped_failure_handler_runs(run):
-    steps = [step("a"), step("undo", dependsOn=["a"], runIf="Failed"), step("report", dependsOn=["undo"])]
+    steps = [
+        step("a"),
+        step("undo", dependsOn=["a"], runIf="Failed"),
+        step("report", dependsOn=["undo"]),
+    ]
     state, calls = await run(template(*steps))
     assert (state, sorted(calls)) == ("completed", ["a", "report"])
 
@@ -94,9 +121,17 @@ async def test_clean_up_has_an_hour(run, duration, expected):
 
 async def test_init_container_does_not_get_the_defaults_of_the_main_container(run):
     defaults = {
-        "spec": {"containers": [{"name": "main", "env": variables(A="1"), "securityContext": {"runAsUser": 7}}]}
+        "spec": {
+            "containers": [
+                {"name": "main", "env": variables(A="1"), "securityContext": {"runAsUser": 7}}
+            ]
+        }
     }
-    _, calls = await run(template(step("a", spec={"initContainers": [container(name="first")]}), podDefaults=defaults))
+    _, calls = await run(
+        template(
+            step("a", spec={"initContainers": [container(name="first")]}), podDefaults=defaults
+        )
+    )
     (first,) = calls["a"][0].pod["spec"]["initContainers"]
     assert calls["a"][0].env["A"] == "1"
     assert "securityContext" not in first
@@ -107,20 +142,32 @@ async def test_nested_template_mounts_the_workspace_only_if_it_has_one(run):
     nested = [{"name": name, "template": {"name": name}} for name in ("with", "without")]
     inner = [template(step("a"), name="with", workspace={}), template(step("a"), name="without")]
     _, calls = await run(template(*nested, workspace={"size": "1Gi"}), *inner)
-    volumes = {path: [volume["name"] for volume in call.pod["spec"]["volumes"]] for path, (call,) in calls.items()}
-    assert volumes == {"with.a": ["anvilmq-payload", "anvilmq-workspace"], "without.a": ["anvilmq-payload"]}
+    volumes = {
+        path: [volume["name"] for volume in call.pod["spec"]["volumes"]]
+        for path, (call,) in calls.items()
+    }
+    assert volumes == {
+        "with.a": ["anvilmq-payload", "anvilmq-workspace"],
+        "without.a": ["anvilmq-payload"],
+    }
 
 
 async def test_nested_template_does_not_inherit_the_allowed_names(run):
-    inner = template(step("a", main={"image": "$(params.image)"}), name="inner", params=[{"name": "image"}])
+    inner = template(
+        step("a", main={"image": "$(params.image)"}), name="inner", params=[{"name": "image"}]
+    )
     nested = {"name": "b", "template": {"name": "inner", "params": {"image": "example.com/a"}}}
-    with pytest.raises(ValueError, match=r"FlowTemplate inner: .*list the images in allowedNames\.images"):
+    with pytest.raises(
+        ValueError, match=r"FlowTemplate inner: .*list the images in allowedNames\.images"
+    ):
         await run(template(nested, allowedNames={"images": ["*"]}), inner)
 
 
 async def test_nested_template_has_its_own_run_id(run):
     inner = template(reading("a", "$(run.id)"), name="inner")
-    _, calls = await run(template(reading("a", "$(run.id)"), {"name": "b", "template": {"name": "inner"}}), inner)
+    _, calls = await run(
+        template(reading("a", "$(run.id)"), {"name": "b", "template": {"name": "inner"}}), inner
+    )
     assert calls["a"][0].env["VALUE"] != calls["b.a"][0].env["VALUE"]
 
 
@@ -147,8 +194,12 @@ async def test_example_sends_one_idempotency_key_in_every_attempt(tmp_path):
 
 
 async def test_schedule_uses_utc_by_default(tmp_path):
-    nightly = resource("JobScheduler", "nightly", schedule="0 2 * * *", flow={"templateRef": {"name": "pipeline"}})
-    async with testing.env(manifests=[write(tmp_path, template(reading("a", "$(run.time)")), nightly)]) as env:
+    nightly = resource(
+        "JobScheduler", "nightly", schedule="0 2 * * *", flow={"templateRef": {"name": "pipeline"}}
+    )
+    async with testing.env(
+        manifests=[write(tmp_path, template(reading("a", "$(run.time)")), nightly)]
+    ) as env:
         stub = env.stub("a")
         await env.advance("24h")
         assert [call.env["VALUE"][10:] for call in stub.calls] == ["T02:00:00.000Z"]

@@ -1,4 +1,6 @@
-"""`make thorough PART=local-oracle` includes every example, and has the substitutes and the parameters that each one needs."""
+"""`make thorough PART=local-oracle` includes every example, and has the substitutes and the
+parameters that each one needs.
+"""
 
 import re
 

@@ -21,16 +21,24 @@ CUSTOMER = {"name": "customer", "template": {"name": "invoice"}}
 
 @pytest.mark.parametrize("pattern", ["charge", "char*"])
 async def test_stub_applies_inside_a_nested_template(tmp_path, pattern):
-    async with testing.env(manifests=write(tmp_path, INVOICE, template(CUSTOMER, step("report")))) as env:
+    async with testing.env(
+        manifests=write(tmp_path, INVOICE, template(CUSTOMER, step("report")))
+    ) as env:
         env.stub("*")
         charge = env.stub(pattern)
         await (await env.app.run_template("pipeline")).result()
     assert [call.step for call in charge.calls] == ["customer.charge"]
 
 
-@pytest.mark.parametrize(("others", "expected"), [(["*"], ["charge"]), ([], ["charge", "customer.charge"])])
-async def test_name_of_an_outer_step_takes_no_nested_step_from_another_stub(tmp_path, others, expected):
-    async with testing.env(manifests=write(tmp_path, INVOICE, template(CUSTOMER, step("charge")))) as env:
+@pytest.mark.parametrize(
+    ("others", "expected"), [(["*"], ["charge"]), ([], ["charge", "customer.charge"])]
+)
+async def test_name_of_an_outer_step_takes_no_nested_step_from_another_stub(
+    tmp_path, others, expected
+):
+    async with testing.env(
+        manifests=write(tmp_path, INVOICE, template(CUSTOMER, step("charge")))
+    ) as env:
         for pattern in others:
             env.stub(pattern)
         charge = env.stub("charge")
@@ -80,7 +88,9 @@ def test_coverage_agrees_with_matching_every_index():
     for _ in range(600):
         pattern = "".join(generator.choices(pieces, k=generator.randint(1, 4)))
         matched = fnmatch.filter([f"a.{i}.a.{j}" for i in indexes for j in indexes], pattern)
-        expected = {0: Coverage.NONE, len(indexes) ** 2: Coverage.ALL}.get(len(matched), Coverage.SOME)
+        expected = {0: Coverage.NONE, len(indexes) ** 2: Coverage.ALL}.get(
+            len(matched), Coverage.SOME
+        )
         assert patterns.coverage(pattern, [f"a.{ANY_INDEX}.a.{ANY_INDEX}"]) is expected, pattern
         seen.add(expected)
     assert seen == set(Coverage)

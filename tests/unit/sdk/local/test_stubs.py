@@ -1,4 +1,6 @@
-"""Pipelines of pods in the test environment, with stubs in place of their containers and requests."""
+"""Pipelines of pods in the test environment, with stubs in place of their containers and
+requests.
+"""
 
 import json
 
@@ -17,7 +19,12 @@ IMPORT = template(
         job={"maxAttempts": 3},
         forEach="$(steps.download.result.files)",
     ),
-    step("alert", main={"env": variables(ERROR="$(steps.load.error)")}, dependsOn=["load"], runIf="Failed"),
+    step(
+        "alert",
+        main={"env": variables(ERROR="$(steps.load.error)")},
+        dependsOn=["load"],
+        runIf="Failed",
+    ),
     name="import",
     params=[{"name": "day"}],
 )
@@ -25,7 +32,9 @@ IMPORT = template(
 
 @pytest.fixture
 def environment(tmp_path):
-    return lambda *manifests, app=None, **options: testing.env(app, manifests=[write(tmp_path, *manifests)], **options)
+    return lambda *manifests, app=None, **options: testing.env(
+        app, manifests=[write(tmp_path, *manifests)], **options
+    )
 
 
 async def test_failed_load_is_retried_with_backoff_and_sends_the_alert(environment):
@@ -96,7 +105,9 @@ async def test_assertion_in_a_stub_fails_the_test_and_another_error_fails_the_st
     ],
 )
 async def test_result_arrives_unchanged(environment, source, result):
-    async with environment(template(step("a", job={"resultFrom": source}), result="$(steps.a.result)")) as env:
+    async with environment(
+        template(step("a", job={"resultFrom": source}), result="$(steps.a.result)")
+    ) as env:
         env.stub("a", result=result)
         assert await (await env.app.run_template("pipeline")).result() == result
 
@@ -118,7 +129,9 @@ async def test_result_that_the_pod_could_not_return_is_a_mistake_in_the_test(env
 
 
 async def test_permanent_exit_code_is_not_retried(environment):
-    async with environment(template(step("a", job={"maxAttempts": 3, "permanentExitCodes": [2]}))) as env:
+    async with environment(
+        template(step("a", job={"maxAttempts": 3, "permanentExitCodes": [2]}))
+    ) as env:
         stub = env.stub("a", error="bad input", exit_code=2)
         await env.app.run_template("pipeline")
         await env.advance("1h")
@@ -149,7 +162,9 @@ async def test_waiting_for_a_stub_that_takes_time_suggests_advance(environment):
         ({"attemptTimeoutSeconds": 60}, 3, "step 'a' failed"),
     ],
 )
-async def test_slow_stub_meets_the_limit_of_the_job_or_of_each_attempt(environment, limit, attempts, message):
+async def test_slow_stub_meets_the_limit_of_the_job_or_of_each_attempt(
+    environment, limit, attempts, message
+):
     async with environment(template(step("a", job={"maxAttempts": 3, **limit}))) as env:
         stub = env.stub("a", duration="1h")
         run = await env.app.run_template("pipeline")
@@ -160,19 +175,29 @@ async def test_slow_stub_meets_the_limit_of_the_job_or_of_each_attempt(environme
 
 
 async def test_request_is_recorded_and_not_sent(environment):
-    request = {"url": "http://localhost:1/hook", "headers": {"X-Team": "shop"}, "headersFrom": {"secretName": "hook"}}
+    request = {
+        "url": "http://localhost:1/hook",
+        "headers": {"X-Team": "shop"},
+        "headersFrom": {"secretName": "hook"},
+    }
     notify = {"name": "notify", "job": {"http": request, "data": {"run": "monday"}}}
     async with environment(template(notify), secret("hook", Authorization="Bearer abc")) as env:
         stub = env.stub("notify", result={"ok": True})
         assert await (await env.app.run_template("pipeline")).result() == {"notify": {"ok": True}}
         sent = stub.calls[0].request
-        assert (sent.method, sent.url, json.loads(sent.body)) == ("POST", "http://localhost:1/hook", {"run": "monday"})
+        assert (sent.method, sent.url, json.loads(sent.body)) == (
+            "POST",
+            "http://localhost:1/hook",
+            {"run": "monday"},
+        )
         assert sent.headers.items() >= {"X-Team": "shop", "Authorization": "Bearer abc"}.items()
 
 
 async def test_stubbed_pod_gets_the_secrets_in_the_manifests_and_needs_no_others(environment):
     sources = [{"secretRef": {"name": name}} for name in ("database", "missing")]
-    async with environment(template(step("a", main={"envFrom": sources})), secret("database", USER="shop")) as env:
+    async with environment(
+        template(step("a", main={"envFrom": sources})), secret("database", USER="shop")
+    ) as env:
         stub = env.stub("a")
         await (await env.app.run_template("pipeline")).result()
         assert stub.calls[0].env["USER"] == "shop"
@@ -197,7 +222,10 @@ async def test_handlers_of_the_app_run_unless_they_are_stubbed(environment):
         call("double", "shop", "$(steps.count.result)"),
         call("charge", "shop", "$(steps.double.result)"),
     ]
-    steps += [call("audit", "shop", "$(steps.charge.result)"), call("mail", "other", "$(steps.audit.result)")]
+    steps += [
+        call("audit", "shop", "$(steps.charge.result)"),
+        call("mail", "other", "$(steps.audit.result)"),
+    ]
     async with environment(template(*steps), app=app) as env:
         env.stub("count", result=4)
         for name in ("charge", "audit", "mail"):
@@ -208,7 +236,10 @@ async def test_handlers_of_the_app_run_unless_they_are_stubbed(environment):
 def test_schedule_follows_the_clock_in_a_blocking_test(tmp_path):
     pod = step("unused", main={"env": variables(FORMAT="$(data.format)")})["job"]["pod"]
     nightly = resource(
-        "JobScheduler", "report", everySeconds=3_600, jobTemplate={"pod": pod, "data": {"format": "csv"}}
+        "JobScheduler",
+        "report",
+        everySeconds=3_600,
+        jobTemplate={"pod": pod, "data": {"format": "csv"}},
     )
     with testing.env_sync(manifests=write(tmp_path, nightly)) as env:
         stub = env.stub("report")
@@ -220,23 +251,34 @@ async def test_handlers_of_a_pool_and_nested_steps_are_stubbed_by_their_paths(en
     handler = {"name": "convert", "pod": step("unused")["job"]["pod"]}
     inner = template({"name": "convert", "job": {"queue": "etl", "name": "convert"}}, name="inner")
     outer = template({"name": "each", "forEach": [1, 2], "template": {"name": "inner"}})
-    async with environment(outer, inner, resource("WorkerPool", "etl", queues=["etl"], handlers=[handler])) as env:
+    async with environment(
+        outer, inner, resource("WorkerPool", "etl", queues=["etl"], handlers=[handler])
+    ) as env:
         stub = env.stub("each.convert")
         await (await env.app.run_template("pipeline")).result()
         assert sorted(call.step for call in stub.calls) == ["each.0.convert", "each.1.convert"]
         assert stub.calls[0].pod["metadata"]["labels"]["anvilmq.io/pool"] == "etl"
-        with pytest.raises(ValueError, match=r"step each runs a template; stub the steps inside it, as in 'each\.\*'"):
+        with pytest.raises(
+            ValueError,
+            match=r"step each runs a template; stub the steps inside it, as in 'each\.\*'",
+        ):
             env.stub("each")
 
 
 async def test_misspelled_step_is_refused(environment):
     async with environment(IMPORT) as env:
-        with pytest.raises(ValueError, match="no step matches 'lode'; use one of download, load, alert"):
+        with pytest.raises(
+            ValueError, match="no step matches 'lode'; use one of download, load, alert"
+        ):
             env.stub("lode")
 
 
 def test_printed_call_hides_the_fields_that_can_hold_a_secret():
-    request = testing.StubRequest("POST", "https://example.com/hunter2", {"Authorization": "hunter2"}, None)
-    call = testing.StubCall("load.0", 2, env={"PASSWORD": "hunter2"}, command=["hunter2"], request=request)
+    request = testing.StubRequest(
+        "POST", "https://example.com/hunter2", {"Authorization": "hunter2"}, None
+    )
+    call = testing.StubCall(
+        "load.0", 2, env={"PASSWORD": "hunter2"}, command=["hunter2"], request=request
+    )
     assert repr(call) == "<StubCall load.0, attempt 2>"
     assert repr(request) == "<StubRequest POST>"

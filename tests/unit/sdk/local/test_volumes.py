@@ -13,7 +13,9 @@ from anvilmq.pods.notes import Notes
 
 
 async def mount_sub_path(sub_path, pod_directory, host_volumes):
-    """Mount a subPath of the volume `data`, with an engine that disconnects once the volumes exist."""
+    """Mount a subPath of the volume `data`, with an engine that disconnects once the volumes
+    exist.
+    """
     mount = {"name": "data", "mountPath": "/data", "subPath": sub_path}
     container = {"name": "main", "volumeMounts": [mount]}
     pod = {"spec": {"containers": [container], "volumes": [{"name": "data", "emptyDir": {}}]}}

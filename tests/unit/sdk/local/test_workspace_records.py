@@ -1,4 +1,6 @@
-"""The local engine records the use of a workspace, and never replaces a volume whose files a step needs."""
+"""The local engine records the use of a workspace, and never replaces a volume whose files a step
+needs.
+"""
 
 from unittest.mock import Mock
 
@@ -23,14 +25,19 @@ class EmptyEngine:
     def __init__(self):
         self.api = Mock()
         self.api.inspect_volume.side_effect = docker.errors.NotFound("no such volume")
-        self.api.create_volume.side_effect = lambda name, labels: {"Mountpoint": f"/{name}", "Labels": labels}
+        self.api.create_volume.side_effect = lambda name, labels: {
+            "Mountpoint": f"/{name}",
+            "Labels": labels,
+        }
 
     async def call(self, function, *args, **options):
         return function(*args, **options)
 
 
 async def provide_after_loop(*, items, pod_queue, waited_s):
-    """Ask for a run's volume after retention has removed the items of its loop, and return the run's record."""
+    """Ask for a run's volume after retention has removed the items of its loop, and return the
+    run's record.
+    """
     app = Anvil()
 
     @app.job(queue="downloads", retain_completed="1s")

@@ -28,7 +28,9 @@ async def report(job: Job, failing_day: int) -> None:
 @rule("6.11")
 async def test_runs_start_in_order_and_continue_after_a_failure() -> None:
     async with testing.env(app) as env:
-        await app.schedule("nightly", report.spec(30), cron="30 2 * * *", time_zone="Europe/Berlin", suspended=True)
+        await app.schedule(
+            "nightly", report.spec(30), cron="30 2 * * *", time_zone="Europe/Berlin", suspended=True
+        )
         reported: list[Any] = []
         runs = await app.backfill("nightly", MARCH_29, APRIL_1, on_finish=reported.append)
         assert [(run.tick_at.isoformat(), run.state) for run in runs] == [
@@ -40,7 +42,11 @@ async def test_runs_start_in_order_and_continue_after_a_failure() -> None:
         assert reported == runs
         assert sorted(job.job_id for job in await env.jobs(report)) == [run.id for run in runs]
         [scheduler] = await app.schedules()
-        assert (scheduler.last_job_id, scheduler.last_result, scheduler.run_count) == (None, None, 0)
+        assert (scheduler.last_job_id, scheduler.last_result, scheduler.run_count) == (
+            None,
+            None,
+            0,
+        )
 
 
 async def test_repeating_a_backfill_starts_only_new_runs_unless_the_key_changes() -> None:
@@ -77,7 +83,9 @@ async def test_date_covers_exactly_one_local_day(zone: str, day: date, hours: in
 
 async def test_range_is_limited_to_the_past_and_to_the_start_of_the_schedule() -> None:
     async with testing.env(app) as env:
-        await app.schedule("daily", report.spec(0), every="24h", start=datetime(2027, 1, 14, tzinfo=UTC))
+        await app.schedule(
+            "daily", report.spec(0), every="24h", start=datetime(2027, 1, 14, tzinfo=UTC)
+        )
         assert env.now.date() == date(2027, 1, 15)
         for end in (None, date(2028, 1, 1)):
             runs = await app.backfill("daily", date(2027, 1, 1), end, dry_run=True)
@@ -96,7 +104,9 @@ async def test_range_is_limited_to_the_past_and_to_the_start_of_the_schedule() -
         ({"paralel": 2}, TypeError, "unknown schedule option"),
     ],
 )
-async def test_invalid_argument_starts_nothing(arguments: dict[str, Any], error: type[Exception], message: str) -> None:
+async def test_invalid_argument_starts_nothing(
+    arguments: dict[str, Any], error: type[Exception], message: str
+) -> None:
     async with testing.env(app) as env:
         await app.schedule("nightly", report.spec(0), cron="@daily", time_zone="Europe/Berlin")
         with pytest.raises(error, match=message):
@@ -104,7 +114,9 @@ async def test_invalid_argument_starts_nothing(arguments: dict[str, Any], error:
         assert await env.jobs() == []
 
 
-async def test_older_broker_is_not_sent_a_tick_that_it_would_ignore(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_older_broker_is_not_sent_a_tick_that_it_would_ignore(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(features, "SUPPORTED", ("schedulers", "admin"))
     async with testing.env(app) as env:
         await app.schedule("nightly", report.spec(0), cron="@daily")

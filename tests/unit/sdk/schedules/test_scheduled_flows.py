@@ -19,14 +19,18 @@ async def total(job, args):
 
 
 def flow(payload):
-    return total.spec(None, children={"$(a)": part.spec(payload, labels={"l": "$(l)"}, group_id="$(g)")})
+    return total.spec(
+        None, children={"$(a)": part.spec(payload, labels={"l": "$(l)"}, group_id="$(g)")}
+    )
 
 
 async def test_scheduled_flow_runs_with_its_text_unchanged():
     async with testing.env(app) as env:
         await app.schedule("report", flow(TEXT), every="1h")
         await env.advance("2h")
-        assert [job.result for job in await total.jobs()] == [{"$(a)": [TEXT, {"l": "$(l)"}, "$(g)"]}] * 2
+        assert [job.result for job in await total.jobs()] == [
+            {"$(a)": [TEXT, {"l": "$(l)"}, "$(g)"]}
+        ] * 2
 
 
 async def test_invalid_schedule_and_dry_run_leave_the_stored_flow_unchanged():
@@ -43,7 +47,9 @@ async def test_invalid_schedule_and_dry_run_leave_the_stored_flow_unchanged():
 async def test_schedule_can_name_a_template():
     async with testing.env(app):
         stored = await app.schedule("report", flow(1), every="1h")
-        assert (await app.schedule("again", stored.template, every="2h", parameters={})).template == stored.template
+        assert (
+            await app.schedule("again", stored.template, every="2h", parameters={})
+        ).template == stored.template
         with pytest.raises(TypeError, match="parameters"):
             await app.schedule("single", part.spec(1), every="1h", parameters={"a": 1})
 

@@ -100,16 +100,25 @@ async def test_unset_options_are_not_sent(harness: SdkHarness) -> None:
     ("options", "message"),
     [
         ({}, "needs either cron"),
-        ({"cron": "@daily", "every": "5m"}, "only one of cron and every, got cron='@daily' and every='5m'"),
+        (
+            {"cron": "@daily", "every": "5m"},
+            "only one of cron and every, got cron='@daily' and every='5m'",
+        ),
         ({"every": 5}, "every: a duration"),
         ({"every": "5"}, "every: a duration"),
         ({"cron": "@daily", "jitter": "x"}, "jitter: "),
         ({"cron": "@daily", "start": AT.replace(tzinfo=None)}, "start: must have a time zone"),
         ({"cron": "@daily", "end": "tomorrow"}, "end: must be a datetime"),
-        ({"cron": "@daily", "concurrency_policy": "deny"}, "concurrency_policy: must be one of allow, forbid, replace"),
+        (
+            {"cron": "@daily", "concurrency_policy": "deny"},
+            "concurrency_policy: must be one of allow, forbid, replace",
+        ),
         ({"cron": "@daily", "catch_up": "some"}, "catch_up: must be one of latest, none, all"),
         ({"cron": "@daily", "starting_deadline": 3}, "starting_deadline: a duration"),
-        ({"cron": "@daily", "starting_deadline": "0s"}, "starting_deadline: must be greater than 0"),
+        (
+            {"cron": "@daily", "starting_deadline": "0s"},
+            "starting_deadline: must be greater than 0",
+        ),
         ({"cron": "@daily", "timezone": "Etc/UTC"}, "unknown schedule option 'timezone'"),
         ({"cron": "@daily", "limit": "3"}, "limit: must be an integer, got '3'"),
         ({"cron": "@daily", "limit": 0}, "limit: must be at least 1, got 0"),
@@ -127,7 +136,9 @@ async def test_invalid_option_error_names_the_option(
 
 async def test_upsert_retries_connection_errors(harness: SdkHarness) -> None:
     harness.transport.inject("UpsertScheduler", DROP_REQUEST)
-    asking = asyncio.create_task(harness.app.schedule("nightly", album(harness.app).spec(1), cron="@daily"))
+    asking = asyncio.create_task(
+        harness.app.schedule("nightly", album(harness.app).spec(1), cron="@daily")
+    )
     await harness.advance(3)
     assert (await asking).cron == "@daily"
     assert len(harness.transport.calls) == 2
@@ -136,8 +147,18 @@ async def test_upsert_retries_connection_errors(harness: SdkHarness) -> None:
 @rule("6.7")
 async def test_owned_scheduler_error_names_the_resource(harness: SdkHarness) -> None:
     job = album(harness.app).spec(1)
-    owner = {"kind": "JobScheduler", "namespace": "shop", "name": "nightly", "uid": "u", "generation": 1}
-    scheduler = {"name": "nightly", "spec": {"schedule": {"cron": "@hourly"}, "job": job.wire}, "owner": owner}
+    owner = {
+        "kind": "JobScheduler",
+        "namespace": "shop",
+        "name": "nightly",
+        "uid": "u",
+        "generation": 1,
+    }
+    scheduler = {
+        "name": "nightly",
+        "spec": {"schedule": {"cron": "@hourly"}, "job": job.wire},
+        "owner": owner,
+    }
     await harness.admin.upsert_scheduler(pb.UpsertSchedulerRequest(scheduler=scheduler))
     with pytest.raises(errors.OwnedByCrd, match="kubectl -n shop edit jobscheduler nightly"):
         await harness.app.schedule("nightly", job, cron="@daily")
@@ -149,7 +170,12 @@ async def test_list_converts_every_field_across_pages(harness: SdkHarness) -> No
         name="nightly",
         spec=pb.SchedulerSpec(
             schedule=pb.Schedule(
-                cron="@daily", time_zone="Etc/UTC", start_at_ms=AT_MS, end_at_ms=AT_MS, limit=9, jitter_ms=5
+                cron="@daily",
+                time_zone="Etc/UTC",
+                start_at_ms=AT_MS,
+                end_at_ms=AT_MS,
+                limit=9,
+                jitter_ms=5,
             ),
             job=types_pb2.JobSpec(queue="images", name="album"),
             concurrency_policy="CONCURRENCY_POLICY_REPLACE",
@@ -173,7 +199,9 @@ async def test_list_converts_every_field_across_pages(harness: SdkHarness) -> No
         created_at_ms=AT_MS,
         updated_at_ms=AT_MS,
     )
-    bare = pb.Scheduler(name="often", spec=pb.SchedulerSpec(schedule=pb.Schedule(every_ms=100, offset_ms=1)))
+    bare = pb.Scheduler(
+        name="often", spec=pb.SchedulerSpec(schedule=pb.Schedule(every_ms=100, offset_ms=1))
+    )
     harness.transport.inject(
         "ListSchedulers",
         pb.ListSchedulersResponse(schedulers=[stored], next_page_token="more"),
@@ -212,18 +240,31 @@ async def test_list_converts_every_field_across_pages(harness: SdkHarness) -> No
         created_at=AT,
         updated_at=AT,
     )
-    assert (second.every, second.offset, second.cron) == (timedelta(milliseconds=100), timedelta(milliseconds=1), "")
-    assert (second.owner, second.last_job_id, second.last_state, second.next_tick_at, second.limit) == (None,) * 5
-    assert [(request.name_prefix, request.queue) for request in harness.transport.requests("ListSchedulers")] == [
-        ("n", "images")
-    ] * 2
+    assert (second.every, second.offset, second.cron) == (
+        timedelta(milliseconds=100),
+        timedelta(milliseconds=1),
+        "",
+    )
+    assert (
+        second.owner,
+        second.last_job_id,
+        second.last_state,
+        second.next_tick_at,
+        second.limit,
+    ) == (None,) * 5
+    assert [
+        (request.name_prefix, request.queue)
+        for request in harness.transport.requests("ListSchedulers")
+    ] == [("n", "images")] * 2
 
 
 async def test_unschedule_returns_whether_the_scheduler_existed(harness: SdkHarness) -> None:
     await harness.app.schedule("nightly", album(harness.app).spec(1), cron="@daily")
     assert await harness.app.unschedule("nightly")
     assert not await harness.app.unschedule("nightly")
-    assert harness.transport.calls[-2].request == pb.DeleteSchedulerRequest(name="nightly", allow_missing=True)
+    assert harness.transport.calls[-2].request == pb.DeleteSchedulerRequest(
+        name="nightly", allow_missing=True
+    )
 
 
 async def test_trigger_returns_a_handle_and_honours_the_run_key(harness: SdkHarness) -> None:
@@ -250,7 +291,10 @@ async def test_preview_uses_the_schedule_time_zone(harness: SdkHarness) -> None:
     preview = await harness.app.preview(
         cron="0 2 * * *", time_zone="Europe/Berlin", after=AT - timedelta(hours=1), count=2
     )
-    assert [tick.isoformat() for tick in preview.ticks] == ["2027-03-28T03:00:00+02:00", "2027-03-29T02:00:00+02:00"]
+    assert [tick.isoformat() for tick in preview.ticks] == [
+        "2027-03-28T03:00:00+02:00",
+        "2027-03-29T02:00:00+02:00",
+    ]
     assert "02:00" in preview.description
     assert len(preview.warnings) == 1
     preview = await harness.app.preview(every="100ms", after=AT, count=1)
@@ -292,7 +336,9 @@ async def test_flow_scheduler_can_be_listed_and_triggered(harness: SdkHarness) -
     template = {"name": "import", "root": {"job": album(harness.app).spec(1).wire}}
     await harness.admin.upsert_flow_template(templates.UpsertFlowTemplateRequest(template=template))
     spec = {"schedule": {"every_ms": 1_000}, "flow": {"template": "import"}}
-    await harness.admin.upsert_scheduler(pb.UpsertSchedulerRequest(scheduler={"name": "n", "spec": spec}))
+    await harness.admin.upsert_scheduler(
+        pb.UpsertSchedulerRequest(scheduler={"name": "n", "spec": spec})
+    )
     await harness.advance(1)
     (scheduler,) = await harness.app.schedules()
     assert (scheduler.template, scheduler.last_job_id, scheduler.queue) == ("import", None, "")

@@ -21,7 +21,9 @@ async def test_cron_job_runs_at_local_time_and_receives_its_tick() -> None:
         return f"{args} {job.scheduler} {job.tick_at}"
 
     async with testing.env(app) as env:
-        created = await app.schedule("nightly", report.spec("pdf"), cron="30 2 * * *", time_zone="Europe/Berlin")
+        created = await app.schedule(
+            "nightly", report.spec("pdf"), cron="30 2 * * *", time_zone="Europe/Berlin"
+        )
         assert (env.now, created.next_tick_at) == (
             datetime(2027, 1, 15, 8, tzinfo=UTC),
             datetime(2027, 1, 16, 1, 30, tzinfo=UTC),
@@ -30,7 +32,10 @@ async def test_cron_job_runs_at_local_time_and_receives_its_tick() -> None:
         assert await env.jobs() == []
         await env.advance("1s")
         [job] = await env.jobs(report, state="completed")
-        assert (job.scheduler, job.result) == ("nightly", b'"pdf nightly 2027-01-16 01:30:00+00:00"')
+        assert (job.scheduler, job.result) == (
+            "nightly",
+            b'"pdf nightly 2027-01-16 01:30:00+00:00"',
+        )
 
 
 @rule("6.6")
@@ -45,7 +50,11 @@ async def test_forbid_policy_skips_overlapping_runs() -> None:
         await app.schedule("often", stuck.spec(None), every="10s", concurrency_policy="forbid")
         await env.advance("30s")
         [scheduler] = await app.schedules()
-        assert (scheduler.run_count, scheduler.skipped_count, scheduler.last_state) == (1, 2, "active")
+        assert (scheduler.run_count, scheduler.skipped_count, scheduler.last_state) == (
+            1,
+            2,
+            "active",
+        )
 
 
 @rule("6.7")

@@ -31,14 +31,21 @@ async def run_three_nights(env: testing.Env) -> None:
 async def test_ticks_are_listed_newest_first_and_filtered() -> None:
     async with testing.env(app, start=START) as env:
         await run_three_nights(env)
-        assert [(tick.tick_at.isoformat(), tick.outcome) for tick in await app.ticks("nightly", limit=2)] == [
+        assert [
+            (tick.tick_at.isoformat(), tick.outcome) for tick in await app.ticks("nightly", limit=2)
+        ] == [
             ("2027-03-03T02:30:00+01:00", "completed"),
             ("2027-03-02T02:30:00+01:00", "failed"),
         ]
         [failed] = await app.ticks("nightly", date(2027, 3, 2), outcomes=["failed"])
         assert (failed.source, failed.message) == ("schedule", "ValueError: no data")
         preview = await app.backfill("nightly", date(2027, 2, 28), dry_run=True)
-        assert [run.earlier_outcome for run in preview] == ["unknown", "completed", "failed", "completed"]
+        assert [run.earlier_outcome for run in preview] == [
+            "unknown",
+            "completed",
+            "failed",
+            "completed",
+        ]
         with pytest.raises(ValueError, match="end: is exclusive"):
             await app.ticks("nightly", date(2027, 3, 2), date(2027, 3, 2))
 
@@ -56,7 +63,9 @@ async def test_history_option_keeps_a_number_of_flows() -> None:
         flow = report.spec(children={"child": report.spec()})
         await app.schedule("nightly", flow, cron="30 2 * * *", history=(1, 1))
         await env.advance("72h")
-        assert [job.flow_id for job in await env.jobs(report)] == [(await app.ticks("nightly"))[0].run_id] * 2
+        assert [job.flow_id for job in await env.jobs(report)] == [
+            (await app.ticks("nightly"))[0].run_id
+        ] * 2
         with pytest.raises(TypeError, match="history applies only to a flow"):
             await app.schedule("single", report.spec(), cron="@daily", history=(1, 1))
 
@@ -82,7 +91,9 @@ async def test_repair_retries_only_the_failed_step() -> None:
         await env.advance("72h")
         failing_days.clear()
         plan = await app.repair("nightly", date(2027, 3, 1))
-        assert [(one.action, one.steps) for one in plan.ticks] == [("retry", ["load"])] * 2 + [("none", [])]
+        assert [(one.action, one.steps) for one in plan.ticks] == [("retry", ["load"])] * 2 + [
+            ("none", [])
+        ]
         await env.advance("1m")
         assert [tick.outcome for tick in await app.ticks("nightly")] == ["completed"] * 3
         [scheduler] = await app.schedules()
@@ -95,7 +106,9 @@ async def test_repair_of_too_many_ticks_names_the_argument() -> None:
         await app.schedule("often", report.spec(), every="100ms", suspended=True)
         await env.advance("17m")
         await app.schedule("often", report.spec(), cron="@yearly", suspended=False)
-        with pytest.raises(ValueError, match=r"^start: the range has more than 10000 ticks to repair"):
+        with pytest.raises(
+            ValueError, match=r"^start: the range has more than 10000 ticks to repair"
+        ):
             await app.repair("often", date(2027, 3, 1), include=["skipped"])
 
 
@@ -110,4 +123,6 @@ async def test_repair_never_runs_a_rejected_day_even_after_its_run_is_gone() -> 
         await env.advance("1h")
         assert tick.run_id not in [job.job_id for job in await env.jobs()]
         plan = await app.repair("monthly", date(2027, 3, 1), include=["cancelled"], from_start=True)
-        assert [(one.action, one.reason) for one in plan.ticks] == [("none", "its approval was rejected")]
+        assert [(one.action, one.reason) for one in plan.ticks] == [
+            ("none", "its approval was rejected")
+        ]

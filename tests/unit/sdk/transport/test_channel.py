@@ -32,12 +32,18 @@ from tests.support import certificates
 
 GET = method("JobService", "GetJob", wire.GetJobRequest, wire.GetJobResponse)
 WATCH = method(
-    "EventService", "WatchEvents", event_service_pb2.WatchEventsRequest, event_service_pb2.WatchEventsResponse
+    "EventService",
+    "WatchEvents",
+    event_service_pb2.WatchEventsRequest,
+    event_service_pb2.WatchEventsResponse,
 )
 
 Context = Any
 Get = Callable[[wire.GetJobRequest, Context], Awaitable[wire.GetJobResponse]]
-Add = Callable[[AsyncIterator[wire.AddJobStreamRequest], Context], AsyncGenerator[wire.AddJobStreamResponse, None]]
+Add = Callable[
+    [AsyncIterator[wire.AddJobStreamRequest], Context],
+    AsyncGenerator[wire.AddJobStreamResponse, None],
+]
 
 
 @pytest.fixture(autouse=True, params=["grpcio", "grpclib"])
@@ -56,12 +62,18 @@ async def echo_ids(
     requests: AsyncIterator[wire.AddJobStreamRequest], context: Context
 ) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
     async for request in requests:
-        yield wire.AddJobStreamResponse(job_ids=[f"{request.seq}-{index}" for index in range(len(request.jobs))])
+        yield wire.AddJobStreamResponse(
+            job_ids=[f"{request.seq}-{index}" for index in range(len(request.jobs))]
+        )
 
 
 @asynccontextmanager
 async def serving(
-    *, get: Get = echo_job, add: Add = echo_ids, credentials: grpc.ServerCredentials | None = None, port: int = 0
+    *,
+    get: Get = echo_job,
+    add: Add = echo_ids,
+    credentials: grpc.ServerCredentials | None = None,
+    port: int = 0,
 ) -> AsyncIterator[str]:
     """Run a local gRPC server and yield its address."""
     server = aio.server(options=[("grpc.max_receive_message_length", 20 << 20)])
@@ -107,7 +119,9 @@ async def connected(url: str, **given: Any) -> AsyncIterator[Channel]:
 
 
 async def get(channel: Channel, job_id: str = "1", timeout_s: float = 10) -> str:
-    return (await channel.unary(GET, wire.GetJobRequest(job_id=job_id), timeout_s=timeout_s)).job.job_id
+    return (
+        await channel.unary(GET, wire.GetJobRequest(job_id=job_id), timeout_s=timeout_s)
+    ).job.job_id
 
 
 async def frames(*seqs: int) -> AsyncIterator[wire.AddJobStreamRequest]:
@@ -151,7 +165,9 @@ async def test_calls_send_token_and_client_metadata() -> None:
 async def test_status_reason_selects_the_exception_class() -> None:
     async def reject(request: wire.GetJobRequest, context: Context) -> wire.GetJobResponse:
         status = status_pb2.Status(code=code_pb2.NOT_FOUND, message="no job 1")
-        status.details.add().Pack(error_details_pb2.ErrorInfo(reason="JOB_NOT_FOUND", metadata={"job_id": "1"}))
+        status.details.add().Pack(
+            error_details_pb2.ErrorInfo(reason="JOB_NOT_FOUND", metadata={"job_id": "1"})
+        )
         await context.abort_with_status(rpc_status.to_status(status))
         raise AssertionError
 
@@ -183,8 +199,12 @@ async def test_unreachable_error_has_address_and_cause() -> None:
         with pytest.raises(errors.Unreachable) as caught:
             await get(channel)
     assert (caught.value.address, caught.value.cause) == (url, "Connection refused")
-    assert str(caught.value).startswith(f"cannot connect to a broker at {url} (Connection refused). Check")
-    assert f"cannot reach a broker at {url} (Connection refused); check that" in describe_error(caught.value)
+    assert str(caught.value).startswith(
+        f"cannot connect to a broker at {url} (Connection refused). Check"
+    )
+    assert f"cannot reach a broker at {url} (Connection refused); check that" in describe_error(
+        caught.value
+    )
 
 
 def test_grpc_error_chain_is_reduced_to_its_root_cause() -> None:
@@ -213,8 +233,14 @@ async def test_unknown_rpc_suggests_a_wrong_server() -> None:
     async def never() -> AsyncIterator[Any]:
         yield event_service_pb2.WatchEventsRequest()
 
-    async with serving() as url, connected(url) as channel, aclosing(channel.stream(WATCH, never())) as responses:
-        with pytest.raises(errors.Unimplemented, match="not an AnvilMQ broker, or runs a different version"):
+    async with (
+        serving() as url,
+        connected(url) as channel,
+        aclosing(channel.stream(WATCH, never())) as responses,
+    ):
+        with pytest.raises(
+            errors.Unimplemented, match="not an AnvilMQ broker, or runs a different version"
+        ):
             await anext(responses)
 
 
@@ -226,7 +252,9 @@ async def endless() -> AsyncIterator[wire.AddJobStreamRequest]:
 async def test_closing_a_stream_cancels_the_call_and_closes_requests() -> None:
     cancelled, closed = asyncio.Event(), asyncio.Event()
 
-    async def hang(requests: AsyncIterator[Any], context: Context) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
+    async def hang(
+        requests: AsyncIterator[Any], context: Context
+    ) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
         try:
             async for _ in requests:
                 yield wire.AddJobStreamResponse()
@@ -249,8 +277,11 @@ async def test_closing_a_stream_cancels_the_call_and_closes_requests() -> None:
 
 
 async def test_aborted_stream_raises_the_server_error() -> None:
-    async def breaks(requests: AsyncIterator[Any], context: Context) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
-        # Wait for the client's last write, because grpcio can lose the status of an abort that races with one.
+    async def breaks(
+        requests: AsyncIterator[Any], context: Context
+    ) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
+        # Wait for the client's last write, because grpcio can lose the status of an abort that
+        # races with one.
         assert [request.seq async for request in requests] == [1, 2, 3]
         yield wire.AddJobStreamResponse()
         await context.abort(grpc.StatusCode.UNAVAILABLE, "going away")
@@ -295,7 +326,10 @@ def require_token(token: str, seen: list[str]) -> Get:
 async def test_token_file_is_reloaded_after_rejection(tmp_path: Path) -> None:
     file, seen = tmp_path / "token", list[str]()
     file.write_text("old\n")
-    async with serving(get=require_token("new", seen)) as url, connected(url, token_file=file) as channel:
+    async with (
+        serving(get=require_token("new", seen)) as url,
+        connected(url, token_file=file) as channel,
+    ):
         file.write_text("new\n")
         assert await get(channel) == "1"
         file.write_text("wrong")
@@ -306,7 +340,10 @@ async def test_token_file_is_reloaded_after_rejection(tmp_path: Path) -> None:
 async def test_unchanged_token_is_not_retried(tmp_path: Path) -> None:
     file, seen = tmp_path / "token", list[str]()
     file.write_text("old")
-    async with serving(get=require_token("new", seen)) as url, connected(url, token_file=file) as channel:
+    async with (
+        serving(get=require_token("new", seen)) as url,
+        connected(url, token_file=file) as channel,
+    ):
         for _ in range(2):
             with pytest.raises(errors.Unauthenticated):
                 await get(channel)
@@ -331,7 +368,9 @@ async def test_deleted_ca_file_is_reported(tmp_path: Path) -> None:
 
 
 async def test_large_messages_round_trip() -> None:
-    async def echo(requests: AsyncIterator[Any], context: Context) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
+    async def echo(
+        requests: AsyncIterator[Any], context: Context
+    ) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
         async for request in requests:
             yield wire.AddJobStreamResponse(job_ids=[request.jobs[0].data.decode()])
 
@@ -375,13 +414,21 @@ async def test_wait_reachable_ends_on_close() -> None:
 @pytest.mark.parametrize("cancelled", [False, True])
 async def test_errors_that_are_kept_do_not_make_a_closed_channel_reconnect(streaming, cancelled):
     connections = asyncio.Queue()
-    async with await asyncio.start_server(lambda _, writer: connections.put_nowait(writer), "127.0.0.1", 0) as server:
-        async with connected(f"anvilmqs://127.0.0.1:{server.sockets[0].getsockname()[1]}") as channel:
-            call = asyncio.ensure_future(anext(channel.stream(ADD_STREAM, endless())) if streaming else get(channel))
+    async with await asyncio.start_server(
+        lambda _, writer: connections.put_nowait(writer), "127.0.0.1", 0
+    ) as server:
+        async with connected(
+            f"anvilmqs://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        ) as channel:
+            call = asyncio.ensure_future(
+                anext(channel.stream(ADD_STREAM, endless())) if streaming else get(channel)
+            )
             with contextlib.closing(await connections.get()):
                 if cancelled:
                     call.cancel()
-            with pytest.raises(asyncio.CancelledError if cancelled else errors.Unavailable) as _kept:
+            with pytest.raises(
+                asyncio.CancelledError if cancelled else errors.Unavailable
+            ) as _kept:
                 await call
         reconnects = 0
         with contextlib.suppress(TimeoutError):
@@ -408,7 +455,9 @@ async def test_pending_calls_raise_closed_on_close() -> None:
         await asyncio.Event().wait()
         raise AssertionError
 
-    async def read(requests: AsyncIterator[Any], context: Context) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
+    async def read(
+        requests: AsyncIterator[Any], context: Context
+    ) -> AsyncGenerator[wire.AddJobStreamResponse, None]:
         async for _ in requests:
             asked.release()
         yield wire.AddJobStreamResponse()
@@ -442,7 +491,8 @@ async def test_tls_trusts_only_the_configured_ca(tmp_path: Path) -> None:
             assert await get(channel) == "1"
         async with connected(tls_url, ca_file=other) as channel:
             with pytest.raises(
-                errors.Unavailable, match=r"is not trusted \((self.signed|.*VERIFY_FAILED).*\)\. Set ANVILMQ_CA_FILE"
+                errors.Unavailable,
+                match=r"is not trusted \((self.signed|.*VERIFY_FAILED).*\)\. Set ANVILMQ_CA_FILE",
             ):
                 await get(channel)
 
@@ -477,14 +527,20 @@ async def test_system_roots_are_trusted(tmp_path, monkeypatch, variable):
 
 async def test_client_certificate_is_sent_and_reloaded_after_rejection(tmp_path, monkeypatch):
     monkeypatch.setattr("anvilmq._transport.channel.REBUILD_AFTER_S", 0)
-    server, trusted, untrusted = (certificates.self_signed(name, "localhost") for name in ("server", "new", "old"))
+    server, trusted, untrusted = (
+        certificates.self_signed(name, "localhost") for name in ("server", "new", "old")
+    )
     ca_file, cert_file = tmp_path / "ca.crt", tmp_path / "client.pem"
     ca_file.write_bytes(server.certificate)
     cert_file.write_bytes(b"".join(untrusted))
     async with (
-        serving(credentials=grpc.ssl_server_credentials([server], trusted.certificate, True)) as url,
+        serving(
+            credentials=grpc.ssl_server_credentials([server], trusted.certificate, True)
+        ) as url,
         connected(
-            url.replace("127.0.0.1", "anvilmqs://localhost"), ca_file=ca_file, client_cert_file=cert_file
+            url.replace("127.0.0.1", "anvilmqs://localhost"),
+            ca_file=ca_file,
+            client_cert_file=cert_file,
         ) as channel,
     ):
         with pytest.raises(errors.Unavailable):
@@ -497,9 +553,14 @@ async def test_client_key_must_match_the_certificate(tmp_path):
     cert_file, key_file = tmp_path / "tls.crt", tmp_path / "tls.key"
     cert_file.write_bytes(certificates.self_signed("a", "a").certificate)
     key_file.write_bytes(certificates.self_signed("b", "b").key)
-    with pytest.raises(errors.SettingInvalid, match=r"ANVILMQ_CLIENT_KEY_FILE: .*tls.key must contain"):
+    with pytest.raises(
+        errors.SettingInvalid, match=r"ANVILMQ_CLIENT_KEY_FILE: .*tls.key must contain"
+    ):
         async with connected(
-            "anvilmqs://localhost:1", ca_file=cert_file, client_cert_file=cert_file, client_key_file=key_file
+            "anvilmqs://localhost:1",
+            ca_file=cert_file,
+            client_cert_file=cert_file,
+            client_key_file=key_file,
         ):
             pass
 
@@ -512,7 +573,9 @@ async def test_loopback_address_bypasses_the_proxy(monkeypatch):
 
 
 def test_only_loopback_and_service_hosts_are_local():
-    assert all(map(is_local, ["::1", "LOCALHOST", "anvilmq.jobs.svc", "anvilmq.jobs.svc.cluster.local."]))
+    assert all(
+        map(is_local, ["::1", "LOCALHOST", "anvilmq.jobs.svc", "anvilmq.jobs.svc.cluster.local."])
+    )
     assert not any(map(is_local, ["192.0.2.1", "jobs.svc.example.com", "notlocalhost"]))
 
 
@@ -556,11 +619,17 @@ async def test_host_name_mismatch_is_explained(tmp_path: Path) -> None:
 
 
 async def test_tls_mismatch_suggests_the_correct_scheme() -> None:
-    async with serving() as url, connected(f"anvilmqs://localhost:{url.rpartition(':')[2]}") as channel:
+    async with (
+        serving() as url,
+        connected(f"anvilmqs://localhost:{url.rpartition(':')[2]}") as channel,
+    ):
         with pytest.raises(errors.Unavailable, match=r"does not use TLS\. Use anvilmq://"):
             await get(channel)
     credentials = grpc.ssl_server_credentials([certificates.self_signed("localhost", "localhost")])
-    async with serving(credentials=credentials) as url, connected(f"localhost:{url.rpartition(':')[2]}") as channel:
+    async with (
+        serving(credentials=credentials) as url,
+        connected(f"localhost:{url.rpartition(':')[2]}") as channel,
+    ):
         with pytest.raises(errors.Unavailable, match="If it requires TLS, use anvilmqs://"):
             await get(channel)
 
@@ -569,7 +638,9 @@ async def test_tls_error_prints_one_line_without_grpc_logs() -> None:
     async with serving() as url:
         tls_url = f"anvilmqs://localhost:{url.rpartition(':')[2]}"
         program = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "anvilmq.cli", "version", "--url", tls_url), stdout=PIPE, stderr=PIPE
+            *(sys.executable, "-m", "anvilmq.cli", "version", "--url", tls_url),
+            stdout=PIPE,
+            stderr=PIPE,
         )
         _, stderr = await asyncio.wait_for(program.communicate(), 60)
     assert program.returncode == 5
@@ -580,7 +651,10 @@ async def test_tls_error_prints_one_line_without_grpc_logs() -> None:
 def test_invalid_ca_file_is_rejected_before_connecting(tmp_path: Path) -> None:
     empty = tmp_path / "empty.crt"
     empty.write_text("no certificate")
-    with pytest.raises(errors.SettingInvalid, match=r"ANVILMQ_CA_FILE: .*empty.crt does not contain a PEM certificate"):
+    with pytest.raises(
+        errors.SettingInvalid,
+        match=r"ANVILMQ_CA_FILE: .*empty.crt does not contain a PEM certificate",
+    ):
         Channel(read_settings(url="anvilmqs://localhost:1", ca_file=empty, environ={}))
 
 

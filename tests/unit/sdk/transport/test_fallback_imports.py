@@ -1,4 +1,6 @@
-"""A process that is forked during an import in another thread inherits its lock, and can then deadlock."""
+"""A process that is forked during an import in another thread inherits its lock, and can then
+deadlock.
+"""
 
 import subprocess
 import sys
@@ -33,4 +35,7 @@ with Anvil(sys.argv[1]) as app:
 def test_connecting_imports_nothing_in_the_background(monkeypatch):
     monkeypatch.setenv("ANVILMQ_TRANSPORT", "grpclib")
     address = f"127.0.0.1:{free_ports(1)[0]}"
-    assert subprocess.check_output([sys.executable, "-c", PROGRAM, address], text=True) == "unavailable\n"
+    assert (
+        subprocess.check_output([sys.executable, "-c", PROGRAM, address], text=True)
+        == "unavailable\n"
+    )

@@ -71,7 +71,9 @@ def test_adds_from_threads_share_a_frame(program: Program) -> None:
         while program.client.adds.pending < 4:
             program.on_io(lambda: None)
         program.on_io(program.transport.release)
-        assert {future.result(TIMEOUT_S).id for future in [first, *others]} == set(program.stored_ids())
+        assert {future.result(TIMEOUT_S).id for future in [first, *others]} == set(
+            program.stored_ids()
+        )
     assert [len(frame.jobs) for frame in program.batches] == [1, 3]
 
 
@@ -276,7 +278,9 @@ def test_stopped_thread_rejects_new_work() -> None:
 
 
 @pytest.mark.parametrize("reports", [True, False])
-def test_handler_thread_can_outlive_the_app(program, monkeypatch: pytest.MonkeyPatch, reports: bool) -> None:
+def test_handler_thread_can_outlive_the_app(
+    program, monkeypatch: pytest.MonkeyPatch, reports: bool
+) -> None:
     failures: list[threading.ExceptHookArgs] = []
     monkeypatch.setattr(threading, "excepthook", failures.append)
     app = program.app
@@ -359,7 +363,9 @@ async def test_mailbox_keeps_order_and_survives_a_failing_callback() -> None:
 
 def test_stopping_the_thread_does_not_truncate_user_writes() -> None:
     reading, writing = os.pipe()
-    reader = threading.Thread(target=lambda: [None for _ in iter(lambda: os.read(reading, 1 << 15), b"")])
+    reader = threading.Thread(
+        target=lambda: [None for _ in iter(lambda: os.read(reading, 1 << 15), b"")]
+    )
     reader.start()
     try:
         # The write exceeds the pipe buffer, so it blocks and can be interrupted partway.

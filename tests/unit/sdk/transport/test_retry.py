@@ -19,7 +19,9 @@ def pausing(seconds: float, clock: ManualClock, transport: FaultyTransport) -> a
     return asyncio.create_task(retry.pause(seconds, clock, transport))
 
 
-@pytest.mark.parametrize(("outage_s", "max_s"), [(0, 0.2), (0.4, 0.2), (1.2, 0.6), (10, 5), (40, 20), (86_400, 20)])
+@pytest.mark.parametrize(
+    ("outage_s", "max_s"), [(0, 0.2), (0.4, 0.2), (1.2, 0.6), (10, 5), (40, 20), (86_400, 20)]
+)
 def test_delay_is_at_most_half_the_outage_within_bounds(outage_s: float, max_s: float) -> None:
     assert retry.delay_s(outage_s, ALMOST_ONE) == pytest.approx(max_s, rel=0.001)
     assert retry.delay_s(outage_s, 0.0) == 0.0, "jitter must cover the full range"

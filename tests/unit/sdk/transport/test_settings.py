@@ -27,7 +27,9 @@ def test_url_sets_address_and_tls(url: str, address: str, tls: bool) -> None:
     assert (settings.address, settings.tls) == (address, tls)
 
 
-@pytest.mark.parametrize("url", ["http://broker", "broker:", "broker:0", "broker:65536", ":1", "a b", "anvilmq://a/b"])
+@pytest.mark.parametrize(
+    "url", ["http://broker", "broker:", "broker:0", "broker:65536", ":1", "a b", "anvilmq://a/b"]
+)
 def test_invalid_url_error_names_the_variable(url: str) -> None:
     with pytest.raises(errors.SettingInvalid, match=r"^ANVILMQ_URL: ") as caught:
         read_settings(environ={"ANVILMQ_URL": url})
@@ -36,7 +38,9 @@ def test_invalid_url_error_names_the_variable(url: str) -> None:
 
 def test_arguments_override_the_environment() -> None:
     settings = read_settings(
-        url="there:1", token="mine", environ={"ANVILMQ_URL": "here:1", "ANVILMQ_TOKEN_FILE": "/theirs"}
+        url="there:1",
+        token="mine",
+        environ={"ANVILMQ_URL": "here:1", "ANVILMQ_TOKEN_FILE": "/theirs"},
     )
     assert (settings.address, settings.token, settings.token_file) == ("there:1", "mine", None)
 
@@ -44,7 +48,9 @@ def test_arguments_override_the_environment() -> None:
 def test_token_overrides_token_file() -> None:
     settings = read_settings(environ={"ANVILMQ_TOKEN": " a\n", "ANVILMQ_TOKEN_FILE": "/b"})
     assert (settings.token, settings.token_file) == ("a", None)
-    assert read_settings(environ={"ANVILMQ_TOKEN": "", "ANVILMQ_TOKEN_FILE": "/b"}).token_file == Path("/b")
+    assert read_settings(
+        environ={"ANVILMQ_TOKEN": "", "ANVILMQ_TOKEN_FILE": "/b"}
+    ).token_file == Path("/b")
 
 
 def test_ca_file_variable_is_ignored_without_tls(tmp_path: Path) -> None:
@@ -56,7 +62,8 @@ def test_ca_file_variable_is_ignored_without_tls(tmp_path: Path) -> None:
 
 def test_ca_file_argument_requires_tls(tmp_path: Path) -> None:
     with pytest.raises(
-        errors.SettingInvalid, match=r"^ANVILMQ_CA_FILE: a CA file requires TLS\. Change the URL to anvilmqs://a:1$"
+        errors.SettingInvalid,
+        match=r"^ANVILMQ_CA_FILE: a CA file requires TLS\. Change the URL to anvilmqs://a:1$",
     ):
         read_settings(url="a:1", ca_file=tmp_path, environ={})
 
@@ -85,10 +92,20 @@ def test_grpc_defaults_do_not_override_user_settings() -> None:
     program = "import anvilmq._transport.channel, os; print(os.environ['GRPC_ENABLE_FORK_SUPPORT'], os.environ['GRPC_VERBOSITY'])"
     environ = {"GRPC_VERBOSITY": "DEBUG"}
     done = subprocess.run(
-        [sys.executable, "-c", program], env=environ, check=True, capture_output=True, text=True, timeout=60
+        [sys.executable, "-c", program],
+        env=environ,
+        check=True,
+        capture_output=True,
+        text=True,
+        timeout=60,
     )
     assert done.stdout.split() == ["0", "DEBUG"]
     done = subprocess.run(
-        [sys.executable, "-c", program], env={}, check=True, capture_output=True, text=True, timeout=60
+        [sys.executable, "-c", program],
+        env={},
+        check=True,
+        capture_output=True,
+        text=True,
+        timeout=60,
     )
     assert done.stdout.split() == ["0", "NONE"]

@@ -41,7 +41,9 @@ async def resize(job: Job, args: Resize) -> Thumb:
     return Thumb(args.url)
 
 
-@app.job(queue="images", name="count", backoff=fixed(timedelta(seconds=1)), no_retry_on=[ValueError])
+@app.job(
+    queue="images", name="count", backoff=fixed(timedelta(seconds=1)), no_retry_on=[ValueError]
+)
 def count(job: Job, args: list[int]) -> int:
     return len(args)
 
@@ -64,7 +66,9 @@ async def use(job: Job) -> None:
 
     spec = resize.spec(Resize("u"), group_id="g", order_key=5)
     assert_type(spec, Spec[Thumb])
-    done = await app.add_bulk([spec], atomic=True, on_progress=lambda so_far, total: print(so_far, total))
+    done = await app.add_bulk(
+        [spec], atomic=True, on_progress=lambda so_far, total: print(so_far, total)
+    )
     assert_type(done, BulkResult[Thumb])
     assert_type(done[0], Handle[Thumb])
     assert_type(app.add_bulk_sync(resize.spec(Resize(url)) for url in "abc"), BulkResult[Thumb])
@@ -100,7 +104,9 @@ async def grow(job: Job) -> None:
 
 async def recur() -> None:
     spec = resize.spec(Resize("u"))
-    nightly = await app.schedule("n", spec, cron="0 2 * * *", time_zone="Europe/Berlin", concurrency_policy="forbid")
+    nightly = await app.schedule(
+        "n", spec, cron="0 2 * * *", time_zone="Europe/Berlin", concurrency_policy="forbid"
+    )
     assert_type(nightly, Scheduler)
     assert_type(app.schedule_sync("n", spec, every=timedelta(minutes=5), suspended=None), Scheduler)
     assert_type(await app.schedules(prefix="n"), list[Scheduler])

@@ -39,7 +39,9 @@ class Recorder:
                 received_at=now,
             )
             self.attempts[item.labels["tag"]] = attempt
-            self.session.leases.add(item.job_id, item.lease_token, item.lease_ms, item.attempt_timeout_ms, attempt, now)
+            self.session.leases.add(
+                item.job_id, item.lease_token, item.lease_ms, item.attempt_timeout_ms, attempt, now
+            )
             self.slots.offer([attempt])
 
     def on_interrupt(self, attempt: Attempt, cause: Cause, text: str) -> None:
@@ -52,7 +54,9 @@ class Recorder:
         if pending.settlement.outcome == wire.SETTLE_OUTCOME_FAIL:
             return None
         return wire.Settlement(
-            job_id=pending.lease.job_id, lease_token=pending.lease.token, outcome=wire.SETTLE_OUTCOME_FAIL
+            job_id=pending.lease.job_id,
+            lease_token=pending.lease.token,
+            outcome=wire.SETTLE_OUTCOME_FAIL,
         ), 0
 
     def on_drain_requested(self, reason: str) -> None:
@@ -78,7 +82,9 @@ class SessionHarness(WorkHarness):
 
     async def open(self, **limits):
         if limits:
-            self.transport.inject("Work", lambda response: response.MergeFrom(wire.WorkResponse(opened=limits)))
+            self.transport.inject(
+                "Work", lambda response: response.MergeFrom(wire.WorkResponse(opened=limits))
+            )
         self.session.start()
         await run_until_idle()
 
@@ -88,7 +94,10 @@ class SessionHarness(WorkHarness):
         settlement = wire.Settlement(
             job_id=attempt.job_id, lease_token=attempt.token, outcome=outcome, result=b"1" * size
         )
-        self.session.end(attempt, AttemptResult(settlement, size, is_final=outcome == wire.SETTLE_OUTCOME_COMPLETE))
+        self.session.end(
+            attempt,
+            AttemptResult(settlement, size, is_final=outcome == wire.SETTLE_OUTCOME_COMPLETE),
+        )
         self.session.flush_outcomes()
 
     async def reconnect(self):

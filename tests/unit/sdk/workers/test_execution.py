@@ -115,7 +115,9 @@ async def test_return_value_becomes_the_result(harness: ExecutorHarness) -> None
 
 @rule("1.8")
 def test_sync_return_value_becomes_the_result(harness: ExecutorHarness) -> None:
-    message = settlement(harness.run_sync(harness.attempt(lambda job, args: args.width, Args, data=b'{"width": 3}')))
+    message = settlement(
+        harness.run_sync(harness.attempt(lambda job, args: args.width, Args, data=b'{"width": 3}'))
+    )
     assert (message.outcome, message.result) == (wire.SETTLE_OUTCOME_COMPLETE, b"3")
 
 
@@ -123,7 +125,11 @@ async def test_returning_none_completes_without_a_result(harness: ExecutorHarnes
     async def handler(job: Job, args: None) -> None: ...
 
     message = settlement(await harness.run(harness.attempt(handler)))
-    assert (message.outcome, message.result, message.result_content_type) == (wire.SETTLE_OUTCOME_COMPLETE, b"", "")
+    assert (message.outcome, message.result, message.result_content_type) == (
+        wire.SETTLE_OUTCOME_COMPLETE,
+        b"",
+        "",
+    )
 
 
 async def test_unserializable_result_fails_permanently(harness: ExecutorHarness) -> None:
@@ -142,10 +148,13 @@ async def test_oversized_result_fails_permanently(harness: ExecutorHarness) -> N
     attempt = harness.attempt(handler)
     ending = await harness.run(attempt)
     pending = PendingSettlement(
-        cast("Any", SimpleNamespace(owner=attempt, job_id=attempt.job_id)), settlement(ending), ending.size
+        cast("Any", SimpleNamespace(owner=attempt, job_id=attempt.job_id)),
+        settlement(ending),
+        ending.size,
     )
     replacement = replace_rejected(
-        pending, types.ItemError(code=3, reason="PAYLOAD_TOO_LARGE", message="result of 300000 bytes")
+        pending,
+        types.ItemError(code=3, reason="PAYLOAD_TOO_LARGE", message="result of 300000 bytes"),
     )
     assert replacement is not None
     message, _ = replacement
@@ -165,8 +174,12 @@ async def test_exception_is_a_retryable_failure(harness: ExecutorHarness) -> Non
     assert "anvilmq/_worker/execution.py" not in message.error.stack
 
 
-@pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), asyncio.CancelledError(), StopAsyncIteration()])
-async def test_base_exceptions_do_not_escape(harness: ExecutorHarness, error: BaseException) -> None:
+@pytest.mark.parametrize(
+    "error", [SystemExit(3), KeyboardInterrupt(), asyncio.CancelledError(), StopAsyncIteration()]
+)
+async def test_base_exceptions_do_not_escape(
+    harness: ExecutorHarness, error: BaseException
+) -> None:
     message = settlement(await harness.run(harness.attempt(raising(error))))
     assert (message.outcome, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, False)
 
@@ -179,8 +192,14 @@ async def test_an_exception_named_in_no_retry_on_is_final(harness: ExecutorHarne
 
 @rule("1.6")
 async def test_retry_sets_the_delay_of_the_next_attempt(harness: ExecutorHarness) -> None:
-    message = settlement(await harness.run(harness.attempt(raising(outcomes.Retry("busy", after="30s")))))
-    assert (message.outcome, message.retry_after_ms, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, 30_000, False)
+    message = settlement(
+        await harness.run(harness.attempt(raising(outcomes.Retry("busy", after="30s"))))
+    )
+    assert (message.outcome, message.retry_after_ms, message.non_retryable) == (
+        wire.SETTLE_OUTCOME_FAIL,
+        30_000,
+        False,
+    )
     assert (message.error.type, message.error.message) == ("Retry", "busy")
 
 
@@ -199,19 +218,29 @@ async def test_fail_is_not_retryable(harness: ExecutorHarness) -> None:
     )
 
 
-async def test_invalid_payload_fails_permanently_with_the_field_path(harness: ExecutorHarness) -> None:
+async def test_invalid_payload_fails_permanently_with_the_field_path(
+    harness: ExecutorHarness,
+) -> None:
     async def handler(job: Job, args: Args) -> None:
         raise AssertionError("is not called")
 
-    message = settlement(await harness.run(harness.attempt(handler, Args, data=b'{"width": "wide"}')))
+    message = settlement(
+        await harness.run(harness.attempt(handler, Args, data=b'{"width": "wide"}'))
+    )
     assert (message.outcome, message.non_retryable) == (wire.SETTLE_OUTCOME_FAIL, True)
     assert "$.width" in message.error.message
 
 
 @rule("1.7")
 async def test_release_sends_its_delay_and_reason(harness: ExecutorHarness) -> None:
-    message = settlement(await harness.run(harness.attempt(raising(outcomes.Release("not ready", delay="10s")))))
-    assert (message.outcome, message.delay_ms, message.reason) == (wire.SETTLE_OUTCOME_RELEASE, 10_000, "not ready")
+    message = settlement(
+        await harness.run(harness.attempt(raising(outcomes.Release("not ready", delay="10s"))))
+    )
+    assert (message.outcome, message.delay_ms, message.reason) == (
+        wire.SETTLE_OUTCOME_RELEASE,
+        10_000,
+        "not ready",
+    )
 
 
 @rule("1.9")
@@ -248,7 +277,9 @@ def test_sync_handler_is_interrupted_by_check(harness: ExecutorHarness) -> None:
     assert (message.outcome, message.reason) == (wire.SETTLE_OUTCOME_RELEASE, "shutdown")
 
 
-@pytest.mark.parametrize("cause", [Cause.LEASE_LOST, Cause.ATTEMPT_TIMEOUT, Cause.REMOVED, Cause.CHILD_FAILED])
+@pytest.mark.parametrize(
+    "cause", [Cause.LEASE_LOST, Cause.ATTEMPT_TIMEOUT, Cause.REMOVED, Cause.CHILD_FAILED]
+)
 @pytest.mark.parametrize("end", ["return", "raise"])
 def test_lost_lease_is_never_settled(harness: ExecutorHarness, cause: Cause, end: str) -> None:
     def handler(job: Job, args: None) -> str:
@@ -287,7 +318,9 @@ def test_only_a_lost_lease_overrides_an_earlier_cause(harness: ExecutorHarness) 
     assert attempt.cause is Cause.REMOVED
 
 
-async def test_an_attempt_interrupted_before_its_start_never_calls_the_handler(harness: ExecutorHarness) -> None:
+async def test_an_attempt_interrupted_before_its_start_never_calls_the_handler(
+    harness: ExecutorHarness,
+) -> None:
     attempt = harness.attempt(raising(AssertionError("is not called")))
     attempt.interrupt(Cause.CANCEL_REQUESTED, "")
     assert settlement(await harness.run(attempt)).outcome == wire.SETTLE_OUTCOME_RELEASE
@@ -325,7 +358,9 @@ async def test_current_job_is_set_inside_the_handler(harness: ExecutorHarness) -
 
 
 async def test_error_is_truncated_and_sanitized(harness: ExecutorHarness) -> None:
-    message = settlement(await harness.run(harness.attempt(raising(ValueError("é\0\ud800" * 10_000)))))
+    message = settlement(
+        await harness.run(harness.attempt(raising(ValueError("é\0\ud800" * 10_000))))
+    )
     assert len(message.error.message.encode()) <= 4 << 10
     assert len(message.error.stack.encode()) <= 32 << 10
     assert "\0" not in message.error.message
@@ -341,11 +376,17 @@ async def test_exception_with_broken_str_is_reported(harness: ExecutorHarness) -
 
 
 async def test_the_last_attempt_is_final_and_earlier_ones_are_not(harness: ExecutorHarness) -> None:
-    assert not (await harness.run(harness.attempt(raising(ValueError()), attempt=1, max_attempts=2))).is_final
-    assert (await harness.run(harness.attempt(raising(ValueError()), attempt=2, max_attempts=2))).is_final
+    assert not (
+        await harness.run(harness.attempt(raising(ValueError()), attempt=1, max_attempts=2))
+    ).is_final
+    assert (
+        await harness.run(harness.attempt(raising(ValueError()), attempt=2, max_attempts=2))
+    ).is_final
 
 
-def test_sync_handler_returning_a_coroutine_completes_with_its_result(harness: ExecutorHarness) -> None:
+def test_sync_handler_returning_a_coroutine_completes_with_its_result(
+    harness: ExecutorHarness,
+) -> None:
     async def inner() -> int:
         return 7
 
@@ -359,4 +400,7 @@ async def test_async_handler_returning_a_coroutine_suggests_await(harness: Execu
         return inner()
 
     message = settlement(await harness.run(harness.attempt(forgetful)))
-    assert message.error.message == "f returned a coroutine that was never awaited. Use `return await ...`."
+    assert (
+        message.error.message
+        == "f returned a coroutine that was never awaited. Use `return await ...`."
+    )

@@ -1,4 +1,6 @@
-"""Handlers that omit parameters or ignore their result, failure callbacks, and records from `logging`."""
+"""Handlers that omit parameters or ignore their result, failure callbacks, and records from
+`logging`.
+"""
 
 import asyncio
 import dataclasses
@@ -65,16 +67,21 @@ def test_payload_cannot_be_omitted_if_the_handler_takes_one():
 
 
 @pytest.mark.parametrize(
-    ("options", "state"), [({"ignore_result": True}, "completed"), ({"retain_completed": "0"}, None)]
+    ("options", "state"),
+    [({"ignore_result": True}, "completed"), ({"retain_completed": "0"}, None)],
 )
 def test_unused_result_does_not_fail_the_job(options, state):
     app = Anvil()
-    sign_up = app.job(queue="q", name="sign_up", **options)(lambda: app.ref("mail", "send").add_sync(1))
+    sign_up = app.job(queue="q", name="sign_up", **options)(
+        lambda: app.ref("mail", "send").add_sync(1)
+    )
     with testing.env_sync(app) as env:
         sign_up.add_sync()
         env.run_until_idle()
         env.advance("1m")
-        assert [(job.state, job.result) for job in sign_up.jobs_sync()] == [(state, None)] * bool(state)
+        assert [(job.state, job.result) for job in sign_up.jobs_sync()] == [(state, None)] * bool(
+            state
+        )
 
 
 def test_subclass_of_datetime_is_accepted():
@@ -86,7 +93,9 @@ def test_subclass_of_datetime_is_accepted():
 
 @pytest.mark.parametrize("async_handler", [False, True])
 @pytest.mark.parametrize("async_callback", [False, True])
-async def test_failure_callback_runs_once_after_the_last_attempt(async_handler, async_callback, caplog):
+async def test_failure_callback_runs_once_after_the_last_attempt(
+    async_handler, async_callback, caplog
+):
     app, calls = Anvil(), []
 
     def record(job, args, error):
@@ -113,8 +122,14 @@ async def test_failure_callback_runs_once_after_the_last_attempt(async_handler, 
         for payload in ("recover", "fail", "raise", 7):
             await definition.add(payload)
             await env.advance("1m")
-        errors = [job.error.type for job in await definition.jobs(states=["failed"], oldest_first=True)]
-    assert calls == [("fail", 1, Fail), ("raise", 2, ConnectionError), (None, 1, anvilmq.PayloadInvalid)]
+        errors = [
+            job.error.type for job in await definition.jobs(states=["failed"], oldest_first=True)
+        ]
+    assert calls == [
+        ("fail", 1, Fail),
+        ("raise", 2, ConnectionError),
+        (None, 1, anvilmq.PayloadInvalid),
+    ]
     assert errors == ["Fail", "ConnectionError", "anvilmq.errors.PayloadInvalid"]
     assert caplog.text.count("failure_callback_failed") == 3
 
@@ -122,7 +137,12 @@ async def test_failure_callback_runs_once_after_the_last_attempt(async_handler, 
 async def test_failure_callback_runs_after_the_last_timeout_but_not_after_a_cancellation():
     app, calls = Anvil(), []
 
-    @app.job(queue="q", max_attempts=2, attempt_timeout="5s", on_final_failure=lambda *call: calls.append(call))
+    @app.job(
+        queue="q",
+        max_attempts=2,
+        attempt_timeout="5s",
+        on_final_failure=lambda *call: calls.append(call),
+    )
     async def hang() -> None:
         await asyncio.Event().wait()
 
@@ -131,12 +151,16 @@ async def test_failure_callback_runs_after_the_last_timeout_but_not_after_a_canc
         await env.run_until_idle()
         await cancelled.cancel()
         await env.advance("1m")
-    assert [(job.id, job.attempt, type(error)) for job, _, error in calls] == [(timed_out.id, 2, TimeoutError)]
+    assert [(job.id, job.attempt, type(error)) for job, _, error in calls] == [
+        (timed_out.id, 2, TimeoutError)
+    ]
 
 
 @pytest.mark.parametrize("callback", ["name", lambda error: None])
 def test_invalid_failure_callback_is_rejected(callback):
-    with pytest.raises(TypeError, match=r"on_final_failure must be a function that accepts \(job, args, error\)"):
+    with pytest.raises(
+        TypeError, match=r"on_final_failure must be a function that accepts \(job, args, error\)"
+    ):
         Anvil().job(queue="q", on_final_failure=callback)(nothing)
 
 

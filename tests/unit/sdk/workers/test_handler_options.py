@@ -48,16 +48,29 @@ async def test_the_job_overrides_the_handler_which_overrides_the_queue():
 
 
 @pytest.mark.parametrize("from_definition", [False, True])
-async def test_other_options_cause_one_warning_unless_the_scheduler_has_them(from_definition, caplog):
-    options = {"backoff": exponential("7s", jitter=0.1), "priority": 4, "expires_after": "1h", "retain_failed": "1h"}
+async def test_other_options_cause_one_warning_unless_the_scheduler_has_them(
+    from_definition, caplog
+):
+    options = {
+        "backoff": exponential("7s", jitter=0.1),
+        "priority": 4,
+        "expires_after": "1h",
+        "retain_failed": "1h",
+    }
     app, charge, foreign = hanging_job(max_attempts=1, **options)
     async with testing.env(app) as env:
-        await app.schedule("monthly", (charge if from_definition else foreign).spec(None), cron="@manual")
+        await app.schedule(
+            "monthly", (charge if from_definition else foreign).spec(None), cron="@manual"
+        )
         await app.trigger("monthly")
         await app.trigger("monthly")
         await env.run_until_idle()
-    warnings = [message.partition(".")[0] for message in caplog.messages if "not_applied" in message]
-    assert warnings == ([] if from_definition else [f"handler_options_not_applied: q/charge: {', '.join(options)}"])
+    warnings = [
+        message.partition(".")[0] for message in caplog.messages if "not_applied" in message
+    ]
+    assert warnings == (
+        [] if from_definition else [f"handler_options_not_applied: q/charge: {', '.join(options)}"]
+    )
 
 
 async def test_a_limit_that_the_broker_would_reject_does_not_stop_the_worker(caplog):

@@ -24,13 +24,17 @@ Handler = Callable[[Job, None], Any]
 
 
 class HandlersHarness:
-    """Runs handlers without a worker. `flushes` records which attempts had finished at each flush."""
+    """Runs handlers without a worker. `flushes` records which attempts had finished at each
+    flush.
+    """
 
     def __init__(self) -> None:
         self.outcomes: dict[str, int] = {}
         self.flushes: list[list[str]] = []
         self.slots = Slots(1, ["images"], 8)
-        self.executor = AttemptExecutor(codec=None, settle=self._settle, observers=(), monotonic=lambda: 1.0)
+        self.executor = AttemptExecutor(
+            codec=None, settle=self._settle, observers=(), monotonic=lambda: 1.0
+        )
         self.handlers = Handlers(self.executor, lambda: self.flushes.append(list(self.outcomes)))
         self._app = Anvil()
 
@@ -39,12 +43,20 @@ class HandlersHarness:
         self.outcomes[attempt.token] = ending.settlement.outcome
 
     def attempts(self, handler: Handler, *tokens: str) -> list[Attempt]:
-        definition = self._app.registry.find("images", handler.__name__) or self._app.job(queue="images")(handler)
+        definition = self._app.registry.find("images", handler.__name__) or self._app.job(
+            queue="images"
+        )(handler)
         created: list[Attempt] = []
         for token in tokens:
             message = delivery(token)
             attempt = Attempt(
-                message, cast("Any", definition), self.slots, cast("Any", None), message.job_id, token, 0.0
+                message,
+                cast("Any", definition),
+                self.slots,
+                cast("Any", None),
+                message.job_id,
+                token,
+                0.0,
             )
             created += self.slots.offer([attempt])
         return created
@@ -55,7 +67,11 @@ class HandlersHarness:
 
     @property
     def completed(self) -> list[str]:
-        return [token for token, outcome in self.outcomes.items() if outcome == wire.SETTLE_OUTCOME_COMPLETE]
+        return [
+            token
+            for token, outcome in self.outcomes.items()
+            if outcome == wire.SETTLE_OUTCOME_COMPLETE
+        ]
 
 
 @pytest_asyncio.fixture
@@ -125,7 +141,9 @@ async def test_timeouts_and_task_groups_work_in_handlers(harness: HandlersHarnes
     assert harness.completed == ["a", "b"]
 
 
-async def test_cancelling_the_current_task_does_not_affect_other_handlers(harness: HandlersHarness) -> None:
+async def test_cancelling_the_current_task_does_not_affect_other_handlers(
+    harness: HandlersHarness,
+) -> None:
     async def selfish(job: Job, args: None) -> None:
         if job.id != "job-a":
             await asyncio.sleep(0)
@@ -189,7 +207,9 @@ async def test_closed_handler_cleans_up_in_its_own_context(harness: HandlersHarn
 
 
 @pytest.mark.parametrize("waits", [False, True])
-async def test_failing_observer_does_not_block_other_attempts(harness: HandlersHarness, waits: bool) -> None:
+async def test_failing_observer_does_not_block_other_attempts(
+    harness: HandlersHarness, waits: bool
+) -> None:
     class Broken:
         def ended(self, attempt: Attempt, ending: AttemptResult, run_s: float | None) -> None:
             if attempt.token == "a":

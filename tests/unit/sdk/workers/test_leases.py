@@ -6,7 +6,9 @@ from anvilmq._worker.leases import Lease, LeaseTable
 from tests.support.rules import rule
 
 
-def table_with(*tokens: str, lease_ms: int = 30_000, timeout_ms: int = 0, now: float = 0.0) -> LeaseTable[str]:
+def table_with(
+    *tokens: str, lease_ms: int = 30_000, timeout_ms: int = 0, now: float = 0.0
+) -> LeaseTable[str]:
     table: LeaseTable[str] = LeaseTable()
     for token in tokens:
         table.add(f"job-{token}", token, lease_ms, timeout_ms, f"owner-{token}", now)

@@ -157,7 +157,11 @@ async def test_worker_drains_and_fails_when_a_lifespan_ends_early(app, caplog):
         finish.set()
         with pytest.raises(RuntimeError, match="a lifespan ended") as raised:
             await worker.wait()
-        assert (await running.result(), await later.state(), events) == ("finished", "waiting", ["shutdown"])
+        assert (await running.result(), await later.state(), events) == (
+            "finished",
+            "waiting",
+            ["shutdown"],
+        )
     assert [type(error) for error in raised.value.__cause__.exceptions] == [ConnectionError]
     assert "lifespan_ended" in caplog.text
     assert "shutdown_hook_failed" not in caplog.text
@@ -186,7 +190,9 @@ async def test_connection_that_a_plain_hook_returns_is_left_alone(app):
     assert events == ["job"]
 
 
-@pytest.mark.parametrize("hook", [generator, async_generator, contextlib.contextmanager(generator), Manager(), 7])
+@pytest.mark.parametrize(
+    "hook", [generator, async_generator, contextlib.contextmanager(generator), Manager(), 7]
+)
 def test_shutdown_hook_that_would_never_run_gets_a_warning(app, hook):
     with pytest.warns(RuntimeWarning, match="on_shutdown: .* will never run") as caught:
         app.on_shutdown(hook)

@@ -27,7 +27,9 @@ class IncompleteRetry(Retry):
 
 
 async def failure_of(handler, **options):
-    """Run a handler twice in a single slot, which must survive the first run, and return the stored error."""
+    """Run a handler twice in a single slot, which must survive the first run, and return the stored
+    error.
+    """
     app = Anvil()
     definition = app.job(queue="q", max_attempts=1, **options)(handler)
     async with testing.env(app, concurrency=1) as env, asyncio.timeout(30):
@@ -39,7 +41,14 @@ async def failure_of(handler, **options):
 
 @pytest.mark.parametrize("style", ["sync", "async", "suspended"])
 @pytest.mark.parametrize(
-    "create_error", [GeneratorExit, ExitsWhenPrinted, DictBacked, IncompleteRetry, lambda: OSError("\0\udc80" * 99_999)]
+    "create_error",
+    [
+        GeneratorExit,
+        ExitsWhenPrinted,
+        DictBacked,
+        IncompleteRetry,
+        lambda: OSError("\0\udc80" * 99_999),
+    ],
 )
 async def test_any_exception_fails_the_attempt_with_a_stack(create_error, style):
     def culprit(job, args):
@@ -80,7 +89,9 @@ async def test_a_release_reason_can_be_an_exception():
 
 
 async def test_the_test_environment_runs_isolated_jobs_in_process():
-    assert (await failure_of(lambda job, args: 1 / 0, isolation="process")).type == "ZeroDivisionError"
+    assert (
+        await failure_of(lambda job, args: 1 / 0, isolation="process")
+    ).type == "ZeroDivisionError"
 
 
 @pytest.fixture
@@ -112,8 +123,14 @@ async def is_live(worker):
 
 
 @pytest.mark.parametrize("style", ["sync", "async"])
-async def test_hung_handlers_are_replaced_up_to_a_limit_and_then_fail_the_probe(harness, style, caplog):
-    started, thread_may_end, task_may_end = threading.Semaphore(0), threading.Event(), asyncio.Event()
+async def test_hung_handlers_are_replaced_up_to_a_limit_and_then_fail_the_probe(
+    harness, style, caplog
+):
+    started, thread_may_end, task_may_end = (
+        threading.Semaphore(0),
+        threading.Event(),
+        asyncio.Event(),
+    )
 
     def stuck_thread(job, args):
         started.release()
@@ -140,10 +157,15 @@ async def test_hung_handlers_are_replaced_up_to_a_limit_and_then_fail_the_probe(
         await harness.add("c")
         assert await asyncio.to_thread(started.acquire, timeout=30)
         assert await is_live(worker)
-    assert ["in stuck_" in message for message in caplog.messages if "handler_hung" in message] == [True, True]
+    assert ["in stuck_" in message for message in caplog.messages if "handler_hung" in message] == [
+        True,
+        True,
+    ]
 
 
-@pytest.mark.parametrize("limits", [{"max_jobs": 2, "concurrency": 8}, {"max_memory": "1Mi", "concurrency": 2}])
+@pytest.mark.parametrize(
+    "limits", [{"max_jobs": 2, "concurrency": 8}, {"max_memory": "1Mi", "concurrency": 2}]
+)
 async def test_recycling_finishes_running_jobs_and_leaves_the_rest_untouched(harness, limits):
     done = asyncio.Event()
 
@@ -159,16 +181,31 @@ async def test_recycling_finishes_running_jobs_and_leaves_the_rest_untouched(har
         await run_until_idle()
         await advance(harness, 2)
         await asyncio.wait_for(worker.wait(), 30)
-    assert [(job.starts, job.finished_at_ms > 0) for job in await harness.jobs()] == [(1, True), (1, True), (0, False)]
+    assert [(job.starts, job.finished_at_ms > 0) for job in await harness.jobs()] == [
+        (1, True),
+        (1, True),
+        (0, False),
+    ]
 
 
 def test_memory_sizes_use_kubernetes_notation():
-    assert [parse_memory(size) for size in ("512Mi", "1.5GiB", "2G", 1 << 20)] == [1 << 29, 3 << 29, 2 * 10**9, 1 << 20]
+    assert [parse_memory(size) for size in ("512Mi", "1.5GiB", "2G", 1 << 20)] == [
+        1 << 29,
+        3 << 29,
+        2 * 10**9,
+        1 << 20,
+    ]
 
 
 @pytest.mark.parametrize(
     ("name", "value"),
-    [("max_memory", "512"), ("max_memory", "5m"), ("max_jobs", 0), ("max_hung", -1), ("isolation", "vm")],
+    [
+        ("max_memory", "512"),
+        ("max_memory", "5m"),
+        ("max_jobs", 0),
+        ("max_hung", -1),
+        ("isolation", "vm"),
+    ],
 )
 def test_invalid_worker_options_are_rejected_by_name(name, value):
     with pytest.raises(ValueError, match=f"^{name}"):

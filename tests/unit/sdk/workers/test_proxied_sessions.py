@@ -24,7 +24,9 @@ def use_real_ping_interval(response):
 
 
 def limit_streams(transport, monkeypatch, max_bytes):
-    """Break each stream that exceeds a size, as nginx does. Return a function that removes the limit."""
+    """Break each stream that exceeds a size, as nginx does. Return a function that removes the
+    limit.
+    """
     record = transport._record
 
     def record_or_break(method, request, timeout_s=None):
@@ -123,7 +125,9 @@ async def test_steps_that_exceed_a_streams_limit_together_are_all_saved(harness,
     await harness.open()
     await harness.add(*"abcdefgh")
     for attempt in harness.listener.attempts.values():
-        step = wire.StepResult(job_id=attempt.job_id, lease_token=attempt.token, name="load", value=b"1" * 200_000)
+        step = wire.StepResult(
+            job_id=attempt.job_id, lease_token=attempt.token, name="load", value=b"1" * 200_000
+        )
         harness.session.save_step(attempt, step)
     await harness.advance(1)
     for job_id in harness.job_ids.values():
@@ -153,7 +157,9 @@ async def test_jammed_worker_is_unready_but_keeps_its_running_jobs(harness, monk
 
 
 @pytest.mark.parametrize(("reason", "is_ready"), [("", True), ("FEATURE_NOT_BUILT", False)])
-async def test_unimplemented_after_a_session_is_fatal_only_from_the_broker(harness, reason, is_ready):
+async def test_unimplemented_after_a_session_is_fatal_only_from_the_broker(
+    harness, reason, is_ready
+):
     await harness.open()
     harness.stream.inject(errors.Unimplemented("not found", reason=reason))
     await harness.advance(1)
@@ -166,4 +172,7 @@ async def test_each_cause_of_an_outage_is_logged_once(harness, caplog):
     harness.transport.inject("Work", *map(errors.Unavailable, later))
     harness.stream.inject(errors.Unavailable("refused on port 1"))
     await harness.advance(5)
-    assert causes(caplog) == ["session_broken: refused on port 1", "session_broken: the certificate has expired"]
+    assert causes(caplog) == [
+        "session_broken: refused on port 1",
+        "session_broken: the certificate has expired",
+    ]

@@ -37,7 +37,10 @@ async def test_job_without_a_handler_fails_after_its_starts_and_names_it():
         await env.advance("11s")
         info = await handle.info()
         assert (info.state, info.finish_reason) == ("failed", "max_starts")
-        assert info.finish_message == "no handler for 'enrich' was found in 3 starts; add one, or an alias"
+        assert (
+            info.finish_message
+            == "no handler for 'enrich' was found in 3 starts; add one, or an alias"
+        )
         with pytest.raises(errors.JobFailed, match="no handler for 'enrich'"):
             await handle.result()
 

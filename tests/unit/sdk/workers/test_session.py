@@ -31,7 +31,9 @@ async def test_credit_is_sent_only_after_the_session_opens(harness: SessionHarne
     assert len(harness.frames) == 1
     opening = harness.frames[0].open
     assert opening.worker.worker_id == "w1"
-    assert [(pool.id, list(pool.queues), pool.concurrency) for pool in opening.pools] == [(1, ["images"], 4)]
+    assert [(pool.id, list(pool.queues), pool.concurrency) for pool in opening.pools] == [
+        (1, ["images"], 4)
+    ]
     harness.transport.release()
     await run_until_idle()
     assert [(item.pool, item.jobs) for item in harness.frames[1].credits] == [(1, 4)]
@@ -58,7 +60,9 @@ async def test_settlements_and_credit_share_a_frame(
     [
         pytest.param(16, wire.SETTLE_OUTCOME_COMPLETE, ["a", "bc"], id="completions-are-batched"),
         pytest.param(16, wire.SETTLE_OUTCOME_FAIL, ["a", "b", "c"], id="failures-do-not-wait"),
-        pytest.param(4, wire.SETTLE_OUTCOME_COMPLETE, ["a", "b", "c"], id="a-busy-worker-does-not-wait"),
+        pytest.param(
+            4, wire.SETTLE_OUTCOME_COMPLETE, ["a", "b", "c"], id="a-busy-worker-does-not-wait"
+        ),
     ],
 )
 async def test_outcomes_while_an_acknowledgement_is_due(transport, slots, outcome, batches):
@@ -71,7 +75,11 @@ async def test_outcomes_while_an_acknowledgement_is_due(transport, slots, outcom
         await run_until_idle()
     transport.release()
     await run_until_idle()
-    sent = ["".join(harness.tags(frame.settle.settlements)) for frame in harness.frames if frame.HasField("settle")]
+    sent = [
+        "".join(harness.tags(frame.settle.settlements))
+        for frame in harness.frames
+        if frame.HasField("settle")
+    ]
     await harness.session.close()
     assert sent == batches
 
@@ -163,7 +171,9 @@ async def test_other_interrupts_prevent_settlement(
     await harness.open()
     await harness.add("a")
     harness.stream.inject(
-        wire.WorkResponse(interrupts=[{"lease_token": harness.listener.attempts["a"].token, "cause": cause}])
+        wire.WorkResponse(
+            interrupts=[{"lease_token": harness.listener.attempts["a"].token, "cause": cause}]
+        )
     )
     await run_until_idle()
     assert harness.listener.interrupts == [("a", expected)]
@@ -173,7 +183,9 @@ async def test_other_interrupts_prevent_settlement(
 
 
 @rule("8")
-async def test_unacknowledged_settlements_are_resent_after_reconnect(harness: SessionHarness) -> None:
+async def test_unacknowledged_settlements_are_resent_after_reconnect(
+    harness: SessionHarness,
+) -> None:
     await harness.open()
     await harness.add("a", "b")
     harness.transport.hold()
@@ -294,11 +306,15 @@ async def test_previously_valid_token_keeps_being_retried(harness: SessionHarnes
 
 
 @pytest.mark.parametrize("error_type", [errors.Unauthenticated, errors.PermissionDenied])
-async def test_auth_error_after_a_lost_connection_is_logged_once_per_outage(harness, caplog, error_type):
+async def test_auth_error_after_a_lost_connection_is_logged_once_per_outage(
+    harness, caplog, error_type
+):
     await harness.open()
     for _ in range(2):
         caplog.clear()
-        harness.transport.inject("Work", error_type("refused"), errors.Unavailable("down"), error_type("refused"))
+        harness.transport.inject(
+            "Work", error_type("refused"), errors.Unavailable("down"), error_type("refused")
+        )
         harness.stream.inject(errors.Unavailable("down"))
         await harness.advance(60)
         warnings = [message for message in caplog.messages if message.startswith("session_broken")]
@@ -354,7 +370,10 @@ async def test_rejected_result_is_replaced_by_a_failure(harness: SessionHarness)
     harness.end("a", size=1_100_000)
     await run_until_idle()
     assert harness.listener.rejections == ["PAYLOAD_TOO_LARGE"]
-    assert [item.outcome for item in harness.settled] == [wire.SETTLE_OUTCOME_COMPLETE, wire.SETTLE_OUTCOME_FAIL]
+    assert [item.outcome for item in harness.settled] == [
+        wire.SETTLE_OUTCOME_COMPLETE,
+        wire.SETTLE_OUTCOME_FAIL,
+    ]
     assert len(harness.session.leases) == 0
 
 
@@ -444,7 +463,9 @@ async def test_log_lines_are_batched_without_loss(harness: SessionHarness) -> No
     for step in range(250):
         harness.session.append_log(harness.listener.attempts["a"], "info", str(step))
     await run_until_idle()
-    batches = [[item.line for item in request.lines] for frame in harness.frames for request in frame.logs]
+    batches = [
+        [item.line for item in request.lines] for frame in harness.frames for request in frame.logs
+    ]
     assert [len(batch) for batch in batches] == [100, 100, 50]
     assert [line for batch in batches for line in batch] == [str(step) for step in range(250)]
 
@@ -483,7 +504,9 @@ async def test_frames_hold_at_most_1000_settlements(transport) -> None:
 
 
 @pytest.mark.parametrize(("outage_s", "interrupts"), [(15, []), (20, [("a", Cause.LEASE_LOST)])])
-async def test_job_survives_an_outage_of_half_its_lease_that_starts_before_a_renewal(harness, outage_s, interrupts):
+async def test_job_survives_an_outage_of_half_its_lease_that_starts_before_a_renewal(
+    harness, outage_s, interrupts
+):
     await harness.open()
     await harness.add("a")
     await harness.advance(9.9)  # The lease lasts 30 seconds, and is renewed after 10.

@@ -76,7 +76,9 @@ class WorkerHarness(WorkHarness):
         await run_until_idle()
 
     async def start_with_prefetch(self):
-        """Start the worker and let it measure a run time and a round trip, which enables prefetching."""
+        """Start the worker and let it measure a run time and a round trip, which enables
+        prefetching.
+        """
         await self.start()
         await self.add("warm-up 1")
         self.transport.hold()
@@ -118,7 +120,9 @@ async def test_concurrency_limits_running_jobs(harness: WorkerHarness) -> None:
     harness.go.set()
     await run_until_idle()
     assert harness.started == ["a", "b", "c"]
-    assert {tag: item.result for tag, item in harness.settlements.items()} == dict.fromkeys("abc", b'"done"')
+    assert {tag: item.result for tag, item in harness.settlements.items()} == dict.fromkeys(
+        "abc", b'"done"'
+    )
 
 
 async def test_batch_of_quick_jobs_is_settled_in_one_frame(harness: WorkerHarness) -> None:
@@ -228,7 +232,9 @@ async def test_only_the_final_failure_logs_a_traceback(
     await harness.add("a", name="failing")
     await harness.add("b", name="failing", max_attempts=1)
     lines = [
-        (record.levelno, record.exc_info is not None) for record in caplog.records if "attempt_failed" in record.msg
+        (record.levelno, record.exc_info is not None)
+        for record in caplog.records
+        if "attempt_failed" in record.msg
     ]
     assert lines == [(logging.WARNING, False), (logging.ERROR, True)]
 
@@ -265,14 +271,18 @@ async def test_await_children_suspends_the_job_without_a_failure(
 
 
 @rule("1.7")
-async def test_shutdown_finishes_running_jobs_and_releases_prefetched_jobs(harness: WorkerHarness) -> None:
+async def test_shutdown_finishes_running_jobs_and_releases_prefetched_jobs(
+    harness: WorkerHarness,
+) -> None:
     await harness.start_with_prefetch()
     await harness.add("a", "b", "c")
     assert harness.worker.ready
     stopping = asyncio.create_task(harness.worker.stop())
     await run_until_idle()
     assert not harness.worker.ready
-    assert {tag: item.outcome for tag, item in harness.settlements.items()} == {"c": wire.SETTLE_OUTCOME_RELEASE}
+    assert {tag: item.outcome for tag, item in harness.settlements.items()} == {
+        "c": wire.SETTLE_OUTCOME_RELEASE
+    }
     await harness.advance(12)
     renewed = harness.tags(item for frame in harness.frames for item in frame.renew.leases)
     assert renewed == ["a", "b"]
@@ -378,7 +388,9 @@ async def test_stop_is_idempotent_and_safe_before_start(harness: WorkerHarness) 
     await asyncio.gather(*stopping)
 
 
-async def test_probes_are_served_until_shutdown_even_if_stop_is_cancelled(harness: WorkerHarness) -> None:
+async def test_probes_are_served_until_shutdown_even_if_stop_is_cancelled(
+    harness: WorkerHarness,
+) -> None:
     harness.worker = harness.create_worker(http="127.0.0.1:0")
     await harness.start()
     await harness.add("a")
@@ -427,7 +439,9 @@ async def test_start_fails_if_no_queue_has_a_handler(
     harness: WorkerHarness,
 ) -> None:
     worker = harness.create_worker(queues=["imags"], pools={"pdf": 1})
-    with pytest.raises(ValueError, match=r"the app has no handlers for queue imags, pdf. Known queues: images$"):
+    with pytest.raises(
+        ValueError, match=r"the app has no handlers for queue imags, pdf. Known queues: images$"
+    ):
         await worker.start()
     assert worker.runtime is None
     assert harness.transport.streams == []
@@ -443,9 +457,13 @@ async def test_start_warns_if_some_queues_have_no_handler(
 
 async def test_app_without_jobs_suggests_importing_them(harness: WorkerHarness) -> None:
     harness.app.registry = Registry()
-    with pytest.raises(ValueError, match=r"the app has no jobs\. Import the modules that define them before"):
+    with pytest.raises(
+        ValueError, match=r"the app has no jobs\. Import the modules that define them before"
+    ):
         await harness.create_worker().start()
-    with pytest.raises(ValueError, match=r"the app has no jobs\. Import the modules that define them first"):
+    with pytest.raises(
+        ValueError, match=r"the app has no jobs\. Import the modules that define them first"
+    ):
         harness.create_worker(queues=[])
     assert harness.transport.streams == []
 

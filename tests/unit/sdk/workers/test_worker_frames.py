@@ -15,6 +15,7 @@ def test_last_log_lines_precede_the_settlement_of_a_job_that_ends_while_a_frame_
     buffer.append_log("job", "token", JobLogLine(line="last"))
     buffer.settle(PendingSettlement(SimpleNamespace(job_id="job", token="token"), COMPLETED, 0))
     sent = [
-        ([line.line for logs in frame.logs for line in logs.lines], frame.HasField("settle")) for frame, _ in frames
+        ([line.line for logs in frame.logs for line in logs.lines], frame.HasField("settle"))
+        for frame, _ in frames
     ]
     assert sent == [(["last"], False), ([], True)]

@@ -36,7 +36,11 @@ async def http_request(server: HttpServer, request: str) -> tuple[str, str]:
     ("request_line", "status", "body"),
     [
         ("GET /healthz", "200 OK", "ok\n"),
-        ("GET /readyz?verbose", "503 Service Unavailable", "not connected to the broker, or shutting down\n"),
+        (
+            "GET /readyz?verbose",
+            "503 Service Unavailable",
+            "not connected to the broker, or shutting down\n",
+        ),
         ("GET /metrics", "200 OK", "some 1\n"),
         ("HEAD /healthz", "200 OK", ""),
         ("GET /", "404 Not Found", "/healthz, /readyz, /metrics\n"),
@@ -94,7 +98,9 @@ def new_attempt() -> Attempt:
 
 
 def test_metrics_count_runs_by_queue_and_bucket() -> None:
-    metrics = Metrics(loop_stalls=lambda: 1, reconnects=lambda: 2, leases_lost=lambda: 3, adds_pending=lambda: 4)
+    metrics = Metrics(
+        loop_stalls=lambda: 1, reconnects=lambda: 2, leases_lost=lambda: 3, adds_pending=lambda: 4
+    )
     for run_s in (0.0005, 0.002, 0.002, 7_200.0, None):
         metrics.ended(new_attempt(), AttemptResult(None), run_s)
     text = metrics.text().decode()

@@ -16,7 +16,9 @@ from anvilmq_broker.store.db.libsql import volume
 COPY: Final = "damaged.wal"
 """The file in the data directory that keeps the most recent damaged log."""
 MIN_LOST: Final = 2
-"""A power cut can tear the commit that was being flushed, so one ignored commit is not evidence of damage."""
+"""A power cut can tear the commit that was being flushed, so one ignored commit is not evidence of
+damage.
+"""
 _LOG: Final = f"{volume.DATABASE}-wal"
 _HEADER: Final = struct.Struct(">I4xI4x8sII")
 _FRAME_HEADER: Final = struct.Struct(">4xI8sII")
@@ -24,7 +26,9 @@ _DEFAULT_PAGE_BYTES: Final = 4096
 
 
 def count_ignored_commits(data_dir: Path) -> int:
-    """Count the commits of the log's current generation from its first bad frame onward. The database must be closed."""
+    """Count the commits of the log's current generation from its first bad frame onward. The
+    database must be closed.
+    """
     if not volume.was_left_open(data_dir):
         return 0
     with (data_dir / _LOG).open("rb") as log:
@@ -58,7 +62,9 @@ def describe(lost: int) -> str:
 
 
 def keep_copy(data_dir: Path) -> str:
-    """Copy the log if the volume has space to spare, and return a clause that says what happened."""
+    """Copy the log if the volume has space to spare, and return a clause that says what
+    happened.
+    """
     copy = data_dir / COPY
     free, total = volume.space(data_dir)
     if free - volume.sizes(data_dir)["wal"] < volume.floor_bytes(total):

@@ -96,7 +96,9 @@ class FileDatabase(SqliteDatabase):
         self._checker: Checker | None = None
         self._connected = False
         self.is_being_copied = False
-        """Set this while a child process is reading the file, so that checkpoints do not wait for it."""
+        """Set this while a child process is reading the file, so that checkpoints do not wait for
+        it.
+        """
 
     def open(self) -> int:
         volume.prepare(self.data_dir)
@@ -208,7 +210,9 @@ class FileDatabase(SqliteDatabase):
         return Sizes(volume.sizes(self.data_dir), *self._free_space(self.data_dir))
 
     def page_usage(self) -> tuple[int, int]:
-        """Return the bytes of the file that are in use, and the bytes that compaction would release."""
+        """Return the bytes of the file that are in use, and the bytes that compaction would
+        release.
+        """
         return page_usage(self.connection)
 
     @property
@@ -218,7 +222,8 @@ class FileDatabase(SqliteDatabase):
         return self._lock.descriptor
 
     def install_compact_copy(self) -> int:
-        """Replace the file with `volume.COMPACT_COPY`, which must contain every commit. Return the bytes released.
+        """Replace the file with `volume.COMPACT_COPY`, which must contain every commit. Return the
+        bytes released.
 
         After Busy or StorageFull, the original file is still in use. Any other StoreError is fatal.
         """
@@ -246,7 +251,9 @@ class FileDatabase(SqliteDatabase):
             return False
 
     def _inspect_log(self) -> int:
-        """Report a damaged log before SQLite overwrites it, and return the number of commits that SQLite will ignore."""
+        """Report a damaged log before SQLite overwrites it, and return the number of commits that
+        SQLite will ignore.
+        """
         with guard.suspended():
             try:
                 ignored = damaged_log.count_ignored_commits(self.data_dir)

@@ -1,4 +1,6 @@
-"""The connection that uses the libsql package. DESIGN.md lists the driver quirks that it works around."""
+"""The connection that uses the libsql package. DESIGN.md lists the driver quirks that it works
+around.
+"""
 
 from __future__ import annotations
 

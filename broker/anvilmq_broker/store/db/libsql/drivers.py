@@ -11,7 +11,9 @@ from anvilmq_broker.store.db.sqlite.stdlib import MIN_SQLITE_VERSION, StdlibConn
 
 
 def connect(path: Path | str) -> Connection:
-    """Open a database with sqlite3 if it is linked to libSQL, or else with the libsql package if that is installed."""
+    """Open a database with sqlite3 if it is linked to libSQL, or else with the libsql package if
+    that is installed.
+    """
     if is_libsql() or find_spec("libsql") is None:
         return StdlibConnection(path)
     from anvilmq_broker.store.db.libsql.driver import LibsqlConnection
@@ -20,7 +22,9 @@ def connect(path: Path | str) -> Connection:
 
 
 def connect_read_only(path: Path) -> Connection:
-    """Open a connection that can neither write nor checkpoint, and so is safe alongside the engine's."""
+    """Open a connection that can neither write nor checkpoint, and so is safe alongside the
+    engine's.
+    """
     return connect(f"{path.absolute().as_uri()}?mode=ro")
 
 

@@ -35,7 +35,9 @@ class ForbiddenAccess(BaseException):
 
 
 def install(data_dir: Path) -> None:
-    """Block access to the `db` subdirectory for the life of the process. Audit hooks cannot be removed."""
+    """Block access to the `db` subdirectory for the life of the process. Audit hooks cannot be
+    removed.
+    """
     protected_prefix = os.path.realpath(data_dir / "db") + os.sep
 
     def watch(event: str, args: tuple[object, ...]) -> None:
@@ -57,7 +59,9 @@ def install(data_dir: Path) -> None:
 
 @contextmanager
 def suspended() -> Iterator[None]:
-    """Let the store open its own connection. Unlike libsql, sqlite3 raises an audit event when it does."""
+    """Let the store open its own connection. Unlike libsql, sqlite3 raises an audit event when it
+    does.
+    """
     token = _suspended.set(True)
     try:
         yield

@@ -1,4 +1,6 @@
-"""Checks the database for corruption in a child process, so that startup does not wait for the check."""
+"""Checks the database for corruption in a child process, so that startup does not wait for the
+check.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +55,9 @@ class Checker:
 
 
 def find_damage(database: Path) -> list[str]:
-    """Return the problems found in the file. Tables are checked one at a time to avoid pinning the WAL for long."""
+    """Return the problems found in the file. Tables are checked one at a time to avoid pinning the
+    WAL for long.
+    """
     problems: list[str] = []
     try:
         with closing(drivers.connect_read_only(database)) as connection:

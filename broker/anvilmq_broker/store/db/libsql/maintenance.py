@@ -15,14 +15,20 @@ from anvilmq_broker.store.db.libsql import volume
 from anvilmq_broker.store.db.sqlite.connection import Connection
 
 PASSIVE_AT: Final = 4 << 20
-"""WAL size that triggers a checkpoint. Checkpoints block the engine, so they are kept small (about 5 ms)."""
+"""WAL size that triggers a checkpoint. Checkpoints block the engine, so they are kept small (about
+5 ms).
+"""
 TRUNCATE_AT: Final = 64 << 20
 IDLE_TRUNCATE_AT: Final = 2 * PASSIVE_AT
-"""An idle broker keeps a WAL of normal size, because the first commit to an empty one needs a second flush."""
+"""An idle broker keeps a WAL of normal size, because the first commit to an empty one needs a
+second flush.
+"""
 SPACE_EVERY_S: Final = 1.0
 SPACE_EVERY_BYTES: Final = 16 << 20
 HEADROOM_BYTES: Final = 2 * SPACE_EVERY_BYTES
-"""History is deleted when free space comes this close to the minimum, so that adds do not reach it between checks."""
+"""History is deleted when free space comes this close to the minimum, so that adds do not reach it
+between checks.
+"""
 _BYTES_PER_COMMIT: Final = 12 * 4096
 """Estimated fixed cost of a commit, in addition to its rows."""
 
@@ -45,7 +51,9 @@ class Maintenance:
         self._free_space = free_space
         self._warn = warn
         self.has_reader = False
-        """Whether another process is reading the file. Truncating the WAL would block until it finishes."""
+        """Whether another process is reading the file. Truncating the WAL would block until it
+        finishes.
+        """
         self._since_checkpoint = 0
         self._since_space_check = SPACE_EVERY_BYTES
         self._last_space_check = monotonic()
@@ -58,7 +66,9 @@ class Maintenance:
         self._since_space_check += estimate + _BYTES_PER_COMMIT
 
     def maintain(self, connection: Connection, idle: bool) -> None:
-        """Run a checkpoint if the WAL has grown. Reusing the file makes flushes cheaper, so it is rarely truncated."""
+        """Run a checkpoint if the WAL has grown. Reusing the file makes flushes cheaper, so it is
+        rarely truncated.
+        """
         if self._since_checkpoint >= PASSIVE_AT:
             self._checkpoint(
                 connection, "TRUNCATE" if self._wal_bytes() > TRUNCATE_AT else "PASSIVE"
@@ -67,12 +77,16 @@ class Maintenance:
             self._checkpoint(connection, "TRUNCATE")
 
     def accepts_adds(self, connection: Connection) -> bool:
-        """Return whether free space is above the minimum. The result is refreshed every second and every 16 MiB."""
+        """Return whether free space is above the minimum. The result is refreshed every second and
+        every 16 MiB.
+        """
         self._check_space(connection)
         return self._has_space
 
     def bytes_to_free(self, connection: Connection, refresh: bool) -> int:
-        """Return how far free space is below the minimum plus headroom, or 0 if deleting jobs could not help."""
+        """Return how far free space is below the minimum plus headroom, or 0 if deleting jobs could
+        not help.
+        """
         self._check_space(connection, refresh)
         return self._bytes_to_free
 
@@ -96,7 +110,9 @@ class Maintenance:
                 self._ballast.create()
 
     def recover_from_full_disk(self, connection: Connection) -> None:
-        """Delete the reserve file on a full volume, so that completions and deletions can still be written."""
+        """Delete the reserve file on a full volume, so that completions and deletions can still be
+        written.
+        """
         self._mark_full()
         if self._ballast.drop():
             self._warn(

@@ -19,7 +19,9 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 def spawn(module: str, arguments: list[str], lock: int) -> subprocess.Popen[bytes]:
-    """Run a module with its stdout connected to a pipe. The module must begin by calling `child_arguments`."""
+    """Run a module with its stdout connected to a pipe. The module must begin by calling
+    `child_arguments`.
+    """
     return subprocess.Popen(
         [sys.executable, "-P", "-m", module, *arguments, str(os.getpid())],
         stdin=subprocess.DEVNULL,
@@ -37,7 +39,9 @@ def stop(child: subprocess.Popen[bytes]) -> None:
 
 
 def child_arguments() -> list[str]:
-    """Arrange for this process to exit with its parent, and return the arguments given to `spawn`."""
+    """Arrange for this process to exit with its parent, and return the arguments given to
+    `spawn`.
+    """
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     *arguments, parent = sys.argv[1:]

@@ -42,7 +42,9 @@ BALLAST_BYTES: Final = 64 << 20
 MIN_FREE_FOR_BALLAST: Final = 128 << 20
 """Free space, beyond the minimum, that is required before the reserve file is created."""
 MIN_FREE_TO_START: Final = 32 << 20
-"""With less free space than this, startup deletes the reserve file so that it can write to the database."""
+"""With less free space than this, startup deletes the reserve file so that it can write to the
+database.
+"""
 FULL_BELOW: Final = 1 << 20
 """With less free space than this, an I/O error at startup is attributed to a full volume."""
 _ESCAPED: Final = re.compile(r"\\([0-7]{3})")
@@ -62,7 +64,9 @@ class Lock:
         sleep: Callable[[float], None] = time.sleep,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Acquire the lock within `wait_s` seconds, or raise a StartupError that names its holder."""
+        """Acquire the lock within `wait_s` seconds, or raise a StartupError that names its
+        holder.
+        """
         try:
             self._file = os.open(
                 directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600
@@ -108,7 +112,9 @@ class Lock:
 
 
 class Ballast:
-    """A file that reserves disk space, because even deletions and checkpoints fail on a completely full disk."""
+    """A file that reserves disk space, because even deletions and checkpoints fail on a completely
+    full disk.
+    """
 
     def __init__(self, directory: Path, size: int) -> None:
         """Use a size of 0 to disable the reserve file."""
@@ -194,13 +200,17 @@ def remove_temporary_copies(directory: Path) -> None:
 
 
 def replaced_databases(directory: Path) -> tuple[str, ...]:
-    """Return the relative paths of the data directories that restores have replaced, oldest first."""
+    """Return the relative paths of the data directories that restores have replaced, oldest
+    first.
+    """
     databases = sorted(directory.glob(f"{REPLACED}/*/{DATABASE}"))
     return tuple(f"{REPLACED}/{path.parents[1].name}" for path in databases)
 
 
 def create_directory(directory: Path) -> list[Path]:
-    """Durably create a private directory and its parents. Return the new directories, outermost first."""
+    """Durably create a private directory and its parents. Return the new directories, outermost
+    first.
+    """
     missing = [path for path in (*reversed(directory.parents), directory) if not path.exists()]
     for path in missing:
         path.mkdir(0o700, exist_ok=True)
@@ -215,7 +225,9 @@ def flush_file(path: Path) -> None:
 
 
 def replace_durably(source: Path, target: Path) -> None:
-    """Rename a file or directory so that, even after a power loss, the target is either complete or unchanged."""
+    """Rename a file or directory so that, even after a power loss, the target is either complete or
+    unchanged.
+    """
     if source.is_dir():
         _flush(source)
     else:
@@ -297,7 +309,9 @@ def check_mount(directory: Path, allowed: str, mountinfo: str | None = None) -> 
 
 
 def floor_bytes(total: int) -> int:
-    """Return the free space required to accept new jobs: 5% of the volume, clamped between 128 MiB and 2 GiB."""
+    """Return the free space required to accept new jobs: 5% of the volume, clamped between 128 MiB
+    and 2 GiB.
+    """
     return min(max(total // _FLOOR_SHARE, _MIN_FLOOR), _MAX_FLOOR)
 
 

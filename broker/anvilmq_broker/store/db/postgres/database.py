@@ -61,7 +61,9 @@ _TIME_LIMITS: Final = "FROM pg_settings WHERE name IN ('statement_timeout', 'tra
 """Selects the limits that a role or server can set. PostgreSQL 16 has no transaction_timeout."""
 
 _MIN_ROWS_TO_START_EARLY: Final = 16
-"""The server starts a write of this size while the engine prepares the next. Smaller ones share a system call."""
+"""The server starts a write of this size while the engine prepares the next. Smaller ones share a
+system call.
+"""
 _ROWS_BETWEEN_GROWTH_CHECKS: Final = 2_000
 
 
@@ -261,7 +263,9 @@ class PostgresDatabase(Database):
         return self._vacuum.metrics()
 
     def _free_insert_name(self) -> str:
-        """Return a name for a generated statement. At the limit, discard the least recently used one."""
+        """Return a name for a generated statement. At the limit, discard the least recently used
+        one.
+        """
         if len(self._inserts) < MAX_CACHED_INSERTS:
             return f"generated_insert_{len(self._inserts)}"
         columns, name = next(iter(self._inserts.items()))

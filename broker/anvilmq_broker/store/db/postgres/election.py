@@ -33,7 +33,9 @@ _STABLE_TERM_MS: Final = 60_000
 """A leader that lasts this long ends a series of evictions."""
 _HANDOVER_TTL_MS: Final = 3_000
 _CANDIDATE_LOCK_CLASS: Final = LOCK_CLASS + 1
-"""Engines share this lock, which distinguishes them from other holders of the schema lock, such as a migration."""
+"""Engines share this lock, which distinguishes them from other holders of the schema lock, such as
+a migration.
+"""
 
 _SCHEMA: Final = "quote_ident(current_schema())::regnamespace::oid"
 _TAKE_CANDIDATE_LOCK: Final = (
@@ -47,7 +49,9 @@ _REPLICATION_STALLED: Final = f"(wait_event = 'SyncRep' AND {_IS_STUCK})"
 _WAITING_FOR_LOCK: Final = f"(wait_event_type = 'Lock' AND {_IS_STUCK})"
 _CAN_EVICT: Final = "(backend_start IS NOT NULL AND (pg_has_role(usesysid, 'USAGE') OR pg_has_role('pg_signal_backend', 'USAGE')))"
 _ROLES: Final = ("", "SET LOCAL ROLE NONE; ")
-"""Prefixes that run a statement as the current role or as the login role. A session belongs to its login role."""
+"""Prefixes that run a statement as the current role or as the login role. A session belongs to its
+login role.
+"""
 _ENGINE_HOLDING_LOCK: Final = f"""
     SELECT pid FROM pg_locks
     WHERE locktype = 'advisory' AND granted AND classid IN ({LOCK_CLASS}, {_CANDIDATE_LOCK_CLASS}) AND objid = {_SCHEMA}
@@ -100,11 +104,17 @@ class Election:
         self.leader: Leader | None = None
         """The current leader, if there is one."""
         self.replication_stalled = False
-        """Whether the lock holder's commit is stuck waiting for a synchronous standby of the database."""
+        """Whether the lock holder's commit is stuck waiting for a synchronous standby of the
+        database.
+        """
         self.blocking_lock = ""
-        """A description of the lock that the lock holder's statement is stuck waiting for, if there is one."""
+        """A description of the lock that the lock holder's statement is stuck waiting for, if there
+        is one.
+        """
         self.cannot_evict = False
-        """Whether this replica's role lacks the privileges to watch or terminate the lock holder's session."""
+        """Whether this replica's role lacks the privileges to watch or terminate the lock holder's
+        session.
+        """
 
     def join(self) -> None:
         """Connect as a standby. Raises StartupError if the server is unreachable or unsuitable."""
@@ -120,7 +130,8 @@ class Election:
         self._db.execute("SET lock_timeout = 200")
 
     def poll(self) -> bool:
-        """Try to take the lock and return whether this succeeded. Otherwise, check on the session that holds it.
+        """Try to take the lock and return whether this succeeded. Otherwise, check on the session
+        that holds it.
 
         Raises:
             StartupError: The schema is too new for this build, and there is no compatible leader to
@@ -178,7 +189,9 @@ class Election:
         return self.leader is not None and self._candidate.supersedes(self.leader.candidate)
 
     def page_token_key(self) -> bytes:
-        """Return the key that signs page tokens. It is stored so that tokens remain valid after a failover."""
+        """Return the key that signs page tokens. It is stored so that tokens remain valid after a
+        failover.
+        """
         key = quote(secrets.token_hex(32))
         self._db.execute(
             f"INSERT INTO meta (key, value) VALUES ('page_token_key', {key}) ON CONFLICT DO NOTHING"

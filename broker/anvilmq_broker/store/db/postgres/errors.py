@@ -43,7 +43,9 @@ class ReadOnly(StoreError):
 
 
 def from_notice(notice: Diagnostic) -> StoreError | None:
-    """Return an error if a message that is not a statement's result means that the session must not be used."""
+    """Return an error if a message that is not a statement's result means that the session must not
+    be used.
+    """
     if notice.source_function == "SyncRepWaitForLSN":
         # The server reports success for such a commit, although a failover could lose it.
         return StorageIO("a commit was cancelled while it was waiting for a synchronous standby")

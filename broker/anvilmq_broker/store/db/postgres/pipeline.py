@@ -17,7 +17,8 @@ _SUCCESS: Final = (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK)
 
 
 class Pipeline:
-    """Queues statements until `sync` is called. After one fails, the server skips the rest of the queue.
+    """Queues statements until `sync` is called. After one fails, the server skips the rest of the
+    queue.
 
     Attributes:
         round_trips: Number of times that the pipeline has waited for results.
@@ -37,7 +38,9 @@ class Pipeline:
         self._failure: StoreError | None = None
 
     def on_notice(self, notice: Diagnostic) -> None:
-        """Receive a warning from the server. Some warnings fail the statement that is running, and every later one."""
+        """Receive a warning from the server. Some warnings fail the statement that is running, and
+        every later one.
+        """
         self._failure = self._failure or errors.from_notice(notice)
 
     def prepare(self, name: str, sql: str) -> bool:
@@ -50,7 +53,9 @@ class Pipeline:
         return self.sync().nfields > 0
 
     def queue_prepare(self, name: str, sql: str) -> None:
-        """Queue the preparation of a statement that produces no rows, which saves the round trip of `prepare`."""
+        """Queue the preparation of a statement that produces no rows, which saves the round trip of
+        `prepare`.
+        """
         self._preparing[len(self.queued)] = name
         self.prepared.add(name)
         with errors.translated():
@@ -76,7 +81,9 @@ class Pipeline:
             self._pgconn.send_query_params(sql.encode(), None)
 
     def start(self) -> None:
-        """Send as much of the queue as the socket accepts, so that the server can work on it. This does not wait."""
+        """Send as much of the queue as the socket accepts, so that the server can work on it. This
+        does not wait.
+        """
         with errors.translated():
             self._pgconn.flush()
 
@@ -119,7 +126,9 @@ class Pipeline:
             self._wait(select.POLLIN | select.POLLOUT)
 
     def disconnect_reason(self) -> StoreError | None:
-        """Return the reason that the server gave for closing the connection, if it is still unread."""
+        """Return the reason that the server gave for closing the connection, if it is still
+        unread.
+        """
         if self._pgconn.status == ConnStatus.BAD:
             # The first call ends the interrupted command. The second passes the remaining input to
             # `on_notice`.

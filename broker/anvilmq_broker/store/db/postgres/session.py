@@ -1,4 +1,6 @@
-"""Opens a PostgreSQL session and checks that the server is suitable, without exposing the password."""
+"""Opens a PostgreSQL session and checks that the server is suitable, without exposing the
+password.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +66,9 @@ def connect(
 
 
 def _system_ca_file(options: dict[str, Any]) -> str:
-    """Resolve sslrootcert=system, because the OpenSSL that psycopg bundles does not know the system's paths."""
+    """Resolve sslrootcert=system, because the OpenSSL that psycopg bundles does not know the
+    system's paths.
+    """
     from_environment = any(
         item.keyword == b"sslrootcert" and item.val == b"system" for item in Conninfo.get_defaults()
     )
@@ -119,7 +123,9 @@ def _open(options: dict[str, Any]) -> psycopg.Connection[Row]:
 
 
 def _redact(detail: str, options: dict[str, Any]) -> str:
-    """Replace each value from the URL with its name, because a typo can put the password in any of them."""
+    """Replace each value from the URL with its name, because a typo can put the password in any of
+    them.
+    """
     names = {
         part: name
         for name, value in options.items()

@@ -46,7 +46,9 @@ def _check_texts(rows: object) -> None:
 def split_blobs(
     rows: Sequence[Row], blob_indexes: tuple[int, ...]
 ) -> tuple[list[list[Scalar]], bytes]:
-    """Replace each blob with its 1-based offset and length. Return the new rows and the concatenated blobs."""
+    """Replace each blob with its 1-based offset and length. Return the new rows and the
+    concatenated blobs.
+    """
     pieces: list[bytes] = []
     start = 1
     encoded_rows: list[list[Scalar]] = []
@@ -67,7 +69,9 @@ def split_blobs(
 
 
 def join_blobs(blobs: Sequence[bytes | None]) -> tuple[list[int | None], bytes]:
-    """Concatenate blobs. Return the result with each blob's 1-based offset, shifted by LENGTH_BITS, plus its length."""
+    """Concatenate blobs. Return the result with each blob's 1-based offset, shifted by LENGTH_BITS,
+    plus its length.
+    """
     spans: list[int | None] = []
     start = 1
     for blob in blobs:

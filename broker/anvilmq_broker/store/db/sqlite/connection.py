@@ -77,7 +77,9 @@ class Connection(ABC):
         return bool(self._inner.in_transaction)
 
     def execute(self, sql: str, args: Sequence[Scalar] = ()) -> list[Row]:
-        """Run one statement and fetch all rows, so that no open cursor pins the WAL or blocks a commit."""
+        """Run one statement and fetch all rows, so that no open cursor pins the WAL or blocks a
+        commit.
+        """
         if args:
             binding.check_arguments(args)
         try:

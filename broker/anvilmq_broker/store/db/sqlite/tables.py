@@ -17,7 +17,9 @@ _ROWS_PER_COMMIT: Final = 10_000
 
 
 class SqliteTables:
-    """Implements TableAccess. It needs the sqlite3 driver, because libsql cannot bind every 64-bit integer."""
+    """Implements TableAccess. It needs the sqlite3 driver, because libsql cannot bind every 64-bit
+    integer.
+    """
 
     def __init__(self, db: SqliteDatabase) -> None:
         assert isinstance(db.connection, StdlibConnection)

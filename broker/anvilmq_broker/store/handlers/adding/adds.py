@@ -47,7 +47,8 @@ def add_jobs(tx: Transaction, group: list[AddJobs]) -> list[Applied]:
 
 
 def add_in_sequence(tx: Transaction, command: AddJobs) -> Applied:
-    """Write a batch that violated a constraint one job at a time, so that it has the outcome of separate adds.
+    """Write a batch that violated a constraint one job at a time, so that it has the outcome of
+    separate adds.
 
     An item can then reuse the custom ID of a job that an earlier item replaced.
     """
@@ -125,7 +126,9 @@ def _add_batch(tx: Transaction, command: AddJobs, snapshot: _Snapshot) -> Applie
 
 
 class _DeduplicatingWriter(batch_writer.AddJobsWriter):
-    """Deduplicates the jobs of one command in order, and then writes them with a fixed number of statements."""
+    """Deduplicates the jobs of one command in order, and then writes them with a fixed number of
+    statements.
+    """
 
     def __init__(self, tx: Transaction, command: AddJobs, snapshot: _Snapshot) -> None:
         super().__init__(tx)
@@ -241,7 +244,9 @@ class _DeduplicatingWriter(batch_writer.AddJobsWriter):
             del self._receipts[key]
 
     def _put_receipt(self, new: NewJob, ref: JobRef, holder: Job | None) -> None:
-        """Store a dropped duplicate's idempotency key, so that a retry creates no job once deduplication has ended."""
+        """Store a dropped duplicate's idempotency key, so that a retry creates no job once
+        deduplication has ended.
+        """
         queue, now = self._tx.get_or_create_queue(new.queue), self._tx.now_ms
         # When a job finishes, it sets the expiry time of its own idempotency key only. Any other
         # key that refers to the job needs an expiry time now.

@@ -1,4 +1,6 @@
-"""Validates batches without deduplication, and then writes their rows with a few bulk statements."""
+"""Validates batches without deduplication, and then writes their rows with a few bulk
+statements.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +48,9 @@ class Siblings(msgspec.Struct):
 
 
 def add_jobs(tx: Transaction, group: list[AddJobs]) -> list[Applied]:
-    """Execute consecutive AddJobs commands. A rejected command writes nothing and uses no job numbers."""
+    """Execute consecutive AddJobs commands. A rejected command writes nothing and uses no job
+    numbers.
+    """
     writer = AddJobsWriter(tx, new_groups.find(tx, group))
     writer.prefetch(group)
     applied = [writer.add(command) for command in group]
@@ -55,7 +59,9 @@ def add_jobs(tx: Transaction, group: list[AddJobs]) -> list[Applied]:
 
 
 class AddJobsWriter(JobWriter):
-    """Executes AddJobs commands, and stores each producer's last response so that a retry adds nothing."""
+    """Executes AddJobs commands, and stores each producer's last response so that a retry adds
+    nothing.
+    """
 
     def __init__(self, tx: Transaction, groups: dict[str, NewGroups] | None = None) -> None:
         super().__init__(tx)
@@ -66,7 +72,9 @@ class AddJobsWriter(JobWriter):
         self._keyed = False
 
     def prefetch(self, group: list[AddJobs]) -> None:
-        """Load the producer responses, receipts and custom IDs that the commands need, with one statement each."""
+        """Load the producer responses, receipts and custom IDs that the commands need, with one
+        statement each.
+        """
         db = self._tx.db
         producer_ids = {command.producer_id for command in group if command.producer_id}
         uncached = [name for name in producer_ids if self._tx.cached_response(name) is None]
@@ -109,7 +117,8 @@ class AddJobsWriter(JobWriter):
     def find_existing(
         self, index: int, new: NewJob, siblings: Siblings
     ) -> Earlier | Rejection | None:
-        """Return the job that has this idempotency key or else this custom ID, or reject a misused key.
+        """Return the job that has this idempotency key or else this custom ID, or reject a misused
+        key.
 
         Call this before deduplication and the size limit, so that a retried call cannot replace a
         newer job, extend a debounce window, or fail because its own job filled the queue.

@@ -13,7 +13,9 @@ from anvilmq_broker.store.job_columns import BODIES, JOBS, Table
 from anvilmq_broker.store.rows.job_rows import pack_strings
 
 _FEW_ROWS: Final = 12
-"""Up to this many rows, it is cheaper to bind their shared values repeatedly than to give them their own statement."""
+"""Up to this many rows, it is cheaper to bind their shared values repeatedly than to give them
+their own statement.
+"""
 
 
 class Rows(msgspec.Struct):
@@ -30,7 +32,9 @@ class Rows(msgspec.Struct):
 
 
 def write_jobs(db: Database, batches: list[Rows]) -> None:
-    """Insert into `jobs`. Small batches are merged, so that jobs with unique options do not take a statement each."""
+    """Insert into `jobs`. Small batches are merged, so that jobs with unique options do not take a
+    statement each.
+    """
     if len(small := [rows for rows in batches if rows.count <= _FEW_ROWS]) > 1:
         batches = [_merge(small), *(rows for rows in batches if rows.count > _FEW_ROWS)]
     for rows in batches:

@@ -1,4 +1,6 @@
-"""Creates jobs for adds, flows and scheduled runs, and writes their rows with a few bulk statements."""
+"""Creates jobs for adds, flows and scheduled runs, and writes their rows with a few bulk
+statements.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +41,9 @@ class Holder(NamedTuple):
 
 
 class Tree(NamedTuple):
-    """The flow nodes of the jobs to create. `under` is the existing parent of the top-level nodes, if there is one."""
+    """The flow nodes of the jobs to create. `under` is the existing parent of the top-level nodes,
+    if there is one.
+    """
 
     nodes: Sequence[NewNode]
     positions: Sequence[FlowPosition]
@@ -78,7 +82,9 @@ class JobWriter:
         self._take_slot: protocol.TakeSlot = tx.take_slot
 
     def check_capacity(self, queue: str, new: int = 0) -> Rejection | None:
-        """Return a rejection if the queue cannot take another job in addition to `new` jobs not yet buffered."""
+        """Return a rejection if the queue cannot take another job in addition to `new` jobs not yet
+        buffered.
+        """
         limit = self._tx.size_limit(queue)
         return (
             limits.queue_full(queue, limit)
@@ -93,7 +99,9 @@ class JobWriter:
         return JobRef(number, self._tx.now_ms)
 
     def add_follow_ups(self) -> list[Effect]:
-        """Write the staged follow-up jobs. Size limits do not apply, because a failure cannot be rejected."""
+        """Write the staged follow-up jobs. Size limits do not apply, because a failure cannot be
+        rejected.
+        """
         staged, first = self._tx.staged, self._tx.staged.next_number
         jobs, chains = (
             [new for new, _ in staged.follow_ups],
@@ -127,7 +135,9 @@ class JobWriter:
         self._holders |= {job.number: Holder(job.state, job.flow) for job in holders}
 
     def flow_of_holder(self, held: receipt.Receipt) -> JobRef | None:
-        """Return the flow of the job that holds a key, if that job still exists and is in a flow."""
+        """Return the flow of the job that holds a key, if that job still exists and is in a
+        flow.
+        """
         holder = self._holders.get(held.number)
         return holder.flow if holder is not None else None
 
@@ -147,7 +157,9 @@ class JobWriter:
         origin: Origin | None = None,
         under: JobRef | None = None,
     ) -> int:
-        """Buffer a flow, or subtrees below the job `under`, and return the number of the first node."""
+        """Buffer a flow, or subtrees below the job `under`, and return the number of the first
+        node.
+        """
         first, jobs = self._tx.staged.next_number, [node.job for node in nodes]
         self._take_slot = self._tx.take_slot if creation.start_in_order(jobs) else protocol.no_slot
         self._create(jobs, effects, origin, Tree(nodes, positions, under))
@@ -158,7 +170,9 @@ class JobWriter:
         return first
 
     def put_flow(self, root: int) -> None:
-        """Buffer the row for a new flow that has no template. The columns that describe a template's run are NULL."""
+        """Buffer the row for a new flow that has no template. The columns that describe a
+        template's run are NULL.
+        """
         self._flows.append((root, None, None, None, None, None, None))
 
     def put_run(self, root: int, source: RunSource) -> None:

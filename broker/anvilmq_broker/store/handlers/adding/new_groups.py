@@ -1,4 +1,5 @@
-"""Lets the first job of a new group start on an idle worker, without passing through the ready queue.
+"""Lets the first job of a new group start on an idle worker, without passing through the ready
+queue.
 
 While workers keep up, most groups are empty when their next job arrives.
 """
@@ -16,7 +17,9 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 class NewGroups:
-    """The groups of one queue that do not exist yet, and those among them whose first job has started."""
+    """The groups of one queue that do not exist yet, and those among them whose first job has
+    started.
+    """
 
     def __init__(self, tx: Transaction, queue: Queue, group_ids: set[str]) -> None:
         self._tx = tx
@@ -52,7 +55,9 @@ class NewGroups:
 
 
 def find(tx: Transaction, batches: list[AddJobs]) -> dict[str, NewGroups]:
-    """Find the new groups of each queue that receives only grouped jobs, all in order of arrival."""
+    """Find the new groups of each queue that receives only grouped jobs, all in order of
+    arrival.
+    """
     if not any(batch.jobs and batch.jobs[0].group_id for batch in batches):
         return {}
     by_queue: defaultdict[str, set[str]] = defaultdict(set)
@@ -71,7 +76,9 @@ def find(tx: Transaction, batches: list[AddJobs]) -> dict[str, NewGroups]:
 
 
 def _find_in_queue(tx: Transaction, name: str, group_ids: set[str]) -> NewGroups | None:
-    """Select the new groups among `group_ids`. Return None if a limit applies or another job could go first."""
+    """Select the new groups among `group_ids`. Return None if a limit applies or another job could
+    go first.
+    """
     queue = tx.find_queue(name)
     if queue is None or tx.size_limit(name) or not tx.can_start_directly(queue):
         return None

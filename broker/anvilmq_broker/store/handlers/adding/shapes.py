@@ -40,7 +40,9 @@ _PER_JOB: Final = frozenset(
         "custom_id",
     }
 )
-"""Fields of NewJob that can differ within a shape, because the rules only copy them. `Shape` must copy them too."""
+"""Fields of NewJob that can differ within a shape, because the rules only copy them. `Shape` must
+copy them too.
+"""
 
 options_of: Final = attrgetter(
     *(field for field in NewJob.__struct_fields__ if field not in _PER_JOB)
@@ -48,14 +50,16 @@ options_of: Final = attrgetter(
 """Returns the fields of a NewJob that determine its shape."""
 
 Member = tuple[int, NewJob, FlowPosition | None, Origin | None]
-"""The number of a buffered job, its request, its position in a flow and the tick that created it."""
+"""The number of a buffered job, its request, its position in a flow and the tick that created it.
+"""
 
 _number: Final = itemgetter(0)
 _NO_BODY: Final = view.Body()
 
 
 class Shape:
-    """New jobs that differ only in their number, body, priority, key, custom ID, group, lease, origin and flow position.
+    """New jobs that differ only in their number, body, priority, key, custom ID, group, lease,
+    origin and flow position.
 
     Attributes:
         job: The first job as the rules created it. It stands for all the others.

@@ -1,1 +1,3 @@
-"""Saves and removes jobs, and maintains the rows that refer to them. Handlers of every subject use these."""
+"""Saves and removes jobs, and maintains the rows that refer to them. Handlers of every subject use
+these.
+"""

@@ -1,4 +1,6 @@
-"""Refuses the jobs that would close a cycle of groups whose handlers wait for each other's calls (rule 10.5)."""
+"""Refuses the jobs that would close a cycle of groups whose handlers wait for each other's calls
+(rule 10.5).
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,9 @@ _Group = tuple[int, str]
 
 
 def check(tx: Transaction, parent: Job, nodes: Sequence[NewNode]) -> Rejection | None:
-    """Return a rejection if one of a job's new descendants could never start while the job waits for it."""
+    """Return a rejection if one of a job's new descendants could never start while the job waits
+    for it.
+    """
     level = {
         (queue.id, node.job.group_id): index
         for index, node in reversed(list(enumerate(nodes)))

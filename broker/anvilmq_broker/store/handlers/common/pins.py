@@ -1,4 +1,6 @@
-"""Tracks pinned jobs: those that are kept past their retention for a parent, a graph, a halted group or a slot."""
+"""Tracks pinned jobs: those that are kept past their retention for a parent, a graph, a halted
+group or a slot.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,9 @@ def uncount(tx: Transaction, queue_id: int, state: int, prune_at: int | None, pi
 
 
 def count_pinned(tx: Transaction, rows: Sequence[Row], change: int) -> None:
-    """Update the counts after pinning (+1) or unpinning (-1) jobs. Each row is (queue_id, state, prune_at)."""
+    """Update the counts after pinning (+1) or unpinning (-1) jobs. Each row is (queue_id, state,
+    prune_at).
+    """
     for queue_id, state, prune_at in rows:
         tx.staged.pinned += change
         tx.count(queue_id, schema.pinned_counter(state), change)
@@ -31,7 +35,9 @@ def count_pinned(tx: Transaction, rows: Sequence[Row], change: int) -> None:
 
 
 def unpin_children(tx: Transaction, parents: list[int]) -> bool:
-    """Make the children of these jobs subject to retention again. Return whether any were pinned."""
+    """Make the children of these jobs subject to retention again. Return whether any were
+    pinned.
+    """
     if not tx.staged.pinned or not parents:
         return False
     rows = tx.db.run_each("unpin_children", parents)
@@ -52,5 +58,7 @@ def unpin_graphs(tx: Transaction, roots: list[int]) -> bool:
 
 
 def unpin(tx: Transaction, numbers: list[int]) -> None:
-    """Clear the retention exemption (`pinned`) of jobs that are being retried or no longer halt their group."""
+    """Clear the retention exemption (`pinned`) of jobs that are being retried or no longer halt
+    their group.
+    """
     count_pinned(tx, tx.db.run_each("unpin_jobs", numbers), -1)

@@ -1,4 +1,6 @@
-"""Keeps what the event log needs from deleted jobs: their custom IDs, and some of their results (rule 1.13)."""
+"""Keeps what the event log needs from deleted jobs: their custom IDs, and some of their results
+(rule 1.13).
+"""
 
 from __future__ import annotations
 
@@ -7,7 +9,9 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def remember(tx: Transaction, numbers: list[int]) -> None:
-    """Record jobs that are about to be deleted. Their last events must already be in the transaction's log."""
+    """Record jobs that are about to be deleted. Their last events must already be in the
+    transaction's log.
+    """
     if numbers:
         last_event, expires_at = (
             tx.staged.next_event + tx.log.count - 1,

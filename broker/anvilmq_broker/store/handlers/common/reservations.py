@@ -1,4 +1,6 @@
-"""Releases deduplication IDs, passes them to pending jobs, and reserves them again for retried jobs (rule 2.3)."""
+"""Releases deduplication IDs, passes them to pending jobs, and reserves them again for retried jobs
+(rule 2.3).
+"""
 
 from __future__ import annotations
 
@@ -62,7 +64,9 @@ def release_ended(tx: Transaction) -> list[Effect]:
 
 
 def conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
-    """Reject each retry whose deduplication ID is held by another job, or is needed by an earlier job in the list."""
+    """Reject each retry whose deduplication ID is held by another job, or is needed by an earlier
+    job in the list.
+    """
     needed = _needed_for_retry(tx, jobs)
     reserved = reservation_rows.load(tx.db, dict(needed), tx.now_ms)
     return {

@@ -1,4 +1,5 @@
-"""Notices when finished jobs exceed a retention count, and stores the retention that workers send (rule 1.18).
+"""Notices when finished jobs exceed a retention count, and stores the retention that workers send
+(rule 1.18).
 
 The jobs are deleted by the next batch, so that the calls that are waiting for their results can
 read them first.
@@ -21,7 +22,9 @@ Finished = tuple[int, str, int, int | None]
 
 
 def check_jobs(tx: Transaction, jobs: Iterable[Job]) -> list[Effect]:
-    """Like `check`, but a flow in a scheduler's history counts only with that scheduler's other runs."""
+    """Like `check`, but a flow in a scheduler's history counts only with that scheduler's other
+    runs.
+    """
     others, runs = list[Finished](), list[tuple[str, int, int, str]]()
     for job in jobs:
         count = job.policy.retention(job.state).count

@@ -152,7 +152,9 @@ def _react_to_failures(tx: Transaction, finished: Sequence[Job]) -> None:
 
 
 def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
-    """Save (before, after) pairs without treating them as transitions. The jobs become ineligible for bulk completion."""
+    """Save (before, after) pairs without treating them as transitions. The jobs become ineligible
+    for bulk completion.
+    """
     saved = tx.db.run_rows(
         "save_jobs", [job_rows.changed_row(before, after) for before, after in pairs], tx.now_ms
     )
@@ -252,7 +254,9 @@ def _count_if_own_retention(tx: Transaction, queue: Queue, ended: Job, change: i
 
 
 def _may_proceed(parent: Job) -> bool:
-    """Return whether a node without a job may be able to finish, clean up or release items, now that a child has ended."""
+    """Return whether a node without a job may be able to finish, clean up or release items, now
+    that a child has ended.
+    """
     if parent.graph_flags & OWNER:
         return parent.pending <= 1 + MAX_CLEANUP_STEPS
     return parent.is_jobless and (parent.level > 1 or parent.pending == 1)

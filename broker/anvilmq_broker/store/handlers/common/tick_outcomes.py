@@ -68,7 +68,9 @@ def record_changes(tx: Transaction, changes: Sequence[Change]) -> dict[int, int]
 
 
 def record_removals(tx: Transaction, jobs: Sequence[Job]) -> None:
-    """Record the unfinished runs among these jobs as cancelled. They must not have been deleted yet."""
+    """Record the unfinished runs among these jobs as cancelled. They must not have been deleted
+    yet.
+    """
     runs = [job for job in jobs if _is_run(job) and not job.terminal]
     cancelled = [Change(run, replace(run, state=State.CANCELLED), Kind.REMOVED) for run in runs]
     record_changes(tx, cancelled)

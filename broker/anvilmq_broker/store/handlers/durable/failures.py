@@ -1,4 +1,6 @@
-"""Discards saved failures, so that a retry runs those steps and calls again (rules 10.6 and 10.7)."""
+"""Discards saved failures, so that a retry runs those steps and calls again (rules 10.6 and
+10.7).
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,9 @@ _FAILURES: Final = (Kind.STEP_FAILURE, Kind.CALL)
 
 
 def discard(tx: Transaction, job: Job, names: Sequence[str]) -> None:
-    """Discard the failures that a run ended with. If the job has failed, only mark them for a manual retry."""
+    """Discard the failures that a run ended with. If the job has failed, only mark them for a
+    manual retry.
+    """
     stored = checkpoint_rows.find(
         tx.db, [(job.number, kind, name) for name in set(names) for kind in _FAILURES]
     )
@@ -48,7 +52,9 @@ def discard_path(tx: Transaction, job: Job, since_ms: int) -> None:
 
 
 def failed_calls(tx: Transaction, jobs: Sequence[Job], allowed: list[str] | None) -> list[Job]:
-    """Return the jobs to retry together with these: the called jobs that made them fail, and their failed descendants."""
+    """Return the jobs to retry together with these: the called jobs that made them fail, and their
+    failed descendants.
+    """
     retried: dict[int, Job] = {}
     callers = [job.number for job in jobs if job.durable]
     while callers:
@@ -107,7 +113,9 @@ def without_handled_calls(tx: Transaction, jobs: Sequence[Job], nodes: Sequence[
 
 
 def later_steps(job: Job, stored: Sequence[Checkpoint], retried_call: int) -> list[str]:
-    """Return the steps and calls that began after an outcome that a manual retry discards, or after the retried call failed."""
+    """Return the steps and calls that began after an outcome that a manual retry discards, or after
+    the retried call failed.
+    """
     undone = (
         old
         for old in stored
@@ -122,7 +130,9 @@ def later_steps(job: Job, stored: Sequence[Checkpoint], retried_call: int) -> li
 
 
 def reset(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
-    """Discard the outcomes that ended jobs which are being retried. Return the numbers of the jobs that they called."""
+    """Discard the outcomes that ended jobs which are being retried. Return the numbers of the jobs
+    that they called.
+    """
     durable = {job.number: job for job in jobs if job.durable}
     called = set[int]()
     for number, stored in checkpoint_rows.load(tx.db, list(durable), steps=False).items():

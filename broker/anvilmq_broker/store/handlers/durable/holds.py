@@ -25,7 +25,9 @@ _OLD_WORKERS: Final = "the job has taken a patch, and the free workers do not su
 
 
 def record(tx: Transaction, jobs: Sequence[Job], reason: str) -> dict[int, int]:
-    """Store why the jobs are held, and return the delay of each. It grows with the time that the job has been held."""
+    """Store why the jobs are held, and return the delay of each. It grows with the time that the
+    job has been held.
+    """
     failures.reset_time_limits(tx, [job for job in jobs if job.compensating])
     for job in jobs:
         if not job.on_hold:
@@ -42,7 +44,9 @@ def record(tx: Transaction, jobs: Sequence[Job], reason: str) -> dict[int, int]:
 
 
 def assign(tx: Transaction, heads: Sequence[DeliveryRow], slots: list[Slot]) -> int:
-    """Reorder the slots so that patched jobs get workers that support patches. Hold the rest, and return their number."""
+    """Reorder the slots so that patched jobs get workers that support patches. Hold the rest, and
+    return their number.
+    """
     patched = checkpoint_rows.patched_jobs(
         tx.db, [head.number for head in heads if head.flags & schema.DURABLE]
     )

@@ -28,7 +28,9 @@ class Account(msgspec.Struct):
 
 
 class Ledger:
-    """Collects new and changed checkpoints of the given jobs, and saves them with a fixed number of statements."""
+    """Collects new and changed checkpoints of the given jobs, and saves them with a fixed number of
+    statements.
+    """
 
     def __init__(self, tx: Transaction, numbers: Iterable[int]) -> None:
         self._tx = tx
@@ -82,12 +84,16 @@ class Ledger:
         return rejection
 
     def put(self, number: int, checkpoint: Checkpoint) -> None:
-        """Store a checkpoint without counting it, because it has the same size as before or is a message."""
+        """Store a checkpoint without counting it, because it has the same size as before or is a
+        message.
+        """
         self.changed[number, checkpoint.kind, checkpoint.name] = checkpoint
         self._tx.staged.bytes += len(checkpoint.value)
 
     def write(self) -> None:
-        """Save everything. Call this after saving any job that was loaded earlier, because it sets their flags."""
+        """Save everything. Call this after saving any job that was loaded earlier, because it sets
+        their flags.
+        """
         checkpoint_rows.put(
             self._tx.db, ((number, changed) for (number, _, _), changed in self.changed.items())
         )

@@ -16,7 +16,9 @@ from anvilmq_broker.store.rows.job_rows import DeliveryRow
 from anvilmq_broker.store.transaction import Transaction
 
 _ROW_BYTES: Final = 512
-"""What each checkpoint adds to a batch's payload budget beside its size, which bounds the number of rows to load."""
+"""What each checkpoint adds to a batch's payload budget beside its size, which bounds the number of
+rows to load.
+"""
 
 
 def count_sizes(tx: Transaction, rows: Sequence[DeliveryRow]) -> None:
@@ -27,7 +29,9 @@ def count_sizes(tx: Transaction, rows: Sequence[DeliveryRow]) -> None:
 
 
 def load(tx: Transaction, rows: Sequence[DeliveryRow]) -> dict[int, list[Checkpoint]]:
-    """Return the checkpoints of the jobs that have any. Due waits end here, so every later run sees the same outcome."""
+    """Return the checkpoints of the jobs that have any. Due waits end here, so every later run sees
+    the same outcome.
+    """
     numbers = [row.number for row in rows if row.flags & schema.DURABLE]
     if not numbers:
         return {}
@@ -56,7 +60,9 @@ def load(tx: Transaction, rows: Sequence[DeliveryRow]) -> dict[int, list[Checkpo
 def attach(
     delivery: Delivery, stored: list[Checkpoint] | None, *, with_patches: bool = True
 ) -> Delivery:
-    """Return the delivery with its job's checkpoints. A worker that does not know patches would take them for steps."""
+    """Return the delivery with its job's checkpoints. A worker that does not know patches would
+    take them for steps.
+    """
     if stored and not with_patches:
         stored = [checkpoint for checkpoint in stored if checkpoint.kind is not Kind.PATCH]
     if not stored:

@@ -1,4 +1,6 @@
-"""Saves the results and failures of steps, and how the handler saw its waits end (rules 10.1 and 10.7 to 10.10)."""
+"""Saves the results and failures of steps, and how the handler saw its waits end (rules 10.1 and
+10.7 to 10.10).
+"""
 
 from __future__ import annotations
 
@@ -153,7 +155,9 @@ class _Outcomes:
         )
 
     def _apply(self, stored: Checkpoint | None, item: NewStep) -> Checkpoint:
-        """Return the checkpoint that the item leaves behind, which is `stored` if it changes nothing."""
+        """Return the checkpoint that the item leaves behind, which is `stored` if it changes
+        nothing.
+        """
         now_ms = self._tx.now_ms
         match item.kind:
             case Kind.STEP | Kind.COMPENSATION | Kind.PATCH if stored is None:
@@ -185,7 +189,9 @@ class _Outcomes:
                 return checkpoints.observe(stored, item, now_ms)
 
     def _set_aside(self, number: int, sent: Checkpoint, item: NewStep) -> None:
-        """Keep a value that the handler cannot decode as a failed message, and let the waits for it continue."""
+        """Keep a value that the handler cannot decode as a failed message, and let the waits for it
+        continue.
+        """
         failed = replace(
             sent, status=Status.FAILED, details=Details(self._tx.now_ms, error=item.details.error)
         )

@@ -77,7 +77,9 @@ def composer(tx: Transaction, allowed: list[str] | None) -> Composer:
 
 
 def _accept(tx: Transaction, command: AddFlows) -> Applied:
-    """Store validated flows as deferred tasks. Once this commits, all of them will be created, even after a crash."""
+    """Store validated flows as deferred tasks. Once this commits, all of them will be created, even
+    after a crash.
+    """
     assert not tx.staged.deferred.inserts, "the previous bulk add has not finished"
     tasks = tx.staged.deferred.with_results([])
     highest_order: dict[tuple[str, str], int] = {}
@@ -180,7 +182,8 @@ def create(
     parameters_json: str = "",
     run: Run | None = None,
 ) -> int:
-    """Buffer a validated flow in `writer`, append to `effects`, and return the job number of the flow's root.
+    """Buffer a validated flow in `writer`, append to `effects`, and return the job number of the
+    flow's root.
 
     `nodes` starts with the root. A run of a template needs `template`, `parameters_json` and `run`
     together.

@@ -19,7 +19,9 @@ from anvilmq_broker.store.protocol import NOT_RENDERED, Applied
 from anvilmq_broker.store.transaction import Transaction
 
 MAX_INLINE_BYTES: Final = 16 << 10
-"""Size of a template and its parameters up to which rendering is cheaper than waiting for another transaction."""
+"""Size of a template and its parameters up to which rendering is cheaper than waiting for another
+transaction.
+"""
 
 
 def check(tx: Transaction, spec: TemplateSpec) -> Rejection | None:
@@ -36,7 +38,9 @@ def render(
     run: template.Run,
     headers: dict[str, str] | None = None,
 ) -> list[NewNode] | Rejection:
-    """Return the nodes of a run, a rejection, or NOT_RENDERED. `parameters` is JSON or a scheduler's target."""
+    """Return the nodes of a run, a rejection, or NOT_RENDERED. `parameters` is JSON or a
+    scheduler's target.
+    """
     compute = partial(_render, stored, parameters, headers, tx.limits)
     if tx.offload is None or _is_small(stored.spec, parameters):
         return compute(run)

@@ -136,7 +136,8 @@ def release(tx: Transaction, command: ReleaseDefinition) -> Applied:
 
 
 def run(tx: Transaction, command: RunTemplate) -> Applied:
-    """Render a template and add the resulting flow. A repeated run key returns the earlier run instead.
+    """Render a template and add the resulting flow. A repeated run key returns the earlier run
+    instead.
 
     A dry run makes the same checks but ignores the run key, and returns the rendered nodes without
     adding them.

@@ -17,14 +17,17 @@ from anvilmq_common import bypasses
 
 
 class BypassWarnings:
-    """Checks the steps that were skipped in one pass over graph nodes. It reads each graph's steps at most once."""
+    """Checks the steps that were skipped in one pass over graph nodes. It reads each graph's steps
+    at most once.
+    """
 
     def __init__(self, tx: Transaction) -> None:
         self._tx = tx
         self._graphs: dict[int, list[bypasses.Links]] = {}
 
     def check(self, skipped: Job, node: NewNode, dependencies: Sequence[Outcome]) -> None:
-        """Warn in the run's log if a step was skipped because an optional step failed, and a later step still runs.
+        """Warn in the run's log if a step was skipped because an optional step failed, and a later
+        step still runs.
 
         `node` is the definition of the skipped step.
         """
@@ -63,7 +66,9 @@ class BypassWarnings:
 
 
 def _links(node: NewNode) -> bypasses.Links:
-    """Describe which steps a step waits for, needs the results of, and tests in its `when` condition."""
+    """Describe which steps a step waits for, needs the results of, and tests in its `when`
+    condition.
+    """
     step = graph.step_of(node)
     tested: set[str] = set()
     if step.when is not None:

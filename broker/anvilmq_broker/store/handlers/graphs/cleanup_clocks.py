@@ -1,4 +1,5 @@
-"""Pauses the time limit (the clock) of a graph's clean-up while it only waits for concurrency slots (rule 9.11).
+"""Pauses the time limit (the clock) of a graph's clean-up while it only waits for concurrency slots
+(rule 9.11).
 
 A clean-up step can run a template that limits its concurrent runs, so the nested run may have to
 wait for a slot. `note_waiter` then marks the flow. Each time that nodes of a marked flow advance,

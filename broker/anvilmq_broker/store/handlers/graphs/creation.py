@@ -37,7 +37,8 @@ def add(
     *,
     as_steps: bool = False,
 ) -> int:
-    """Buffer compiled nodes and return the number of the first. Those of graphs are held until `progress` examines them.
+    """Buffer compiled nodes and return the number of the first. Those of graphs are held until
+    `progress` examines them.
 
     Args:
         under: The parent of the top-level nodes, unless the first node is the root of a new flow.

@@ -41,7 +41,9 @@ class Blocked(Exception):
 
 
 class Expander:
-    """Expands the nodes of one wave. Its methods raise SubstitutionError, without adding anything, to fail the node."""
+    """Expands the nodes of one wave. Its methods raise SubstitutionError, without adding anything,
+    to fail the node.
+    """
 
     def __init__(self, tx: Transaction, effects: list[Effect]) -> None:
         self._tx, self._effects = tx, effects
@@ -51,7 +53,9 @@ class Expander:
         self._sizes: dict[int, int] = {}
 
     def add_items(self, loop: Job, node: NewNode, values: Mapping[int, msgspec.Raw]) -> int:
-        """Create a held node for each value, by its position, and return the cost. A job's payload is the item for now."""
+        """Create a held node for each value, by its position, and return the cost. A job's payload
+        is the item for now.
+        """
         tx, count, call = self._tx, len(values), graph.step_of(node).template
         assert loop.flow is not None
         writer = JobWriter(tx)
@@ -78,7 +82,9 @@ class Expander:
         return count // _NEW_ITEMS_PER_UNIT + sum(map(len, values.values())) // BYTES_PER_UNIT
 
     def add_template(self, job: Job, node: NewNode, parameters: bytes) -> tuple[Step, int, int]:
-        """Create the nodes of a template. Return the owner's new options, its number of children, and the cost."""
+        """Create the nodes of a template. Return the owner's new options, its number of children,
+        and the cost.
+        """
         tx, step, writer = self._tx, graph.step_of(node), JobWriter(self._tx)
         assert step.template is not None
         name, revisions = step.template.name, template_uses.inherited(tx.db, job.number)

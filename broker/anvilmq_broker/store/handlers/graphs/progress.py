@@ -21,7 +21,9 @@ from anvilmq_broker.store.transaction import Transaction
 BUDGET: Final = 400
 """Units of work per transaction, and again per deferred task. See `graph_rows` for the unit."""
 _WAVE_UNITS: Final = 8
-"""The cost of a wave's statements. It limits how far one transaction follows a chain of skipped steps."""
+"""The cost of a wave's statements. It limits how far one transaction follows a chain of skipped
+steps.
+"""
 _MAX_CANDIDATES: Final = 1_000
 
 
@@ -48,7 +50,9 @@ def advance(tx: Transaction) -> list[Effect]:
 
 
 def resume(tx: Transaction, step: AdvanceGraphs) -> Applied:
-    """Continue with the nodes of a deferred task, and of the steps after it while there is room for them."""
+    """Continue with the nodes of a deferred task, and of the steps after it while there is room for
+    them.
+    """
     staged = tx.staged
     staged.graph_nodes.update(step.nodes)
     for step_id, following in staged.deferred.by_id.items():

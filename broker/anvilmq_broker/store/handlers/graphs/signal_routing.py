@@ -20,7 +20,9 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def send_signal(tx: Transaction, command: SendSignal) -> Applied:
-    """Send a signal to a job or, if the command names a graph, to the step with the signal's name."""
+    """Send a signal to a job or, if the command names a graph, to the step with the signal's
+    name.
+    """
     job = tx.load(command.ref)
     if job is None:
         return Applied(rejections.job_not_found(command.ref), [])
@@ -61,7 +63,9 @@ def approve(tx: Transaction, step: Job, command: SendSignal) -> Applied:
 
 
 def _send_to_handlers(tx: Transaction, target: Job, command: SendSignal) -> Applied | None:
-    """Send a signal to every durable handler in the graph that waits for it, or a message to the first one."""
+    """Send a signal to every durable handler in the graph that waits for it, or a message to the
+    first one.
+    """
     nodes = [node for node in subtrees.descendants(tx, target) if not node.is_jobless]
     if not (receivers := signals.find_receivers(tx, nodes, command)):
         return None

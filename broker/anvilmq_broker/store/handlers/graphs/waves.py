@@ -1,4 +1,6 @@
-"""Starts, skips or finishes a set of graph nodes whose dependencies have finished, sharing most of their reads."""
+"""Starts, skips or finishes a set of graph nodes whose dependencies have finished, sharing most of
+their reads.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +32,9 @@ from anvilmq_common.jobs import MAX_RESULT_BYTES
 from anvilmq_common.references import SubstitutionError
 
 _MIN_UNITS: Final = 100
-"""The least budget that a wave gets for results and items, even if loading its nodes used up the budget."""
+"""The least budget that a wave gets for results and items, even if loading its nodes used up the
+budget.
+"""
 _SLOT_UNITS: Final = 4
 """The cost of the statements that one limited graph needs to find out whether it may start."""
 _OWNERS: Final = (StepKind.ROOT, StepKind.TEMPLATE)
@@ -77,7 +81,8 @@ def _is_running_items(loop: Job) -> bool:
 
 
 class Wave:
-    """One pass over a set of graph nodes. It plans a task for each node, loads what the tasks need, and runs them.
+    """One pass over a set of graph nodes. It plans a task for each node, loads what the tasks need,
+    and runs them.
 
     A wave has a budget, in units of work. Nodes that do not fit are added to
     `tx.staged.graph_nodes`, the set of nodes that a later wave will examine. An *owner* is a
@@ -85,7 +90,9 @@ class Wave:
     """
 
     def __init__(self, tx: Transaction, numbers: list[int], units: int) -> None:
-        """Load the nodes with these job numbers, and the outcomes of their dependencies, steps and items."""
+        """Load the nodes with these job numbers, and the outcomes of their dependencies, steps and
+        items.
+        """
         self._tx = tx
         self._units = max(units, _MIN_UNITS)
         self._spent = 0
@@ -178,7 +185,9 @@ class Wave:
         return self._tx.db.run_each("step_outcomes", owners)
 
     def _load_progress(self, loop: int, step: Step) -> tuple[int, dict[int, str]]:
-        """Return a loop's number of failures if that exceeds its limit, or else 0, and the items to skip or release."""
+        """Return a loop's number of failures if that exceeds its limit, or else 0, and the items to
+        skip or release.
+        """
         db = self._tx.db
         failures = 0 if step.max_failures is None else db.scalar("count_failed_items", loop)
         if failures > (step.max_failures or 0):
@@ -287,7 +296,9 @@ class Wave:
         return self._plan_items(job, node, inputs)
 
     def _end_unstarted(self, change: Change, node: NewNode) -> None:
-        """Skip or fail a step before it starts, and warn in the run's log if that could go unnoticed."""
+        """Skip or fail a step before it starts, and warn in the run's log if that could go
+        unnoticed.
+        """
         self._changes.append(change)
         job = change.job
         step = graph.step_of(node)
@@ -344,7 +355,9 @@ class Wave:
         return Task(job, lambda sources: self._complete(job, *build(sources)), inputs)
 
     def _plan_result(self, job: Job, step: Step, children: list[Outcome]) -> Task:
-        """Complete a graph with the result that it declares. Its work is done, so a problem fails only the readers."""
+        """Complete a graph with the result that it declares. Its work is done, so a problem fails
+        only the readers.
+        """
         used = references.found_in(step.result)
         names, problem = (
             {reference.source for reference in used},
@@ -375,7 +388,9 @@ class Wave:
         )
 
     def _plan_stop(self, job: Job) -> Task | None:
-        """Finish a node that is stopping or whose clean-up failed, once its children have finished."""
+        """Finish a node that is stopping or whose clean-up failed, once its children have
+        finished.
+        """
         children = self._children[job.number]
         now = self._tx.now_ms
         has_unfinished_children = job.pending > 1  # `pending` is their number plus one.

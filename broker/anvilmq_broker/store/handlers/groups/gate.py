@@ -1,4 +1,5 @@
-"""Keeps each unblocked group's next job (its head) in the ready queue, and other grouped jobs out (rule 3.6).
+"""Keeps each unblocked group's next job (its head) in the ready queue, and other grouped jobs out
+(rule 3.6).
 
 Command handlers only record which groups they changed. `refresh` then recomputes the state of those
 groups from their jobs, with a fixed number of statements per queue. Because the state is
@@ -34,7 +35,9 @@ _HELD_UNTIL_MS: Final = 1 << 47
 
 
 def refresh(tx: Transaction) -> None:
-    """Recompute the state and next job of each changed group. Buffered rows must be written first."""
+    """Recompute the state and next job of each changed group. Buffered rows must be written
+    first.
+    """
     touched, tx.staged.touched_groups = tx.staged.touched_groups, {}
     for queue_id, changes in touched.items():
         queue = tx.get_or_create_queue(tx.queue_name(queue_id))
@@ -45,13 +48,17 @@ def refresh(tx: Transaction) -> None:
 
 
 def take_effects(tx: Transaction) -> list[protocol.Effect]:
-    """Return the effects that notify the dispatcher of the grouped jobs that were queued since the last call."""
+    """Return the effects that notify the dispatcher of the grouped jobs that were queued since the
+    last call.
+    """
     queued, tx.staged.queued_heads = tx.staged.queued_heads, {}
     return [protocol.Queued(queue, at_ms) for queue, at_ms in queued.items()]
 
 
 def record_starts(tx: Transaction, queue: Queue, group_ids: Sequence[str]) -> bool:
-    """Recompute the group of each job that just started. Return whether any group queued its next job."""
+    """Recompute the group of each job that just started. Return whether any group queued its next
+    job.
+    """
     # Taking sequence numbers from the job counter lets groups and ungrouped jobs alternate within
     # one millisecond.
     sequences = dict(zip(group_ids, tx.skip_numbers(len(group_ids)), strict=True))
@@ -81,7 +88,9 @@ def refund_starts(tx: Transaction, queue: Queue, jobs: Sequence[Job]) -> None:
 
 
 def record_failures(tx: Transaction, failed: Sequence[Job]) -> None:
-    """Halt the groups of permanently failed jobs, in the queues that are configured to do so (rule 3.2)."""
+    """Halt the groups of permanently failed jobs, in the queues that are configured to do so (rule
+    3.2).
+    """
     first: dict[tuple[int, str], Job] = {}
     for job in failed:
         first.setdefault((tx.get_or_create_queue(job.queue).id, job.group_id), job)
@@ -115,7 +124,9 @@ def apply_settings(
 
 
 def postpone_early_heads(tx: Transaction, queue: Queue, heads: Sequence[DeliveryRow]) -> int:
-    """Requeue the jobs that were queued under a shorter ordering delay and are not due yet. Return their number."""
+    """Requeue the jobs that were queued under a shorter ordering delay and are not due yet. Return
+    their number.
+    """
     if not (delay_ms := tx.controls(queue).settings.ordering_delay_ms):
         return 0
     early = [
@@ -128,7 +139,9 @@ def postpone_early_heads(tx: Transaction, queue: Queue, heads: Sequence[Delivery
 
 
 def delete_empty(tx: Transaction, queue: Queue, limit: int) -> bool:
-    """Delete up to `limit` groups that have no jobs, including their settings. Return whether more may remain."""
+    """Delete up to `limit` groups that have no jobs, including their settings. Return whether more
+    may remain.
+    """
     refresh(tx)
     deleted = tx.db.run("delete_groups_of_queue", queue.id, limit)
     for (state,), count in Counter(deleted).items():
@@ -157,7 +170,9 @@ def recompute_page(tx: Transaction, task: RecomputeGroups) -> None:
 
 
 def recompute_all(tx: Transaction, queue: Queue) -> None:
-    """Start recomputing every group of a queue. This replaces any pass over them that is still in progress."""
+    """Start recomputing every group of a queue. This replaces any pass over them that is still in
+    progress.
+    """
     for task_id, task in tx.staged.deferred.by_id.items():
         if isinstance(task, RecomputeGroups) and task.queue == queue.name:
             tx.staged.deferred, _ = tx.staged.deferred.take(tx.db, task_id)
@@ -165,12 +180,15 @@ def recompute_all(tx: Transaction, queue: Queue) -> None:
 
 
 def is_serial(settings: QueueSettings) -> bool:
-    """Return whether the queue's groups run one job at a time without a rate limit, unless they override that."""
+    """Return whether the queue's groups run one job at a time without a rate limit, unless they
+    override that.
+    """
     return settings.group_concurrency == 1 and not settings.group_rate_limit.max
 
 
 def _serve_serial(tx: Transaction, queue: Queue, sequences: Mapping[str, int]) -> Iterable[str]:
-    """Record the starts in groups that run one job at a time without a rate limit, and return those groups.
+    """Record the starts in groups that run one job at a time without a rate limit, and return those
+    groups.
 
     Such a group cannot queue another job now, so it does not have to be loaded.
     """
@@ -187,7 +205,9 @@ def _serve_serial(tx: Transaction, queue: Queue, sequences: Mapping[str, int]) -
 
 
 def _delete_finished(tx: Transaction, queue: Queue, changes: Mapping[str, int]) -> list[str]:
-    """Delete and return the groups that have lost their only job and have nothing to remember, without loading them."""
+    """Delete and return the groups that have lost their only job and have nothing to remember,
+    without loading them.
+    """
     shrunk = [group_id for group_id, change in changes.items() if change == -1]
     if not shrunk or tx.controls(queue).settings.group_rate_limit.max:
         return []

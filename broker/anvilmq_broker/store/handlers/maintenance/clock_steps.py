@@ -52,7 +52,9 @@ def _follow_one(tx: Transaction, back_ms: int) -> list[Effect]:
 
 
 def _rewind_waits(tx: Transaction, back_ms: int) -> None:
-    """Shift the waits, except for the dates of sleeps. A handler that wakes before its date suspends again."""
+    """Shift the waits, except for the dates of sleeps. A handler that wakes before its date
+    suspends again.
+    """
     shifted = tx.db.run("rewind_waits", back_ms, tx.now_ms)
     if keys := [(number, Kind.SLEEP, name) for number, kind, name in shifted if kind == Kind.SLEEP]:
         dated = (

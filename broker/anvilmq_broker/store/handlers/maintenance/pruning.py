@@ -8,7 +8,8 @@ Three kinds of expired job are still needed. A pass *pins* them, so that later p
 - In a nested run that holds a concurrency slot, each job that has children is kept. The broker
   follows these parent-child links to find out whether the run still has unfinished jobs.
 
-`kept_jobs` also pins the jobs of graphs and of schedulers' latest runs, but only against the default retention.
+`kept_jobs` also pins the jobs of graphs and of schedulers' latest runs, but only against the
+default retention.
 """
 
 from __future__ import annotations
@@ -143,7 +144,9 @@ def _forget_idle_producers(tx: Transaction, limit: int) -> int:
 
 
 def _detach_expendable(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
-    """Stop parents from waiting for their expendable failed children, and mark those rows as no longer needed."""
+    """Stop parents from waiting for their expendable failed children, and mark those rows as no
+    longer needed.
+    """
     result = tx.contain(lambda: _detach(tx, rows)) if tx.is_isolating else _detach(tx, rows)
     return (rows, [Contained("Prune", result)]) if isinstance(result, Exception) else result
 
@@ -208,7 +211,9 @@ def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
 
 
 def _expendable_jobs(tx: Transaction) -> list[Row]:
-    """Return the oldest completed jobs with the default retention, across queues, until they free enough space."""
+    """Return the oldest completed jobs with the default retention, across queues, until they free
+    enough space.
+    """
     wanted = min(tx.db.bytes_to_free(refresh=True), MAX_FREED_BYTES)
     keys = retention_timers.expendable_keys(tx.cache, tx) if wanted else []
     firsts = tx.db.run_each("first_finished", keys) if keys else []
@@ -232,7 +237,9 @@ def _expendable_jobs(tx: Transaction) -> list[Row]:
 
 
 def _expendable_kept_jobs(tx: Transaction) -> list[Row]:
-    """Unpin and return completed jobs that are kept for their graphs, until they free enough space."""
+    """Unpin and return completed jobs that are kept for their graphs, until they free enough
+    space.
+    """
     wanted = min(tx.db.bytes_to_free(refresh=True), MAX_FREED_BYTES)
     selected: list[Row] = []
     for key in retention_timers.expendable_pinned_keys(tx.cache, tx):
@@ -280,7 +287,9 @@ def _past_retention(tx: Transaction, limit: int) -> _Expired:
 
 
 def _of_state(tx: Transaction, key: int, limit: int) -> tuple[list[Row], dict[int, Expiry]]:
-    """Return the expired jobs under a (queue, state) key, and the jobs of flows that only a default removes."""
+    """Return the expired jobs under a (queue, state) key, and the jobs of flows that only a default
+    removes.
+    """
     kept_jobs.release_expired(tx, key, limit)
     queue_id, state, rules = queue_of(key), counter_of(key), tx.rules(key)
     cutoff_ms = tx.now_ms - rules.age_ms(state)

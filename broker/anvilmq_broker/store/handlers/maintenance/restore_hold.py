@@ -8,7 +8,9 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def resume(tx: Transaction, _command: ResumeBroker) -> Applied:
-    """Let jobs start and timers fire once this transaction has committed. Time limits that began during the hold restart."""
+    """Let jobs start and timers fire once this transaction has committed. Time limits that began
+    during the hold restart.
+    """
     if not tx.staged.restore_held_at_ms:
         return Applied(ResumedBroker(False), [])
     tx.db.run("clear_restore_hold")

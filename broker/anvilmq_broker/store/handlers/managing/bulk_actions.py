@@ -247,7 +247,9 @@ def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
 def _needed_by_workflows(
     tx: Transaction, trees: Subtrees, blocked: Mapping[int, Rejection]
 ) -> dict[int, Rejection]:
-    """Return a rejection for each finished call or step whose parent stays and has not completed (rule 1.12)."""
+    """Return a rejection for each finished call or step whose parent stays and has not completed
+    (rule 1.12).
+    """
     nodes = {
         job.number: job
         for job in trees.tops

@@ -41,7 +41,9 @@ _INHERITED_FAILURES: Final = (FinishReason.CHILD_FAILED, FinishReason.CLEANUP_FA
 
 
 def retry_unhandled(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    """Retry the selected jobs, except those whose failures were handled, compensated or superseded."""
+    """Retry the selected jobs, except those whose failures were handled, compensated or
+    superseded.
+    """
     current = retried_ticks.without_superseded(tx, selection.matches)
     unhandled = bulk_selection.without_handled(tx, current)
     chosen = bulk_selection.without_compensated(tx, command, unhandled)
@@ -84,9 +86,11 @@ def retry_unhandled(tx: Transaction, command: BulkBatch, selection: Selection) -
 def _without_planned(
     tx: Transaction, command: BulkBatch, selection: Selection, jobs: list[job_scans.Candidate]
 ) -> list[job_scans.Candidate]:
-    """Leave out the jobs of trees that an earlier batch of a dry run has planned with their ancestors.
+    """Leave out the jobs of trees that an earlier batch of a dry run has planned with their
+    ancestors.
 
-    In a real retry, they would no longer match. `_retry_graph` does the same for the nodes of graphs.
+    In a real retry, they would no longer match. `_retry_graph` does the same for the nodes of
+    graphs.
     """
     if not selection.start.after:
         return jobs
@@ -270,7 +274,8 @@ def _without_inherited_errors(
     graph: StoredGraph,
     targets: list[Job],
 ) -> list[Job]:
-    """Replace each root, loop or template step that inherited the selected error with the jobs that had it.
+    """Replace each root, loop or template step that inherited the selected error with the jobs that
+    had it.
 
     Retrying such a node would also retry the jobs that failed with other errors. The filter's other
     conditions describe the node, and so need not hold for those jobs, which may be in other queues.
@@ -291,7 +296,9 @@ def _without_inherited_errors(
 
 
 def _find_origins(job_filter: JobFilter, jobs: Iterable[Job]) -> set[int]:
-    """Return the steps and items among the jobs that failed with the filter's error by themselves."""
+    """Return the steps and items among the jobs that failed with the filter's error by
+    themselves.
+    """
     origins = set()
     for job in jobs:
         has_inherited = job.is_jobless and job.finish_reason in _INHERITED_FAILURES

@@ -38,7 +38,9 @@ _JobT = TypeVar("_JobT", Job, Candidate)
 
 
 class Selection(NamedTuple):
-    """Matching jobs, oldest first, and the positions before and after them. `next` is None at the end of the scan."""
+    """Matching jobs, oldest first, and the positions before and after them. `next` is None at the
+    end of the scan.
+    """
 
     matches: list[Candidate]
     start: BulkCursor
@@ -56,7 +58,9 @@ class Selection(NamedTuple):
         )
 
     def load_subtrees(self, tx: Transaction) -> tuple[subtrees.Subtrees, BulkCursor | None]:
-        """Load as many jobs with their descendants as fit in a batch, and return the position after them."""
+        """Load as many jobs with their descendants as fit in a batch, and return the position after
+        them.
+        """
         trees = subtrees.load(tx, self.load(tx))
         if len(trees.tops) == len(self.matches):
             return trees, self.next
@@ -120,7 +124,9 @@ def matches(command: BulkBatch, job: Candidate, cursor: BulkCursor, now_ms: int)
 
 
 def without_handled(tx: Transaction, jobs: Sequence[_JobT]) -> list[_JobT]:
-    """Leave out the failures that their workflows have handled. Only a retry that names one runs it again (rule 9.9)."""
+    """Leave out the failures that their workflows have handled. Only a retry that names one runs it
+    again (rule 9.9).
+    """
     failed = [job.number for job in jobs if job.flow and job.state > State.COMPLETED]
     paths = tx.db.run_each("failure_paths", failed) if failed else []
     callers: dict[int, int] = {node: caller for _, node, caller, _ in paths if caller}
@@ -137,7 +143,9 @@ def without_handled(tx: Transaction, jobs: Sequence[_JobT]) -> list[_JobT]:
 
 
 def without_compensated(tx: Transaction, command: BulkBatch, jobs: Sequence[_JobT]) -> list[_JobT]:
-    """If the command asks for it, leave out the jobs whose retry would resume work that may be undone (rule 10.6)."""
+    """If the command asks for it, leave out the jobs whose retry would resume work that may be
+    undone (rule 10.6).
+    """
     skipped = _find_later_steps(tx, jobs, ()) if command.skip_compensated else {}
     return [job for job in jobs if job.number not in skipped]
 
@@ -211,7 +219,9 @@ def batch_result(
     rejected: Mapping[int, Rejection],
     cursor: BulkCursor | None,
 ) -> BulkResult:
-    """Return the result of a batch that changed some of the subtrees, and skipped the rejected ones."""
+    """Return the result of a batch that changed some of the subtrees, and skipped the rejected
+    ones.
+    """
     # A rejected descendant is counted later, when the cursor reaches it.
     skipped = [rejected[job.number] for job in trees.tops if job.number in rejected]
     reasons = {rejection.reason: rejection.message for rejection in skipped}

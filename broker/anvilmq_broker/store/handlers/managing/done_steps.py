@@ -20,7 +20,8 @@ from anvilmq_common.jobs import UNAVAILABLE
 
 
 class NamedSteps(NamedTuple):
-    """The steps to mark by the names that the request gave them, and the names of those that are already done.
+    """The steps to mark by the names that the request gave them, and the names of those that are
+    already done.
 
     `results` has the results that the request gives, by job number.
     """
@@ -31,7 +32,9 @@ class NamedSteps(NamedTuple):
 
 
 def find(tx: Transaction, nodes: Sequence[Job], done: DoneSteps) -> NamedSteps | Rejection:
-    """Look up the named steps, and check that each can be marked as done. `nodes` starts with the root."""
+    """Look up the named steps, and check that each can be marked as done. `nodes` starts with the
+    root.
+    """
     jobs = {job.number: job for job in nodes}
     to_mark: dict[str, Job] = {}
     already_done = []
@@ -66,7 +69,9 @@ def rejection_for(name: str, cause: str) -> Rejection:
 
 
 def _find_step(tx: Transaction, jobs: Mapping[int, Job], root: Job, name: str) -> Job | None:
-    """Return the job that `name` identifies, as a job ID or as a path from the root such as "each.2", or None."""
+    """Return the job that `name` identifies, as a job ID or as a path from the root such as
+    "each.2", or None.
+    """
     if decoded := ids.decode(name):
         created_ms, number = decoded
         if number in jobs and jobs[number].created_ms == created_ms:

@@ -23,7 +23,9 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def update_jobs(tx: Transaction, commands: list[UpdateJob]) -> list[Applied]:
-    """Change the payloads, priorities or due times of jobs. Updates of different jobs share their statements."""
+    """Change the payloads, priorities or due times of jobs. Updates of different jobs share their
+    statements.
+    """
     results: list[Applied] = []
     distinct: dict[int, UpdateJob] = {}
     for command in commands:
@@ -114,6 +116,8 @@ def promote_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
 
 
 def _next_position(tx: Transaction) -> int:
-    """Reserve a job number, because job numbers order the jobs that become ready in the same millisecond."""
+    """Reserve a job number, because job numbers order the jobs that become ready in the same
+    millisecond.
+    """
     tx.staged.next_number += 1
     return tx.staged.next_number - 1

@@ -37,7 +37,8 @@ class Changes(NamedTuple):
 
 
 class GraphIndex:
-    """The jobs and steps of one flow, which can contain several graphs. Nodes are identified by their job numbers.
+    """The jobs and steps of one flow, which can contain several graphs. Nodes are identified by
+    their job numbers.
 
     Attributes:
         step_infos: Summaries of the nodes that have a stored step definition.
@@ -47,7 +48,9 @@ class GraphIndex:
     """
 
     def __init__(self, tx: Transaction, root: JobRef, nodes: Sequence[Job] | None = None) -> None:
-        """Load and index the flow's edges and steps. Pass `nodes` if its jobs have already been loaded."""
+        """Load and index the flow's edges and steps. Pass `nodes` if its jobs have already been
+        loaded.
+        """
         if nodes is None:
             nodes = flows.nodes_of(tx, root)
         self.tx = tx
@@ -128,7 +131,9 @@ class GraphIndex:
 
 
 def reachable(starts: Iterable[int], edges: defaultdict[int, list[int]]) -> set[int]:
-    """Return every node that can be reached from `starts`. A start is included only if an edge leads to it."""
+    """Return every node that can be reached from `starts`. A start is included only if an edge
+    leads to it.
+    """
     reached: set[int] = set()
     level = set(starts)
     while level:

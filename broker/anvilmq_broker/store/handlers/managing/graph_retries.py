@@ -25,7 +25,9 @@ _NESTING: Final = (StepKind.TEMPLATE, StepKind.FOR_EACH)
 
 
 class ReopenedRun(NamedTuple):
-    """A finished run of a template that a retry continues. `members` are the numbers of its jobs, apart from calls."""
+    """A finished run of a template that a retry continues. `members` are the numbers of its jobs,
+    apart from calls.
+    """
 
     template: str
     members: list[int]
@@ -150,7 +152,9 @@ class StoredGraph(GraphIndex):
     def _check_inputs(
         self, targets: Sequence[Job], changes: Changes, *, is_named: bool
     ) -> list[str] | Rejection:
-        """Reject a retry that lacks jobs or files that it depends on, or else return its warnings."""
+        """Reject a retry that lacks jobs or files that it depends on, or else return its
+        warnings.
+        """
         about_jobs = missing_records.check(self, targets, changes, is_named=is_named)
         if isinstance(about_jobs, Rejection):
             return about_jobs
@@ -194,7 +198,8 @@ class StoredGraph(GraphIndex):
         with_result: Collection[int],
         allowed: list[str] | None,
     ) -> Reset | Rejection:
-        """Plan a retry of the whole graph in which `steps` are marked as done, or return a rejection.
+        """Plan a retry of the whole graph in which `steps` are marked as done, or return a
+        rejection.
 
         Those steps do not run again, so they keep their children and checkpoints. The plan's
         `markable` lists the other failed or cancelled steps that the user could also mark as done.
@@ -255,14 +260,18 @@ class StoredGraph(GraphIndex):
         return runs
 
     def _members(self, parent: int) -> Iterator[int]:
-        """Yield a node's descendants, except the jobs that handlers called and everything below those."""
+        """Yield a node's descendants, except the jobs that handlers called and everything below
+        those.
+        """
         for child in self.children[parent]:
             if not self.jobs[child].called:
                 yield child
                 yield from self._members(child)
 
     def _template_name(self, number: int) -> str:
-        """Return the name of the template that a step or a flow's root runs, or an empty string if there is none."""
+        """Return the name of the template that a step or a flow's root runs, or an empty string if
+        there is none.
+        """
         name: str | None = self.step_infos[number].template or self.tx.db.scalar(
             "template_of_flow", number
         )
@@ -296,7 +305,9 @@ class StoredGraph(GraphIndex):
         }
 
     def _restarted(self, chosen: set[int], path: set[int], forced: Sequence[Job]) -> set[int]:
-        """Return the nodes that start from scratch, because their inputs may change or the caller asks for it."""
+        """Return the nodes that start from scratch, because their inputs may change or the caller
+        asks for it.
+        """
         roots = {job.number for job in forced if self.kind(job.number) is StepKind.ROOT}
         restarted = reachable(path, self.dependents) | {
             number for number in chosen if self._keeps_old_result(number)
@@ -308,7 +319,9 @@ class StoredGraph(GraphIndex):
         return restarted | {self.parents[number] for number in tree_roots}
 
     def _check_idle(self, reset: list[Job], removed: list[Job]) -> Rejection | None:
-        """Reject a retry that would reset or remove a job that is running or has yet to clean up."""
+        """Reject a retry that would reset or remove a job that is running or has yet to clean
+        up.
+        """
         steps = [job.number for job in reset if job.number in self.step_names]
         for job in (*reset, *removed, *self.descendants(steps)):
             if job.state is State.ACTIVE:
@@ -374,7 +387,8 @@ class StoredGraph(GraphIndex):
     def _check_steps_defined(
         self, number: int, name: str, current: Template | None, yet_to_run: set[int]
     ) -> Rejection | None:
-        """Reject a retry if a graph has yet to run a step that its template, called `name`, no longer defines.
+        """Reject a retry if a graph has yet to run a step that its template, called `name`, no
+        longer defines.
 
         `current` is None if the template has been deleted.
         """
@@ -402,7 +416,9 @@ class StoredGraph(GraphIndex):
         )
 
     def _find_cleaning(self, path: set[int]) -> Job | None:
-        """Return a graph that has stopped its steps or is cleaning up after them, if the retry would reset one."""
+        """Return a graph that has stopped its steps or is cleaning up after them, if the retry
+        would reset one.
+        """
         for number in path:
             parent = self.jobs.get(self.parents.get(number, 0))
             is_ending = (
@@ -415,7 +431,8 @@ class StoredGraph(GraphIndex):
         return None
 
     def _failures(self, parent: Job) -> Iterator[int]:
-        """Yield the numbers of the failed and cancelled descendants that a retry of this node must run again.
+        """Yield the numbers of the failed and cancelled descendants that a retry of this node must
+        run again.
 
         An optional step that failed is left out, because it does not fail its graph. An optional
         step that was only cancelled because its parent was stopped is included, because it never
@@ -463,7 +480,9 @@ class StoredGraph(GraphIndex):
         return outcome.counts_as_failed
 
     def _skipped_siblings(self, number: int) -> list[int]:
-        """Return the items that a loop skipped after too many failures, if this is one of its items."""
+        """Return the items that a loop skipped after too many failures, if this is one of its
+        items.
+        """
         loop = self.parents.get(number, 0)
         items = self.children[loop] if self.kind(loop) is StepKind.FOR_EACH else []
         skipped = [item for item in items if self.jobs[item].finish_reason in step_rules.SKIPPED]
@@ -506,5 +525,7 @@ class StoredGraph(GraphIndex):
 
 
 def _has_progressed(job: Job) -> bool:
-    """Return whether there is anything to reset, because the job is no longer waiting for its dependencies."""
+    """Return whether there is anything to reset, because the job is no longer waiting for its
+    dependencies.
+    """
     return job.awaits_slot or not (job.is_held and job.graph_flags & UNRESOLVED)

@@ -1,4 +1,5 @@
-"""Refuses a retry that would run a step without the files that earlier steps left in a workspace (rule 9.9).
+"""Refuses a retry that would run a step without the files that earlier steps left in a workspace
+(rule 9.9).
 
 The broker does not manage workspaces. It knows them from the records that runners store as the
 progress of the jobs that use one, and of the loops and runs around those jobs.
@@ -29,7 +30,9 @@ class _Need(Enum):
 
 
 def check(graph: GraphIndex, changes: Changes) -> list[str] | Rejection:
-    """Reject a retry that needs the files of a deleted workspace, or return warnings if it may need them."""
+    """Reject a retry that needs the files of a deleted workspace, or return warnings if it may need
+    them.
+    """
     uses_by_owner = defaultdict[int, dict[int, WorkspaceUse]](dict)
     for number, progress_json in graph.tx.db.run("workspace_records", graph.root.number):
         if (use := parse_use(progress_json)) is None:
@@ -105,7 +108,9 @@ class _Workspace:
         return f"the workspace {loss}; if a step fails because it needs the files, {remedy}"
 
     def _find_writers(self, changes: Changes) -> set[int]:
-        """Return the nodes that left files in the workspace, and have completed or are marked as done."""
+        """Return the nodes that left files in the workspace, and have completed or are marked as
+        done.
+        """
         jobs = self._graph.jobs
         completed = {
             number

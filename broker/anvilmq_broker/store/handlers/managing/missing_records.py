@@ -36,7 +36,8 @@ def check_ancestors(graph: GraphIndex, target: Job) -> Rejection | None:
 def check(
     graph: GraphIndex, targets: Sequence[Job], changes: Changes, *, is_named: bool
 ) -> list[str] | Rejection:
-    """Reject a retry that depends on removed jobs, or else return warnings about those that it repeats.
+    """Reject a retry that depends on removed jobs, or else return warnings about those that it
+    repeats.
 
     Args:
         is_named: Whether the request names its targets by ID. Naming a loop asks for its removed
@@ -99,7 +100,9 @@ def _refuse(graph: GraphIndex, incomplete: int, target: Job) -> Rejection:
 def warn_of_missing_results(
     graph: GraphIndex, without_result: Collection[int], changes: Changes
 ) -> list[str]:
-    """Warn about the steps that will fail because they use a step that is marked as done without a result."""
+    """Warn about the steps that will fail because they use a step that is marked as done without a
+    result.
+    """
     to_run = changes.reset - changes.done
     # The result of a loop includes those of its items.
     sources: dict[int, int] = {}

@@ -14,7 +14,9 @@ _MAX_PLANNED_STEPS: Final = 10_000
 
 
 def describe(tx: Transaction, plan: Plan) -> tuple[list[PlannedStep], bool]:
-    """Return the first jobs that a plan resets, deletes or marks as done, and whether there are more."""
+    """Return the first jobs that a plan resets, deletes or marks as done, and whether there are
+    more.
+    """
     done = {step.number for step in plan.done}
     removed = {job.number for reset in plan.resets for job in reset.removed}
     markable = {number for reset in plan.chosen for number in reset.markable}
@@ -44,7 +46,9 @@ def describe(tx: Transaction, plan: Plan) -> tuple[list[PlannedStep], bool]:
 
 
 def paths_to_run(tx: Transaction, plan: Plan) -> list[str]:
-    """Return the paths of the steps that run, except graphs and loops whose own steps are listed."""
+    """Return the paths of the steps that run, except graphs and loops whose own steps are
+    listed.
+    """
     steps, _ = describe(tx, plan)
     containers = {step.path.rpartition(".")[0] for step in steps}
     return [

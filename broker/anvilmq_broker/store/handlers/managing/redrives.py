@@ -170,7 +170,8 @@ def _retry(
     allowed: list[str] | None,
     effects: list[Effect],
 ) -> RedrivenJob | Rejection:
-    """Retry the failed job itself, so that it keeps its ID, its place in a flow and its saved steps.
+    """Retry the failed job itself, so that it keeps its ID, its place in a flow and its saved
+    steps.
 
     `letter` is the dead letter that reports the failure, and `body` is its payload. If a user has
     edited the letter, the failed job gets that payload first. This appends to `effects`.

@@ -84,7 +84,9 @@ def retry_flow(tx: Transaction, command: RetryFlow) -> Applied:
 
 
 def describe(tx: Transaction, command: PlanRetry) -> Applied:
-    """Return the jobs that a retry would reset, delete or mark as done, without changing anything."""
+    """Return the jobs that a retry would reset, delete or mark as done, without changing
+    anything.
+    """
     if isinstance(command.retry, RetryFlow):
         plan = retry_plans.for_flow(tx, command.retry)
     else:
@@ -96,7 +98,9 @@ def describe(tx: Transaction, command: PlanRetry) -> Applied:
 
 
 def _summarize(tx: Transaction, plan: Plan) -> RetriedFlow:
-    """Build the response for a flow's retry. If it marks steps as done, also list the failed steps that run again."""
+    """Build the response for a flow's retry. If it marks steps as done, also list the failed steps
+    that run again.
+    """
     other_failed = _other_failed_steps(plan) if plan.done else []
     listed = other_failed[:_MAX_OTHER_FAILED]
     ancestry = Ancestry(tx, listed)
@@ -250,7 +254,8 @@ def _requeue(
 def _wait_for_children(
     tx: Transaction, jobs: Sequence[Job], called: set[int], changes: saving.ChangeBuffer
 ) -> Counter[int]:
-    """Record in `changes` the children that each retried job must wait for, and return their count by parent.
+    """Record in `changes` the children that each retried job must wait for, and return their count
+    by parent.
 
     A parent does not wait for the children in `called`, because its handler runs again and awaits
     those calls itself.

@@ -71,12 +71,16 @@ class Plan(NamedTuple):
 
     @property
     def retried_count(self) -> int:
-        """The number of chosen jobs that run again. Called jobs and steps that are marked as done do not count."""
+        """The number of chosen jobs that run again. Called jobs and steps that are marked as done
+        do not count.
+        """
         return sum(len(reset.jobs) for reset in self.chosen) - len(self.done)
 
     @property
     def pinned_templates(self) -> tuple[str, ...]:
-        """The sorted names of the templates whose current revisions the retried runs become pinned to."""
+        """The sorted names of the templates whose current revisions the retried runs become pinned
+        to.
+        """
         # A graph's entry is None if it has no template of its own to switch to.
         templates = (template for reset in self.resets for template in reset.templates.values())
         return tuple(
@@ -132,7 +136,9 @@ def _for_finished_job(tx: Transaction, job: Job, command: RetryJob) -> Plan | Re
 
 
 def _restart(tx: Transaction, job: Job, allowed: list[str] | None) -> Reset | Rejection:
-    """Plan to run a job from scratch and delete the jobs that it called. Reject this if they cannot be deleted."""
+    """Plan to run a job from scratch and delete the jobs that it called. Reject this if they cannot
+    be deleted.
+    """
     removed = calls.called_jobs(tx, job) if job.durable else []
     if (rejection := removals.check(removed, allowed, force=False)) is not None:
         return rejection
@@ -258,7 +264,8 @@ def build(
 
 
 def _without_handled_calls(tx: Transaction, reset: Reset) -> Reset:
-    """Remove from a graph's reset the called jobs whose failures were caught by the handlers that called them.
+    """Remove from a graph's reset the called jobs whose failures were caught by the handlers that
+    called them.
 
     Those handlers have moved on, so the calls must not run again. A reset that involves no graph is
     returned unchanged.
@@ -273,7 +280,8 @@ def _without_handled_calls(tx: Transaction, reset: Reset) -> Reset:
 def _plan_calls(
     tx: Transaction, chosen: Sequence[Reset], allowed: list[str] | None, done: set[int]
 ) -> list[Reset] | Rejection:
-    """Plan the retries of the calls that made the chosen jobs fail, at any depth. Return them innermost first.
+    """Plan the retries of the calls that made the chosen jobs fail, at any depth. Return them
+    innermost first.
 
     `done` has the numbers of the steps that are marked as done instead of running.
     """
@@ -333,7 +341,9 @@ def rejected_approvals(tx: Transaction, plan: Plan) -> list[Job]:
 
 
 def keep_rejections(tx: Transaction, plan: Plan | Rejection) -> Plan | Rejection:
-    """Refuse a plan that reopens a rejected approval. Only a request that names its target may do that."""
+    """Refuse a plan that reopens a rejected approval. Only a request that names its target may do
+    that.
+    """
     if isinstance(plan, Rejection):
         return plan
     rejected = rejected_approvals(tx, plan)
@@ -347,7 +357,9 @@ def keep_rejections(tx: Transaction, plan: Plan | Rejection) -> Plan | Rejection
 
 
 def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
-    """Return a rejection for each job that cannot take back its singleton key or deduplication ID."""
+    """Return a rejection for each job that cannot take back its singleton key or deduplication
+    ID.
+    """
     conflicts = receipts.key_conflicts(tx, jobs)
     return conflicts | reservations.conflicts(
         tx, [job for job in jobs if job.number not in conflicts]

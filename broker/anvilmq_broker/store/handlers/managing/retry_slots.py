@@ -38,7 +38,9 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 class Renewal(NamedTuple):
-    """A reopened run whose template now has other concurrency settings. `members` are the numbers of its jobs."""
+    """A reopened run whose template now has other concurrency settings. `members` are the numbers
+    of its jobs.
+    """
 
     run: JobRef
     old: RunLimit | None
@@ -63,7 +65,8 @@ class SlotPlan(NamedTuple):
 def plan(
     tx: Transaction, resets: Sequence[Reset], allowed: list[str] | None
 ) -> SlotPlan | Rejection:
-    """Decide how a retry uses concurrency slots, or return a rejection if it needs a slot that is not free.
+    """Decide how a retry uses concurrency slots, or return a rejection if it needs a slot that is
+    not free.
 
     Reopened runs get the current limits of their templates. A run must take its slot at once if the
     retry includes a job that one of its handlers added or called, because that job cannot wait.
@@ -139,7 +142,9 @@ class _Runs:
     """The graphs in and around a retry, with their limits and their rows in `slots`."""
 
     def __init__(self, tx: Transaction, numbers: set[int]) -> None:
-        """Load the graphs with these job numbers, their stored limits, and whether each holds or awaits a slot."""
+        """Load the graphs with these job numbers, their stored limits, and whether each holds or
+        awaits a slot.
+        """
         self._tx = tx
         self._current = run_limits.CurrentLimits(tx.db)
         # True for a graph that holds a slot, and False for one that is in line. Other graphs have
@@ -212,7 +217,9 @@ class _Runs:
         return None
 
     def limit_if_slot_needed(self, number: int) -> RunLimit | None:
-        """Return a graph's limit if the graph needs a slot and does not hold one. Otherwise return None."""
+        """Return a graph's limit if the graph needs a slot and does not hold one. Otherwise return
+        None.
+        """
         limit = self.limits.get(number)
         if limit is None or self._is_holding.get(number) or self._max_holders(limit) is None:
             return None
@@ -251,7 +258,9 @@ class _Runs:
         return None
 
     def _max_holders(self, limit: RunLimit) -> int | None:
-        """Return how many runs the limit's template allows at once now, or None if it no longer has a limit."""
+        """Return how many runs the limit's template allows at once now, or None if it no longer has
+        a limit.
+        """
         return self._current.max_holders(limit.template, own_limit=limit.limit)
 
 
@@ -312,7 +321,8 @@ def _header_changes(renewals: Mapping[int, Renewal]) -> dict[int, dict[str, str 
 
 
 def with_owner_flag(job: Job, renewals: Mapping[int, Renewal]) -> Job:
-    """Return the job with the OWNER flag if the retry gives its run a new limit, and otherwise unchanged.
+    """Return the job with the OWNER flag if the retry gives its run a new limit, and otherwise
+    unchanged.
 
     The flag makes the run's steps wait until the run has a slot. A run that started without a limit
     may lack the flag.

@@ -17,7 +17,9 @@ _MAX_NAMES: Final = 5
 
 
 class Messages(NamedTuple):
-    """The finish messages of the run, of its steps that had failed by number, and of its other steps."""
+    """The finish messages of the run, of its steps that had failed by number, and of its other
+    steps.
+    """
 
     run: str
     failed_steps: dict[int, str]
@@ -25,7 +27,8 @@ class Messages(NamedTuple):
 
 
 def describe(tx: Transaction, nodes: Sequence[Job]) -> Messages:
-    """Return the finish messages for a run that timed out waiting for a slot. `nodes` are the run's descendants.
+    """Return the finish messages for a run that timed out waiting for a slot. `nodes` are the run's
+    descendants.
 
     If the run was being retried, the messages name its unfinished clean-up steps and its earlier
     failures. The retry cleared the steps' errors, so these are read from their stored attempts.

@@ -79,12 +79,16 @@ def release(tx: Transaction, command: ReleaseDefinition) -> Applied:
 
 
 def forget(tx: Transaction, queue: Queue) -> list[Effect]:
-    """Remove an empty queue's settings, pauses and owner, and hide the queue until it is used again."""
+    """Remove an empty queue's settings, pauses and owner, and hide the queue until it is used
+    again.
+    """
     return [*save(tx, queue, QueueControls(obliterated=True)), protocol.QueueDeleted(queue.name)]
 
 
 def save(tx: Transaction, queue: Queue, after: QueueControls) -> list[Effect]:
-    """Store a queue's settings, pauses and owner, log the change, and have the dispatcher check the queue again."""
+    """Store a queue's settings, pauses and owner, log the change, and have the dispatcher check the
+    queue again.
+    """
     before = tx.controls(queue)
     if after == before:
         return []

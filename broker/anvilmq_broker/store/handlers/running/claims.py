@@ -30,7 +30,9 @@ from anvilmq_broker.store.transaction import Transaction
 MAX_CLAIMED_BYTES: Final = 8 << 20
 """Payload budget per batch. Once it is spent, each further claim starts only one job."""
 _PAGE_SIZE: Final = 256
-"""Rows fetched per statement. With inline payloads of up to 32 KiB, a page fits in the payload budget."""
+"""Rows fetched per statement. With inline payloads of up to 32 KiB, a page fits in the payload
+budget.
+"""
 _EXPIRED_DELAY_MS: Final = 1_000
 _DAMAGED_DELAY_MS: Final = 60_000
 
@@ -63,7 +65,9 @@ def claim(
 def _claim_separately(
     tx: Transaction, queue: Queue, slots: Sequence[Slot], count: int
 ) -> list[protocol.Started]:
-    """Start one job at a time, and leave those that raise an error for the batch to fail (rule 8.5)."""
+    """Start one job at a time, and leave those that raise an error for the batch to fail (rule
+    8.5).
+    """
     started, free = list[protocol.Started](), list(slots)
     for _ in range(count):
         scan = _Scan(tx, queue, free, 1)
@@ -88,7 +92,9 @@ def _claim_separately(
 
 
 class _Scan:
-    """Reads a queue's due jobs in claim order and starts them. Each stage handles one page of jobs, called the heads."""
+    """Reads a queue's due jobs in claim order and starts them. Each stage handles one page of jobs,
+    called the heads.
+    """
 
     def __init__(self, tx: Transaction, queue: Queue, slots: Sequence[Slot], count: int) -> None:
         self._tx, self._queue = tx, queue
@@ -146,7 +152,9 @@ class _Scan:
         return read(self._tx, self._queue, self._above, self._page_size)
 
     def _postpone_early(self, heads: list[DeliveryRow]) -> bool:
-        """Requeue the jobs that a longer ordering delay has yet to move. Return whether there were any."""
+        """Requeue the jobs that a longer ordering delay has yet to move. Return whether there were
+        any.
+        """
         if not (
             self._tx.staged.deferred.by_id
             and (early := gate.postpone_early_heads(self._tx, self._queue, heads))
@@ -173,7 +181,9 @@ class _Scan:
         return heads
 
     def _postpone_expired(self, heads: list[DeliveryRow]) -> bool:
-        """Postpone the expired jobs, which their timers are about to cancel. Return whether there were any."""
+        """Postpone the expired jobs, which their timers are about to cancel. Return whether there
+        were any.
+        """
         now = self._tx.now_ms
         if expired := [head.number for head in heads if head.expires_at and head.has_expired(now)]:
             self._tx.db.run_each("postpone_jobs", expired, now + _EXPIRED_DELAY_MS)
@@ -187,7 +197,9 @@ class _Scan:
         return heads[: bisect_left(totals, MAX_CLAIMED_BYTES)]
 
     def _prefer_other_workers(self, heads: list[DeliveryRow]) -> None:
-        """Swap slots so that a job avoids the worker that gave it up, which may be broken or out of date (rule 1.3)."""
+        """Swap slots so that a job avoids the worker that gave it up, which may be broken or out of
+        date (rule 1.3).
+        """
         if not (
             avoided := {
                 index: head.given_up_by for index, head in enumerate(heads) if head.given_up_by
@@ -218,7 +230,9 @@ class _Scan:
         return heads[:count]
 
     def _hold_patched(self, heads: list[DeliveryRow]) -> bool:
-        """Give patched jobs to the workers that support patches, and hold the rest. Return whether any were held."""
+        """Give patched jobs to the workers that support patches, and hold the rest. Return whether
+        any were held.
+        """
         if not (self._has_old_workers and any(head.flags & schema.DURABLE for head in heads)):
             return False
         free = list(self._free)
@@ -265,7 +279,9 @@ def _heads(tx: Transaction, queue: Queue, above: int, limit: int) -> list[Delive
 
 
 def _independent_jobs(tx: Transaction, queue: Queue, above: int, limit: int) -> list[int]:
-    """List the next due jobs in claim order, up to the first one that can affect which jobs start after it."""
+    """List the next due jobs in claim order, up to the first one that can affect which jobs start
+    after it.
+    """
     numbers, concurrency = [], tx.controls(queue).settings.group_concurrency
     rows = tx.db.run("first_queued_jobs", queue.id, above, concurrency, limit)
     for number, ready_at, is_independent in rows:

@@ -1,4 +1,6 @@
-"""Applies the attempt limit and timeout of a worker's job handler to jobs that set none (rule 1.15)."""
+"""Applies the attempt limit and timeout of a worker's job handler to jobs that set none (rule
+1.15).
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,9 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def apply(tx: Transaction, starts: Sequence[tuple[Started, HandlerLimits]]) -> list[Started]:
-    """Update jobs that started in this batch, and return their updated effects in the same order."""
+    """Update jobs that started in this batch, and return their updated effects in the same
+    order.
+    """
     jobs = {
         job.number: job for job in tx.load_many([started.delivery.number for started, _ in starts])
     }
@@ -55,7 +59,9 @@ def apply(tx: Transaction, starts: Sequence[tuple[Started, HandlerLimits]]) -> l
 def apply_separately(
     tx: Transaction, starts: Sequence[tuple[Started, HandlerLimits]]
 ) -> list[Effect]:
-    """Like `apply`, but a job that raises an error keeps its stored limits. The reports follow the other effects."""
+    """Like `apply`, but a job that raises an error keeps its stored limits. The reports follow the
+    other effects.
+    """
     effects, reports = list[Effect](), list[Effect]()
     for started, limits in starts:
         if isinstance(result := tx.contain(partial(apply, tx, [(started, limits)])), Exception):

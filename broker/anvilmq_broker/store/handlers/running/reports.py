@@ -134,7 +134,9 @@ def _restart_cleanup_limits(tx: Transaction, step: Job) -> list[Effect]:
 
 
 def _trim_log(tx: Transaction, job: Job, last: int, keep_lines: int | None) -> None:
-    """Keep the requested number of lines, or else both ends of the log. A failure's cause is often at its start."""
+    """Keep the requested number of lines, or else both ends of the log. A failure's cause is often
+    at its start.
+    """
     if keep_lines is not None:
         if last > keep_lines:
             tx.db.run("trim_log", job.number, 0, last - keep_lines)

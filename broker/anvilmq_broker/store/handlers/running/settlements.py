@@ -67,7 +67,9 @@ def settle(tx: Transaction, group: list[Settle]) -> list[Applied]:
 
 
 def _refund_starts(tx: Transaction, changes: ChangeBuffer, items: list[Settlement]) -> list[Effect]:
-    """Take the jobs that were returned for lack of a handler out of the rate limits, because they did no work."""
+    """Take the jobs that were returned for lack of a handler out of the rate limits, because they
+    did no work.
+    """
     tokens = {item.token for item in items if item.no_handler}
     by_queue: dict[str, list[Job]] = {}
     for change in changes.changes:

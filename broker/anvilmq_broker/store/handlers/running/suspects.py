@@ -19,7 +19,9 @@ from anvilmq_broker.store.rows.job_rows import DeliveryRow
 from anvilmq_broker.store.transaction import Transaction
 
 RECHECK_MS: Final = 100
-"""How often to look for a worker while all of a queue's ready jobs are suspected of crashing workers."""
+"""How often to look for a worker while all of a queue's ready jobs are suspected of crashing
+workers.
+"""
 
 
 def assign(

@@ -1,4 +1,6 @@
-"""Deletes a queue's schedulers along with the queue, so that their next ticks do not bring it back (rule 1.11)."""
+"""Deletes a queue's schedulers along with the queue, so that their next ticks do not bring it back
+(rule 1.11).
+"""
 
 from __future__ import annotations
 

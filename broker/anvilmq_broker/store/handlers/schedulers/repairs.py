@@ -1,4 +1,6 @@
-"""Starts and cancels repairs by marking and unmarking ticks (rule 6.17). `repair_runs` runs them."""
+"""Starts and cancels repairs by marking and unmarking ticks (rule 6.17). `repair_runs` runs
+them.
+"""
 
 from __future__ import annotations
 

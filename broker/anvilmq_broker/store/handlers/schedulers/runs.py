@@ -29,7 +29,9 @@ from anvilmq_broker.store.rows.scheduler_rows import Stored
 from anvilmq_broker.store.transaction import Transaction
 
 MAX_PASSES: Final = 100
-"""Limits the round trips of a command. It needs several passes only to catch up, or if a replacement is rejected."""
+"""Limits the round trips of a command. It needs several passes only to catch up, or if a
+replacement is rejected.
+"""
 
 Outcome = JobRef | Rejection
 
@@ -146,7 +148,9 @@ class RunStarter:
         return flows.composer(self._tx, scope).prepare(nodes, zone=run.zone)
 
     def _run_pass(self, runs: Sequence[Run], outcomes: dict[int, Outcome]) -> Rejection | None:
-        """Start the runs and record their outcomes, or return the rejection of the first replacement that fails."""
+        """Start the runs and record their outcomes, or return the rejection of the first
+        replacement that fails.
+        """
         effects = self._cancel_replaced([run for run in runs if run.replaces])
         self._tx.assume_backlogs({node.job.queue for run in runs for node in run.nodes})
         writer = JobWriter(self._tx)

@@ -37,16 +37,24 @@ from anvilmq_broker.store.rows.tick_rows import Tick, TickWriter
 from anvilmq_broker.store.transaction import Transaction
 
 _OpenRun = tuple[JobRef, bool, bool]
-"""An unfinished job, whether it has started, and whether it cleans up or compensates after a cancellation."""
+"""An unfinished job, whether it has started, and whether it cleans up or compensates after a
+cancellation.
+"""
 
 MAX_WORK: Final = 2_000
-"""Number of jobs after which a command stops firing. The remaining ticks stay due and fire in later batches."""
+"""Number of jobs after which a command stops firing. The remaining ticks stay due and fire in later
+batches.
+"""
 _BYTES_PER_JOB: Final = 2_048
 """Number of payload bytes that count as one extra job towards MAX_WORK."""
 _REJECTED_FLOW_WORK: Final = 100
-"""Number of jobs that a rejected flow counts towards MAX_WORK, to cover the cost of rendering its template."""
+"""Number of jobs that a rejected flow counts towards MAX_WORK, to cover the cost of rendering its
+template.
+"""
 _RENDER_RETRY_MS: Final = 10_000
-"""When to retry a tick that awaits its template. The engine normally repeats it sooner, once rendering finishes."""
+"""When to retry a tick that awaits its template. The engine normally repeats it sooner, once
+rendering finishes.
+"""
 _BLOCKED_RETRY_MS: Final = 500
 """When to retry a tick that conflicts with a bulk add."""
 _DEFERRED_RETRY_MS: Final = 2_000
@@ -177,11 +185,15 @@ class _Progress:
 
 
 _Decision = tuple[_Progress, Run | Rejection | None]
-"""What to do with a scheduler's next tick: start a run, skip it with an error, or skip it because of an overlap."""
+"""What to do with a scheduler's next tick: start a run, skip it with an error, or skip it because
+of an overlap.
+"""
 
 
 class _Firing:
-    """Executes one FireDue command. `recorded_until` has each scheduler's last tick with a record."""
+    """Executes one FireDue command. `recorded_until` has each scheduler's last tick with a
+    record.
+    """
 
     def __init__(
         self,
@@ -323,7 +335,9 @@ class _Firing:
         return Run(progress.stored, tick, job_number, rendered, replaces=progress.open_runs)
 
     def _with_expiry(self, definition: Scheduler, tick: int) -> Scheduler:
-        """Make the run expire at its starting deadline, if the scheduler lets only the latest tick wait."""
+        """Make the run expire at its starting deadline, if the scheduler lets only the latest tick
+        wait.
+        """
         spec = definition.spec
         if not (spec.latest_waits and spec.starting_deadline_ms and spec.job):
             return definition
@@ -400,7 +414,9 @@ class _Firing:
         return effects
 
     def _repair_timer(self, definition: Scheduler, progress: _Progress) -> protocol.Ticks:
-        """Return the timer for the next regular tick or the repair's next turn, whichever is first."""
+        """Return the timer for the next regular tick or the repair's next turn, whichever is
+        first.
+        """
         timer = self._timer(replace(definition, repair=None), progress)
         if progress.turn is None:
             return replace(timer, due_ms=self._tx.now_ms)  # The command had no work left for it.

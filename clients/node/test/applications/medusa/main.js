@@ -2,7 +2,12 @@
 const { setTimeout: sleep } = require("node:timers/promises");
 const { MedusaApp, MedusaAppMigrateUp } = require("@medusajs/framework/modules-sdk");
 const { Modules } = require("@medusajs/framework/utils");
-const { createStep, createWorkflow, StepResponse, WorkflowResponse } = require("@medusajs/framework/workflows-sdk");
+const {
+  createStep,
+  createWorkflow,
+  StepResponse,
+  WorkflowResponse,
+} = require("@medusajs/framework/workflows-sdk");
 
 const { REDIS_URL: redisUrl, DATABASE_URL: clientUrl } = process.env;
 const options = {
@@ -10,7 +15,10 @@ const options = {
   injectedDependencies: { logger: console },
   sharedResourcesConfig: { database: { clientUrl, driverOptions: { connection: { ssl: false } } } },
   modulesConfig: {
-    [Modules.EVENT_BUS]: { resolve: require.resolve("@medusajs/event-bus-redis"), options: { redisUrl } },
+    [Modules.EVENT_BUS]: {
+      resolve: require.resolve("@medusajs/event-bus-redis"),
+      options: { redisUrl },
+    },
     [Modules.WORKFLOW_ENGINE]: {
       resolve: require.resolve("@medusajs/workflow-engine-redis"),
       options: { redis: { redisUrl } },
@@ -36,7 +44,8 @@ createWorkflow({ name: "timed-out", retentionTime: 600 }, () => new WorkflowResp
 
 async function until(condition) {
   for (const deadline = Date.now() + 60_000; !(await condition()); await sleep(100)) {
-    if (Date.now() > deadline) throw new Error(`timed out waiting for ${condition}: ${JSON.stringify(observed)}`);
+    if (Date.now() > deadline)
+      throw new Error(`timed out waiting for ${condition}: ${JSON.stringify(observed)}`);
   }
 }
 

@@ -1,4 +1,5 @@
-// A NestJS application that is written for BullMQ 5. It runs one ordinary job and one repeatable job, and then exits.
+// A NestJS application that is written for BullMQ 5. It runs one ordinary job and one repeatable
+// job, and then exits.
 import "reflect-metadata";
 import { BullModule, getQueueToken, Processor, WorkerHost } from "@nestjs/bullmq";
 import { Module } from "@nestjs/common";

@@ -1,4 +1,6 @@
-"""The web entry point. It adds a job on import, so that a preloaded server forks with an open connection."""
+"""The web entry point. It adds a job on import, so that a preloaded server forks with an open
+connection.
+"""
 
 from django.core.wsgi import get_wsgi_application
 from shop import app
