@@ -304,7 +304,8 @@ class World:
             queues = {
                 name: (one.settings, one.paused)
                 for name, one in self.store.queue_controls().items()
-                if one.revision
+                # A queue's first job creates it, with the default settings and revision 1.
+                if one.revision > 1 or one.paused
             }
             return queues | {TEAM: None}, {row for row in self.select(groups) if row[0] != TEAM}
 
