@@ -102,6 +102,8 @@ def test_outage_of_the_controllers_leaves_one_waiting_run_unless_its_deadline_ha
         kubectl("scale", RUNNER, "--replicas=0")
         wait_until(lambda: not pools.workers(kubectl, "anvilmq-runner"), "the runner is gone")
         signal = signaller("kube-controller-manager")
+        # The kubelet kills a controller manager that stays frozen for about 110 seconds.
+        sleep_until(due + 45)
         signal("SIGSTOP")
         try:
             assert time.time() < due + 60
