@@ -1,11 +1,11 @@
 """Runs `anvilmq dashboard --api` as a process of its own."""
 
-import os
 import subprocess
 import sys
 from typing import Self
 
 from tests.support.broker_process import free_ports
+from tests.support.environment import without_settings
 
 
 class ApiServer:
@@ -28,9 +28,7 @@ class ApiServer:
         self.kill()
 
     def start(self) -> None:
-        environment = {
-            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
-        }
+        environment = without_settings()
         command = [sys.executable, "-m", "anvilmq.cli", *self._arguments]
         self.process = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
         assert self.process.stdout is not None

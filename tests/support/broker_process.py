@@ -18,6 +18,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from tests.support.environment import without_settings
+
 _START_S = 60.0
 _STOP_S = 40.0
 _POLL_INTERVAL_S = 0.03
@@ -75,9 +77,7 @@ class BrokerProcess:
 
     def start(self, wait: bool = True) -> None:
         """Start the broker and, by default, wait until it is ready."""
-        inherited = {
-            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
-        }
+        inherited = without_settings()
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [*self.command_prefix, self.python, "-m", "anvilmq_broker.app"],

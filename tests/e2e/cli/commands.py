@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import subprocess
 import sys
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
+
+from tests.support.environment import without_settings
 
 TIMEOUT_S: Final = 60
 APP: Final = """
@@ -57,9 +58,7 @@ class Commands:
     def __init__(self, url: str, directory: Path) -> None:
         (directory / "shop.py").write_text(APP)
         self.directory = directory
-        inherited = {
-            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
-        }
+        inherited = without_settings()
         self.environment = inherited | {"ANVILMQ_URL": url}
 
     def run(self, *arguments: str, stdin: str = "") -> Result:

@@ -16,6 +16,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, NamedTuple, Self
 
+from tests.support.environment import without_settings
+
 ROOT: Final = Path(__file__).resolve().parents[3]
 _FENCE: Final = re.compile(
     r"^```(\w+)(?: title=\"([^\n]*)\")?\n(.*?)^```$", re.MULTILINE | re.DOTALL
@@ -72,9 +74,7 @@ class Shell:
     def __init__(
         self, directory: Path, settings: dict[str, str], timeout_s: float = _TIMEOUT_S
     ) -> None:
-        inherited = {
-            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
-        }
+        inherited = without_settings()
         inherited.pop("PYTHONSAFEPATH", None)
         path = f"{Path(sys.executable).parent}{os.pathsep}{inherited['PATH']}"
         self._environment = (

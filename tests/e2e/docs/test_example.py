@@ -16,6 +16,7 @@ import httpx
 import pytest
 
 from tests.e2e.docs.snippets import ROOT
+from tests.support.environment import without_settings
 from tests.support.waiting import wait_until
 
 _COMMAND = [sys.executable, "-m", "examples.hello"]
@@ -29,9 +30,7 @@ def hello(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
 
 @contextmanager
 def _start(tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
-    inherited = {
-        name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
-    }
+    inherited = without_settings()
     for name in ("PYTHONSAFEPATH", "PYTHONUNBUFFERED"):
         inherited.pop(name, None)
     environment = inherited | {"TMPDIR": str(tmp_path)}

@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 
 from anvilmq import Anvil
+from tests.support.environment import without_settings
 from tests.support.waiting import wait_until
 
 TIMEOUT_S = 240
@@ -50,7 +51,7 @@ class Laptop(contextlib.AbstractContextManager):
 
     def __init__(self, directory, environment=None):
         self.directory = directory
-        self._environment = dict(environment or os.environ) | {
+        self._environment = without_settings(environment or os.environ) | {
             "XDG_STATE_HOME": str(directory / "state")
         }
         assert "CLUSTER_ENGINE" in self._environment, "run these tests with `make e2e-local`"

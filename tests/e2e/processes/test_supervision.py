@@ -13,6 +13,7 @@ import pytest
 
 from anvilmq_common.install import install_command
 from tests.support.broker_process import BrokerProcess
+from tests.support.environment import without_settings
 from tests.support.waiting import wait_until
 
 TOKENS = """
@@ -91,7 +92,11 @@ from anvilmq_broker.app.main import main
 main()
 """
     ended = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, timeout=30, check=False
+        [sys.executable, "-c", program],
+        env=without_settings(),
+        capture_output=True,
+        timeout=30,
+        check=False,
     )
     assert (ended.returncode, ended.stderr) == (0, b"")
 

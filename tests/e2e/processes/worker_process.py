@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -11,6 +10,7 @@ from types import TracebackType
 from typing import Self
 
 from tests.support.broker_process import BrokerProcess
+from tests.support.environment import without_settings
 
 TIMEOUT_S = 30.0
 
@@ -76,9 +76,7 @@ class WorkerProcess:
         directory.mkdir(exist_ok=True)
         (directory / "shop.py").write_text(shop.replace("QUEUE", queue))
         self.errors = directory / "worker.err"
-        inherited = {
-            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
-        }
+        inherited = without_settings()
         with self.errors.open("wb") as errors:
             self.process = subprocess.Popen(
                 [

@@ -2,7 +2,6 @@
 
 import base64
 import json
-import os
 import subprocess
 import sys
 import urllib.request
@@ -14,6 +13,7 @@ from anvilmq_operator.controllers.context import RESYNC
 from tests.e2e.kubernetes.resources import BROKER, POD
 from tests.e2e.kubernetes.waiting import wait_until
 from tests.support.broker_process import free_ports
+from tests.support.environment import without_settings
 from tools.cluster import chart
 from tools.cluster.kubectl import Kubectl
 
@@ -86,9 +86,7 @@ class OperatorProcess:
     def start(self) -> None:
         """Start the process and wait until it is ready."""
         host, port = self._api_server
-        inherited = {
-            name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
-        }
+        inherited = without_settings()
         with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [self.python, "-m", "anvilmq_operator", *self._flags],

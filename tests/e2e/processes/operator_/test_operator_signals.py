@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
 from tests.support.broker_process import free_ports
+from tests.support.environment import without_settings
 
 TIMEOUT_S = 30.0
 
 
 def test_operator_exits_on_sigterm_while_waiting_for_its_crds(tmp_path: Path) -> None:
     api_port, http_port = free_ports(2)
-    inherited = {
-        name: value for name, value in os.environ.items() if not name.startswith("ANVILMQ_")
-    }
+    inherited = without_settings()
     account = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": str(api_port)}
     flags = [
         "--manager",
