@@ -23,8 +23,6 @@ JAVA = """
 import java.net.URI;
 import java.net.http.*;
 
-pytestmark = pytest.mark.thorough
-
 class Sender {
     public static void main(String[] arguments) throws Exception {
         var request = HttpRequest.newBuilder(URI.create(arguments[0])).header("Authorization", "Bearer " + arguments[1]);
