@@ -143,6 +143,15 @@ export const DIFFERENCES: Difference[] = [
   },
   {
     statement:
+      "If you retry the parent alone, its `attemptsMade` is one lower than in BullMQ, and it can complete although its child has failed.",
+    async skips(call, bullmq) {
+      if (call.kind !== "retry") return false;
+      const job = (await bullmq.queue.getFailed()).find(({ name }) => name === call.name);
+      return /^child .* failed$/.test(job?.failedReason ?? "");
+    },
+  },
+  {
+    statement:
       "It is not emitted after an `UnrecoverableError` or the failure of a child, even in the last attempt.",
     normalize(observed) {
       for (const [name, events] of Object.entries(observed.events)) {

@@ -101,6 +101,23 @@ test("the jobs of a flow, and a child that is added later", async (t) => {
   });
 });
 
+test("a parent that is retried after its child has failed it", async (t) => {
+  await compare(sides(t), async (side, queueName) => {
+    const queue = side.queue(queueName);
+    const children = [{ name: "child", queueName, opts: { failParentOnFailure: true } }];
+    await side.flows.add({ name: "root", queueName, opts: { jobId: "root" }, children });
+    const worker = side.worker(queueName, async ({ name }) => {
+      if (name === "child") throw new Error("broken");
+    });
+    // BullMQ reports that it cannot complete the parent.
+    worker.on("error", () => {});
+    await eventually(() => queue.getJobState("root"), "failed");
+    await (await queue.getJob("root"))?.retry();
+    await eventually(async () => (await queue.getJob("root"))?.attemptsMade, side.isLayer ? 1 : 2);
+    await eventually(() => queue.getJobState("root"), side.isLayer ? "completed" : "failed");
+  });
+});
+
 for (const repeat of [
   { every: HOUR },
   { every: 500, limit: 5 },
