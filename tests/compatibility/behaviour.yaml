@@ -51,6 +51,7 @@ private names:
   testing._EngineClock: testing.EngineClock
   anvilmq_operator.pools import Handler, HandlerOwner, Pool: anvilmq.pods.handlers import Handler, HandlerOwner, Pool
   anvilmq_operator.render import attempt: anvilmq.pods import attempt
+  attempt._substituted(one, payload)["value"]: attempt.substitution._substitute(one["value"], payload, {}, "")
   flow_files.pod_warnings: flow_files.warnings
 
 releases: [0c682d2, 88a466e, b93a2b5, a7a97acc, 0bd1a236, 63bc88ad, 69ed2db9, 3b696691]
@@ -127,6 +128,12 @@ differences:
       - test_request_includes_keys_policies_and_options
       - test_unknown_failure_policy_lists_valid_values
       - test_unschedule_returns_whether_the_scheduler_existed
+
+  - reason: Since 0.8, a worker replaces a stream that stays silent, and the test's scripted broker answers nothing for 20 seconds.
+    releases: [0c682d2]
+    tests:
+      - test_near_the_end_of_the_grace_handlers_are_cancelled_and_their_jobs_handed_back[25s-20]
+      - test_a_handler_that_does_not_end_is_left_behind_and_its_job_handed_back
 
   - reason: The test calls the internal checks and volumes of local runs, whose arguments have changed.
     releases: [3b696691]
