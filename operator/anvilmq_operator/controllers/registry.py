@@ -249,7 +249,7 @@ class Registry:
             return stored
         hazard = self._handler_hazard(key, entry)
         if hazard is None and stored.next_tick_ms:
-            hazard = self._cronjob_hazard(key)
+            hazard = self._hold_hazard(key) or self._cronjob_hazard(key)
         return msgspec.structs.replace(stored, hazard=hazard)
 
     def _handler_hazard(self, key: model.Key, scheduler: Entry) -> verdicts.Verdict | None:
@@ -268,6 +268,13 @@ class Registry:
             return None
         owner = self.entries.get(owner_key, scheduler)
         return blockers.no_runner(pool.message) if owner.has_handlers else None
+
+    def _hold_hazard(self, key: model.Key) -> verdicts.Verdict | None:
+        """Return a warning if the broker is on hold. No tick fires then, so no run can show it."""
+        broker = self.brokers.get(key.namespace)
+        if broker is None or not broker.is_on_hold:
+            return None
+        return verdicts.Verdict(Reason.RUN_BLOCKED, blockers.RESTORE_HELD)
 
     def _cronjob_hazard(self, key: model.Key) -> verdicts.Verdict | None:
         """Return a warning if a CronJob that is not suspended has the same name as a scheduler."""

@@ -41,6 +41,8 @@ class BrokerView(msgspec.Struct, frozen=True):
     """The reason of the DataIntact condition, if that is False."""
     database_id: str = ""
     """The ID of the database that it last served, if that is known."""
+    is_on_hold: bool = False
+    """Whether a restore has put it on hold, so that no scheduler fires."""
 
     def lacks(self, feature: str) -> bool:
         """Return whether the broker is known not to support the feature."""
@@ -104,6 +106,7 @@ def broker_view(broker: model.Resource, features: frozenset[str] | None) -> Brok
         lost_node=lost_node,
         data_problem=data_problem,
         database_id=broker.status.get("database", {}).get("id", ""),
+        is_on_hold="restoreHoldTime" in broker.status,
     )
 
 

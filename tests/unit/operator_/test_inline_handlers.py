@@ -18,6 +18,7 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.render import tokens
 from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, types_pb2, worker_service_pb2
+from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from tests.support.waiting import until
 from tests.unit.operator_.builders import pod
 from tests.unit.operator_.harness import NAMESPACE, make_scheduler
@@ -167,6 +168,31 @@ async def test_active_cronjob_with_the_same_name_is_reported_if_the_operator_can
         assert (await resync(harness, "a"))[0] == reason
     harness.api.fail(403, times=100, kind="CronJob")
     assert await resync(harness, "a") == ("NoResult", "")
+
+
+async def report_hold(harness, held_at_ms):
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(
+        version="0.8.0", features=["restore_hold"], restore_held_at_ms=held_at_ms
+    )
+    await harness.converge("Broker", "default")
+
+
+async def test_scheduler_reports_a_restore_hold_until_it_ends(harness):
+    await apply(harness, "a")
+    await report_hold(harness, 1_000)
+    reason, problem = await check_health(harness, "a")
+    assert reason == "RunBlocked"
+    assert "run `kubectl anvilmq admin resume`" in problem
+    assert harness.reason(SCHEDULER, "a") == "Applied"
+    await report_hold(harness, 0)
+    assert await check_health(harness, "a") == ("NoResult", "")
+
+
+@pytest.mark.parametrize("spec", [{"suspend": True}, {"schedule": "@manual"}])
+async def test_scheduler_without_a_next_run_ignores_a_restore_hold(harness, spec):
+    await apply(harness, "a", **spec)
+    await report_hold(harness, 1_000)
+    assert await check_health(harness, "a") == ("NoResult", "")
 
 
 async def test_scheduler_reports_a_runner_that_cannot_start_before_any_run_is_due(harness):
