@@ -12,7 +12,8 @@ from pytest import ExitCode  # noqa: PT013
 
 from tests.e2e.kubernetes import release
 from tests.e2e.kubernetes.argocd import servers
-from tools.cluster import chart, laptop, lifecycle
+from tests.support import thorough
+from tools.cluster import chart, images, laptop, lifecycle
 from tools.cluster.commands import CommandError, progress
 
 # These tests spend most of their time waiting, so four processes help even on two cores. Exclusive
@@ -49,6 +50,8 @@ def main(args):
         release.build_images(engine)
         servers.install()
         laptop.install_busybox()
+        if thorough.IS_ENABLED:
+            images.build_postgres(engine)
     with lifecycle.running():
         for markers, flags in STAGES.items():
             codes[markers] = run_stage(markers, [*flags, *args])
