@@ -151,9 +151,9 @@ def policy_text(policy: types.JobPolicy) -> str:
         name, is_duration = field.name.removesuffix("_ms"), field.name.endswith("_ms")
         if name not in {"backoff", "max_attempts"}:
             value = getattr(policy, field.name)
-            lines.append(
-                f"{name.replace('_', '-')} {time_text.exact(value) if is_duration else value}"
-            )
+            if is_duration:
+                value = "forever" if value < 0 else time_text.exact(value)
+            lines.append(f"{name.replace('_', '-')} {value}")
     return "\n".join(lines)
 
 

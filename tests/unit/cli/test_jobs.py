@@ -120,6 +120,11 @@ def test_get_shows_payload_policy_and_attempts(shell, broker):
     assert shell.run("job get missing")[:2] == (3, "")
 
 
+def test_get_shows_an_indefinite_retention_as_forever(shell, broker):
+    job_id = broker.add(policy={"retain_completed_ms": -1})
+    assert "retain-completed forever" in shell.run("job get", job_id).lines
+
+
 def test_get_summarizes_a_binary_payload(shell, broker):
     assert (
         "Data: 2 bytes of image/png"
