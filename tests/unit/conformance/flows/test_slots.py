@@ -393,6 +393,72 @@ async def test_retry_that_would_start_a_called_graph_without_the_slot_is_rejecte
     assert await api.work(queue="other") == []
 
 
+async def reopen_called_graph(api):
+    """Fail a run through a graph that its step called, and retry only one of that graph's two
+    steps. Return the IDs of the run and of the other step.
+    """
+    steps = [step(name, job={"queue": name}) for name in ("alter", "index")]
+    await api.put_template("apply", *steps)
+    await api.put_template("migrate", step("work"), concurrency={})
+    failed = await run(api)
+    (caller,) = await api.claim(1, QUEUE)
+    await api.call_child(caller, template={"name": "apply"})
+    for name in ("alter", "index"):
+        await api.work(fail=[name], queue=name)
+    await fail_by_call(api, caller)
+    (alter,) = await api.stored(queue="alter", name="alter")
+    (index,) = await api.stored(queue="index", name="index")
+    await api.call("RetryJob", job_id=alter.job_id)
+    return failed, index.job_id
+
+
+@rule("9.14")
+async def test_retry_that_would_start_a_step_of_an_unfinished_called_graph_needs_the_slot(api):
+    failed, _ = await reopen_called_graph(api)
+    await run(api)
+    assert "concurrency slot" in (await api.rejection("RetryFlow", flow_id=failed)).message
+    assert await api.work(queue="index") == []
+    assert await api.work() == ["work"]
+    await api.call("RetryFlow", flow_id=failed)
+    assert await places(api, await run(api)) == [1]
+    assert await api.work(queue="index") == ["index"]
+
+
+async def test_step_with_an_unfinished_called_graph_can_be_restarted_while_the_slot_is_taken(api):
+    failed, _ = await reopen_called_graph(api)
+    await run(api)
+    await api.call("RetryJob", job_id=(await child(api, failed, "work")).job_id, restart=True)
+    assert await places(api, failed) == [1]
+    assert await api.work(queue="index") == []
+
+
+@rule("9.14")
+async def test_step_of_an_unfinished_called_graph_that_is_itself_retried_gets_a_warning(api):
+    _, step_id = await reopen_called_graph(api)
+    await run(api)
+    (warning,) = (await api.call("RetryJob", job_id=step_id)).warnings
+    assert "runs without a slot of template 'migrate'" in warning
+    assert await api.work(queue="index") == ["index"]
+
+
+@rule("9.14")
+@pytest.mark.parametrize(("first_limit", "expected_places"), [(None, [1, 0]), ({}, [0, 1])])
+async def test_run_that_is_retried_while_a_step_stops_waits_only_if_it_had_no_slot(
+    api, first_limit, expected_places
+):
+    steps = [step("slow"), step("other", job={"queue": "other"})]
+    await api.put_template("migrate", *steps, concurrency=first_limit)
+    cancelled = await run(api)
+    (stopping,) = await api.claim(1, QUEUE)
+    await api.call("CancelFlow", flow_id=cancelled)
+    await api.put_template("migrate", step("slow"), concurrency={})
+    later = await run(api)
+    await api.call("RetryJob", job_id=(await child(api, cancelled, "other")).job_id)
+    assert await places(api, cancelled, later) == expected_places
+    assert (await api.job(stopping.job_id)).state == State.ACTIVE
+    assert await api.work(queue="other") == ([] if first_limit is None else ["other"])
+
+
 @rule("9.14")
 async def test_retries_in_one_transaction_do_not_share_one_free_slot(api):
     await api.put_template("migrate", step("work"), concurrency={})

@@ -77,19 +77,38 @@ def plan(
     reopened = {
         number: run for reset in resets for number, run in reset.reopened.items() if number in jobs
     }
+    retried_graphs = {number for reset in resets for number in reset.graphs}
     handler_jobs = [job for job in jobs.values() if _cannot_wait(job)]
+    handler_jobs += _find_unfinished_calls(tx, jobs, retried_graphs)
     ancestry = Ancestry(tx, [*handler_jobs, *(jobs[number] for number in reopened)])
     enclosing_graphs = ancestry.owners
     runs = _Runs(tx, {*reopened, *enclosing_graphs})
     rejection = runs.renew(reopened, jobs, allowed) or runs.check_nesting(reopened, jobs, ancestry)
     if rejection is not None:
         return rejection
-    retried_graphs = {number for reset in resets for number in reset.graphs}
     needed, warnings = _find_needed_slots(handler_jobs, ancestry, runs, retried_graphs)
     if (rejection := runs.check_room(needed, reopened)) is not None:
         return rejection
     taken = [(runs.jobs[number], runs.limits[number]) for number in sorted(needed)]
     return SlotPlan(runs.renewals, taken, warnings)
+
+
+def _find_unfinished_calls(
+    tx: Transaction, jobs: Mapping[int, Job], retried_graphs: set[int]
+) -> list[Job]:
+    """Return the called graphs that are not among the retried `jobs`, but contain some of them.
+
+    Such a graph is unfinished, so it needs no reset. It starts its retried steps without waiting
+    for the runs around it.
+    """
+    unchanged = tx.load_many(sorted(retried_graphs - jobs.keys()))
+    calls = [job for job in unchanged if _cannot_wait(job)]
+    if not calls:
+        return []
+    # A call repeats nothing if the retry deletes it, or leaves it out because it was handled.
+    ancestry = Ancestry(tx, jobs.values())
+    ancestors = {ancestor for number in jobs for ancestor in ancestry.above(number)}
+    return [call for call in calls if call.number in ancestors]
 
 
 def _find_needed_slots(
@@ -98,7 +117,8 @@ def _find_needed_slots(
     """Find the runs that lack a slot, although a retried job inside them would start immediately.
 
     Args:
-        handler_jobs: The retried jobs that a handler added or called, which cannot wait.
+        handler_jobs: The jobs that a handler added or called, which cannot wait. Each is retried,
+            or is a graph with a retried step.
         retried_graphs: The numbers of the graphs that are part of the retry.
 
     Returns:
