@@ -19,7 +19,8 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.schema import CALLED, GRAPH_SHIFT
 
 _JOBS = f"""
-    SELECT j.id, j.state, j.traits >> {GRAPH_SHIFT}, j.traits & {CALLED}, j.expires_at, j.flow_id, e.parent_id
+    SELECT j.id, j.state, j.traits >> {GRAPH_SHIFT}, j.traits & {CALLED}, j.expires_at,
+        j.flow_id, e.parent_id, j.cancel_requested
     FROM jobs AS j LEFT JOIN edges AS e ON e.child_id = j.id WHERE j.flow_id IS NOT NULL
 """
 _GRAPHS = """
@@ -36,6 +37,7 @@ class Node(NamedTuple):
     expires_at: int | None
     flow: int
     parent: int | None
+    cancel_requested: int
 
     @property
     def has_ended(self):
@@ -134,6 +136,7 @@ class SlotChecker:
             self._limits,
             self._ended,
         )
+        earlier_holders = self.holders()
         commit = next(self._commits)
         self._busy = opened | stopping
         self._waiting_since = {run: earlier_since.get(run, commit) for run in waiting}
@@ -163,11 +166,11 @@ class SlotChecker:
                 ]
                 assert all(other.number in granted for other in ahead), f"{run} overtook {ahead}"
         waiting_numbers = {run.number for run in waiting}
-        self._check_descendants(jobs, waiting_numbers, earlier_ended)
+        self._check_descendants(jobs, waiting_numbers, earlier_ended, earlier_holders)
         if not select("SELECT 1 FROM pending_steps"):
             _check_table(rows, limits, waiting_numbers, unfinished)
 
-    def _check_descendants(self, jobs, waiting, earlier_ended):
+    def _check_descendants(self, jobs, waiting, earlier_ended, earlier_holders):
         """Check that nothing at any depth below a waiting run has been let go."""
         for number, job in jobs.items():
             if job.has_ended or not waiting:
@@ -180,7 +183,13 @@ class SlotChecker:
             if parent not in waiting:
                 continue
             if not is_from_handler:
-                assert job.flags & HELD, f"step {number} is running while its graph waits"
+                # A run that is older than its limit has no slot to keep, so a retry puts it in line
+                # even if a cancelled step is still stopping. A holder must keep its slot instead.
+                is_stopping = job.cancel_requested and number not in earlier_ended
+                is_uncounted = is_stopping and parent not in earlier_holders
+                assert job.flags & HELD or is_uncounted, (
+                    f"step {number} is running while its graph waits"
+                )
             elif number in earlier_ended:
                 self.unslotted.append(number)
 
