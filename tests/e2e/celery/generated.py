@@ -9,11 +9,12 @@ import json
 import os
 import random
 import time
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from celery import Task, signals
+from celery import VERSION, Task, signals
 
 from tests.e2e.celery.tasks import app
 
@@ -138,7 +139,9 @@ def observe_beat(sender, **_):
         if (DIRECTORY / "paused").exists():
             record("paused")
         else:
-            apply_entry(entry, producer=producer)
+            # In Celery 5.3, beat crashes when it logs a call that has returned None.
+            with suppress(AttributeError) if VERSION < (5, 4) else nullcontext():
+                apply_entry(entry, producer=producer)
             record("tick", name=entry.name)
 
     sender.scheduler.apply_entry = apply

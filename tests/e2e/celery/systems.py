@@ -81,7 +81,8 @@ class System(contextlib.ExitStack):
                 "broker_url": f"anvilmq://{self.broker.url}",
                 "result_backend": backend,
             }
-        self.settings |= settings
+        # By default, Celery kills a pool process that needs more than four seconds to start.
+        self.settings |= {"worker_proc_alive_timeout": 600} | settings
         self.app = self.enter_context(tasks.create_app(self.settings))
         if self.settings["result_backend"].startswith("db+"):
             # Workers would otherwise race to create the tables.

@@ -23,10 +23,7 @@ only_anvilmq = pytest.mark.parametrize("system", ["anvilmq"], indirect=True)
 
 @pytest.fixture(params=["redis", "anvilmq"])
 def system(request, tmp_path):
-    settings = {
-        "result_backend": f"db+sqlite:///{tmp_path}/results.db?timeout=60",
-        "worker_proc_alive_timeout": 600,
-    }
+    settings = {"result_backend": f"db+sqlite:///{tmp_path}/results.db?timeout=60"}
     with System(
         request.param, tmp_path, broker_transport_options={"lease": f"{LEASE_S}s"}, **settings
     ) as system:
