@@ -84,7 +84,9 @@ def shop(chat, shared):
     """Provide a namespace whose broker has the HTTP API and a token for Alertmanager."""
     pools.allow_any_pod(shared)
     shared.apply(broker(dashboard={"enabled": True, "api": True}))
-    shared.wait("--for=create", ADMIN, POD)
+    # kubectl does not wait if more than one of the objects is missing.
+    shared.wait("--for=create", ADMIN)
+    shared.wait("--for=create", POD)
     tokens = yaml.safe_load(base64.b64decode(shared.get(ADMIN)["data"]["tokens.yaml"]))
     scopes = [{"scope": "produce", "queues": ["flowtemplate-on-alert"]}]
     tokens.append({"name": "alertmanager", "token": TOKEN, "scopes": scopes})
