@@ -562,7 +562,8 @@ class Env:
         )
 
     def _check_runaway(self) -> None:
-        for name, runs in self._runs.most_common(1):
+        # The I/O thread can add a name at any time, so iterate over a copy.
+        for name, runs in dict(self._runs).items():
             if runs > MAX_RUNS:
                 raise RuntimeError(
                     f"{name} ran {runs} times without time passing. Check whether it adds or releases itself."

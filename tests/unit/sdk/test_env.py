@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from typing import Any
 
@@ -426,3 +427,16 @@ async def test_two_tasks_can_advance_the_clock_at_the_same_time():
         start = env.now
         await asyncio.gather(env.advance("0s"), env.advance("0s"))
         assert env.now == start
+
+
+async def test_runaway_is_reported_while_another_thread_counts_a_run():
+    async with testing.env(Anvil()) as env:
+        runs = env._runs
+        runs["q/loop"] = testing.MAX_RUNS + 1
+        # This adds a name at each point where the I/O thread could.
+        sys.setprofile(lambda *_: runs.setdefault(f"q/other-{len(runs)}", 1))
+        try:
+            with pytest.raises(RuntimeError, match="q/loop ran"):
+                env._check_runaway()
+        finally:
+            sys.setprofile(None)
