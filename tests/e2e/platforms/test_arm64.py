@@ -1,5 +1,6 @@
 """A broker and a worker run on Linux arm64, under QEMU."""
 
+import contextlib
 import subprocess
 import sys
 from pathlib import Path
@@ -79,7 +80,11 @@ def arm_python(tmp_path):
 def test_grouped_jobs_complete_in_order(arm_python, tmp_path):
     broker = BrokerProcess(tmp_path)
     broker.python = arm_python
-    with broker:
+    with contextlib.ExitStack() as stack:
+        broker.start(wait=False)
+        stack.push(broker)
+        # Under emulation, the imports alone can take minutes.
+        broker.wait_ready(within_s=900)
         assert b"qemu-aarch64" in Path(f"/proc/{broker.process.pid}/cmdline").read_bytes()
         output = subprocess.check_output(
             [arm_python, "-c", PROGRAM, broker.url], cwd=tmp_path, text=True
