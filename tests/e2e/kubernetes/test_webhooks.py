@@ -357,6 +357,6 @@ def test_400_failing_schedulers_send_at_most_one_request_per_interval(shop, team
     print(
         f"Changes per request: {reported()}. Seconds between requests: {[round(gap, 1) for gap in gaps]}."
     )
-    assert sum(reported()) == 400
+    assert sum(reported()) == 400, f"the last notice was: {notices[-1][1]['text']}"
     assert max(len(body["changes"]) for _, body in notices) == 20
     assert all(gap >= MINUTE_S for gap in gaps)
