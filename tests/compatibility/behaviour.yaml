@@ -129,7 +129,7 @@ differences:
       - test_unknown_failure_policy_lists_valid_values
       - test_unschedule_returns_whether_the_scheduler_existed
 
-  - reason: Since 0.8, a worker replaces a stream that stays silent, and the test's scripted broker answers nothing for 20 seconds.
+  - reason: Since 0.8, a worker replaces a stream that stays silent, and the test's scripted broker sends no response for 20 seconds.
     releases: [0c682d2]
     tests:
       - test_near_the_end_of_the_grace_handlers_are_cancelled_and_their_jobs_handed_back[25s-20]
