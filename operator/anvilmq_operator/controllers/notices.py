@@ -380,12 +380,10 @@ class Notices:
 
 
 def _remove_pending(state: _Namespace, change: Change) -> None:
-    """Remove a change from the pending ones, unless a newer one replaced it while it was sent."""
+    """Remove a change from the pending ones, unless other news replaced it while it was sent."""
     pending_key = (change.subject.key, change.topic)
     latest = state.pending.get(pending_key)
-    if latest is None:
-        return
-    if latest.reason == change.reason and latest.at_ms == change.at_ms:
+    if latest is not None and change.covers(latest):
         del state.pending[pending_key]
 
 

@@ -116,6 +116,21 @@ class Change(msgspec.Struct, frozen=True):
     def is_problem(self) -> bool:
         return self.reason not in (RECOVERED, TEST)
 
+    def covers(self, later: Change) -> bool:
+        """Return whether a later change under the same topic has no news beyond this one.
+
+        Their times and messages can differ. For example, a failed run is seen both in the broker's
+        count and in the scheduler's status.
+        """
+        if later.subject.uid != self.subject.uid:
+            return False
+        if self.topic is not Topic.HEALTH:
+            return later.updates == self.updates
+        if self.subject.key.kind == model.BROKER:
+            # A broker's outage goes through several reasons, but is one problem.
+            return later.is_problem == self.is_problem
+        return later.reason == self.reason
+
 
 _Rule = Callable[[Subject, Record, Situation], Change | None]
 

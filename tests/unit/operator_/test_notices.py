@@ -1,6 +1,8 @@
 """Notices, from a real broker's failures to a real HTTP receiver."""
 
 import asyncio
+import copy
+from contextlib import asynccontextmanager
 from email.utils import formatdate
 from types import SimpleNamespace
 
@@ -13,7 +15,7 @@ from yarl import URL
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq_operator import model
+from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import receivers
 from anvilmq_operator.controllers.notices import Notices
 from anvilmq_operator.errors import KubeError
@@ -44,6 +46,7 @@ class Team:
         self.harness, self.directory, self.admin = harness, directory, Admin(harness.link._loopback)
         self.requests, self.response, self.gate = [], {}, asyncio.Event()
         self.gate.set()
+        self.has_request = asyncio.Event()
 
     async def receive(self, request):
         authorization = request.headers.get("authorization")
@@ -52,8 +55,24 @@ class Team:
                 path=request.path, authorization=authorization, body=await request.json()
             )
         )
+        self.has_request.set()
         await self.gate.wait()
         return web.Response(**self.response)
+
+    @asynccontextmanager
+    async def slow_request(self):
+        """Send a notice, and delay the receiver's response until the block ends."""
+        self.gate.clear()
+        self.has_request.clear()
+        sending = asyncio.create_task(self.harness.ctx.notices.send("shop"))
+        await asyncio.wait_for(self.has_request.wait(), 60)
+        yield
+        self.gate.set()
+        await sending
+
+    async def set_broker_ready(self, *, ready):
+        self.harness.pod_ready(ready=ready)
+        await self.harness.converge("StatefulSet", "anvilmq")
 
     def restart(self, **settings):
         """Replace the notices' state with what a new operator reads from the API server."""
@@ -208,20 +227,16 @@ async def test_rejected_notices_are_visible_and_a_lasting_problem_survives_them_
 
 
 async def test_stopped_broker_is_reported_once_and_its_schedulers_stay_silent(team):
-    async def set_ready(*, ready):
-        team.harness.pod_ready(ready=ready)
-        await team.harness.converge("StatefulSet", "anvilmq")
-
     await apply(
         team.harness, "JobScheduler", make_scheduler(overdueAfterSeconds=1, schedule="* * * * *")
     )
-    await set_ready(ready=False)
+    await team.set_broker_ready(ready=False)
     assert await team.after(4.9) == []
     await resync(team.harness)
     assert team.harness.conditions("JobScheduler", "nightly")["Overdue"] == "True/Overdue"
     assert [name for name, _ in await team.after(0.2)] == ["default"]
     assert await team.after(10) == []
-    await set_ready(ready=True)
+    await team.set_broker_ready(ready=True)
     assert await team.after(1) == [("default", "Recovered")]
 
 
@@ -349,13 +364,48 @@ async def test_test_notice_says_if_there_is_no_receiver(team):
 
 
 async def test_slow_receiver_delays_no_reconciliation(team):
-    team.gate.clear()
     await team.tick(FAIL)
-    sending = asyncio.create_task(team.harness.ctx.notices.send("shop"))
-    await apply(team.harness, "JobScheduler", make_scheduler("other"))
-    assert (team.harness.reason("JobScheduler", "other"), sending.done()) == ("Applied", False)
-    team.gate.set()
-    await sending
+    async with team.slow_request():
+        await apply(team.harness, "JobScheduler", make_scheduler("other"))
+        assert team.harness.reason("JobScheduler", "other") == "Applied"
+
+
+async def test_failure_that_reaches_the_status_during_its_notice_is_not_repeated(team):
+    await team.trigger(FAIL)
+    team.harness.clock.advance(1_500)
+    await team.harness.reconciler.resync.check_health("shop")
+    async with team.slow_request():
+        await team.harness.settle(within_s=600)
+        assert (
+            team.harness.conditions("JobScheduler", "nightly")["RunsHealthy"] == "False/RunFailed"
+        )
+    assert [change["reason"] for change in team.requests[0].body["changes"]] == ["RunFailed"]
+    assert await team.after(2) == []
+
+
+async def test_test_notice_is_not_repeated_if_the_broker_stops_meanwhile(team):
+    await team.request_test("1")
+    async with team.slow_request():
+        await team.set_broker_ready(ready=False)
+    assert await team.after(2) == []
+
+
+async def test_outage_that_changes_its_reason_during_its_notice_is_not_repeated(team):
+    await team.set_broker_ready(ready=False)
+    team.harness.clock.advance(6 * MINUTE_MS)
+    async with team.slow_request():
+        broker = copy.deepcopy(team.harness.api.objects["Broker", "shop", "default"])
+        conditions.find(broker["status"], "Ready")["reason"] = "BrokerUpgrading"
+        team.harness.ctx.notices.observe(model.resource("Broker", broker))
+    assert await team.after(2) == []
+
+
+async def test_other_news_during_a_notice_gets_the_next_one(team):
+    await team.request_test("1")
+    async with team.slow_request():
+        await team.request_test("2")
+        await team.tick(FAIL)
+    assert sorted(await team.after(2)) == [("default", "Test"), ("nightly", "RunFailed")]
 
 
 async def test_failure_between_two_successes_is_reported_once_even_across_a_restart(team):
