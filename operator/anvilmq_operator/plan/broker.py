@@ -521,7 +521,7 @@ def _takes_new_defaults(observed: Observed, broker: EffectiveBroker) -> bool:
     """
     if (live := observed.stateful_set) is not None:
         pod_spec = live["spec"]["template"]["spec"]
-        live_image = (live["metadata"].get("annotations") or {}).get(n.IMAGE)
+        live_image = rollout.requested_image(live)
     elif observed.orphan is not None:
         pod_spec = observed.orphan["spec"]
         live_image = pod_spec["containers"][0]["image"]

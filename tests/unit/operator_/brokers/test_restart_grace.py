@@ -20,12 +20,14 @@ def period(harness):
     return {item["name"]: item["value"] for item in container["env"]}.get(VARIABLE)
 
 
-@pytest.fixture
-async def released(harness, monkeypatch):
-    """A Broker whose StatefulSet is as the operator of version 0.7 left it."""
+@pytest.fixture(params=["0.6", "0.7"])
+async def released(request, harness, monkeypatch):
+    """A Broker whose StatefulSet is as the operator of an earlier version left it."""
     with monkeypatch.context() as patch:
         patch.setattr("anvilmq_operator.plan.broker._takes_new_defaults", lambda *_: False)
         await harness.broker_ready()
+    if request.param == "0.6":
+        harness.api.objects["StatefulSet", "shop", "anvilmq"]["metadata"]["annotations"].clear()
     assert period(harness) is None
     return harness
 
