@@ -377,6 +377,10 @@ def test_a_released_deployment_without_beat_upgrades_with_no_missed_or_repeated_
             if job.scheduler == f"celery.shop:every-{seconds}"
         )
 
+    def unfinished():
+        states = ["waiting", "active", "failed"]
+        return len(system.anvil.queue("celery").jobs_sync(states=states, limit=10_000))
+
     def wait_for_ticks():
         count = len(notes(journal))
         wait_until(lambda: len(notes(journal)) >= count + 2)
@@ -407,10 +411,9 @@ def test_a_released_deployment_without_beat_upgrades_with_no_missed_or_repeated_
         replaced_at = time.time()
         wait_until(lambda: ticks(5)[-1] > replaced_at)
         system.anvil.prune_schedules_sync(prefix="celery.shop:", keep=[])
-        wait_until(
-            lambda: system.anvil.queue("celery").jobs_sync(states=["waiting", "active", "failed"]),
-            [],
-        )
+        # A slow machine builds up a backlog, so the time limit applies to each job.
+        while count := unfinished():
+            wait_until(lambda count=count: unfinished() < count)
         for seconds in (1, 5):
             fired = ticks(seconds)
             missed = set(range(fired[0], fired[-1], seconds)) - set(fired)
