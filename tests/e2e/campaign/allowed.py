@@ -68,6 +68,10 @@ def repetition(record, earlier, later):
     if earlier.deleted_at - earlier.ended_at < 1.1:
         return True
     # pods.md, "Pod failures": a failure counts only if a runner saw it before the pod was deleted.
+    # While the runner replaces a Job, it reads the pods itself, and can be ahead of its watch.
+    is_second_pod = record.has_action("resume", earlier.kubernetes_job, end=earlier.started_at)
+    if is_second_pod and earlier.deleted_at - earlier.ended_at < _REACTION_S:
+        return True
     was_deleted = earlier.deleted_at < later.started_at
     return was_deleted and record.was_down(
         "runner", earlier.ended_at - _REACTION_S, earlier.deleted_at + _REACTION_S
