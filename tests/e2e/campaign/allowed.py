@@ -49,6 +49,12 @@ def _repeats_a_success(record, pod):
 def repetition(record, earlier, later):
     if _repeats_a_success(record, later):
         return True
+    # pods.md, "Pod failures": Kubernetes also overlooks a failure just as it suspends a Job, and
+    # starts a second pod if the Job is resumed before the runner reacts.
+    if earlier.kubernetes_job == later.kubernetes_job and record.has_action(
+        "resume", earlier.kubernetes_job, end=earlier.ended_at + _REACTION_S
+    ):
+        return True
     # Rules 9.9 and 9.15: a user asked for it.
     if record.has_action("retry", earlier.run, end=later.started_at):
         return True

@@ -123,7 +123,11 @@ class UpgradeHistory:
     async def _release(self, release):
         edited = self._random.sample(self._teams, self._random.randint(0, 2))
         following = [team for team in self._teams if not any(self._specs[team].values())]
-        self._witnesses = [team for team in following if team.is_serving and team not in edited]
+        self._witnesses = [
+            team
+            for team in following
+            if team.is_serving and team not in edited and await self._has_no_pending_edit(team)
+        ]
         generations = {team: await team.generation() for team in self._witnesses}
         pod_counts = {team: len(team.releases) for team in self._witnesses}
         self._current = release
@@ -146,6 +150,11 @@ class UpgradeHistory:
                 self._problems.append(
                     f"restarts: for {release}, {team.namespace}'s pod changed {changes} times"
                 )
+
+    async def _has_no_pending_edit(self, team):
+        """Return whether the operator has seen the last edit, which restarts a broker by itself."""
+        broker = await self._api.get(team.broker_path)
+        return broker["status"]["observedGeneration"] == broker["metadata"]["generation"]
 
     async def _restart_operator(self, number):
         self._tell(f"send {number.name} to the operator, and start it with {self._current}")

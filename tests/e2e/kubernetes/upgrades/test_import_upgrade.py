@@ -20,6 +20,7 @@ def released_chart(cluster, checkout):
     lifecycle.select_engine().load_into_node(release.reference("operator"))
     values = json.loads(run("helm", "get", "values", chart.RELEASE, HELM_FLAGS[0], "--output=json"))
     values["image"]["tag"] = values["brokerImage"]["tag"] = release.COMMIT
+    del values["image"]["skipVersionCheck"]  # The released chart has no such value.
     try:
         run(
             "helm",
