@@ -113,7 +113,8 @@ def pytest_collection_modifyitems(items):
         if TESTED_RELEASE in difference["releases"] and {item.name, item.originalname} & set(
             difference["tests"]
         ):
-            item.add_marker(pytest.mark.xfail(reason=difference["reason"], strict=True))
+            is_certain = not difference.get("can pass")
+            item.add_marker(pytest.mark.xfail(reason=difference["reason"], strict=is_certain))
 
 
 if __name__ == "__main__":

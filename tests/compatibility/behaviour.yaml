@@ -129,8 +129,11 @@ differences:
       - test_unknown_failure_policy_lists_valid_values
       - test_unschedule_returns_whether_the_scheduler_existed
 
-  - reason: Since 0.8, a worker replaces a stream that stays silent, and the test's scripted broker sends no response for 20 seconds.
+  - reason: >-
+      Since 0.8, a worker replaces a stream that stays silent, after a random delay. The test's scripted broker is silent for
+      20 seconds and then responds once, so the test hangs if the worker is between two streams.
     releases: [0c682d2]
+    can pass: true
     tests:
       - test_near_the_end_of_the_grace_handlers_are_cancelled_and_their_jobs_handed_back[25s-20]
       - test_a_handler_that_does_not_end_is_left_behind_and_its_job_handed_back
