@@ -147,7 +147,8 @@ def run_schedulers(kubectl, queue, names, *, fail):
                 raise Fail("the disk is full")
 
         async def run_all():
-            handles = await asyncio.gather(*(app.trigger(name) for name in names))
+            # On a busy machine, hundreds of concurrent calls would exceed their time limit.
+            handles = [await app.trigger(name) for name in names]
             worker = app.worker(concurrency=50)
             await worker.start()
             await asyncio.gather(
