@@ -147,10 +147,11 @@ def run_schedulers(kubectl, queue, names, *, fail):
                 raise Fail("the disk is full")
 
         async def run_all():
-            # On a busy machine, hundreds of concurrent calls would exceed their time limit.
-            handles = [await app.trigger(name) for name in names]
+            # The worker starts first, so that no notice reports its absence.
             worker = app.worker(concurrency=50)
             await worker.start()
+            # On a busy machine, hundreds of concurrent calls would exceed their time limit.
+            handles = [await app.trigger(name) for name in names]
             await asyncio.gather(
                 *(handle.result(timeout=pools.WAIT) for handle in handles), return_exceptions=True
             )
