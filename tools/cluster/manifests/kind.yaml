@@ -19,7 +19,10 @@ kubeadmConfigPatches:
   controllerManager:
     extraArgs: {leader-elect: "false"}
   scheduler:
-    extraArgs: {leader-elect: "false"}
+    extraArgs:
+      leader-elect: "false"
+      # The scheduler can miss that a pod's claim has been bound. By default, it then waits five minutes to try again.
+      pod-max-in-unschedulable-pods-duration: 10s
   etcd:
     local:
       extraArgs: {unsafe-no-fsync: "true"}
