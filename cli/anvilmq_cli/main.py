@@ -98,6 +98,8 @@ def run(
         if str(stop):
             environment.terminal.error(str(stop))
         return stop.exit_code
+    finally:
+        environment.terminal.discard_unwritten_errors()
     return code if isinstance(code, int) else exits.SUCCESS
 
 

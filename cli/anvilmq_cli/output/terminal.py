@@ -104,6 +104,13 @@ class Terminal:
             self.stderr.write(f"{escape_controls(line)}\n")
             self.stderr.flush()
 
+    def discard_unwritten_errors(self) -> None:
+        """Drop the text that stderr cannot accept, which would make Python exit with code 120."""
+        try:
+            self.stderr.flush()
+        except OSError:
+            _discard(self.stderr)
+
     def confirm(self, question: str) -> bool:
         """Ask a yes-or-no question. Raises UsageError if stdin is not a terminal."""
         return self.ask(question, "[y/N]", "--yes").lower() in {"y", "yes"}
@@ -128,12 +135,16 @@ class Terminal:
         try:
             yield
         except OSError as error:
-            # Redirect stdout so that Python's final flush does not report the error again.
-            os.dup2(os.open(os.devnull, os.O_WRONLY), self.stdout.fileno())
+            _discard(self.stdout)
             if isinstance(error, BrokenPipeError):
                 raise CommandExit(FAILED) from error
             reason = error.strerror or "it is closed"
             raise CommandExit(FAILED, f"error: stdout cannot be written: {reason}") from error
+
+
+def _discard(stream: TextIO) -> None:
+    """Redirect a stream that cannot be written, so that Python's final flush succeeds."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
 def _open_devnull(mode: Literal["r", "w"]) -> TextIO:
