@@ -14,7 +14,7 @@ import pytest
 
 from tests.e2e.cli.commands import Commands, Running
 from tests.e2e.kubernetes.waiting import wait_until
-from tests.support import certificates
+from tests.support import certificates, scripts
 from tests.support.broker_process import BrokerProcess
 
 HOST = "anvilmq.shop.svc"
@@ -70,11 +70,8 @@ class Plugin:
             "secret/anvilmq-admin": {"token": ADMIN_TOKEN},
             "pod/anvilmq-0": int(broker.url.rpartition(":")[2]),
         }
-        kubectl = directory / "kubectl"
-        kubectl.write_text(
-            f"#!{sys.executable}\n{Path(__file__).with_name('fake_kubectl.py').read_text()}"
-        )
-        kubectl.chmod(0o755)
+        source = Path(__file__).with_name("fake_kubectl.py").read_text()
+        scripts.write_executable(directory / "kubectl", source)
 
     def start(self, arguments):
         (self.directory / "cluster.json").write_text(json.dumps(self.cluster))

@@ -62,6 +62,6 @@ def test_make_test_passes(version, future, tmp_path):
 @pytest.mark.usefixtures("_busy_machine")
 def test_slow_unit_tests_and_those_of_the_runner_pass(future, tmp_path):
     source, environment = install(tmp_path, "3.13")
-    without_history = "ARGS=--ignore=tests/compatibility/test_older_brokers.py"
+    without_history = "ARGS=--deselect=tests/compatibility/test_older_brokers.py"
     source_archive.make(source, "test-slow", without_history, env=environment | future)
     source_archive.make(source, "e2e-processes", RUNNER_TESTS, env=environment | future)

@@ -1,7 +1,6 @@
 """`kubectl anvilmq restore` makes one request, and reports what the operator does with it."""
 
 import json
-import sys
 from types import SimpleNamespace
 
 import pytest
@@ -13,6 +12,7 @@ from anvilmq_cli.output.printer import Format, Printer
 from anvilmq_cli.output.terminal import Terminal
 from anvilmq_cli.plugin import restore as command
 from anvilmq_cli.plugin.kubectl import Kubectl
+from tests.support import scripts
 
 NAME = "anvilmq-19700101T000001.000Z.db"
 
@@ -235,14 +235,12 @@ async def test_deletion_of_the_broker_is_reported_as_an_unknown_outcome():
 def test_kubectl_that_ctrl_c_has_ended_is_not_reported_as_a_lack_of_permissions(
     tmp_path, monkeypatch
 ):
-    program = tmp_path / "kubectl"
-    program.write_text(
-        f"#!{sys.executable}\n"
+    scripts.write_executable(
+        tmp_path / "kubectl",
         "import signal\n"
         "signal.signal(signal.SIGINT, signal.SIG_DFL)\n"
-        "signal.raise_signal(signal.SIGINT)\n"
+        "signal.raise_signal(signal.SIGINT)\n",
     )
-    program.chmod(0o700)
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(exits.CommandExit) as raised:
         Kubectl().get("brokers.anvilmq.io/default")
