@@ -1,4 +1,4 @@
-"""Writes executable Python scripts that stand in for other programs."""
+"""Writes executable Python scripts that tests use as fake programs."""
 
 import shlex
 import sys
