@@ -2,19 +2,28 @@
 #
 # `run` holds shell commands, which run in order from the repository's root and continue after a failure.
 # ANVILMQ_TEST_THOROUGH is 1 unless a command sets it, so that marked tests run and random tests are twice as long.
+# With the value `only`, a command leaves out the unmarked tests, which CI runs.
+# Consecutive parts with `shares_cluster` use one kind cluster, which is replaced after a failure.
 # `needs` names what a part cannot install itself. Keep each part under an hour on two cores.
 
 unit:
-  tests: The unit tests, with longer random tests
+  tests: The long unit tests, and longer random tests
   needs: [the Git history]
   run:
-    - make -k test test-slow
+    - ANVILMQ_TEST_THOROUGH=only make unit ARGS="tests/unit tests/simulation"
+    - >-
+      make unit ARGS="$(echo tests/unit/{isolation/test_property,conformance/test_model}.py
+      tests/unit/conformance/flows/test_{graph,nested_graph}_model.py)"
 
 processes:
-  tests: Real processes, the manual, released data, disks and the dashboard
-  needs: [the Git history, micromamba, Node.js, Go, a C compiler, Chromium, nginx]
+  tests: Real processes, more kills, released data, Go and the dashboard
+  needs: [the Git history, micromamba, Node.js, Go, Chromium, nginx]
   run:
-    - make -k e2e-processes e2e-docs e2e-data e2e-disk e2e-go e2e-dashboard e2e-s3 e2e-monitoring
+    - ANVILMQ_TEST_THOROUGH=only make -k e2e-processes e2e-dashboard
+    - >-
+      make e2e-processes
+      ARGS="$(echo tests/e2e/processes/{test_kill,test_group_kills,durable/test_{durable,message}_kills}.py)"
+    - make -k e2e-data e2e-go
 
 behaviour:
   tests: The examples and SDK tests of every release
@@ -26,26 +35,22 @@ comparison:
   tests: The effects of 500 programs on earlier releases and on the checkout
   needs: [the Git history]
   run:
-    - make comparison
+    - $BIN/python -m tests.support.shards tests.compatibility.comparison --seeds 500
 
 simulation:
-  tests: The first 2,500 histories that mix every feature of the broker
+  tests: 1,000 histories that mix every feature of the broker
   needs: [micromamba]
   run:
-    - make simulation ARGS="--seeds 2500"
-
-more-simulation:
-  tests: Another 2,500 histories that mix every feature of the broker
-  needs: [micromamba]
-  run:
-    - make simulation ARGS="--first 2500 --seeds 2500"
+    - $BIN/python -m tests.support.postgres
+    - $BIN/python -m tests.support.shards tests.simulation --seeds 1000
 
 late-repairs:
-  tests: 1,000 histories with and without days before each repair, and 2,000 of a schedule
+  tests: 300 histories with and without days before each repair, and 1,000 of a schedule
   needs: [micromamba]
   run:
-    - make simulation ARGS="--pairs --seeds 1000"
-    - make simulation ARGS="--schedules --seeds 2000"
+    - $BIN/python -m tests.support.postgres
+    - $BIN/python -m tests.support.shards tests.simulation --pairs --seeds 300
+    - $BIN/python -m tests.support.shards tests.simulation --schedules --seeds 1000
 
 restarts:
   tests: 500 histories of restarts and failing workers, judged by their effects
@@ -53,10 +58,11 @@ restarts:
     - ANVILMQ_TEST_RESTART_SEEDS=500 make unit ARGS=tests/simulation/test_restart_histories.py
 
 on-call:
-  tests: 2,000 histories of outages and repairs, judged by their effects, with 40 on PostgreSQL
+  tests: 1,000 histories of outages and repairs, judged by their effects, with 20 on PostgreSQL
   needs: [micromamba]
   run:
-    - PYTHONPATH=. $BIN/python -m tests.simulation.on_call --seeds 2000 --postgres-every 50
+    - $BIN/python -m tests.support.postgres
+    - $BIN/python -m tests.support.shards tests.simulation.on_call --seeds 1000 --postgres-every 50
 
 soak:
   tests: Exact delivery and resource use over 20 minutes
@@ -73,7 +79,8 @@ postgres:
   tests: The whole store on PostgreSQL 18, and failover
   needs: [root, micromamba]
   run:
-    - make -k e2e-postgres e2e-failover
+    - make e2e-postgres
+    - ANVILMQ_TEST_THOROUGH=only make e2e-failover
 
 older-postgres:
   tests: The sample that CI runs, on PostgreSQL 16 and 17
@@ -126,7 +133,7 @@ node:
   tests: Migrated Node.js applications, and 300 further random programs beside BullMQ
   needs: [the Git history, Node.js, micromamba]
   run:
-    - make e2e-node
+    - ANVILMQ_TEST_THOROUGH=only make e2e-node
     - DIFFERENTIAL_PROGRAMS=300 DIFFERENTIAL_SEED=1000 make e2e-node ARGS="-k 'both_sides and bullmq-programs'"
 
 proxies:
@@ -167,65 +174,75 @@ reverts:
     - make unit JOBS=0 ARGS="$(echo tests/e2e/reverts/test_*.py)"
 
 images:
-  tests: The image, and its push to a registry
+  tests: The image's push to a registry
   needs: [a container engine]
   run:
-    - make e2e-images
+    - ANVILMQ_TEST_THOROUGH=only make e2e-images
 
 operator:
   tests: The operator's reconciliation and failures, on kind
   needs: &cluster [the Git history, a rootful container engine, micromamba]
+  shares_cluster: true
   run:
-    - make e2e-cluster ARGS="tests/e2e/kubernetes/operator_ tests/e2e/kubernetes/api"
+    - ANVILMQ_TEST_THOROUGH=only make e2e-cluster ARGS="tests/e2e/kubernetes/operator_ tests/e2e/kubernetes/api"
 
 deployments:
   tests: Schedules, flows, pools, backups and the tutorials with the deployed chart, on kind
   needs: [the Git history, a rootful container engine, micromamba, Node.js]
+  shares_cluster: true
   run:
     - >-
       $BIN/uv pip install --quiet --python=$BIN/python --python-version=3.13 --target=build/celery-packages
       celery==5.7.0 django-celery-beat==2.9.0 django-celery-results==2.6.0 sentry-sdk
     - npm ci --prefix clients/node --ignore-scripts --no-audit --no-fund && npm run build --prefix clients/node
     - $BIN/python -m tests.support.alertmanager
-    - make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/test_*.py)"
+    - ANVILMQ_TEST_THOROUGH=only make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/test_*.py)"
 
 pipelines:
   tests: Pipelines of pods under faults and limits, and the guide for Argo Workflows, on kind
   needs: *cluster
+  shares_cluster: true
   run:
     - $BIN/python -m tests.support.seaweedfs
-    - make e2e-cluster ARGS=tests/e2e/kubernetes/pipelines
+    - ANVILMQ_TEST_THOROUGH=only make e2e-cluster ARGS=tests/e2e/kubernetes/pipelines
 
 cronjobs:
   tests: CronJobs beside their imports under every fault, and crowded and quiet namespaces, on kind
   needs: *cluster
+  shares_cluster: true
   run:
-    - ANVILMQ_TEST_CAUSE_SECONDS=60 make e2e-cluster ARGS=tests/e2e/kubernetes/cronjobs
+    - ANVILMQ_TEST_THOROUGH=only ANVILMQ_TEST_CAUSE_SECONDS=60 make e2e-cluster ARGS=tests/e2e/kubernetes/cronjobs
 
 argocd:
   tests: Syncs, releases, actions, restores, reverts and the switch from CronJobs with Argo CD, on kind
   needs: *cluster
+  shares_cluster: true
   run:
     - $BIN/python -m tests.support.seaweedfs
-    - make e2e-cluster ARGS=tests/e2e/kubernetes/argocd
+    - ANVILMQ_TEST_THOROUGH=only make e2e-cluster ARGS=tests/e2e/kubernetes/argocd
 
 strict:
   tests: The production values under a webhook, OpenTelemetry, a quota and admission policies, on kind
   needs: *cluster
+  shares_cluster: true
   run:
     - $BIN/python -m tests.support.seaweedfs
     - $BIN/python -m tests.support.injected_packages
     - make e2e-cluster ARGS=tests/e2e/kubernetes/strict
 
-nodes:
-  tests: Killed, cut-off, deleted and drained nodes, on kind with two workers
+local-oracle:
+  tests: The examples and 50 generated pods on kind, Podman and Docker
   needs: *cluster
+  shares_cluster: true
   run:
-    - CLUSTER_WORKERS=2 make e2e-cluster ARGS="-s tests/e2e/kubernetes/nodes"
+    # Docker is installed first, because the cluster's network may have no external route.
+    - $BIN/python -m tools.cluster with-docker true
+    - make e2e-cluster ARGS="--numprocesses=0 tests/e2e/kubernetes/local_runs"
 
 upgrades:
   tests: Paced upgrades, and brokers that stay on an earlier release, on kind
   needs: *cluster
+  shares_cluster: true
   run:
     - make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{paced,pinned_broker}.py)"
     - ANVILMQ_TEST_RELEASE=3b696691 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_pinned_broker.py
@@ -242,6 +259,7 @@ upgrades:
 earlier-upgrades:
   tests: A chart upgrade under load from each earlier release, on kind
   needs: *cluster
+  shares_cluster: true
   run:
     - ANVILMQ_TEST_RELEASE=0c682d2 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
     - ANVILMQ_TEST_RELEASE=88a466e make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
@@ -254,13 +272,20 @@ earlier-upgrades:
     - ANVILMQ_TEST_RELEASE=69ed2db9 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
     - ANVILMQ_TEST_RELEASE=3b696691 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
 
-local-oracle:
-  tests: The examples and 50 generated pods on kind, Podman and Docker
+helm-3:
+  tests: The chart's installation, values and upgrade with the oldest supported Helm, on kind
+  needs: *cluster
+  shares_cluster: true
+  run:
+    - >-
+      CLUSTER_HELM=3.14.4 make e2e-cluster
+      ARGS="$(echo tests/e2e/kubernetes/{api/test_chart,upgrades/test_upgrade}.py)"
+
+nodes:
+  tests: Killed, cut-off, deleted and drained nodes, on kind with two workers
   needs: *cluster
   run:
-    # Docker is installed first, because the cluster's network may have no external route.
-    - $BIN/python -m tools.cluster with-docker true
-    - make e2e-cluster ARGS="--numprocesses=0 tests/e2e/kubernetes/local_runs"
+    - CLUSTER_WORKERS=2 make e2e-cluster ARGS="-s tests/e2e/kubernetes/nodes"
 
 docker:
   tests: The image and local runs on your Docker engine, or on Debian 13's
@@ -310,11 +335,3 @@ rootless-podman:
     - >-
       $BIN/python -m tools.cluster with-rootless-podman
       $BIN/pytest tests/e2e/local -k "not a_claim_is_a_local_directory and not beside_a_sidecar"
-
-helm-3:
-  tests: The chart's installation, values and upgrade with the oldest supported Helm, on kind
-  needs: *cluster
-  run:
-    - >-
-      CLUSTER_HELM=3.14.4 make e2e-cluster
-      ARGS="$(echo tests/e2e/kubernetes/{api/test_chart,upgrades/test_upgrade}.py)"

@@ -97,7 +97,7 @@ e2e-local: $(STAMP) ## Test `anvilmq try` and `anvilmq dev -f` on real container
 e2e-cluster: $(STAMP) ## Test the operator and chart on kind, with Helm, Kustomize and Argo CD (needs a rootful container engine)
 	@PYTHONSAFEPATH= PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m tests.e2e.kubernetes $(call tests_in,tests/e2e/kubernetes) $(ARGS)
 
-##@ suites: Long tests that take arguments (`make thorough` runs them with their defaults)
+##@ suites: Long tests that take arguments (`make thorough` runs them with fixed seeds)
 
 simulation: $(STAMP) ## Simulate 5,000 histories that mix every feature, 50 of them on PostgreSQL (test-slow runs at least 48)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
@@ -109,9 +109,10 @@ comparison: $(STAMP) ## Compare the effects of 500 programs with earlier release
 cluster-campaign: $(STAMP) ## Run 60 random histories of the operator and the runner (e2e-campaign runs 3)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.e2e.campaign $(ARGS)
 
-explore: ## Run the simulation, the campaign and the programs beside BullMQ with new seeds (FIRST=100000 is the first)
+explore: $(STAMP) ## Run the simulation, the campaign and the programs beside BullMQ with new seeds (FIRST=100000 is the first)
 	@test -n "$(FIRST)" || { echo "error: FIRST is not set; choose an unused seed, as in make explore FIRST=100000" >&2; exit 1; }
-	@$(MAKE) simulation ARGS="--first $(FIRST) --seeds 5000"
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.shards tests.simulation --first $(FIRST) --seeds 5000
 	@$(MAKE) cluster-campaign ARGS="--first $(FIRST) --seeds 40"
 	@DIFFERENTIAL_PROGRAMS=300 DIFFERENTIAL_SEED=$(FIRST) $(MAKE) e2e-node ARGS="-k 'both_sides and bullmq-programs'"
 

@@ -29,11 +29,13 @@ class Part(msgspec.Struct, forbid_unknown_fields=True):
         tests: What the part tests.
         run: Its shell commands.
         needs: The prerequisites that it cannot install itself.
+        shares_cluster: Whether its commands and the neighbouring parts can use one kind cluster.
     """
 
     tests: str
     run: list[str]
     needs: list[str] = []
+    shares_cluster: bool = False
 
 
 class Result(msgspec.Struct):
@@ -42,6 +44,26 @@ class Result(msgspec.Struct):
     commit: str
     seconds: float
     failed_commands: list[str]
+
+
+class SharedCluster:
+    """Keeps one kind cluster between commands, and never deletes one that was already running."""
+
+    def __init__(self) -> None:
+        self._is_ours = False
+
+    def provide(self, part_name: str) -> None:
+        """Create the cluster if there is none. If that fails, the part's commands try again."""
+        if self._is_ours or _run_command(part_name, 'make cluster ARGS="run true" 2>/dev/null'):
+            return
+        self._is_ours = True
+        _run_command(part_name, "CLUSTER_LIBSQL=${CLUSTER_LIBSQL:-1} make cluster")
+
+    def delete(self) -> None:
+        """Delete the cluster, if `provide` created it."""
+        if self._is_ours:
+            self._is_ours = False
+            _run_command("cluster", "make cluster ARGS=down")
 
 
 def read_parts() -> dict[str, Part]:
@@ -94,21 +116,34 @@ def run_parts(parts: dict[str, Part], checkout: Path, results_path: Path) -> boo
     """Run every command, save each part's result, and return whether all passed."""
     has_passed = True
     remaining = list(parts)
-    for name, part in parts.items():
-        commit = current_commit(checkout)
-        start = time.monotonic()
-        try:
-            failed = [command for command in part.run if not _run_command(name, command)]
-        except KeyboardInterrupt:
-            print(f'To run the remaining parts: make thorough PART="{" ".join(remaining)}"')
-            return False
-        if current_commit(checkout) != commit:
-            commit = UNCOMMITTED  # The code changed while the part ran.
-        _save(results_path, name, Result(commit, time.monotonic() - start, failed))
-        remaining.remove(name)
-        if failed:
-            has_passed = False
+    cluster = SharedCluster()
+    try:
+        for name, part in parts.items():
+            result = _run_part(name, part, checkout, cluster)
+            _save(results_path, name, result)
+            remaining.remove(name)
+            if result.failed_commands:
+                has_passed = False
+                cluster.delete()  # A failed test may have left it in any state.
+    except KeyboardInterrupt:
+        print(f'To run the remaining parts: make thorough PART="{" ".join(remaining)}"')
+        return False
+    finally:
+        cluster.delete()
     return has_passed
+
+
+def _run_part(name: str, part: Part, checkout: Path, cluster: SharedCluster) -> Result:
+    commit = current_commit(checkout)
+    start = time.monotonic()
+    if part.shares_cluster:
+        cluster.provide(name)
+    else:
+        cluster.delete()
+    failed = [command for command in part.run if not _run_command(name, command)]
+    if current_commit(checkout) != commit:
+        commit = UNCOMMITTED  # The code changed while the part ran.
+    return Result(commit, time.monotonic() - start, failed)
 
 
 def _save(path: Path, name: str, result: Result) -> None:

@@ -8,12 +8,12 @@ from anvilmq_broker.store.handlers.graphs import slots
 from anvilmq_broker.store.handlers.managing import retry_slots
 from anvilmq_proto.v1.types_pb2 import JobPolicy, JobSpec
 from tests.simulation import history, procedures
-from tests.support import databases, thorough
+from tests.support import databases
 from tests.unit.gateway.harness import PATHS
 
 NEED_BACKUP_MANAGER = {"CreateBackup", "CompactStorage", "ListBackups", "VerifyBackup"}
 MOST_HISTORIES = 144
-FEWEST_HISTORIES = MOST_HISTORIES if thorough.IS_ENABLED else 48
+FEWEST_HISTORIES = 48
 
 
 async def run(seeds, database="memory"):

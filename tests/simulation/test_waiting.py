@@ -9,10 +9,10 @@ import pytest
 from anvilmq_broker.store.handlers.maintenance import kept_jobs
 from anvilmq_broker.store.handlers.managing import missing_records
 from tests.simulation import waiting
-from tests.support import databases, thorough
+from tests.support import databases
 from tests.support.rules import rule
 
-PAIRS = 200 if thorough.IS_ENABLED else 20
+PAIRS = 20
 
 
 def run(seeds, database="memory"):

@@ -1,17 +1,22 @@
 """Selects the tests with the `thorough` marker, which are too slow for CI, and the size of random
 tests.
+
+ANVILMQ_TEST_THOROUGH=1 adds the marked tests to a run. With the value `only`, no others run.
 """
 
 import os
 
 import pytest
 
-IS_ENABLED = os.environ.get("ANVILMQ_TEST_THOROUGH") == "1"
+_MODE = os.environ.get("ANVILMQ_TEST_THOROUGH")
+IS_ENABLED = _MODE in {"1", "only"}
 
 
 def is_omitted(item: pytest.Item) -> bool:
-    """Return whether to omit a test. A test always runs if the command line names its file."""
-    if IS_ENABLED or not item.get_closest_marker("thorough"):
+    """Return whether to omit a test. A marked test runs if the command line names its file."""
+    if not item.get_closest_marker("thorough"):
+        return _MODE == "only"
+    if IS_ENABLED:
         return False
     if item.config.args_source is not pytest.Config.ArgsSource.ARGS:
         return True  # The paths come from `testpaths`, in which a suite lists its files.

@@ -10,6 +10,7 @@ import sys
 
 import pytest
 
+from tests.support import shards
 from tests.support.waiting import wait_until
 from tests.unit.repository.tree import ROOT
 from tools import thorough
@@ -22,6 +23,15 @@ from tools.thorough import Part, run_parts
 slow = f"trap 'sleep 0.5; touch {sys.argv[1]}/cleaned; exit 1' INT; touch {sys.argv[1]}/started; while :; do sleep 0.1; done"
 parts = {"first": Part("", ["false"]), "slow": Part("", [slow, "echo too far"]), "last": Part("", ["echo too far"])}
 sys.exit(0 if run_parts(parts, Path(sys.argv[1]), Path(sys.argv[1], "results.json")) else 1)
+"""
+FAKE_MAKE = """#!/bin/sh
+cd "$(dirname "$0")"
+case "$*" in
+    "cluster ARGS=run true") test -e cluster ;;
+    "cluster ARGS=down") rm cluster && echo delete >>calls ;;
+    cluster) touch cluster && echo create >>calls ;;
+    *) echo "$*" >>calls ;;
+esac
 """
 MARKED_TESTS = """
 import pytest
@@ -95,6 +105,53 @@ def test_result_for_edited_code_never_skips_a_part(checkout, results):
     assert unfinished(parts, checkout, results) == ["edits"]
 
 
+@pytest.fixture
+def calls_of_make(tmp_path, monkeypatch):
+    """Replace make with a program that logs its arguments, and whose cluster is a file."""
+    program = tmp_path / "make"
+    program.write_text(FAKE_MAKE)
+    program.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
+    return lambda: (tmp_path / "calls").read_text().splitlines()
+
+
+def test_consecutive_parts_share_a_cluster_until_one_fails(calls_of_make, checkout, results):
+    parts = {
+        "first": thorough.Part("", ["make first"], shares_cluster=True),
+        "fails": thorough.Part("", ["make fails && false"], shares_cluster=True),
+        "third": thorough.Part("", ["make third"], shares_cluster=True),
+        "other": thorough.Part("", ["make other"]),
+        "last": thorough.Part("", ["make last"], shares_cluster=True),
+    }
+    thorough.run_parts(parts, checkout, results)
+    assert calls_of_make() == [
+        *("create", "first", "fails", "delete"),
+        *("create", "third", "delete"),
+        "other",
+        *("create", "last", "delete"),
+    ]
+
+
+def test_cluster_that_was_already_running_is_kept(calls_of_make, tmp_path, checkout, results):
+    (tmp_path / "cluster").touch()
+    parts = {"fails": thorough.Part("", ["make fails && false"], shares_cluster=True)}
+    thorough.run_parts(parts, checkout, results)
+    assert calls_of_make() == ["fails"]
+
+
+def test_shards_cover_each_seed_once():
+    assert shards.split(range(10, 15), 2) == [range(10, 12), range(12, 15)]
+    assert shards.split(range(10, 11), 4) == [range(10, 11)]
+
+
+def test_shards_fail_if_one_of_them_fails(tmp_path):
+    (tmp_path / "seeded.py").write_text("import sys; sys.exit('--first=7' in sys.argv)")
+    command = [sys.executable, "-m", "tests.support.shards", "seeded", "--seeds=4"]
+    environment = os.environ | {"PYTHONPATH": f"{ROOT}{os.pathsep}{tmp_path}"}
+    assert subprocess.call([*command, "--first=7"], env=environment) == 1
+    assert subprocess.call([*command, "--first=8"], env=environment) == 0
+
+
 def test_ctrl_c_lets_the_command_clean_up_and_keeps_earlier_results(tmp_path):
     command = [sys.executable, "-c", INTERRUPTED_PARTS, tmp_path]
     environment = os.environ | {"PYTHONSAFEPATH": ""}
@@ -126,18 +183,19 @@ def test_mistaken_selection_is_rejected_instead_of_running_every_part(variable, 
 
 
 @pytest.mark.parametrize(
-    ("arguments", "expected"),
+    ("mode", "arguments", "expected"),
     [
-        (["-o", "testpaths=test_marked.py"], ["test_quick"]),
-        (["test_marked.py"], ["test_quick", "test_long"]),
+        ("0", ["-o", "testpaths=test_marked.py"], ["test_quick"]),
+        ("0", ["test_marked.py"], ["test_quick", "test_long"]),
+        ("only", ["test_marked.py"], ["test_long"]),
     ],
-    ids=["listed by a suite", "named on the command line"],
+    ids=["listed by a suite", "named on the command line", "without the tests of CI"],
 )
-def test_marked_test_runs_only_if_the_command_line_names_its_file(arguments, expected, tmp_path):
+def test_mode_and_command_line_select_the_marked_test(mode, arguments, expected, tmp_path):
     (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = thorough\n")
     (tmp_path / "test_marked.py").write_text(MARKED_TESTS)
     settings = {
-        "ANVILMQ_TEST_THOROUGH": "0",
+        "ANVILMQ_TEST_THOROUGH": mode,
         "PYTHONPATH": str(ROOT),
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     }

@@ -24,6 +24,7 @@ class Selection(NamedTuple):
     paths: list[str]
     ignored: list[str]
     runs_thorough_tests: bool
+    runs_other_tests: bool
     is_sample: bool
 
     def includes(self, file):
@@ -63,6 +64,7 @@ def selections(command, *, is_part=False):
             named or " ".join(defaults).split(),
             ignored,
             runs_thorough_tests,
+            runs_other_tests="ANVILMQ_TEST_THOROUGH=only" not in command,
             is_sample="-k" in words,
         )
 
@@ -92,11 +94,10 @@ def tiers():
 
 
 def is_in_a_tier(file, source, tiers):
-    is_marked = "mark.thorough" in source
-    whole_runs = [run for run in tiers if not run.is_sample]
-    return any(
-        run.includes(file) and (run.runs_thorough_tests or not is_marked) for run in whole_runs
-    )
+    runs = [run for run in tiers if run.includes(file) and not run.is_sample]
+    if "mark.thorough" in source and not any(run.runs_thorough_tests for run in runs):
+        return False
+    return any(run.runs_other_tests for run in runs)
 
 
 def test_every_test_file_is_in_a_tier(tiers):
@@ -123,6 +124,23 @@ def test_new_file_is_in_a_tier_only_if_a_command_would_run_its_tests(tiers, file
 def test_sample_of_a_file_does_not_put_it_in_a_tier():
     runs = list(selections("pytest tests/e2e/new -k one", is_part=True))
     assert not is_in_a_tier("tests/e2e/new/test_new.py", "", runs)
+
+
+def test_run_of_the_marked_tests_does_not_put_the_others_in_a_tier():
+    runs = list(selections("ANVILMQ_TEST_THOROUGH=only pytest tests/e2e/new", is_part=True))
+    assert not is_in_a_tier("tests/e2e/new/test_new.py", "@pytest.mark.thorough", runs)
+
+
+def test_a_part_runs_every_random_test_that_it_enlarges(tiers):
+    longer_runs = [run for run in tiers if run.runs_thorough_tests and run.runs_other_tests]
+    enlarged = re.compile(r"= thorough\.size\(|\.kills import KILLS[,\n]")
+    omitted = [
+        file
+        for file in all_test_files()
+        if enlarged.search((ROOT / file).read_text(encoding="utf-8"))
+        and not any(run.includes(file) for run in longer_runs)
+    ]
+    assert omitted == [], "remedy: name these files in the part `unit` or `processes`"
 
 
 def test_check_ignores_the_arguments_of_the_make_that_runs_it(monkeypatch):
