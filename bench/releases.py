@@ -20,6 +20,7 @@ ABOUT = "any benchmark in this checkout and in another one, in alternating runs"
 _ROOT: Final = Path(__file__).parents[1]
 _OURS: Final = "this checkout"
 _OTHER: Final = "the other checkout"
+_LIBRARY: Final = "libSQL library"
 _README_BENCHMARKS: Final = [
     f"peers --systems python --workloads {name} --jobs {disks.JOBS[name]}"
     for name in disks.HEADLINES
@@ -51,6 +52,8 @@ def run(options: argparse.Namespace) -> list[report.Result]:
         runs: dict[str, list[report.Report]] = {name: [] for name in versions}
         for name in harness.turns(benchmark, list(versions), options.runs):
             runs[name].append(_run_once(*versions[name], benchmark, options))
+            if runs[_OURS] and runs[_OTHER]:
+                check_same_setup(runs[_OURS][0], runs[_OTHER][0])
         results += compare(runs[_OURS], runs[_OTHER])
     return results
 
@@ -66,6 +69,20 @@ def _run_once(
         if done.returncode:
             sys.exit(f"error: `{benchmark}` failed in {checkout}:\n{done.stderr}")
         return report.load(output)
+
+
+def check_same_setup(ours: report.Report, other: report.Report) -> None:
+    """Exit if an interpreter or a database library, and not the code, could explain a ratio."""
+    our_python, other_python = (one.machine["python"].split()[0] for one in (ours, other))
+    if our_python != other_python:
+        sys.exit(
+            f"error: --checkout: it has Python {other_python}, but this checkout has {our_python}; "
+            "run `make clean setup` in both with the same PYTHON"
+        )
+    if ours.machine.get(_LIBRARY) != other.machine.get(_LIBRARY):
+        sys.exit(
+            "error: --checkout: only one checkout has the libSQL library; run `make libsql` in both"
+        )
 
 
 def compare(ours: list[report.Report], others: list[report.Report]) -> list[report.Result]:

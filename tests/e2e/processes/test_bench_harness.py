@@ -75,3 +75,18 @@ def test_comparison_of_releases_pairs_the_runs_of_each_case(tmp_path):
     others = [saved(100, 2), saved(200, 2)]
     [result] = releases.compare(ours, others)
     assert result.cases[-1].runs == [{"rate": 90, "wait": 150}, {"rate": 200}]
+
+
+@pytest.mark.parametrize(
+    ("difference", "message"),
+    [
+        ({"python": "3.11.7 (probe 40 ms)"}, "it has Python 3.11.7, but this checkout has 3.13.1"),
+        ({"libSQL library": "not built"}, "only one checkout has the libSQL library"),
+    ],
+)
+def test_comparison_of_releases_needs_the_same_interpreter_and_library(difference, message):
+    machine = {"python": "3.13.1 (probe 30 ms)", "libSQL library": "built"}
+    ours = report.Report(machine, [])
+    releases.check_same_setup(ours, report.Report(machine | {"python": "3.13.1 (probe 9 ms)"}, []))
+    with pytest.raises(SystemExit, match=message):
+        releases.check_same_setup(ours, report.Report(machine | difference, []))
