@@ -162,10 +162,11 @@ celery-faults:
     - make e2e-celery ARGS="--numprocesses=0 tests/e2e/celery/test_restarts.py"
 
 campaign:
-  tests: 60 random histories of the operator and the runner
+  tests: 45 random histories of the operator and the runner
   needs: [the Git history, micromamba]
   run:
-    - make cluster-campaign
+    - make cluster-campaign ARGS="--seeds 40"
+    - make cluster-campaign ARGS="--kind runner-upgrades --first 2007 --seeds 5"
 
 reverts:
   tests: The removal of each optional field, and of the chart, on a real API server

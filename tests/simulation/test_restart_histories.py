@@ -258,7 +258,10 @@ async def test_drain_repeats_nothing():
     await run_drain()
 
 
-async def test_histories_fail_if_the_broker_ignores_the_stored_period(monkeypatch):
+@pytest.mark.parametrize(
+    "run", [run_drain, pytest.param(run_until_one_fails, marks=pytest.mark.thorough)]
+)
+async def test_histories_fail_if_the_broker_ignores_the_stored_period(run, monkeypatch):
     restore = Leases.restore
     monkeypatch.setattr(
         Leases,
@@ -266,7 +269,7 @@ async def test_histories_fail_if_the_broker_ignores_the_stored_period(monkeypatc
         lambda self, held, now_ms, wall_ms, _: restore(self, held, now_ms, wall_ms),
     )
     with pytest.raises(AssertionError, match="while its worker still held it"):
-        await run_drain()
+        await run()
 
 
 @pytest.mark.thorough

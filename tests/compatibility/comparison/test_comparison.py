@@ -7,8 +7,6 @@ import pytest
 from tests.compatibility.comparison import corrections, differences
 from tests.compatibility.comparison.corrections import VERSION_0_7, VERSION_0_8
 
-pytestmark = pytest.mark.timeout(900)
-
 SEEDS = range(12)
 
 

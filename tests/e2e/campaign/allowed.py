@@ -56,8 +56,11 @@ def _was_resumed_too_soon(record, first, second):
     if job != second.kubernetes_job:
         return False
     reacts_by = first.ended_at + _REACTION_S
+    # A runner acts on a Job only while it holds the lease, which needs the broker too.
     parts = ("runner", "broker")
-    if any(record.was_down(part, first.started_at, second.started_at) for part in parts):
+    if any(
+        record.was_down(part, first.ended_at - _REACTION_S, second.started_at) for part in parts
+    ):
         reacts_by = max(reacts_by, second.started_at)
     return record.has_action("resume", job, end=reacts_by)
 

@@ -11,7 +11,6 @@ COLD: Final = {
     "delete_all_restart_graces",
     "flag_restored_run_records",
     "flag_restored_ticks",
-    "link_follow_ups",
     "parked_jobs",
     "rewind_waits",
     "templates_mentioning",

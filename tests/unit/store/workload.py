@@ -284,6 +284,15 @@ def admin_workload(store: StoreDriver) -> Iterator[str]:
     store.settle(release(letter))
     assert store.send(RedriveJob(bundles.ref(letter))).queue == "doomed"
     yield "add and redrive a dead letter"
+    store.send(UpdateQueue("dead", QueueSettings(dead_letter_queue="last"), ["dead_letter_queue"]))
+    store.settle(fail(store.start("doomed"), non_retryable=True))
+    first_letter = store.start("dead")
+    store.settle(fail(first_letter, non_retryable=True))
+    store.send(DeleteJob(bundles.ref(first_letter)))
+    letter = store.start("last")
+    store.settle(release(letter))
+    assert store.send(RedriveJob(bundles.ref(letter))).queue == "dead"
+    yield "redrive the dead letter of a removed dead letter"
     store.add(new_job("expiring", expires_after_ms=1))
     store.clock.advance(1)
     assert store.claim(1, "expiring") == []
