@@ -96,6 +96,7 @@ def create_app(
         exception_handlers={AnvilError: error_pages.show, HTTPException: error_pages.show},
     )
     app.state.sessions, app.state.log_url = sessions, log_url
+    pages = sign_in.LinkKeyMiddleware(app)
     return BasePathMiddleware(
-        SecurityMiddleware(app, create_api(sessions, enabled=api), allowed_hosts), base_path
+        SecurityMiddleware(pages, create_api(sessions, enabled=api), allowed_hosts), base_path
     )

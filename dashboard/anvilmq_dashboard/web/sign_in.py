@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import re
 from typing import Final
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, urlencode
 
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from anvilmq import errors
 from anvilmq_dashboard.web.rendering import render
@@ -17,6 +18,24 @@ from anvilmq_dashboard.web.sessions import Sessions
 _MAX_FORM_BYTES: Final = 6_000
 _LOCAL_PATH: Final = re.compile(r"/[a-z][!-~]*")
 _INVALID_TOKEN: Final = "This token is not valid. Check that you copied all of it."
+
+
+class LinkKeyMiddleware:
+    """Moves the key of the printed link from a request's query to its scope.
+
+    OpenTelemetry's instrumentation of Starlette exports each request's URL. It runs inside the
+    Starlette application, so this must wrap that application.
+    """
+
+    def __init__(self, app: ASGIApp) -> None:
+        self._app = app
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if scope["path"] == "/login":
+            query = dict(parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True))
+            key = query.pop("key", None)
+            scope = {**scope, "query_string": urlencode(query).encode(), "link_key": key}
+        await self._app(scope, receive, send)
 
 
 def sessions_of(request: Request) -> Sessions:
@@ -30,7 +49,7 @@ def session_id(request: Request) -> str:
 
 async def show_form(request: Request) -> Response:
     """Show the form, or accept the link that the command printed."""
-    key = request.query_params.get("key")
+    key = request.scope.get("link_key")
     if key is None:
         return render(request, "login.html", problem="")
     if not sessions_of(request).is_link_key(key):

@@ -1,6 +1,7 @@
 """Signing in, scopes, and the checks on each request."""
 
 import pytest
+from starlette.applications import Starlette
 
 from anvilmq._transport.settings import Settings
 from anvilmq_dashboard import server
@@ -163,6 +164,26 @@ async def test_own_token_is_available_only_through_the_printed_link(site):
         assert (await http.get("/login?key=é")).status_code == 401
         assert (await http.post("/login", data={"token": ""})).status_code == 401
         assert "admin Sign out" in text_of(await http.get(link, follow_redirects=True))
+
+
+async def test_instrumentation_does_not_see_the_key_of_the_printed_link(site, monkeypatch):
+    queries = []
+
+    class Instrumented(Starlette):
+        """Like OpenTelemetry's replacement for the class, this records each request's query."""
+
+        async def __call__(self, scope, receive, send):
+            queries.append(scope["query_string"])
+            await super().__call__(scope, receive, send)
+
+    monkeypatch.setattr("anvilmq_dashboard.app.Starlette", Instrumented)
+    async with (
+        server.serve(server.listen(port=0), site.settings) as link,
+        http_client(link) as http,
+    ):
+        response = await http.get(f"{link}&next=/jobs")
+    assert response.headers["location"] == "/jobs"
+    assert queries == [b"next=%2Fjobs"]
 
 
 @pytest.mark.parametrize(("allow_anonymous", "status"), [(False, 403), (True, 200)])
