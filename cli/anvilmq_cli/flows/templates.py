@@ -148,10 +148,11 @@ def lint(cli: Cli, files: Files, *, strict: Strict = False) -> int:
     """
     from anvilmq.manifests.specs import ManifestError
     from anvilmq_cli.flows import flow_files
-    from anvilmq_cli.input import documents, pool_lint
+    from anvilmq_cli.input import documents, pool_lint, queue_lint
     from anvilmq_cli.output import lint_report
 
-    entries = documents.skip_other_resources(_entries(cli, files), "FlowTemplate", cli.terminal)
+    all_entries = _entries(cli, files)
+    entries = documents.skip_other_resources(all_entries, "FlowTemplate", cli.terminal)
     entries, pool_verdicts = pool_lint.check_pools(entries)
     # An entry's value is its template, or the error that made it invalid. An outline summarizes a
     # template for the checks that span nested templates.
@@ -162,6 +163,7 @@ def lint(cli: Cli, files: Files, *, strict: Strict = False) -> int:
     }
     verdicts = [_verdict(entry, outlines) for entry in entries]
     verdicts += pool_verdicts
+    verdicts += queue_lint.check_queues(all_entries)
     if cli.printer.format.is_table:
         lint_report.print_verdicts(cli.terminal, verdicts)
     else:
