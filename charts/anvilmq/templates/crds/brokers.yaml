@@ -1047,6 +1047,10 @@ spec:
                     type: string
                     description: Start of the latest series of failed backups for which a notice was sent.
                     maxLength: 64
+                  upgradeBackup:
+                    type: string
+                    description: Time of the latest change of image whose failed backup was reported in a notice.
+                    maxLength: 64
                   certificate:
                     type: string
                     description: Expiry time of the latest expiring certificate for which a notice was sent.
@@ -1264,6 +1268,9 @@ spec:
                       type: string
                       description: Why there is no backup.
                       maxLength: 1024
+                    backupFailed:
+                      type: boolean
+                      description: Whether a backup was requested, but failed or did not finish in time.
                     applied:
                       type: boolean
                       description: Whether the broker's workload has been given the image.

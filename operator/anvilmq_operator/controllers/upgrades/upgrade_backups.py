@@ -39,7 +39,7 @@ class _Backup:
         """Return whether this backup was requested for `pending`, ignoring any outcome that it has
         had since.
         """
-        return replace(self.change, backup="", message="") == pending
+        return replace(self.change, backup="", message="", backup_failed=False) == pending
 
 
 class UpgradeBackups:
@@ -73,7 +73,9 @@ class UpgradeBackups:
         if not request.change.is_pending:
             return request.change  # This copy has the outcome.
         if now_ms >= request.deadline_ms:
-            return change.without_backup(f"it did not finish within {self._timeout_s:g} seconds")
+            return change.with_failed_backup(
+                f"it did not finish within {self._timeout_s:g} seconds"
+            )
         if can_start and not request.is_calling:
             self._queue(model.Key(BACKUP, namespace, change.image))
         return change
@@ -82,7 +84,7 @@ class UpgradeBackups:
         """Give up a pending backup, and queue the Broker so that its image changes without one."""
         backup = self._backups.get(namespace)
         if backup is not None and backup.change.is_pending:
-            backup.change = backup.change.without_backup(cause)
+            backup.change = backup.change.with_failed_backup(cause)
             self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
 
     def forget(self, namespace: str) -> None:
@@ -109,7 +111,7 @@ class UpgradeBackups:
         except errors.AnvilError as error:
             if not is_final(error):
                 return
-            backup.change = backup.change.without_backup(f"it failed: {error}")
+            backup.change = backup.change.with_failed_backup(f"it failed: {error}")
         finally:
             backup.is_calling = False
         self._queue(model.Key(model.BROKER, key.namespace, model.BROKER_NAME))

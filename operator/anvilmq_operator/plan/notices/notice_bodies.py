@@ -29,6 +29,7 @@ _BROKER_PREDICATES: Final = {
     Topic.DATA: "may have lost its data",
     Topic.HOLD: "has been restored, and starts no jobs until it is resumed",
     Topic.BACKUP: "cannot make backups",
+    Topic.UPGRADE_BACKUP: "has been given a new image although its backup failed",
     Topic.CERTIFICATE: "has a certificate that must be renewed before it expires",
 }
 _ENDED_BROKER_PREDICATES: Final = {

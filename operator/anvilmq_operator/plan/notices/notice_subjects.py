@@ -82,6 +82,7 @@ class Reading(msgspec.Struct, frozen=True):
         lost_data: Why a Broker's DataIntact condition is False.
         restore_hold: The hold that keeps a restored Broker from starting jobs.
         failing_backups: The first of a Broker's consecutive failed backups.
+        failed_upgrade_backup: The failed backup before a Broker's latest change of image.
         expiring_certificate: A Broker's certificate whose renewal is overdue.
     """
 
@@ -98,6 +99,7 @@ class Reading(msgspec.Struct, frozen=True):
     lost_data: Failure | None = None
     restore_hold: Failure | None = None
     failing_backups: Failure | None = None
+    failed_upgrade_backup: Failure | None = None
     expiring_certificate: Failure | None = None
 
 
@@ -212,8 +214,17 @@ def _read_broker(resource: model.Resource) -> Reading:
         lost_data=_lost_data(status),
         restore_hold=_since("RestoreHeld", status.get("restoreHoldTime")),
         failing_backups=_since("BackupFailed", status.get("backupFailureTime"), backup_error),
+        failed_upgrade_backup=_failed_upgrade_backup(status),
         expiring_certificate=_expiring_certificate(status),
     )
+
+
+def _failed_upgrade_backup(status: Mapping[str, Any]) -> Failure | None:
+    change: Mapping[str, Any] = next(iter(status.get("imageChanges", ())), {})
+    # A change that has not been applied can still be withdrawn.
+    if not (change.get("backupFailed") and change.get("applied")):
+        return None
+    return _since("NotBackedUp", change["time"], change["message"])
 
 
 def _expiring_certificate(status: Mapping[str, Any]) -> Failure | None:

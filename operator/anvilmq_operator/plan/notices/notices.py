@@ -37,11 +37,12 @@ class Topic(Enum):
     DATA = auto()
     HOLD = auto()
     BACKUP = auto()
+    UPGRADE_BACKUP = auto()
     REPAIR = auto()
     CERTIFICATE = auto()
 
 
-class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+class Record(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     """The value of `status.notice`.
 
     Attributes:
@@ -55,6 +56,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
         data: The mark of a Broker's latest loss of data that was reported.
         hold: The mark of its latest hold after a restore that was reported.
         backup: The mark of its latest series of failed backups that was reported.
+        upgrade_backup: The mark of its latest failed backup before an upgrade that was reported.
         certificate: The mark of its latest expiring certificate that was reported.
         repair: The mark of a scheduler's latest stopped repair that was reported.
         error: Why the notices of a Broker's namespace cannot be sent.
@@ -70,6 +72,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     data: str = ""
     hold: str = ""
     backup: str = ""
+    upgrade_backup: str = ""
     repair: str = ""
     certificate: str = ""
     error: str = ""
@@ -150,7 +153,8 @@ def has_ended(change: Change, subject: Subject) -> bool:
     """Return whether the problem of an unsent change is known to be over, given the resource's
     current state.
 
-    A failed run and a stopped repair are events, which do not end.
+    A failed run, a stopped repair and a failed backup before an upgrade are events, which do not
+    end.
     """
     if change.topic in _LASTING_FAILURES:
         return _LASTING_FAILURES[change.topic](subject) is None
@@ -351,6 +355,11 @@ _RULES: Final[Mapping[Topic, _Rule]] = {
     Topic.DATA: _once(Topic.DATA, "data", _LASTING_FAILURES[Topic.DATA]),
     Topic.HOLD: _once(Topic.HOLD, "hold", _LASTING_FAILURES[Topic.HOLD]),
     Topic.BACKUP: _once(Topic.BACKUP, "backup", _LASTING_FAILURES[Topic.BACKUP]),
+    Topic.UPGRADE_BACKUP: _once(
+        Topic.UPGRADE_BACKUP,
+        "upgrade_backup",
+        lambda subject: subject.reading.failed_upgrade_backup,
+    ),
     Topic.REPAIR: _once(Topic.REPAIR, "repair", lambda subject: subject.stopped_repair),
     Topic.CERTIFICATE: _once(
         Topic.CERTIFICATE, "certificate", _LASTING_FAILURES[Topic.CERTIFICATE]

@@ -30,6 +30,7 @@ class ImageChange(msgspec.Struct, frozen=True, rename="camel", omit_defaults=Tru
     time: str
     backup: str = ""
     message: str = ""
+    backup_failed: bool = False
     applied: bool = False
 
     @property
@@ -42,6 +43,10 @@ class ImageChange(msgspec.Struct, frozen=True, rename="camel", omit_defaults=Tru
         return msgspec.structs.replace(
             self, message=f"there is no backup, because {cause}"[:_MAX_MESSAGE]
         )
+
+    def with_failed_backup(self, cause: str) -> ImageChange:
+        """Like `without_backup`, for a backup that was requested but not made."""
+        return msgspec.structs.replace(self.without_backup(cause), backup_failed=True)
 
 
 Changes = tuple[ImageChange, ...]

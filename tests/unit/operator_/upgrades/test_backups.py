@@ -5,6 +5,8 @@ import json
 import pytest
 
 from anvilmq import errors
+from anvilmq_operator import model
+from anvilmq_operator.plan.notices import notice_bodies, notice_subjects, notices
 from anvilmq_proto.v1.system_service_pb2 import (
     CreateBackupResponse,
     GetServerInfoResponse,
@@ -14,6 +16,9 @@ from tests.unit.operator_.upgrades.fleet import BAD, NEW, OLD
 
 BACKUP = {"claimName": "anvilmq-backups"}
 NAME = "anvilmq-20270115T080000.000Z-before-upgrade.db"
+NOT_BACKED_UP = (
+    "Broker `default` has been given a new image although its backup failed (NotBackedUp)."
+)
 
 
 @pytest.fixture
@@ -43,6 +48,19 @@ def changes(fleet):
         (item["previousImage"], item["image"], item.get("backup") or item.get("message"))
         for item in records
     ]
+
+
+def new_notices(fleet, **reported):
+    """Return the first sentence of each line that a notice would have about the Broker."""
+    resource = model.resource("Broker", fleet.api.get("Broker", "default", "alpha"))
+    subject = notice_subjects.Subject(resource.key, resource.uid, notice_subjects.read(resource))
+    now_ms = fleet.harness.clock.wall_ms()
+    situation = notices.Situation(subject, now_ms, settle_ms=86_400_000, repeat_ms=0)
+    record = notices.Record(**reported)
+    news = [notices.change_of(topic, subject, record, situation) for topic in notices.Topic]
+    notice = notice_bodies.Notice("alpha", [change for change in news if change], {})
+    text = notice_bodies.body(notice, notice_bodies.Format.TEXT)["text"]
+    return [line.partition(" Run ")[0] for line in text.splitlines()[1:]]
 
 
 async def test_backup_is_made_once_and_survives_a_rollback_in_the_status(fleet, backups):
@@ -91,6 +109,8 @@ async def test_status_says_that_a_broker_without_spec_backup_has_none(fleet, bac
         [(OLD, NEW, "there is no backup, because spec.backup is not set")],
         [],
     )
+    await fleet.roll_out("alpha")
+    assert new_notices(fleet) == []
 
 
 async def test_failed_backup_is_reported_and_the_upgrade_continues(fleet):
@@ -105,6 +125,10 @@ async def test_failed_backup_is_reported_and_the_upgrade_continues(fleet):
         in changes(fleet)[0][2]
     )
     assert "NotBackedUp" in fleet.api.events()
+    await fleet.roll_out("alpha")
+    assert new_notices(fleet) == [NOT_BACKED_UP]
+    change_time = fleet.status("alpha")["imageChanges"][0]["time"]
+    assert new_notices(fleet, upgrade_backup=change_time) == []
 
 
 async def test_slow_backup_blocks_no_other_broker_and_does_not_shorten_the_turn(fleet):
@@ -125,6 +149,8 @@ async def test_slow_backup_blocks_no_other_broker_and_does_not_shorten_the_turn(
         (OLD, NEW, "there is no backup, because it did not finish within 600 seconds")
     ]
     assert (fleet.image("alpha"), fleet.reason("alpha")) == (NEW, "Upgrading")
+    await fleet.reconcile("alpha")
+    assert new_notices(fleet) == [NOT_BACKED_UP]
 
 
 async def test_backup_that_finishes_while_the_operator_is_down_is_not_repeated(fleet, backups):
