@@ -392,7 +392,12 @@ async def test_test_notice_says_if_there_is_no_receiver(team):
     team.restart(notice_secret="")
     await team.request_test("1")
     await team.after(0)
-    assert team.error() == "no receiver is configured; set the chart's notices.secretName"
+    assert team.error() == (
+        "no receiver is configured; create a Secret with the key url in the operator's namespace, "
+        "and name it in the chart's notices.secretName; if you installed install.yaml, apply the "
+        "output of `helm template anvilmq ./anvilmq-chart-*.tgz --namespace anvilmq-system "
+        "--set notices.secretName=NAME`"
+    )
 
 
 async def test_slow_receiver_delays_no_reconciliation(team):

@@ -39,7 +39,12 @@ _KINDS: Final = (
 _MAX_BACKOFF: Final = 5
 """After repeated failures, the interval between requests grows to this multiple of the usual one.
 """
-_NO_RECEIVER: Final = "no receiver is configured; set the chart's notices.secretName"
+_NO_RECEIVER: Final = (
+    "no receiver is configured; create a Secret with the key url in the operator's namespace, "
+    "and name it in the chart's notices.secretName; if you installed install.yaml, apply the "
+    "output of `helm template anvilmq ./anvilmq-chart-*.tgz --namespace anvilmq-system "
+    "--set notices.secretName=NAME`"
+)
 log: Final = structlog.get_logger("anvilmq.operator")
 
 
