@@ -20,11 +20,15 @@ MAX_CHILDREN: Final = 1_000
 
 
 class Inspection(NamedTuple):
-    """The state of a run. A run that no longer exists counts as finished."""
+    """The state of a run. A run that no longer exists counts as finished.
+
+    `queue` is the queue of the job that was inspected.
+    """
 
     is_finished: bool
     blocker: Verdict | None = None
     slot_wait: str = ""
+    queue: str = ""
 
 
 async def summaries(
@@ -61,7 +65,7 @@ async def inspect_job(
         job = (await brokers.call(namespace, "GetJob", lambda admin: admin.get_job(request))).job
     except errors.NotFound:
         return Inspection(is_finished=True)
-    return Inspection(bool(job.finished_at_ms), blockers.of(job, pooled))
+    return Inspection(bool(job.finished_at_ms), blockers.of(job, pooled), queue=job.queue)
 
 
 async def inspect_flow(

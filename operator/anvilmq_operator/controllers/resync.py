@@ -282,7 +282,7 @@ class Resync:
         ):
             return stored
         inspect = runs.inspect_flow if stored.last_flow_id else runs.inspect_job
-        is_finished, blocker, slot_wait = await inspect(
+        is_finished, blocker, slot_wait, _ = await inspect(
             self._ctx.brokers, key.namespace, run_id, pooled
         )
         if is_finished:

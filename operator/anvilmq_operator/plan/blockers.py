@@ -100,6 +100,14 @@ def no_worker(queue: str) -> Verdict:
     )
 
 
+def no_template(name: str) -> Verdict:
+    """Describe a waiting step whose handler belongs to a template that does not exist."""
+    return Verdict(
+        Reason.NO_WORKER,
+        f"FlowTemplate {name} does not exist, so its steps cannot start; apply it, or delete this FlowRun",
+    )
+
+
 def _lacked_handler(error: types.JobError) -> bool:
     # A broker before 0.3.0 stores only the reason that the SDKs give.
     return error.type == "NoHandler" or error.message.startswith("the worker has no handler")

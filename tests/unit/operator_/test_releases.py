@@ -183,6 +183,44 @@ async def test_early_hook_without_a_version_gets_one_warning(
     assert harness.api.events().count("UnversionedHook") == warnings
 
 
+@pytest.mark.parametrize(
+    ("annotations", "version", "warnings"),
+    [
+        ({"argocd.argoproj.io/tracking-id": "shop"}, None, 1),
+        ({"meta.helm.sh/release-name": "shop"}, None, 1),
+        ({"argocd.argoproj.io/tracking-id": "shop"}, "1", 0),
+        (
+            {"argocd.argoproj.io/tracking-id": "shop", "argocd.argoproj.io/hook": "PostSync"},
+            None,
+            0,
+        ),
+        ({}, None, 0),
+    ],
+)
+async def test_run_from_git_without_a_version_starts_with_one_warning(
+    harness, admin, annotations, version, warnings
+):
+    await put_template(harness, version="1")
+    assert await put_run(harness, version, annotations)
+    await harness.converge(*RUN)
+    assert harness.api.events().count("UnversionedRun") == warnings
+
+
+async def test_run_names_the_missing_template_whose_steps_have_no_runner(harness, admin):
+    await put_template(harness, step("schema", POD))
+    await put_run(harness)
+    # In a rebuilt namespace, the FlowRun can arrive first.
+    for kind, name in (("FlowTemplate", "import"), ("WorkerPool", "anvilmq-runner")):
+        harness.api.drop(kind, name)
+        harness.ctx.registry.forget(model.Key(kind, NAMESPACE, name))
+    assert (await poll(harness))["message"] == (
+        "FlowTemplate import does not exist, so its steps cannot start; apply it, or delete this FlowRun"
+    )
+    harness.api.forget()
+    await poll(harness)
+    assert harness.api.writes() == []
+
+
 async def fail_run(harness, admin, **spec):
     await put_template(harness)
     flow_id = await put_run(harness, **spec)

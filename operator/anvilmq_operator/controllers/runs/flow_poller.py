@@ -17,13 +17,14 @@ from functools import partial
 from typing import Final
 
 from anvilmq import errors
+from anvilmq.manifests import inline
 from anvilmq_operator import model
 from anvilmq_operator.clients import runs
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.registry import Entry, PollResult
 from anvilmq_operator.controllers.runs.flow_events import FlowEvents
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan import view
+from anvilmq_operator.plan import blockers, view
 from anvilmq_operator.plan.runs import run, steps
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import WAITING, Reason
@@ -155,7 +156,7 @@ class FlowPoller:
                     summary = summaries.get(entry.flow_id)
                     is_selected = entry.key in keys_to_inspect
                     await self._fetch_steps(entry, summary, now, is_selected=is_selected)
-                blockers = {
+                messages = {
                     entry.key: await self._blocker(entry, summaries.get(entry.flow_id), now)
                     for entry in open_or_retried
                     if entry.key in keys_to_inspect
@@ -169,7 +170,7 @@ class FlowPoller:
             for entry in open_or_retried:
                 if entry.is_open:
                     self._checked_ms[entry.key] = now
-                blocker = blockers.get(entry.key, self._last_blocker(entry))
+                blocker = messages.get(entry.key, self._last_blocker(entry))
                 self._queue_if_changed(entry, summaries.get(entry.flow_id), blocker, now)
 
     def _is_active(
@@ -261,7 +262,7 @@ class FlowPoller:
         self._inspected_ms[entry.key] = now
         try:
             pooled = self._ctx.registry.pooled_queues(entry.key.namespace)
-            _, blocker, _ = await runs.inspect_flow(
+            inspection = await runs.inspect_flow(
                 self._ctx.brokers, entry.key.namespace, entry.flow_id, pooled
             )
         except (errors.Unavailable, errors.DeadlineExceeded):
@@ -270,8 +271,22 @@ class FlowPoller:
             # One flow that cannot be inspected must not hide the progress of the others.
             self._ctx.log.info("follow_failed", namespace=entry.key.namespace, error=str(error))
             return reported
-        self._blockers[entry.key] = blocker.message if blocker else ""
+        self._blockers[entry.key] = self._describe_blocker(entry, inspection)
         return self._blockers[entry.key]
+
+    def _describe_blocker(self, entry: Entry, inspection: runs.Inspection) -> str:
+        """Return the blocker's message, or name the run's template if its absence is the cause."""
+        if inspection.blocker is None:
+            return ""
+        # The runner serves a template's own queue only while the template exists.
+        template_queue, _ = inline.step_target(entry.template, step="")
+        lacks_runner = (
+            inspection.blocker.reason is Reason.NO_WORKER and inspection.queue == template_queue
+        )
+        has_template = (entry.key.namespace, entry.template) in self._ctx.registry.templates
+        if lacks_runner and not has_template:
+            return blockers.no_template(entry.template).message
+        return inspection.blocker.message
 
     def _last_blocker(self, entry: Entry) -> str:
         """Return the result of the last lookup. Until there is one, the status keeps its

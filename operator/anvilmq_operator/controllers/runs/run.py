@@ -72,6 +72,9 @@ async def _carry_out(
             return  # The FlowRun was deleted or replaced.
         resource = msgspec.structs.replace(resource, status=step.status)
     if step.submit:
+        # Only the first attempt to submit a run has a status to write.
+        if step.status is not None:
+            await _warn_of_unversioned_run(ctx, resource)
         await _submit(ctx, resource)
         return
     # A paused FlowRun is left alone, unless it has finished and has a TTL.
@@ -256,6 +259,18 @@ async def _warn_of_unversioned_hook(
             "and set its spec.version and this run's spec.templateRef.version"
         )
         await ctx.events.post(resource, "UnversionedHook", message, warning=True)
+
+
+async def _warn_of_unversioned_run(ctx: Context, resource: model.Resource) -> None:
+    """Warn if a FlowRun from Git or a Helm release may start before its template is updated."""
+    if plan.is_unversioned_release(resource):
+        name = resource.spec["templateRef"]["name"]
+        message = (
+            f"this run requires no version of FlowTemplate {name}, so it can run the previous "
+            "release if both are applied together; in future releases, set the template's "
+            "spec.version and the run's spec.templateRef.version"
+        )
+        await ctx.events.post(resource, "UnversionedRun", message, warning=True)
 
 
 async def _has_no_flow_or_no_broker(ctx: Context, resource: model.Resource) -> bool:

@@ -171,6 +171,11 @@ def may_run_previous_release(resource: model.Resource, template: TemplateView) -
     )
 
 
+def is_unversioned_release(resource: model.Resource) -> bool:
+    """Return whether a tool manages the FlowRun, but it requires no version of its template."""
+    return bool(recreated_by(resource)) and "version" not in resource.spec["templateRef"]
+
+
 def is_finished(resource: model.Resource) -> bool:
     """Return whether the FlowRun has a terminal status."""
     return conditions.find(resource.status, Condition.SUCCEEDED).get("status") in (
