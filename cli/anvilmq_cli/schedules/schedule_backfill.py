@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 _FLAGS: Final = {"start": "--from", "end": "--to", "parallel": "--parallel", "run_key": "--run-key"}
 _UNSUCCESSFUL: Final = ("failed", "cancelled")
+_REPAIRABLE: Final = ("failed", "missed", "skipped")
 _COLUMNS: Final = (
     Column[BackfillRun]("SCHEDULED", lambda run: run.tick_at.isoformat()),
     Column[BackfillRun]("RUN", lambda run: run.id),
@@ -71,6 +72,7 @@ async def run(
                 exits.FAILED, f"error: {name} has no scheduled times in this range{hint}"
             )
         previewed = await backfilling.with_outcomes(admin.list_ticks, name, runs)
+        _suggest_repair(cli, name, previewed, start, end, schedule.time_zone)
         _announce_or_confirm(cli, name, previewed, dry_run=dry_run, ask=ask)
         if dry_run:
             runs = previewed
@@ -80,6 +82,27 @@ async def run(
     if not dry_run:
         _print_summary(cli, runs)
     return exits.FAILED if any(run.state in _UNSUCCESSFUL for run in runs) else exits.SUCCESS
+
+
+def _suggest_repair(
+    cli: Cli,
+    name: str,
+    runs: list[BackfillRun],
+    start: times.Moment,
+    end: times.Moment | None,
+    time_zone: str,
+) -> None:
+    """If the range mixes completed and undone times, name the command that runs only the latter."""
+    outcomes = {run.earlier_outcome for run in runs}
+    if "completed" not in outcomes or outcomes.isdisjoint(_REPAIRABLE):
+        return
+    command = f"anvilmq schedule repair {name} --from {start.in_zone(time_zone).isoformat()}"
+    if end is not None:
+        command += f" --to {end.in_zone(time_zone).isoformat()}"
+    cli.terminal.note(
+        "a backfill repeats the times that have completed; to run only the failed, missed and "
+        f"skipped ones, use `{command} --include missed,skipped`"
+    )
 
 
 def _announce_or_confirm(

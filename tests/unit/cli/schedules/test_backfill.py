@@ -160,3 +160,20 @@ def test_repair_shows_its_plan_asks_and_can_be_cancelled(shell, broker, complete
     assert "is already running, 0 of 1 ticks completed" in shell.run(f"{repair} --yes").err
     assert any(line.startswith("Repair") for line in shell.run("schedule get nightly").lines)
     assert "is cancelled" in shell.run("schedule repair nightly --cancel").err
+
+
+def test_backfill_of_completed_days_suggests_a_repair_that_leaves_them_out(shell, broker, complete):
+    broker.before("WaitJob", complete, lambda: broker.fail(broker.claim("q")), complete)
+    shell.run(f"{COMMAND} --yes")
+    command = shell.run(COMMAND, stdin="n\n", tty=True).err.split("`")[1]
+    assert command.startswith("anvilmq schedule repair nightly ")
+    repair = shell.run(command.removeprefix("anvilmq "), "--dry-run", "-o", "name")
+    assert repair.lines == [TICKS[1]]
+
+
+def test_suggested_repair_includes_the_last_day_of_the_backfill(shell, broker, complete):
+    broker.before("WaitJob", complete, complete, lambda: broker.fail(broker.claim("q")))
+    shell.run(f"{COMMAND} --yes")
+    command = shell.run(f"{COMMAND} --dry-run").err.split("`")[1]
+    repair = shell.run(command.removeprefix("anvilmq "), "--dry-run", "-o", "name")
+    assert repair.lines == [TICKS[2]]

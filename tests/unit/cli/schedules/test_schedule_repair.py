@@ -1,5 +1,7 @@
 """The errors of `schedule repair`, and what other commands say about a repair."""
 
+import json
+
 import pytest
 
 from tests.support.rules import rule
@@ -237,3 +239,34 @@ def test_plan_says_when_the_files_of_a_workspace_expire(shell, broker):
         broker.call("ReportProgress", job_id=job["job_id"], progress_json=use, without_lease=True)
         settle(job)
     assert "retry load; its files expire at 2030-03-18T17:47:40+00:00" in shell.run(REPAIR).out
+
+
+def test_plan_tells_a_deliberate_cancellation_from_a_replaced_run(shell, broker):
+    define(broker, latest_waits=True)
+    broker.advance(60)
+    broker.advance(60)
+    broker.call("CancelJob", job_id=broker.jobs()[-1].job_id)
+    assert shell.run(f"{REPAIR} --include cancelled --dry-run").lines[1:] == [
+        "2030-03-17T17:47:00+00:00 cancelled retry send",
+        "2030-03-17T17:48:00+00:00 cancelled retry send (someone may have cancelled it on purpose)",
+    ]
+
+
+def test_plan_refuses_a_retry_whose_workspace_has_expired(shell, broker):
+    steps = [{"name": "fetch", "job": JOB}, {"name": "load", "job": JOB, "depends_on": ["fetch"]}]
+    broker.call(
+        "UpsertFlowTemplate", template={"name": "sync", "root": {"graph": {"steps": steps}}}
+    )
+    define(broker, job=None, flow={"template": "sync"})
+    broker.advance(60)
+    use = {"anvilmq.io/workspace": "uid", "anvilmq.io/workspace-keep-failed-seconds": 10}
+    for settle in (broker.complete, broker.fail):
+        job = broker.claim()
+        for job_id in (job["job_id"], broker.job(job["job_id"]).flow_id):
+            progress = json.dumps(use)
+            broker.call("ReportProgress", job_id=job_id, progress_json=progress, without_lease=True)
+        settle(job)
+    broker.advance(11)
+    plan = shell.run(f"{REPAIR} --dry-run").out
+    assert "none (the retry needs files from a workspace that was kept for only 10 seconds" in plan
+    assert "--from-start would start a new run" in plan

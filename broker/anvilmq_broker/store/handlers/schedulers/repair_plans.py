@@ -52,6 +52,7 @@ _INCLUSIONS: Final = {
 }
 _UNKNOWN: Final = Note("its outcome is not known; check it, and backfill it or mark it as done")
 _REJECTED: Final = Note("its approval was rejected")
+_DELIBERATE: Final = Note("someone may have cancelled it on purpose")
 _BEFORE_UPGRADE: Final = Note(
     "check it first, because a backfill before the upgrade may have completed it"
 )
@@ -231,6 +232,9 @@ class _Planner:
         """Yield the warnings about a selected tick that do not depend on its own run."""
         if record.predates_history:
             yield _BEFORE_UPGRADE
+        # Only the runs that the broker itself expired or replaced have a recorded cause.
+        if record.current_outcome is Outcome.CANCELLED and not record.message:
+            yield _DELIBERATE
         for obstacle in verdict.obstacles:
             yield Note(obstacle.text)
 
