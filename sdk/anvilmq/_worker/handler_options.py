@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
@@ -23,6 +24,8 @@ _log = logging.getLogger("anvilmq.worker")
 MAX_HANDLERS: Final = 1_000
 MAX_ATTEMPTS: Final = 1_000
 MAX_TIMEOUT_MS: Final = 100 * 365 * 86_400_000
+MAX_COMPARED_SCHEDULERS: Final = 20
+"""Limits the requests and warnings for a handler that has a scheduler per customer."""
 
 
 def declare_limits(
@@ -58,12 +61,16 @@ def declare_limits(
 
 
 class OptionCheck:
-    """Compares the first scheduled job of each handler with the handler's options, and warns about
+    """Compares each scheduler's first job for a handler with the handler's options, and warns about
     differences.
+
+    Attributes:
+        unchecked: The handlers that have options, until they reach MAX_COMPARED_SCHEDULERS.
     """
 
     def __init__(self, client: Client, registry: Registry) -> None:
         self.unchecked = {(job.queue, job.name): job for job in registry if job.options}
+        self._compared = defaultdict[tuple[str, str], set[str]](set)
         self._client = client
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -71,8 +78,14 @@ class OptionCheck:
         for delivery in deliveries:
             if not delivery.scheduler:
                 continue
-            if definition := self.unchecked.pop((delivery.queue, delivery.name), None):
-                self._tasks.append(asyncio.create_task(self._compare(definition, delivery)))
+            handler = (delivery.queue, delivery.name)
+            definition = self.unchecked.get(handler)
+            if definition is None or delivery.scheduler in self._compared[handler]:
+                continue
+            self._compared[handler].add(delivery.scheduler)
+            if len(self._compared[handler]) == MAX_COMPARED_SCHEDULERS:
+                del self.unchecked[handler]
+            self._tasks.append(asyncio.create_task(self._compare(definition, delivery)))
 
     def stop(self) -> None:
         for task in self._tasks:

@@ -80,3 +80,32 @@ async def test_a_limit_that_the_broker_would_reject_does_not_stop_the_worker(cap
         await env.run_until_idle()
         assert len(await env.jobs(state="active")) == 1
     assert "at most 1000 attempts" in caplog.text
+
+
+async def test_scheduler_with_the_options_does_not_hide_one_without_them(caplog):
+    app, charge, foreign = hanging_job(backoff=exponential("7s"))
+    async with testing.env(app) as env:
+        await app.schedule("from-python", charge.spec(None), cron="@manual")
+        await app.schedule("from-yaml", foreign.spec(None), cron="@manual")
+        for name in ("from-python", "from-yaml", "from-yaml"):
+            await app.trigger(name)
+            await env.run_until_idle()
+    (warning,) = [message for message in caplog.messages if "not_applied" in message]
+    assert warning.endswith(
+        "q/charge: backoff. Set these options in the job template of scheduler 'from-yaml'."
+    )
+
+
+async def test_handler_is_compared_with_at_most_twenty_schedulers(caplog):
+    app = Anvil()
+
+    @app.job(queue="q", backoff=exponential("7s"))
+    async def charge(job, args):
+        pass
+
+    async with testing.env(app) as env:
+        for number in range(21):
+            await app.schedule(f"s{number}", app.ref("q", "charge").spec(None), cron="@manual")
+            await app.trigger(f"s{number}")
+        await env.run_until_idle()
+    assert caplog.text.count("handler_options_not_applied") == 20
