@@ -150,11 +150,15 @@ def _consequences(broker: dict[str, Any], request: Request, now_ms: int) -> list
         since = "since that database was replaced"
     if made_ms:
         since = f"since {time_text.iso(made_ms)} ({time_text.age(made_ms, now_ms)} ago)"
-    hold = ""
     if request.hold:
         hold = "no job starts until `kubectl anvilmq admin resume`"
     elif _is_held(broker):
         hold = "the current hold ends; add --hold to keep it"
+    else:
+        hold = (
+            "none, so a wait whose signal is lost can time out at once; "
+            "add --hold if you use approvals or durable handlers"
+        )
     return [
         ("Namespace", broker["metadata"]["namespace"]),
         ("Restore", request.backup),

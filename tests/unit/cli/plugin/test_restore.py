@@ -245,3 +245,10 @@ def test_kubectl_that_ctrl_c_has_ended_is_not_reported_as_a_lack_of_permissions(
     with pytest.raises(exits.CommandExit) as raised:
         Kubectl().get("brokers.anvilmq.io/default")
     assert raised.value.exit_code == exits.INTERRUPTED
+
+
+@pytest.mark.parametrize(("hold", "is_suggested"), [(False, True), (True, False)])
+async def test_plan_without_a_hold_says_who_needs_one(capsys, hold, is_suggested):
+    await Cluster().run(hold=hold, dry_run=True)
+    advice = "add --hold if you use approvals or durable handlers"
+    assert (advice in capsys.readouterr().out) == is_suggested
