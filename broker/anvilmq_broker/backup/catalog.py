@@ -8,7 +8,7 @@ from typing import Final
 from anvilmq_broker.backup import snapshot, verify
 from anvilmq_broker.backup.errors import NoSpace, reporting
 from anvilmq_broker.backup.locations.urls import open_location
-from anvilmq_broker.backup.manifest import Listed, Manifest, time_in_name
+from anvilmq_broker.backup.manifest import Listed, Manifest, competing_backup, time_in_name
 from anvilmq_broker.backup.progress import ignore
 from anvilmq_broker.domain.messages.storage import BackupList, StoredBackup
 from anvilmq_broker.store.db.libsql import volume
@@ -16,8 +16,11 @@ from anvilmq_broker.store.db.libsql import volume
 MAX_LISTED: Final = 2_000
 
 
-def list_backups(url: str, store_id: str) -> BackupList:
-    """List a location's newest backups. `store_id` is the ID in this database's manifests."""
+def list_backups(url: str, store_id: str, started_ms: int = 0) -> BackupList:
+    """List a location's newest backups.
+
+    `store_id` is the ID in this database's manifests, and `started_ms` is when its broker started.
+    """
     with reporting(f"list the backups in {url}"):
         location = open_location(url)
         if location.directory is not None and not location.directory.exists():
@@ -25,7 +28,11 @@ def list_backups(url: str, store_id: str) -> BackupList:
         listed = location.backups()
     backups = [_describe(name, manifest) for _, name, manifest in listed[:MAX_LISTED]]
     return BackupList(
-        backups, url, _unrestored_backup(listed, store_id), _own_backup(listed, store_id)
+        backups,
+        url,
+        _unrestored_backup(listed, store_id),
+        _own_backup(listed, store_id),
+        competing_backup(listed, store_id, started_ms),
     )
 
 

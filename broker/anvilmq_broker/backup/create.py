@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -28,12 +29,13 @@ def create_backup(
     last_sequence: int | None = None,
     scheduled: bool = False,
     on_progress: OnProgress = ignore,
+    on_listing: Callable[[list[Listed]], None] | None = None,
 ) -> Manifest:
     """Back up a database, which may be in use, to a directory or S3 prefix.
 
     `store_id` identifies the database, so that retention deletes only that database's backups.
-    `last_sequence` is the sequence number of the last backup made from `data_dir`. Raises
-    BackupError on failure.
+    `last_sequence` is the sequence number of the last backup made from `data_dir`. `on_listing`
+    receives the location's earlier backups, newest first. Raises BackupError on failure.
     """
     with (
         reporting(f"back up to {url}"),
@@ -43,6 +45,8 @@ def create_backup(
         name = backup_name(now_ms, label)
         journal.delete_orphans(data_dir, location)
         existing = location.backups()
+        if on_listing is not None:
+            on_listing(existing)
         if any(backup.name == name for backup in existing):
             raise BackupError(f"{url} already contains {name}; try again")
         sequences_of_database = [

@@ -19,6 +19,14 @@ class NoSpace(BackupError):
     """The operation needs more disk space."""
 
 
+class KeysRefused(BackupError):
+    """An S3 server has refused the access keys, or there are none."""
+
+
+class KeysError(OSError):
+    """A location's error that `reporting` translates to KeysRefused."""
+
+
 class NoBackups(BackupError):
     """A location was listed successfully, and has no backups."""
 
@@ -40,4 +48,6 @@ def reporting(action: str) -> Iterator[None]:
             raise NoSpace(
                 f"cannot {action}: the disk is full; free some space or expand the volume"
             ) from error
+        if isinstance(error, KeysError):
+            raise KeysRefused(f"cannot {action}: {error}") from error
         raise BackupError(f"cannot {action}: {error}") from error

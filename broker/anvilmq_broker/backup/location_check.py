@@ -2,6 +2,7 @@
 
 Every attempt at that backup follows a new listing. Otherwise an empty database could become the
 newest backup of a location that has received others meanwhile, and would be restored instead.
+A broker without a schedule lists its bucket once, and only logs a failure.
 """
 
 from __future__ import annotations

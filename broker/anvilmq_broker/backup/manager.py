@@ -67,6 +67,7 @@ class BackupManager:
         self._keep = policy.keep
         self._history = history.load(database.data_dir)
         self._timing = Timing(policy.schedule, clock, self._history.at_ms)
+        self._broker_started_ms = clock.wall_ms()
         self._started_ms = 0.0
         self._last_error = ""
         self._failures = metrics.Counter(
@@ -78,7 +79,9 @@ class BackupManager:
         self._poll_ms = 0.0
         self._reclaim_ms: float | None = clock.monotonic_ms() + IDLE_MS
         self._reclaim_backoff_ms = 0.0
-        self._location_check = LocationCheck(clock, is_needed=self._timing.next_ms() is not None)
+        self._is_scheduled = self._timing.next_ms() is not None
+        is_bucket = "://" in self._location
+        self._location_check = LocationCheck(clock, is_needed=self._is_scheduled or is_bucket)
         self._is_first_backup = False
         self._after_first_backup: tuple[storage.CreateBackup, Respond] | None = None
 
@@ -89,7 +92,9 @@ class BackupManager:
     def request(self, query: storage.FileQuery, respond: Respond) -> None:
         if isinstance(query, storage.BackupInspection):
             file_name = query.path if isinstance(query, storage.VerifyBackup) else None
-            inspection = Inspection(self._location, self._history.store_id, file_name)
+            inspection = Inspection(
+                self._location, self._history.store_id, file_name, self._broker_started_ms
+            )
             self._inspections.request(inspection, respond)
             return
         can_wait = self._is_first_backup and self._after_first_backup is None
@@ -158,6 +163,8 @@ class BackupManager:
 
     def describe(self, info: storage.StorageInfo) -> storage.StorageInfo:
         sizes, (_, unused) = self._database.sizes(), self._database.page_usage()
+        data_dir = self._database.data_dir
+        replaced = volume.replaced_databases(data_dir)
         if self._task is not None:
             progress = self._task.progress()
             info = replace(
@@ -177,7 +184,10 @@ class BackupManager:
             last_backup_path=self._history.path,
             last_backup_error=self._last_error or self._location_check.error,
             next_backup_at_ms=self._next_backup_ms() or 0,
-            replaced_databases=volume.replaced_databases(self._database.data_dir),
+            replaced_databases=replaced,
+            replaced_database_bytes={
+                path: volume.directory_bytes(data_dir / path) for path in replaced
+            },
         )
 
     def snapshot(self) -> metrics.Snapshot:
@@ -211,6 +221,12 @@ class BackupManager:
         check = self._location_check
         if not check.is_running:
             return  # A backup has succeeded since the listing began.
+        if not self._is_scheduled:
+            # No backup is due, so none has failed. Only say that a requested one would.
+            if isinstance(listing, Rejection):
+                self._log.warning("backup_location_unusable", text=listing.message)
+            check.finish()
+            return
         if isinstance(listing, Rejection):
             self._log.error("backup_failed", text=listing.message)
             check.retry(listing.message)
@@ -245,7 +261,8 @@ class BackupManager:
 
     def _backup(self, label: str, keep: int) -> Backup:
         self._started_ms = self._clock.monotonic_ms()
-        return Backup(self._location, self._clock.wall_ms(), label, self._history, keep)
+        now_ms = self._clock.wall_ms()
+        return Backup(self._location, now_ms, label, self._history, keep, self._broker_started_ms)
 
     def _start(self, request: Backup | Compaction) -> None:
         try:
@@ -303,6 +320,12 @@ class BackupManager:
         self._location_check.finish()
         if manifest.store_id != self._history.store_id:
             text = "another copy of this database has made backups here, so earlier backups will no longer be deleted"
+            self._log.warning("backup_location_shared", location=self._location, text=text)
+        elif result.competing_backup:
+            text = (
+                f"another broker has made {result.competing_backup} here, so a restore of the "
+                "newest backup may get its data; give each broker its own backup location"
+            )
             self._log.warning("backup_location_shared", location=self._location, text=text)
         self._timing.succeeded(manifest.created_at_ms, self._started_ms)
         self._record(history.after(manifest))

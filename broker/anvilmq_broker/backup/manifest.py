@@ -13,6 +13,7 @@ import msgspec
 from anvilmq_broker.domain.messages.storage import LABEL_PATTERN
 
 MAX_BYTES: Final = 64 << 10
+_OWN_BACKUPS_TO_FORGET: Final = 2
 FILE_NAME: Final = re.compile(rf"anvilmq-\d{{8}}T\d{{6}}\.\d{{3}}Z(-{LABEL_PATTERN})?\.json")
 
 
@@ -47,6 +48,25 @@ class Listed(NamedTuple):
     sequence: int
     name: str
     manifest: Manifest | None
+
+
+def competing_backup(newest_first: list[Listed], store_id: str, started_ms: int) -> str:
+    """Return the file name of a backup that shows a second writer, or an empty string.
+
+    The backups from before the broker started, at `started_ms`, may be those of a database that
+    this one has replaced. A writer counts as gone once two of this database's backups follow it.
+    """
+    own_count = 0
+    for _, name, manifest in newest_first:
+        if manifest is None:
+            continue
+        if manifest.store_id == store_id:
+            own_count += 1
+            if own_count == _OWN_BACKUPS_TO_FORGET:
+                break
+        elif manifest.created_at_ms > started_ms:
+            return f"{name}.db"
+    return ""
 
 
 def time_in_name(name: str) -> int:

@@ -16,8 +16,8 @@ from pathlib import Path
 import msgspec
 
 from anvilmq_broker.backup import catalog, create, history, snapshot
-from anvilmq_broker.backup.errors import BackupError, NoSpace, reporting
-from anvilmq_broker.backup.manifest import Manifest
+from anvilmq_broker.backup.errors import BackupError, KeysRefused, NoSpace, reporting
+from anvilmq_broker.backup.manifest import Listed, Manifest, competing_backup
 from anvilmq_broker.backup.progress import Progress
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.storage import BackupList
@@ -26,7 +26,7 @@ from anvilmq_broker.store.db.libsql import readers, volume
 
 class Backup(msgspec.Struct, frozen=True, tag=True):
     """A request for a backup. `keep` is the number of scheduled backups to keep, or 0 for a manual
-    backup.
+    backup. `broker_started_ms` is when the broker started.
     """
 
     url: str
@@ -34,6 +34,7 @@ class Backup(msgspec.Struct, frozen=True, tag=True):
     label: str
     last: history.History
     keep: int
+    broker_started_ms: int = 0
 
 
 class Compaction(msgspec.Struct, frozen=True, tag=True):
@@ -46,6 +47,7 @@ class Inspection(msgspec.Struct, frozen=True, tag=True):
     url: str
     store_id: str
     file_name: str | None
+    broker_started_ms: int = 0
 
 
 Request = Backup | Compaction | Inspection
@@ -61,6 +63,7 @@ class Result(msgspec.Struct, frozen=True, tag=True):
     no_space: bool = False
     inconsistencies: list[str] = []
     inspected: BackupList | None = None
+    competing_backup: str = ""
 
     def rejection(self) -> Rejection:
         """Convert `error` to the response for a client."""
@@ -138,6 +141,7 @@ def _send(message: Progress | Result) -> None:
 
 def _run(data_dir: Path, request: Request) -> Result:
     manifest = None
+    competing = ""
     try:
         if isinstance(request, Inspection):
             return Result(inspected=_inspect(data_dir, request))
@@ -145,6 +149,7 @@ def _run(data_dir: Path, request: Request) -> Result:
             inconsistencies = _write_compact_copy(data_dir).inconsistencies
         else:
             os.nice(readers.NICE)
+            earlier: list[Listed] = []
             manifest = create.create_backup(
                 data_dir,
                 request.url,
@@ -154,7 +159,9 @@ def _run(data_dir: Path, request: Request) -> Result:
                 last_sequence=request.last.sequence,
                 scheduled=bool(request.keep),
                 on_progress=_send,
+                on_listing=earlier.extend,
             )
+            competing = competing_backup(earlier, request.last.store_id, request.broker_started_ms)
             inconsistencies = manifest.inconsistencies
             # Record the backup now. If the broker stopped first, it would later mistake it for
             # another copy's backup.
@@ -162,14 +169,17 @@ def _run(data_dir: Path, request: Request) -> Result:
                 history.save(data_dir, history.after(manifest))
             if request.keep:
                 create.apply_retention(data_dir, request.url, manifest, request.keep)
+    except KeysRefused as error:
+        # This process inherits the keys in the broker's environment, which cannot change.
+        return Result(manifest, f"{error}; if you have set new keys, restart the broker")
     except BackupError as error:
         return Result(manifest, str(error), isinstance(error, NoSpace))
-    return Result(manifest, inconsistencies=inconsistencies)
+    return Result(manifest, inconsistencies=inconsistencies, competing_backup=competing)
 
 
 def _inspect(data_dir: Path, request: Inspection) -> BackupList:
     if request.file_name is None:
-        return catalog.list_backups(request.url, request.store_id)
+        return catalog.list_backups(request.url, request.store_id, request.broker_started_ms)
     return catalog.verify_for_restore(data_dir, request.url, request.file_name)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import AsyncIterator
 from typing import Final
 
@@ -28,13 +29,53 @@ async def check_backups(
         yield Finding("backup", "failed", storage.last_backup_error, remedy)
     elif storage.database_bytes and not storage.last_backup_path:
         yield await _check_first_backup(admin, info, storage)
+    elif storage.last_backup_path and (finding := await _check_location(admin, info)):
+        yield finding
     if storage.replaced_databases:
-        yield Finding(
-            "replaced",
-            "warning",
-            f"restores have kept earlier databases: {', '.join(storage.replaced_databases)}",
-            "Delete each one from the data directory when you no longer need it.",
-        )
+        yield _describe_replaced(info, storage)
+
+
+async def _check_location(admin: Admin, info: system.GetServerInfoResponse) -> Finding | None:
+    """Return a warning if the backup location cannot be listed, or has a second writer."""
+    if "restore_checks" not in info.features:
+        return None
+    try:
+        listing = await admin.list_backups(system.ListBackupsRequest(), timeout_s=_LIST_TIMEOUT_S)
+    except errors.PermissionDenied:
+        return None  # Only an administrator can list the backups.
+    except errors.CallError as error:
+        return Finding("backup", "warning", describe_error(error), "Check the backup location.")
+    if not listing.competing_backup:
+        return None
+    return Finding(
+        "backup",
+        "warning",
+        f"another broker has made {listing.competing_backup} in {listing.location}, "
+        "so a restore of the newest backup may get its data",
+        "Give each broker its own backup location. Then run `anvilmq admin backup` for the one "
+        "that keeps this location.",
+    )
+
+
+def _describe_replaced(
+    info: system.GetServerInfoResponse, storage: system.GetStorageInfoResponse
+) -> Finding:
+    """List the replaced databases, with the command that deletes the oldest one."""
+    entries = []
+    for path in storage.replaced_databases:
+        size_bytes = storage.replaced_database_bytes.get(path)  # An older broker reports none.
+        entries.append(f"{path} ({size_bytes / 2**20:,.1f} MiB)" if size_bytes else path)
+    oldest = shlex.quote(storage.replaced_databases[0])
+    if info.namespace:
+        action = f"`kubectl exec anvilmq-0 -n {info.namespace} -c broker -- rm -r /data/{oldest}`"
+    else:
+        action = f"`rm -r {oldest}` in the broker's data directory"
+    return Finding(
+        "replaced",
+        "warning",
+        f"restores have kept earlier databases: {', '.join(entries)}",
+        f"Delete each one when you no longer need to return to it. For the oldest, run {action}.",
+    )
 
 
 def _describe_origin(origin: system.RestoreOrigin, now_ms: int) -> str:

@@ -96,7 +96,10 @@ async def run_checks(cli: Cli) -> AsyncIterator[Finding]:
         settings = cli.resolve_connection().read_settings()
         async for finding in _check_network(settings):
             yield finding
-        for finding in gateway_checks.check_own_certificates(settings, cli.now_ms()):
+        chain = b""
+        if is_local(settings.host) or not proxy_variable(settings.host):
+            chain = await asyncio.to_thread(gateway_checks.fetch_chain, settings)
+        for finding in gateway_checks.check_own_certificates(settings, cli.now_ms(), chain):
             yield finding
         async with cli.admin() as admin:
             async for finding in _check_broker(cli, admin):

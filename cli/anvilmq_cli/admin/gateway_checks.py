@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import socket
+import ssl
+import sys
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
+from anvilmq import errors
 from anvilmq.tooling import health, time_text
-from anvilmq.tooling.connection import Settings
+from anvilmq.tooling.connection import Settings, tls
 from anvilmq_cli.admin.findings import Finding
 from anvilmq_common import certificate_dates
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 
 _BUSY_SHARE: Final = 0.8
+_HANDSHAKE_TIMEOUT_S: Final = 5
 _MAX_GATEWAYS: Final = 4
 _RENEW: Final = "Renew it. The broker reloads the file without a restart."
 _RENEW_OWN: Final = "Renew it for every client that uses it. The kubectl plugin's ca.crt comes from the Broker's TLS Secret."
@@ -30,10 +36,43 @@ def check_certificates(info: GetServerInfoResponse) -> Iterator[Finding]:
             yield Finding("certificate", "ok", detail)
 
 
-def check_own_certificates(settings: Settings, now_ms: int) -> Iterator[Finding]:
+def fetch_chain(settings: Settings) -> bytes:
+    """Return the server's certificates as PEM, to tell which authority in the CA file matters.
+
+    The result is empty if the file has only one authority, or the server cannot be reached. This
+    call blocks, and sends no request or token.
+    """
+    if settings.ca_file is None:
+        return b""
+    try:
+        credentials = tls.load(settings)
+        if credentials.roots.count(b"-----BEGIN") == 1:
+            return b""
+        # Verification would fail in the case that matters most, which is an expired authority.
+        context = credentials.context
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+        port = int(settings.address.rpartition(":")[2])
+        server_name = settings.tls_server_name or settings.host
+        with (
+            socket.create_connection((settings.host, port), _HANDSHAKE_TIMEOUT_S) as connection,
+            context.wrap_socket(connection, server_hostname=server_name) as secured,
+        ):
+            if sys.version_info >= (3, 13):
+                chain = secured.get_unverified_chain()
+            else:
+                chain = [secured.getpeercert(binary_form=True) or b""]
+    except (OSError, ValueError, errors.SettingInvalid):
+        return b""  # The connection reports this.
+    return "".join(map(ssl.DER_cert_to_PEM_cert, chain)).encode()
+
+
+def check_own_certificates(
+    settings: Settings, now_ms: int, server_chain: bytes = b""
+) -> Iterator[Finding]:
     """Yield a finding for each certificate file that this command connects with."""
     for path, read in (
-        (settings.ca_file, certificate_dates.of_authorities),
+        (settings.ca_file, partial(certificate_dates.of_authorities, chain=server_chain)),
         (settings.client_cert_file, certificate_dates.of_chain),
     ):
         try:

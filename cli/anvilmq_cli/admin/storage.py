@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import shlex
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
@@ -103,6 +104,12 @@ def restore(
     if summary["onHold"]:
         cli.terminal.note(
             "a broker on this data stays on hold until you run `anvilmq admin resume`"
+        )
+    else:
+        command = f"anvilmq-broker finish-restore --data-dir {shlex.quote(data_dir)} --hold"
+        cli.terminal.note(
+            "a wait whose signal was lost can time out at once; if you use approvals or durable "
+            f"handlers, run `{command}` before you start the broker"
         )
 
 
@@ -356,11 +363,13 @@ def _details(info: GetStorageInfoResponse) -> list[tuple[str, str]]:
         "events": str(info.event_count),
     }
     if info.database_bytes:
+        replaced_bytes = sum(info.replaced_database_bytes.values())
         details |= {
             "database": _mib(info.database_bytes),
             "write-ahead log": _mib(info.wal_bytes),
             "reclaimable": _mib(info.reclaimable_bytes),
             "disk free": _mib(info.disk_free_bytes),
+            "replaced databases": _mib(replaced_bytes) if replaced_bytes else "",
             "last backup": info.last_backup_path or "none",
             "backup error": info.last_backup_error,
             "running": info.operation and f"{info.operation} ({info.operation_step})",

@@ -159,7 +159,14 @@ class GetStorageInfoRequest(_message.Message):
     def __init__(self, skip_counts: bool = ...) -> None: ...
 
 class GetStorageInfoResponse(_message.Message):
-    __slots__ = ("database_bytes", "wal_bytes", "reclaimable_bytes", "disk_free_bytes", "last_backup_at_ms", "job_count", "receipt_count", "event_count", "last_backup_path", "last_backup_error", "next_backup_at_ms", "operation", "operation_step", "operation_done_bytes", "operation_total_bytes", "lost_writes_at_ms", "lost_transactions", "replaced_databases")
+    __slots__ = ("database_bytes", "wal_bytes", "reclaimable_bytes", "disk_free_bytes", "last_backup_at_ms", "job_count", "receipt_count", "event_count", "last_backup_path", "last_backup_error", "next_backup_at_ms", "operation", "operation_step", "operation_done_bytes", "operation_total_bytes", "lost_writes_at_ms", "lost_transactions", "replaced_databases", "replaced_database_bytes")
+    class ReplacedDatabaseBytesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     DATABASE_BYTES_FIELD_NUMBER: _ClassVar[int]
     WAL_BYTES_FIELD_NUMBER: _ClassVar[int]
     RECLAIMABLE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -178,6 +185,7 @@ class GetStorageInfoResponse(_message.Message):
     LOST_WRITES_AT_MS_FIELD_NUMBER: _ClassVar[int]
     LOST_TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
     REPLACED_DATABASES_FIELD_NUMBER: _ClassVar[int]
+    REPLACED_DATABASE_BYTES_FIELD_NUMBER: _ClassVar[int]
     database_bytes: int
     wal_bytes: int
     reclaimable_bytes: int
@@ -196,7 +204,8 @@ class GetStorageInfoResponse(_message.Message):
     lost_writes_at_ms: int
     lost_transactions: int
     replaced_databases: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, database_bytes: _Optional[int] = ..., wal_bytes: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., last_backup_at_ms: _Optional[int] = ..., job_count: _Optional[int] = ..., receipt_count: _Optional[int] = ..., event_count: _Optional[int] = ..., last_backup_path: _Optional[str] = ..., last_backup_error: _Optional[str] = ..., next_backup_at_ms: _Optional[int] = ..., operation: _Optional[str] = ..., operation_step: _Optional[str] = ..., operation_done_bytes: _Optional[int] = ..., operation_total_bytes: _Optional[int] = ..., lost_writes_at_ms: _Optional[int] = ..., lost_transactions: _Optional[int] = ..., replaced_databases: _Optional[_Iterable[str]] = ...) -> None: ...
+    replaced_database_bytes: _containers.ScalarMap[str, int]
+    def __init__(self, database_bytes: _Optional[int] = ..., wal_bytes: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., last_backup_at_ms: _Optional[int] = ..., job_count: _Optional[int] = ..., receipt_count: _Optional[int] = ..., event_count: _Optional[int] = ..., last_backup_path: _Optional[str] = ..., last_backup_error: _Optional[str] = ..., next_backup_at_ms: _Optional[int] = ..., operation: _Optional[str] = ..., operation_step: _Optional[str] = ..., operation_done_bytes: _Optional[int] = ..., operation_total_bytes: _Optional[int] = ..., lost_writes_at_ms: _Optional[int] = ..., lost_transactions: _Optional[int] = ..., replaced_databases: _Optional[_Iterable[str]] = ..., replaced_database_bytes: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class CreateBackupRequest(_message.Message):
     __slots__ = ("label",)
@@ -235,14 +244,16 @@ class ListBackupsRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ListBackupsResponse(_message.Message):
-    __slots__ = ("backups", "location", "unrestored_backup")
+    __slots__ = ("backups", "location", "unrestored_backup", "competing_backup")
     BACKUPS_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
     UNRESTORED_BACKUP_FIELD_NUMBER: _ClassVar[int]
+    COMPETING_BACKUP_FIELD_NUMBER: _ClassVar[int]
     backups: _containers.RepeatedCompositeFieldContainer[Backup]
     location: str
     unrestored_backup: str
-    def __init__(self, backups: _Optional[_Iterable[_Union[Backup, _Mapping]]] = ..., location: _Optional[str] = ..., unrestored_backup: _Optional[str] = ...) -> None: ...
+    competing_backup: str
+    def __init__(self, backups: _Optional[_Iterable[_Union[Backup, _Mapping]]] = ..., location: _Optional[str] = ..., unrestored_backup: _Optional[str] = ..., competing_backup: _Optional[str] = ...) -> None: ...
 
 class VerifyBackupRequest(_message.Message):
     __slots__ = ("path",)

@@ -2,7 +2,7 @@
 an `Anvil` app.
 """
 
-from anvilmq._transport import Transport, features, retry
+from anvilmq._transport import Transport, features, retry, tls
 from anvilmq._transport.base import acting_as
 from anvilmq._transport.clock import Clock, SystemClock
 from anvilmq._transport.restarts import for_running_job
@@ -22,4 +22,5 @@ __all__ = [
     "proxy_variable",
     "read_settings",
     "retry",
+    "tls",
 ]

@@ -8,6 +8,7 @@ import sqlite3
 from contextlib import closing
 
 import pytest
+from structlog.testing import capture_logs
 
 from anvilmq_broker.backup import catalog
 from anvilmq_broker.backup.create import create_backup
@@ -113,3 +114,36 @@ async def test_scheduled_backup_waits_for_the_end_of_a_hold_with_automatic_resto
         assert rig.manager.wait_ms(500) == 500
         await rig.broker.submit(ResumeBroker())
         assert (await rig.finish_task()).last_backup_path != NAME
+
+
+async def back_up(rig):
+    """Make a backup, and return the warnings about its location."""
+    with capture_logs() as logs:
+        call = await rig.begin(storage.CreateBackup())
+        await rig.finish_task()
+        await call
+    return [entry["text"] for entry in logs if entry["event"] == "backup_location_shared"]
+
+
+@pytest.mark.thorough
+async def test_backup_reports_another_broker_that_writes_to_its_location(location, tmp_path):
+    async with FileRig(tmp_path / "data", location=str(location), later_ms=HOUR_MS) as rig:
+        assert await back_up(rig) == []
+        drill = create_backup(
+            tmp_path / "original", str(location), now_ms=rig.clock.wall_ms() + 1, store_id="drill"
+        )
+        rig.clock.advance(HOUR_MS)
+        assert (await rig.inspect(storage.ListBackups())).competing_backup == f"{drill.name}.db"
+        (warning,) = await back_up(rig)
+        assert f"{drill.name}.db" in warning
+
+
+def test_other_writer_is_reported_until_two_backups_have_followed_it(location, tmp_path):
+    def competing_backup_after(now_ms):
+        create_backup(tmp_path / "original", str(location), now_ms=now_ms, store_id="own")
+        return catalog.list_backups(str(location), "own", started_ms=1_500).competing_backup
+
+    assert competing_backup_after(2_000) == ""
+    create_backup(tmp_path / "original", str(location), now_ms=3_000, store_id="drill")
+    assert competing_backup_after(4_000) == "anvilmq-19700101T000003.000Z.db"
+    assert competing_backup_after(5_000) == ""

@@ -4,8 +4,11 @@ import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
+from structlog.testing import capture_logs
 
 from anvilmq_broker.backup.locations.s3 import S3Location
+from anvilmq_broker.domain.messages import storage
+from tests.unit.backup.file_rig import FileRig
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -106,3 +109,38 @@ def test_deleting_from_a_missing_bucket_fails(server, location):
     server.response = (404, "<Error><Code>NoSuchBucket</Code></Error>")
     with pytest.raises(OSError, match="NoSuchBucket"):
         location.delete("a.json")
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "needs_restart"),
+    [(403, "InvalidAccessKeyId", True), (400, "ExpiredToken", True), (404, "NoSuchBucket", False)],
+)
+@pytest.mark.thorough
+async def test_backup_with_refused_keys_says_that_new_ones_need_a_restart(
+    server, tmp_path, status, code, needs_restart
+):
+    server.response = (status, f"<Error><Code>{code}</Code></Error>")
+    async with FileRig(tmp_path / "data", location="s3://backups/shop") as rig:
+        call = await rig.begin(storage.CreateBackup())
+        await rig.finish_task()
+        message = (await call).message
+    assert code in message
+    assert ("restart the broker" in message) == needs_restart
+
+
+@pytest.mark.thorough
+async def test_unusable_bucket_is_logged_at_startup_without_a_schedule(server, tmp_path):
+    server.response = (404, "<Error><Code>NoSuchBucket</Code></Error>")
+    with capture_logs() as logs:
+        async with FileRig(tmp_path / "data", location="s3://backups/shop") as rig:
+            info = await rig.finish_listing()
+    (entry,) = [entry for entry in logs if entry["event"] == "backup_location_unusable"]
+    assert "NoSuchBucket" in entry["text"]
+    assert info.last_backup_error == ""
+
+
+@pytest.mark.thorough
+async def test_empty_bucket_gets_no_backup_without_a_schedule(server, tmp_path):
+    server.response = (200, listing(""))
+    async with FileRig(tmp_path / "data", location="s3://backups/shop") as rig:
+        assert (await rig.finish_listing()).operation == ""

@@ -2,6 +2,9 @@
 
 import shlex
 import socket
+import socketserver
+import ssl
+import threading
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -349,3 +352,45 @@ def test_doctor_lists_a_waiting_scheduler_until_its_remedy_removes_it(held):
     _, *words = shlex.split(finding["remedy"].split("`")[1])
     assert shell.run("", *words, stdin="y\n", tty=True).code == 0
     assert waiting() == []
+
+
+def test_replaced_database_in_a_pod_is_named_with_its_size_and_a_command(shell, monkeypatch):
+    async def get_storage_info(*_):
+        return GetStorageInfoResponse(
+            replaced_databases=["replaced/r1"], replaced_database_bytes={"replaced/r1": 3 << 20}
+        )
+
+    async def get_server_info(*_):
+        return GetServerInfoResponse(namespace="shop")
+
+    monkeypatch.setattr(Admin, "get_storage_info", get_storage_info)
+    monkeypatch.setattr(Admin, "get_server_info", get_server_info)
+    report = shell.run("doctor").out
+    assert "replaced/r1 (3.0 MiB)" in report
+    assert "`kubectl exec anvilmq-0 -n shop -c broker -- rm -r /data/replaced/r1`" in report
+
+
+@pytest.fixture
+def tls_server(tmp_path):
+    """A server whose certificate expires a day after NOW_MS. Provides its URL and certificate."""
+    now = datetime.fromtimestamp(NOW_MS // 1_000, UTC)
+    pair = self_signed("own", "127.0.0.1", valid=(now - timedelta(365), now + timedelta(1)))
+    (tmp_path / "server.pem").write_bytes(pair.key + pair.certificate)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "server.pem")
+    with socketserver.TCPServer(("127.0.0.1", 0), socketserver.BaseRequestHandler) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        yield f"anvilmqs://127.0.0.1:{server.server_address[1]}", pair.certificate
+        server.shutdown()
+        thread.join()
+
+
+def test_unrelated_authority_does_not_hide_the_expiry_of_the_brokers(shell, tls_server, tmp_path):
+    url, certificate = tls_server
+    valid = (datetime(2020, 1, 1, tzinfo=UTC), datetime(2040, 1, 1, tzinfo=UTC))
+    bundle = tmp_path / "ca.crt"
+    bundle.write_bytes(self_signed("other", "localhost", valid=valid).certificate + certificate)
+    found = problems(shell, "--url", url, "--ca-file", str(bundle))
+    assert found == {"certificate": f"{bundle} expires in 1d"}

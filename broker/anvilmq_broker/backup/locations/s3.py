@@ -20,10 +20,11 @@ from boto3.exceptions import Boto3Error
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
 from botocore.credentials import AssumeRoleWithWebIdentityProvider
-from botocore.exceptions import BotoCoreError, ClientError, SSLError
+from botocore.exceptions import BotoCoreError, ClientError, NoCredentialsError, SSLError
 from botocore.loaders import JSONFileLoader, Loader
 from botocore.session import Session
 
+from anvilmq_broker.backup.errors import KeysError
 from anvilmq_broker.backup.locations.base import Location
 from anvilmq_broker.backup.progress import OnProgress, Progress
 
@@ -36,6 +37,13 @@ _DEFAULTS: Final = {
     for name in ("request_checksum_calculation", "response_checksum_validation")
 }
 _HAS_LISTING_ELEMENT: Final = "HasListingElement"
+_REFUSAL_CODES: Final = (
+    "AccessDenied",
+    "ExpiredToken",
+    "InvalidAccessKeyId",
+    "InvalidToken",
+    "SignatureDoesNotMatch",
+)
 
 
 class S3Location(Location):
@@ -219,7 +227,17 @@ def _as_os_error() -> Iterator[None]:
         suspects = "the bucket, the endpoint and the AWS credentials"
         if getproxies().keys() & {"http", "https"}:
             suspects = f"the proxy, {suspects}"
-        raise OSError(f"{_describe(error)}; check {suspects}") from error
+        error_class = KeysError if _concerns_keys(error) else OSError
+        raise error_class(f"{_describe(error)}; check {suspects}") from error
+
+
+def _concerns_keys(error: Exception) -> bool:
+    """Return whether the keys are missing or were refused."""
+    if isinstance(error, NoCredentialsError):
+        return True
+    if not isinstance(error, ClientError):
+        return False
+    return error.response.get("Error", {}).get("Code") in _REFUSAL_CODES
 
 
 def _describe(error: Exception) -> str:

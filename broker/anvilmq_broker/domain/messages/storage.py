@@ -51,6 +51,7 @@ class StorageInfo(msgspec.Struct, frozen=True, array_like=True, tag=501):
     next_receipt: tuple[int, str, str] | None = None
     """If set, more receipts remain. Pass it as `first_receipt` to count them."""
     replaced_databases: tuple[str, ...] = ()
+    replaced_database_bytes: dict[str, int] = {}
 
 
 class CreateBackup(msgspec.Struct, frozen=True, array_like=True, tag=502):
@@ -98,6 +99,7 @@ class BackupList(msgspec.Struct, frozen=True, array_like=True, tag=509):
     unrestored_backup: str = ""
     own_backup: StoredBackup | None = None
     """This database's newest backup. It is not part of the response."""
+    competing_backup: str = ""
 
 
 class CompactStorage(msgspec.Struct, frozen=True, array_like=True, tag=504):

@@ -58,6 +58,7 @@ async def list_backups(
         backups=[pb.Backup(**asdict(backup)) for backup in listed.backups],
         location=listed.location,
         unrestored_backup="" if is_restored else listed.unrestored_backup,
+        competing_backup=listed.competing_backup,
     )
 
 

@@ -1,7 +1,10 @@
 """Backups, restores and compaction with a real broker and the CLI."""
 
 import asyncio
+import shlex
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -50,7 +53,14 @@ def test_broker_starts_from_a_backup_only_if_it_is_intact_and_there_is_no_data(b
         assert store_id(broker) == restored_id != original_id
 
 
-@pytest.mark.parametrize("route", ["command", pytest.param("setting", marks=pytest.mark.thorough)])
+@pytest.mark.parametrize(
+    "route",
+    [
+        "command",
+        pytest.param("setting", marks=pytest.mark.thorough),
+        pytest.param("advice", marks=pytest.mark.thorough),
+    ],
+)
 def test_restored_broker_stays_on_hold_across_restarts_until_it_is_resumed(broker, tmp_path, route):
     cli = Commands(broker.url, tmp_path)
     with broker:
@@ -60,6 +70,11 @@ def test_restored_broker_stays_on_hold_across_restarts_until_it_is_resumed(broke
     shutil.rmtree(tmp_path / "data")
     if route == "command":
         assert cli.run("admin", "restore", "saved", "--data-dir", "data", "--hold").code == 0
+    elif route == "advice":
+        advice = cli.run("admin", "restore", "saved", "--data-dir", "data").err
+        program, *arguments = shlex.split(advice.split("`")[1])
+        command = [Path(sys.executable).with_name(program), *arguments]
+        subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
     else:
         broker.settings |= {
             "ANVILMQ_RESTORE_FROM": str(tmp_path / "saved"),

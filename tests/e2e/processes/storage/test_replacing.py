@@ -2,6 +2,7 @@
 
 import inspect
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -46,6 +47,8 @@ def test_backup_on_the_data_volume_is_restored_and_the_previous_database_returns
         report = cli.run("doctor").out
     assert f"ago from {Path(backup).name}" in report
     assert "restores have kept earlier databases: replaced/r1" in report
+    assert re.search(r"replaced/r1 \(0\.[1-9] MiB\)", report)
+    assert "`rm -r replaced/r1` in the broker's data directory" in report
 
     assert run_pod(cli, data, "replaced/r1", "r2").returncode == 0
     with broker:

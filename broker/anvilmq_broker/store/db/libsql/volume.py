@@ -207,6 +207,16 @@ def replaced_databases(directory: Path) -> tuple[str, ...]:
     return tuple(f"{REPLACED}/{path.parents[1].name}" for path in databases)
 
 
+def directory_bytes(directory: Path) -> int:
+    """Return the total size of the files below a directory, which may be deleted meanwhile."""
+    total = 0
+    for parent, _, file_names in os.walk(directory):
+        for file_name in file_names:
+            with suppress(OSError):
+                total += Path(parent, file_name).lstat().st_size
+    return total
+
+
 def create_directory(directory: Path) -> list[Path]:
     """Durably create a private directory and its parents. Return the new directories, outermost
     first.
