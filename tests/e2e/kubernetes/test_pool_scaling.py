@@ -88,4 +88,7 @@ def test_pool_scales_from_zero_to_its_maximum_and_back_during_a_long_job(kubectl
         assert pools.stored(app, long_job).starts == 1
         kubectl.wait_for_reason(POOL, "Idle")
         wait_until(lambda: not pools.workers(kubectl, "reports"), "every worker has exited")
-    assert "scaled from 1 to 0 replicas" in kubectl("events", f"--for={POOL}")
+    wait_until(
+        lambda: "scaled from 1 to 0 replicas" in kubectl("events", f"--for={POOL}"),
+        "the pool has an Event",
+    )

@@ -106,7 +106,10 @@ def test_no_job_is_lost_across_migration_failover_upgrade_and_migration_back(kub
             (DEPLOYMENT, "pdb/anvilmq", "secret/anvilmq-link", "pod/anvilmq-migrate"),
         )
     )
-    assert kubectl("events", f"--for={BROKER}").count("MigrationCompleted") == 2
+    wait_until(
+        lambda: kubectl("events", f"--for={BROKER}").count("MigrationCompleted") == 2,
+        "each migration has one Event",
+    )
 
 
 @pytest.mark.thorough

@@ -65,7 +65,10 @@ def test_lost_volume_is_reported_until_it_is_acknowledged(kubectl):
     replace_volume(kubectl)
 
     kubectl.wait("--for=jsonpath={.status.reason}=DatabaseReplaced", BROKER)
-    assert "replaced without a restore" in kubectl("events", "--types=Warning")
+    wait_until(
+        lambda: "replaced without a restore" in kubectl("events", "--types=Warning"),
+        "the Broker has an Event",
+    )
     with plugin.start(kubectl, "status") as process:
         report, _ = process.communicate()
     assert process.returncode == 1

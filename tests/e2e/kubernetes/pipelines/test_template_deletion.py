@@ -37,4 +37,7 @@ def test_run_fails_although_its_running_step_is_optional(shared, cascade):
         "clean-up step 'destroy'" in shared.condition(f"flowrun/{cascade}", "Succeeded")["message"]
     )
     assert shared.get(f"flowrun/{cascade}")["status"]["steps"][1]["state"] == "Skipped"
-    assert "CleanupPrevented" in shared("events", f"--for=flowtemplate/{cascade}")
+    wait_until(
+        lambda: "CleanupPrevented" in shared("events", f"--for=flowtemplate/{cascade}"),
+        "the template has an Event",
+    )
