@@ -29,16 +29,18 @@ from anvilmq_broker.domain.messages.templates import (
     UpsertTemplate,
 )
 from anvilmq_broker.domain.queues.limits import Limits
-from anvilmq_broker.domain.state import Concurrency
+from anvilmq_broker.domain.state import Concurrency, State
 from anvilmq_broker.engine import loop
 from anvilmq_broker.engine.long_calls import LongCalls
 from anvilmq_broker.engine.renderer import Renderer
 from anvilmq_broker.engine.storage import NoFileTasks
 from anvilmq_broker.store.handlers.flows import flows, rendering
 from anvilmq_broker.store.memory import MemoryStore
+from tests.support import graphs
 from tests.support.bundles import QUEUE, complete, identity, new_job
 from tests.support.rng import SeededRandom
 from tests.support.trees import flat, node
+from tests.unit.conformance.schedules.billing import at
 from tests.unit.engine.failing_store import FailingStore
 from tests.unit.engine.rig import Rig
 
@@ -317,6 +319,18 @@ async def test_background_rendering_gives_the_same_results_as_inline_rendering(p
             return outcomes, rig.store.export()
 
     assert await run(Renderer(executor)) == await run(None)
+
+
+async def test_graph_that_is_rendered_in_the_background_tests_the_time_of_its_own_run():
+    is_first_day = ("$(run.time)", ["2040-04-02T00:00:00.000Z"])
+    nodes = graphs.template_nodes(graphs.step("load", when=is_first_day))
+    executor = ManualExecutor()
+    async with Rig(renderer=Renderer(executor)) as rig:
+        await executor.send(rig, UpsertTemplate("t", TemplateSpec(nodes)))
+        for day in (2, 3):
+            await executor.send(rig, RunTemplate("t", run_time_ms=at(day)))
+        waiting = await rig.broker.query(ListJobs(JobFilter(QUEUE, [State.WAITING])))
+        assert [job.name for job in waiting.jobs] == ["load"]
 
 
 async def test_other_commands_run_while_templates_wait_for_the_renderer():

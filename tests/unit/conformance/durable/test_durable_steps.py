@@ -2,11 +2,12 @@
 
 import pytest
 
-from anvilmq_broker.domain.messages.checkpoints import SendSignal
+from anvilmq_broker.domain.messages.checkpoints import Kind, SendSignal, Status
 from anvilmq_broker.domain.messages.flows import RetryFlow
 from anvilmq_broker.domain.messages.jobs import RetryJob
+from anvilmq_broker.domain.state import ChildFailure
 from tests.support.bundles import complete, fail
-from tests.support.durable import call, for_call, for_signal, save, sleep, suspend
+from tests.support.durable import call, for_call, for_signal, record, save, sleep, suspend
 from tests.support.graphs import add_graph, step
 from tests.support.rules import rule
 from tests.support.trees import node
@@ -80,3 +81,42 @@ def test_checkpoints_survive_a_retry_unless_the_step_restarts(store, retried, re
     if retried == "a":
         graph.complete("a")
     assert (bool(graph.start("b").checkpoints), store.exists(child)) == (is_kept, is_kept)
+
+
+@rule("10.6")
+def test_retry_of_a_caller_repeats_only_the_failed_jobs_of_its_called_tree(store):
+    graph = add_graph(store, step("work"))
+    running = graph.start("work")
+    declined = node("declined", queue="other", on_failure=ChildFailure.FAIL_PARENT)
+    call(store, running, node("sum", node("paid", queue="other"), declined, queue="other"))
+    store.settle(complete(graph.start("paid", "other")))
+    store.settle(fail(graph.start("declined", "other"), non_retryable=True))
+    record(store, running, Kind.CALL, "sum", Status.FAILED)
+    store.settle(fail(running, non_retryable=True, discarded_failures=("sum",)))
+    store.send(RetryJob(graph["work"]))
+    for name in ("declined", "sum"):
+        store.settle(complete(graph.start(name, "other")))
+    assert store.claim(9, "other") == []
+
+
+@rule("10.5")
+def test_job_may_call_into_the_group_of_a_caller_that_has_finished(store):
+    store.add_one(group_id="g")
+    caller = store.start()
+    call(store, caller, node("child", queue="other"))
+    store.settle(complete(caller))
+    call(store, store.start("other"), node("grandchild", group_id="g"))
+    assert store.start().name == "grandchild"
+
+
+@rule("10.8")
+def test_first_outcome_of_a_call_decides_whether_a_retry_repeats_it(store):
+    job = store.add_one()
+    running = store.start()
+    call(store, running, node("child", queue="other"))
+    store.settle(fail(store.start("other"), non_retryable=True))
+    record(store, running, Kind.CALL, "child", Status.FAILED, turn=1)
+    record(store, running, Kind.CALL, "child", Status.DONE, turn=2)
+    store.settle(fail(running, non_retryable=True, discarded_failures=("child",)))
+    store.send(RetryJob(job))
+    assert store.start("other").name == "child"

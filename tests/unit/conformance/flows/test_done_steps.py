@@ -8,6 +8,7 @@ from anvilmq_broker.gateway.status import Failure
 from tests.support.bundles import QUEUE
 from tests.support.graphs import step
 from tests.support.rules import rule
+from tests.unit.conformance.limited_runs import fail_by_call
 
 
 async def mark(api, flow_id, name, result="1"):
@@ -273,3 +274,62 @@ async def test_long_list_of_steps_is_rejected_without_checking_each_name(api, mo
     with pytest.raises(Failure, match="must have at most 1000 steps, got 5000"):
         await api.call("RetryFlow", flow_id="any", done_steps=["a"] * 5_000)
     assert checked == ["flow_id"]
+
+
+@rule("9.15")
+async def test_step_that_is_named_twice_is_marked_once(api):
+    flow_id = await api.add_graph(step("load"), step("report", "load"))
+    await api.work(fail=["load"])
+    names = ["load", (await job_named(api, "load")).job_id]
+    await api.call("RetryFlow", flow_id=flow_id, done_steps=names)
+    assert await api.work() == ["report"]
+
+
+@rule("9.15")
+async def test_step_cannot_get_two_results(api):
+    flow_id = await api.add_graph(step("load"), step("report", "load"))
+    await api.work(fail=["load"])
+    results = {"load": "1", (await job_named(api, "load")).job_id: "2"}
+    error = await api.rejection(
+        "RetryFlow", flow_id=flow_id, done_steps=list(results), done_results_json=results
+    )
+    assert error.reason == "JOB_STATE"
+    assert await api.work() == []
+
+
+@rule("9.15")
+async def test_step_of_another_flow_cannot_be_marked(api):
+    await api.add_graph(step("other"))
+    flow_id = await api.add_graph(step("load"))
+    await api.work(fail=["other", "load"])
+    assert "no step" in await rejection_for(api, flow_id, (await job_named(api, "other")).job_id)
+
+
+@rule("9.15")
+async def test_step_with_an_unfinished_child_cannot_be_marked(api):
+    flow_id = await api.add_graph(step("load"))
+    (load,) = await api.claim(1, QUEUE)
+    await api.call_child(load, job={"queue": "other", "name": "child"})
+    await api.settle(load, "FAIL", non_retryable=True)
+    assert "unfinished children" in await rejection_for(api, flow_id, "load")
+
+
+@rule("9.15")
+async def test_step_of_a_called_graph_cannot_be_marked(api):
+    await api.put_template("inner", step("charge"))
+    flow_id = await api.add_graph(step("caller"))
+    (caller,) = await api.claim(1, QUEUE)
+    await api.call_child(caller, template={"name": "inner"})
+    await api.work(fail=["charge"])
+    await fail_by_call(api, caller)
+    charge = await job_named(api, "charge")
+    assert "a handler called its graph" in await rejection_for(api, flow_id, charge.job_id)
+
+
+@rule("9.15")
+async def test_job_of_a_tree_cannot_be_marked(api):
+    child = {"key": "load", "job": {"queue": QUEUE, "name": "load"}}
+    tree = {"job": {"queue": QUEUE, "name": "report"}, "children": [child]}
+    flow_id = (await api.call("AddFlow", root=tree)).flow_id
+    await api.work(fail=["load"])
+    assert "not a graph" in await rejection_for(api, flow_id, "load")

@@ -301,3 +301,15 @@ def test_expired_items_of_a_called_graph_leave_room_for_the_next_call(store):
     next_call = [NewNode(bundles.new_job(), key=key) for key in ("a", "b")]
     merged = store.send(MergeFlow(next_call, lease=bundles.lease(store.start()), call=True))
     assert len(merged.nodes) == 2
+
+
+@rule("1.12")
+@pytest.mark.parametrize(("bytes_to_free", "remaining"), [(0, 2), (1, 1)])
+def test_low_disk_space_removes_no_more_kept_items_than_needed(
+    store, monkeypatch, bytes_to_free, remaining
+):
+    _, items = waiting_run(store)
+    wait(store, 3 * DAY)
+    monkeypatch.setattr(store.store.database, "bytes_to_free", lambda **_: bytes_to_free)
+    store.send(Prune(1, free_space=True))
+    assert count_stored(store, items) == remaining

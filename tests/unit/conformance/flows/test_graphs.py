@@ -4,7 +4,9 @@ import json
 
 import pytest
 
+from anvilmq_broker.domain.flows import step_rules
 from anvilmq_broker.domain.messages.admin import UpdateJob
+from anvilmq_broker.domain.messages.checkpoints import SendSignal
 from anvilmq_broker.domain.messages.demand import GetDemand
 from anvilmq_broker.domain.messages.flows import AddFlows, FlowKey, RetryFlow
 from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
@@ -22,7 +24,7 @@ from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.state import ChildFailure, FinishReason, State, WaitReason
 from anvilmq_broker.store import protocol
 from tests.support import bundles, trees
-from tests.support.bulk_actions import run_bulk
+from tests.support.bulk_actions import bulk_batches, run_bulk
 from tests.support.graphs import add_graph, compiled_nodes, run_deferred_work, step, template_nodes
 from tests.support.rules import rule
 
@@ -480,3 +482,129 @@ def test_deferred_tasks_of_several_graphs_are_merged(store):
         graph.fail("s0")
     run_deferred_work(store)
     assert [graph.states()[""] for graph in graphs] == ["failed"] * 3
+
+
+@rule("9.9")
+def test_restart_of_an_item_repeats_only_that_item(store):
+    graph = add_graph(store, step("pay", data="$(item)", for_each=[0, 1]))
+    graph.complete("pay")
+    graph.fail("pay")
+    store.send(RetryJob(graph["pay/1"], restart=True))
+    assert graph.complete("pay") == 1
+    assert graph.states()[""] == "completed"
+
+
+@rule("9.9")
+def test_retry_of_a_nested_tree_keeps_its_completed_jobs(store):
+    tree = trees.flat(trees.node("sum", trees.node("part")))
+    store.send(UpsertTemplate("tree", TemplateSpec(tree)))
+    graph = add_graph(store, step("nested", template="tree"))
+    graph.complete("part")
+    store.settle(bundles.fail(graph.start("sum"), non_retryable=True))
+    store.send(RetryFlow(graph.ref))
+    graph.complete("sum")
+    assert graph.states()[""] == "completed"
+
+
+@rule("9.9")
+def test_retry_by_filter_leaves_the_items_that_were_created_after_it_began(store):
+    store.add_one(name="older")
+    store.settle(bundles.fail(store.start(), non_retryable=True))
+    side = step("side", job={"queue": "side"})
+    steps = step("first", signal=0), step("each", "first", for_each=[0, 1], job={"queue": "items"})
+    graph = add_graph(store, side, *steps)
+    store.settle(bundles.fail(store.start("side")))
+    batches = bulk_batches(store, "retry", queue="", states=[State.FAILED], limit=1)
+    next(batches)
+    graph.signal("first")
+    store.settle(bundles.fail(store.start("items")))
+    list(batches)
+    assert graph.states()["side"] == "waiting"
+    assert graph.states()["each/0"] == "failed"
+
+
+@rule("9.5")
+@pytest.mark.parametrize("reference", ["result", "items"])
+def test_step_whose_inputs_are_too_large_fails_without_running(store, monkeypatch, reference):
+    monkeypatch.setattr(step_rules, "MAX_INPUT_BYTES", 1_000)
+    report = step("report", data=f"$(steps.each.{reference})")
+    graph = add_graph(store, step("each", for_each=[0, 1]), report)
+    graph.complete("each", "x" * 600)
+    graph.complete("each", "x" * 600)
+    assert store.claim(1) == []
+    assert graph.job("report").finish_reason == FinishReason.INVALID_INPUT
+
+
+@rule("9.7")
+def test_early_approval_can_be_repeated_but_not_sent_as_a_message(store):
+    graph = add_graph(store, step("build"), step("go", "build", signal=0), step("ship", "go"))
+    assert store.send(SendSignal(graph.ref, "go", message_id="1")).reason == "INVALID_FIELD"
+    assert not graph.signal("go").existing
+    assert graph.signal("go").existing
+    graph.complete("build")
+    assert [job.name for job in store.claim(9)] == ["ship"]
+
+
+@rule("9.10")
+def test_steps_with_large_inputs_each_start_once(store):
+    loads = [step(f"load{n}") for n in range(20)]
+    readers = [step(f"read{n}", "go", data=f"$(steps.load{n}.result)") for n in range(20)]
+    graph = add_graph(store, *loads, step("go", signal=0), *readers)
+    for load in loads:
+        graph.complete(load.name, LARGE)
+    graph.signal("go")
+    assert store.store.has_deferred_work()
+    run_deferred_work(store)
+    assert [job.name for job in store.claim(99)] == [reader.name for reader in readers]
+
+
+@rule("9.11")
+def test_clean_up_begins_when_a_cancelled_step_does_not_stop_in_time(store):
+    graph = add_graph(store, step("stuck"), finally_steps=[step("undo")], finally_timeout_ms=1_000)
+    graph.start("stuck")
+    store.cancel(graph.ref)
+    assert store.claim(9) == []
+    store.clock.advance(1_000)
+    store.reap(expired=[graph.ref])
+    assert [job.name for job in store.claim(9)] == ["undo"]
+
+
+@rule("9.11")
+def test_cancelling_one_clean_up_step_does_not_start_the_others_early(store):
+    graph = add_graph(store, step("work"), finally_steps=[step("undo"), step("notify")])
+    running = graph.start("work")
+    store.cancel(graph["notify"])
+    assert store.claim(9) == []
+    store.settle(bundles.complete(running))
+    assert [job.name for job in store.claim(9)] == ["undo"]
+
+
+@rule("9.5")
+def test_step_does_not_run_if_its_input_has_been_removed(store):
+    report = step("report", "go", data="$(steps.load.result)")
+    graph = add_graph(store, step("load", optional=True), step("go", "load", signal=0), report)
+    graph.complete("load", 1)
+    store.send(DeleteJob(graph["load"]))
+    assert graph.states()["go"] == "waiting_children"
+    graph.signal("go")
+    assert store.claim(9) == []
+
+
+@rule("9.6")
+def test_items_fail_without_running_if_their_input_is_removed_during_the_loop(store):
+    loop = step("each", data="$(steps.load.result)", for_each=[0, 1], parallelism=1)
+    graph = add_graph(store, step("load"), loop)
+    graph.complete("load", 1)
+    store.send(DeleteJob(graph["load"]))
+    graph.complete("each")
+    assert store.claim(9) == []
+    assert graph.states()["each/1"] == "failed"
+
+
+@rule("9.11")
+def test_timer_of_a_graph_that_has_completed_changes_nothing(store):
+    graph = add_graph(store, step("work"), timeout_ms=1_000)
+    graph.complete("work")
+    store.clock.advance(1_000)
+    store.reap(expired=[graph.ref])
+    assert graph.states() == {"": "completed", "work": "completed"}

@@ -8,6 +8,7 @@ from anvilmq_broker.gateway.status import Failure
 from tests.support.bundles import QUEUE
 from tests.support.graphs import step
 from tests.support.rules import rule
+from tests.unit.conformance.limited_runs import fail_by_call
 
 HOUR = 3_600_000
 BRIEF = {"policy": {"max_attempts": 1, "retain_completed_ms": 1}}
@@ -206,3 +207,80 @@ async def test_loop_with_removed_items_is_assumed_to_have_used_the_workspace_of_
     )
     await api.engine.advance(HOUR)
     assert (await error_of(api, "RetryJob", job_id=load_id)).endswith("use --from download)")
+
+
+@rule("9.9")
+async def test_retry_of_a_completed_graph_repeats_nothing(api):
+    flow_id = await api.add_graph(step("pay"))
+    await api.work()
+    assert "retry one of its steps" in await error_of(api, "RetryJob", job_id=flow_id)
+
+
+@rule("9.9")
+async def test_retry_of_a_graph_whose_root_has_been_removed_is_refused(api):
+    await api.call("UpdateQueue", queue=QUEUE, config={"defaults": {"retain_completed_ms": 1}})
+    flow_id = await api.add_graph(
+        step("pay"), step("notify", optional=True, job={"queue": "other"})
+    )
+    await api.work()
+    await api.work(fail=["notify"], queue="other")
+    await api.engine.advance(HOUR)
+    assert [job.name for job in await api.stored()] == ["notify"]
+    assert "removed" in await error_of(api, "RetryFlow", flow_id=flow_id)
+
+
+@rule("9.9")
+async def test_retry_of_a_caller_is_refused_if_its_called_graph_cannot_be_retried(api):
+    await api.put_template("inner", step("charge"), pinned=True)
+    await api.add(queue=QUEUE)
+    (caller,) = await api.claim(1, QUEUE)
+    await api.call_child(caller, template={"name": "inner"})
+    await api.work(fail=["charge"])
+    await fail_by_call(api, caller)
+    await api.put_template("inner", step("renamed"), pinned=True)
+    assert "no longer has the step" in await error_of(api, "RetryJob", job_id=caller.job_id)
+
+
+@rule("9.11")
+async def test_retry_does_not_delete_the_pending_clean_up_of_a_later_step(api):
+    unlock = step("unlock", job={"queue": "other"})
+    await api.put_template("inner", step("report"), finally_steps=[unlock])
+    later = step("later", "load", template="inner", run_if="finished")
+    flow_id = await api.add_graph(step("load"), later)
+    await api.work(fail=["load"])
+    load_id = await job_at(api, flow_id, "load")
+    assert "clean" in await error_of(api, "RetryJob", job_id=load_id)
+    assert await api.work(queue="other") == ["unlock"]
+
+
+@rule("9.5")
+async def test_step_that_reads_removed_items_fails_without_running(api):
+    report = step("report", "approve", data="$(steps.pay.items)")
+    flow_id = await api.add_graph(
+        step("pay", for_each=[0], job=BRIEF), step("approve", signal=0), report
+    )
+    await api.work()
+    await api.engine.advance(HOUR)
+    await api.call("SignalJob", job_id=flow_id, name="approve")
+    assert await api.work() == []
+    assert "have been removed" in (await api.job(flow_id)).finish_message
+
+
+@rule("9.9")
+@pytest.mark.parametrize(
+    "progress",
+    [
+        {"anvilmq.io/workspace": 1},
+        {"anvilmq.io/workspace": "uid", "anvilmq.io/workspace-scope": "?"},
+    ],
+)
+async def test_progress_that_only_resembles_a_workspace_does_not_prevent_a_retry(api, progress):
+    flow_id = await api.add_graph(step("build"), step("publish", "build"))
+    (build,) = await api.claim(1, QUEUE)
+    lease = {"job_id": build.job_id, "lease_token": build.lease_token}
+    await api.call("ReportProgress", **lease, progress_json=json.dumps(progress))
+    await api.settle(build)
+    await api.work(fail=["publish"])
+    await api.engine.advance(3 * 24 * HOUR)
+    await api.call("RetryFlow", flow_id=flow_id)
+    assert await api.work() == ["publish"]

@@ -217,3 +217,23 @@ async def test_template_and_lists_tell_waiting_runs_from_running_ones(api):
     listed = (await api.call("ListFlows")).roots
     assert [job.wait.reason == WaitReason.SLOT for job in listed] == [True, True, False]
     assert (await child(api, runs[1], "work")).state == State.WAITING_CHILDREN
+
+
+async def test_raised_limit_starts_many_waiters_at_once(api):
+    await store(api, {"limit": 1})
+    for _ in range(30):
+        await run(api)
+    await store(api, {"limit": 29})
+    await api.engine.advance(1_000)
+    assert len(await api.claim(100, QUEUE)) == 29
+
+
+async def test_retried_run_keeps_its_slot_header_if_only_the_number_of_slots_changes(api):
+    await store(api, {"limit": 1})
+    failed = await run(api)
+    (first,) = await api.claim(1, QUEUE)
+    await api.settle(first, "FAIL")
+    await store(api, {"limit": 2})
+    await api.call("RetryFlow", flow_id=failed)
+    (second,) = await api.claim(1, QUEUE)
+    assert slot_headers(second) == slot_headers(first)

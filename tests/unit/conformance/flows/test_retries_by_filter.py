@@ -6,6 +6,7 @@ from anvilmq_broker.store.handlers.managing import bulk_actions
 from tests.support.bundles import QUEUE
 from tests.support.graphs import step
 from tests.support.rules import rule
+from tests.unit.conformance.limited_runs import fail_by_call
 
 REFUSED = "connection refused"
 UNSAVED = "paid, but the receipt was not saved"
@@ -141,3 +142,18 @@ async def test_redrive_by_filter_does_not_reopen_a_rejected_approval(api):
     response = await api.call("RedriveJobs", filter={"queue": "dead"})
     assert response.redriven_count == 0
     assert "was rejected" in response.skip_reasons["JOB_STATE"]
+
+
+@rule("9.9")
+async def test_callers_in_one_tree_do_not_repeat_calls_with_one_key_together(api):
+    charge = {"queue": "bank", "name": "charge", "idempotency_key": "k", "idempotency_mode": 2}
+    children = [{"key": key, "job": {"queue": QUEUE, "name": key}} for key in ("a", "b")]
+    await api.call("AddFlow", root={"job": {"queue": QUEUE, "name": "root"}, "children": children})
+    for caller in await api.claim(2, QUEUE):
+        await api.call_child(caller, job=charge)
+        await api.work(fail=["charge"], queue="bank")
+        await fail_by_call(api, caller)
+    await api.work(fail=["root"])
+    await api.call("RetryJobs", filter={"queue": QUEUE, "states": ["JOB_STATE_FAILED"]})
+    assert await api.work(queue="bank") == ["charge"]
+    assert await api.work() == ["a"]

@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from anvilmq_broker.store.handlers.maintenance import run_history
+from anvilmq_broker.store.handlers.maintenance import pruning, run_history
 from tests.support.bundles import QUEUE
 from tests.support.faulty_transport import run_until_idle
 from tests.support.graphs import step
@@ -109,3 +109,15 @@ async def test_history_and_the_counts_of_other_jobs_do_not_affect_each_other(api
     await wait_days(api, 1)
     assert [job.job_id for job in await api.stored() if job.name != "child"] == [kept[2], *others]
     assert (await api.call("GetJob", job_id=kept[2])).job.policy.retain_completed_ms == -1
+
+
+@rule("6.14")
+async def test_lowered_history_is_trimmed_in_several_batches(api, monkeypatch):
+    monkeypatch.setattr(pruning, "MAX_TRIMMED", 1)
+    await api.put_template("outer", step("work"))
+    await schedule(api, "nightly", history={"completed": 5, "failed": 1})
+    for _ in range(3):
+        await run(api, "nightly")
+    await schedule(api, "nightly", history={"completed": 1, "failed": 1})
+    newest = await run(api, "nightly")
+    assert {job.flow_id for job in await api.stored()} == {newest}

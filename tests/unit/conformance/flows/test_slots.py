@@ -578,3 +578,60 @@ async def test_clock_of_clean_up_stops_for_one_slot_timeout_in_total(api):
     assert await api.states([flow_id]) == [State.WAITING_CHILDREN]
     await api.engine.advance(100)
     assert (await api.job(flow_id)).finish_reason == FinishReason.CLEANUP_FAILED
+
+
+@rule("9.11")
+@pytest.mark.parametrize(
+    "other", [step("notify"), step("confirm", signal=0)], ids=["job", "approval"]
+)
+async def test_clock_of_clean_up_runs_while_another_clean_up_step_has_started(api, other):
+    await api.put_template("destroy", step("destroy", job={"queue": "other"}), concurrency={})
+    await run(api, "destroy")
+    cleanups = [step("report"), step("undo", "report", template="destroy"), other]
+    flow_id = await api.add_graph(step("test"), finally_steps=cleanups, finally_timeout_ms=5_000)
+    await api.settle(*await api.claim(1, QUEUE))
+    report, *_ = await api.claim(2, QUEUE)
+    await api.settle(report)
+    await api.engine.advance(5_100)
+    assert (await api.job(flow_id)).finish_reason == FinishReason.CLEANUP_FAILED
+
+
+@rule("9.14")
+async def test_retry_that_cannot_wait_does_not_overtake_a_waiter(api):
+    await api.put_template("wide", step("work"), concurrency={"name": "db", "limit": 3})
+    await api.put_template("narrow", step("work"), concurrency={"name": "db", "limit": 1})
+    failed = await run(api, "wide")
+    await fail_by_child(api, is_call=True)
+    await run(api, "wide")
+    waiter = await run(api, "narrow")
+    assert await places(api, waiter) == [1]
+    assert (await api.rejection("RetryFlow", flow_id=failed)).reason == "JOB_STATE"
+    assert await api.work(queue="other") == []
+
+
+@rule("9.14")
+async def test_run_that_started_while_the_limit_was_removed_can_retry_a_call(api):
+    steps = step("work"), step("approve", signal=0)
+    await api.put_template("migrate", *steps, concurrency={})
+    await run(api)
+    await api.work()
+    await run(api)
+    await api.put_template("migrate", *steps)
+    await api.engine.advance(1_000)
+    await api.put_template("migrate", *steps, concurrency={})
+    step_id = await fail_by_child(api, is_call=True)
+    await api.call("RetryJob", job_id=step_id)
+    assert await api.work(queue="other") == ["extra"]
+
+
+@rule("9.14")
+async def test_cancelling_a_step_of_a_waiting_run_keeps_its_place_and_its_deadline(api):
+    await api.put_template("migrate", step("work"), step("extra"), concurrency={})
+    await run(api)
+    waiter = await run(api)
+    deadline_ms = (await api.job(waiter)).expires_at_ms
+    await api.engine.advance(1_000)
+    await api.call("CancelJob", job_id=(await child(api, waiter, "extra")).job_id)
+    assert await places(api, waiter) == [1]
+    assert (await api.job(waiter)).expires_at_ms == deadline_ms
+    assert await api.work() == ["work", "extra", "work"]

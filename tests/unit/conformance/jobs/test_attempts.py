@@ -9,6 +9,7 @@ from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.messages.jobs import AttemptRecord, ListJobLogs, RetryJob
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, State
 from anvilmq_broker.store import protocol
+from tests.support import trees
 from tests.support.bundles import (
     NO_BACKOFF,
     complete,
@@ -388,3 +389,48 @@ def test_first_and_last_log_lines_are_kept_and_paginated(store: StoreDriver) -> 
         after = page.next
     first, last = ([f"line {n}" for n in part] for part in (range(100), range(251, 1_150)))
     assert found == [*first, "[at least 151 lines were omitted]", *last]
+
+
+@rule("1.7")
+def test_timed_out_job_does_not_start_more_often_than_max_starts(store: StoreDriver) -> None:
+    job = store.add_one(policy=policy(max_attempts=2, max_starts=2, backoff=NO_BACKOFF))
+    store.settle(release(store.start()))
+    store.reap(timed_out=[lease(store.start())])
+    assert store.job(job).finish_reason == FinishReason.MAX_STARTS
+    assert store.claim(1) == []
+
+
+@rule("5.5")
+def test_job_that_is_released_with_a_delay_still_waits_for_its_children(store: StoreDriver) -> None:
+    job = store.add_one(name="parent")
+    running = store.start()
+    trees.merge(store, trees.node("child", queue="other"), lease=lease(running))
+    store.settle(release(running, delay_ms=1_000))
+    assert store.state(job) is State.WAITING_CHILDREN
+    store.settle(complete(store.start("other")))
+    assert store.claim(1) == []
+    store.clock.advance(1_000)
+    assert store.start().name == "parent"
+
+
+@rule("2.1")
+def test_retry_takes_back_a_singleton_key_whose_later_receipt_has_expired(
+    store: StoreDriver,
+) -> None:
+    job = store.add_one(key="k", singleton=True)
+    store.settle(fail(store.start(), non_retryable=True))
+    store.add_one(key="k")
+    store.settle(complete(store.start()))
+    store.clock.advance(2 * 86_400_000)
+    store.send(RetryJob(job))
+    assert store.add_one(key="k", singleton=True) == job
+    assert len(store.claim(9)) == 1
+
+
+@rule("1.7")
+def test_job_without_a_handler_fails_after_max_starts(store: StoreDriver) -> None:
+    job = store.add_one(policy=policy(max_attempts=1, max_starts=2))
+    for _ in range(2):
+        store.settle(release(store.start(), no_handler=True))
+    assert store.job(job).finish_reason == FinishReason.MAX_STARTS
+    assert "no handler" in store.job(job).finish_message

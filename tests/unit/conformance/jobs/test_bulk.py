@@ -6,8 +6,9 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import AddedJobs, AddJobs
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.queues import limits
+from anvilmq_broker.domain.queues.deduplication import Deduplication
 from anvilmq_broker.domain.state import State
-from tests.support.bundles import complete, new_job, slots
+from tests.support.bundles import complete, configure, new_job, slots
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver, refs
 
@@ -235,3 +236,12 @@ def test_finished_jobs_and_duplicates_do_not_count_toward_the_limit(
     assert len(store.send(AddJobs([new_job(key="k")])).earlier) == 1
     store.settle_one(complete(store.start()))
     assert isinstance(store.send(AddJobs([new_job()])), AddedJobs)
+
+
+@rule("1.10")
+def test_separate_outcomes_reject_only_the_jobs_that_do_not_fit(store: StoreDriver) -> None:
+    store.send(configure(max_jobs=1))
+    jobs = [new_job(name="a", deduplication=Deduplication("a")), new_job(name="b")]
+    added = store.send(AddJobs(jobs, atomic=False))
+    assert [(error.index, error.reason) for error in added.rejected] == [(1, "QUEUE_FULL")]
+    assert [job.name for job in store.claim(9)] == ["a"]

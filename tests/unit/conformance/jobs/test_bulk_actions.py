@@ -252,3 +252,16 @@ def test_obliterate_that_is_rejected_partway_lifts_only_its_own_pause(store, was
     store.start("other")
     assert list(batches)[-1].reason == "JOB_ACTIVE"
     assert len(store.claim()) == (not was_paused)
+
+
+def test_obliterate_that_is_rejected_in_a_later_batch_keeps_the_schedulers(
+    schedules, store, monkeypatch
+):
+    monkeypatch.setattr(bulk_selection, "MAX_SCANNED", 1)
+    schedules.define()
+    store.add_one()
+    add_flow(store, node("parent", node("child", queue="other")))
+    store.start("other")
+    assert run_bulk(store, "obliterate", remove_schedulers=True).reason == "JOB_ACTIVE"
+    schedules.after(1_000)
+    assert schedules.get().run_count == 1

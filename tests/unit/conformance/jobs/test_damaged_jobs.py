@@ -20,7 +20,7 @@ from anvilmq_broker.store.handlers.running import claims
 from anvilmq_broker.store.handlers.schedulers.runs import RunStarter
 from anvilmq_broker.store.rows.job_rows import DeliveryRow
 from tests.support.bundles import QUEUE, configure, identity, new_job
-from tests.support.graphs import root, step
+from tests.support.graphs import add_graph, root, run_deferred_work, step
 from tests.support.rules import rule
 
 NAMES = ("before", "damaged", "after")
@@ -303,3 +303,39 @@ async def test_handler_limit_is_capped_for_a_job_past_its_thousandth_attempt(lab
         (delivery,) = (await work_with_limits(rig, "deliver")).deliveries
         assert (delivery.attempt, delivery.max_attempts) == (1_001, 1_000)
         assert rig.metric("anvilmq_internal_errors_total") == 0
+
+
+def always_broken(*_):
+    raise KeyError("injected")
+
+
+@rule("8.5")
+async def test_bulk_add_whose_task_cannot_run_is_reported_and_adds_nothing(api, monkeypatch):
+    monkeypatch.setattr(costs, "needs_deferral", lambda _: True)
+    monkeypatch.setattr(flows, "insert_accepted", always_broken)
+    await api.rejection("AddFlowBulk", roots=[{"job": {"queue": "q", "name": "lost"}}])
+    await api.add(name="later")
+    assert await api.work(queue="q") == ["later"]
+
+
+@rule("8.5")
+async def test_graph_whose_task_cannot_run_fails_and_does_not_hang(api, monkeypatch):
+    monkeypatch.setattr(progress, "BUDGET", 1)
+    monkeypatch.setattr(progress, "resume", always_broken)
+    flow_id = await api.add_graph(*map(step, NAMES))
+    await api.engine.advance(5_000)
+    await api.work()
+    await api.engine.advance(5_000)
+    assert await api.states([flow_id]) == [State.FAILED]
+
+
+@rule("8.5")
+def test_task_that_cannot_run_leaves_a_finished_step_unchanged(store, monkeypatch):
+    graph = add_graph(store, step("first"), step("second", "first"))
+    with monkeypatch.context() as patch:
+        patch.setattr(progress, "BUDGET", 0)
+        graph.complete("first")
+    store.cancel(graph["second"])
+    monkeypatch.setattr(progress, "resume", always_broken)
+    run_deferred_work(store)
+    assert graph.states()["second"] == "cancelled"

@@ -7,6 +7,7 @@ from anvilmq_broker.domain.messages.attempts import LeaseOptions
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.last_starts import RESERVE_MS
+from anvilmq_broker.store.handlers.running import claims
 from anvilmq_broker.store.handlers.running.suspects import RECHECK_MS
 from anvilmq_broker.store.protocol import Slot
 from tests.support.bundles import QUEUE, complete, configure, new_job, policy, ref, slots
@@ -201,3 +202,12 @@ async def test_backlog_under_a_rate_limit_does_not_starve_a_last_start(lab):
         await rig.settle(complete(worker.deliveries[0]))
         await rig.engine.advance(5_000)
         assert [name == "suspect" for name in names(worker)] == [False, True]
+
+
+@rule("1.14")
+def test_claim_ends_after_the_last_job_that_overtakes_a_suspect(store, monkeypatch):
+    stall_together(store, 2)
+    fresh = store.add(new_job(priority=5), new_job(priority=5))
+    monkeypatch.setattr(claims, "_PAGE_SIZE", 2)
+    _, *others = store.claim(8)
+    assert list(map(ref, others)) == fresh

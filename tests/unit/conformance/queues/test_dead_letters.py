@@ -8,7 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import ids
-from anvilmq_broker.domain.messages.admin import BulkResult, RedriveJob, UpdateJob
+from anvilmq_broker.domain.messages.admin import (
+    BulkResult,
+    RedriveJob,
+    UpdateJob,
+)
 from anvilmq_broker.domain.messages.attempts import ErrorInfo
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import AddFlows, NewNode
@@ -347,4 +351,23 @@ def test_redrive_of_a_job_that_an_earlier_release_removed_runs_with_a_warning(st
     upgrade(store)
     [warning] = store.send(RedriveJob(*letters(store))).warnings
     assert "does not record whether a retry completed it" in warning
+    assert len(store.claim(5)) == 1
+
+
+@rule("1.22")
+def test_repeated_redrive_of_one_letter_runs_its_job_once(store, failed):
+    [letter] = letters(store)
+    store.send(RedriveJob(letter))
+    store.settle(complete(store.start()))
+    assert store.send(RedriveJob(letter)).reason == "JOB_NOT_FOUND"
+    assert store.claim(5) == []
+
+
+@rule("1.22")
+def test_dead_letter_that_names_its_job_only_in_a_header_retries_it(store, failed):
+    database = store.store.database
+    database.begin()
+    database.execute("UPDATE job_bodies SET failed_job = substr(failed_job, 1, 0)")
+    database.commit()
+    assert store.send(RedriveJob(*letters(store))).ref == failed
     assert len(store.claim(5)) == 1

@@ -109,3 +109,19 @@ async def test_own_retention_time_overrides_the_count_of_the_queue(
     others = [await api.run(outcome) for _ in range(3)]
     await api.engine.advance(1_000)
     assert [job.job_id for job in await api.stored()] == [kept, *others[3 - count :]]
+
+
+@rule("1.18")
+async def test_retention_time_of_a_worker_removes_only_the_job_that_has_finished(api):
+    settlements = [
+        {
+            "job_id": job.job_id,
+            "lease_token": job.lease_token,
+            "outcome": f"SETTLE_OUTCOME_{outcome}",
+        }
+        for job, outcome in zip(await api.start_jobs(2), ("COMPLETE", "RELEASE"), strict=True)
+    ]
+    await api.call("SettleJobs", settlements=settlements, retention={"retain_completed_ms": 1_000})
+    assert len(await api.stored()) == 2
+    await api.engine.advance(60_000)
+    assert [job.job_id for job in await api.stored()] == [settlements[1]["job_id"]]

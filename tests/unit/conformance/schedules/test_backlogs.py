@@ -484,3 +484,38 @@ def test_dropped_backlog_records_no_time_that_was_never_due(hourly, schedules, s
         opening = store.reopen()
         store.store.finish_restore(opening, store.now_ms)
     assert hourly.ticks(outcome) == [4, 6]
+
+
+@exclusive
+def test_edit_during_a_delayed_run_neither_drops_nor_repeats_a_tick(schedules, store, options):
+    schedules.define(every_ms=HOUR, job=new_job(policy=policy(max_attempts=1)), **options)
+    schedules.after(HOUR, HOUR)
+    store.settle(fail(store.start()))
+    schedules.send(RepairScheduler("s", RepairOptions(0)))
+    schedules.after(MINUTE, MINUTE)
+    repaired = store.start()
+    schedules.after(HOUR, MINUTE)
+    store.settle(complete(repaired))
+    schedules.after(MINUTE, MINUTE)
+    delayed = store.start()
+    schedules.define(every_ms=HOUR, description="edited", **options)
+    store.settle(complete(delayed))
+    schedules.after(HOUR, MINUTE)
+    started = [repaired, delayed, *store.claim(9)]
+    assert [(job.tick_at_ms - repaired.tick_at_ms) // HOUR for job in started] == [0, 1, 2]
+
+
+def test_ticks_of_an_outage_wait_for_a_run_from_before_it(schedules, store):
+    schedules.define(every_ms=HOUR, **ALL)
+    schedules.after(HOUR, HOUR)
+    running = store.start()
+    schedules.down(2 * HOUR + MINUTE)
+    schedules.after(MINUTE, MINUTE)
+    assert store.claim(9) == []
+    hours = []
+    for _ in range(2):
+        store.settle(complete(running))
+        schedules.after(MINUTE, MINUTE)
+        running = store.start()
+        hours.append((running.tick_at_ms - schedules.ticks()[0]) // HOUR)
+    assert hours == [1, 2]

@@ -12,6 +12,7 @@ from anvilmq_broker.domain.messages.schedulers import (
     FlowTarget,
     SuspendScheduler,
     TriggerScheduler,
+    UpsertScheduler,
 )
 from anvilmq_broker.domain.messages.templates import RunTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.messages.tick_history import (
@@ -20,12 +21,14 @@ from anvilmq_broker.domain.messages.tick_history import (
     TickSource,
 )
 from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.domain.state import Concurrency
 from tests.support import graphs
-from tests.support.bundles import complete, fail
+from tests.support.bundles import QUEUE, complete, fail, new_job
 from tests.support.rules import rule
 from tests.support.trees import flat, node
 from tests.unit.conformance.schedules.billing import NOT_RUN, Billing, at
+from tests.unit.conformance.scheduling import DAY, SECOND, spec
 
 pytestmark = rule("6.18")
 
@@ -404,3 +407,79 @@ def test_dry_run_and_unauthorized_caller_mark_nothing(billing, store):
     assert store.send(MarkTicksDone("s", at(2), at(3), dry_run=True)).marked == 1
     assert store.send(MarkTicksDone("s", at(2), at(3), allowed=["other"])).reason == "SCOPE_MISSING"
     assert billing.outcomes() == ["failed"]
+
+
+def test_rerun_of_a_failed_manual_run_does_the_work_of_its_tick(billing):
+    first = ROUTES["edited rerun"](billing)
+    billing.work(fail)
+    billing.run_template(repeats=first, parameters_json='{"batch":2}')
+    billing.work()
+    assert billing.plan().selected == 0
+
+
+@rule("6.9")
+@pytest.mark.parametrize("batch", [5, 1], ids=["unchanged", "edited"])
+def test_rerun_by_a_caller_who_may_not_use_the_scheduler_hides_no_tick(billing, store, batch):
+    failed = billing.history().ticks[0].run
+    billing.edit(flow=None, job=new_job("private"))
+    rerun = {"repeats": failed, "run_time_ms": at(2, 2), "parameters_json": f'{{"batch":{batch}}}'}
+    billing.run_template(**rerun, allowed=[QUEUE])
+    billing.work()
+    assert billing.outcomes() == ["failed"]
+    assert billing.plan(from_start=True).selected == 1
+
+
+@rule("6.9")
+def test_rerun_of_a_run_that_the_caller_may_not_see_hides_no_tick(billing):
+    failed = billing.history().ticks[0].run
+    billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "team"})))
+    billing.run_template(repeats=failed, run_time_ms=at(1), allowed=["team"])
+    assert billing.plan(from_start=True).selected == 1
+
+
+def test_run_over_a_year_ahead_does_the_work_of_no_tick(billing):
+    far_ahead_ms = at(2, 2) + 400 * DAY
+    billing.run_template(run_time_ms=far_ahead_ms)
+    billing.work()
+    billing.miss_until(far_ahead_ms - SECOND)
+    billing.fail_until(far_ahead_ms)
+    assert billing.plan(far_ahead_ms).selected == 1
+
+
+def test_rerun_of_the_run_that_completed_a_tick_has_no_warning(billing, store):
+    billing.live_until(at(3, 9))
+    completed = billing.history().ticks[0].run
+    request = {"run_time_ms": at(3, 2), "parameters_json": '{"batch":1}', "dry_run": True}
+    assert store.send(RunTemplate("billing", repeats=completed, **request)).warnings == ()
+
+
+def test_run_that_names_a_completed_time_hides_no_other_tick_of_that_day(schedules, store):
+    billing = Billing(schedules, "0 2,14 * * *")
+    nodes = graphs.template_nodes(graphs.step("invoice", data="$(run.date)"))
+    store.send(UpsertTemplate("billing", TemplateSpec(nodes, [Parameter("time")])))
+    billing.edit("0 2,14 * * *", flow=FlowTarget("billing", '{"time":"$(run.time)"}'))
+    billing.fail_until(at(2, 9))
+    billing.live_until(at(2, 15))
+    billing.run_template(parameters_json='{"time":"2040-04-02T14:00:00.000Z"}')
+    billing.work()
+    assert billing.plan().selected == 1
+
+
+@rule("6.9")
+def test_run_by_a_caller_who_may_not_use_the_scheduler_hides_no_tick(billing, store):
+    nightly = spec(cron="0 2 * * *", job=None, flow=FlowTarget("billing"), description="edited")
+    store.send(UpsertScheduler("s", nightly, allowed=[QUEUE]))
+    billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "team"})))
+    assert billing.run_template(run_time_ms=at(2, 2), allowed=["team"]) is not None
+    assert billing.plan(from_start=True).selected == 1
+
+
+def test_run_starts_although_the_time_zone_of_a_scheduler_is_missing(billing, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(localtime, "available_timezones", lambda: frozenset({"Etc/UTC"}))
+        localtime.refresh_zone_names()
+        billing.edit(time_zone="Europe/Berlin")
+        billing.run_template(run_time_ms=at(2, 2))
+    localtime.refresh_zone_names()
+    billing.work()
+    assert billing.invoiced == [2]

@@ -110,3 +110,41 @@ def test_trigger_does_the_work_of_a_tick_that_moved_into_the_past(schedules):
     billing.edit("10 * * * *")
     billing.schedules.trigger()
     assert [run.tick_ms for run in billing.history().manual_runs] == [at(2, 1, 10)]
+
+
+@rule("6.19")
+def test_repair_leaves_out_a_moved_tick_while_it_runs_at_its_other_time(billing):
+    billing.edit("0 22 * * *")
+    billing.advance_to(at(2, 22))
+    assert billing.repair().selected == 0
+    assert billing.invoiced == [2]
+
+
+@rule("6.19")
+def test_moved_tick_that_failed_and_was_then_missed_runs_once(billing):
+    billing.edit("0 22 * * *")
+    billing.miss_until(at(2, 23))
+    assert billing.outcomes() == ["failed", "missed"]
+    billing.repair(include=NOT_RUN)
+    assert billing.invoiced == [2]
+
+
+@rule("6.19")
+def test_tick_that_moves_to_a_backfilled_time_stays_completed(schedules):
+    billing = Billing(schedules, "0 22 * * *")
+    billing.live_until(at(2, 12))
+    billing.backfill(at(2, 2))
+    billing.work()
+    billing.edit("0 2 * * *")
+    billing.repair(include=NOT_RUN)
+    assert billing.outcomes() == ["completed"]
+    assert billing.invoiced == [2]
+
+
+@rule("6.19")
+def test_edit_that_reorders_the_ticks_of_a_day_hides_no_failure(schedules):
+    billing = Billing(schedules, "0 2,4,6 * * *")
+    billing.fail_until(at(2, 2))
+    billing.edit("0 4,6,22 * * *")
+    billing.live_until(at(2, 4))
+    assert billing.plan().selected == 1

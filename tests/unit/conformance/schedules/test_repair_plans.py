@@ -5,7 +5,12 @@ import pytest
 from anvilmq_broker.domain.messages.flows import RetryFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob
 from anvilmq_broker.domain.messages.repairs import Action, Inclusion
-from anvilmq_broker.domain.messages.schedulers import DeleteScheduler, FlowTarget, SuspendScheduler
+from anvilmq_broker.domain.messages.schedulers import (
+    DeleteScheduler,
+    FlowTarget,
+    SuspendScheduler,
+    UpsertScheduler,
+)
 from anvilmq_broker.domain.messages.tick_history import MarkTicksDone
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import CatchUp, Concurrency
@@ -13,6 +18,7 @@ from tests.support import graphs
 from tests.support.bundles import QUEUE, complete, fail, new_job, policy
 from tests.support.rules import rule
 from tests.unit.conformance.schedules.billing import NOT_RUN, Billing, at
+from tests.unit.conformance.scheduling import spec
 
 pytestmark = rule("6.17")
 
@@ -205,3 +211,69 @@ def test_plan_warns_that_a_fixed_custom_id_can_block_a_new_run(billing, custom_i
     retried, started = billing.plan(include=NOT_RUN).ticks
     assert "custom ID" not in retried.reason
     assert (f"holds custom ID '{custom_id}'" in started.reason) is warns
+
+
+def reject_first_approval(schedules):
+    billing = Billing(schedules)
+    steps = graphs.step("approve", signal=0), graphs.step("invoice", "approve")
+    billing.put_template(graphs.template_nodes(*steps))
+    billing.advance_to(at(2, 9))
+    run = graphs.RunningGraph(schedules.store, billing.history().ticks[0].run)
+    schedules.store.send(CancelJob(run["approve"]))
+    return billing
+
+
+@pytest.mark.parametrize("from_start", [False, True])
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_tick_with_a_rejected_approval_never_runs(schedules, store, from_start, is_removed):
+    billing = reject_first_approval(schedules)
+    if is_removed:
+        store.send(DeleteJob(billing.history().ticks[0].run))
+    plan = billing.plan(include=tuple(Inclusion), from_start=from_start)
+    assert plan.selected == 0
+    assert "rejected" in plan.ticks[0].reason
+
+
+@rule("6.9")
+def test_neither_a_tick_nor_a_repair_uses_a_queue_that_the_author_may_not_use(
+    billing, schedules, store
+):
+    nightly = spec(cron="0 2 * * *", job=None, flow=FlowTarget("billing"), description="edited")
+    schedules.send(UpsertScheduler("s", nightly, allowed=[QUEUE]))
+    billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "private"})))
+    billing.advance_to(at(3, 9))
+    billing.repair(include=NOT_RUN, from_start=True, keep_going=True)
+    assert billing.outcomes() == ["failed", "skipped"]
+    assert store.claim(9, "private") == []
+
+
+def forget(store, assignments):
+    """Reopen the store with records of ticks as an earlier release left them."""
+    database = store.store.database
+    database.begin()
+    database.execute(f"UPDATE ticks SET {assignments}")
+    database.commit()
+    store.reopen()
+
+
+def test_job_that_was_removed_before_the_upgrade_starts_again_with_warnings(single_job, store):
+    store.send(DeleteJob(single_job.history().ticks[0].run))
+    forget(store, "day = NULL, has_steps = NULL")
+    [planned] = single_job.repair().ticks
+    assert "a backfill before the upgrade" in planned.reason
+    assert "any steps that it saved will run again" in planned.reason
+    assert single_job.invoiced == [2]
+
+
+def test_tick_whose_approval_was_rejected_before_the_upgrade_never_runs(schedules, store):
+    billing = reject_first_approval(schedules)
+    forget(store, "was_rejected = 0")
+    assert billing.plan(include=tuple(Inclusion), from_start=True).selected == 0
+
+
+def test_flow_without_its_failed_step_is_not_retried(billing, store):
+    run = graphs.RunningGraph(store, billing.history().ticks[0].run)
+    store.send(DeleteJob(run["invoice"]))
+    plan = billing.plan()
+    assert plan.selected == 0
+    assert "--from-start" in plan.ticks[0].reason

@@ -19,15 +19,23 @@ from anvilmq_broker.domain.messages.schedulers import (
     SuspendScheduler,
     TriggerScheduler,
 )
-from anvilmq_broker.domain.messages.tick_history import ListTicks, Outcome, TickSource
+from anvilmq_broker.domain.messages.templates import DeleteTemplate
+from anvilmq_broker.domain.messages.tick_history import (
+    ListTicks,
+    MarkTicksDone,
+    Outcome,
+    TickSource,
+)
 from anvilmq_broker.domain.state import CatchUp, Concurrency, State
 from anvilmq_broker.engine import scheduler_metrics
 from anvilmq_broker.gateway import status
+from anvilmq_broker.store.handlers.schedulers import repair_plans, tick_ranges
 from tests.support import graphs
-from tests.support.bundles import complete, fail, new_job, policy
+from tests.support.bundles import complete, configure, fail, new_job, policy
 from tests.support.clock import START_MS
 from tests.support.durable import COMPENSATED_STEPS
 from tests.support.rules import rule
+from tests.unit.conformance.schedules.billing import at
 from tests.unit.conformance.scheduling import DAY, HOUR, SECOND, owner
 
 pytestmark = rule("6.17")
@@ -474,3 +482,119 @@ def test_plan_lists_the_ticks_between_a_backup_and_its_restore_but_never_runs_th
     assert (planned.tick.at_ms, planned.tick.count) == (first_ms, 3)
     assert planned.tick.outcome is Outcome.UNKNOWN
     assert planned.action is Action.NONE
+
+
+def test_repair_stops_if_its_queue_is_full_and_works_once_there_is_room(schedules, store):
+    [tick] = fail_hours(schedules, 1)
+    store.send(configure(max_jobs=1))
+    store.add_one(name="other")
+    repair(schedules, from_start=True)
+    schedules.after(SECOND)
+    assert progress(schedules) == (RepairState.STOPPED, 0, 1, 0)
+    [other] = store.claim(10)
+    assert other.name == "other"
+    store.settle(complete(other))
+    repair(schedules, from_start=True)
+    assert work(schedules) == tick
+
+
+def test_repair_stops_if_its_template_has_been_deleted(billing, schedules, store):
+    repair(schedules, from_start=True)
+    store.send(DeleteTemplate("billing", force=True))
+    billing.live_until(at(2, 10))
+    assert progress(schedules) == (RepairState.STOPPED, 0, 1, 0)
+    assert billing.outcomes() == ["failed"]
+    assert billing.invoiced == []
+
+
+@rule("8.5")
+def test_unexpected_error_stops_the_repair_but_not_the_schedule(billing, schedules, monkeypatch):
+    def broken(*_):
+        raise KeyError("injected")
+
+    repair(schedules)
+    with monkeypatch.context() as patch:
+        patch.setattr(repair_plans, "decide", broken)
+        billing.live_until(at(3, 9))
+    assert schedules.get().health.repair.state is RepairState.STOPPED
+    assert billing.invoiced == [3]
+    billing.repair()
+    assert billing.invoiced == [3, 2]
+
+
+def test_repair_continues_if_other_schedulers_use_up_a_transaction(schedules, store, monkeypatch):
+    [tick] = fail_hours(schedules, 1)
+    other = schedules.define("other", job=new_job("other"), limit=1)
+    repair(schedules)
+    monkeypatch.setattr("anvilmq_broker.store.handlers.schedulers.ticks.MAX_WORK", 1)
+    store.clock.advance(SECOND)
+    schedules.fire(other.uid, schedules.get().uid)
+    assert store.claim(10) == []
+    assert work(schedules) == tick
+
+
+@pytest.mark.parametrize("from_start", [False, True])
+def test_runs_that_the_plan_does_not_examine_are_repaired(billing, monkeypatch, from_start):
+    monkeypatch.setattr(repair_plans, "_MAX_PLANNED_JOBS", 1)
+    billing.fail_until(at(3, 9))
+    plan = billing.repair(from_start=from_start)
+    action = Action.START if from_start else Action.RETRY
+    assert [planned.action for planned in plan.ticks] == [action, action]
+    assert billing.invoiced == [2, 3]
+
+
+def test_removed_flow_that_the_plan_does_not_examine_is_refused_at_its_turn(
+    billing, schedules, store, monkeypatch
+):
+    monkeypatch.setattr(repair_plans, "_MAX_PLANNED_JOBS", 1)
+    billing.fail_until(at(3, 9))
+    store.send(DeleteJob(billing.history().ticks[0].run))
+    billing.repair()
+    assert billing.invoiced == [2]
+    assert progress(schedules) == (RepairState.STOPPED, 1, 1, 0)
+
+
+def test_range_with_too_many_records_is_neither_repaired_nor_marked(billing, store, monkeypatch):
+    monkeypatch.setattr(tick_ranges, "MAX_RECORDS", 1)
+    billing.fail_until(at(3, 9))
+    before = store.rows()
+    assert repair(billing.schedules).reason == "INVALID_FIELD"
+    assert store.send(MarkTicksDone("s", at(2), at(3, 9))).reason == "INVALID_FIELD"
+    assert store.rows() == before
+
+
+def test_tick_whose_retry_is_refused_is_left_out(schedules, store):
+    fail_hours(schedules, 1, job=new_job(key="k", singleton=True, policy=policy(max_attempts=1)))
+    store.add_one(key="k", singleton=True)
+    plan = repair(schedules)
+    assert plan.selected == 0
+    assert "--from-start" in plan.ticks[0].reason
+
+
+def test_run_in_a_queue_that_the_caller_may_not_use_is_left_out(schedules, store):
+    fail_hours(schedules, 1)
+    schedules.define(every_ms=HOUR, job=new_job("team"))
+    assert repair(schedules, may_retry=["team"], from_start=True).selected == 0
+    schedules.after(SECOND)
+    assert store.claim(10, "team") == []
+
+
+def test_cancelling_has_no_effect_before_or_after_a_repair(billing, schedules):
+    assert schedules.send(CancelRepair("s")).repair is None
+    billing.repair()
+    schedules.send(CancelRepair("s"))
+    assert progress(schedules) == (RepairState.COMPLETED, 1, 0, 0)
+
+
+def test_started_run_of_a_cancelled_repair_outlasts_several_turns(billing, schedules, store):
+    billing.edit(concurrency_policy=Concurrency.FORBID)
+    repair(schedules)
+    schedules.after(SECOND)
+    running = store.start()
+    schedules.send(CancelRepair("s"))
+    billing.live_until(at(3, 2))
+    billing.live_until(at(3, 3))
+    assert billing.invoiced == []
+    store.settle(complete(running))
+    billing.live_until(at(3, 4))
+    assert billing.outcomes() == ["completed", "completed"]

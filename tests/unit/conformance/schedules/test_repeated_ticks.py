@@ -4,7 +4,7 @@ import pytest
 
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, RedriveJob
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.jobs import DeleteJob, JobFilter, ListJobs
+from anvilmq_broker.domain.messages.jobs import DeleteJob, JobFilter, ListJobs, RetryJob
 from anvilmq_broker.domain.messages.schedulers import (
     DeleteScheduler,
     GetScheduler,
@@ -13,7 +13,7 @@ from anvilmq_broker.domain.messages.schedulers import (
 from anvilmq_broker.domain.messages.templates import RunTemplate
 from anvilmq_broker.domain.messages.tick_history import ListTicks
 from anvilmq_broker.domain.state import State
-from tests.support.bundles import complete, configure, fail, new_job, policy
+from tests.support.bundles import QUEUE, complete, configure, fail, new_job, policy
 from tests.support.rules import rule
 from tests.support.trees import node
 from tests.unit.conformance import templates
@@ -149,3 +149,64 @@ def test_successful_redrive_of_the_newest_tick_ends_the_failures(schedules, stor
     store.send(RedriveJob(letter))
     store.settle(complete(store.start()))
     assert schedules.get().health.consecutive_failures == 0
+
+
+@rule("1.22")
+def test_redrive_into_a_full_queue_leaves_the_tick_and_its_letter_unchanged(store, letter):
+    store.send(configure(max_jobs=1))
+    store.add_one()
+    before = store.rows()
+    assert store.send(RedriveJob(letter)).reason == "QUEUE_FULL"
+    assert store.rows() == before
+
+
+@pytest.fixture
+def orphan(schedules, store):
+    """Provide the failed job of a scheduler that has been deleted, and whose history is gone."""
+    schedules.define(job=new_job(policy=ONE_TRY))
+    schedules.after(SECOND)
+    store.settle(fail(store.start()))
+    [tick] = store.query(ListTicks("s")).ticks
+    schedules.send(DeleteScheduler("s"))
+    store.prune_all()
+    return tick
+
+
+@rule("6.16")
+def test_retry_warns_that_the_history_of_a_deleted_scheduler_is_lost(store, orphan):
+    [warning] = store.send(RetryJob(orphan.run)).warnings
+    assert "may repeat ticks" in warning
+    assert store.start().tick_at_ms == orphan.at_ms
+
+
+@rule("6.16")
+def test_filter_skips_a_tick_that_a_new_scheduler_of_the_same_name_completed(
+    schedules, store, orphan
+):
+    schedules.define()
+    schedules.send(TriggerScheduler("s", tick_at_ms=orphan.at_ms))
+    store.settle(complete(store.start()))
+    result = store.send(BulkBatch(BulkAction.RETRY, JobFilter(QUEUE, [State.FAILED])))
+    assert list(result.skip_reasons) == ["TICK_COMPLETED"]
+    assert store.claim(5) == []
+
+
+@rule("6.16")
+def test_filter_retries_a_failed_child_of_a_completed_run(store):
+    tree = node("root", node("optional", policy=ONE_TRY))
+    templates.upsert(store, templates.spec(tree))
+    templates.define(store)
+    templates.tick(store)
+    store.settle(fail(store.start()))
+    store.settle(complete(store.start()))
+    store.send(BulkBatch(BulkAction.RETRY, JobFilter(QUEUE, [State.FAILED])))
+    assert [job.name for job in store.claim(5)] == ["optional"]
+
+
+@rule("6.16")
+def test_completed_job_of_a_deleted_scheduler_runs_again_on_request(store, orphan):
+    store.send(RetryJob(orphan.run))
+    store.settle(complete(store.start()))
+    [warning] = store.send(RetryJob(orphan.run)).warnings
+    assert "may repeat ticks" in warning
+    assert len(store.claim(5)) == 1

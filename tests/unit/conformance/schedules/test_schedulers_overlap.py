@@ -6,6 +6,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.attempts import Report
 from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.schedulers import (
+    FlowTarget,
     TriggeredScheduler,
     TriggerScheduler,
     UpsertScheduler,
@@ -13,12 +14,12 @@ from anvilmq_broker.domain.messages.schedulers import (
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.state import Concurrency, FinishReason, InterruptCause, State
 from anvilmq_broker.store import protocol
-from tests.support import bundles
+from tests.support import bundles, graphs
 from tests.support.bundles import complete, fail, lease, new_job, policy, ref
 from tests.support.clock import START_MS
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
-from tests.unit.conformance.scheduling import HOUR, MINUTE, SECOND, Schedules
+from tests.unit.conformance.scheduling import HOUR, MINUTE, SECOND, Schedules, spec
 
 FORBID = Concurrency.FORBID
 REPLACE = Concurrency.REPLACE
@@ -332,3 +333,31 @@ def test_many_rejected_replacements_do_not_delay_other_policies(schedules, store
     store.clock.advance(SECOND)
     schedules.fire(*schedules.due)
     assert len(schedules.runs("last")) == 1
+
+
+@rule("6.9")
+def test_tick_does_not_replace_a_run_in_a_queue_that_its_author_may_not_use(
+    schedules: Schedules, store: StoreDriver
+) -> None:
+    schedules.define(concurrency_policy=REPLACE)
+    schedules.after(SECOND)
+    schedules.define(job=new_job("team"), concurrency_policy=REPLACE)
+    edited = spec(job=new_job("team", "edited"), concurrency_policy=REPLACE)
+    schedules.send(UpsertScheduler("s", edited, allowed=["team"]))
+    schedules.after(SECOND)
+    assert states(schedules) == [State.WAITING, State.WAITING]
+
+
+@rule("6.9")
+def test_tick_does_not_wait_for_clean_up_in_a_queue_that_its_author_may_not_use(
+    schedules: Schedules, store: StoreDriver
+) -> None:
+    graphs.store_template(store, "old", graphs.step("work"), finally_steps=[graphs.step("undo")])
+    schedules.define(job=None, flow=FlowTarget("old"), concurrency_policy=REPLACE)
+    schedules.after(SECOND)
+    schedules.define(job=new_job("team"), concurrency_policy=REPLACE)
+    edited = spec(job=new_job("team", "edited"), concurrency_policy=REPLACE)
+    schedules.send(UpsertScheduler("s", edited, allowed=["team"]))
+    schedules.after(SECOND)
+    assert store.start("team").name == "edited"
+    assert store.start().name == "work"

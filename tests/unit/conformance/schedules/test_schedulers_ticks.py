@@ -376,3 +376,18 @@ def test_manual_scheduler_runs_only_when_triggered_until_it_gets_a_schedule(
     schedules.define(cron="@every 1m30s")
     schedules.after(3 * MINUTE, MINUTE)
     assert schedules.get().run_count == 2
+
+
+@rule("6.4")
+def test_unchanged_definition_revives_a_scheduler_whose_time_zone_has_returned(
+    schedules: Schedules, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(localtime, "available_timezones", lambda: frozenset({"Etc/UTC"}))
+        localtime.refresh_zone_names()
+        scheduler._parse_timing.cache_clear()
+        schedules.define(cron="* * * * *", time_zone="Europe/Berlin")
+    localtime.refresh_zone_names()
+    assert schedules.define(cron="* * * * *", time_zone="Europe/Berlin").problem_reason == ""
+    schedules.after(MINUTE)
+    assert len(schedules.runs()) == 1

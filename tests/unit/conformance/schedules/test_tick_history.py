@@ -356,3 +356,43 @@ def test_tick_fires_once_after_zone_data_has_moved_it(stored_shift_ms):
         fired += [(hour, tick) for tick in plan.ticks]
         current = plan.after
     assert fired == [(0, tick_ms)]
+
+
+@rule("6.15")
+def test_skipped_tick_keeps_the_outcome_of_its_backfill(schedules, store):
+    schedules.define(concurrency_policy=Concurrency.FORBID)
+    schedules.after(SECOND)
+    store.start()
+    store.clock.advance(SECOND)
+    backfill(schedules, 2)
+    store.settle(complete(store.start()))
+    schedules.fire()
+    assert history(store) == [(1, 1, "unfinished"), (2, 1, "completed")]
+
+
+@rule("6.5")
+def test_failed_backfill_of_a_due_tick_costs_no_tick_of_the_catch_up(schedules, store):
+    schedules.define(job=ONE_TRY, catch_up=CatchUp.ALL)
+    store.clock.advance(2 * SECOND)
+    backfill(schedules, 1)
+    store.settle(fail(store.start()))
+    schedules.down(0)
+    assert [job.tick_at_ms - START_MS for job in store.claim(9)] == [SECOND, 2 * SECOND]
+
+
+@rule("6.2")
+def test_tick_that_fired_while_the_clock_was_ahead_does_not_fire_again(
+    schedules, store, monkeypatch
+):
+    monkeypatch.setattr(retention, "OLD_TICKS_KEPT", 0)
+    schedules.define(every_ms=20 * DAY)
+    wait_ms = schedules.get().next_tick_at_ms - store.now_ms
+    schedules.after(wait_ms, wait_ms)
+    running = store.start()
+    store.clock.set_wall(store.now_ms - 10 * DAY)
+    store.settle(complete(running))
+    schedules.down(9 * DAY)
+    prune(store)
+    schedules.after(2 * DAY, DAY)
+    assert store.claim(9) == []
+    assert len(history(store)) == 1
