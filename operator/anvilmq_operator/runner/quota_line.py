@@ -42,6 +42,8 @@ class Place:
         refusal: The API server's message.
         timeout_s: Returns the Job's remaining time, if it has a limit.
         turn_began_at: When the Job last became active, or 0 if it has had no turn in the line.
+        is_unconfirmed: A request to suspend or resume the Job has failed, and may still have
+            taken effect.
     """
 
     name: str
@@ -51,6 +53,7 @@ class Place:
     is_suspended: bool
     timeout_s: Callable[[], int | None]
     turn_began_at: float = 0.0
+    is_unconfirmed: bool = False
 
 
 class QuotaLine:
@@ -106,9 +109,11 @@ class QuotaLine:
     async def _update(self) -> bool:
         """Bring the Jobs in line with their turns, and return whether every request succeeded."""
         async with self._lock:
+            unconfirmed = [place for place in self._places.values() if place.is_unconfirmed]
+            outcomes = [await _succeeds(self._confirm(place)) for place in unconfirmed]
             chosen = self._choose()
             active = [place for place in self._places.values() if not place.is_suspended]
-            outcomes = [await _succeeds(self._suspend(one)) for one in active if one not in chosen]
+            outcomes += [await _succeeds(self._suspend(one)) for one in active if one not in chosen]
             waiting = [place for place in chosen if place.is_suspended]
             outcomes += [await _succeeds(self._resume(place)) for place in waiting]
             outcomes.append(await _succeeds(self._nudge([one for one in active if one in chosen])))
@@ -136,6 +141,12 @@ class QuotaLine:
                 place.turn_began_at = now
         return chosen
 
+    async def _confirm(self, place: Place) -> None:
+        """Read whether a Job is suspended. One that is mistaken for active is never resumed."""
+        job = await self._cluster.find_job(place.name)
+        place.is_suspended = job is not None and bool(held_for(job))
+        place.is_unconfirmed = False
+
     async def _suspend(self, place: Place) -> None:
         """Suspend a Job unless it has a pod, which Kubernetes would then delete."""
         job = await self._cluster.find_job(place.name)
@@ -152,8 +163,7 @@ class QuotaLine:
             "resourceVersion": job["metadata"]["resourceVersion"],
             "annotations": {attempt.QUOTA: place.refusal},
         }
-        await self._patch(place.name, {"metadata": metadata, "spec": {"suspend": True}})
-        place.is_suspended = True
+        await self._set_suspension(place, metadata, {"suspend": True})
         # Kubernetes creates a pod before it updates the Job, so the version cannot exclude one.
         if await self._has_pod(place.name):
             await self._resume(place)
@@ -165,9 +175,16 @@ class QuotaLine:
         if timeout_s := place.timeout_s():
             spec["activeDeadlineSeconds"] = timeout_s
         metadata = {"annotations": {attempt.QUOTA: None}}
-        await self._patch(place.name, {"metadata": metadata, "spec": spec})
-        place.is_suspended = False
+        await self._set_suspension(place, metadata, spec)
         place.turn_began_at = self._cluster.now()
+
+    async def _set_suspension(
+        self, place: Place, metadata: Mapping[str, Any], spec: Mapping[str, Any]
+    ) -> None:
+        place.is_unconfirmed = True
+        await self._patch(place.name, {"metadata": metadata, "spec": spec})
+        place.is_suspended = spec["suspend"]
+        place.is_unconfirmed = False
 
     async def _nudge(self, places: list[Place]) -> None:
         """End the Job controller's backoff, which can last a minute, by changing the Jobs."""

@@ -8,6 +8,7 @@ from anvilmq import Anvil, JobFailed
 from anvilmq.pods import attempt
 from anvilmq.pods.handlers import Handler, Pool
 from anvilmq_operator.clients.kube import Kube
+from anvilmq_operator.errors import KubeError
 from anvilmq_operator.pools import RunnerConfig
 from anvilmq_operator.runner import quota_line
 from tests.e2e.processes.operator_ import runner_rig
@@ -189,3 +190,57 @@ async def test_resumed_job_gets_only_the_rest_of_its_deadline(rig):
         rig.set_pod(rig.api.get("Job", names[0]), "Running", RUNNING)
         await until_active(rig, names)
         assert rig.api.get("Job", names[2])["spec"]["activeDeadlineSeconds"] < 600
+
+
+async def test_job_whose_suspension_was_not_confirmed_gets_its_turn(rig, monkeypatch):
+    patch = Kube.patch
+    lost = []
+
+    async def lose_first_suspension(kube, kind, namespace, name, change):
+        patched = await patch(kube, kind, namespace, name, change)
+        if change.get("spec", {}).get("suspend") and not lost:
+            lost.append(name)
+            monkeypatch.setattr(quota_line, "OLDEST_ACTIVE", 3)  # Its turn comes before the retry.
+            raise KubeError(0, "", "the connection was reset")
+        return patched
+
+    monkeypatch.setattr(Kube, "patch", lose_first_suspension)
+    async with rig.running(config(rig)):
+        _, names = await add_refused(rig, ["work"] * 3)
+        await until(lambda: lost)
+        await until_active(rig, names)
+
+
+async def test_job_that_gets_its_pod_after_a_failed_suspension_stays_active(rig):
+    patch = Kube.patch
+    suspensions = []
+
+    async def fail_as_the_pod_appears(kube, kind, namespace, name, change):
+        if change.get("spec", {}).get("suspend"):
+            suspensions.append(name)
+            rig.api.silent_watches = rig.api.opened_watches
+            rig.set_pod(rig.api.get("Job", name), "Running", RUNNING)
+            rig.api.fail(409, method="PATCH", kind="Job", name=name)
+        return await patch(kube, kind, namespace, name, change)
+
+    async with rig.running(config(rig)):
+        handles, names = await add_refused(rig, ["work"] * 2)
+        with (
+            mock.patch.object(Kube, "patch", fail_as_the_pod_appears),
+            mock.patch.object(quota_line, "OLDEST_ACTIVE", 1),
+        ):
+            await rig.until_blocked(handles[1], "")
+        assert suspensions == [names[1]]
+        assert active(rig) == set(names)
+
+
+async def test_job_that_someone_else_suspends_first_is_left_alone(rig):
+    async with rig.running(config(rig)):
+        _, names = await add_refused(rig, ["work"] * 3)
+        await until_active(rig, names[:2])
+        # No watch event reports this, so the line finds it when it wants to suspend the Job.
+        rig.api.get("Job", names[1])["spec"]["suspend"] = True
+        rig.api.forget()
+        with mock.patch.object(quota_line, "OLDEST_ACTIVE", 1):
+            await until(lambda: f"GET Job/{names[1]}" in map(str, rig.api.calls))
+    assert f"PATCH Job/{names[1]}" not in rig.api.writes()
