@@ -330,7 +330,7 @@ class FakeApi:
         meta = body["metadata"]
         meta.setdefault("name", f"{meta.get('generateName', '')}{next(self._numbers)}")
         if (kind, namespace, meta["name"]) in self.objects:
-            return _status(409, f"{kind} {meta['name']} already exists")
+            return _status(409, f"{kind} {meta['name']} already exists", reason="AlreadyExists")
         return json_response(self.put(kind, body, namespace))
 
     def _apply(self, place: tuple[str, str, str], body: Object, subresource: str) -> Response:
@@ -453,8 +453,8 @@ def _merge(into: Object, patch: Object) -> None:
             into[name] = copy.deepcopy(value)
 
 
-def _status(code: int, message: str, cause: str = "") -> Response:
-    reason = {
+def _status(code: int, message: str, cause: str = "", *, reason: str = "") -> Response:
+    default_reason = {
         404: "NotFound",
         409: "Conflict",
         410: "Expired",
@@ -465,7 +465,7 @@ def _status(code: int, message: str, cause: str = "") -> Response:
         "kind": "Status",
         "status": "Failure",
         "code": code,
-        "reason": reason,
+        "reason": reason or default_reason,
         "message": message,
     }
     if cause:

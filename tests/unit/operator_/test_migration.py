@@ -140,3 +140,33 @@ async def test_migration_to_a_new_volume_removes_the_postgres_objects_and_status
     harness.api.forget()
     await harness.set_broker()
     assert harness.api.writes() == ["PATCH Secret/anvilmq-admin", "PATCH Broker/default/status"]
+
+
+async def test_claim_that_never_had_a_volume_needs_no_migration(harness):
+    claim = claim_template(Volume("10Gi", "ReadWriteOnce")) | {"status": {"phase": "Pending"}}
+    claim["metadata"]["name"] = n.CLAIM
+    harness.api.put("PersistentVolumeClaim", claim)
+    await harness.set_broker(storage=STORAGE)
+    assert running(harness) == ["Deployment"]
+
+
+async def test_claim_that_is_being_deleted_is_not_the_target_of_a_copy(harness):
+    await harness.set_broker(storage=STORAGE)
+    roll_out(harness)
+    await harness.set_broker(storage=TO_VOLUME)
+    claim = harness.api.get("PersistentVolumeClaim", n.CLAIM)
+    claim["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
+    claim["status"] = {"phase": "Bound"}
+    assert (await harness.broker_status())["store"] == "Postgres"
+    assert running(harness) == []
+
+
+async def test_existing_claim_is_not_served_before_the_data_has_been_copied_to_it(harness):
+    await harness.set_broker(storage=STORAGE)
+    roll_out(harness)
+    claim = claim_template(Volume("10Gi", "ReadWriteOnce")) | {"status": {"phase": "Bound"}}
+    claim["metadata"]["name"] = n.CLAIM
+    harness.api.put("PersistentVolumeClaim", claim)
+    await harness.set_broker(storage=TO_VOLUME)
+    assert (await harness.broker_status())["store"] == "Postgres"
+    assert running(harness) == ["migrate --to libsql"]

@@ -204,6 +204,51 @@ async def test_unpinned_run_follows_an_edit_and_fails_when_its_pod_is_removed(ha
         await release.handler()
 
 
+async def lose_revisions(harness):
+    async for item in harness.ctx.kube.list(REVISION, NAMESPACE):
+        harness.api.drop(REVISION, item["metadata"]["name"])
+
+
+async def test_pinned_run_without_its_revision_uses_the_unchanged_template(harness):
+    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+    await lose_revisions(harness)
+    assert (await release.handler())["pod"] == pod("v1")
+
+    release.pooled()[0]["name"] = "release/.placeholder"
+    with pytest.raises(revisions.Release):
+        await release.handler()
+
+
+async def test_pinned_run_waits_for_its_restored_template_to_be_applied(harness):
+    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+    await lose_revisions(harness)
+    spec = harness.api.drop(KIND, "release")["spec"]
+    harness.api.put(KIND, {"metadata": {"name": "release"}, "spec": spec})
+    with pytest.raises(revisions.Release):
+        await release.handler()
+
+    await harness.converge(KIND, "release")
+    assert (await release.handler())["pod"] == pod("v1")
+
+
+@pytest.mark.parametrize("policy", ["NewRuns", "AllRuns"])
+async def test_step_of_a_deleted_template_never_runs_a_placeholder(harness, policy):
+    release = await Release(harness, policy).start(pod=pod("v1"))
+    await lose_revisions(harness)
+    harness.api.drop(KIND, "release")
+    release.pooled()[0]["name"] = "release/.placeholder"
+    with pytest.raises(revisions.HandlerRemoved, match="; start a new run"):
+        await release.handler()
+
+
+async def test_pinned_step_runs_its_own_pod_among_those_of_its_revision(harness):
+    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+    (revision,) = [item async for item in harness.ctx.kube.list(REVISION, NAMESPACE)]
+    handlers = harness.api.get(REVISION, revision["metadata"]["name"])["data"]["handlers"]
+    handlers.insert(0, handlers[0] | {"name": "release/build", "pod": pod("other")})
+    assert (await release.handler())["pod"] == pod("v1")
+
+
 def rendered_image(image, value):
     options = {
         "labels": {},

@@ -103,7 +103,11 @@ def handle_of(rig, job):
 
 
 async def active_step(pipelines, run, name):
-    request = jobs.ListJobsRequest(filter={"flow_id": run.id, "states": ["JOB_STATE_ACTIVE"]})
+    return await step_in_state(pipelines, run, name, "JOB_STATE_ACTIVE")
+
+
+async def step_in_state(pipelines, run, name, state):
+    request = jobs.ListJobsRequest(filter={"flow_id": run.id, "states": [state]})
 
     async def find():
         listed = (await pipelines.call(jobs.ListJobsResponse, request)).jobs

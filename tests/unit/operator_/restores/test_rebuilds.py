@@ -304,3 +304,32 @@ async def test_new_database_gets_the_definitions_at_once(original):
     await original.cluster.step()
     await original.harness.settle(within_s=10)  # The scheduler was sent before its template.
     assert await original.waiting() == {"daily": False, "refund": False}
+
+
+@rule("8.7")
+async def test_deleted_scheduler_of_an_earlier_broker_is_removed_before_the_hold_ends(
+    original, monkeypatch
+):
+    as_earlier_release(monkeypatch)
+    await original.apply(SCHEDULER)
+    backup = await original.back_up()
+    await original.harness.delete("JobScheduler", "billing")
+    await original.resync()
+    calls = original.harness.link.calls
+    calls.clear()
+    await restore_in_place(original, backup)
+    assert await original.waiting() == {}
+    assert calls.index("DeleteScheduler") < calls.index("ResumeBroker")
+
+
+@rule("8.9")
+async def test_jobs_of_a_waiting_scheduler_stay_if_the_first_lookup_of_it_fails(original, tmp_path):
+    job = {"http": {"url": "https://billing.test/charge"}}
+    await original.apply(with_spec(SCHEDULER, jobTemplate=job))
+    await original.advance(MINUTE_MS)
+    pool = original.harness.api.get("WorkerPool", "anvilmq-runner")
+    async with site(tmp_path, await original.back_up()) as rebuilt:
+        rebuilt.harness.api.put("WorkerPool", copy.deepcopy(pool))
+        rebuilt.harness.link.failures["ListDefinitions"] = [errors.Unavailable("down")]
+        await rebuilt.harness.ctx.managed_pools.sync("shop")
+        assert await rebuilt.ticks("billing") == ["unfinished"]

@@ -139,3 +139,29 @@ def test_lasting_failure_is_refused(tmp_path, monkeypatch, source, code, expecte
         script.restore(tmp_path, source, tmp_path / "replaced/r1", hold=False, lock_wait_s=0)
     assert contents(tmp_path) == ["current", "current"]
     assert pauses == expected_pauses
+
+
+def test_missing_replaced_database_is_refused(tmp_path):
+    write_database(tmp_path, "current")
+    with pytest.raises(script.Refused, match="replaced/r0 does not exist"):
+        script.restore(tmp_path, "replaced/r0", tmp_path / "replaced/r1", hold=False, lock_wait_s=0)
+    assert contents(tmp_path) == ["current", "current"]
+
+
+def test_replaced_database_is_served_only_once_it_has_been_prepared(tmp_path, monkeypatch):
+    body = f"[ -e {tmp_path}/crashed ] || {{ : > {tmp_path}/crashed; exit 1; }}"
+    install_broker_command(tmp_path, monkeypatch, body)
+    with pytest.raises(RuntimeError, match="exited with 1"):
+        script.restore(tmp_path, "replaced/r0", tmp_path / "replaced/r1", hold=True, lock_wait_s=0)
+    assert contents(tmp_path) == ["current", "current"]
+
+    script.restore(tmp_path, "replaced/r0", tmp_path / "replaced/r1", hold=True, lock_wait_s=0)
+    assert contents(tmp_path) == ["previous", "previous"]
+
+
+def test_killed_command_is_a_crash_and_not_a_refusal(tmp_path, monkeypatch):
+    install_failing_cli(tmp_path, monkeypatch, failures=0)
+    (tmp_path / "anvilmq").write_text("#!/bin/sh\nkill -KILL $$\n")
+    with pytest.raises(RuntimeError, match="killed by signal 9"):
+        script.restore(tmp_path, "a.db", tmp_path / "replaced/r1", hold=False, lock_wait_s=0)
+    assert contents(tmp_path) == ["current", "current"]

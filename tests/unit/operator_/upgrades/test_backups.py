@@ -231,3 +231,23 @@ async def test_hold_prevents_the_backup_only_with_automatic_restores(
     await fleet.create("alpha", backup=BACKUP | {"restoreFrom": restore_from, "restoreHold": True})
     await fleet.restart(NEW)
     assert changes(fleet) == [(OLD, NEW, outcome)]
+
+
+async def test_broker_that_cannot_make_backups_is_upgraded_without_waiting(fleet):
+    await fleet.create("alpha", backup=BACKUP)
+    fleet.harness.link.failures["CreateBackup"] = [errors.Unimplemented("unknown method")]
+    await fleet.restart(NEW)
+    assert fleet.image("alpha") == NEW
+    assert "NotBackedUp" in fleet.api.events()
+
+
+async def test_broker_that_stopped_while_the_operator_was_down_is_awaited_for_its_backup(
+    fleet, backups
+):
+    await fleet.create("alpha", backup=BACKUP)
+    fleet.workload("alpha")["status"]["readyReplicas"] = 0
+    await fleet.restart(NEW)
+    assert fleet.image("alpha") == OLD
+
+    await fleet.roll_out("alpha")
+    assert changes(fleet) == [(OLD, NEW, NAME)]

@@ -1,0 +1,1 @@
+"""Races and failures that decide whether the operator starts, repeats or removes work."""
