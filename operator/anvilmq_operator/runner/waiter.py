@@ -49,7 +49,7 @@ class Waiter:
         self.require_fresh_reads()
         if until is not None:
             await self._cluster.wait_for(until, seconds)
-        elif seconds:
+        else:
             await self._cluster.clock.sleep(seconds)
 
     async def request(self, call: Callable[[], Awaitable[T]]) -> T:

@@ -62,9 +62,7 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
 
 async def remove(ctx: Context, key: model.Key) -> None:
     """Clean up the broker's copy of a deleted resource, scheduling a retry on failure."""
-    removal = ctx.registry.removals.get(key)
-    if removal is None:
-        return
+    removal = ctx.registry.removals[key]
     resource = removal.resource
     broker = await ctx.broker(resource.key.namespace)
     if broker.state is BrokerState.READY:

@@ -244,7 +244,7 @@ def recorded_verdict(job: Live) -> HandlerFailed | None:
 
 
 def should_report_failure(job: Live, job_pods: Sequence[Live]) -> bool:
-    """Return whether the pod failure that is saved on the Job should be reported now.
+    """Return whether the pod failure that is saved on an unfinished Job should be reported now.
 
     Normally, it is reported once Kubernetes has marked the Job as finished. But if a pod fails just
     as its Job is suspended, Kubernetes overlooks the failure and starts another pod. So it is also
@@ -252,8 +252,6 @@ def should_report_failure(job: Live, job_pods: Sequence[Live]) -> bool:
     """
     if recorded_failure(job) is None:
         return False
-    if finished_condition(job) is not None:
-        return True
     if len(job_pods) != 1:
         return True  # The failed pod is gone, or another has been started.
     pod = job_pods[0]
