@@ -6,11 +6,13 @@ from unittest import mock
 import pytest
 from aiohttp import web
 
-from anvilmq import JobFailed, errors
+from anvilmq import JobFailed, errors, fixed
 from anvilmq.pods import attempt, dependencies
 from anvilmq.pods.handlers import MANAGED_POOL
-from anvilmq_operator.runner import pod_attempt
+from anvilmq_operator.runner import cleanup, pod_attempt
 from anvilmq_operator.runner.cleanup import Cleaner
+from anvilmq_operator.runner.workspaces import StepWorkspace
+from anvilmq_proto.v1.worker_service_pb2 import ReportProgressRequest
 from tests.e2e.processes.operator_ import pipeline_rig, runner_rig
 from tests.e2e.processes.operator_.pipeline_rig import CLAIM, SMALL, claim_name, pod_spec, step
 from tests.e2e.processes.operator_.runner_rig import (
@@ -325,3 +327,30 @@ async def test_step_whose_dependencies_cannot_be_read_waits_for_every_terminatin
             rig.api.drop("Pod", "earlier-pod")
             await pipelines.complete_next()
             await run.result(timeout=WAIT)
+
+
+async def test_step_starts_no_pod_if_it_cannot_record_its_workspace_in_its_loop(rig, pipelines):
+    call = StepWorkspace._call
+
+    async def deny_loop(workspace, response_type, request):
+        if isinstance(request, ReportProgressRequest) and request.job_id != run.id:
+            raise errors.PermissionDenied("no access")
+        return await call(workspace, response_type, request)
+
+    name = await pipelines.define(step("load", forEach=[1]), workspace=SMALL)
+    run = await pipelines.start(name)
+    with mock.patch.object(StepWorkspace, "_call", deny_loop):
+        async with pipelines.runner():
+            with pytest.raises(JobFailed, match="the read and work scopes"):
+                await run.result(timeout=WAIT)
+    assert job_names(rig) == [claim_name(run)]
+
+
+async def test_retry_leaves_the_failed_job_of_the_previous_attempt_to_the_history(rig, monkeypatch):
+    monkeypatch.setattr(cleanup, "SWEEP_S", 600)
+    monkeypatch.setattr(Cleaner, "sweep_soon", lambda _: None)
+    async with rig.runner():
+        await rig.add(None, backoff=fixed("0"))
+        rig.fail(first := await rig.next_job())
+        await rig.next_job(first)
+        assert len(rig.jobs()) == 2

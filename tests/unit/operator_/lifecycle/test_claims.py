@@ -1,4 +1,4 @@
-"""A broker never starts on a volume claim that is about to disappear."""
+"""A Broker neither starts on a disappearing volume claim, nor replaces one that has data."""
 
 from tests.unit.operator_.builders import make_claim
 
@@ -13,3 +13,10 @@ async def test_broker_waits_for_the_deletion_of_an_unbound_claim(harness):
     harness.api.drop("PersistentVolumeClaim", "data-anvilmq-0")
     await harness.converge("Broker", "default")
     assert harness.api.has("StatefulSet", "anvilmq")
+
+
+async def test_claim_with_data_is_not_replaced_for_another_access_mode(harness):
+    harness.api.put("PersistentVolumeClaim", make_claim())
+    await harness.set_broker(storage={"accessMode": "ReadWriteOncePod"})
+    assert harness.reason("Broker", "default", "Stalled") == "StorageClassMismatch"
+    assert harness.api.has("PersistentVolumeClaim", "data-anvilmq-0")

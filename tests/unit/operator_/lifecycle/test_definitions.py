@@ -10,7 +10,7 @@ from anvilmq_operator import definitions, model
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
 from tests.unit.operator_.builders import make_template
 from tests.unit.operator_.harness import MANAGER, NAMESPACE, make_scheduler
-from tests.unit.operator_.runs import apply, resync
+from tests.unit.operator_.runs import COMPLETE, apply, resync, work
 
 NIGHTLY = ("JobScheduler", "nightly")
 KEY = model.Key("JobScheduler", NAMESPACE, "nightly")
@@ -123,7 +123,9 @@ async def test_adoption_releases_only_the_definition_with_the_same_name(harness)
 async def test_failed_lookup_of_a_run_does_not_keep_a_deleted_scheduler_firing(harness):
     await apply(harness, "JobScheduler", make_scheduler("deleted"))
     await harness.reconciler.resync.audit()
-    await Admin(harness.link._loopback).trigger_scheduler(TriggerSchedulerRequest(name="nightly"))
+    admin = Admin(harness.link._loopback)
+    await admin.trigger_scheduler(TriggerSchedulerRequest(name="nightly"))
+    await work(admin, COMPLETE)
     harness.api.drop("JobScheduler", "deleted")
     harness.ctx.registry.forget(model.Key("JobScheduler", NAMESPACE, "deleted"))
     harness.link.failures["GetJob"] = [errors.Unavailable("down")]

@@ -254,3 +254,24 @@ async def test_pool_gets_no_workers_before_the_brokers_secret_exists(harness):
     await apply_pool(harness, "reports")
     assert harness.reason("WorkerPool", "own") == "BrokerNotReady"
     assert not harness.api.has("Deployment", "anvilmq-pool-own")
+
+
+async def test_failed_dry_run_does_not_make_a_pools_template_invalid(harness):
+    harness.api.fail(503, method="POST", kind="Pod", times=100)
+    spec = {"queues": ["reports"], "handlers": [{"name": "dump", "pod": pod("v1")}]}
+    await apply(harness, "WorkerPool", {"metadata": {"name": "own"}, "spec": spec})
+    assert harness.reason("WorkerPool", "own") == ""
+
+    harness.api.stop_failing()
+    await harness.settle(within_s=60)
+    assert harness.reason("WorkerPool", "own", "Stalled") == "OK"
+
+
+async def test_template_is_ready_only_once_its_restored_revisions_have_been_looked_up(harness):
+    harness.api.fail(503, method="GET", kind="ControllerRevision", times=100)
+    await apply_template(harness, POD_STEPS)
+    assert harness.reason("FlowTemplate", "etl") == ""
+
+    harness.api.stop_failing()
+    await harness.settle(within_s=60)
+    assert harness.reason("FlowTemplate", "etl") == "Applied"

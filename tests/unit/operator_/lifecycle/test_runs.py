@@ -187,3 +187,21 @@ async def test_run_whose_template_is_rejected_does_not_hold_up_its_competitor(ha
         await harness.deliver("FlowRun", name)
     assert harness.reason("FlowRun", "first", "Succeeded") == "TemplateNotReady"
     assert harness.reason("FlowRun", "second", "Succeeded") == "Running"
+
+
+async def test_run_whose_nested_template_is_rejected_does_not_hold_up_its_competitor(harness):
+    graphs = {
+        "inner": [STEPS[0] | {"dependsOn": ["missing"]}],
+        "first": [{"name": "nested", "template": {"name": "inner"}}],
+        "second": STEPS,
+    }
+    for name, steps in graphs.items():
+        template = make_graph(steps) | {"metadata": {"name": name}}
+        if name != "inner":
+            template["spec"]["concurrency"] = {"name": "database"}
+        await apply(harness, "FlowTemplate", template)
+    for name in ("first", "second"):
+        run = make_run(templateRef={"name": name}) | {"metadata": {"name": name}}
+        await apply(harness, "FlowRun", run)
+    assert harness.reason("FlowRun", "first", "Succeeded") == "TemplateNotReady"
+    assert harness.reason("FlowRun", "second", "Succeeded") == "Running"

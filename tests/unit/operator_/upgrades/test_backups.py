@@ -6,6 +6,7 @@ import pytest
 
 from anvilmq import errors
 from anvilmq_operator import model
+from anvilmq_operator.controllers.upgrades import upgrade_backups
 from anvilmq_operator.plan.notices import notice_bodies, notice_subjects, notices
 from anvilmq_proto.v1.system_service_pb2 import (
     CreateBackupResponse,
@@ -251,3 +252,18 @@ async def test_broker_that_stopped_while_the_operator_was_down_is_awaited_for_it
 
     await fleet.roll_out("alpha")
     assert changes(fleet) == [(OLD, NEW, NAME)]
+
+
+async def test_broker_that_has_never_responded_is_not_awaited_for_its_backup(fleet, backups):
+    await fleet.create("alpha", backup=BACKUP)
+    await fleet.roll_out("alpha", readyReplicas=0)
+    del fleet.status("alpha")["version"]
+    await fleet.restart(NEW)
+    assert (fleet.image("alpha"), backups) == (NEW, [])
+
+
+async def test_backup_that_was_queued_twice_is_made_once(fleet, backups):
+    await fleet.create("alpha", backup=BACKUP)
+    await fleet.restart(NEW)
+    await fleet.harness.work(model.Key(upgrade_backups.BACKUP, "alpha", NEW))
+    assert backups == [("before-upgrade", OLD)]
