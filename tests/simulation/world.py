@@ -310,6 +310,9 @@ class World:
             return queues | {TEAM: None}, {row for row in self.select(groups) if row[0] != TEAM}
 
         await self.engine.settle()
+        if self.engine._engine.memory.has_trims:
+            # These removals would otherwise share the call's commit, and look like its effects.
+            await self.admin.call("ListQueues", metadata={"authorization": f"Bearer {TEAM}"})
         self.observe()
         before, controls, handovers = self.jobs, settings(), self.slots.handovers
         await self.call(method, as_team=True, **fields)
