@@ -275,6 +275,34 @@ async def test_ttl_does_not_delete_a_run_that_has_just_been_retried(harness, adm
     assert (await poll(harness))["reason"] == "Running"
 
 
+async def make_broker_unready(harness):
+    harness.pod_ready(ready=False)
+    await harness.deliver("StatefulSet", "anvilmq")
+    await harness.converge("Broker", "default")
+
+
+async def test_ttl_waits_for_a_restarting_broker_that_may_have_retried_the_run(harness, admin):
+    flow_id = await fail_run(harness, admin, ttlSecondsAfterFinished=100)
+    await retry(admin, flow_id)
+    await make_broker_unready(harness)
+    harness.clock.advance(100_000)
+    await harness.converge(*RUN)
+    await harness.broker_ready()
+    assert (await poll(harness))["reason"] == "Running"
+    assert (await root(admin, flow_id)).state != types_pb2.JOB_STATE_CANCELLED
+
+
+async def test_ttl_applies_once_the_broker_is_ready_again(harness, admin):
+    await fail_run(harness, admin, ttlSecondsAfterFinished=100)
+    await make_broker_unready(harness)
+    harness.clock.advance(100_000)
+    await harness.converge(*RUN)
+    assert harness.reason(*RUN, "Succeeded") == "Failed"
+    await harness.broker_ready()
+    await harness.settle(within_s=60)
+    assert "FlowRun" not in {kind for kind, *_ in harness.api.objects}
+
+
 @pytest.mark.parametrize(("policy", "is_cancelled"), [("Cancel", True), ("Retain", False)])
 async def test_deletion_policy_applies_to_a_run_that_has_just_been_retried(
     harness, admin, policy, is_cancelled

@@ -446,6 +446,10 @@ async def _expire(ctx: Context, resource: model.Resource, expires_ms: int) -> bo
             await ctx.events.post(resource, "TTLIgnored", message)
         return False
     broker = await ctx.broker(resource.key.namespace)
+    if broker.state is BrokerState.NOT_READY and plan.can_be_retried(resource):
+        # The deletion would cancel a flow that was retried since the last poll.
+        ctx.queue.add(resource.key, MAX_WAIT_S)
+        return False
     if broker.state is BrokerState.READY and await _was_retried_since_poll(ctx, resource):
         return False  # The next poll updates the status, which restarts the TTL.
     await ctx.kube.delete(
