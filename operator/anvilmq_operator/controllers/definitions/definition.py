@@ -65,6 +65,7 @@ async def remove(ctx: Context, key: model.Key) -> None:
     removal = ctx.registry.removals[key]
     resource = removal.resource
     broker = await ctx.broker(resource.key.namespace)
+    message = "the broker is unavailable; cleanup will resume when it recovers"
     if broker.state is BrokerState.READY:
         try:
             await delete_or_release(
@@ -77,6 +78,11 @@ async def remove(ctx: Context, key: model.Key) -> None:
             ctx.log.info(
                 "removal_failed", kind=resource.key.kind, name=resource.key.name, error=str(error)
             )
+            if isinstance(error, errors.TemplateInUse):
+                message = (
+                    "a scheduler still uses the template, so the broker keeps it; "
+                    "apply the template again, or delete or edit that scheduler"
+                )
         else:
             ctx.registry.removals.pop(key, None)
             if plan.has_handlers(resource):
@@ -89,12 +95,7 @@ async def remove(ctx: Context, key: model.Key) -> None:
         return
     ctx.registry.removals.pop(key, None)
     if broker.state is not BrokerState.MISSING:
-        await ctx.events.post(
-            resource,
-            "DeferredToSweep",
-            "the broker is unavailable; cleanup will resume when it recovers",
-            warning=True,
-        )
+        await ctx.events.post(resource, "DeferredToSweep", message, warning=True)
 
 
 async def delete_or_release(

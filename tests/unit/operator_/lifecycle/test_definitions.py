@@ -62,6 +62,24 @@ async def test_deleted_template_stays_until_no_scheduler_uses_it(harness):
     assert await stored_names(harness) == ["nightly"]
 
 
+async def test_event_of_a_deleted_template_in_use_does_not_blame_the_broker(harness):
+    await apply(harness, "FlowTemplate", make_template())
+    spec = {"schedule": "@manual", "flow": {"templateRef": {"name": "import"}}}
+    await apply(harness, "JobScheduler", {"metadata": {"name": "importer"}, "spec": spec})
+    await harness.delete("FlowTemplate", "import")
+    for _ in range(4):
+        await harness.settle(within_s=20)
+    [message] = [
+        event["message"]
+        for event in harness.api.objects.values()
+        if event.get("reason") == "DeferredToSweep"
+    ]
+    assert message == (
+        "a scheduler still uses the template, so the broker keeps it; "
+        "apply the template again, or delete or edit that scheduler"
+    )
+
+
 async def test_outdated_event_does_not_resume_a_suspended_scheduler(harness):
     outdated = copy.deepcopy(harness.api.get(*NIGHTLY))
     del outdated["status"]
