@@ -53,7 +53,8 @@ def _has_same_affixes(name: str, use: _Use) -> bool:
 def _warning(name: str, use: _Use) -> str:
     return (
         f"spec.queueName: is not set, so these settings apply to queue {name}, but {use.kind} "
-        f"{use.name} uses queue {use.queue}; set it to {use.queue}, and delete the Queue first if it exists"
+        f"{use.name} uses queue {use.queue}; if they are meant for that queue, set it to {use.queue}, "
+        f"and delete the Queue first if it exists; otherwise, set it to {name}"
     )
 
 

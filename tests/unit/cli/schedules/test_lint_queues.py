@@ -35,8 +35,9 @@ def test_renamed_queue_gets_a_warning(shell, command, name, user):
     assert result.code == 0
     assert (
         f"stdin (1): {name}: warning: spec.queueName: is not set, so these settings apply to queue "
-        f"{name}, but {user['kind']} {user['metadata']['name']} uses queue mail; set it to mail, "
-        "and delete the Queue first if it exists"
+        f"{name}, but {user['kind']} {user['metadata']['name']} uses queue mail; "
+        "if they are meant for that queue, set it to mail, and delete the Queue first if it exists; "
+        f"otherwise, set it to {name}"
     ) in result.lines
     assert shell.run(f"{command} --strict -", stdin=manifests).code == 1
 
