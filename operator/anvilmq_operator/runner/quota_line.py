@@ -131,9 +131,11 @@ class QuotaLine:
         others = [place for place in first_of_size.values() if place not in oldest]
         now = self._cluster.now()
 
-        def priority(place: Place) -> tuple[bool, float]:
-            is_in_turn = not place.is_suspended and now < place.turn_began_at + TURN_S
-            return not is_in_turn, place.turn_began_at
+        def priority(place: Place) -> tuple[bool, bool, float]:
+            is_active = not place.is_suspended
+            is_in_turn = is_active and now < place.turn_began_at + TURN_S
+            # A Job whose turn is over yields to every suspended one, even if that had a later turn.
+            return not is_in_turn, is_active, place.turn_began_at
 
         chosen = oldest + sorted(others, key=priority)[:OTHER_SIZES_ACTIVE]
         for place in chosen:

@@ -1,5 +1,6 @@
 """The Jobs whose pods a quota refuses wait in line. The tests play the Job controller."""
 
+import math
 from unittest import mock
 
 import pytest
@@ -113,6 +114,23 @@ async def test_refused_pods_of_other_sizes_take_turns_beside_those_that_cannot_f
             await until(lambda name=name: name in active(rig))
             assert len(active(rig)) <= 4
             assert active(rig) >= set(names[:2])
+
+
+async def test_size_gets_its_turn_after_newer_jobs_were_refused_first(rig, monkeypatch):
+    monkeypatch.setattr(quota_line, "TURN_S", math.inf)
+    async with rig.running(config(rig)):
+        handlers = ["work", "work", *SIZES[:3]]
+        handles = [await rig.app.ref(rig.queue, name).add(None) for name in handlers]
+        jobs = [await job_of(rig, handle) for handle in handles]
+        names = [job["metadata"]["name"] for job in jobs]
+        # Each Job is the oldest in the line when it joins, so it begins a turn.
+        for handle, job in zip(reversed(handles), reversed(jobs), strict=True):
+            refuse(rig, job)
+            await rig.until_blocked(handle, "PodNotStarting")
+        await until(lambda: len(active(rig)) == 4)
+        [waiting] = set(names) - active(rig)
+        monkeypatch.setattr(quota_line, "TURN_S", 0.3)
+        await until(lambda: waiting in active(rig))
 
 
 async def test_job_that_a_policy_refuses_takes_no_place_in_the_line(rig):
