@@ -1,6 +1,7 @@
 """Checkpoints, suspension, signals and calls."""
 
 import pytest
+from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.admin import PromoteJob, UpdateJob
 from anvilmq_broker.domain.messages.attempts import Claim, Settle
@@ -479,3 +480,17 @@ def test_late_branch_wakes_its_job_once(store, order):
     store.settle(suspend(running, for_signal("go")))
     record(store, running, Kind.LATE_BRANCH, "b")
     assert store.claim() == []
+
+
+@rule("10.10")
+def test_compensation_does_not_wait_for_a_call_that_was_deleted_meanwhile(store):
+    running = start_job(store)
+    record(store, running, Kind.COMPENSATION, "compensation", duration_ms=DAY)
+    call(store, running, node("child", queue="other"))
+    store.settle(suspend(running, for_call("child")))
+    store.send(CancelJob(ref(running), "why"))
+    compensating = store.start()
+    store.send(DeleteJob(ref(store.start("other")), force=True))
+    suspension = suspend(compensating, for_call("child"))
+    store.settle(replace(suspension, cancel_calls=True, delay_ms=DAY))
+    assert store.settle_one(complete(store.start())) is State.CANCELLED

@@ -66,8 +66,6 @@ def cancel_calls(tx: Transaction) -> list[Effect]:
     effects: list[Effect] = []
     while numbers:
         called = tx.load_many(numbers)
-        if not called:
-            break
         trees = subtrees.load(tx, called)
         _, _, new_effects = cancel_all(tx, trees.jobs, "the job that called it was cancelled")
         effects += new_effects
