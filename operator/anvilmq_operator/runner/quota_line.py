@@ -42,8 +42,8 @@ class Place:
         refusal: The API server's message.
         timeout_s: Returns the Job's remaining time, if it has a limit.
         turn_began_at: When the Job last became active, or 0 if it has had no turn in the line.
-        is_unconfirmed: A request to suspend or resume the Job has failed, and may still have
-            taken effect.
+        is_unconfirmed: `is_suspended` may be wrong, because a failed request to suspend or resume
+            the Job can still take effect.
     """
 
     name: str

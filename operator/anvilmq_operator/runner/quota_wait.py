@@ -49,6 +49,9 @@ class QuotaWait:
             self.leave()
         elif refusal and self._place is None:
             self._join(job, refusal)
+        elif refusal and self._place is not None and not self._place.is_suspended:
+            # A suspension that timed out can take effect later. Or else the watch is lagging.
+            self._place.is_unconfirmed = True
         if self._place is not None and self._place.is_suspended and self._deadline.has_passed():
             raise pod_ran_out_of_time(self._place.refusal)
 

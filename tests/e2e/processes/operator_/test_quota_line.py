@@ -262,3 +262,30 @@ async def test_job_that_someone_else_suspends_first_is_left_alone(rig):
         with mock.patch.object(quota_line, "OLDEST_ACTIVE", 1):
             await until(lambda: f"GET Job/{names[1]}" in map(str, rig.api.calls))
     assert f"PATCH Job/{names[1]}" not in rig.api.writes()
+
+
+def suspend_for_quota(job):
+    """Apply a runner's request to suspend a Job, after the runner has given up on it."""
+    job["spec"]["suspend"] = True
+    job["metadata"].setdefault("annotations", {})[attempt.QUOTA] = REFUSAL
+
+
+async def test_job_whose_late_suspension_the_line_finds_keeps_its_place(rig):
+    async with rig.running(config(rig)):
+        _, names = await add_refused(rig, ["work"] * 3)
+        await until_active(rig, names[:2])
+        suspend_for_quota(rig.api.get("Job", names[1]))  # No watch event reports this.
+        rig.api.forget()
+        with mock.patch.object(quota_line, "OLDEST_ACTIVE", 1):
+            await until(lambda: f"GET Job/{names[1]}" in map(str, rig.api.calls))
+        await until_active(rig, names[:2])
+
+
+async def test_job_whose_suspension_takes_effect_during_its_turn_is_resumed(rig):
+    async with rig.running(config(rig)):
+        _, names = await add_refused(rig, ["work"] * 3)
+        await until_active(rig, names[:2])
+        job = rig.api.get("Job", names[1])
+        suspend_for_quota(job)
+        rig.api.put("Job", job)
+        await until_active(rig, names[:2])
