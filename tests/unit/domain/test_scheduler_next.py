@@ -8,7 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.adding import NewJob
-from anvilmq_broker.domain.schedules import schedule, scheduler
+from anvilmq_broker.domain.schedules import schedule, scheduler, tick_records
+from anvilmq_broker.domain.schedules.timeline import Timeline
 from tests.support.rules import rule
 from tests.unit.domain.scheduler_builders import (
     NOON,
@@ -335,3 +336,32 @@ def test_edit_clears_the_problem() -> None:
     definition = scheduler.skipped(new_scheduler(), "QUEUE_FULL", "the queue mail is full")
     after = scheduler.edited(definition, spec(description="other"), False, NOON)
     assert (after.problem_reason, after.problem_message, after.skipped_count) == ("", "", 1)
+
+
+@rule("6.1")
+def test_due_tick_does_not_fire_once_the_run_limit_is_used_up() -> None:
+    ticks, definition = fire(with_run_count(new_scheduler(limit=5), 5), at("04T12:00"))
+    assert ticks == []
+    assert (definition.next_tick_ms, definition.missed_count) == (None, 0)
+
+
+def edited_timeline() -> Timeline:
+    """Return the timeline of a daily schedule that moved from 22:00 to 02:00 on 3 June."""
+    earlier = tick_records.encode_timing(spec("0 22 * * *"))
+    return Timeline(new_scheduler("0 2 * * *"), [(at("03T12:00"), earlier)])
+
+
+@rule("6.19")
+def test_only_a_scheduled_time_has_a_counterpart() -> None:
+    timeline = edited_timeline()
+    assert timeline.counterparts(at("02T22:00")) == {at("02T02:00")}
+    assert timeline.counterparts(at("02T21:00")) == set()
+
+
+@rule("6.19")
+@pytest.mark.parametrize(("date", "zone"), [("03T00:00", "Etc/GMT-2"), ("04T00:00", None)])
+def test_tick_keeps_its_recorded_date_only_if_a_time_zone_has_it(
+    date: str, zone: str | None
+) -> None:
+    record = tick_records.TickRecord(1, at("02T22:00"), day=at(date) // tick_records.DAY_MS)
+    assert edited_timeline().earlier_zone(record) == zone

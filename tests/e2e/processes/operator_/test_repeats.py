@@ -354,3 +354,36 @@ async def test_retry_leaves_the_failed_job_of_the_previous_attempt_to_the_histor
         rig.fail(first := await rig.next_job())
         await rig.next_job(first)
         assert len(rig.jobs()) == 2
+
+
+async def test_retried_step_gets_a_new_claim_although_its_earlier_job_remains(rig, pipelines):
+    async with pipelines.runner():
+        run = await pipelines.start(await pipelines.define(step("load"), workspace=SMALL))
+        first = await pipelines.next_job()
+        name = first["metadata"]["name"]
+        for method in ("PATCH", "DELETE"):
+            rig.api.fail(403, "not allowed", times=100_000, method=method, kind="Job", name=name)
+        rig.fail(first)
+        with pytest.raises(JobFailed):
+            await run.result(timeout=WAIT)
+        lost = rig.api.drop(CLAIM, claim_name(run))
+        await pipelines.retry(run)
+        await pipelines.next_job()
+        assert pipelines.claim(run)["metadata"]["uid"] != lost["metadata"]["uid"]
+        assert rig.api.has("Job", name)
+
+
+async def test_step_gets_its_workspace_although_the_dry_run_fails(rig, pipelines, monkeypatch):
+    handle_request = rig.api.handle
+
+    def fail_dry_runs(method, path, query, *request):
+        if "dryRun" in query:
+            return web.Response(status=503)
+        return handle_request(method, path, query, *request)
+
+    monkeypatch.setattr(rig.api, "handle", fail_dry_runs)
+    async with pipelines.runner():
+        run = await pipelines.start(await pipelines.define(step("load"), workspace=SMALL))
+        await pipelines.complete_next()
+        await run.result(timeout=WAIT)
+    assert rig.api.writes().count(f"POST {CLAIM}") == 1

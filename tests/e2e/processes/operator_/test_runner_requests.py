@@ -3,6 +3,7 @@ not save.
 """
 
 import asyncio
+import json
 
 import pytest
 
@@ -308,3 +309,35 @@ async def test_sweep_retires_the_jobs_that_it_found_before_the_broker_failed(rig
     monkeypatch.setattr(cleanup.Cleaner, "fetch", fail_for_one)
     async with rig.runner():
         await until(lambda: attempt.REPORTED in good["metadata"]["labels"])
+
+
+async def test_deletion_that_the_watch_reports_ends_the_attempt(rig, no_checks, monkeypatch):
+    watch = rig.api._watch
+    deleted = []
+
+    async def watch_with_deletions(kind, *arguments):
+        async for line in watch(kind, *arguments):
+            if kind == "Job" and deleted:
+                event = {"type": "DELETED", "object": rig.api.drop("Job", deleted.pop())}
+                yield json.dumps(event).encode() + b"\n"
+            else:
+                yield line
+
+    monkeypatch.setattr(rig.api, "_watch", watch_with_deletions)
+    async with rig.runner():
+        handle, job = await running_job(rig, max_attempts=1)
+        deleted.append(job["metadata"]["name"])
+        rig.api.drop("Pod", f"{job['metadata']['name']}-pod")
+        rig.api.put("Job", job)  # This wakes the watch.
+        with pytest.raises(JobFailed, match="was deleted before it finished"):
+            await handle.result(timeout=WAIT)
+
+
+async def test_deletion_between_two_watches_ends_the_attempt(rig, no_checks):
+    async with rig.runner():
+        handle, job = await running_job(rig, max_attempts=1)
+        rig.api.drop("Job", job["metadata"]["name"])
+        rig.api.drop("Pod", f"{job['metadata']['name']}-pod")
+        rig.api.close()
+        with pytest.raises(JobFailed, match="was deleted before it finished"):
+            await handle.result(timeout=WAIT)

@@ -96,3 +96,19 @@ def test_startup_failure_is_forgotten_once_the_pod_is_ready():
     assert pods.termination_reason({"status": status})[0] == "InvalidSpec"
     status["conditions"] = [{"type": "Ready", "status": "True"}]
     assert pods.termination_reason({"status": status}) == (None, "")
+
+
+async def test_refused_pod_is_not_retried_while_the_spec_needs_a_correction(harness):
+    await apply(harness, storage={"storageClassName": "slow"})
+    harness.api.put("PersistentVolumeClaim", make_claim())
+    event = {
+        "metadata": {"name": "e"},
+        "involvedObject": harness.api.get("StatefulSet", "anvilmq")["metadata"],
+        "type": "Warning",
+        "message": "exceeded quota",
+    }
+    harness.api.put("Event", event)
+    await harness.converge("Broker", "default")
+    assert harness.reason("Broker", "default", "Stalled") == "StorageClassMismatch"
+    annotations = harness.api.get("StatefulSet", "anvilmq")["metadata"]["annotations"]
+    assert "anvilmq.io/retried-at" not in annotations

@@ -7,7 +7,9 @@ import pytest
 from anvilmq.admin import Admin
 from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import model
+from anvilmq_operator.controllers.context import REMOVAL
 from anvilmq_proto.v1 import job_service_pb2, scheduler_service_pb2, types_pb2
+from anvilmq_proto.v1.flow_service_pb2 import ListFlowsRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 from tests.support.waiting import until
 from tests.unit.operator_.builders import pod
@@ -275,3 +277,27 @@ async def test_template_is_ready_only_once_its_restored_revisions_have_been_look
     harness.api.stop_failing()
     await harness.settle(within_s=60)
     assert harness.reason("FlowTemplate", "etl") == "Applied"
+
+
+async def test_deleted_template_frees_its_slots_although_a_listed_flow_has_ended(harness, admin):
+    steps = [*POD_STEPS, {"name": "mail", "job": {"queue": "mail", "name": "send"}}]
+    await apply_template(harness, steps, concurrency={})
+    ended = await admin.run_flow_template(RunFlowTemplateRequest(template="etl"))
+    harness.link.responses["ListFlows"] = listed = await admin.list_flows(ListFlowsRequest())
+    await admin.delete_job(job_service_pb2.DeleteJobRequest(job_id=ended.flow_id))
+    await admin.run_flow_template(RunFlowTemplateRequest(template="etl"))
+    listed.roots.extend((await admin.list_flows(ListFlowsRequest())).roots)
+    await harness.delete("FlowTemplate", "etl")
+    await harness.settle()
+    assert await job_state(admin, "send") == "CANCELLED"
+
+
+async def test_removal_that_was_queued_twice_spares_a_recreated_scheduler(harness):
+    await apply_scheduler(harness)
+    removal = model.Key(REMOVAL, NAMESPACE, harness.api.get(*NIGHTLY)["metadata"]["uid"])
+    await harness.delete(*NIGHTLY)
+    await harness.settle()
+    await apply_scheduler(harness)
+    await harness.work(removal)
+    assert [definition.name for definition in await harness.definitions()] == ["nightly"]
+    assert removal not in harness.waiting()

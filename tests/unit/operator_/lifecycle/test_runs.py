@@ -205,3 +205,59 @@ async def test_run_whose_nested_template_is_rejected_does_not_hold_up_its_compet
         await apply(harness, "FlowRun", run)
     assert harness.reason("FlowRun", "first", "Succeeded") == "TemplateNotReady"
     assert harness.reason("FlowRun", "second", "Succeeded") == "Running"
+
+
+async def limit_concurrency(harness):
+    template = make_graph(STEPS)
+    template["spec"]["concurrency"] = {"name": "database"}
+    await apply(harness, "FlowTemplate", template)
+
+
+def delete_run(harness):
+    harness.reconciler.handle_event("FlowRun", "DELETED", harness.api.drop(*RUN))
+
+
+async def test_run_that_is_deleted_while_its_template_is_read_starts_no_flow(
+    harness, admin, monkeypatch
+):
+    read_template = harness.ctx.template
+
+    async def read_during_deletion(namespace, name):
+        delete_run(harness)
+        return await read_template(namespace, name)
+
+    await limit_concurrency(harness)
+    monkeypatch.setattr(harness.ctx, "template", read_during_deletion)
+    await apply(harness, "FlowRun", make_run())
+    assert await flow_states(admin) == []
+    assert KEY not in harness.waiting()
+
+
+async def test_run_that_is_deleted_during_its_rejection_does_not_hold_up_the_next(harness, admin):
+    def reject_after_deletion(_request):
+        if harness.api.has(*RUN):
+            delete_run(harness)
+        raise errors.from_code(10, "another revision", reason="REVISION_MISMATCH")
+
+    await limit_concurrency(harness)
+    harness.link.responses["RunFlowTemplate"] = reject_after_deletion
+    await apply(harness, "FlowRun", make_run())
+    assert KEY not in harness.waiting()
+
+    del harness.link.responses["RunFlowTemplate"]
+    await apply(harness, "FlowRun", make_run() | {"metadata": {"name": "run-2"}})
+    assert harness.reason("FlowRun", "run-2", "Succeeded") == "Running"
+    assert await flow_states(admin) == ["WAITING_CHILDREN"]
+
+
+async def test_paused_run_that_the_watch_has_yet_to_deliver_does_not_hold_up_the_next(
+    harness, admin
+):
+    await limit_concurrency(harness)
+    paused = {"name": "run-0", "annotations": {"anvilmq.io/reconcile": "paused"}}
+    harness.api.put("FlowRun", make_run() | {"metadata": paused})
+    harness.reconciler.handle_event("FlowRun", None, harness.api.put("FlowRun", make_run()))
+    await harness.work(KEY)
+    assert harness.reason(*RUN, "Succeeded") == "Running"
+    await harness.settle()
+    assert await flow_states(admin) == ["WAITING_CHILDREN"]

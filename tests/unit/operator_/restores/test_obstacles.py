@@ -3,9 +3,10 @@
 import pytest
 
 from anvilmq import errors
-from anvilmq_operator import conditions
-from anvilmq_operator.plan.brokers.restore import MAX_ATTEMPTS
-from anvilmq_proto.v1.system_service_pb2 import ResumeBrokerResponse
+from anvilmq_operator import conditions, model
+from anvilmq_operator.controllers.slow_calls import SlowCalls
+from anvilmq_operator.plan.brokers.restore import MAX_ATTEMPTS, Phase, Restore, needs_hold
+from anvilmq_proto.v1.system_service_pb2 import CreateBackupRequest, ResumeBrokerResponse
 from tests.support.rules import rule
 from tests.unit.operator_.replicas import STORAGE, roll_out
 from tests.unit.operator_.restores.cluster import CLAIM, POD, Cluster
@@ -204,3 +205,28 @@ async def test_hold_of_an_older_broker_is_ended_only_if_it_began_after_the_reque
         await harness.settle(within_s=2)
     assert ("ResumeBroker" in harness.link.calls) == is_ended
     assert cluster.restore["phase"] == ("Starting" if is_ended else "Completed")
+
+
+async def test_slow_call_is_made_once_however_often_it_is_polled(cluster):
+    queued = []
+    calls = SlowCalls(cluster.harness.ctx.brokers, queued.append)
+
+    def poll():
+        request = CreateBackupRequest()
+        return calls.poll("shop", "CreateBackup", "r1", lambda admin: admin.create_backup(request))
+
+    assert [poll(), poll(), poll()] == [None, None, None]
+    [key] = queued
+    await calls.run(key)
+    assert poll().path == "new.db"
+
+
+@pytest.mark.parametrize(("image", "is_held"), [("broker:1", False), ("broker:2", True)])
+async def test_hold_depends_on_the_schema_of_the_restoring_image(cluster, image, is_held):
+    cluster.broker["status"]["schemas"] = [
+        {"image": "broker:3", "version": 40},
+        {"image": "broker:1", "version": 22},
+        {"image": "broker:2", "version": 23},
+    ]
+    restore = Restore("r1", "a.db", image, Phase.RESTORING, time="")
+    assert needs_hold(restore, model.resource("Broker", cluster.broker), "broker:1") is is_held

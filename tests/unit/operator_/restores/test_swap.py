@@ -1,6 +1,7 @@
 """The restore pod's script finishes its swap after a crash at any step, and never repeats it."""
 
 import itertools
+import math
 from pathlib import Path
 
 import pytest
@@ -165,3 +166,17 @@ def test_killed_command_is_a_crash_and_not_a_refusal(tmp_path, monkeypatch):
     with pytest.raises(RuntimeError, match="killed by signal 9"):
         script.restore(tmp_path, "a.db", tmp_path / "replaced/r1", hold=False, lock_wait_s=0)
     assert contents(tmp_path) == ["current", "current"]
+
+
+def test_restore_waits_for_a_broker_that_is_stopping(tmp_path, monkeypatch):
+    def stop_broker(_seconds):
+        seen.append(contents(tmp_path))
+        lock.close()
+
+    seen = []
+    install_failing_cli(tmp_path, monkeypatch, failures=0)
+    lock = volume.Lock(tmp_path, 0)
+    monkeypatch.setattr(script.time, "sleep", stop_broker)
+    script.restore(tmp_path, "a.db", tmp_path / "replaced/r1", hold=False, lock_wait_s=math.inf)
+    assert seen == [["current", "current"]]
+    assert contents(tmp_path) == ["new", "new"]

@@ -13,6 +13,7 @@ from anvilmq_proto.v1.system_service_pb2 import (
     GetServerInfoResponse,
     GetStorageInfoResponse,
 )
+from tests.unit.operator_.builders import make_claim
 from tests.unit.operator_.upgrades.fleet import BAD, NEW, OLD
 
 BACKUP = {"claimName": "anvilmq-backups"}
@@ -267,3 +268,15 @@ async def test_backup_that_was_queued_twice_is_made_once(fleet, backups):
     await fleet.restart(NEW)
     await fleet.harness.work(model.Key(upgrade_backups.BACKUP, "alpha", NEW))
     assert backups == [("before-upgrade", OLD)]
+
+
+async def test_edit_of_the_image_and_the_volume_waits_for_the_new_backup_location(fleet, backups):
+    fleet.api.put("PersistentVolumeClaim", make_claim(), "alpha")
+    await fleet.create("alpha")
+    # A larger volume makes the operator delete the StatefulSet and create it again.
+    await fleet.edit("alpha", image=NEW, backup=BACKUP, storage={"size": "20Gi"})
+    assert "DELETE StatefulSet/anvilmq" in fleet.api.writes()
+    assert (fleet.image("alpha"), backups) == (OLD, [])
+
+    await fleet.roll_out("alpha")
+    assert (fleet.image("alpha"), backups) == (NEW, [("before-upgrade", OLD)])

@@ -290,3 +290,16 @@ async def test_runner_declines_injection_only_from_its_turn(fleet, monkeypatch):
 
     await runners.roll_out("alpha")
     assert injections() == ["false", "false"]
+
+
+async def test_no_second_trial_begins_while_the_runners_cannot_be_listed(runners):
+    await runners.restart(NEW)
+    await runners.fleet.restart()
+    runners.fleet.api.fail(503, method="GET", kind="Deployment", name="", times=100)
+    await runners.reconcile("beta")
+    assert runners.having(NEW) == ["alpha"]
+
+    runners.fleet.api.stop_failing()
+    await runners.reconcile("beta")
+    await runners.roll_out("alpha")
+    assert runners.having(NEW) == ["alpha", "beta", "gamma"]

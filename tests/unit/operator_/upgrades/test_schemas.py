@@ -107,3 +107,16 @@ async def test_downgrade_error_of_an_outdated_pod_does_not_rule_out_the_default_
     await fleet.restart(NEW)
     await refuse_database(fleet, "alpha", revision="earlier")
     assert fleet.image("alpha") == NEW
+
+
+async def test_spared_broker_gets_the_default_image_once_its_tag_has_moved_on(fleet, monkeypatch):
+    await fleet.create("alpha", "beta")
+    await fleet.restart(NEW)
+    await fleet.roll_out("alpha")
+    await fleet.restart(OLD)
+    await fleet.roll_out("beta")
+    assert fleet.reason("alpha") == "DatabaseTooNew"
+
+    monkeypatch.setitem(SCHEMAS, OLD, 8)
+    await fleet.roll_out("beta")
+    assert fleet.image("alpha") == OLD
