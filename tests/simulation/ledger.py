@@ -123,6 +123,8 @@ class Ledger:
                 entry.without_run |= {ABSENT, UNKNOWN}
             else:
                 entry.is_restored = entry.without_run.isdisjoint((ABSENT, UNKNOWN))
+                # The restore may have recorded a suspension here, which it then flags.
+                entry.was_unknown |= entry.without_run >= {ABSENT, "skipped"}
 
     def check(self, page):
         """Compare a ListTicksResponse that has every record with the ledger."""

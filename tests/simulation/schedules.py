@@ -8,6 +8,7 @@ import random
 from dataclasses import dataclass, field
 
 from anvilmq.tooling.proto_values import enum_name
+from anvilmq_broker.domain.messages.storage import RestoreOrigin
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_proto.v1.scheduler_service_pb2 import TickOutcome
 from anvilmq_proto.v1.types_pb2 import REPAIR_STATE_COMPLETED, REPAIR_STATE_RUNNING
@@ -19,6 +20,8 @@ from tests.support.clock import START_MS
 from tests.support.rng import SeededRandom
 
 OPERATIONS = 40
+_NUMBER_IN_ID = 10
+"""A job's ID has its creation time before this position, and its number from there."""
 NAME = "nightly"
 QUEUE = "a"
 DEAD_LETTERS = "c"
@@ -466,8 +469,9 @@ class History:
         self.backup = None
         # The broker's time would stand still until the clock had caught up with the backup.
         self.world.clock.set_wall(max(self.now_ms, backup_ms))
+        origin = RestoreOrigin(backup="backup", backup_at_ms=backup_ms, restored_at_ms=self.now_ms)
         await self.world.restore(
-            lambda database: backups.load(database, rows), definitions, hold=False
+            lambda database: backups.load(database, rows), definitions, hold=False, origin=origin
         )
         if self.known.suspended_ms is not None:
             self._drop(self._ticks(self.known.suspended_ms, backup_ms), "skipped")
@@ -557,7 +561,9 @@ class History:
         interrupted = {
             one.job_id for one in (await self.world.call("RenewLeases", leases=leases)).interrupts
         }
-        for run_id, delivery in list(self.attempts.items()):
+        # Flows that are replaced together have already ended, in the order of their job numbers.
+        by_number = sorted(self.attempts.items(), key=lambda item: item[0][_NUMBER_IN_ID:])
+        for run_id, delivery in by_number:
             if delivery.job_id in interrupted:
                 await self._settle(run_id, "cancelled")
 

@@ -137,7 +137,7 @@ class World:
         """Return what the world knows about the templates, schedulers and slots, for `restore`."""
         return dict(self._templates), dict(self._schedulers), self.slots.state()
 
-    async def restore(self, load, definitions, *, hold):
+    async def restore(self, load, definitions, *, hold, origin=None):
         """Stop the broker, let `load` replace its data with a backup, and start it as a restore
         does.
         """
@@ -151,7 +151,9 @@ class World:
         self._templates, self._schedulers, slots = definitions
         self.slots.restore(slots)
         self.store = self._open_store()
-        self.store.finish_restore(self.store.start(recount=True), self.clock.wall_ms(), hold=hold)
+        self.store.finish_restore(
+            self.store.start(recount=True), self.clock.wall_ms(), hold=hold, origin=origin
+        )
         assert self.select(f"SELECT id FROM jobs WHERE state = {State.ACTIVE:d}") == []
         self.store.stop()
         self.jobs = {}
