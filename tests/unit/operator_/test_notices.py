@@ -400,6 +400,16 @@ async def test_test_notice_says_if_there_is_no_receiver(team):
     )
 
 
+async def test_removing_the_annotation_withdraws_a_test_notice_that_cannot_be_sent(team):
+    team.restart(notice_secret="")
+    await team.request_test("1")
+    await team.after(0)
+    assert team.error().startswith("no receiver is configured")
+    await team.request_test("")
+    await team.after(10)
+    assert not team.error()
+
+
 async def test_slow_receiver_delays_no_reconciliation(team):
     await team.tick(FAIL)
     async with team.slow_request():

@@ -272,6 +272,9 @@ class Notices:
                 # which would now be false. An unsent problem is kept, because the problem did
                 # happen.
                 del state.pending[subject.key, topic]
+            elif earlier is not None and topic is Topic.TEST and state.consecutive_failures:
+                # Removing the annotation withdraws a test that cannot be sent.
+                del state.pending[subject.key, topic]
             elif earlier is not None and earlier.subject.uid == subject.uid:
                 has_ended = plan.has_ended(earlier, subject)
                 state.pending[subject.key, topic] = replace(earlier, has_ended=has_ended)
