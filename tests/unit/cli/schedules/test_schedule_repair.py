@@ -252,6 +252,16 @@ def test_plan_tells_a_deliberate_cancellation_from_a_replaced_run(shell, broker)
     ]
 
 
+def test_plan_says_that_skipped_ticks_fell_in_a_suspension(shell, broker):
+    define(broker)
+    assert shell.run("schedule suspend digest").code == 0
+    broker.advance(60)
+    assert shell.run("schedule resume digest").code == 0
+    assert shell.run(f"{REPAIR} --include skipped --dry-run").lines[1:] == [
+        "2030-03-17T17:47:00+00:00 skipped start a new run (someone had suspended the scheduler)",
+    ]
+
+
 def test_plan_refuses_a_retry_whose_workspace_has_expired(shell, broker):
     steps = [{"name": "fetch", "job": JOB}, {"name": "load", "job": JOB, "depends_on": ["fetch"]}]
     broker.call(

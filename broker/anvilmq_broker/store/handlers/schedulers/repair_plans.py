@@ -37,6 +37,7 @@ from anvilmq_broker.store.rows import tick_rows
 from anvilmq_broker.store.rows.histories import History
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 from anvilmq_broker.store.transaction import Transaction
+from anvilmq_common.ticks import SUSPENDED
 
 _MAX_PLANNED_JOBS: Final = 5_000
 """Limits the retry plans that one request builds. Later runs are only checked at their turn."""
@@ -53,6 +54,7 @@ _INCLUSIONS: Final = {
 _UNKNOWN: Final = Note("its outcome is not known; check it, and backfill it or mark it as done")
 _REJECTED: Final = Note("its approval was rejected")
 _DELIBERATE: Final = Note("someone may have cancelled it on purpose")
+_IN_SUSPENSION: Final = Note("someone had suspended the scheduler")
 _BEFORE_UPGRADE: Final = Note(
     "check it first, because a backfill before the upgrade may have completed it"
 )
@@ -235,6 +237,8 @@ class _Planner:
         # Only the runs that the broker itself expired or replaced have a recorded cause.
         if record.current_outcome is Outcome.CANCELLED and not record.message:
             yield _DELIBERATE
+        if record.current_outcome is Outcome.SKIPPED and record.message == SUSPENDED:
+            yield _IN_SUSPENSION
         for obstacle in verdict.obstacles:
             yield Note(obstacle.text)
 
