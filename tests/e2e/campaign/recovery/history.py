@@ -27,8 +27,7 @@ from tools.cluster import settings
 
 _API_ERROR_SECONDS = (8, 12)
 """This outlasts the shortened retries of kopf, the operator and the runner."""
-_IDLE_TIMEOUTS_PER_WAIT = 3
-_CALL_TIMEOUT_S = 240
+_CALL_TIMEOUT_S = 60
 _CLUSTER_CONTENT = (
     *("brokers", "flowruns", "flowtemplates", "jobschedulers", "workerpools"),
     *("statefulsets", "deployments", "replicasets", "jobs", "pods"),
@@ -404,7 +403,7 @@ class RecoveryHistory:
     async def _wait(self, is_met, description):
         """Return the first true result of an async function. The broker may be away meanwhile."""
         # The schedules never let a namespace become idle, so this limits the whole wait.
-        deadline = time.monotonic() + _IDLE_TIMEOUTS_PER_WAIT * self._idle_timeout_s
+        deadline = time.monotonic() + self._idle_timeout_s
         while time.monotonic() < deadline:
             with contextlib.suppress(errors.Unavailable, errors.DeadlineExceeded):
                 if result := await is_met():
