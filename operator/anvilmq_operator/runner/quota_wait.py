@@ -50,7 +50,7 @@ class QuotaWait:
         elif refusal and self._place is None:
             self._join(job, refusal)
         elif refusal and self._place is not None and not self._place.is_suspended:
-            # A suspension that timed out can take effect later. Or else the watch is lagging.
+            # Either a suspension that timed out has taken effect, or the watch is lagging.
             self._place.is_unconfirmed = True
         if self._place is not None and self._place.is_suspended and self._deadline.has_passed():
             raise pod_ran_out_of_time(self._place.refusal)

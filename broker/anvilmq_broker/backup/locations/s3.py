@@ -37,7 +37,7 @@ _DEFAULTS: Final = {
     for name in ("request_checksum_calculation", "response_checksum_validation")
 }
 _HAS_LISTING_ELEMENT: Final = "HasListingElement"
-_REFUSAL_CODES: Final = (
+_CREDENTIAL_ERROR_CODES: Final = (
     "AccessDenied",
     "ExpiredToken",
     "InvalidAccessKeyId",
@@ -237,7 +237,7 @@ def _concerns_keys(error: Exception) -> bool:
         return True
     if not isinstance(error, ClientError):
         return False
-    return error.response.get("Error", {}).get("Code") in _REFUSAL_CODES
+    return error.response.get("Error", {}).get("Code") in _CREDENTIAL_ERROR_CODES
 
 
 def _describe(error: Exception) -> str:

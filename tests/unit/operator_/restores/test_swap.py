@@ -160,7 +160,7 @@ def test_replaced_database_is_served_only_once_it_has_been_prepared(tmp_path, mo
     assert contents(tmp_path) == ["previous", "previous"]
 
 
-def test_killed_command_is_a_crash_and_not_a_refusal(tmp_path, monkeypatch):
+def test_killed_command_is_a_crash_and_not_a_rejection(tmp_path, monkeypatch):
     install_failing_cli(tmp_path, monkeypatch, failures=0)
     (tmp_path / "anvilmq").write_text("#!/bin/sh\nkill -KILL $$\n")
     with pytest.raises(RuntimeError, match="killed by signal 9"):
