@@ -11,9 +11,13 @@ _IN_TURN = {"catch_up": "CATCH_UP_POLICY_ALL", "concurrency_policy": "CONCURRENC
 
 def kept_run(difference):
     """Version 0.7 removed jobs of a run that a person could still approve, retry or cancel."""
-    before = difference.before["facts"].get("stored_jobs", 0)
-    after = difference.after["facts"].get("stored_jobs", 0)
-    return before < after
+    return _has_more_jobs(difference) and not difference.lost_runs
+
+
+def ignored_step_of_kept_run(difference):
+    """Version 0.7 retried a failed step once it had removed the run that completed without it."""
+    is_skipped = "JOB_STATE" in difference.after["facts"].get("skip_reasons", ())
+    return _has_more_jobs(difference) and is_skipped and _only_lost_ticks(difference)
 
 
 def queue_of_kept_run(difference):
@@ -33,16 +37,22 @@ def ticks_of_an_outage(difference):
             specs[scheduler["name"]] = scheduler["spec"]
         elif name == "stop_broker":
             catching_up |= {one for one, spec in specs.items() if spec.items() >= _IN_TURN.items()}
-    return any(
-        f"scheduler {one!r}" in effect for one in catching_up for effect in difference.gained
+    are_caught_up = [
+        any(f"scheduler {one!r}" in effect for one in catching_up) for effect in difference.gained
+    ]
+    # A tick that waits behind the older ones runs at a later hour.
+    lost, gained = (
+        {effect.partition(": ")[2] for effect in effects}
+        for effects in (difference.lost, difference.gained)
     )
+    return bool(are_caught_up) and all(are_caught_up) and lost <= gained
 
 
 def freed_custom_id(difference):
     """In version 0.8, a job that was kept past its retention still held its custom ID."""
     # A run that the ID prevented may have its first effect several actions later.
     steps = zip(difference.released_steps, difference.later_steps, strict=True)
-    return any(
+    return not difference.lost_runs and any(
         set(before["facts"]["held_ids_after"]) - set(after["facts"]["held_ids_after"])
         for before, after in steps
     )
@@ -58,7 +68,7 @@ def id_of_deleted_history(difference):
             is_same_instant = False
     was_held = bool(difference.before["facts"]["held_ids_after"])
     was_refused = any(effect.endswith("with code 6") for effect in difference.lost)
-    return is_same_instant and was_held and was_refused
+    return is_same_instant and was_held and was_refused and not difference.lost_runs
 
 
 def id_that_expired_in_an_outage(difference):
@@ -83,7 +93,20 @@ def tick_with_another_run(difference):
     # A retried run that waits for a slot has its first effect during the next action.
     steps = difference.later_steps[-2:]
     reasons = [reason for step in steps for reason in step["facts"].get("skip_reasons", ())]
-    return "TICK_COMPLETED" in reasons or "TICK_HAS_OTHER_RUN" in reasons
+    is_skipped = "TICK_COMPLETED" in reasons or "TICK_HAS_OTHER_RUN" in reasons
+    return is_skipped and _only_lost_ticks(difference)
+
+
+def _has_more_jobs(difference):
+    before = difference.before["facts"].get("stored_jobs", 0)
+    after = difference.after["facts"].get("stored_jobs", 0)
+    return before < after
+
+
+def _only_lost_ticks(difference):
+    """Return whether the later version only leaves out runs that belong to a scheduler's ticks."""
+    are_ticks = all(not effect.endswith("tick 0") for effect in difference.lost_runs)
+    return are_ticks and difference.lost == difference.lost_runs and not difference.gained
 
 
 _UP_TO_0_8 = (
@@ -93,6 +116,12 @@ _UP_TO_0_8 = (
     id_that_expired_in_an_outage,
 )
 BY_RELEASE = {
-    VERSION_0_7: (*_UP_TO_0_8, kept_run, queue_of_kept_run, redriven_tick),
+    VERSION_0_7: (
+        *_UP_TO_0_8,
+        kept_run,
+        ignored_step_of_kept_run,
+        queue_of_kept_run,
+        redriven_tick,
+    ),
     VERSION_0_8: (*_UP_TO_0_8, freed_custom_id),
 }

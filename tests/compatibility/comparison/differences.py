@@ -52,6 +52,11 @@ class Difference(NamedTuple):
         return list(Counter(self.before["effects"]) - Counter(self.after["effects"]))
 
     @property
+    def lost_runs(self):
+        """The lost effects that are runs of a handler, and not answers to a request."""
+        return [effect for effect in self.lost if effect.startswith("hour ")]
+
+    @property
     def gained(self):
         """The effects that only the later version had."""
         return list(Counter(self.after["effects"]) - Counter(self.before["effects"]))
