@@ -2,8 +2,9 @@
 docs/contributing/cluster.md).
 
 Each pod runs `true`. The script creates a Job as soon as a watch shows that an earlier one is
-complete. A FlowRun is timed from its creation until its status shows success. The cases take turns,
-after one FlowRun that warms up the runner.
+complete. It also runs with bare pods, which shows how much of the time the node needs. A FlowRun is
+timed from its creation until its status shows success. The cases take turns, after one FlowRun that
+warms up the runner.
 """
 
 from __future__ import annotations
@@ -11,9 +12,9 @@ from __future__ import annotations
 import argparse
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kubernetes import client, config, watch
 
@@ -27,11 +28,21 @@ NAME = "pipelines"
 ABOUT = "A chain and a loop of pods as a FlowRun, beside bare Jobs"
 
 _BARE: Final = "bare Jobs"
+_LABEL: Final = "bench"
 _TIMEOUT_S: Final = 900
 _COLUMNS: Final = [
     report.Column("seconds", "seconds", 1),
     report.Column("ratio", "ratio to bare Jobs", 2),
 ]
+
+
+class _Kind(NamedTuple):
+    """How the script creates and follows Jobs or pods."""
+
+    create: Callable[[Object], object]
+    watch: Callable[..., Iterator[Object]]
+    body: Object
+    is_complete: Callable[[Object], bool]
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -92,7 +103,8 @@ def _compare(
     connect: Any = config.new_client_from_config
     api = connect(str(settings.KUBECONFIG))
     cases: dict[str, Callable[[], None]] = {
-        _BARE: partial(_run_jobs, api, kubectl.namespace, pods, parallelism)
+        _BARE: partial(_run_jobs, api, kubectl.namespace, pods, parallelism),
+        "bare pods": partial(_run_pods, api, kubectl.namespace, pods, parallelism),
     }
     for name, spec in specs.items():
         template = f"pipeline-{secrets.token_hex(4)}"
@@ -124,47 +136,69 @@ def _time(kubectl: Kubectl, case: Callable[[], None]) -> float:
     elapsed = time.monotonic() - began
     # The next case must not pay for deleting this one's pods.
     kubectl("delete", "jobs", "--all", "--cascade=foreground")
+    kubectl("delete", "pods", f"--selector={_LABEL}")
     return elapsed
 
 
 def _run_jobs(api: Any, namespace: str, count: int, parallelism: int) -> None:
     batch: Any = client.BatchV1Api(api)
-    watcher: Any = watch.Watch
+    jobs = _Kind(
+        create=partial(batch.create_namespaced_job, namespace),
+        watch=partial(_watch, batch.list_namespaced_job, namespace),
+        body={"spec": {"template": _pod("true")}},
+        is_complete=lambda job: _status(job, "Complete") == "True",
+    )
+    _run_bare(jobs, count, parallelism)
+
+
+def _run_pods(api: Any, namespace: str, count: int, parallelism: int) -> None:
+    core: Any = client.CoreV1Api(api)
+    pods = _Kind(
+        create=partial(core.create_namespaced_pod, namespace),
+        watch=partial(_watch, core.list_namespaced_pod, namespace),
+        body=_pod("true"),
+        is_complete=lambda pod: pod["status"].get("phase") == "Succeeded",
+    )
+    _run_bare(pods, count, parallelism)
+
+
+def _run_bare(kind: _Kind, count: int, parallelism: int) -> None:
     prefix, complete = f"bare-{secrets.token_hex(4)}", set[str]()
 
     def create(number: int) -> None:
-        metadata = {"name": f"{prefix}-{number}", "labels": {"bench": prefix}}
-        batch.create_namespaced_job(
-            namespace, {"metadata": metadata, "spec": {"template": _pod("true")}}
-        )
+        metadata = {"name": f"{prefix}-{number}", "labels": {_LABEL: prefix}}
+        kind.create({"metadata": metadata} | kind.body)
 
     for number in range(min(count, parallelism)):
         create(number)
-    options = {"label_selector": f"bench={prefix}", "timeout_seconds": _TIMEOUT_S}
-    for event in watcher().stream(batch.list_namespaced_job, namespace, **options):
-        job = event["raw_object"]
-        if _status(job, "Complete") == "True" and job["metadata"]["name"] not in complete:
+    for resource in kind.watch(label_selector=f"{_LABEL}={prefix}"):
+        if kind.is_complete(resource) and resource["metadata"]["name"] not in complete:
             if len(complete) + parallelism < count:
                 create(len(complete) + parallelism)
-            complete.add(job["metadata"]["name"])
+            complete.add(resource["metadata"]["name"])
             if len(complete) == count:
                 return
-    raise TimeoutError(f"only {len(complete)} of {count} Jobs completed")
+    raise TimeoutError(f"only {len(complete)} of {count} pods completed")
+
+
+def _watch(list_resources: Any, *arguments: str, **selector: str) -> Iterator[Object]:
+    watcher: Any = watch.Watch
+    events = watcher().stream(list_resources, *arguments, timeout_seconds=_TIMEOUT_S, **selector)
+    return (event["raw_object"] for event in events)
 
 
 def _run_flow(api: Any, namespace: str, template: str) -> None:
     custom: Any = client.CustomObjectsApi(api)
-    watcher: Any = watch.Watch
     name, kind = f"run-{secrets.token_hex(4)}", ("anvilmq.io", "v1alpha1", namespace, "flowruns")
     custom.create_namespaced_custom_object(
         *kind, resources.resource("FlowRun", name, {"templateRef": {"name": template}})
     )
-    options = {"field_selector": f"metadata.name={name}", "timeout_seconds": _TIMEOUT_S}
-    for event in watcher().stream(custom.list_namespaced_custom_object, *kind, **options):
-        if (outcome := _status(event["raw_object"], "Succeeded")) == "True":
+    selector = f"metadata.name={name}"
+    for flow_run in _watch(custom.list_namespaced_custom_object, *kind, field_selector=selector):
+        if (outcome := _status(flow_run, "Succeeded")) == "True":
             return
         if outcome == "False":
-            raise RuntimeError(f"FlowRun {name} failed: {event['raw_object']['status']}")
+            raise RuntimeError(f"FlowRun {name} failed: {flow_run['status']}")
     raise TimeoutError(f"FlowRun {name} did not finish")
 
 
