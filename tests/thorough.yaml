@@ -221,6 +221,7 @@ argocd:
   run:
     - $BIN/python -m tests.support.seaweedfs
     - ANVILMQ_TEST_THOROUGH=only make e2e-cluster ARGS=tests/e2e/kubernetes/argocd
+    - ANVILMQ_TEST_RELEASE=3b696691 make e2e-cluster ARGS=tests/e2e/kubernetes/argocd/test_undo.py
 
 strict:
   tests: The production values under a webhook, OpenTelemetry, a quota and admission policies, on kind

@@ -1,6 +1,4 @@
-"""An upgrade from the last release is paced and can be undone as the guide says, under
-self-healing.
-"""
+"""An upgrade from a release is paced and can be undone as the guide says, under self-healing."""
 
 import json
 
@@ -60,7 +58,8 @@ def check_undo(site):
     kubectl.wait("--for=condition=Ready", BROKER)
     site.app.wait_for("Synced", "Healthy")
     assert kubectl.condition(BROKER, "DataIntact")["reason"] == "Restored"
-    assert "auto needs a broker of version 0.8" in kubectl.condition(BROKER)["message"]
+    has_warning = "auto needs a broker of version 0.8" in kubectl.condition(BROKER)["message"]
+    assert has_warning == (release.TAG < "0.8.0")
 
 
 @pytest.mark.timeout(1500)
