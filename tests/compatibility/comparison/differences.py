@@ -53,7 +53,7 @@ class Difference(NamedTuple):
 
     @property
     def lost_runs(self):
-        """The lost effects that are runs of a handler, and not answers to a request."""
+        """The handler runs that only the release had, without its responses to requests."""
         return [effect for effect in self.lost if effect.startswith("hour ")]
 
     @property
