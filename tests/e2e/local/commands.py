@@ -38,7 +38,7 @@ class Command:
             lambda: text in self.out + self.err or self.process.poll() is not None,
             timeout=TIMEOUT_S,
         )
-        assert text in self.out + self.err
+        assert text in self.out + self.err, f"exit code {self.process.poll()}:\n{self.err}"
 
     def wait(self):
         return self.process.wait(TIMEOUT_S)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator
@@ -69,12 +70,23 @@ async def service() -> AsyncIterator[Path]:
 
 
 async def _wait_for_socket(directory: Path) -> None:
-    """Wait for the service's socket. Raises PodmanError if it logs an error or takes too long."""
+    """Wait until the service listens. Raises PodmanError if it logs an error or takes too long."""
     log = directory / "log"
     give_up_at = asyncio.get_running_loop().time() + _START_TIMEOUT_S
-    while not (directory / "podman.sock").exists():
+    while not _is_listening(directory / "podman.sock"):
         output = " ".join(log.read_text(errors="replace").split()) if log.exists() else ""
         if "Error:" in output or asyncio.get_running_loop().time() > give_up_at:
             problem = f"Podman's service did not start ({output or 'no output'})"
             raise PodmanError(f"{problem}; start it yourself, and name its socket with --engine")
         await asyncio.sleep(0.02)
+
+
+def _is_listening(path: Path) -> bool:
+    """Return whether a socket accepts connections. Its file appears before it does."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        try:
+            probe.connect(str(path))
+        except OSError:
+            return False
+    return True

@@ -122,6 +122,28 @@ async def test_user_outside_the_group_of_the_socket_is_advised_to_join_it(direct
         await find_engine()
 
 
+async def test_own_podman_service_is_used_only_once_it_listens(directory, monkeypatch):
+    """A socket's file appears before its server listens. This one listens after a first refusal."""
+    monkeypatch.setattr(connection, "sys", SimpleNamespace(platform="linux"))
+    monkeypatch.setenv("PATH", f"{directory}:{os.defpath}")
+    path = directory / "service.sock"
+    leave_dead_socket(path)
+    install_podman(directory, f'ln -s {path} "${{4#unix://}}"; exec sleep 600')
+    connect = socket.socket.connect
+
+    def listen_after_refusal(self, address):
+        try:
+            connect(self, address)
+        except ConnectionRefusedError:
+            path.unlink()
+            servers.enter_context(serving(path, "Podman Engine"))
+            raise
+
+    monkeypatch.setattr(socket.socket, "connect", listen_after_refusal)
+    with contextlib.ExitStack() as servers:
+        assert (await find_engine()).identity == "podman"
+
+
 async def test_podman_on_macos_is_asked_for_the_socket_of_its_machine(directory, monkeypatch):
     monkeypatch.setattr(connection, "sys", SimpleNamespace(platform="darwin"))
     install_podman(directory, f'test "$1 $2" = "machine inspect" && echo {directory}/machine.sock')
