@@ -63,7 +63,7 @@ def test_job_runs_across_a_restart_with_every_program_instrumented(injected, tmp
 
 def test_durable_handlers_branches_behave_as_without_instrumentation(injected):
     command = [BIN / "pytest", "--quiet", "-p", "no:cacheprovider", *BRANCH_TESTS]
-    finished = subprocess.run(
-        command, env=os.environ | injected, capture_output=True, text=True, check=False
-    )
+    # The inherited value `only` would deselect these tests.
+    environment = os.environ | injected | {"ANVILMQ_TEST_THOROUGH": "1"}
+    finished = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert finished.returncode == 0, finished.stdout[-5_000:]

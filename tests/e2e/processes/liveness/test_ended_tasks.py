@@ -48,6 +48,7 @@ ESSENTIAL = {
         "Cleaner.retire",
         "Cleaner.run",
         "Failures.run",
+        "QuotaLine.run",
         "ManagedRunner.follow",
         "Worker.wait",
         "collect",
