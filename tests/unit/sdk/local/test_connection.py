@@ -123,7 +123,7 @@ async def test_user_outside_the_group_of_the_socket_is_advised_to_join_it(direct
 
 
 async def test_own_podman_service_is_used_only_once_it_listens(directory, monkeypatch):
-    """A socket's file appears before its server listens. This one listens after a first refusal."""
+    """The socket's file exists, but the server listens only after one connection has failed."""
     monkeypatch.setattr(connection, "sys", SimpleNamespace(platform="linux"))
     monkeypatch.setenv("PATH", f"{directory}:{os.defpath}")
     path = directory / "service.sock"
@@ -131,7 +131,7 @@ async def test_own_podman_service_is_used_only_once_it_listens(directory, monkey
     install_podman(directory, f'ln -s {path} "${{4#unix://}}"; exec sleep 600')
     connect = socket.socket.connect
 
-    def listen_after_refusal(self, address):
+    def connect_or_start_server(self, address):
         try:
             connect(self, address)
         except ConnectionRefusedError:
@@ -139,7 +139,7 @@ async def test_own_podman_service_is_used_only_once_it_listens(directory, monkey
             servers.enter_context(serving(path, "Podman Engine"))
             raise
 
-    monkeypatch.setattr(socket.socket, "connect", listen_after_refusal)
+    monkeypatch.setattr(socket.socket, "connect", connect_or_start_server)
     with contextlib.ExitStack() as servers:
         assert (await find_engine()).identity == "podman"
 
