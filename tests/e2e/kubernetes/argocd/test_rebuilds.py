@@ -225,8 +225,11 @@ def delete_namespace(kubectl):
 def rebuild(shop, argocd, layout):
     """Delete the namespace, let Argo CD create it again, and resume its broker."""
     kubectl = shop.kubectl
+    # A tick must fall due between the backup and the restore, however quickly the namespace goes.
+    absent_until = time.monotonic() + EVERY_S
     shop.site.app.delete()
     delete_namespace(kubectl)
+    time.sleep(max(0, absent_until - time.monotonic()))
     shop.close_gate("wave")
     argocd.apply(shop.site.app.manifest)
     wait_until(lambda: kubectl.exists(BROKER), "Argo CD has created the Broker", WAIT_S)
