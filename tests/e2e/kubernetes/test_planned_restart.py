@@ -108,8 +108,13 @@ def journal_objects():
 
 
 def journal(kubectl, path="/starts"):
+    """Call the journal from a worker's pod, through the Service, as the jobs do.
+
+    In the journal's own pod, the name "journal" is the host name, so a call from there succeeds
+    before the Service has an endpoint.
+    """
     script = f"import urllib.request; print(urllib.request.urlopen('{JOURNAL_URL}{path}').read().decode())"
-    return json.loads(kubectl("exec", "journal", "--", "python", "-c", script))
+    return json.loads(kubectl("exec", "python", "--", "python", "-c", script))
 
 
 def suspend(kubectl, *, is_suspended):
