@@ -23,7 +23,7 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.notices.notice_bodies import Format
 from anvilmq_operator.render.tokens import encoded
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
-from anvilmq_proto.v1.job_service_pb2 import GetJobRequest
+from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest, GetJobRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import RepairSchedulerRequest, TriggerSchedulerRequest
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest, ReportProgressRequest
@@ -178,6 +178,7 @@ async def test_failing_schedule_gives_one_notice_and_a_lasting_recovery_gives_an
     for outcome in FAIL, COMPLETE, FAIL, COMPLETE:
         await team.tick(outcome)
         team.restart()
+        await team.check_health()
         assert await team.after(4) == []
     assert await team.after(1.1) == [("nightly", "Recovered")]
     team.restart()
@@ -468,6 +469,37 @@ async def test_failure_between_two_successes_is_reported_once_even_across_a_rest
     team.restart()
     await team.check_health()
     assert await team.after(10) == []
+
+
+@pytest.mark.parametrize("restarts_operator", [False, True])
+@pytest.mark.parametrize("shown", ["NoResult", "RunSucceeded", "RunCancelled"])
+async def test_failure_that_the_status_does_not_show_yet_is_not_a_recovery(
+    team, shown, restarts_operator
+):
+    if shown != "NoResult":
+        await team.tick(COMPLETE)
+    if shown == "RunCancelled":
+        run = await team.admin.trigger_scheduler(TriggerSchedulerRequest(name="nightly"))
+        await team.admin.cancel_job(CancelJobRequest(job_id=run.job_id))
+        await team.check_health()
+    await team.trigger(FAIL)
+    # The operator learns of the failure, but the status waits for its turn to be written.
+    await team.harness.reconciler.resync.check_health("shop")
+    await team.harness.ctx.notices.send("shop")
+    assert "(RunFailed)" in team.last_line()
+    assert team.harness.conditions("JobScheduler", "nightly")["RunsHealthy"].endswith(shown)
+
+    if restarts_operator:
+        team.restart()
+    team.harness.clock.advance(6 * MINUTE_MS)
+    await team.harness.ctx.notices.send("shop")
+    assert len(team.requests) == 1, team.last_line()
+
+    await team.check_health()
+    assert team.harness.conditions("JobScheduler", "nightly")["RunsHealthy"] == "False/RunFailed"
+    assert await team.after(6) == []
+    await team.tick(COMPLETE)
+    assert await team.after(5.1) == [("nightly", "Recovered")]
 
 
 async def test_each_stopped_repair_is_reported_once(team):

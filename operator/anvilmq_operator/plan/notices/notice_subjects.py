@@ -108,6 +108,8 @@ class Subject(msgspec.Struct, frozen=True):
 
     Attributes:
         scheduled_failure: The latest failed run of a scheduler, which affects its health.
+        may_be_failing: False once the broker has reported that no run of a scheduler has failed
+            since its last success. The status can be minutes behind the broker.
         other_failure: The latest failed backfill of a scheduler, or direct run of a template. It
             does not.
         stuck: A run of a template or FlowRun that cannot progress.
@@ -119,6 +121,7 @@ class Subject(msgspec.Struct, frozen=True):
     uid: str
     reading: Reading = Reading()
     scheduled_failure: Failure | None = None
+    may_be_failing: bool = True
     other_failure: Failure | None = None
     stuck: Problem | None = None
     is_stuck_known: bool = False
@@ -165,6 +168,7 @@ def with_failures(subject: Subject, definition: system_service_pb2.Definition) -
         return replace(
             subject,
             scheduled_failure=_counted(Reason.RUN_FAILED, definition.health.failures),
+            may_be_failing=definition.health.consecutive_failures > 0,
             other_failure=_counted(BACKFILL_FAILED, definition.health.backfill_failures),
             stopped_repair=_stopped_repair(definition.health.repair),
         )

@@ -173,7 +173,8 @@ def updated_silently(subject: Subject, record: Record, situation: Situation) -> 
         return record
     failure = subject.scheduled_failure
     has_no_recent_failure = failure is None or situation.has_settled(failure.at_ms)
-    have_failures_ended = subject.reading.runs_succeed and has_no_recent_failure
+    runs_succeed = subject.reading.runs_succeed and not subject.may_be_failing
+    have_failures_ended = runs_succeed and has_no_recent_failure
     if have_failures_ended and subject.reading.health is not Health.HEALTHY:
         # Normally a recovery notice clears RUN_FAILED, but something else keeps this scheduler
         # from being healthy. Clear it here, so that the next failed run gets a notice.
@@ -336,6 +337,8 @@ def _has_recovered(subject: Subject, record: Record, situation: Situation) -> bo
         # stuck runs. Wait for that result before reporting that a stuck run has recovered.
         was_stuck = any(reason in _STUCK for reason in record.reasons)
         return subject.is_stuck_known or not was_stuck
+    if Reason.RUN_FAILED in record.reasons and subject.may_be_failing:
+        return False
     failed_ms = subject.scheduled_failure.at_ms if subject.scheduled_failure else 0
     return situation.has_settled(max(subject.reading.since_ms, failed_ms))
 
