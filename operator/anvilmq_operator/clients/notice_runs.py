@@ -95,6 +95,18 @@ async def find_stuck(
     return stuck
 
 
+async def find_unsuccessful(brokers: Brokers, namespace: str, flow_ids: set[str]) -> set[str]:
+    """Return the flows that have failed or been cancelled. Raises AnvilError or KubeError."""
+    if not flow_ids:
+        return set()
+    request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=flow_ids)
+    response = await brokers.call(
+        namespace, "BatchGetFlows", lambda admin: admin.batch_get_flows(request)
+    )
+    states = (types_pb2.JOB_STATE_FAILED, types_pb2.JOB_STATE_CANCELLED)
+    return {flow.flow_id for flow in response.flows if flow.state in states}
+
+
 async def _find_candidate_jobs(
     brokers: Brokers, namespace: str, flow_runs: Mapping[str, model.Key]
 ) -> dict[model.Key, types_pb2.Job]:

@@ -22,9 +22,15 @@ from anvilmq_operator.controllers.notices.notices import Notices
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.notices.notice_bodies import Format
 from anvilmq_operator.render.tokens import encoded
+from anvilmq_proto.v1.flow_service_pb2 import CancelFlowRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest, GetJobRequest
-from anvilmq_proto.v1.scheduler_service_pb2 import RepairSchedulerRequest, TriggerSchedulerRequest
+from anvilmq_proto.v1.scheduler_service_pb2 import (
+    DeleteSchedulerRequest,
+    GetSchedulerRequest,
+    RepairSchedulerRequest,
+    TriggerSchedulerRequest,
+)
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest, ReportProgressRequest
 from tests.support.sample_shop import Shop
@@ -502,6 +508,19 @@ async def test_failure_that_the_status_does_not_show_yet_is_not_a_recovery(
     assert await team.after(5.1) == [("nightly", "Recovered")]
 
 
+async def test_scheduler_whose_results_are_lost_recovers_only_with_a_success(team):
+    await team.tick(FAIL)
+    assert await team.after(0) == [("nightly", "RunFailed")]
+    owner = (await team.admin.get_scheduler(GetSchedulerRequest(name="nightly"))).scheduler.owner
+    await team.admin.delete_scheduler(DeleteSchedulerRequest(name="nightly", owner=owner))
+    await resync(team.harness)
+    await team.check_health()
+    assert team.harness.conditions("JobScheduler", "nightly")["RunsHealthy"] == "Unknown/NoResult"
+    assert await team.after(10) == []
+    await team.tick(COMPLETE)
+    assert await team.after(5.1) == [("nightly", "Recovered")]
+
+
 async def test_each_stopped_repair_is_reported_once(team):
     await apply(team.harness, "FlowTemplate", make_graph(STEPS))
     await apply(
@@ -585,6 +604,36 @@ async def test_wait_of_a_long_run_is_timed_from_its_start(team, restarts_operato
         team.restart()
     assert await team.after(4.9) == []
     assert await team.after(0.2) == [("run-1", "BrokerNotReady")]
+
+
+@pytest.mark.parametrize("kind", ["FlowRun", "FlowTemplate"])
+@pytest.mark.parametrize("outcome", [COMPLETE, FAIL, None], ids=["completes", "fails", "cancelled"])
+async def test_stuck_run_that_fails_or_is_cancelled_has_not_recovered(team, kind, outcome):
+    await apply(team.harness, "FlowTemplate", make_graph(STEPS))
+    if kind == "FlowRun":
+        await apply(
+            team.harness, kind, {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
+        )
+        flow_id = team.harness.status(*RUN)["flowId"]
+    else:
+        request = RunFlowTemplateRequest(template="import")
+        flow_id = (await team.admin.run_flow_template(request)).flow_id
+    assert await team.after(1) == []
+    assert [reason for _, reason in await team.after(5)] == ["NoWorker"]
+
+    if outcome is None:
+        await team.admin.cancel_flow(CancelFlowRequest(flow_id=flow_id))
+    else:
+        await work(team.admin, outcome)
+    changes = await team.after(1)  # The statuses do not show the outcome yet.
+    await team.harness.reconciler.poller.poll()
+    await resync(team.harness)
+    team.restart()
+    await team.check_health()
+    changes += await team.after(1)
+
+    is_recovery = [reason == "Recovered" for _, reason in changes]
+    assert is_recovery == ([] if outcome is None else [outcome is COMPLETE])
 
 
 async def test_runs_without_a_worker_are_reported_under_whatever_started_them(team):

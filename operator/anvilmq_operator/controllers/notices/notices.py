@@ -235,11 +235,21 @@ class Notices:
         }
         try:
             stuck_runs = await notice_runs.find_stuck(self._brokers, namespace, flow_runs)
+            no_longer_stuck = {
+                one.subject.stuck.run_id
+                for one in owners
+                if one.subject.stuck is not None and one.subject.key not in stuck_runs
+            }
+            unsuccessful = await notice_runs.find_unsuccessful(
+                self._brokers, namespace, no_longer_stuck
+            )
         except (errors.AnvilError, KubeError) as error:
             log.info("broker_silent", namespace=namespace, error=str(error))
             return
         for followed in owners:
             subject = followed.subject
+            if subject.stuck is not None and subject.stuck.run_id in unsuccessful:
+                followed.record = plan.without_stuck_run(followed.record)
             stuck = _stuck_problem(
                 stuck_runs.get(subject.key), subject.stuck, self._clock.wall_ms()
             )

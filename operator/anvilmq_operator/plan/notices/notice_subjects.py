@@ -108,8 +108,8 @@ class Subject(msgspec.Struct, frozen=True):
 
     Attributes:
         scheduled_failure: The latest failed run of a scheduler, which affects its health.
-        may_be_failing: False once the broker has reported that no run of a scheduler has failed
-            since its last success. The status can be minutes behind the broker.
+        may_be_failing: False once the broker has reported a scheduler's success with no failure
+            after it. The status can be minutes behind the broker.
         other_failure: The latest failed backfill of a scheduler, or direct run of a template. It
             does not.
         stuck: A run of a template or FlowRun that cannot progress.
@@ -165,12 +165,13 @@ def reread(resource: model.Resource, previous: Reading | None, now_ms: int) -> R
 def with_failures(subject: Subject, definition: system_service_pb2.Definition) -> Subject:
     """Add the failed runs that the broker has counted for a scheduler or template."""
     if subject.key.kind == model.JOB_SCHEDULER:
+        health = definition.health
         return replace(
             subject,
-            scheduled_failure=_counted(Reason.RUN_FAILED, definition.health.failures),
-            may_be_failing=definition.health.consecutive_failures > 0,
-            other_failure=_counted(BACKFILL_FAILED, definition.health.backfill_failures),
-            stopped_repair=_stopped_repair(definition.health.repair),
+            scheduled_failure=_counted(Reason.RUN_FAILED, health.failures),
+            may_be_failing=health.consecutive_failures > 0 or not health.last_success_at_ms,
+            other_failure=_counted(BACKFILL_FAILED, health.backfill_failures),
+            stopped_repair=_stopped_repair(health.repair),
         )
     # A template's count of failed runs is part of its `last_run`.
     last = definition.last_run

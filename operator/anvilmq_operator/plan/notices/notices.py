@@ -188,6 +188,13 @@ def updated_silently(subject: Subject, record: Record, situation: Situation) -> 
     return record
 
 
+def without_stuck_run(record: Record) -> Record:
+    """Forget that a run was reported as stuck, so that no notice of recovery follows."""
+    return replace(
+        record, reasons=tuple(reason for reason in record.reasons if reason not in _STUCK)
+    )
+
+
 def _test(subject: Subject, record: Record, _situation: Situation) -> Change | None:
     """Return a test notice if the Broker's annotation asks for one that has not been sent yet."""
     requested = subject.reading.test
