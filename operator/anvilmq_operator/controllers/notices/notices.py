@@ -211,7 +211,8 @@ class Notices:
 
         A run is stuck if one of its jobs has no worker, or its worker reports no progress. The
         result is stored in each resource's `subject`. Schedulers are omitted, because their
-        conditions already report stuck runs.
+        conditions already report stuck runs. If a stuck run has failed or been cancelled, it is
+        removed from the resource's record, so that it is not reported as recovered.
         """
         broker = state.resources.get(_broker_key(namespace))
         is_up = broker is not None and broker.subject.reading.health is Health.HEALTHY

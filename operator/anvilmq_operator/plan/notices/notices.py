@@ -178,10 +178,7 @@ def updated_silently(subject: Subject, record: Record, situation: Situation) -> 
     if have_failures_ended and subject.reading.health is not Health.HEALTHY:
         # Normally a recovery notice clears RUN_FAILED, but something else keeps this scheduler
         # from being healthy. Clear it here, so that the next failed run gets a notice.
-        return replace(
-            record,
-            reasons=tuple(reason for reason in record.reasons if reason != Reason.RUN_FAILED),
-        )
+        return _without_reasons(record, Reason.RUN_FAILED)
     if failure is not None:
         # The notice that was sent covers this failure too.
         return replace(record, failure=failure.mark)
@@ -190,9 +187,12 @@ def updated_silently(subject: Subject, record: Record, situation: Situation) -> 
 
 def without_stuck_run(record: Record) -> Record:
     """Forget that a run was reported as stuck, so that no notice of recovery follows."""
-    return replace(
-        record, reasons=tuple(reason for reason in record.reasons if reason not in _STUCK)
-    )
+    return _without_reasons(record, *_STUCK)
+
+
+def _without_reasons(record: Record, *forgotten: str) -> Record:
+    remaining = tuple(reason for reason in record.reasons if reason not in forgotten)
+    return replace(record, reasons=remaining)
 
 
 def _test(subject: Subject, record: Record, _situation: Situation) -> Change | None:
