@@ -53,6 +53,7 @@ _BY_NAME = {
     "metricsFrom": _PEERS,
     "env": [{"name": "ANVILMQ_MAX_FLOW_NODES", "value": "2000"}],
     "endpoint": "https://s3.example.com",
+    "proxy": "http://proxy.example.com:3128",
     "region": "eu-west-1",
     "schedule": "@daily",
     "restoreFrom": "auto",

@@ -17,6 +17,7 @@ from anvilmq_operator.clock import SystemClock
 from anvilmq_operator.controllers.brokers import broker
 from anvilmq_operator.controllers.context import Context, broker_key
 from anvilmq_operator.controllers.pools.pool import PoolController
+from anvilmq_operator.plan.upgrades import runner_upgrade
 from anvilmq_operator.settings import Access, Settings
 from anvilmq_operator.telemetry import Telemetry
 from bench.pod_scale import control_plane
@@ -30,7 +31,7 @@ KINDS = (
     *("StatefulSet", "Deployment", "Service", "ServiceAccount", "Secret"),
     *("NetworkPolicy", "PodDisruptionBudget", "RoleBinding", "PersistentVolumeClaim"),
 )
-COUNTERS = ("deployment.kubernetes.io/revision", "anvilmq.io/retried-at")
+COUNTERS = ("deployment.kubernetes.io/revision", "anvilmq.io/retried-at", runner_upgrade.CHANGES)
 """Annotations that record history."""
 ON_VOLUME = {"networkPolicy": {"enabled": True}, "dashboard": {"enabled": True}}
 ON_POSTGRES = {"storage": {"postgres": {"secretRef": {"name": "anvilmq-postgres"}}}}

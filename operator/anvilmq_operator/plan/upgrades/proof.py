@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+import msgspec
+
 from anvilmq.pods import parts
 
 Values = Mapping[str, Any]
@@ -18,7 +20,8 @@ Values = Mapping[str, Any]
 
 def marks(values: Values, paths: Iterable[str]) -> frozenset[str]:
     """Return a string for each path, which identifies the field and its value."""
-    return frozenset(f"{path}={parts.fingerprint([values[path]])}" for path in paths)
+    plain = msgspec.to_builtins(dict(values))
+    return frozenset(f"{path}={parts.fingerprint([plain[path]])}" for path in paths)
 
 
 def reaching_pod(previous: Values, render: Callable[[Values], object]) -> Values:

@@ -3,6 +3,7 @@
 import copy
 import json
 
+import msgspec
 import pytest
 
 from anvilmq_operator import conditions, model
@@ -192,6 +193,36 @@ async def test_new_node_selector_is_tried_by_one_runner(runners):
         False,
         False,
     ]
+
+
+@pytest.mark.parametrize(
+    ("section", "value"),
+    [
+        ("broker_defaults", {"imagePullSecrets": [{"name": "registry"}]}),
+        ("broker_defaults", {"commonLabels": {"team": "data"}}),
+        ("broker_defaults", {"podTemplate": {"securityContext": {"runAsUser": 1234}}}),
+        ("runner_defaults", {"resources": {"limits": {"memory": "1Gi"}}}),
+        ("runner_defaults", {"nodeSelector": {"pool": "jobs"}}),
+        ("runner_defaults", {"tolerations": [{"key": "jobs", "operator": "Exists"}]}),
+        ("runner_defaults", {"priorityClassName": "jobs"}),
+    ],
+    ids=str,
+)
+async def test_each_default_is_tried_and_then_reaches_every_runner(runners, section, value):
+    def templates():
+        return [runners.deployment(name)["spec"]["template"] for name in runners.fleet.namespaces]
+
+    def changed():
+        return [now != earlier for now, earlier in zip(templates(), before, strict=True)]
+
+    before = copy.deepcopy(templates())
+    current = getattr(runners.fleet.harness.ctx.settings, section)
+    await runners.restart(**{section: msgspec.convert(value, type(current))})
+    assert changed() == [True, False, False]
+
+    await runners.roll_out("alpha")
+    assert changed() == [True, True, True]
+    assert runners.reasons() == ["Current", "Current", "Current"]
 
 
 async def test_runner_that_overrides_the_changed_default_does_not_prove_it(runners):
