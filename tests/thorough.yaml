@@ -97,7 +97,7 @@ lowest:
 
 extras:
   tests: Each extra with its oldest and newest dependencies, and the outbox on MySQL
-  needs: [micromamba]
+  needs: [Python 3.11 or 3.12, micromamba]
   run:
     - make extras
     - $BIN/uv pip install --quiet --python=$BIN/python --no-deps --target=build/mysql-packages pymysql==1.1.2
