@@ -89,12 +89,15 @@ async def test_run_that_arrives_after_the_resume_follows_its_unfinished_flow(ori
 
 
 @rule("8.8")
-@pytest.mark.parametrize("change", ["parameters", "hook"])
-async def test_run_with_other_parameters_or_a_hook_runs_again(original, tmp_path, change):
+@pytest.mark.parametrize("change", ["parameters", "hook", "kubectl"])
+async def test_run_without_a_matching_record_runs_again(original, tmp_path, change):
     before = copy.deepcopy(RUN)
     after = with_spec(RUN, params={"month": "June"})
     if change == "hook":
         before["metadata"]["annotations"]["argocd.argoproj.io/hook"] = "PreSync"
+        after = before
+    if change == "kubectl":
+        before["metadata"]["annotations"].clear()
         after = before
     await original.apply(TEMPLATE, before)
     async with site(tmp_path, await original.back_up()) as rebuilt:
