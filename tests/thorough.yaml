@@ -312,10 +312,18 @@ ordinary-user:
     - make unit JOBS=0 ARGS=tests/e2e/platforms/test_ordinary_user.py
 
 busy-future:
-  tests: The unit tests on Python 3.11 and 3.14, beside four busy processes and five years ahead
+  tests: The quick unit tests on Python 3.11 and 3.14, beside four busy processes and five years ahead
   needs: [a Git clone, a C compiler, micromamba]
   run:
-    - make unit JOBS=0 ARGS=tests/e2e/platforms/test_busy_future.py
+    - >-
+      make unit JOBS=0 ARGS="tests/e2e/platforms/test_busy_future.py
+      --deselect=tests/e2e/platforms/test_busy_future.py::test_slow_unit_tests_and_those_of_the_runner_pass"
+
+busy-future-slow:
+  tests: The slow unit tests and those of the runner, beside four busy processes and five years ahead
+  needs: [the Git history, a C compiler, micromamba]
+  run:
+    - make unit JOBS=0 ARGS=tests/e2e/platforms/test_busy_future.py::test_slow_unit_tests_and_those_of_the_runner_pass
 
 arm64:
   tests: A broker and a worker on Linux arm64, under QEMU

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.platforms import source_archive
+from tests.support import git_history
 
 pytestmark = pytest.mark.timeout(source_archive.TIMEOUT_S)
 
@@ -39,29 +40,31 @@ def year(environment):
     return int(subprocess.check_output(["date", "+%Y"], env=environment))
 
 
-def install(directory, version):
-    """Return the source and its environment. Downloads need the real date, at which certificates
-    are valid.
+def install(source, version):
+    """Install the source, and return its environment. Downloads need the real date, at which
+    certificates are valid.
     """
-    source = source_archive.extract(directory)
     environment = source_archive.environment(Path.home())
     source_archive.make(
         source, "setup", f"PYTHON={source_archive.python(version)}", env=environment
     )
-    return source, environment
+    return environment
 
 
 @pytest.mark.usefixtures("_busy_machine")
 @pytest.mark.parametrize("version", ["3.11", "3.14"])
 def test_make_test_passes(version, future, tmp_path):
-    source, environment = install(tmp_path, version)
+    source = source_archive.extract(tmp_path)
+    environment = install(source, version)
     assert year(environment | future) >= year(environment) + 4
     source_archive.make(source, "test", env=environment | future)
 
 
 @pytest.mark.usefixtures("_busy_machine")
 def test_slow_unit_tests_and_those_of_the_runner_pass(future, tmp_path):
-    source, environment = install(tmp_path, "3.13")
-    without_history = "ARGS=--deselect=tests/compatibility/test_older_brokers.py"
-    source_archive.make(source, "test-slow", without_history, env=environment | future)
+    # Some of these tests run earlier releases, so they need a clone.
+    source = tmp_path / "anvil mq"
+    git_history.git("clone", "--quiet", git_history.ROOT, source)
+    environment = install(source, "3.13")
+    source_archive.make(source, "test-slow", env=environment | future)
     source_archive.make(source, "e2e-processes", RUNNER_TESTS, env=environment | future)
