@@ -96,7 +96,7 @@ async def test_run_without_a_matching_record_runs_again(original, tmp_path, chan
     if change == "hook":
         before["metadata"]["annotations"]["argocd.argoproj.io/hook"] = "PreSync"
         after = before
-    if change == "kubectl":
+    if change == "kubectl":  # Without a tool's annotation, the FlowRun gets no record.
         before["metadata"]["annotations"].clear()
         after = before
     await original.apply(TEMPLATE, before)
