@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from anvilmq_broker.domain.schedules import schedule, scheduler
+from anvilmq_broker.domain.schedules import schedule, scheduler, timings
 from anvilmq_broker.domain.state import CatchUp
 from tests.support.rules import rule
 from tests.unit.domain import schedule_strategies
@@ -286,7 +286,7 @@ def test_every_tick_fires_once_or_is_missed_across_restarts(
                 break
             definition = after
     assert fired == sorted(set(fired))
-    passed = scheduler.timing(definition.spec).count(begin, now)
+    passed = timings.parse(definition.spec).count(begin, now)
     # The last tick may still be delayed by jitter.
     waiting = int(definition.next_tick_ms is not None and definition.next_tick_ms <= now)
     assert len(fired) + definition.missed_count + waiting == passed

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.adding import NewJob
-from anvilmq_broker.domain.schedules import schedule, scheduler, tick_records
+from anvilmq_broker.domain.schedules import schedule, scheduler, tick_records, timings
 from anvilmq_broker.domain.schedules.timeline import Timeline
 from tests.support.rules import rule
 from tests.unit.domain.scheduler_builders import (
@@ -87,7 +87,7 @@ def test_schedule_that_does_not_advance_stops_with_a_problem(
             return after_ms
 
     definition = new_scheduler(every_ms=1_000)
-    monkeypatch.setattr(scheduler, "_cached_timing", lambda _: Stuck(1_000))
+    monkeypatch.setattr(timings, "cached", lambda _: Stuck(1_000))
     plan = scheduler.plan(definition, definition.next_tick_ms or 0, 0)
     assert (plan.ticks, plan.after.next_tick_ms, plan.after.problem_reason) == (
         [],
@@ -113,7 +113,7 @@ def test_editing_the_timing_restarts_from_now(changed: dict[str, object]) -> Non
     now = at("02T09:00:30")
     after = scheduler.edited(new_scheduler(), spec(**changed), False, now)
     assert after.anchor_ms == now
-    assert after.next_tick_ms == scheduler.timing(after.spec).next_after(now)
+    assert after.next_tick_ms == timings.parse(after.spec).next_after(now)
 
 
 @rule("6.5")
@@ -347,7 +347,7 @@ def test_due_tick_does_not_fire_once_the_run_limit_is_used_up() -> None:
 
 def edited_timeline() -> Timeline:
     """Return the timeline of a daily schedule that moved from 22:00 to 02:00 on 3 June."""
-    earlier = tick_records.encode_timing(spec("0 22 * * *"))
+    earlier = timings.encode(spec("0 22 * * *"))
     return Timeline(new_scheduler("0 2 * * *"), [(at("03T12:00"), earlier)])
 
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.schedules import overdue, scheduler, tick_records
+from anvilmq_broker.domain.schedules import overdue, scheduler, tick_records, timings
 from anvilmq_broker.domain.schedules.scheduler import Backlog, Plan, Scheduler
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.domain.state import CatchUp, Concurrency
@@ -211,12 +211,12 @@ def dropped_among_kept(
 ) -> list[TickRecord]:
     """Return the ranges that an edit of the timing drops after each past tick that it keeps."""
     first_ms = after.next_tick_ms
-    if first_ms is None or first_ms > now_ms or scheduler.same_timing(before.spec, after.spec):
+    if first_ms is None or first_ms > now_ms or timings.are_equal(before.spec, after.spec):
         return []
     if after.backlog is not None:
         kept = list(after.backlog.ticks)
     else:
-        timing = scheduler.timing(after.spec)
+        timing = timings.parse(after.spec)
         kept = scheduler.ticks_between(timing, first_ms - 1, now_ms, scheduler.MAX_LIVE_RUNS)
     period = tick_records.of_period(
         scheduler_id, before.spec, first_ms, now_ms, tick_records.EDITED

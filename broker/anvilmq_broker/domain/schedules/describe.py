@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
-from anvilmq_broker.domain.schedules import cron, localtime, schedule, scheduler
+from anvilmq_broker.domain.schedules import cron, localtime, schedule, timings
 
 _MONTHS: Final = (
     "January February March April May June July August September October November December".split()
@@ -46,7 +46,7 @@ def preview(spec: SchedulerSpec, after_ms: int, count: int) -> Preview:
     Raises:
         schedule.Invalid: The schedule is invalid.
     """
-    timing = scheduler.timing(spec)
+    timing = timings.parse(spec)
     ticks: list[int] = []
     at = max(after_ms, spec.start_at_ms - 1)
     while len(ticks) < min(count, spec.limit or count):

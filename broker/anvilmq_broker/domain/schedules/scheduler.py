@@ -9,7 +9,6 @@ scheduler stops and reports a problem.
 from __future__ import annotations
 
 import hashlib
-from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -19,7 +18,7 @@ from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.messages.repairs import Repair
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
-from anvilmq_broker.domain.schedules import localtime, schedule
+from anvilmq_broker.domain.schedules import localtime, schedule, timings
 from anvilmq_broker.domain.state import CatchUp
 
 MAX_LIVE_RUNS: Final = 1_000
@@ -28,8 +27,6 @@ later iterations.
 """
 _JUST_DUE_MS: Final = 1_000
 _MAX_ZONE_SHIFT_MS: Final = 86_400_000
-_MAX_CACHED_TIMINGS: Final = 16_384
-_MAX_CACHED_RESULTS: Final = 4
 _SCHEDULE_PROBLEMS: Final = ("SCHEDULE_INVALID", "TIME_ZONE_UNKNOWN")
 
 
@@ -112,14 +109,6 @@ class Plan(msgspec.Struct, frozen=True):
     expired: tuple[int, int] | None = None
 
 
-def timing(spec: SchedulerSpec) -> schedule.Schedule:
-    """Return the parsed schedule of a spec from the cache. Raise schedule.Invalid if it cannot be
-    parsed.
-    """
-    cached = _cached_timing(spec)
-    return cached.timing if isinstance(cached, _CachedTiming) else cached
-
-
 def content_hash(spec: SchedulerSpec, suspended: bool) -> str:
     """Identify a version of a spec for clients. Compare specs by value instead, because new fields
     change the hash.
@@ -143,7 +132,7 @@ def edited(scheduler: Scheduler, spec: SchedulerSpec, suspended: bool, now_ms: i
         problem_reason="",
         problem_message="",
     )
-    if not same_timing(scheduler.spec, spec) or scheduler.suspended:
+    if not timings.are_equal(scheduler.spec, spec) or scheduler.suspended:
         # An edit can overtake a tick that has only just become due. It still fires if both
         # schedules have it.
         due = scheduler.next_tick_ms
@@ -172,7 +161,7 @@ def _with_shared_ticks(before: Scheduler, after: Scheduler, now_ms: int) -> Sche
     if not shared:
         return anchored(after, now_ms)
     restarted = anchored(after, shared[0] - 1)
-    has_others = _cached_timing(after.spec).count(shared[0] - 1, now_ms) > len(shared)
+    has_others = timings.cached(after.spec).count(shared[0] - 1, now_ms) > len(shared)
     if before.backlog is None and not has_others:
         return restarted
     # The backlog keeps the new schedule's other past ticks from firing.
@@ -189,7 +178,7 @@ def _unfired(scheduler: Scheduler, now_ms: int) -> list[int]:
     if scheduler.backlog is not None and scheduler.backlog.ticks:
         waiting = list(scheduler.backlog.ticks)
         first_ms = scheduler.backlog.planned_until_ms + 1
-    timing = _cached_timing(scheduler.spec)
+    timing = timings.cached(scheduler.spec)
     last_ms = min(now_ms, scheduler.spec.end_at_ms or now_ms)
     unplanned = ticks_between(timing, first_ms - 1, last_ms, limit=2)
     if len(unplanned) > 1:
@@ -211,12 +200,6 @@ def _with_allowed_backlog(scheduler: Scheduler) -> Scheduler:
     return with_next_tick(after, ticks[0] - 1 if ticks else backlog.planned_until_ms)
 
 
-def same_timing(one: SchedulerSpec, other: SchedulerSpec) -> bool:
-    """Return whether two specs have the same expression or interval, in the same time zone."""
-    names = ("cron", "time_zone", "every_ms", "offset_ms")
-    return all(getattr(one, name) == getattr(other, name) for name in names)
-
-
 def next_tick(scheduler: Scheduler, after_ms: int) -> int | None:
     """Return the first tick after `after_ms` that the start time, end time, run limit and
     suspension allow.
@@ -228,7 +211,7 @@ def next_tick(scheduler: Scheduler, after_ms: int) -> int | None:
     if scheduler.suspended or _limit_reached(scheduler):
         return None
     tick = _next_after(
-        _cached_timing(spec), max(after_ms, scheduler.anchor_ms, spec.start_at_ms - 1)
+        timings.cached(spec), max(after_ms, scheduler.anchor_ms, spec.start_at_ms - 1)
     )
     return None if tick is None or (spec.end_at_ms and tick > spec.end_at_ms) else tick
 
@@ -250,7 +233,7 @@ def due_ms(scheduler: Scheduler) -> int | None:
     if scheduler.next_tick_ms is None or not scheduler.spec.jitter_ms:
         return scheduler.next_tick_ms
     try:
-        return _due_ms(scheduler, _cached_timing(scheduler.spec), scheduler.next_tick_ms)
+        return _due_ms(scheduler, timings.cached(scheduler.spec), scheduler.next_tick_ms)
     except schedule.Invalid:
         return scheduler.next_tick_ms
 
@@ -288,7 +271,7 @@ def plan(scheduler: Scheduler, now_ms: int, serving_since_ms: int) -> Plan:
     try:
         return _plan(
             scheduler,
-            _cached_timing(scheduler.spec),
+            timings.cached(scheduler.spec),
             scheduler.next_tick_ms,
             now_ms,
             serving_since_ms,
@@ -311,7 +294,7 @@ def realigned(scheduler: Scheduler) -> Scheduler:
         stored_ms - _MAX_ZONE_SHIFT_MS, scheduler.last_tick_ms or 0, scheduler.spec.start_at_ms - 1
     )
     try:
-        timing = _cached_timing(scheduler.spec)
+        timing = timings.cached(scheduler.spec)
         if timing.last_until(stored_ms, stored_ms - 1) is not None:
             return scheduler
         earlier = timing.last_until(stored_ms, after_ms)
@@ -440,51 +423,6 @@ def ticks_between(timing: schedule.Timing, after_ms: int, until_ms: int, limit: 
         ticks.append(tick)
         at = tick
     return ticks
-
-
-def _cached_timing(spec: SchedulerSpec) -> _CachedTiming | schedule.Every:
-    return _parse_timing(spec.cron, spec.time_zone, spec.every_ms, spec.offset_ms)
-
-
-@lru_cache(maxsize=_MAX_CACHED_TIMINGS)
-def _parse_timing(
-    cron: str, time_zone: str, every_ms: int, offset_ms: int
-) -> _CachedTiming | schedule.Every:
-    # Parsing costs more than the rest of a loop iteration, and many schedulers share an expression.
-    return (
-        _CachedTiming(schedule.parse_cron(cron, time_zone))
-        if cron
-        else schedule.parse_every(every_ms, offset_ms)
-    )
-
-
-class _CachedTiming:
-    """Caches recent results, because schedulers that share an expression make identical calls at
-    each tick.
-    """
-
-    __slots__ = ("_last_cache", "_next_cache", "count", "timing")
-
-    def __init__(self, timing: schedule.Schedule) -> None:
-        self.timing = timing
-        self._next_cache: dict[int, int | None] = {}
-        self._last_cache: dict[tuple[int, int], int | None] = {}
-        self.count = timing.count
-
-    def next_after(self, after_ms: int) -> int | None:
-        if after_ms not in self._next_cache:
-            if len(self._next_cache) == _MAX_CACHED_RESULTS:
-                self._next_cache.clear()
-            self._next_cache[after_ms] = self.timing.next_after(after_ms)
-        return self._next_cache[after_ms]
-
-    def last_until(self, until_ms: int, after_ms: int) -> int | None:
-        interval = (until_ms, after_ms)
-        if interval not in self._last_cache:
-            if len(self._last_cache) == _MAX_CACHED_RESULTS:
-                self._last_cache.clear()
-            self._last_cache[interval] = self.timing.last_until(until_ms, after_ms)
-        return self._last_cache[interval]
 
 
 def _next_after(timing: schedule.Timing, after_ms: int) -> int | None:

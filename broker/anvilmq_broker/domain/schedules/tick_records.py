@@ -15,7 +15,7 @@ from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource, TickView
 from anvilmq_broker.domain.queues import queue_scope
-from anvilmq_broker.domain.schedules import localtime, schedule, scheduler
+from anvilmq_broker.domain.schedules import localtime, timings
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_common.ticks import SUSPENDED
@@ -220,7 +220,7 @@ def of_period(
         outcome=(Outcome.MISSED if cause is None else Outcome.SKIPPED).value,
         message=cause,
         last_ms=min(last_ms, spec.end_at_ms or last_ms),
-        timing=encode_timing(spec),
+        timing=timings.encode(spec),
     )
 
 
@@ -271,7 +271,7 @@ def clip(record: TickRecord, first_ms: int, last_ms: int) -> TickRecord | None:
         return None
     if record.timing is None:
         return record
-    timing = decode_timing(record.timing)
+    timing = timings.decode(record.timing)
     last_tick = timing.last_until(last_ms, first_ms - 1)
     first_tick = timing.next_after(first_ms - 1)
     if first_tick is None or last_tick is None:
@@ -298,7 +298,7 @@ def count(record: TickRecord) -> int:
     """Return the number of ticks in a record."""
     if record.timing is None:
         return 1
-    return decode_timing(record.timing).count(record.tick_ms - 1, record.end_ms)
+    return timings.decode(record.timing).count(record.tick_ms - 1, record.end_ms)
 
 
 def counts_by_day(record: TickRecord, first_day: int) -> Iterator[tuple[int, int]]:
@@ -307,7 +307,7 @@ def counts_by_day(record: TickRecord, first_day: int) -> Iterator[tuple[int, int
         if record.day is not None and record.day >= first_day:
             yield record.day, 1
         return
-    timing = decode_timing(record.timing)
+    timing = timings.decode(record.timing)
     after_ms = max(record.tick_ms, start_of(first_day, timing.zone_name)) - 1
     while (tick := timing.next_after(after_ms)) is not None and tick <= record.end_ms:
         day = day_of(tick, timing.zone_name)
@@ -362,23 +362,6 @@ def start_of(day: int, zone_name: str) -> int:
     local_date = date.fromordinal(localtime.EPOCH_ORDINAL + day)
     midnight = datetime.combine(local_date, time(), localtime.get_zone(zone_name))
     return round(midnight.timestamp()) * 1_000
-
-
-def encode_timing(spec: SchedulerSpec) -> str:
-    """Return the part of a spec that decides the times and dates of its ticks."""
-    return msgspec.json.encode((spec.cron, spec.time_zone, spec.every_ms, spec.offset_ms)).decode()
-
-
-def decode_timing(encoded: str) -> schedule.Schedule:
-    """Return a range's schedule. It has no ticks if it has become invalid, as after its zone is
-    removed.
-    """
-    cron, time_zone, every_ms, offset_ms = msgspec.json.decode(encoded)
-    spec = SchedulerSpec(cron=cron, time_zone=time_zone, every_ms=every_ms, offset_ms=offset_ms)
-    try:
-        return scheduler.timing(spec)
-    except schedule.Invalid:
-        return schedule.Manual(localtime.DEFAULT_ZONE)
 
 
 def _to_ref(number: int | None, created_ms: int | None) -> JobRef | None:

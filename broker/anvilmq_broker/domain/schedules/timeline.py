@@ -13,7 +13,7 @@ from functools import cached_property
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from anvilmq_broker.domain.schedules import localtime, schedule, tick_records
+from anvilmq_broker.domain.schedules import localtime, schedule, tick_records, timings
 from anvilmq_broker.domain.schedules.schedule import Schedule
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.schedules.tick_records import DAY_MS, TickRecord
@@ -37,9 +37,9 @@ class Timeline:
     def __init__(self, definition: Scheduler, past: Sequence[tuple[int, str]]) -> None:
         self.eras: list[Era] = []
         after_ms = 0
-        current = (schedule.LAST_MS, tick_records.encode_timing(definition.spec))
+        current = (schedule.LAST_MS, timings.encode(definition.spec))
         for until_ms, encoded in (*past, current):
-            self.eras.append(Era(after_ms, until_ms, tick_records.decode_timing(encoded)))
+            self.eras.append(Era(after_ms, until_ms, timings.decode(encoded)))
             after_ms = until_ms
         self.current = self.eras[-1].timing
 
@@ -47,8 +47,8 @@ class Timeline:
         """Return the schedule that has a tick, preferring the one that applied at the time."""
         since = [era for era in self.eras if tick_ms <= era.until_ms]
         before = [era for era in reversed(self.eras) if tick_ms > era.until_ms]
-        timings = (era.timing for era in (*since, *before))
-        return next((timing for timing in timings if _has_tick(timing, tick_ms)), None)
+        schedules = (era.timing for era in (*since, *before))
+        return next((timing for timing in schedules if _has_tick(timing, tick_ms)), None)
 
     def bounds(self, after_ms: int, until_ms: int) -> tuple[int, int] | None:
         """Return the first and last times that were scheduled in (after_ms, until_ms], if any."""
@@ -95,7 +95,7 @@ class Timeline:
     def earlier_zone(self, record: TickRecord) -> str | None:
         """Return a time zone that gives a tick its date, if the current zone may change it."""
         if record.timing is not None:
-            zone = tick_records.decode_timing(record.timing).zone_name
+            zone = timings.decode(record.timing).zone_name
             return None if zone == self.current.zone_name else zone
         if record.day in (None, tick_records.day_of(record.tick_ms, self.current.zone_name)):
             return None

@@ -10,7 +10,7 @@ from anvilmq_broker.domain.messages.schedulers import (
     ReanchorSchedulers,
 )
 from anvilmq_broker.domain.queues import limits, retention
-from anvilmq_broker.domain.schedules import localtime, scheduler
+from anvilmq_broker.domain.schedules import localtime, timings
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
 from tests.support import bundles
@@ -303,7 +303,7 @@ def test_scheduler_recovers_when_its_time_zone_returns(
     known = frozenset({"Etc/UTC"})
     monkeypatch.setattr(localtime, "available_timezones", lambda: known)
     localtime.refresh_zone_names()
-    scheduler._parse_timing.cache_clear()
+    timings.clear_cache()
     bad = schedules.define(cron="* * * * *", time_zone="Europe/Berlin")
     assert bad.problem_reason == "TIME_ZONE_UNKNOWN"
     schedules.fire(bad.uid)
@@ -385,7 +385,7 @@ def test_unchanged_definition_revives_a_scheduler_whose_time_zone_has_returned(
     with monkeypatch.context() as patch:
         patch.setattr(localtime, "available_timezones", lambda: frozenset({"Etc/UTC"}))
         localtime.refresh_zone_names()
-        scheduler._parse_timing.cache_clear()
+        timings.clear_cache()
         schedules.define(cron="* * * * *", time_zone="Europe/Berlin")
     localtime.refresh_zone_names()
     assert schedules.define(cron="* * * * *", time_zone="Europe/Berlin").problem_reason == ""

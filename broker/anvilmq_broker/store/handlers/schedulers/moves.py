@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.domain.schedules import tick_records, timeline
+from anvilmq_broker.domain.schedules import tick_records, timeline, timings
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.store.rows.histories import History
 from anvilmq_broker.store.rows.scheduler_rows import Stored
@@ -14,12 +14,12 @@ from anvilmq_broker.store.transaction import Transaction
 def record(tx: Transaction, stored: Stored, after: Scheduler) -> None:
     """Remember the old schedule, and record its next tick as skipped if that moves to the past."""
     before = stored.definition
-    old_encoded = tick_records.encode_timing(before.spec)
-    if old_encoded == tick_records.encode_timing(after.spec):
+    old_encoded = timings.encode(before.spec)
+    if old_encoded == timings.encode(after.spec):
         return
     tx.db.run("insert_past_timing", stored.number, tx.now_ms, old_encoded)
     tx.db.run("trim_past_timings", stored.number, retention.PAST_TIMINGS_KEPT)
-    old = tick_records.decode_timing(old_encoded)
+    old = timings.decode(old_encoded)
     upcoming_ms = old.next_after(tx.now_ms)
     has_ended = before.next_tick_ms is None and not before.suspended
     if upcoming_ms is None or has_ended:
