@@ -92,6 +92,8 @@ class Context:
         self.applied: defaultdict[str, dict[tuple[str, str], str]] = defaultdict(dict)
         """The outcome of the last apply of each of a Broker's objects, by namespace, kind and name.
         """
+        self.quota_outages: dict[str, int] = {}
+        """For each broker that a quota has left with no pod, when its outage began."""
         self._checked_ms: dict[str, float] = {}
         """When the API server was last asked for each namespace's Broker."""
         self._lookup_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -143,6 +145,17 @@ class Context:
             # Recheck the namespace's other resources. They are sent to the broker if it became
             # ready, and are otherwise marked as waiting.
             self.queue.add(model.Key(RESYNC, namespace, ""))
+
+    def note_quota_outage(self, namespace: str, start_ms: int | None) -> None:
+        """Record when a quota left the broker with no pod, or None, and let the pools react."""
+        if self.quota_outages.get(namespace) == start_ms:
+            return
+        if start_ms is None:
+            del self.quota_outages[namespace]
+        else:
+            self.quota_outages[namespace] = start_ms
+        for entry in self.registry.of(namespace, model.WORKER_POOL):
+            self.queue.add(entry.key)
 
     def misses_failed_runs(self, kind: str, broker: BrokerView) -> bool:
         """Return whether notices will miss failed runs of this kind, because the broker is too old

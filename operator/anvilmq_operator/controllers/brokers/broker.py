@@ -72,6 +72,7 @@ async def handle_deleted(ctx: Context, namespace: str) -> None:
     ctx.slow_calls.forget(namespace)
     ctx.expansion_rejected.pop(namespace, None)
     ctx.applied.pop(namespace, None)
+    ctx.note_quota_outage(namespace, None)
     ctx.broker_backoff.forget(namespace)
     await ctx.brokers.forget(namespace)
     if ctx.registry.wants_broker(namespace):

@@ -12,7 +12,7 @@ from anvilmq_operator.controllers.context import RESYNC, Context
 from anvilmq_operator.controllers.upgrades.turns import Step
 from anvilmq_operator.plan import pods, view
 from anvilmq_operator.plan.brokers import broker as plan
-from anvilmq_operator.plan.brokers import broker_status, data_loss
+from anvilmq_operator.plan.brokers import broker_status, data_loss, quota_outage
 from anvilmq_operator.plan.brokers.broker_status import Outcome
 from anvilmq_operator.plan.definitions import definition
 from anvilmq_operator.plan.verdicts import Verdict
@@ -27,8 +27,19 @@ _RETRIED_STALLS: Final = (Reason.MIGRATION_FAILED, Reason.REQUEST_DENIED, Reason
 """Problems that are fixed outside the Broker, in objects that the operator does not watch."""
 
 
-async def write(ctx: Context, resource: model.Resource, status: dict[str, Any]) -> None:
-    """Add the records of upgrades and `reason` to a status, and write it if it has changed."""
+async def write(
+    ctx: Context,
+    resource: model.Resource,
+    status: dict[str, Any],
+    *,
+    quota_outage_ms: int | None = None,
+) -> None:
+    """Add the records of upgrades and `reason` to a status, and write it if it has changed.
+
+    Pools give way to the broker only while each write confirms the outage. A Broker that is paused
+    or invalid therefore cannot keep them small.
+    """
+    ctx.note_quota_outage(resource.key.namespace, quota_outage_ms)
     status = broker_status.with_reason(ctx.upgrades.with_records(resource, status))
     if not definition.same(status, resource.status, times=True):
         await ctx.write_status(resource, status)
@@ -112,7 +123,8 @@ async def _finish(
     state: Reconciliation, observed: plan.Observed, status: dict[str, Any], outcome: Outcome
 ) -> None:
     """Write the status, post Events, and requeue the Broker if it has not converged."""
-    await write(state.ctx, state.resource, status)
+    outage_ms = quota_outage.start_ms(observed, status)
+    await write(state.ctx, state.resource, status, quota_outage_ms=outage_ms)
     await broker_events.post_changes(state.ctx.events, state.resource, status)
     upgrade_reason = conditions.reason_of(status, Condition.UP_TO_DATE)
     if state.previous_upgrade_reason and upgrade_reason != state.previous_upgrade_reason:
@@ -160,7 +172,8 @@ def _needs_polling(observed: plan.Observed, status: dict[str, Any], outcome: Out
     is_changing = reason in (Reason.MIGRATING, Reason.ROLLING_OUT)
     awaits_new_token = outcome.rotating
     is_paused_by_restore = outcome.restore_held_at_ms != 0
-    if is_starting or is_changing or awaits_new_token or is_paused_by_restore:
+    awaits_quota = quota_outage.start_ms(observed, status) is not None
+    if is_starting or awaits_quota or is_changing or awaits_new_token or is_paused_by_restore:
         return True
     # A terminating replica may be the leader, in which case another one will be elected.
     return any(pods.is_deleting(replica) for replica in observed.replicas)

@@ -21,7 +21,7 @@ from anvilmq_operator.controllers.upgrades.runner_upgrades import RunnerUpgrades
 from anvilmq_operator.controllers.workqueue import Backoff
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import drift, pods, rollout, view
-from anvilmq_operator.plan.pools import pool_status
+from anvilmq_operator.plan.pools import giving_way, pool_status
 from anvilmq_operator.plan.pools.scaling import Demand, Scaler
 from anvilmq_operator.plan.upgrades import runner_upgrade
 from anvilmq_operator.plan.verdicts import Verdict
@@ -44,6 +44,7 @@ class _State:
         reading: The latest demand, or why it is unknown. It is None if the pool does not need its
             demand.
         replicas: The size that the latest reconciliation asked for.
+        max_replicas: The limit on its size while it gives way to the broker.
         is_superseded: Whether the managed pool has taken over all of the pool's handlers.
         valid: The handlers whose pod templates have passed a dry run, by name.
         applied: For each kind, the manifest that was last applied and the object that resulted.
@@ -55,6 +56,7 @@ class _State:
     scaler: Scaler
     replicas: int
     reading: Demand | Verdict | None = None
+    max_replicas: int | None = None
     is_superseded: bool = False
     valid: dict[str, Handler] = field(default_factory=dict)
     applied: dict[str, tuple[str, str]] = field(default_factory=dict)
@@ -210,7 +212,37 @@ class PoolController:
         return state
 
     def _desired(self, state: _State) -> int:
-        return state.scaler.replicas(state.spec, state.demand, self._ctx.clock.monotonic_ms())
+        # The scaler does not know the limit, so the pool returns to its size afterwards.
+        needed = state.scaler.replicas(state.spec, state.demand, self._ctx.clock.monotonic_ms())
+        return needed if state.max_replicas is None else min(needed, state.max_replicas)
+
+    async def _give_way(self, state: _State, deployment: Manifest | None) -> int | None:
+        """Stop the idle workers while a quota leaves the broker with no pod.
+
+        Return the limit on the pool's size, or None if it has none. Runners are exempt.
+        """
+        pool = state.pool
+        outage_ms = self._ctx.quota_outages.get(pool.namespace)
+        if outage_ms is None or state.spec.handlers:
+            return None
+        if deployment is None or not _is_owned(deployment, pool):
+            return 0
+        workers = await self._list_workers(pool.namespace, pool.name)
+        decision = giving_way.decide(deployment, workers, outage_ms)
+        for worker in decision.idle_workers:
+            metadata = worker["metadata"]
+            await self._ctx.kube.delete("Pod", pool.namespace, metadata["name"], metadata["uid"])
+        return decision.max_replicas
+
+    async def _list_workers(self, namespace: str, pool_name: str) -> list[Manifest]:
+        """Return the pool's pods that have neither ended nor been deleted."""
+        labels = render.selector(pool_name)
+        selector = ",".join(f"{name}={value}" for name, value in labels.items())
+        return [
+            worker
+            async for worker in self._ctx.kube.list("Pod", namespace, label_selector=selector)
+            if not pods.is_deleting(worker) and pods.phase(worker) in ("Pending", "Running")
+        ]
 
     async def _read_demand(self, state: _State) -> None:
         """Set `state.reading` to the pool's demand, to a Verdict that says why it is unknown, or to
@@ -262,6 +294,7 @@ class PoolController:
         broker's Secret exists.
         """
         ctx, pool, settings = self._ctx, state.pool, self._ctx.settings
+        state.max_replicas = await self._give_way(state, deployment)
         state.replicas = self._desired(state)
         binding = await ctx.kube.find("Secret", pool.namespace, n.BINDING)
         if binding is None:
@@ -302,6 +335,8 @@ class PoolController:
         if deployment is not None and (before := deployment["spec"]["replicas"]) != state.replicas:
             ctx.telemetry.pool_scalings.labels("up" if state.replicas > before else "down").inc()
             cause = f" for a demand of {state.demand.total}" if state.demand else ""
+            if state.max_replicas is not None:
+                cause = ", because a quota leaves no room for the broker's pod"
             await ctx.events.post(
                 resource, "Scaled", f"scaled from {before} to {state.replicas} replicas{cause}"
             )
@@ -471,14 +506,11 @@ class PoolController:
         if not deployment["spec"]["replicas"]:
             return None, ""
         kube = self._ctx.kube
-        selector = ",".join(f"{name}={value}" for name, value in render.selector(key.name).items())
         workers = [
             worker
-            async for worker in kube.list("Pod", key.namespace, label_selector=selector)
-            if not pods.is_deleting(worker)
-            and pods.phase(worker) in ("Pending", "Running")
+            for worker in await self._list_workers(key.namespace, key.name)
             # The failures of outdated pods must not fail the rollout that fixes them.
-            and render.is_up_to_date(worker, deployment)
+            if render.is_up_to_date(worker, deployment)
         ]
         self._runners.note_crash(key, pool_status.crash(workers, self._ctx.clock.wall_ms()))
         if failure := pool_status.failure(deployment, workers, self._ctx.clock.wall_ms()):
