@@ -15,6 +15,7 @@ from anvilmq_operator.render import pod
 
 SECRET: Final = "anvilmq-backup"
 LOCATION: Final = "ANVILMQ_BACKUP_LOCATION"
+RESTORE_FROM: Final = "ANVILMQ_RESTORE_FROM"
 ALLOW_EMPTY: Final = "OPTIONAL_ANVILMQ_RESTORE_ALLOW_EMPTY"
 CA_VOLUME: Final = "backup-ca"
 ENDPOINT: Final = "AWS_ENDPOINT_URL"
@@ -45,7 +46,7 @@ def settings(backup: Backup | None) -> dict[str, str]:
             source = backup.restore_source.url.rstrip("/") or _SOURCE_PATH
         # Given only a directory, the broker restores the newest backup in it.
         file_name = "" if backup.restore_from in ("latest", "auto") else backup.restore_from
-        values["ANVILMQ_RESTORE_FROM"] = f"{source}/{file_name}"
+        values[RESTORE_FROM] = f"{source}/{file_name}"
         # A hold keeps the restored jobs from running until a user resumes the broker. Set it even
         # for a broker that is too old to support it. Such a broker rejects the setting, which is
         # safer than running the jobs at once.

@@ -11,9 +11,9 @@ from anvilmq_common.tokens_file import TokensInvalid
 from anvilmq_operator import certificates, conditions, model
 from anvilmq_operator.controllers.brokers.reconciliation import Reconciliation
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan import drift, pods
+from anvilmq_operator.plan import drift, pods, view
 from anvilmq_operator.plan.brokers import broker as plan
-from anvilmq_operator.plan.brokers import migration
+from anvilmq_operator.plan.brokers import data_loss, migration
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Reason
 from anvilmq_operator.render import names as n
@@ -32,6 +32,7 @@ async def act(state: Reconciliation, observed: plan.Observed) -> bool:
         message = f"{t.FILE} in Secret {n.ADMIN}: {error}; changes to the Broker wait until the file is corrected"
         state.stalled = Verdict(Reason.TOKENS_INVALID, message)
         return False
+    await _request_backup_check(state, observed)
     before = state.ctx.expansion_rejected.get(state.namespace)
     now = state.ctx.clock.monotonic_ms()
     rejected = before is not None and before.is_active(state.resource, now)
@@ -136,6 +137,22 @@ async def _execute(state: Reconciliation, action: plan.Action, observed: plan.Ob
             state.resource = msgspec.structs.replace(state.resource, labels=labels)
             await _report_late_restore(state, observed)
     return True
+
+
+async def _request_backup_check(state: Reconciliation, observed: plan.Observed) -> None:
+    """Have the backup location searched if `restoreFrom: auto` comes too late to restore it.
+
+    The request is saved before the StatefulSet changes, because nothing else shows it afterwards.
+    """
+    before = state.resource
+    database = data_loss.from_status(before.status)
+    if database is None or database.checking:
+        return
+    if data_loss.is_restore_late(database, observed, state.broker.spec):
+        status = view.with_conditions(before, (), state.ctx.clock.wall_ms(), seen=False)
+        status["database"] = msgspec.to_builtins(msgspec.structs.replace(database, checking=True))
+        await state.ctx.write_status(before, status)
+        state.resource = msgspec.structs.replace(before, status=status)
 
 
 async def _report_late_restore(state: Reconciliation, observed: plan.Observed) -> None:

@@ -73,7 +73,7 @@ async def report(
     info = state.info if version else None
     if info is not None:
         state.ctx.upgrades.note_schema(observed, info.schema_version)
-    database = state.restorer.identify(state.resource, info)
+    database = state.restorer.identify(state.resource, observed, info)
     outcome = Outcome(
         version=version,
         acted=acted,

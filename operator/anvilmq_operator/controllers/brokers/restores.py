@@ -23,6 +23,7 @@ from anvilmq_operator.plan.brokers import restore as rules
 from anvilmq_operator.plan.brokers.broker import Manifest, Observed, is_managed
 from anvilmq_operator.plan.brokers.data_loss import Database
 from anvilmq_operator.plan.brokers.restore import Restore
+from anvilmq_operator.plan.upgrades import image_changes
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render.restore import REQUEST_ID, restore_pod
 from anvilmq_proto.v1 import system_service_pb2 as pb
@@ -78,7 +79,7 @@ class Restorer:
         return ""
 
     def identify(
-        self, resource: model.Resource, info: pb.GetServerInfoResponse | None
+        self, resource: model.Resource, observed: Observed, info: pb.GetServerInfoResponse | None
     ) -> Database | None:
         """Return the broker's database, and update a restore that was waiting for it to start.
 
@@ -92,7 +93,7 @@ class Restorer:
             if self.restore is not None and self.restore.phase is Phase.STARTING:
                 self.restore = self._after_start(self.restore, info)
             if database is not None and database.checking:
-                database = self._check_location(database)
+                database = self._check_location(database, observed, info)
         return data_loss.acknowledged(database, resource)
 
     def reported_hold_ms(self, info: pb.GetServerInfoResponse | None) -> int:
@@ -292,10 +293,17 @@ class Restorer:
             return restore.complete(now_ms, warning)
         return restore
 
-    def _check_location(self, database: Database) -> Database:
+    def _check_location(
+        self, database: Database, observed: Observed, info: pb.GetServerInfoResponse
+    ) -> Database:
         """Look for the backups of an earlier database. After a failure, the next call tries
         again.
         """
+        spec = self._broker.spec
+        if spec.backup is None or data_loss.FEATURE not in info.features:
+            return replace(database, checking=False)
+        if not image_changes.uses_backup_location(observed, spec):
+            return database  # The running pod would list an earlier location.
         request = pb.ListBackupsRequest()
         result = self._ctx.slow_calls.poll(
             self._namespace,

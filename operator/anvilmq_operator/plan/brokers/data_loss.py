@@ -18,6 +18,7 @@ from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.brokers.broker import Observed
 from anvilmq_operator.plan.brokers.restore import Restore
 from anvilmq_operator.reasons import Condition, Reason, Status
+from anvilmq_operator.render import backup
 from anvilmq_operator.render import names as n
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 
@@ -93,6 +94,26 @@ def is_result_of(restore: Restore, info: GetServerInfoResponse) -> bool:
         return False
     can_tell = FEATURE in info.features and not restore.is_of_replaced_database
     return not can_tell or info.restore_origin.backup == restore.backup
+
+
+def is_restore_late(database: Database, observed: Observed, spec: model.BrokerSpec) -> bool:
+    """Return whether `restoreFrom: auto` is about to reach a broker that has started empty.
+
+    It is also late if its location has changed, as when a wrong bucket is corrected.
+    """
+    is_auto = spec.backup is not None and spec.backup.is_auto
+    if not is_auto or observed.stateful_set is None or database.reason is not Reason.UNCHANGED:
+        return False
+    containers = observed.stateful_set["spec"]["template"]["spec"]["containers"]
+    live = {
+        variable["name"]: variable.get("value")
+        for container in containers
+        for variable in container.get("env") or ()
+    }
+    desired = backup.settings(spec.backup)
+    return any(
+        live.get(name) != desired[name] for name in (backup.RESTORE_FROM, backup.ALLOW_EMPTY)
+    )
 
 
 def after_check(database: Database, unrestored_backup: str) -> Database:

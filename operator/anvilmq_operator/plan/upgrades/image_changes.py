@@ -205,7 +205,14 @@ def has_backup_location(observed: Observed, spec: model.BrokerSpec) -> bool:
 
 
 def can_back_up(observed: Observed, spec: model.BrokerSpec) -> bool:
-    """Return whether the running pod would write a backup to the location in `spec.backup`.
+    """Return whether the backup that precedes a change of the image can start now."""
+    # A backup of this database would hide those of an earlier one from a pending check.
+    is_checking = observed.broker.status.get("database", {}).get("checking")
+    return uses_backup_location(observed, spec) and not is_checking
+
+
+def uses_backup_location(observed: Observed, spec: model.BrokerSpec) -> bool:
+    """Return whether the running pod has the location in `spec.backup`.
 
     The StatefulSet must have settled (finished its rollout), or the pod could still have an earlier
     location.

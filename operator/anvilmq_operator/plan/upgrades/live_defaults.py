@@ -115,7 +115,7 @@ def _backup(container: Manifest, volumes: Mapping[str, Manifest], namespace: str
     keep = variables.get("ANVILMQ_BACKUP_KEEP", "")
     if keep.isdecimal():
         result["keep"] = int(keep)
-    if "ANVILMQ_RESTORE_FROM" in variables:
+    if backup.RESTORE_FROM in variables:
         result["restoreFrom"] = "auto" if backup.ALLOW_EMPTY in variables else "latest"
         result["restoreHold"] = "ANVILMQ_RESTORE_HOLD" in variables
     return result

@@ -1,0 +1,125 @@
+"""`restoreFrom: auto` that reaches a running broker reports the backups that it did not restore."""
+
+import pytest
+
+from anvilmq import errors
+from anvilmq_operator.controllers.context import broker_key
+from anvilmq_proto.v1 import system_service_pb2 as pb
+from tests.unit.operator_.harness import NAMESPACE
+from tests.unit.operator_.restores.cluster import Cluster
+
+BUCKET = {"s3": {"url": "s3://backups/shop"}}
+AUTO = BUCKET | {"restoreFrom": "auto"}
+WRONG_BUCKET = {"s3": {"url": "s3://backups/sohp"}, "restoreFrom": "auto"}
+NOT_RESTORED = (
+    "False/BackupNotRestored: the broker started empty, but its backup location has old.db"
+)
+
+
+async def start(harness, **spec):
+    """Start a broker whose location is empty, and then put another database's backup there."""
+    cluster = Cluster(harness)
+    await harness.set_broker(**spec)
+    await roll_out(cluster)
+    cluster.responses["ListBackups"] = pb.ListBackupsResponse(unrestored_backup="old.db")
+    harness.link.calls.clear()
+    return cluster
+
+
+async def roll_out(cluster):
+    cluster.harness.pod_ready()
+    await cluster.step()
+    return await cluster.step()
+
+
+@pytest.mark.parametrize(
+    "before",
+    [{}, {"durability": "Relaxed"}, {"backup": BUCKET}, {"backup": WRONG_BUCKET}],
+    ids=["default Broker", "no backups", "no restoreFrom", "wrong bucket"],
+)
+async def test_late_restore_is_reported_until_it_is_acknowledged(harness, before):
+    cluster = await start(harness, **before)
+    await harness.set_broker(backup=AUTO)
+    status = await roll_out(cluster)
+    assert status["DataIntact"].startswith(NOT_RESTORED)
+    assert status["Ready"].startswith("True/Available")
+    assert "restoreHoldTime" not in status
+
+    cluster.responses["ListBackups"] = pb.ListBackupsResponse()  # It has made its own backup.
+    assert (await cluster.step())["reason"] == "BackupNotRestored"
+    assert harness.link.calls.count("ListBackups") == 1
+    cluster.annotate("acknowledge-database", "first")
+    assert (await cluster.step())["reason"] == "Available"
+
+
+async def test_restore_ends_the_report(harness):
+    cluster = await start(harness)
+    await harness.set_broker(backup=AUTO)
+    assert (await roll_out(cluster))["reason"] == "BackupNotRestored"
+    cluster.serve("second", "old.db")
+    assert (await cluster.step())["DataIntact"].startswith("True/Restored")
+
+
+async def test_first_installation_reports_nothing(harness):
+    cluster = await start(harness)
+    cluster.responses["ListBackups"] = pb.ListBackupsResponse()
+    await harness.set_broker(backup=AUTO)
+    status = await roll_out(cluster)
+    assert status["database"] == {"id": "first", "reason": "Unchanged"}
+
+
+async def test_pod_with_the_earlier_location_is_not_asked(harness):
+    cluster = await start(harness)
+    await harness.set_broker(backup=AUTO)
+    await harness.broker_status()
+    assert "ListBackups" not in harness.link.calls
+    assert (await roll_out(cluster))["reason"] == "BackupNotRestored"
+
+
+async def test_check_survives_a_failure_right_after_the_stateful_set_has_changed(harness):
+    cluster = await start(harness)
+    harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"backup": AUTO}})
+    harness.link.failures["GetServerInfo"] = [RuntimeError("the operator has crashed")]
+    await harness.work(broker_key(NAMESPACE))
+    assert not harness.link.failures["GetServerInfo"]
+    assert (await roll_out(cluster))["reason"] == "BackupNotRestored"
+
+
+async def test_backup_for_a_new_image_waits_for_the_check(harness):
+    cluster = await start(harness)
+    harness.link.failures["ListBackups"] = [errors.Unavailable("the bucket is slow")]
+    await harness.set_broker(backup=AUTO, image="registry.test/broker:2")
+    await roll_out(cluster)
+    status = await roll_out(cluster)
+    calls = [call for call in harness.link.calls if call in ("ListBackups", "CreateBackup")]
+    assert calls == ["ListBackups", "ListBackups", "CreateBackup"]
+    assert cluster.image == "registry.test/broker:2"
+    assert status["DataIntact"].startswith(NOT_RESTORED)
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [{"image": "registry.test/broker:2"}, {"backup": AUTO | {"keep": 3}}],
+    ids=["upgrade", "other backup settings"],
+)
+async def test_broker_that_already_had_auto_is_not_checked_again(harness, edit):
+    cluster = await start(harness, backup=AUTO)
+    await harness.set_broker(**{"backup": AUTO} | edit)
+    assert (await roll_out(cluster))["DataIntact"] == "True/Unchanged: "
+    assert "ListBackups" not in harness.link.calls
+
+
+async def test_broker_that_cannot_list_its_backups_is_not_asked(harness):
+    cluster = await start(harness)
+    cluster.serve("first", features=("restore_hold",))
+    await harness.set_broker(backup=AUTO)
+    assert (await roll_out(cluster))["database"] == {"id": "first", "reason": "Unchanged"}
+    assert "ListBackups" not in harness.link.calls
+
+
+async def test_replaced_database_keeps_its_own_report(harness):
+    cluster = await start(harness)
+    cluster.serve("second")
+    await cluster.step()
+    await harness.set_broker(backup=AUTO)
+    assert (await roll_out(cluster))["reason"] == "DatabaseReplaced"
