@@ -20,6 +20,7 @@ from anvilmq_cli.admin.backup_checks import check_backups
 from anvilmq_cli.admin.findings import MAX_NAMES, Finding, list_names
 from anvilmq_cli.admin.restore_checks import check_restore
 from anvilmq_cli.admin.slot_lines import SlotLines
+from anvilmq_cli.admin.unknown_ticks import check_unknown_ticks
 from anvilmq_cli.calls.paging import pages
 from anvilmq_cli.context import Cli, PoolReport
 from anvilmq_cli.output.messages import describe_error
@@ -198,7 +199,7 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
         ([], partial(check_restore, info)),
         (["storage"], partial(_check_storage, info)),
         (["workers", "attempts"], partial(_check_queues, info.now_at_ms)),
-        (["schedules"], _check_schedules),
+        (["schedules"], partial(_check_schedules, info)),
         ([], partial(_check_templates, info.now_at_ms)),
         ([], partial(_check_approvals, info.now_at_ms)),
     ):
@@ -419,7 +420,9 @@ def _group_wait_warning(queue: Queue) -> Finding:
     return Finding("groups", "warning", detail, f"Run `anvilmq job why {wait.holder_job_id}`.")
 
 
-async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
+async def _check_schedules(
+    info: system.GetServerInfoResponse, admin: Admin
+) -> AsyncIterator[Finding]:
     schedulers = [
         scheduler
         async for page in pages(
@@ -428,6 +431,10 @@ async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
         for scheduler in page.schedulers
     ]
     for finding in (*_check_repairs(schedulers), *_check_undone_ticks(schedulers)):
+        yield finding
+    has_unknown_ticks = False
+    async for finding in check_unknown_ticks(info, admin, schedulers):
+        has_unknown_ticks = True
         yield finding
     unhealthy = [
         scheduler.name
@@ -439,7 +446,7 @@ async def _check_schedules(admin: Admin) -> AsyncIterator[Finding]:
         yield Finding(
             "schedules", "warning", f"stopped or failing: {list_names(unhealthy)}", remedy
         )
-    elif any(map(undone_ticks.need_attention, schedulers)):
+    elif has_unknown_ticks or any(map(undone_ticks.need_attention, schedulers)):
         yield Finding("schedules", "ok", "no schedule is stopped or failing now")
     else:
         yield Finding("schedules", "ok", "no schedule reports a problem")

@@ -1,0 +1,57 @@
+"""Counts the ticks between a backup and its restore that nobody has accounted for yet."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from typing import Final
+
+from anvilmq import errors
+from anvilmq.admin import Admin
+from anvilmq_cli.admin.findings import Finding, list_names
+from anvilmq_proto.v1.scheduler_service_pb2 import TICK_OUTCOME_UNKNOWN, ListTicksRequest, Scheduler
+from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse, RestoreOrigin
+
+_SHOWN_MS: Final = 31 * 86_400_000
+_PAGE_SIZE: Final = 50
+"""The period has a single record until backfills split it, so a small page is usually enough."""
+
+
+async def check_unknown_ticks(
+    info: GetServerInfoResponse, admin: Admin, schedulers: Sequence[Scheduler]
+) -> AsyncIterator[Finding]:
+    """Name the schedules in which a recent restore has left unknown ticks."""
+    origin = info.restore_origin
+    if not info.HasField("restore_origin") or info.now_at_ms - origin.restored_at_ms > _SHOWN_MS:
+        return
+    counts = [
+        f"{scheduler.name} ({count:,})"
+        for scheduler in schedulers
+        if (count := await _count(admin, scheduler.name, origin))
+    ]
+    if counts:
+        remedy = (
+            "List them with `anvilmq schedule history NAME --outcome unknown`. Backfill those that "
+            "did not run, and use `anvilmq schedule mark-done` for the others."
+        )
+        yield Finding(
+            "ticks", "warning", f"unknown after the restore: {list_names(counts)}", remedy
+        )
+
+
+async def _count(admin: Admin, name: str, origin: RestoreOrigin) -> int:
+    # The request has no start, which would cut off the ticks that were overdue at the backup.
+    request = ListTicksRequest(name=name, to_at_ms=origin.restored_at_ms + 1, page_size=_PAGE_SIZE)
+    count = 0
+    while True:
+        try:
+            page = await admin.list_ticks(request)
+        except errors.NotFound:
+            return 0  # The scheduler has just been deleted.
+        for tick in page.ticks:
+            if tick.outcome == TICK_OUTCOME_UNKNOWN:
+                count += tick.count
+            elif tick.last_at_ms < origin.backup_at_ms:
+                return count
+        if not page.next_page_token:
+            return count
+        request.page_token = page.next_page_token
