@@ -4,6 +4,8 @@ kind: Application
 metadata:
   name: anvilmq-operator
   namespace: argocd
+  annotations:
+    argocd.argoproj.io/sync-wave: "-2"   # In an app of apps, this precedes any Broker.
 spec:
   project: default
   source:

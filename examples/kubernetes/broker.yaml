@@ -5,6 +5,7 @@ kind: Broker
 metadata:
   name: default
   annotations:
+    argocd.argoproj.io/sync-wave: "-1"      # An earlier resource would start an empty default Broker.
     argocd.argoproj.io/sync-options: Prune=confirm,Delete=confirm
 spec:
   image: registry.example.com/anvilmq/broker:1.4.0   # Omit to use the chart's broker image.
@@ -44,6 +45,8 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: anvilmq
+  annotations:
+    argocd.argoproj.io/sync-wave: "-1"      # The Broker cannot start without its Secret.
 spec:
   secretName: anvilmq-tls
   issuerRef: {name: internal-ca, kind: ClusterIssuer}

@@ -104,3 +104,25 @@ async def test_resync_restores_settings_that_the_broker_lost(harness, admin):
     await admin.reset_queue(pb.ResetQueueRequest(queue="mail", owner=(await stored(admin)).owner))
     await resync(harness)
     assert (await stored(admin)).config.max_active == 3
+
+
+@pytest.mark.parametrize("steps", [("prune", "create"), ("create", "prune")], ids="-".join)
+async def test_resource_that_is_renamed_with_retain_keeps_its_settings(harness, admin, steps):
+    spec = {"queueName": "mail", "paused": True, "maxActive": 2}
+    retained = spec | {"deletionPolicy": "Retain"}
+    await apply(harness, "old", **spec)
+    await apply(harness, "old", **retained)
+    for step in steps:
+        if step == "prune":
+            await harness.delete("Queue", "old")
+            await harness.settle()
+        else:
+            await apply(harness, "new", **retained)
+        queue = await stored(admin)
+        assert (queue.config.paused, queue.config.max_active) == (True, 2)
+    await harness.reconciler.resync.sync_namespace("shop")
+    await harness.settle()
+    assert harness.conditions("Queue", "new")["Ready"].startswith("True/")
+
+    await apply(harness, "new", **retained | {"paused": False})
+    assert not (await stored(admin)).config.paused

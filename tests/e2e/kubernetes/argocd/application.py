@@ -79,6 +79,10 @@ class Application:
         }
         self._argocd.patch(self._resource, {"operation": {"sync": options}})
 
+    def terminate_sync(self):
+        """Stop the current sync, as the Terminate button does."""
+        self._argocd.patch(self._resource, {"status": {"operationState": {"phase": "Terminating"}}})
+
     def forget_last_sync(self):
         """Clear the last sync's state, or the controller can take a hook's earlier result for its
         new one.

@@ -12,7 +12,7 @@ from tools.cluster import lifecycle
 BACKUP_SECRET = {
     "apiVersion": "v1",
     "kind": "Secret",
-    "metadata": {"name": "anvilmq-backup"},
+    "metadata": {"name": "anvilmq-backup", "annotations": {"argocd.argoproj.io/sync-wave": "-1"}},
     "stringData": {
         "AWS_ACCESS_KEY_ID": seaweedfs.ACCESS_KEY,
         "AWS_SECRET_ACCESS_KEY": seaweedfs.SECRET_KEY,
@@ -52,11 +52,15 @@ class Site:
         )
 
     def commit(self, broker, *others):
+        self.write(broker, *others)
+        self.kubectl.wait("--for=create", BROKER)
+
+    def write(self, broker, *others):
+        """Commit the manifests without waiting for the Broker, whose namespace may not exist."""
         (self.app.directory / "manifests.yaml").write_text(
             yaml.safe_dump_all([BACKUP_SECRET, broker, *others])
         )
         self.app.commit()
-        self.kubectl.wait("--for=create", BROKER)
 
     def add_job(self):
         with pools.connected(self.kubectl) as app:

@@ -35,7 +35,7 @@ pytestmark = [
 EVERY_S = 30
 WAIT_S = 400
 RESYNC_S = 60
-WAVES = {"Broker": 1, "Queue": 2, "FlowTemplate": 2, "Job": 3, "JobScheduler": 4, "FlowRun": 5}
+WAVES = {"Broker": -1, "Queue": 2, "FlowTemplate": 2, "Job": 3, "JobScheduler": 4, "FlowRun": 5}
 REPORT = """
 import http.client, os, sys, time
 address, *paths = sys.argv[1:]

@@ -22,7 +22,7 @@ from tools.cluster import examples
 pytestmark = [pytest.mark.argocd, pytest.mark.deployed]
 
 WAVES = {
-    "Broker": 1,
+    "Broker": -1,
     "ConfigMap": 2,
     "Deployment": 2,
     "Queue": 2,
