@@ -29,7 +29,8 @@ import grpc  # noqa: E402
 from grpc import aio  # noqa: E402
 
 MAX_MESSAGE_BYTES: Final = 20 << 20
-REBUILD_AFTER_S: Final = 5.0
+REBUILD_AFTER_S: Final = 1.0
+"""gRPC repeats a failed DNS lookup once within about this time, and then ever more slowly."""
 _STATUS_POLL_S: Final = 0.002
 _STATUS_POLLS: Final = 50
 _DETAILS: Final = "grpc-status-details-bin"
