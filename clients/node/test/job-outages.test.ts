@@ -1,5 +1,6 @@
 // How long a job's calls and a closing worker wait while the worker cannot reach the broker.
 import assert from "node:assert/strict";
+import { AsyncResource } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
 import { EventEmitter, once } from "node:events";
 import { type TestContext, test } from "node:test";
@@ -36,7 +37,11 @@ function outcomeSoFar(outcome: Promise<string>): Promise<string> {
 }
 
 /** Starts a job whose worker connects through a proxy, and returns a way to make its calls. */
-async function startJob(t: TestContext, connection: WorkerOptions["connection"] & object = {}) {
+async function startJob(
+  t: TestContext,
+  connection: WorkerOptions["connection"] & object = {},
+  jobOptions: { timeout?: number } = {},
+) {
   let isRunning = true;
   // This must run before the proxy closes, or the worker would wait to report its job.
   t.after(async () => {
@@ -57,7 +62,7 @@ async function startJob(t: TestContext, connection: WorkerOptions["connection"] 
     connection: { ...connection, url: proxy.url },
     lockDuration: LEASE_MS,
   });
-  await Promise.all([once(worker, "active"), queue.add("job", 1)]);
+  await Promise.all([once(worker, "active"), queue.add("job", 1, jobOptions)]);
   async function callInJob(call: (job: Job) => Promise<unknown>) {
     return new Promise<{ outcome: Promise<string> }>((resolve) => {
       calls.push((job) => resolve({ outcome: outcomeOf(call(job)) }));
@@ -130,6 +135,39 @@ test("a call to another broker times out while the worker is connected", async (
   await sleep(100);
   skip(31_000);
   assert.equal(await outcome, "rejected");
+});
+
+test("a call from a shared limiter waits only if it is bound to the processor", async (t) => {
+  const skip = controlTimeouts(t);
+  const limiter = new AsyncResource("limiter");
+  const { proxy, other, callInJob, cutOff } = await startJob(t);
+  const separate = closeAfter(t, new Queue(other.name, { connection: proxy.url }));
+  await cutOff();
+  const unbound = await callInJob(() => limiter.runInAsyncScope(() => separate.add("unbound", 1)));
+  const bound = await callInJob(() =>
+    limiter.runInAsyncScope(AsyncResource.bind(() => other.add("bound", 1))),
+  );
+  await sleep(100);
+  skip(31_000);
+  assert.equal(await unbound.outcome, "rejected");
+  assert.equal(await outcomeSoFar(bound.outcome), "waiting");
+  proxy.reset();
+  assert.equal(await bound.outcome, "returned");
+  assert.equal(await other.getWaitingCount(), 1);
+});
+
+test("a call stops waiting in time for its processor to return within its timeout", async (t) => {
+  const skip = controlTimeouts(t);
+  const { other, callInJob, cutOff } = await startJob(t, {}, { timeout: 600_000 });
+  const startedAt = performance.now();
+  await cutOff();
+  const { outcome } = await callInJob(() => other.add("added", 1));
+  await sleep(100);
+  skip(31_000);
+  assert.equal(await outcomeSoFar(outcome), "waiting");
+  // The clock stops three seconds before the timeout, and long before the lease expires.
+  t.mock.method(performance, "now", () => startedAt + 597_000);
+  assert.equal(await Promise.race([outcome, sleep(60_000, "waiting", { ref: false })]), "rejected");
 });
 
 test("a worker replaces a connection that never completes its handshake", async (t) => {
@@ -227,14 +265,25 @@ test("a batch that was in flight is not resent once one of its adds is rejected"
 
 /** Returns a GroupMQ worker that holds a result which it cannot report. */
 async function finishDuringOutage(t: TestContext) {
+  // This must run before the proxy closes. After a failed assertion, the worker would otherwise
+  // keep the process alive for as long as its lease lasts.
+  t.after(async () => {
+    proxy.reset();
+    await worker.close();
+  });
   const proxy = await startProxy(t);
   const options = { namespace: randomUUID(), jobTimeoutMs: LEASE_MS, keepCompleted: 1 };
   const queue = closeAfter(t, new groupmq.Queue({ ...options, connection: proxy.url }));
-  const worker = new groupmq.Worker({ queue, handler: async () => proxy.refuse() });
-  const disconnected = new Promise((resolve) => worker.once("ioredis:close", () => resolve(true)));
+  let isDisconnected = false;
+  const handler = async () => {
+    // On a busy machine, the worker can also lose a session before it receives the job.
+    worker.once("ioredis:close", () => (isDisconnected = true));
+    proxy.refuse();
+  };
+  const worker = new groupmq.Worker({ queue, handler });
   const direct = closeAfter(t, new groupmq.Queue(options));
   await direct.add({ groupId: "north", data: 1 });
-  await disconnected;
+  await until(() => isDisconnected);
   return { proxy, direct, worker };
 }
 

@@ -23,6 +23,21 @@ function recordWarnings(t: TestContext): string[] {
   return messages;
 }
 
+test("a retried parent completes without the result of a failed child that was cleaned", async (t) => {
+  const queue = newQueue(t);
+  const parts = newQueue(t);
+  const children = [{ name: "child", queueName: parts.name, opts: { failParentOnFailure: true } }];
+  const flows = closeAfter(t, new FlowProducer());
+  const { job: parent } = await flows.add({ name: "parent", queueName: queue.name, children });
+  closeAfter(t, new Worker(queue.name, (job) => job.getChildrenValues()));
+  closeAfter(t, new Worker(parts.name, () => Promise.reject(new Error("broken"))));
+  await until(async () => (await parent.getState()) === "failed");
+  await until(async () => (await parts.clean(0, 0, "failed")).length === 1);
+  await parent.retry();
+  await until(async () => (await parent.getState()) === "completed");
+  assert.deepEqual((await queue.getJob(parent.id as string))?.returnvalue, {});
+});
+
 test("a flow producer deduplicates jobs without children, and names the limit on other flows", async (t) => {
   const queue = newQueue(t);
   const flows = closeAfter(t, new FlowProducer());

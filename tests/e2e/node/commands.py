@@ -21,10 +21,25 @@ def run(*command, cwd=CLIENT, timeout=280, **settings):
     """Return a command's output. It must exit by itself, which also shows that closed clients leave
     nothing open.
     """
+    env = environment(**settings)
+    with subprocess.Popen(command, cwd=cwd, env=env, stdout=subprocess.PIPE) as process:
+        try:
+            output = process.communicate(timeout=timeout)[0].decode()
+        except BaseException as error:  # This includes pytest's own timeout.
+            error.add_note(f"Output before the command was killed:\n{_kill(process)}")
+            raise
+    if process.returncode:
+        failure = subprocess.CalledProcessError(process.returncode, command, output.encode())
+        failure.add_note(output)
+        raise failure
+    return output
+
+
+def _kill(process):
+    """Kill a process and return its output so far. Its children may keep the pipe open."""
+    process.kill()
     try:
-        return subprocess.check_output(
-            command, cwd=cwd, env=environment(**settings), timeout=timeout
-        ).decode()
-    except (subprocess.CalledProcessError, subprocess.TimeoutExpired) as error:
-        error.add_note((error.output or b"").decode())
-        raise
+        output = process.communicate(timeout=5)[0]
+    except subprocess.TimeoutExpired as error:
+        output = error.output or b""
+    return output.decode(errors="replace")
