@@ -187,11 +187,24 @@ class Link:
             response.go_away.ClearField("restart_grace_ms")
 
 
+class NetworkLink(Link):
+    """A link that drops every packet while it is cut, so that calls time out."""
+
+    crosses_network = True
+
+    async def unary(self, method, request, *, timeout_s):
+        try:
+            return await super().unary(method, request, timeout_s=timeout_s)
+        except errors.Unreachable:
+            await self._site.clock.sleep(timeout_s)
+            raise errors.DeadlineExceeded("no response") from None
+
+
 class Node:
     """A worker whose `work` handler runs for as many seconds as its payload says."""
 
     def __init__(self, site, *, is_released, shutdown_s):
-        self.link = Link(site, is_released=is_released)
+        self.link = site.link_type(site, is_released=is_released)
         self.is_stopping = False
         self.shutdown_s = shutdown_s
         self.stops_at = math.inf
@@ -244,6 +257,7 @@ class Site:
         self.store = MemoryStore(rng=SeededRandom(seed))
         self.broker: Any = None
         self.period_s = PERIOD_S
+        self.link_type = Link
         self._clients = []
         self.nodes, self.starts, self.overlaps = [], [], []
         self.renewed_at, self.periods_s = {}, {}
@@ -268,7 +282,7 @@ class Site:
 
     def connect(self, address="test:1", link=None):
         """Return an app with its own connection. Every address leads to the site's broker."""
-        link = link or Link(self, is_released=False)
+        link = link or self.link_type(self, is_released=False)
         client = Client(
             Settings(address=address), InlineIo(self.clock), lambda: link, rng=self.random.random
         )

@@ -1,11 +1,14 @@
 """Every call that a handler can make has the same effects with and without an outage."""
 
 import asyncio
+import contextvars
 import importlib
 import inspect
 import pkgutil
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from unittest import mock
 
 import pytest
 
@@ -17,7 +20,7 @@ from anvilmq.context import Job
 from anvilmq.options import StepOptions
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.job_service_pb2 import AddJobRequest, CancelJobRequest, GetJobRequest
-from tests.simulation.restart_site import QUEUE, Link, Site
+from tests.simulation.restart_site import QUEUE, Link, NetworkLink, Site
 from tests.support.rules import rule
 
 OUTAGE_S = 40
@@ -284,6 +287,27 @@ async def test_add_from_outside_the_handler_keeps_its_timeout_on_the_same_client
     await shop.site.advance(5)
     assert shop.outcomes == ["returned"]
     assert shop.count_added() == 1
+
+
+@pytest.mark.parametrize(
+    ("copies_context", "outcome"), [(False, "Unreachable"), (True, "returned")]
+)
+async def test_call_from_a_thread_pool_waits_only_with_the_handlers_context(
+    shop, copies_context, outcome
+):
+    async def call(shop):
+        with ThreadPoolExecutor() as pool:
+            if copies_context:
+                future = pool.submit(contextvars.copy_context().run, contextvars.copy_context)
+            else:
+                future = pool.submit(contextvars.copy_context)
+        # The manual clock would not wait for the thread, so a task makes the call in its context.
+        await asyncio.create_task(shop.queue.info(), context=future.result())
+
+    await shop.start(call)
+    await shop.site.restart(OUTAGE_S)
+    await shop.site.advance(5)
+    assert shop.outcomes == [outcome]
 
 
 @pytest.mark.parametrize("name", ["ForeignJob.add", "Queue.info"])
@@ -627,6 +651,95 @@ async def test_call_to_another_unreachable_broker_keeps_its_timeout(shop, link, 
         if reconnects:
             shop.site.nodes[0].worker.runtime.session.reopen()
     assert shop.outcomes in (["Unavailable"], ["Unreachable"])
+
+
+@pytest.fixture
+async def remote_shop():
+    async with Site() as site:
+        site.link_type = NetworkLink
+        yield Shop(site)
+
+
+async def drop_packets(shop, outage_s):
+    links = [shop.site.nodes[0].link, shop.app.client.transport()]
+    for link in links:
+        link.cut()
+    await shop.site.advance(outage_s)
+    for link in links:
+        link.is_cut = False
+
+
+@pytest.mark.parametrize("name", ["Queue.info", "Handle.promote", "Handle.retry", "Anvil.trigger"])
+@pytest.mark.parametrize("begins_after_s", [0, 3.5, 4.9])
+async def test_call_waits_while_packets_are_dropped(remote_shop, name, begins_after_s):
+    shop = remote_shop
+    await shop.start(CALLS[name], lease_ms=LONG_LEASE_MS)
+    await shop.site.advance(begins_after_s)
+    await drop_packets(shop, OUTAGE_S)
+    await shop.site.advance(15)
+    assert shop.outcomes == ["returned"]
+    assert (shop.outcomes, shop.jobs()) == await effects_of(CALLS[name], is_restarted=False)
+
+
+async def test_handler_with_a_fallback_runs_once_if_packets_are_dropped_beyond_its_lease(
+    remote_shop,
+):
+    shop = remote_shop
+    await shop.start(CALLS["Queue.info"], lease_ms=24_000)
+    await drop_packets(shop, 23)
+    assert shop.outcomes == ["DeadlineExceeded"]
+    assert shop.job.cause is None
+
+
+async def test_call_with_its_own_timeout_does_not_wait_while_packets_are_dropped(remote_shop):
+    shop = remote_shop
+    await shop.start(lambda _: shop.app.add_flow(shop.graph, timeout="8s"), lease_ms=LONG_LEASE_MS)
+    await drop_packets(shop, 14)
+    assert shop.outcomes == ["DeadlineExceeded"]
+
+
+@pytest.mark.parametrize("name", ["Queue.info", "Handle.promote"])
+async def test_call_to_another_silent_broker_keeps_its_timeout(remote_shop, name):
+    shop = remote_shop
+    await shop.start(CALLS[name], lease_ms=LONG_LEASE_MS)
+    shop.app.client.transport().cut()
+    await shop.site.advance(11)
+    assert shop.outcomes == ["DeadlineExceeded"]
+
+
+async def test_late_response_ends_the_outage_without_a_new_session(remote_shop):
+    shop = remote_shop
+    await shop.start(lambda _: shop.site.clock.sleep(600), lease_ms=LONG_LEASE_MS)
+    session = shop.site.nodes[0].worker.runtime.session
+    with mock.patch.object(shop.site.nodes[0].link, "_cuts", 1):
+        await shop.site.advance(6)
+        assert session.outage.is_active
+    await shop.site.add()  # Its delivery is a response.
+    assert not session.outage.is_active
+    assert session.reconnect.reconnects == 0
+
+
+async def test_failure_callback_runs_again_if_the_lease_is_lost_before_the_report(shop):
+    site, starts = shop.site, []
+
+    def record_failure(job, _payload, _error):
+        starts.append(job.starts)
+
+    def define(app):
+        @app.job(queue=QUEUE, on_final_failure=record_failure)
+        async def fail(_: int) -> None:
+            await site.clock.sleep(5)
+            raise ValueError("out of stock")
+
+    node = await site.start_worker(define=define)
+    job_id = await site.add(name="fail", max_attempts=1)
+    node.link.cut()
+    await site.advance(60)
+    assert starts == [1]
+    node.link.is_cut = False
+    await site.advance(20)
+    assert starts == [1, 2]
+    assert (await site.job(job_id)).state == types.JOB_STATE_FAILED
 
 
 async def test_stopping_worker_keeps_its_result_if_it_notices_an_outage_late(shop):

@@ -34,6 +34,10 @@ export async function startHttp2Proxy(t: TestContext) {
      * silences it.
      */
     intercept: (_method: string): Promise<number | undefined> | number | undefined => undefined,
+    /** Drops what the clients send on the current streams. */
+    silenceStreams() {
+      for (const stream of streams) stream.removeAllListeners("data");
+    },
     resetStreams() {
       for (const stream of streams) reset(stream);
     },

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from typing import Any, Generic, Protocol, TypeVar, runtime_checkable
+from typing import Any, Generic, Literal, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 from google.protobuf.message import Message
@@ -89,6 +89,13 @@ class Transport(Protocol):
 
     async def close(self) -> None:
         """Cancel all calls and close the connection. This method is idempotent."""
+
+
+@runtime_checkable
+class NetworkTransport(Protocol):
+    """A transport whose packets can be dropped silently, unlike one to an in-process broker."""
+
+    crosses_network: Literal[True]
 
 
 class DirectStream(Protocol[Sent_contra, Received_co]):

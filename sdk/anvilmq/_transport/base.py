@@ -7,7 +7,7 @@ import contextlib
 import time
 from collections.abc import Iterator
 from contextvars import ContextVar
-from typing import Final
+from typing import Final, Literal
 from urllib.parse import quote
 
 from anvilmq import errors
@@ -43,6 +43,8 @@ class BaseChannel(abc.ABC):
     """Sends the bearer token with each call, and reloads the token file when the broker rejects the
     token.
     """
+
+    crosses_network: Literal[True] = True
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings

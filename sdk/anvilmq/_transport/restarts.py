@@ -7,8 +7,8 @@ passes through `WaitingTransport`. In a program that a job's command runs, `CALL
 
 A client waits whatever its address, because a proxy or an IP address may lead to the job's broker.
 If it leads to another one, little is lost, since the job cannot end before its own broker returns.
-While the worker is connected, calls keep their timeouts. Its lease is then renewed forever, so
-nothing else would end the wait for another broker.
+While the broker responds to the worker, calls keep their timeouts. Its lease is then renewed
+forever, so nothing else would end the wait for another broker.
 """
 
 from __future__ import annotations
@@ -170,7 +170,10 @@ class WaitingTransport:
         began_at = self._clock.monotonic()
         safe_until = math.inf  # It is finite once the broker may have applied the request.
         while True:
-            if safe_until == math.inf and self._is_in_unplanned_outage():
+            # An outage may not have been noticed yet. A write that is lost in it must fail unless
+            # the broker recognizes a repeat, so such a write always follows a read.
+            needs_read = not self._replay_window_s or self._is_in_unplanned_outage()
+            if safe_until == math.inf and needs_read:
                 await self._wait_for_broker(timeout_s)
             sent_at = self._clock.monotonic()
             try:

@@ -37,13 +37,14 @@ class OutageTracker:
         return self.until == math.inf
 
     def begin(self, now: float) -> None:
-        """Record that an open session has ended."""
-        self._began_at = now
-        self._previous_until = self.until
+        """Record that an open session has ended or stopped responding."""
+        if not self.is_active:
+            self._began_at = now
+            self._previous_until = self.until
         self._set(math.inf)
 
     def end(self, now: float) -> None:
-        """Record that a session has opened."""
+        """Record that a session has opened or responded again."""
         if self.is_active:
             was_brief = now - self._began_at < MIN_OUTAGE_S
             self._set(self._previous_until if was_brief else now)

@@ -15,7 +15,7 @@ import msgspec
 
 from anvilmq import errors
 from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
-from anvilmq._transport import Transport, failures, method, retry, waiters
+from anvilmq._transport import NetworkTransport, Transport, failures, method, retry, waiters
 from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io, Reply
 from anvilmq._transport.silence import SilenceWatch
@@ -23,6 +23,7 @@ from anvilmq._worker.frames import FrameBuffer, PendingSettlement
 from anvilmq._worker.leases import Lease, LeaseTable
 from anvilmq._worker.outages import OutageTracker
 from anvilmq._worker.pools import Slots
+from anvilmq._worker.quiet_streams import QuietStreamWatch
 from anvilmq._worker.reconnect import Reconnect
 from anvilmq._worker.restart_grace import RestartGrace
 from anvilmq._worker.step_saves import PendingStep
@@ -89,6 +90,7 @@ class _StreamState(msgspec.Struct, eq=False):
     ended: bool = False
     go_away_received: bool = False
     reader: asyncio.Task[None] | None = None
+    quiet_watch: QuietStreamWatch | None = None
     abort_error: errors.CallError | None = None
     """Why the worker closed the stream, if it did."""
 
@@ -319,6 +321,13 @@ class Session:
         transport = await self._connect()
         self._schedule_timer()
         self._silence.start(transport)
+        if isinstance(transport, NetworkTransport):
+            stream.quiet_watch = QuietStreamWatch(
+                self._clock,
+                self.outage,
+                holds_jobs=lambda: len(self.leases) > 0,
+                ping=self._send_ping,
+            )
         async with aclosing(transport.stream(WORK, self._write(stream))) as responses:
             async for response in responses:
                 self._on_response(stream, response)
@@ -393,6 +402,8 @@ class Session:
         """Process the parts of a frame in field order, as the protocol requires."""
         now = stream.last_received_at = self._clock.monotonic()
         self._silence.responded()
+        if stream.quiet_watch is not None:
+            stream.quiet_watch.responded(now)
         if not stream.opened:
             self._on_opened(stream, response.opened, now)
         is_paced = self._buffer.pacing.is_active
@@ -717,8 +728,12 @@ class Session:
                 f"no response from the broker for {now - stream.last_received_at:.0f} s"
             )
         else:
-            self._buffer.ping(self._clock.now_ms())
+            self._send_ping()
         stream.ping_at = now + stream.ping_every_s
+
+    def _send_ping(self) -> None:
+        self._buffer.ping(self._clock.now_ms())
+        self.wake()
 
     def _abort_unresponsive(self, problem: str) -> None:
         self._abort_stream(errors.Unavailable(f"{problem}. {failures.NO_RESPONSE_REMEDY}"))
@@ -733,6 +748,8 @@ class Session:
         stream.wake.set()
         self._stream = None
         self._silence.stop()
+        if stream.quiet_watch is not None:
+            stream.quiet_watch.stop()
         self._to_renew.clear()
         self._buffer.disconnected()
         self._batching = False

@@ -1,6 +1,8 @@
 """Calls from a job's executor threads, steps and commands wait for the broker."""
 
+import os
 import shlex
+import signal
 import sys
 import time
 
@@ -111,7 +113,8 @@ def test_calls_of_executors_steps_and_admin_clients_wait(broker, commands):
         assert [job.name for job in app.queue("receipts").jobs_sync()] == ["admin"]
 
 
-def test_calls_of_handlers_and_commands_wait_after_a_crash(broker, commands):
+@pytest.mark.parametrize("is_silent", [False, True], ids=["crash", "freeze"])
+def test_calls_of_handlers_and_commands_wait_in_an_unplanned_outage(broker, commands, is_silent):
     script = f"""
     touch command.started
     until [ -e open ]; do sleep 0.1; done
@@ -126,10 +129,14 @@ def test_calls_of_handlers_and_commands_wait_after_a_crash(broker, commands):
         handles = start_jobs(app, commands, "python", names, lease="10m")
         handles.append(app.ref("exec", "command").add_sync(None, max_attempts=1, lease="10m"))
         wait_until((commands.directory / "command.started").exists)
-        broker.kill_all()
+        os.killpg(broker.process.pid, signal.SIGSTOP if is_silent else signal.SIGKILL)
         (commands.directory / "open").touch()
         time.sleep(2 * OUTAGE_S)
-        broker.start()
+        if is_silent:
+            os.killpg(broker.process.pid, signal.SIGCONT)
+        else:
+            broker.process.wait()
+            broker.start()
         assert final_states(handles) == ["completed"] * 4
         assert sorted(job.name for job in app.queue("receipts").jobs_sync()) == ["admin", "command"]
 

@@ -21,6 +21,11 @@ def test_typescript_suite(broker_url, suite):
     )
 
 
+@pytest.mark.thorough
+def test_call_waits_behind_a_silent_proxy(broker_url):
+    assert " fail 0" in run("node", PROGRAMS / "silent-proxy.js", ANVILMQ_URL=broker_url)
+
+
 async def test_python_and_node_workers_complete_one_flow(broker_url):
     app = Anvil(url=broker_url)
 

@@ -17,7 +17,7 @@ const CUT_OFF_MS = 1000;
 export class JobCaller implements Caller {
   /** When the latest restart grace period ends or ended. The lease does not expire before then. */
   restartGraceUntil = 0;
-  /** The latest time at which the worker held the lease without a session, or 0. */
+  /** The latest time at which the worker held the lease without a working session, or 0. */
   cutOffAt = 0;
   /** From this time, an unplanned outage no longer makes the processor's calls wait. */
   givesUpAt = Infinity;

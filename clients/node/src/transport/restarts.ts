@@ -14,7 +14,7 @@ export interface Caller {
   waitsForBroker(error?: unknown): boolean;
   /** Returns whether calls wait for a planned restart, after which any request can be resent. */
   waitsForRestart(): boolean;
-  /** Returns whether the worker has no session at this moment. */
+  /** Returns whether the worker has no working session at this moment. */
   isCutOff(): boolean;
   /** Records that a call has begun or ended. During a restart, a call pauses the job's timeout. */
   countCall(change: 1 | -1): void;

@@ -34,6 +34,8 @@ const MIN_OUTAGE_MS = 1000;
 const FALLBACK_MS = 5000;
 const MAX_CREDIT = 1000;
 const MISSED_PINGS = 3;
+/** Calls begin to wait before the stream is replaced, by which time they could have timed out. */
+const OUTAGE_AFTER_PINGS = 2;
 /**
  * A round trip can overtake the jobs that the broker is assigning at the same moment, but a second
  * one cannot.
@@ -522,7 +524,8 @@ export class Session {
     const blockedMs = Math.max(0, elapsedMs - 2 * TICK_MS);
     this.#lastTickAt = now;
     this.#lastResponseAt = Math.min(now, this.#lastResponseAt + blockedMs);
-    const isCutOff = !this.#isOpen && now - this.#lastOpenAt >= MIN_OUTAGE_MS;
+    const isSilent = now - this.#lastResponseAt > this.#pingEveryMs * OUTAGE_AFTER_PINGS;
+    const isCutOff = this.#isOpen ? isSilent : now - this.#lastOpenAt >= MIN_OUTAGE_MS;
     const due: Attempt[] = [];
     for (const attempt of this.held.values()) {
       attempt.expiresAt = Math.min(attempt.expiresAt + blockedMs, now + attempt.delivery.leaseMs);
@@ -530,7 +533,7 @@ export class Session {
       // Only the broker knows whether the lease of a finished job has expired.
       const hasExpired = attempt.hasExpired(now) && !attempt.isFinished;
       if (isCutOff && !hasExpired) attempt.caller.cutOffAt = now;
-      const mayExpire = !this.#isOpen && !attempt.isFinished;
+      const mayExpire = (!this.#isOpen || isSilent) && !attempt.isFinished;
       const interruptedAt = Math.min(attempt.expiresAt, timesOutAt(attempt));
       attempt.caller.givesUpAt = mayExpire ? interruptedAt - FALLBACK_MS : Infinity;
       if (hasExpired && this.options.renewsLeases) {
