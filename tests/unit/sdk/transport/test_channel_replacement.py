@@ -32,12 +32,12 @@ class NameServer(asyncio.DatagramProtocol):
     def datagram_received(self, query, sender):
         name_end = query.index(b"\0", DNS_HEADER_BYTES) + 1
         question = query[DNS_HEADER_BYTES : name_end + 4]
-        answer = b""
+        record = b""
         if self.has_address and query[name_end : name_end + 2] == DNS_TYPE_A:
-            answer = question + struct.pack("!IH", 0, 4) + socket.inet_aton("127.0.0.1")
+            record = question + struct.pack("!IH", 0, 4) + socket.inet_aton("127.0.0.1")
         flags = 0x8180 if self.has_address else 0x8183
-        header = query[:2] + struct.pack("!5H", flags, 1, bool(answer), 0, 0)
-        self._transport.sendto(header + question + answer, sender)
+        header = query[:2] + struct.pack("!5H", flags, 1, bool(record), 0, 0)
+        self._transport.sendto(header + question + record, sender)
 
 
 @pytest.fixture
