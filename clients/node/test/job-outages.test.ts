@@ -166,8 +166,10 @@ test("a call stops waiting in time for its processor to return within its timeou
   skip(31_000);
   assert.equal(await outcomeSoFar(outcome), "waiting");
   // The clock stops three seconds before the timeout, and long before the lease expires.
-  t.mock.method(performance, "now", () => startedAt + 597_000);
-  assert.equal(await Promise.race([outcome, sleep(60_000, "waiting", { ref: false })]), "rejected");
+  const stopped = t.mock.method(performance, "now", () => startedAt + 597_000);
+  const result = await Promise.race([outcome, sleep(30_000, "waiting", { ref: false })]);
+  stopped.mock.restore();
+  assert.equal(result, "rejected");
 });
 
 test("a worker replaces a connection that never completes its handshake", async (t) => {
