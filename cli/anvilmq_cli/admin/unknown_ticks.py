@@ -1,4 +1,4 @@
-"""Counts the ticks between a backup and its restore that nobody has accounted for yet."""
+"""Counts the ticks between a backup and its restore whose outcomes are still unknown."""
 
 from __future__ import annotations
 

@@ -49,7 +49,7 @@ def add_worker(harness, name, *, running_s=None):
 async def refuse_broker(harness, message=OVER_QUOTA):
     subject = harness.api.get("StatefulSet", "anvilmq")["metadata"]
     event = {"involvedObject": subject, "type": "Warning", "message": message}
-    harness.api.put("Event", {"metadata": {"name": "refusal"}, **event})
+    harness.api.put("Event", {"metadata": {"name": "failed-create"}, **event})
     harness.pod_ready(ready=False)
     await harness.converge("StatefulSet", "anvilmq")
 
@@ -118,7 +118,7 @@ async def test_pool_keeps_its_size_during_a_rollout_that_may_have_a_busy_worker(
     assert workers(fixed) == ["busy", "new"]
 
 
-async def test_other_refusals_change_nothing(fixed):
+async def test_other_pod_errors_change_nothing(fixed):
     await refuse_broker(fixed, "violates PodSecurity")
     assert size(fixed) == 4
 
@@ -161,8 +161,8 @@ async def test_pool_does_not_wait_for_a_broker_that_the_operator_will_not_start(
 async def test_pool_gives_way_on_postgres_only_while_no_replica_has_a_pod(harness):
     await harness.set_broker(storage=replicas.STORAGE, replicas=2)
     await apply_pool(harness, **APP)
-    refusal = [{"type": "ReplicaFailure", "message": OVER_QUOTA}]
-    replicas.roll_out(harness, replicas=0, updatedReplicas=0, readyReplicas=0, conditions=refusal)
+    failure = [{"type": "ReplicaFailure", "message": OVER_QUOTA}]
+    replicas.roll_out(harness, replicas=0, updatedReplicas=0, readyReplicas=0, conditions=failure)
     await harness.broker_status()
     assert size(harness) == 0
     replicas.add_pod(harness, "replica", {"phase": "Pending"})

@@ -12,18 +12,17 @@ from tests.support import restores
 from tests.support.bundles import new_job
 from tests.unit.cli.broker import NOW_MS, Broker
 
-DAY_S = 86_400
-BACKUP_MS = NOW_MS - 3 * DAY_S * 1_000
+BACKUP_MS = NOW_MS - 180_000
 
 
 @pytest.fixture
 def broker(monkeypatch):
-    """A broker on hold, whose backup is from three ticks ago."""
+    """A broker on hold, whose backup precedes the ticks at 17:44, 17:45 and 17:46."""
     start = SqlStore.start
 
     def start_restored(store):
         start(store)
-        spec = SchedulerSpec(every_ms=DAY_S * 1_000, job=new_job("mail"))
+        spec = SchedulerSpec(every_ms=60_000, job=new_job("mail"))
         batch = store.begin(BACKUP_MS)
         batch.apply([UpsertScheduler("digest", spec)], protocol.no_slot)
         batch.commit()
@@ -44,11 +43,11 @@ def findings(shell):
 
 
 def test_unknown_ticks_are_counted_beside_those_that_the_hold_has_missed(shell, broker):
-    broker.advance(2 * DAY_S)
+    broker.advance(120)
     shell.run("admin resume")
     broker.advance(1)
     assert findings(shell) == [
-        ("warning", "undone: digest (1 missed since 2030-03-18)"),
+        ("warning", "undone: digest (1 missed since 2030-03-17)"),
         ("warning", "unknown after the restore: digest (3)"),
     ]
 
@@ -58,17 +57,19 @@ def test_remedy_accounts_for_each_unknown_tick(shell, broker, monkeypatch):
     shell.run("admin resume")
     (period,) = shell.run("schedule history digest --outcome unknown -o json").json["items"]
     assert int(period["count"]) == 3
-    shell.run("schedule mark-done digest --from 2030-03-16 --to 2030-03-17 --yes")
+    shell.run(
+        "schedule mark-done digest --from 2030-03-17T17:45:00Z --to 2030-03-17T17:45:30Z --yes"
+    )
     assert findings(shell) == [("warning", "unknown after the restore: digest (2)")]
-    shell.run("schedule mark-done digest --from 2030-03-15 --to 2030-03-16 --yes")
+    shell.run("schedule mark-done digest --from today --to 2030-03-17T17:44:30Z --yes")
     broker.call("TriggerScheduler", name="digest", tick_at_ms=int(period["lastAtMs"]))
     assert findings(shell) == []
 
 
-def test_unknown_ticks_are_reported_for_31_days(shell, broker):
+def test_unknown_ticks_of_an_old_restore_are_not_reported(shell, broker, monkeypatch):
+    monkeypatch.setattr(unknown_ticks, "_SHOWN_MS", 10_000)
     shell.run("admin resume")
-    shell.run("schedule suspend digest")
-    broker.advance(31 * DAY_S)
+    broker.advance(10)
     assert findings(shell) == [("warning", "unknown after the restore: digest (3)")]
     broker.advance(1)
     assert findings(shell) == []
