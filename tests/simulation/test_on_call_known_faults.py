@@ -86,10 +86,17 @@ HISTORIES = {
 }
 
 
+REMAINING = {
+    KnownFault.SILENT_SUSPENSION: KnownFault.SILENT_SUSPENSION,
+    KnownFault.SILENT_LATER_TIME: KnownFault.SILENT_LATER_TIME,
+    KnownFault.COALESCE_BLAMES_STARTED_FLOW: KnownFault.COALESCE_BLAMES_STARTED_FLOW,
+    KnownFault.OLD_QUEUE_CANCELS_OTHER_RUN: KnownFault.REPAIR_HIDES_OLD_QUEUE,
+}
+"""The histories that still have a violation, each with the fault that explains it."""
+
+
 @pytest.mark.parametrize("fault", KnownFault, ids=lambda fault: fault.name.lower())
-async def test_known_fault_still_occurs(fault):
+async def test_history_has_only_its_remaining_fault(fault):
     played = await history.run(HISTORIES[fault])
-    violations = played.violations()
-    trace = "\n".join(played.effects.trace)
-    assert violations, f"remove {fault} if it is fixed, and keep its history as a test\n{trace}"
-    assert violations.keys() == {fault}, trace
+    expected = {REMAINING[fault]} if fault in REMAINING else set()
+    assert played.violations().keys() == expected, "\n".join(played.effects.trace)

@@ -38,6 +38,12 @@ class Site(Shop):
     async def sign_in(self, user="admin", **options):
         return await self.http.post("/login", data={"token": f"{user}-token"}, **options)
 
+    async def submit_despite_warnings(self, path, form):
+        """Submit a form that first responds with warnings, and submit it again."""
+        page = (await self.http.post(path, data=form)).text
+        [warnings] = re.findall(r'name="seen_warnings" value="([^"]+)"', page)
+        return await self.http.post(path, data=form | {"seen_warnings": unescape(warnings)})
+
     async def read(self, path):
         response = await self.http.get(path)
         assert response.status_code == 200, text_of(response)

@@ -96,6 +96,7 @@ class Memory:
         self.sessions = Sessions(self.dispatcher, self.leases, clock, store.set_worker_limits)
         self.last_starts = LastStarts(self.dispatcher, self.sessions, self.leases, clock, telemetry)
         store.admit_last_start = self.last_starts.admit
+        store.unserved_ms = self.sessions.unserved_ms
         self.planned_restart = PlannedRestart(self.sessions, self.leases, telemetry)
         self.claims = WaitingClaims(self.dispatcher)
         self.watches = Watches()

@@ -97,6 +97,7 @@ from anvilmq_broker.store.handlers.schedulers import (
     queue_removal,
     repairs,
     ticks,
+    triggers,
 )
 from anvilmq_broker.store.protocol import Applied, Slot, TakeSlot
 from anvilmq_broker.store.ready_queue import NEVER
@@ -160,7 +161,7 @@ _HANDLERS: dict[type, Handler] = {
     UpsertScheduler: _each(definitions.upsert),
     DeleteScheduler: _each(definitions.delete),
     SuspendScheduler: _each(definitions.suspend),
-    TriggerScheduler: _each(ticks.trigger),
+    TriggerScheduler: _each(triggers.trigger),
     RepairScheduler: _each(repairs.start),
     MarkTicksDone: _each(done_ticks.mark),
     CancelRepair: _each(repairs.cancel),

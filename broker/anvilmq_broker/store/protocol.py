@@ -374,8 +374,13 @@ def flows_of(jobs: Sequence[Job]) -> tuple[JobRef, ...]:
 
 
 def ticks_of(definition: Scheduler) -> Ticks:
-    """Return the effect that sets this scheduler's timer. A repair makes it due at once."""
+    """Return the effect that sets this scheduler's timer.
+
+    A repair or a waiting tick makes it due at once.
+    """
     due = None if definition.is_waiting else scheduler.due_ms(definition)
+    if definition.has_ticks_to_examine:
+        due = 0
     is_stopped = definition.suspended or definition.is_waiting
     status = scheduler_status(due, is_stopped, definition.problem_reason)
     return Ticks(definition.uid, 0 if definition.is_repairing else due, status)
@@ -573,8 +578,10 @@ class Store(Protocol):
     schema_version: int
     driver: str
     offload: Offload | None
-    admit_last_start: AdmitLastStart | None
     """If this is None, templates of any size are rendered inside the transaction."""
+    admit_last_start: AdmitLastStart | None
+    unserved_ms: Callable[[str], float] | None
+    """Tells for how long a queue has had no worker."""
 
     def start(self) -> Opening:
         """Open and migrate the database, and take ownership of it. Raise StartupError if that is

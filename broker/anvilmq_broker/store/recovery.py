@@ -11,7 +11,7 @@ from anvilmq_broker.domain.errors import StartupError, StoreError
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import TERMINAL, State
-from anvilmq_broker.store import invariants, protocol, retention_timers, schema
+from anvilmq_broker.store import backlog_upgrade, invariants, protocol, retention_timers, schema
 from anvilmq_broker.store.cache import Cache, Queue, Running
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.queries import records
@@ -51,6 +51,7 @@ def recover(
     if recount or db.scalar("recount_get_epoch") != str(epoch - 1):
         invariants.recount(db)
     db.run("recount_set_epoch", str(epoch))
+    backlog_upgrade.convert(db, now_ms=engine_row[2])
     db.commit()
     if check and (violations := invariants.violations(db, structural_only=True)):
         raise StartupError(
@@ -105,7 +106,7 @@ def _timer(due_ms: int | None, definition: Scheduler) -> protocol.Ticks:
     """Return a scheduler's timer. A repair, or a tick that new time zone data has moved, makes it
     due.
     """
-    if definition.is_waiting:
+    if definition.is_waiting or definition.has_ticks_to_examine:
         return protocol.ticks_of(definition)
     status = protocol.scheduler_status(due_ms, definition.suspended, definition.problem_reason)
     has_moved = scheduler.realigned(definition) is not definition

@@ -222,12 +222,14 @@ class UpsertSchedulerRequest(_message.Message):
     def __init__(self, scheduler: _Optional[_Union[Scheduler, _Mapping]] = ..., dry_run: bool = ..., adopt: bool = ..., run_key: _Optional[str] = ...) -> None: ...
 
 class UpsertSchedulerResponse(_message.Message):
-    __slots__ = ("scheduler", "outcome")
+    __slots__ = ("scheduler", "outcome", "warnings")
     SCHEDULER_FIELD_NUMBER: _ClassVar[int]
     OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     scheduler: Scheduler
     outcome: _types_pb2.UpsertOutcome
-    def __init__(self, scheduler: _Optional[_Union[Scheduler, _Mapping]] = ..., outcome: _Optional[_Union[_types_pb2.UpsertOutcome, str]] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, scheduler: _Optional[_Union[Scheduler, _Mapping]] = ..., outcome: _Optional[_Union[_types_pb2.UpsertOutcome, str]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class GetSchedulerRequest(_message.Message):
     __slots__ = ("name", "include_recent_runs")
@@ -309,10 +311,12 @@ class SetSchedulerSuspendedRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., suspended: bool = ...) -> None: ...
 
 class SetSchedulerSuspendedResponse(_message.Message):
-    __slots__ = ("scheduler",)
+    __slots__ = ("scheduler", "warnings")
     SCHEDULER_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     scheduler: Scheduler
-    def __init__(self, scheduler: _Optional[_Union[Scheduler, _Mapping]] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, scheduler: _Optional[_Union[Scheduler, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TriggerSchedulerRequest(_message.Message):
     __slots__ = ("name", "run_key", "tick_at_ms", "dry_run")
@@ -401,7 +405,7 @@ class Tick(_message.Message):
     def __init__(self, at_ms: _Optional[int] = ..., last_at_ms: _Optional[int] = ..., count: _Optional[int] = ..., outcome: _Optional[_Union[TickOutcome, str]] = ..., run_id: _Optional[str] = ..., source: _Optional[_Union[TickSource, str]] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., failed_step: _Optional[str] = ..., message: _Optional[str] = ..., restored: bool = ..., time_zone: _Optional[str] = ..., moved_at_ms: _Optional[int] = ..., last_moved_at_ms: _Optional[int] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class ManualRun(_message.Message):
-    __slots__ = ("run_id", "kind", "at_ms", "outcome", "started_at_ms", "finished_at_ms", "tick_at_ms")
+    __slots__ = ("run_id", "kind", "at_ms", "outcome", "started_at_ms", "finished_at_ms", "tick_at_ms", "possible_tick_at_ms")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -409,6 +413,7 @@ class ManualRun(_message.Message):
     STARTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     FINISHED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     TICK_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    POSSIBLE_TICK_AT_MS_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     kind: ManualRunKind
     at_ms: int
@@ -416,7 +421,8 @@ class ManualRun(_message.Message):
     started_at_ms: int
     finished_at_ms: int
     tick_at_ms: int
-    def __init__(self, run_id: _Optional[str] = ..., kind: _Optional[_Union[ManualRunKind, str]] = ..., at_ms: _Optional[int] = ..., outcome: _Optional[_Union[TickOutcome, str]] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., tick_at_ms: _Optional[int] = ...) -> None: ...
+    possible_tick_at_ms: int
+    def __init__(self, run_id: _Optional[str] = ..., kind: _Optional[_Union[ManualRunKind, str]] = ..., at_ms: _Optional[int] = ..., outcome: _Optional[_Union[TickOutcome, str]] = ..., started_at_ms: _Optional[int] = ..., finished_at_ms: _Optional[int] = ..., tick_at_ms: _Optional[int] = ..., possible_tick_at_ms: _Optional[int] = ...) -> None: ...
 
 class UnrecordedPeriod(_message.Message):
     __slots__ = ("at_ms", "last_at_ms", "cause")
@@ -429,7 +435,7 @@ class UnrecordedPeriod(_message.Message):
     def __init__(self, at_ms: _Optional[int] = ..., last_at_ms: _Optional[int] = ..., cause: _Optional[str] = ...) -> None: ...
 
 class TickDay(_message.Message):
-    __slots__ = ("date", "unfinished", "completed", "failed", "cancelled", "skipped", "missed")
+    __slots__ = ("date", "unfinished", "completed", "failed", "cancelled", "skipped", "missed", "needs_attention")
     DATE_FIELD_NUMBER: _ClassVar[int]
     UNFINISHED_FIELD_NUMBER: _ClassVar[int]
     COMPLETED_FIELD_NUMBER: _ClassVar[int]
@@ -437,6 +443,7 @@ class TickDay(_message.Message):
     CANCELLED_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
     MISSED_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_ATTENTION_FIELD_NUMBER: _ClassVar[int]
     date: str
     unfinished: int
     completed: int
@@ -444,7 +451,8 @@ class TickDay(_message.Message):
     cancelled: int
     skipped: int
     missed: int
-    def __init__(self, date: _Optional[str] = ..., unfinished: _Optional[int] = ..., completed: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., skipped: _Optional[int] = ..., missed: _Optional[int] = ...) -> None: ...
+    needs_attention: bool
+    def __init__(self, date: _Optional[str] = ..., unfinished: _Optional[int] = ..., completed: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., skipped: _Optional[int] = ..., missed: _Optional[int] = ..., needs_attention: bool = ...) -> None: ...
 
 class ListTicksRequest(_message.Message):
     __slots__ = ("name", "from_at_ms", "to_at_ms", "outcomes", "page_size", "page_token", "day_count", "include_moves")

@@ -883,18 +883,20 @@ class RunHealth(_message.Message):
     def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ..., overdue_at_ms: _Optional[int] = ..., overdue: bool = ..., failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., backfill_failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., repair: _Optional[_Union[Repair, _Mapping]] = ..., undone: _Optional[_Union[UndoneTicks, _Mapping]] = ...) -> None: ...
 
 class UndoneTicks(_message.Message):
-    __slots__ = ("failed", "cancelled", "skipped", "missed", "first_date")
+    __slots__ = ("failed", "cancelled", "skipped", "missed", "first_date", "needs_attention")
     FAILED_FIELD_NUMBER: _ClassVar[int]
     CANCELLED_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
     MISSED_FIELD_NUMBER: _ClassVar[int]
     FIRST_DATE_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_ATTENTION_FIELD_NUMBER: _ClassVar[int]
     failed: int
     cancelled: int
     skipped: int
     missed: int
     first_date: str
-    def __init__(self, failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., skipped: _Optional[int] = ..., missed: _Optional[int] = ..., first_date: _Optional[str] = ...) -> None: ...
+    needs_attention: bool
+    def __init__(self, failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., skipped: _Optional[int] = ..., missed: _Optional[int] = ..., first_date: _Optional[str] = ..., needs_attention: bool = ...) -> None: ...
 
 class Repair(_message.Message):
     __slots__ = ("state", "tick_count", "completed_count", "failed_count", "passed_count", "tick_at_ms", "run_id", "waits_for", "failure", "failed_tick_at_ms", "started_at_ms", "finished_at_ms", "skipped_count")

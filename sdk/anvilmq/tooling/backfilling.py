@@ -122,7 +122,8 @@ async def with_outcomes(
                         annotated[index] = replace(annotated[index], warning=tick.warning)
             moves = {tick.at_ms: tick.moved_at_ms for tick in page.ticks}
             for run in page.manual_runs:
-                at_ms = moves.get(run.tick_at_ms) or run.tick_at_ms
+                tick_ms = run.tick_at_ms or run.possible_tick_at_ms
+                at_ms = moves.get(tick_ms) or tick_ms
                 if run.outcome in _WORKING and at_ms in times:
                     index = times.index(at_ms)
                     annotated[index] = replace(annotated[index], manual_run_id=run.run_id)

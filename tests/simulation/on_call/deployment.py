@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import io
+import sys
 from unittest import mock
 
 from anvilmq._producer.client import Client
@@ -20,7 +21,6 @@ from anvilmq_broker.app.inproc import Inproc
 from anvilmq_broker.domain.messages.events import Position, ReadEvents
 from anvilmq_broker.engine import loop, pruner, scheduler
 from anvilmq_broker.engine.inproc import InprocEngine
-from anvilmq_broker.store.handlers.schedulers import repair_runs, ticks
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_cli import exits, main, registration
 from anvilmq_cli.context import Environment
@@ -44,15 +44,21 @@ def slow_timers(period_s):
     timers = [
         (dispatcher, "CHECK_EVERY_S", WEEK),
         (silence, "OVERDUE_AFTER_S", WEEK),
-        (repair_runs, "POLL_MS", poll_ms),
-        (ticks, "_DEFERRED_RETRY_MS", poll_ms),
         (loop, "IDLE_MS", WEEK * 1_000),
         (pruner, "RECHECK_MS", HOUR * 1_000),
         (scheduler, "PAUSE_MS", 100 * WEEK * 1_000),  # A slower poll must not count as downtime.
     ]
-    # The histories also run on version 0.8, which has no backlog.
-    if backlogs := getattr(ticks, "backlogs", None):
-        timers.append((backlogs, "poll_ms", lambda _definition: poll_ms))
+    # The histories also run on earlier releases, which keep their timers in other modules.
+    for module_name, name, value in [
+        ("store.handlers.schedulers.repairs", "POLL_MS", poll_ms),
+        ("store.handlers.schedulers.repair_runs", "POLL_MS", poll_ms),
+        ("store.handlers.schedulers.ticks", "_DEFERRED_RETRY_MS", poll_ms),
+        ("domain.schedules.waiting", "poll_ms", lambda _definition: poll_ms),
+        ("domain.schedules.backlogs", "poll_ms", lambda _definition: poll_ms),
+    ]:
+        module = sys.modules.get(f"anvilmq_broker.{module_name}")
+        if hasattr(module, name):
+            timers.append((module, name, value))
     with contextlib.ExitStack() as stack:
         for module, name, value in timers:
             stack.enter_context(mock.patch.object(module, name, value))

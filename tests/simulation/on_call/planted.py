@@ -8,13 +8,14 @@ from msgspec.structs import replace
 from anvilmq import Job
 from anvilmq.tooling import repairing
 from anvilmq_broker.domain.messages.schedulers import TriggeredScheduler
-from anvilmq_broker.domain.schedules import scheduler
+from anvilmq_broker.domain.messages.tick_history import Cause
+from anvilmq_broker.domain.schedules import decision, facts, scheduler
+from anvilmq_broker.domain.schedules.decision import Decision, Verb
 from anvilmq_broker.domain.state import CatchUp
 from anvilmq_broker.store.handlers.common import manual_runs
 from anvilmq_broker.store.handlers.managing import retried_ticks
-from anvilmq_broker.store.handlers.schedulers import overlaps, repair_runs, ticks
-from anvilmq_broker.store.handlers.schedulers.tick_progress import Progress
-from anvilmq_broker.store.rows import letter_rows
+from anvilmq_broker.store.handlers.schedulers import triggers
+from anvilmq_broker.store.rows import letter_rows, open_runs
 
 
 def _do_nothing(*_):
@@ -22,14 +23,14 @@ def _do_nothing(*_):
 
 
 def skip_second_tick(monkeypatch):
-    decide = ticks._Firing._decide
+    by_overlap = decision._by_overlap
 
-    def blame_overlap(firing):
-        for progress, decision in decide(firing):
-            is_second = progress.after.run_count == 1 and progress.after.skipped_count == 0
-            yield progress, None if is_second else decision
+    def blame_overlap(definition, *arguments):
+        if definition.run_count == 1 and definition.skipped_count == 0:
+            return Decision(Verb.SKIP, decision.OVERLAP, Cause.OVERLAP)
+        return by_overlap(definition, *arguments)
 
-    monkeypatch.setattr(ticks._Firing, "_decide", blame_overlap)
+    monkeypatch.setattr(decision, "_by_overlap", blame_overlap)
 
 
 def skip_default_catch_up(monkeypatch):
@@ -59,7 +60,7 @@ def shorten_starting_deadline(monkeypatch):
 
 
 def replace_under_forbid(monkeypatch):
-    monkeypatch.setattr(Progress, "is_forbidden", False)
+    monkeypatch.setattr(decision, "_may_replace", lambda *_: True)
 
 
 def fail_first_saved_step(monkeypatch):
@@ -85,26 +86,25 @@ def suspend_at_first_edit(monkeypatch):
 
 
 def take_every_queue_for_old(monkeypatch):
-    monkeypatch.setattr(overlaps, "find_stranded", lambda _tx, numbers: set(numbers))
+    monkeypatch.setattr(open_runs, "_is_stranded", lambda _job: True)
 
 
 def invent_manual_run(monkeypatch):
-    def of_waiting_ticks(_tx, schedulers):
-        return {
-            stored.number: dict.fromkeys(backlog.ticks, "manual run 1 has done its work")
-            for stored in schedulers
-            if (backlog := stored.definition.backlog) is not None
-        }
-
-    monkeypatch.setattr(manual_runs, "of_waiting_ticks", of_waiting_ticks)
+    finding = facts.Finding(facts.Kind.SAME_DONE, "manual run 1 has done its work")
+    monkeypatch.setattr(facts, "of_manual_runs", lambda _runs: [finding])
 
 
 def cancel_started_run_with_its_repair(monkeypatch):
-    monkeypatch.setattr(repair_runs._Repairer, "_has_started", _do_nothing)
+    to_run = open_runs.OpenRuns._to_run
+
+    def as_unstarted(*arguments):
+        return to_run(*arguments)._replace(has_started=False)
+
+    monkeypatch.setattr(open_runs.OpenRuns, "_to_run", as_unstarted)
 
 
 def retry_completed_ticks(monkeypatch):
-    monkeypatch.setattr(retried_ticks, "_obstacle", _do_nothing)
+    monkeypatch.setattr(retried_ticks, "_decide", lambda *_: Decision(Verb.START))
 
 
 def keep_letters_of_retried_jobs(monkeypatch):
@@ -115,7 +115,7 @@ def warn_only_after_trigger(monkeypatch):
     def respond(run, *, warnings=(), **fields):
         return TriggeredScheduler(run, warnings=warnings if run else (), **fields)
 
-    monkeypatch.setattr(ticks, "TriggeredScheduler", respond)
+    monkeypatch.setattr(triggers, "TriggeredScheduler", respond)
 
 
 def warn_about_something_else(monkeypatch):

@@ -264,7 +264,7 @@ async def test_redrive_of_a_backfilled_tick_asks_first(site):
 
 async def test_backfill_preview_warns_about_unfinished_and_manual_runs(site):
     form = {"at": "2030-12-23T09:00", "time_zone": "Europe/Berlin", "run_key": "k"}
-    await site.http.post("/save/run?name=billing", data=form)
+    await site.submit_despite_warnings("/save/run?name=billing", form)
     await repair(site)
     period = {"start": "2030-12-20T00:00", "end": "2030-12-24T00:00"}
     text = text_of(await site.http.post("/save/backfill?name=billing", data=period))

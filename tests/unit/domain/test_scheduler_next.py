@@ -117,23 +117,6 @@ def test_editing_the_timing_restarts_from_now(changed: dict[str, object]) -> Non
 
 
 @rule("6.5")
-@pytest.mark.parametrize(
-    ("cron", "late_ms", "expected"),
-    [
-        ("0 2,5 * * *", 0, "02T02:00"),
-        ("0 2,5 * * *", 1_000, "02T02:00"),
-        ("0 2,5 * * *", 3_600_000, "02T02:00"),
-        ("0 5 * * *", 0, "02T05:00"),
-    ],
-)
-def test_editing_the_timing_keeps_a_shared_tick_that_is_due(
-    cron: str, late_ms: int, expected: str
-) -> None:
-    after = scheduler.edited(new_scheduler(), spec(cron=cron), False, at("02T02:00") + late_ms)
-    assert after.next_tick_ms == at(expected)
-
-
-@rule("6.5")
 def test_editing_the_offset_restarts_from_now() -> None:
     definition = new_scheduler(every_ms=3_600_000)
     assert (

@@ -7,6 +7,7 @@ from anvilmq_broker.domain.messages.queues import GetQueue
 from anvilmq_broker.domain.messages.schedulers import GetScheduler, UpsertScheduler
 from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.engine import pollers
+from anvilmq_broker.engine.absences import Absences
 from anvilmq_broker.engine.leases import Leases
 from tests.support import bundles
 from tests.support.clock import FakeClock
@@ -140,7 +141,7 @@ async def test_scheduler_reports_no_worker_only_after_the_busy_worker_has_gone()
 @pytest.mark.parametrize("queue_count", [1, 100_000])
 def test_100_000_worker_ids_leave_a_bounded_number_of_entries(queue_count):
     clock = FakeClock()
-    registry = pollers.Pollers(Leases(clock), clock)
+    registry = pollers.Pollers(Leases(clock), clock, Absences())
     for number in range(100_000):
         queues = [f"q{number % queue_count}"]
         registry.claimed(Claim(WorkerIdentity(f"w{number}"), queues, 1, 0, ""))

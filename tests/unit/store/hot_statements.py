@@ -6,6 +6,7 @@ COLD: Final = {
     "active_jobs",
     "all_counts",
     "all_due",
+    "schedulers_with_backlogs",
     "all_queues",
     "all_restart_graces",
     "delete_all_restart_graces",

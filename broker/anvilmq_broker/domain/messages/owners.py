@@ -68,6 +68,7 @@ class UndoneTicks(Value, frozen=True):
     skipped: int
     missed: int
     first_date: str
+    needs_attention: bool = False
 
 
 class RunHealth(Value, frozen=True):

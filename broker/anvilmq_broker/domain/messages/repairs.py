@@ -68,9 +68,7 @@ class Repair(Value, frozen=True):
         skipped: The number of regular ticks that the repair delayed, and that were then skipped.
         yields_until_run: Due ticks go first until the scheduler's `run_count` reaches this number.
         yields_until_ms: Under Allow and Coalesce, unfinished runs go first until this time.
-        has_started_run: Whether a cancelled repair has seen that a worker took a job of `run`.
-        is_run_inherited: Whether an earlier, cancelled repair started `run`. It keeps that repair's
-            rules, and its outcome does not count for this one.
+        delays_schedule: Whether the regular ticks are still late because of a repair's run.
     """
 
     options: RepairOptions
@@ -92,13 +90,16 @@ class Repair(Value, frozen=True):
     skipped: int = 0
     yields_until_run: int = 0
     yields_until_ms: int = 0
-    has_started_run: bool = False
-    is_run_inherited: bool = False
+    delays_schedule: bool = False
+
+    @property
+    def is_running(self) -> bool:
+        return self.state is RepairState.RUNNING
 
     @property
     def is_active(self) -> bool:
         """Whether the repair is running, or was cancelled while a run is still in progress."""
-        return self.state is RepairState.RUNNING or self.run is not None
+        return self.is_running or self.run is not None
 
 
 class Note(Value, frozen=True):

@@ -114,6 +114,7 @@ class UpsertedScheduler(msgspec.Struct, frozen=True, array_like=True, tag=110):
 
     scheduler: SchedulerRecord
     outcome: UpsertOutcome
+    warnings: tuple[str, ...] = ()
 
 
 class DeleteScheduler(msgspec.Struct, frozen=True, array_like=True, tag=12):
@@ -207,6 +208,7 @@ class SchedulerFound(msgspec.Struct, frozen=True, array_like=True, tag=158):
 
     scheduler: SchedulerRecord
     recent_runs: list[JobRecord] = []
+    warnings: tuple[str, ...] = ()
 
 
 class GetScheduler(msgspec.Struct, frozen=True, array_like=True, tag=58):

@@ -31,19 +31,64 @@ class TickSource(IntEnum):
     MARKED = 5
 
 
+class Waits(IntEnum):
+    """What a tick waits for (rule 6.20). The values are stored."""
+
+    NO = 0
+    REPAIR = 1
+    """A repair has selected it. All of the later values wait for a regular run."""
+    DUE = 2
+    """It is late for a reason that gives it no protection, such as `latest_waits`."""
+    HELD = 3
+    """A repair's run, a delayed run or an earlier waiting tick holds it back."""
+    OUTAGE = 4
+    """It is caught up after downtime, with All under Forbid."""
+
+    @property
+    def is_in_turn(self) -> bool:
+        """Whether the tick runs after the earlier ones, and its run gets a full interval."""
+        return self >= Waits.HELD
+
+
+class Cause(IntEnum):
+    """Why a tick was skipped, or its run was replaced. The values are stored."""
+
+    ERROR = 1
+    DROPPED = 2
+    """It was waiting, and did not fit in the list or was removed by a suspension or an edit."""
+    NO_WORKER = 3
+    """The earlier run, or its own replaced run, was waiting for a worker."""
+    OVERLAP = 4
+    COALESCED = 5
+    OTHER_RUN = 6
+    """A backfill or a manual run has done its work."""
+    REPLACED = 7
+    SUSPENDED = 8
+    EDITED = 9
+
+
+class Link(IntEnum):
+    """How a run relates to its tick (rule 6.18). The values are stored."""
+
+    OWN = 1
+    """It sets the outcome: a regular run, a repair, a backfill, a redrive or a plain Run again."""
+    SAME = 2
+    """It is a manual run with the date and inputs of a tick that was not done."""
+    MAYBE = 3
+    """It is any other manual run, and only causes warnings."""
+
+
 class ManualKind(IntEnum):
     """The origin of a manual run. The values are stored, and equal those of the API.
 
-    The last two kinds only warn, and the API lists them as TEMPLATE and TRIGGER. PLAIN is a run of
-    the template that may be an application's own work, or that has another time than its tick as an
-    input. OTHER_TIME_TRIGGER is a trigger with such an input.
+    PLAIN is a run of the template without a given time, which may be an application's own work. The
+    API lists it as TEMPLATE.
     """
 
     TRIGGER = 1
     TEMPLATE = 2
     RERUN = 3
     PLAIN = 4
-    OTHER_TIME_TRIGGER = 5
 
 
 class ManualRun(Value, frozen=True):
@@ -51,7 +96,7 @@ class ManualRun(Value, frozen=True):
 
     Attributes:
         at_ms: The source of the run's `$(run.time)`.
-        tick_ms: The tick whose work it appears to do, or 0. That tick was not done when it started.
+        tick_ms: The tick whose work it may do, or 0. That tick was not done when it started.
     """
 
     scheduler_id: int
@@ -62,6 +107,7 @@ class ManualRun(Value, frozen=True):
     tick_ms: int
     outcome: int
     finished_ms: int
+    link: int
 
     @property
     def ref(self) -> JobRef:
@@ -73,18 +119,14 @@ class ManualRun(Value, frozen=True):
         return self.outcome in (Outcome.UNFINISHED, Outcome.COMPLETED)
 
     @property
-    def is_doubtful(self) -> bool:
-        """Whether the run may do other work than that of its tick, and so only causes warnings."""
-        return self.kind in (ManualKind.PLAIN, ManualKind.OTHER_TIME_TRIGGER)
-
-    @property
     def listed_kind(self) -> ManualKind:
         """The kind that the API reports."""
-        if self.kind == ManualKind.PLAIN:
-            return ManualKind.TEMPLATE
-        if self.kind == ManualKind.OTHER_TIME_TRIGGER:
-            return ManualKind.TRIGGER
-        return ManualKind(self.kind)
+        return ManualKind.TEMPLATE if self.kind == ManualKind.PLAIN else ManualKind(self.kind)
+
+    @property
+    def matched_tick_ms(self) -> int:
+        """The tick whose date and inputs the run has, or 0."""
+        return self.tick_ms if self.link == Link.SAME or self.kind == ManualKind.PLAIN else 0
 
 
 class Unrecorded(Value, frozen=True):
@@ -116,7 +158,11 @@ class TickView(Value, frozen=True):
 
 
 class DayCounts(Value, frozen=True):
-    """The number of ticks with each outcome. `day` counts local dates from 1970-01-01."""
+    """The number of ticks with each outcome. `day` counts local dates from 1970-01-01.
+
+    `notable` and `lost` count the ticks with those severities, from which `health` derives
+    `needs_attention`.
+    """
 
     day: int
     unfinished: int
@@ -125,6 +171,14 @@ class DayCounts(Value, frozen=True):
     cancelled: int
     skipped: int
     missed: int
+    notable: int = 0
+    lost: int = 0
+    needs_attention: bool = False
+
+    @property
+    def total(self) -> int:
+        undone = self.failed + self.cancelled + self.skipped + self.missed
+        return self.unfinished + self.completed + undone
 
 
 class ListTicks(msgspec.Struct, frozen=True, array_like=True, tag=960):

@@ -111,7 +111,7 @@ def record(stored: Scheduler, last_state: int) -> SchedulerRecord:
         owner=stored.owner,
         uid=stored.uid,
         content_hash=stored.content_hash,
-        next_tick_at_ms=stored.next_tick_ms or 0,
+        next_tick_at_ms=stored.first_unfired_ms or 0,
         last_tick_at_ms=stored.last_tick_ms or 0,
         last_run=stored.last_run,
         last_state=last_state,

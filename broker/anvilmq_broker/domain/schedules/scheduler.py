@@ -25,31 +25,8 @@ MAX_LIVE_RUNS: Final = 1_000
 """Maximum ticks that a scheduler fires per loop iteration, excluding catch-up. The rest fire in
 later iterations.
 """
-_JUST_DUE_MS: Final = 1_000
 _MAX_ZONE_SHIFT_MS: Final = 86_400_000
 _SCHEDULE_PROBLEMS: Final = ("SCHEDULE_INVALID", "TIME_ZONE_UNKNOWN")
-
-
-class Backlog(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The ticks that wait for their turn (rule 6.20). It lasts until a tick fires on time again.
-
-    Attributes:
-        ticks: The waiting ticks, oldest first. The first one is the scheduler's `next_tick_ms`.
-        planned_until_ms: The time up to which each tick has joined the backlog or been missed.
-        outage_until_ms: The last tick that is caught up after an outage, or 0.
-        is_displaced: Whether a repair has contributed to the delay.
-        delay_ms: How long after its tick the latest run started, if it came from this backlog.
-        is_replacing: Whether that run has outlasted its interval, and is being replaced.
-        has_overrun: Whether the same happened to the run before it.
-    """
-
-    ticks: tuple[int, ...] = ()
-    planned_until_ms: int = 0
-    outage_until_ms: int = 0
-    is_displaced: bool = False
-    delay_ms: int | None = None
-    is_replacing: bool = False
-    has_overrun: bool = False
 
 
 class Scheduler(msgspec.Struct, frozen=True):
@@ -58,10 +35,12 @@ class Scheduler(msgspec.Struct, frozen=True):
     Attributes:
         uid: Changes when the scheduler is deleted and created again under the same name.
         anchor_ms: Only ticks after this time can fire.
-        next_tick_ms: The next tick before jitter is applied, or None if there is none.
+        next_tick_ms: The cursor: the first tick that has neither been decided nor joined the
+            waiting list, before jitter is applied. It is None if there is none.
         problem_reason: Why the scheduler cannot create runs. Empty if it is healthy.
         last_is_flow: Whether `last_run` is the root of a flow.
         repair: The running or latest repair.
+        first_waiting_ms: The oldest tick of the waiting list. It is read from there.
     """
 
     uid: str
@@ -83,7 +62,29 @@ class Scheduler(msgspec.Struct, frozen=True):
     problem_message: str = ""
     last_is_flow: bool = False
     repair: Repair | None = None
-    backlog: Backlog | None = None
+    first_waiting_ms: int | None = None
+
+    @property
+    def first_unfired_ms(self) -> int | None:
+        """The next tick to fire, which may be a waiting one."""
+        if self.first_waiting_ms is None or self.next_tick_ms is None:
+            return self.first_waiting_ms or self.next_tick_ms
+        return min(self.first_waiting_ms, self.next_tick_ms)
+
+    @property
+    def has_ticks_to_examine(self) -> bool:
+        """Whether ticks are waiting, and the scheduler is able to fire them."""
+        if self.first_waiting_ms is None or self.is_waiting:
+            return False
+        return self.problem_reason not in _SCHEDULE_PROBLEMS
+
+    @property
+    def has_reached_limit(self) -> bool:
+        return 0 < self.spec.limit <= self.run_count
+
+    @property
+    def is_delayed_by_repair(self) -> bool:
+        return self.repair is not None and self.repair.delays_schedule
 
     @property
     def is_repairing(self) -> bool:
@@ -100,13 +101,11 @@ class Plan(msgspec.Struct, frozen=True):
 
     The counters in `after` do not include these ticks yet. Record each one with `fired` or
     `skipped`. `missed` has the start and end of the period whose ticks were missed, if any.
-    `expired` has the same for the ticks that passed their deadline in a backlog.
     """
 
     ticks: list[int]
     after: Scheduler
     missed: tuple[int, int] | None = None
-    expired: tuple[int, int] | None = None
 
 
 def content_hash(spec: SchedulerSpec, suspended: bool) -> str:
@@ -133,71 +132,28 @@ def edited(scheduler: Scheduler, spec: SchedulerSpec, suspended: bool, now_ms: i
         problem_message="",
     )
     if not timings.are_equal(scheduler.spec, spec) or scheduler.suspended:
-        # An edit can overtake a tick that has only just become due. It still fires if both
-        # schedules have it.
-        due = scheduler.next_tick_ms
-        if (
-            due is not None
-            and scheduler.backlog is None
-            and 0 <= now_ms - due <= _JUST_DUE_MS
-            and anchored(after, due - 1).next_tick_ms == due
-        ):
-            return anchored(after, due - 1)
-        try:
-            return _with_shared_ticks(scheduler, after, now_ms)
-        except schedule.Invalid:
-            return anchored(after, now_ms)
+        return anchored(after, now_ms)
     # Keep a pending tick that is delayed by jitter. `plan` decides what happens to overdue ticks.
-    after = with_next_tick(
+    return with_next_tick(
         after, now_ms if scheduler.next_tick_ms is None else min(scheduler.next_tick_ms - 1, now_ms)
     )
-    return _with_allowed_backlog(after)
 
 
-def _with_shared_ticks(before: Scheduler, after: Scheduler, now_ms: int) -> Scheduler:
-    """Restart an edited schedule from now, but keep the waiting ticks that it has too."""
-    unanchored = replace(after, anchor_ms=0)
-    shared = [tick for tick in _unfired(before, now_ms) if next_tick(unanchored, tick - 1) == tick]
-    if not shared:
-        return anchored(after, now_ms)
-    restarted = anchored(after, shared[0] - 1)
-    has_others = timings.cached(after.spec).count(shared[0] - 1, now_ms) > len(shared)
-    if before.backlog is None and not has_others:
-        return restarted
-    # The backlog keeps the new schedule's other past ticks from firing.
-    backlog = replace(before.backlog or Backlog(), ticks=tuple(shared), planned_until_ms=now_ms)
-    return replace(restarted, backlog=backlog)
-
-
-def _unfired(scheduler: Scheduler, now_ms: int) -> list[int]:
-    """Return the past ticks that could still fire, oldest first."""
+def unexamined_ticks(scheduler: Scheduler, now_ms: int) -> list[int]:
+    """Return the past ticks from the cursor on that could still fire, oldest first."""
     first_ms = scheduler.next_tick_ms
     if first_ms is None or first_ms > now_ms:
         return []
-    waiting: list[int] = []
-    if scheduler.backlog is not None and scheduler.backlog.ticks:
-        waiting = list(scheduler.backlog.ticks)
-        first_ms = scheduler.backlog.planned_until_ms + 1
-    timing = timings.cached(scheduler.spec)
     last_ms = min(now_ms, scheduler.spec.end_at_ms or now_ms)
-    unplanned = ticks_between(timing, first_ms - 1, last_ms, limit=2)
-    if len(unplanned) > 1:
-        # Several ticks accumulate only during downtime.
-        unplanned, _ = _catch_up(scheduler, timing, first_ms, last_ms)
-    return waiting + unplanned
-
-
-def _with_allowed_backlog(scheduler: Scheduler) -> Scheduler:
-    """Remove the waiting ticks that a suspension, or a new start, end or limit, rules out."""
-    backlog = scheduler.backlog
-    if backlog is None or scheduler.next_tick_ms is None:
-        return replace(scheduler, backlog=None)
-    if not backlog.ticks:
-        return scheduler
-    last_ms = scheduler.spec.end_at_ms or schedule.LAST_MS
-    ticks = tuple(tick for tick in backlog.ticks if scheduler.next_tick_ms <= tick <= last_ms)
-    after = replace(scheduler, backlog=replace(backlog, ticks=ticks))
-    return with_next_tick(after, ticks[0] - 1 if ticks else backlog.planned_until_ms)
+    try:
+        timing = timings.cached(scheduler.spec)
+        ticks = ticks_between(timing, first_ms - 1, last_ms, limit=2)
+        if len(ticks) > 1:
+            # Several ticks accumulate only during downtime.
+            ticks, _ = _catch_up(scheduler, timing, first_ms, last_ms)
+    except schedule.Invalid:
+        return []
+    return ticks
 
 
 def next_tick(scheduler: Scheduler, after_ms: int) -> int | None:
@@ -208,7 +164,7 @@ def next_tick(scheduler: Scheduler, after_ms: int) -> int | None:
         schedule.Invalid: The schedule cannot be parsed.
     """
     spec = scheduler.spec
-    if scheduler.suspended or _limit_reached(scheduler):
+    if scheduler.suspended or scheduler.has_reached_limit:
         return None
     tick = _next_after(
         timings.cached(spec), max(after_ms, scheduler.anchor_ms, spec.start_at_ms - 1)
@@ -222,7 +178,7 @@ def anchored(scheduler: Scheduler, now_ms: int) -> Scheduler:
     This also recovers a scheduler that was stopped by an invalid schedule, if the schedule has
     become valid.
     """
-    return with_next_tick(replace(scheduler, anchor_ms=now_ms, backlog=None), now_ms)
+    return with_next_tick(replace(scheduler, anchor_ms=now_ms), now_ms)
 
 
 def due_ms(scheduler: Scheduler) -> int | None:
@@ -240,7 +196,17 @@ def due_ms(scheduler: Scheduler) -> int | None:
 
 def due_ms_of(scheduler: Scheduler, tick_ms: int) -> int:
     """Return when a tick is due, including jitter."""
+    if not scheduler.spec.jitter_ms:
+        return tick_ms
     return due_ms(replace(scheduler, next_tick_ms=tick_ms)) or tick_ms
+
+
+def first_due_ms(scheduler: Scheduler, now_ms: int) -> int | None:
+    """Return the oldest tick that is waiting or due, if there is one."""
+    if scheduler.has_ticks_to_examine:
+        return scheduler.first_waiting_ms
+    next_due_ms = due_ms(scheduler)
+    return scheduler.next_tick_ms if next_due_ms is not None and next_due_ms <= now_ms else None
 
 
 def jitter_ms(uid: str, tick_ms: int, max_ms: int, until_next_ms: int | None) -> int:
@@ -317,13 +283,11 @@ def fired(scheduler: Scheduler, tick_ms: int, run: JobRef) -> Scheduler:
         problem_reason="",
         problem_message="",
     )
-    return replace(after, next_tick_ms=None, backlog=None) if _limit_reached(after) else after
+    return replace(after, next_tick_ms=None) if after.has_reached_limit else after
 
 
 def skipped(scheduler: Scheduler, problem_reason: str = "", problem_message: str = "") -> Scheduler:
-    """Record that a tick created no run, because of either the concurrency policy or the given
-    problem.
-    """
+    """Count a tick that created no run, and report the problem that prevented it, if any."""
     after = replace(scheduler, skipped_count=scheduler.skipped_count + 1)
     if problem_reason:
         return replace(after, problem_reason=problem_reason, problem_message=problem_message)
@@ -472,7 +436,3 @@ def _stopped(scheduler: Scheduler, error: schedule.Invalid) -> Scheduler:
     return replace(
         scheduler, next_tick_ms=None, problem_reason=error.reason, problem_message=str(error)
     )
-
-
-def _limit_reached(scheduler: Scheduler) -> bool:
-    return bool(scheduler.spec.limit) and scheduler.run_count >= scheduler.spec.limit

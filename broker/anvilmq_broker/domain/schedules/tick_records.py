@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
-from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource, TickView
+from anvilmq_broker.domain.messages.tick_history import Cause, Outcome, TickSource, TickView, Waits
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.schedules import localtime, timings
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
@@ -22,9 +22,9 @@ from anvilmq_common.ticks import SUSPENDED
 
 DAY_MS: Final = 86_400_000
 MAX_MESSAGE: Final = 200
-OVERLAP: Final = "an earlier run was unfinished"
 EDITED: Final = "the schedule was changed"
 
+_RANGE_MESSAGES: Final[dict[Cause | None, str]] = {Cause.SUSPENDED: SUSPENDED, Cause.EDITED: EDITED}
 _OUTCOMES: Final = {State.COMPLETED: Outcome.COMPLETED, State.FAILED: Outcome.FAILED}
 _CANCELLATION_CAUSES: Final[dict[int | None, str]] = {
     FinishReason.EXPIRED: "it expired before it could run",
@@ -49,12 +49,14 @@ class TickRecord(msgspec.Struct, frozen=True):
         day: The daily count that includes a single tick, or None if none does.
         last_ms: The last tick of a range.
         timing: The encoded schedule of a range, which outlives edits.
-        is_marked: Whether a repair has yet to deal with the tick.
+        waits: What the tick waits for. The records that have this set are the waiting list.
         is_restored: Whether the tick was not done at a restore, and has not run since.
         is_old: Whether the record is kept by count, and no longer by time.
         was_rejected: Whether someone rejected an approval of the run that decided `outcome`.
         has_steps: Whether that run is a flow or saved steps. It is None if version 0.8 removed it.
         returned_id: The latest run in which a cancelled job's handler returned anyway (rule 1.9).
+        due_ms: When a waiting tick became due, including its jitter.
+        cause: Why the tick was skipped, or its run was replaced.
     """
 
     scheduler_id: int
@@ -81,16 +83,24 @@ class TickRecord(msgspec.Struct, frozen=True):
     day: int | None = None
     last_ms: int | None = None
     timing: str | None = None
-    is_marked: int = 0
+    waits: int = Waits.NO.value
     is_restored: int = 0
     is_old: int = 0
     was_rejected: int = 0
     has_steps: int | None = None
     returned_id: int | None = None
+    due_ms: int | None = None
+    cause: int | None = None
+
+    @property
+    def awaits_regular_run(self) -> bool:
+        return self.waits > Waits.REPAIR
 
     @property
     def current_outcome(self) -> Outcome:
-        return Outcome.UNFINISHED if self.open_runs else Outcome(self.outcome)
+        if self.open_runs or (self.awaits_regular_run and self.outcome != Outcome.COMPLETED):
+            return Outcome.UNFINISHED
+        return Outcome(self.outcome)
 
     @property
     def is_undone(self) -> bool:
@@ -124,7 +134,7 @@ def blank(scheduler_id: int, spec: SchedulerSpec, tick_ms: int) -> TickRecord:
 def started(record: TickRecord, run: JobRef, source: TickSource, now_ms: int) -> TickRecord:
     """Record that a run has been created or retried."""
     if source is TickSource.SCHEDULE:
-        record = replace(record, job_id=run.number, is_handled=1)
+        record = replace(record, job_id=run.number, is_handled=1, waits=Waits.NO.value)
     return replace(
         record,
         open_runs=record.open_runs + 1,
@@ -144,6 +154,7 @@ def ended(
     started_ms: int,
     step: str,
     was_rejected: bool,
+    cause: Cause | None,
 ) -> TickRecord:
     """Record that a run has finished, or is being removed unfinished.
 
@@ -156,7 +167,7 @@ def ended(
     if outcome is Outcome.COMPLETED:
         record = replace(record, completed_id=run.number, completed_ms=now_ms)
     has_failed = outcome is Outcome.FAILED
-    cause = _CANCELLATION_CAUSES.get(run.finish_reason)
+    cancellation = _CANCELLATION_CAUSES.get(run.finish_reason)
     return replace(
         record,
         outcome=outcome.value,
@@ -167,7 +178,8 @@ def ended(
         finished_ms=now_ms,
         queue=run.queue,
         step=step if has_failed else None,
-        message=run.finish_message[:MAX_MESSAGE] if has_failed else cause,
+        message=run.finish_message[:MAX_MESSAGE] if has_failed else cancellation,
+        cause=cause.value if cause else None,
         is_restored=0,
         was_rejected=int(was_rejected),
         has_steps=int(run.durable or run.level > 0),
@@ -201,15 +213,35 @@ def marked_done(record: TickRecord, note: str, now_ms: int) -> TickRecord:
     )
 
 
-def skipped(record: TickRecord, cause: str) -> TickRecord:
+def waiting(record: TickRecord, waits: Waits, due_ms: int) -> TickRecord:
+    """Put a tick on the waiting list."""
+    return replace(record, waits=waits.value, due_ms=due_ms)
+
+
+def skipped(record: TickRecord, cause: Cause, message: str) -> TickRecord:
     """Record that the schedule started no run. The outcome of an earlier backfill stays."""
-    if record.run_id is not None or record.outcome == Outcome.COMPLETED:
-        return replace(record, is_handled=1)
-    return replace(record, is_handled=1, outcome=Outcome.SKIPPED.value, message=cause[:MAX_MESSAGE])
+    record = replace(record, is_handled=1, waits=Waits.NO.value)
+    if _has_result(record):
+        return record
+    return replace(
+        record, outcome=Outcome.SKIPPED.value, cause=cause.value, message=message[:MAX_MESSAGE]
+    )
+
+
+def missed(record: TickRecord) -> TickRecord:
+    """Record that a waiting tick is too late to start. The outcome of an earlier backfill stays."""
+    record = replace(record, waits=Waits.NO.value)
+    if _has_result(record):
+        return record
+    return replace(record, outcome=Outcome.MISSED.value, message=None)
+
+
+def _has_result(record: TickRecord) -> bool:
+    return record.run_id is not None or record.outcome == Outcome.COMPLETED
 
 
 def of_period(
-    scheduler_id: int, spec: SchedulerSpec, first_ms: int, last_ms: int, cause: str | None = None
+    scheduler_id: int, spec: SchedulerSpec, first_ms: int, last_ms: int, cause: Cause | None = None
 ) -> TickRecord:
     """Return a range of missed ticks, or of skipped ones if it has a cause. Pass it through
     `clip`.
@@ -218,7 +250,8 @@ def of_period(
         scheduler_id,
         max(first_ms, spec.start_at_ms),
         outcome=(Outcome.MISSED if cause is None else Outcome.SKIPPED).value,
-        message=cause,
+        cause=cause.value if cause else None,
+        message=_RANGE_MESSAGES.get(cause),
         last_ms=min(last_ms, spec.end_at_ms or last_ms),
         timing=timings.encode(spec),
     )
@@ -235,18 +268,17 @@ def dropped(
         return suspended_until(scheduler_id, before, last_ms)
     if before.next_tick_ms is None or before.next_tick_ms > last_ms:
         return None
-    cause = SUSPENDED if after.suspended else EDITED
+    cause = Cause.SUSPENDED if after.suspended else Cause.EDITED
     return of_period(scheduler_id, before.spec, before.next_tick_ms, last_ms, cause)
 
 
 def suspended_until(scheduler_id: int, definition: Scheduler, last_ms: int) -> TickRecord | None:
     """Return the range that a suspension has passed since the last edit or restore."""
-    has_reached_limit = 0 < definition.spec.limit <= definition.run_count
-    if not definition.suspended or has_reached_limit:
+    if not definition.suspended or definition.has_reached_limit:
         return None
     # A restore records the ticks before it, and moves the anchor.
     first_ms = max(definition.updated_ms, definition.anchor_ms) + 1
-    return of_period(scheduler_id, definition.spec, first_ms, last_ms, SUSPENDED)
+    return of_period(scheduler_id, definition.spec, first_ms, last_ms, Cause.SUSPENDED)
 
 
 def since_backup(
@@ -327,7 +359,7 @@ def view(record: TickRecord, allowed: list[str] | None) -> TickView:
             source=_to_source(record.latest_source),
             started_at_ms=record.latest_started_ms or 0,
         )
-    if record.outcome == Outcome.UNKNOWN:
+    if record.current_outcome in (Outcome.UNKNOWN, Outcome.UNFINISHED):
         return summary
     if record.queue is None or queue_scope.allowed(record.queue, allowed):
         summary = replace(summary, failed_step=record.step or "", message=record.message or "")

@@ -34,7 +34,7 @@ def find(
     last_ms = min(to_ms - 1, spec.end_at_ms or to_ms)
     if definition.next_tick_ms is not None:
         last_ms = min(last_ms, definition.next_tick_ms - 1)
-    elif 0 < spec.limit <= definition.run_count:
+    elif definition.has_reached_limit:
         last_ms = min(last_ms, definition.last_tick_ms or last_ms)
     periods = (
         period

@@ -54,7 +54,9 @@ async def upsert_scheduler(
     )
     result = await context.submit(command, UpsertedScheduler)
     return pb.UpsertSchedulerResponse(
-        scheduler=scheduler_message(result.scheduler), outcome=proto_enum(result.outcome)
+        scheduler=scheduler_message(result.scheduler),
+        outcome=proto_enum(result.outcome),
+        warnings=result.warnings,
     )
 
 
@@ -170,7 +172,7 @@ async def set_scheduler_suspended(
             spec.job.ClearField("headers")
         else:
             spec.flow.ClearField("parameters_json")
-    return pb.SetSchedulerSuspendedResponse(scheduler=scheduler)
+    return pb.SetSchedulerSuspendedResponse(scheduler=scheduler, warnings=result.warnings)
 
 
 async def trigger_scheduler(

@@ -17,6 +17,7 @@ from anvilmq_broker.domain.messages.repairs import (
 )
 from anvilmq_broker.domain.messages.tick_history import (
     DayCounts,
+    Link,
     ListTicks,
     ManualRun,
     MarkedTicks,
@@ -180,7 +181,8 @@ def _manual_run_message(run: ManualRun) -> pb.ManualRun:
         outcome=proto_enum(run.outcome),
         started_at_ms=run.created_ms,
         finished_at_ms=run.finished_ms,
-        tick_at_ms=run.tick_ms,
+        tick_at_ms=run.matched_tick_ms,
+        possible_tick_at_ms=run.tick_ms if run.link == Link.MAYBE else 0,
     )
 
 
@@ -202,4 +204,5 @@ def _day_message(counts: DayCounts) -> pb.TickDay:
         cancelled=counts.cancelled,
         skipped=counts.skipped,
         missed=counts.missed,
+        needs_attention=counts.needs_attention,
     )

@@ -108,7 +108,7 @@ def _with_health(db: Database, records: list[Record], now_ms: int) -> list[Recor
 
 
 def _with_undone(db: Database, records: list[SchedulerRecord]) -> list[SchedulerRecord]:
-    undone = scheduler_results.load_undone(db, {one.name: one.spec.time_zone for one in records})
+    undone = scheduler_results.load_undone(db, {one.name: one.spec for one in records})
     return [
         replace(one, health=replace(one.health, undone=undone.get(one.name))) for one in records
     ]

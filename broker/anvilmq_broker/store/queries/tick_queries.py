@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
+from functools import cache
 from typing import Final
 
 from msgspec.structs import replace
@@ -16,19 +17,25 @@ from anvilmq_broker.domain.messages.tick_history import (
     Outcome,
     TickPage,
     TickView,
+    Waits,
 )
 from anvilmq_broker.domain.schedules import (
-    backlogs,
+    decision,
+    facts,
+    health,
     localtime,
     schedule,
     scheduler,
     tick_records,
     unrecorded,
 )
+from anvilmq_broker.domain.schedules.decision import Request, Route, Verb
+from anvilmq_broker.domain.schedules.facts import OpenRun, Tick
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import definition_scopes, scheduler_rows, tick_rows
 from anvilmq_broker.store.rows.histories import History
+from anvilmq_broker.store.rows.open_runs import OpenRuns
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 
 _MAX_UNCOUNTED: Final = 2_500
@@ -45,14 +52,19 @@ def list_ticks(db: Database, query: ListTicks, now_ms: int) -> TickPage | Reject
     ticks: list[TickView] = []
     scanned: list[TickRecord] = []
     history = History(db, stored)
+    blockers = cache(lambda: OpenRuns(db, now_ms).for_ticks([stored]).get(stored.number, []))
     next_ms = 0
     for record in _records(db, stored, query, now_ms):
         if len(ticks) == query.limit or len(scanned) == filters.MAX_SCANNED_ROWS:
             next_ms = record.end_ms + 1
             break
         scanned.append(record)
-        if not query.outcomes or record.current_outcome in query.outcomes:
-            ticks.append(_view(history, record, query, now_ms))
+        if query.outcomes and record.current_outcome not in query.outcomes:
+            continue
+        view = _view(history, record, query)
+        if record.awaits_regular_run and view.run is None:
+            view = replace(view, message=_explain_wait(history, record, blockers(), now_ms))
+        ticks.append(view)
     time_zone = stored.definition.spec.time_zone or localtime.DEFAULT_ZONE
     days = _days(db, stored, time_zone, query.day_count, now_ms) if query.day_count else []
     from_ms = next_ms or query.from_ms
@@ -66,10 +78,8 @@ def list_ticks(db: Database, query: ListTicks, now_ms: int) -> TickPage | Reject
     return TickPage(ticks, next_ms, days, time_zone, manual_runs, periods)
 
 
-def _view(history: History, record: TickRecord, query: ListTicks, now_ms: int) -> TickView:
+def _view(history: History, record: TickRecord, query: ListTicks) -> TickView:
     view = history.view(record, query.allowed)
-    if record.open_runs and record.latest is None:
-        return replace(view, message=_explain_wait(history, now_ms))
     if not query.include_moves:
         return view
     first_ms = history.timeline.current_time_of(record.tick_ms)
@@ -81,16 +91,17 @@ def _view(history: History, record: TickRecord, query: ListTicks, now_ms: int) -
     )
 
 
-def _explain_wait(history: History, now_ms: int) -> str:
+def _explain_wait(
+    history: History, record: TickRecord, open_runs: list[OpenRun], now_ms: int
+) -> str:
     """Return why a tick that is due has no run yet."""
+    findings = facts.of_manual_runs(history.manual_runs_by_tick.get(record.tick_ms, ()))
+    tick = Tick(findings, record.tick_ms, record.due_ms or record.tick_ms, Waits(record.waits))
     definition = history.stored.definition
-    if (scheduler.due_ms(definition) or 0) > now_ms:
-        return "it is delayed by jitter"
-    if definition.is_repairing:
-        return "it is waiting for its turn during a repair"
-    if history.db.run("other_open_run", history.stored.number, 0):
-        return "it is waiting for an earlier run to finish"
-    return "it is waiting to start"
+    decided = decision.decide(definition, now_ms, tick, open_runs, Request(Route.REGULAR))
+    if decided.verb is not Verb.WAIT:
+        return "it is waiting to start"
+    return f"it is waiting, because {decided.reason}" if decided.finding else decided.reason
 
 
 def _days(
@@ -99,42 +110,58 @@ def _days(
     """Return the latest daily counts, newest first."""
     scheduler_id = stored.number
     days = defaultdict[int, Counter[Outcome]](Counter)
-    for day, *counts in db.run("list_tick_days", scheduler_id, day_count):
+    severities: dict[int, tuple[int, int]] = {}
+    for day, *counts, notable, lost in db.run("list_tick_days", scheduler_id, day_count):
         for outcome, count in zip(tick_rows.COUNTED, counts, strict=True):
             # A count is negative if a tick changed after its day had been pruned.
             days[day][outcome] = max(count, 0)
+        severities[day] = (max(notable, 0), max(lost, 0))
     # The migration could not count the earlier ticks, because SQL lacks time zones.
     for tick_ms, open_runs, outcome in db.run("list_uncounted_ticks", scheduler_id, _MAX_UNCOUNTED):
         current = Outcome.UNFINISHED if open_runs else Outcome(outcome)
         if current is not Outcome.UNKNOWN:
             days[tick_records.day_of(tick_ms, time_zone)][current] += 1
-    due = [(scheduler_id, tick_ms) for tick_ms in backlogs.due_ticks(stored.definition, now_ms)]
-    for _, tick_ms in set(due) - tick_rows.covering(db, due).keys():
-        days[tick_records.day_of(tick_ms, time_zone)][Outcome.UNFINISHED] += 1
-    return [
-        DayCounts(day, *(days[day][outcome] for outcome in tick_rows.COUNTED))
-        for day in sorted(days, reverse=True)[:day_count]
-    ]
+    due = _unexamined(stored, now_ms)
+    if due is not None and not tick_rows.covering(db, [(scheduler_id, due.tick_ms)]):
+        days[tick_records.day_of(due.tick_ms, time_zone)][Outcome.UNFINISHED] += 1
+    listed = []
+    for day in sorted(days, reverse=True)[:day_count]:
+        notable, lost = severities.get(day, (0, 0))
+        by_name = {outcome.name.lower(): days[day][outcome] for outcome in tick_rows.COUNTED}
+        day_counts = DayCounts(day, **by_name, notable=notable, lost=lost, needs_attention=False)
+        needs_attention = health.needs_attention(stored.definition.spec, day_counts)
+        listed.append(replace(day_counts, needs_attention=needs_attention))
+    return listed
+
+
+def _unexamined(stored: Stored, now_ms: int) -> TickRecord | None:
+    """Return a record for the tick at the cursor, if its time has come."""
+    tick_ms = stored.definition.next_tick_ms
+    if tick_ms is None or tick_ms > now_ms:
+        return None
+    due_ms = scheduler.due_ms_of(stored.definition, tick_ms)
+    return tick_records.waiting(TickRecord(stored.number, tick_ms), Waits.DUE, due_ms)
 
 
 def _records(db: Database, stored: Stored, query: ListTicks, now_ms: int) -> Iterator[TickRecord]:
-    """Yield the records in the query's period, together with one for each tick that is due."""
+    """Yield the records in the query's period, together with one for the tick at the cursor."""
     to_ms = query.to_ms or schedule.LAST_MS + 1
-    waiting = [
-        TickRecord(stored.number, tick_ms, open_runs=1)
-        for tick_ms in backlogs.due_ticks(stored.definition, now_ms)
-        if query.from_ms <= tick_ms < to_ms
-    ]
+    due = _unexamined(stored, now_ms)
+    if due is not None and not query.from_ms <= due.tick_ms < to_ms:
+        due = None
     for whole in tick_rows.newest_first(db, stored.number, query.from_ms, to_ms):
-        while waiting and whole.tick_ms <= waiting[-1].tick_ms:
-            due = waiting.pop()
-            has_own_state = whole.tick_ms == due.tick_ms and (whole.is_handled or whole.open_runs)
+        if due is not None and whole.tick_ms <= due.tick_ms:
+            has_own_state = whole.tick_ms == due.tick_ms and (
+                whole.is_handled or not whole.is_undone
+            )
             if not has_own_state:
-                # The tick is unfinished even if it has a record, such as that of a backfill.
+                # The tick is unfinished even if it has a record, such as that of a failed backfill.
                 if later := tick_records.clip(whole, due.tick_ms + 1, to_ms - 1):
                     yield later
                 yield due
                 to_ms = due.tick_ms
+            due = None
         if record := tick_records.clip(whole, query.from_ms, to_ms - 1):
             yield record
-    yield from reversed(waiting)
+    if due is not None:
+        yield due

@@ -49,7 +49,7 @@ def check_scheduler(db: Database, name: str, allowed: list[str] | None) -> Rejec
     # A nested template may have changed since the queues were recorded.
     current = [
         name
-        for name in _template_queues(db, template or "")
+        for name in template_queues(db, template or "")
         if queue_scope.allowed(name, author.split())
     ]
     return queue_scope.check_queues([*recorded.split(), *current] or [_EVERY_QUEUE], allowed)
@@ -57,9 +57,7 @@ def check_scheduler(db: Database, name: str, allowed: list[str] | None) -> Rejec
 
 def check_template(db: Database, name: str, allowed: list[str] | None) -> Rejection | None:
     """Return a rejection if the template exists and uses an unauthorized queue."""
-    return (
-        None if allowed is None else queue_scope.check_queues(_template_queues(db, name), allowed)
-    )
+    return None if allowed is None else queue_scope.check_queues(template_queues(db, name), allowed)
 
 
 def check_template_users(db: Database, name: str, allowed: list[str] | None) -> Rejection | None:
@@ -128,7 +126,7 @@ class RunInputs:
 
 def record_author(db: Database, command: UpsertScheduler) -> None:
     """Record the caller's authorized queue patterns on a scheduler that it has just stored."""
-    queues = _template_queues(db, command.spec.flow.template) if command.spec.flow else []
+    queues = template_queues(db, command.spec.flow.template) if command.spec.flow else []
     patterns = _EVERY_QUEUE if command.allowed is None else " ".join(command.allowed)
     db.run("set_scheduler_scope", command.name, patterns, " ".join(queues))
 
@@ -137,7 +135,7 @@ def record_template(db: Database, name: str) -> None:
     """Copy a template's queue names to its schedulers, so that access can be checked after the
     template is deleted.
     """
-    queues = _template_queues(db, name)
+    queues = template_queues(db, name)
     text = " ".join(queues)
     users = db.run("scopes_of_template_users", name)
     outdated_scopes = {scope for scope, recorded in users if recorded != text}
@@ -146,7 +144,8 @@ def record_template(db: Database, name: str) -> None:
             db.run("set_template_queues", name, patterns, text)
 
 
-def _template_queues(db: Database, name: str) -> list[str]:
+def template_queues(db: Database, name: str) -> list[str]:
+    """Return the queues of a template and of those that it nests."""
     template = template_rows.find(db, name)
     templates = template_rows.with_nested(db, template) if template else []
     return sorted({queue for one in templates for queue in one.spec.queues})

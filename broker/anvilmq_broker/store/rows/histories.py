@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.jobs.job import NO_SCHEDULER
-from anvilmq_broker.domain.messages.tick_history import ManualRun, TickView
+from anvilmq_broker.domain.messages.tick_history import ManualRun, TickView, Waits
 from anvilmq_broker.domain.schedules import tick_records
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.domain.schedules.timeline import Timeline
@@ -50,11 +50,11 @@ class History:
                 by_tick[run.tick_ms].append(run)
         return dict(by_tick)
 
-    @cached_property
-    def waiting_ticks(self) -> frozenset[int]:
-        """The ticks of the backlog, which the schedule has yet to run even if they have records."""
-        backlog = self.stored.definition.backlog
-        return frozenset(backlog.ticks if backlog else ())
+    def will_fire(self, record: TickRecord) -> bool:
+        """Return whether the schedule has yet to start or skip a tick."""
+        next_tick_ms = self.stored.definition.next_tick_ms
+        is_unexamined = next_tick_ms is not None and next_tick_ms <= record.tick_ms
+        return record.awaits_regular_run or (is_unexamined and not record.is_handled)
 
     def records_at(self, times: Iterable[int]) -> list[TickRecord]:
         """Return a record of its own for each of these ticks that is recorded, oldest first."""
@@ -96,7 +96,7 @@ class History:
         if record.returned_id not in (None, retried):
             yield _RETURNED
         repair = self.stored.definition.repair
-        if record.is_marked and repair is not None and repair.options.from_start:
+        if record.waits == Waits.REPAIR and repair is not None and repair.options.from_start:
             yield _WILL_START
         retries_first_run = retried == record.job_id == record.latest_id
         if record.has_steps and not retries_first_run:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.tick_history import ManualKind, ManualRun, Outcome
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.schedules import tick_records
@@ -12,14 +11,12 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.db.protocol import Database
 
 
-def add(
-    db: Database, scheduler_id: int, run: JobRef, kind: ManualKind, at_ms: int, tick_ms: int
-) -> None:
+def add(db: Database, run: ManualRun, delay_ms: int) -> None:
     """Record a new run, and forget the scheduler's oldest one if it has too many."""
-    db.run(
-        "insert_manual_run", scheduler_id, run.number, run.created_ms, kind.value, at_ms, tick_ms
-    )
-    if kind is ManualKind.PLAIN:
+    scheduler_id = run.scheduler_id
+    key = (scheduler_id, run.job_id, run.created_ms)
+    db.run("insert_manual_run", *key, run.kind, run.at_ms, run.tick_ms, run.link, delay_ms)
+    if run.kind == ManualKind.PLAIN:
         # An application's many runs must not displace those that people started.
         db.run("trim_plain_runs", scheduler_id, retention.PLAIN_RUNS_KEPT)
     db.run("trim_manual_runs", scheduler_id, retention.MANUAL_RUNS_KEPT)

@@ -10,8 +10,10 @@ from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.jobs.job import NO_SCHEDULER, Job
 from anvilmq_broker.domain.messages.owners import FailedRuns, RunHealth, UndoneTicks
 from anvilmq_broker.domain.messages.repairs import Repair
+from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
+from anvilmq_broker.domain.messages.tick_history import DayCounts
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.domain.schedules import localtime, tick_records
+from anvilmq_broker.domain.schedules import health, localtime, tick_records, timings
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import scheduler_rows
@@ -126,10 +128,10 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
     for name, queue in db.run_rows("last_run_waiting_items", rows, now_ms):
         if queue is not None:
             waiting[name].add(queue)
-    health = {}
+    by_name = {}
     for row in db.run_rows("get_scheduler_results", rows, now_ms - retention.ENDED_SCHEDULER_MS):
         repair, name, result, message, success_ms, consecutive_failures, overdue_ms, *counters = row
-        health[name] = RunHealth(
+        by_name[name] = RunHealth(
             result,
             message,
             success_ms,
@@ -142,26 +144,41 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
             backfill_failures=_failed_runs(*counters[3:]),
             repair=_current_repair(repair, now_ms),
         )
-    return health
+    return by_name
 
 
-def load_undone(db: Database, time_zones: dict[str, str]) -> dict[str, UndoneTicks]:
+def load_undone(db: Database, specs: dict[str, SchedulerSpec]) -> dict[str, UndoneTicks]:
     """Return the undone ticks of the schedulers that have any. Both mappings are by name."""
-    if not time_zones:
+    if not specs:
         return {}
-    days = defaultdict[str, dict[int, list[int]]](dict)
-    rows = db.run_rows("get_undone_days", [(name,) for name in time_zones])
-    for name, oldest_ms, oldest_day, day, *counts in rows:
-        if oldest_ms is None:
-            continue
-        # A range has no day of its own.
-        first_day = oldest_day or tick_records.day_of(oldest_ms, time_zones[name])
-        if day >= first_day:
+    days = defaultdict[str, list[DayCounts]](list)
+    rows = db.run_rows("get_undone_days", [(name,) for name in specs])
+    for name, oldest_ms, oldest_day, is_old, day, *counts in rows:
+        if oldest_ms is not None and _has_records(specs[name], day, oldest_ms, oldest_day, is_old):
             # A count is negative if a tick changed after its day had been pruned.
-            days[name][day] = [max(count, 0) for count in counts]
-    undone = {}
-    for name, counts_by_day in days.items():
-        failed, cancelled, skipped, missed = map(sum, zip(*counts_by_day.values(), strict=True))
-        first_date = date.fromordinal(localtime.EPOCH_ORDINAL + min(counts_by_day))
-        undone[name] = UndoneTicks(failed, cancelled, skipped, missed, first_date.isoformat())
-    return undone
+            days[name].append(DayCounts(day, *(max(count, 0) for count in counts)))
+    return {name: _to_undone(specs[name], counts) for name, counts in days.items()}
+
+
+def _has_records(
+    spec: SchedulerSpec, day: int, oldest_ms: int, oldest_day: int | None, is_old: int
+) -> bool:
+    """Return whether pruning has left all of a day's records, so that it can still be repaired."""
+    # A range has no day of its own.
+    first_day = oldest_day or tick_records.day_of(oldest_ms, spec.time_zone)
+    if day != first_day or not is_old:
+        return day >= first_day
+    timing = timings.decode(timings.encode(spec))
+    return not timing.count(tick_records.start_of(day, timing.zone_name) - 1, oldest_ms - 1)
+
+
+def _to_undone(spec: SchedulerSpec, days: list[DayCounts]) -> UndoneTicks:
+    first_date = date.fromordinal(localtime.EPOCH_ORDINAL + min(counts.day for counts in days))
+    return UndoneTicks(
+        failed=sum(counts.failed for counts in days),
+        cancelled=sum(counts.cancelled for counts in days),
+        skipped=sum(counts.skipped for counts in days),
+        missed=sum(counts.missed for counts in days),
+        first_date=first_date.isoformat(),
+        needs_attention=any(health.needs_attention(spec, counts) for counts in days),
+    )

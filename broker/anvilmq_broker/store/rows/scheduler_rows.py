@@ -12,7 +12,7 @@ from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.messages.repairs import Repair
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import overdue, scheduler
-from anvilmq_broker.domain.schedules.scheduler import Backlog, Scheduler
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.store.db.protocol import Database, Row, Scalar
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -41,7 +41,7 @@ def to_stored(row: Row) -> Stored:
     (
         number, uid, name, suspended, anchor_ms, next_tick, last_tick, last_job_id, last_job_created_ms, run_count,
         skipped_count, missed_count, problem_reason, problem_message, created_ms, updated_ms, content_hash, owner,
-        packed_spec, last_is_flow, repair, backlog,
+        packed_spec, last_is_flow, repair, first_waiting_ms,
     ) = row  # fmt: skip
     reason, message, spec = problem_reason or "", problem_message or "", _UNREADABLE
     try:
@@ -71,7 +71,7 @@ def to_stored(row: Row) -> Stored:
         problem_message=message,
         last_is_flow=bool(last_is_flow),
         repair=decode_repair(repair),
-        backlog=decode_backlog(backlog),
+        first_waiting_ms=first_waiting_ms,
     )
     return Stored(number, definition)
 
@@ -79,11 +79,6 @@ def to_stored(row: Row) -> Stored:
 def decode_repair(encoded: str | None) -> Repair | None:
     """Decode the `repair` column."""
     return msgspec.json.decode(encoded, type=Repair) if encoded else None
-
-
-def decode_backlog(encoded: str | None) -> Backlog | None:
-    """Decode the `backlog` column."""
-    return msgspec.json.decode(encoded, type=Backlog) if encoded else None
 
 
 def set_repair(db: Database, stored: Stored, repair: Repair) -> Stored:
@@ -159,5 +154,5 @@ def _state_row(number: int, definition: Scheduler) -> tuple[Scalar, ...]:
         definition.updated_ms,
         int(definition.last_is_flow),
         overdue.allowance_ms(definition.spec),
-        msgspec.json.encode(definition.backlog).decode() if definition.backlog else None,
+        definition.first_unfired_ms,
     )

@@ -6,15 +6,15 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import zip_longest
 from typing import Final, NamedTuple
 
 from msgspec.structs import astuple, replace
 
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource
+from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource, Waits
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.domain.schedules import backlogs, tick_records
+from anvilmq_broker.domain.schedules import health, tick_records
+from anvilmq_broker.domain.schedules.health import Severity
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.rows import approval_rows
@@ -27,6 +27,7 @@ TOTALS: Final = 0
 """The scheduler ID under which `tick_histories` holds the sum of all other rows."""
 COUNTED: Final = tuple(outcome for outcome in Outcome if outcome is not Outcome.UNKNOWN)
 """The outcomes that `tick_days` counts, in the order of its columns."""
+_DAY_COLUMNS: Final = (*COUNTED, Severity.NOTABLE, Severity.LOST)
 _PAGE_SIZE: Final = 250
 
 
@@ -48,6 +49,19 @@ def covering(db: Database, ticks: list[Tick]) -> dict[Tick, TickRecord]:
         record = TickRecord(*columns)
         records[record.scheduler_id, tick_ms] = record
     return records
+
+
+def waiting(db: Database, scheduler_id: int) -> dict[int, TickRecord]:
+    """Return the records of the ticks that wait for their regular runs, by time and in order."""
+    records = (TickRecord(*row) for row in db.run("waiting_ticks", scheduler_id))
+    return {record.tick_ms: record for record in records}
+
+
+def has_held_ticks(db: Database, stored: Stored) -> bool:
+    """Return whether any tick of a scheduler waits for its turn."""
+    if stored.definition.first_waiting_ms is None:
+        return False
+    return any(Waits(record.waits).is_in_turn for record in waiting(db, stored.number).values())
 
 
 def of_jobs(db: Database, numbers: Sequence[int]) -> dict[int, TickOfRun]:
@@ -89,7 +103,7 @@ def add_run(db: Database, stored: Stored, tick_ms: int, run: JobRef, source: Tic
     writer = TickWriter(db, run.created_ms)
     record = writer.isolate(stored, tick_ms)
     writer.save(record, tick_records.started(record, run, source, run.created_ms))
-    writer.link(record, run, source)
+    writer.link((stored.number, tick_ms), run, source)
     writer.flush()
 
 
@@ -129,7 +143,7 @@ class TickWriter:
         self._changed: dict[Tick, TickRecord] = {}
         self._deleted: list[Tick] = []
         self._links: dict[int, Row] = {}
-        self._days: defaultdict[tuple[int, int], Counter[Outcome]] = defaultdict(Counter)
+        self._days: defaultdict[tuple[int, int], Counter[Outcome | Severity]] = defaultdict(Counter)
         self._old_records = Counter[int]()
 
     def add_started(self, stored: Stored, tick_ms: int, run: JobRef) -> None:
@@ -147,9 +161,15 @@ class TickWriter:
             self._old_records[before.scheduler_id] -= 1
         self._put(after)
 
-    def link(self, record: TickRecord, run: JobRef, source: TickSource) -> None:
-        """Record that something other than the schedule has just started or retried a run."""
-        self._links[run.number] = (run.number, record.scheduler_id, record.tick_ms, source.value)
+    def delete(self, record: TickRecord) -> None:
+        """Delete the record of a tick that has had no run."""
+        self._count(record, -1)
+        self._changed.pop((record.scheduler_id, record.tick_ms), None)
+        self.split(record, [])
+
+    def link(self, tick: Tick, run: JobRef, source: TickSource, delay_ms: int = 0) -> None:
+        """Record what has just started or retried a run. A punctual regular run needs no link."""
+        self._links[run.number] = (run.number, *tick, source.value, delay_ms)
 
     def isolate(self, stored: Stored, tick_ms: int) -> TickRecord:
         """Return the record of a single tick for `save`, after splitting any range around it."""
@@ -171,12 +191,6 @@ class TickWriter:
             self._old_records[record.scheduler_id] -= 1
         for part in parts:
             self._put(part)
-
-    def add_dropped(self, dropped: Sequence[tuple[Stored, TickRecord]]) -> None:
-        """Save at most one range for each scheduler, leaving out the times that were never due."""
-        parts = [backlogs.due_parts(stored.definition, period) for stored, period in dropped]
-        for ranges in zip_longest(*parts):
-            self.add_ranges([part for part in ranges if part is not None])
 
     def add_ranges(self, ranges: Sequence[TickRecord]) -> None:
         """Save at most one range for each scheduler, leaving out the times that have a record."""
@@ -207,9 +221,9 @@ class TickWriter:
         if self._links:
             self._db.run_rows("put_tick_runs", list(self._links.values()), self._now_ms)
         days = [
-            (*key, *(counts[outcome] for outcome in COUNTED))
+            (*key, *(counts[column] for column in _DAY_COLUMNS))
             for key, counts in self._days.items()
-            if any(counts.values())
+            if any(counts[column] for column in _DAY_COLUMNS)
         ]
         if days:
             self._db.run_rows("count_tick_days", days)
@@ -234,5 +248,8 @@ class TickWriter:
 
     def _count(self, record: TickRecord, sign: int) -> None:
         if record.current_outcome is not Outcome.UNKNOWN:
+            severity = health.severity(record)
             for day, count in tick_records.counts_by_day(record, self._first_day):
-                self._days[record.scheduler_id, day][record.current_outcome] += sign * count
+                counts = self._days[record.scheduler_id, day]
+                counts[record.current_outcome] += sign * count
+                counts[severity] += sign * count

@@ -28,22 +28,30 @@ END
 -- The condition of the jobs_by_finish index. SQLite uses a partial index only if a query repeats its condition.
 ((j.state IN (1, 2) AND j.starts > 0) OR j.state > 5 OR (j.state = 5 AND (j.pinned = 1 OR j.prune_at IS NOT NULL)))
 
+-- define: FIRST_WAITING
+-- The oldest tick of scheduler `s` that waits for its regular run, or NULL.
+(SELECT w.tick_ms FROM ticks AS w INDEXED BY ticks_waiting WHERE w.scheduler_id = s.id AND w.waits > 1 ORDER BY w.tick_ms LIMIT 1)
+
+-- define: FIRST_UNFIRED
+-- The next tick that scheduler `s` fires, which may be a waiting one.
+coalesce(FIRST_WAITING, s.next_tick)
+
 -- define: SCHEDULER_COLUMNS
 -- The columns that scheduler_rows.to_stored reads.
 s.id, s.uid, s.name, s.suspended, s.anchor_ms, s.next_tick, s.last_tick, s.last_job_id, s.last_job_created_ms, s.run_count,
     s.skipped_count, s.missed_count, s.problem_reason, s.problem_message, s.created_ms, s.updated_ms, c.content_hash, c.owner,
-    c.spec, s.last_is_flow, s.repair, s.backlog
+    c.spec, s.last_is_flow, s.repair, FIRST_WAITING
 
 -- define: TICK_COLUMNS
 -- The fields of a TickRecord, in order.
 t.scheduler_id, t.tick_ms, t.fired_at, t.job_id, t.outcome, t.is_handled, t.open_runs, t.latest_id,
     t.latest_created_ms, t.latest_source, t.latest_started_ms, t.run_id, t.run_created_ms, t.run_source,
     t.run_started_ms, t.finished_ms, t.queue, t.step, t.message, t.completed_id, t.completed_ms, t.day, t.last_ms,
-    t.timing, t.is_marked, t.is_restored, t.is_old, t.was_rejected, t.has_steps, t.returned_id
+    t.timing, t.waits, t.is_restored, t.is_old, t.was_rejected, t.has_steps, t.returned_id, t.due_ms, t.cause
 
 -- define: MANUAL_RUN_COLUMNS
 -- The fields of a ManualRun, in order.
-m.scheduler_id, m.job_id, m.created_ms, m.kind, m.at_ms, m.tick_ms, m.outcome, m.finished_ms
+m.scheduler_id, m.job_id, m.created_ms, m.kind, m.at_ms, m.tick_ms, m.outcome, m.finished_ms, m.link
 
 -- define: RUN_RECORD_COLUMNS
 -- The fields of a RunRecord, in order.
@@ -53,7 +61,7 @@ r.namespace, r.name, r.uid, r.template, r.spec_hash, r.flow_id, r.flow_created_m
 -- define: ENDED_AT
 -- If the scheduler `s` has ended, the time of its last tick or failure. Otherwise it is NULL.
 -- If it missed or skipped all of its ticks, the first of them stands for the last.
-CASE WHEN s.next_tick IS NULL AND s.suspended = 0 AND s.problem_reason IS NULL
+CASE WHEN s.next_tick IS NULL AND FIRST_WAITING IS NULL AND s.suspended = 0 AND s.problem_reason IS NULL
     AND coalesce(s.last_tick, s.expected_tick) IS NOT NULL
     THEN greatest(coalesce(s.last_tick, s.expected_tick), coalesce(s.failed_ms, 0)) END
 
@@ -82,10 +90,10 @@ retain_completed_ms = NULL, retain_failed_ms = NULL, keep_completed = NULL, keep
 -- define: IS_NEEDED
 -- Whether a finished job may be retried, because a repair has marked its tick, or for its parent or its group.
 ((jobs.tick_ms IS NOT NULL AND coalesce((
-    SELECT t.is_marked FROM ticks AS t
+    SELECT t.waits FROM ticks AS t
     WHERE t.scheduler_id = jobs.scheduler_id AND t.tick_ms = jobs.tick_ms AND t.job_id = coalesce(jobs.flow_id, jobs.id)
 ), (
-    SELECT t.is_marked FROM tick_runs AS l CROSS JOIN ticks AS t ON t.scheduler_id = l.scheduler_id AND t.tick_ms = l.tick_ms
+    SELECT t.waits FROM tick_runs AS l CROSS JOIN ticks AS t ON t.scheduler_id = l.scheduler_id AND t.tick_ms = l.tick_ms
     WHERE l.job_id = coalesce(jobs.flow_id, jobs.id)
 ), 0) = 1) OR PARENT_NEEDS_JOB OR HALTS_GROUP)
 
@@ -151,13 +159,16 @@ SELECT queue_id, group_id, sum(members) AS excess FROM (
         UNION ALL SELECT queue_id, group_id, -1 FROM jobs WHERE group_id IS NOT NULL AND state < COMPLETED
     ) AS parts GROUP BY queue_id, group_id HAVING sum(members) <> 0
 
--- define: PENDING_JOB_COLUMNS
--- For job `j` of scheduler `s`: the scheduler, the queues that it now uses, the job's queue and its starts. The starts
--- before a repair's retry (source 4) do not count, unless the job is suspended (outcome 5). The last column is 0 unless
--- the job was merged into its flow later, or is a step of a nested template.
-s.id, coalesce(s.queue, s.template_queues), j.queue_id,
-    CASE WHEN j.past_starts > 0 AND coalesce(j.last_outcome, 0) <> 5
-        AND (SELECT l.source FROM tick_runs AS l WHERE l.job_id = coalesce(j.flow_id, j.id)) = 4
-    THEN j.starts - j.past_starts ELSE j.starts END,
-    j.created_ms - coalesce(j.flow_created_ms, j.created_ms)
+-- define: OPEN_JOB_COLUMNS
+-- The fields of an `open_runs._OpenJob`, for job `j` of scheduler `s` and the link `l` of its run. The starts before a
+-- repair's retry (source 4) are not recent, unless the job is suspended (outcome 5). A job is merged if it joined its flow
+-- later, or is a step of a nested template.
+s.id, coalesce(j.flow_id, j.id), j.id, j.created_ms, j.state, DUE_AT,
+    (SELECT q.name FROM queues AS q WHERE q.id = j.queue_id), coalesce(s.queue, s.template_queues), j.starts,
+    CASE WHEN j.past_starts > 0 AND coalesce(j.last_outcome, 0) <> 5 AND l.source = 4 THEN j.starts - j.past_starts ELSE j.starts END,
+    CASE WHEN j.traits & FLAG_COMPENSATES <> 0 OR (j.traits & FLAG_CLEANUP <> 0 AND j.cancel_requested = 0) THEN 1 ELSE 0 END,
+    j.created_ms - coalesce(j.flow_created_ms, j.created_ms), j.traits & FLAG_IN_GRAPH, l.source, l.started_ms,
+    coalesce(l.delay_ms, (
+        SELECT m.delay_ms FROM manual_runs AS m WHERE m.scheduler_id = s.id AND m.job_id = coalesce(j.flow_id, j.id)
+    ), 0)
     + (SELECT count(*) FROM graph_steps AS g WHERE g.job_id = j.id AND g.graph_id <> g.flow_id)

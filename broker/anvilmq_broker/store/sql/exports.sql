@@ -32,11 +32,11 @@ SELECT TICK_COLUMNS FROM ticks AS t ORDER BY t.scheduler_id, t.tick_ms;
 
 -- name: export_tick_runs
 -- Export the links from backfills, retries and repairs to their ticks.
-SELECT job_id, scheduler_id, tick_ms, source, started_ms FROM tick_runs ORDER BY job_id;
+SELECT job_id, scheduler_id, tick_ms, source, started_ms, delay_ms FROM tick_runs ORDER BY job_id;
 
 -- name: export_manual_runs
 -- Export the runs that were started outside their schedules.
-SELECT MANUAL_RUN_COLUMNS FROM manual_runs AS m ORDER BY m.scheduler_id, m.job_id;
+SELECT MANUAL_RUN_COLUMNS, m.delay_ms FROM manual_runs AS m ORDER BY m.scheduler_id, m.job_id;
 
 -- name: export_past_timings
 -- Export the schedules from before edits.
@@ -44,7 +44,7 @@ SELECT scheduler_id, until_ms, timing FROM past_timings ORDER BY scheduler_id, u
 
 -- name: export_tick_days
 -- Export the daily counts of ticks.
-SELECT scheduler_id, day, unfinished, completed, failed, cancelled, skipped, missed, is_old FROM tick_days
+SELECT scheduler_id, day, unfinished, completed, failed, cancelled, skipped, missed, is_old, notable, lost FROM tick_days
 ORDER BY scheduler_id, day;
 
 -- name: export_tick_histories

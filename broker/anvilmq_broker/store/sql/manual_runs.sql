@@ -1,8 +1,8 @@
 -- name: insert_manual_run
 -- Record a run that someone has just started outside the schedule. 1 is unfinished.
--- params: scheduler_id int, job_id int, created_ms int, kind int, at_ms int, tick_ms int
-INSERT INTO manual_runs (scheduler_id, job_id, created_ms, kind, at_ms, tick_ms, outcome, finished_ms)
-VALUES (:scheduler_id, :job_id, :created_ms, :kind, :at_ms, :tick_ms, 1, 0)
+-- params: scheduler_id int, job_id int, created_ms int, kind int, at_ms int, tick_ms int, link int, delay_ms int
+INSERT INTO manual_runs (scheduler_id, job_id, created_ms, kind, at_ms, tick_ms, outcome, finished_ms, link, delay_ms)
+VALUES (:scheduler_id, :job_id, :created_ms, :kind, :at_ms, :tick_ms, 1, 0, :link, :delay_ms)
 ON CONFLICT (scheduler_id, job_id) DO NOTHING;
 
 -- name: trim_manual_runs
@@ -19,12 +19,10 @@ DELETE FROM manual_runs WHERE scheduler_id = :scheduler_id AND kind = 4 AND job_
     SELECT m.job_id FROM manual_runs AS m WHERE m.scheduler_id = :scheduler_id AND m.kind = 4 ORDER BY m.job_id DESC LIMIT 1 OFFSET :kept
 );
 
--- name: schedulers_with_manual_runs
--- Get those of these schedulers that have a manual run for a tick at or after a time.
--- rows: scheduler_id int, from_ms int
-SELECT :scheduler_id FROM rows WHERE (
-    SELECT m.job_id FROM manual_runs AS m WHERE m.scheduler_id = :scheduler_id AND m.tick_ms >= :from_ms ORDER BY m.job_id DESC LIMIT 1
-) IS NOT NULL;
+-- name: set_manual_delay
+-- Set the delay of a manual run that has been retried.
+-- params: scheduler_id int, job_id int, delay_ms int
+UPDATE manual_runs SET delay_ms = :delay_ms WHERE scheduler_id = :scheduler_id AND job_id = :job_id;
 
 -- name: set_manual_outcomes
 -- Update those of these jobs that are manual runs.

@@ -6,7 +6,7 @@ UPDATE schedulers SET repair = :repair WHERE id = :id;
 -- name: first_marked_ticks
 -- Get the oldest records that a scheduler's repair has marked.
 -- params: scheduler_id int, page small
-SELECT TICK_COLUMNS FROM ticks AS t INDEXED BY ticks_marked WHERE t.scheduler_id = :scheduler_id AND t.is_marked = 1
+SELECT TICK_COLUMNS FROM ticks AS t INDEXED BY ticks_marked WHERE t.scheduler_id = :scheduler_id AND t.waits = 1
 ORDER BY t.tick_ms LIMIT :page;
 
 -- name: runs_of_marked_ticks
@@ -14,13 +14,13 @@ ORDER BY t.tick_ms LIMIT :page;
 -- params: scheduler_id int, until_ms int
 SELECT t.job_id, l.job_id FROM ticks AS t INDEXED BY ticks_marked
 LEFT JOIN tick_runs AS l ON l.scheduler_id = t.scheduler_id AND l.tick_ms = t.tick_ms
-WHERE t.scheduler_id = :scheduler_id AND t.is_marked = 1 AND t.tick_ms <= :until_ms;
+WHERE t.scheduler_id = :scheduler_id AND t.waits = 1 AND t.tick_ms <= :until_ms;
 
 -- name: unmark_ticks
 -- Remove the marks of a scheduler's repair, up to a time.
 -- params: scheduler_id int, until_ms int
-UPDATE ticks INDEXED BY ticks_marked SET is_marked = 0
-WHERE scheduler_id = :scheduler_id AND is_marked = 1 AND tick_ms <= :until_ms;
+UPDATE ticks INDEXED BY ticks_marked SET waits = 0
+WHERE scheduler_id = :scheduler_id AND waits = 1 AND tick_ms <= :until_ms;
 
 -- name: unpin_flows
 -- Let retention decide again about every job of these flows.
@@ -55,12 +55,3 @@ AND (j.started_at >= :to_ms OR (j.starts = 0 AND j.state + 0 IN (WAITING, DELAYE
 -- each: id int
 SELECT j.id, j.flow_id FROM rows CROSS JOIN jobs AS j ON j.flow_id = :id
 WHERE j.flow_id IS NOT NULL AND j.state + 0 = CANCELLED AND j.traits & FLAG_JOBLESS <> 0;
-
--- name: repair_run_queues
--- Do the same as `open_run_queues` for one run, which may be a retried backfill.
--- params: scheduler_id int, root_id int
-SELECT PENDING_JOB_COLUMNS FROM schedulers AS s CROSS JOIN jobs AS j ON j.id = :root_id
-WHERE s.id = :scheduler_id AND j.state + 0 IN (WAITING, DELAYED, ACTIVE)
-UNION ALL
-SELECT PENDING_JOB_COLUMNS FROM schedulers AS s CROSS JOIN jobs AS j ON j.flow_id = :root_id
-WHERE s.id = :scheduler_id AND j.flow_id IS NOT NULL AND j.state + 0 IN (WAITING, DELAYED, ACTIVE);

@@ -3,13 +3,18 @@
 -- A tick in the future is forgotten, because the clock has been set back.
 -- params: now_ms int
 -- rows: id int, result small, message text, success_ms int, failures int, tick_ms int
-UPDATE schedulers SET
+UPDATE schedulers AS s SET
     result_tick_ms = CASE WHEN result_tick_ms > :now_ms THEN :tick_ms ELSE greatest(result_tick_ms, :tick_ms) END,
     last_result = :result, last_message = :message,
     last_success_ms = CASE WHEN :success_ms > 0 THEN :success_ms ELSE last_success_ms END,
-    expected_tick = CASE WHEN :success_ms > 0 THEN next_tick ELSE expected_tick END,
+    expected_tick = CASE WHEN :success_ms > 0 THEN FIRST_UNFIRED ELSE expected_tick END,
     consecutive_failures = CASE WHEN :success_ms > 0 THEN 0 ELSE consecutive_failures END + :failures
-FROM rows WHERE schedulers.id = :id;
+FROM rows WHERE s.id = :id;
+
+-- name: end_scheduler_failures
+-- Stop counting a scheduler as failing or overdue, without recording a success.
+-- params: id int
+UPDATE schedulers AS s SET consecutive_failures = 0, expected_tick = FIRST_UNFIRED WHERE s.id = :id;
 
 -- name: get_result_ticks
 -- Get the newest tick that has given each of these schedulers a result.
@@ -41,12 +46,13 @@ SELECT s.repair, s.name, s.last_result, s.last_message, s.last_success_ms,
 FROM rows CROSS JOIN schedulers AS s ON s.name = :name;
 
 -- name: get_undone_days
--- Among the last 31 days with ticks of each of these schedulers, get those with undone ones. Each row has the time and
--- day of the scheduler's oldest record.
+-- Among the last 31 days with ticks of each of these schedulers, get those with undone ones. Each row has the time, day
+-- and age of the scheduler's oldest record.
 -- rows: name text
 SELECT s.name, (SELECT t.tick_ms FROM ticks AS t WHERE t.scheduler_id = s.id ORDER BY t.tick_ms LIMIT 1),
     (SELECT t.day FROM ticks AS t WHERE t.scheduler_id = s.id ORDER BY t.tick_ms LIMIT 1),
-    d.day, d.failed, d.cancelled, d.skipped, d.missed
+    (SELECT t.is_old FROM ticks AS t WHERE t.scheduler_id = s.id ORDER BY t.tick_ms LIMIT 1),
+    d.day, d.unfinished, d.completed, d.failed, d.cancelled, d.skipped, d.missed, d.notable, d.lost
 FROM rows CROSS JOIN schedulers AS s ON s.name = :name CROSS JOIN tick_days AS d
 WHERE d.scheduler_id = s.id AND d.day >= coalesce((
     SELECT e.day FROM tick_days AS e WHERE e.scheduler_id = s.id ORDER BY e.day DESC LIMIT 1 OFFSET 30
@@ -91,10 +97,3 @@ SELECT s.name, (
     WHERE g.flow_id = s.last_job_id AND g.job_id <> g.flow_id AND e.held = 1 AND j.state + 0 <= DELAYED
     AND j.run_at <= :now_ms LIMIT 1
 ) FROM rows CROSS JOIN schedulers AS s ON s.name = :name;
-
--- name: open_run_queues
--- List these schedulers' queued and active jobs, together with the queues that each scheduler now uses.
--- rows: scheduler_id int
-SELECT PENDING_JOB_COLUMNS
-FROM rows CROSS JOIN schedulers AS s ON s.id = :scheduler_id CROSS JOIN jobs AS j ON j.scheduler_id = s.id
-WHERE j.scheduler_id IS NOT NULL AND j.state IN (WAITING, DELAYED, ACTIVE, WAITING_CHILDREN) AND j.state <> WAITING_CHILDREN;

@@ -60,17 +60,17 @@ UPDATE schedulers SET queue = :queue, template = :template WHERE id = :id;
 -- Save the tick times and counters of schedulers. Suspending or rescheduling one forgets the run that it still owes.
 -- rows: id int, suspended small, anchor_ms int, next_tick int, due_ms int, last_tick int, last_job_id int
 -- rows: last_job_created_ms int, run_count int, skipped_count int, missed_count int, problem_reason text
--- rows: problem_message text, updated_ms int, last_is_flow small, overdue_after_ms int, backlog text
+-- rows: problem_message text, updated_ms int, last_is_flow small, overdue_after_ms int, first_unfired int
 UPDATE schedulers SET
     suspended = :suspended, anchor_ms = :anchor_ms, next_tick = :next_tick, due_ms = :due_ms, last_tick = :last_tick,
     last_job_id = :last_job_id, last_job_created_ms = :last_job_created_ms, run_count = :run_count,
     skipped_count = :skipped_count, missed_count = :missed_count, problem_reason = :problem_reason,
     problem_message = :problem_message, updated_ms = :updated_ms,
-    last_is_flow = :last_is_flow, overdue_after_ms = :overdue_after_ms, backlog = :backlog,
+    last_is_flow = :last_is_flow, overdue_after_ms = :overdue_after_ms,
     expected_tick = CASE
-        WHEN :suspended = 1 OR schedulers.anchor_ms <> :anchor_ms THEN :next_tick
-        WHEN schedulers.updated_ms <> :updated_ms AND expected_tick > :updated_ms THEN :next_tick
-        ELSE coalesce(expected_tick, :next_tick)
+        WHEN :suspended = 1 OR schedulers.anchor_ms <> :anchor_ms THEN :first_unfired
+        WHEN schedulers.updated_ms <> :updated_ms AND expected_tick > :updated_ms THEN :first_unfired
+        ELSE coalesce(expected_tick, :first_unfired)
     END
 FROM rows WHERE schedulers.id = :id;
 
@@ -94,14 +94,53 @@ WHERE s.queue = :queue AND s.queue IS NOT NULL AND c.owner IS NOT NULL ORDER BY 
 DELETE FROM schedulers WHERE id = :id;
 
 -- name: open_runs
--- List the unfinished jobs of these schedulers. The last columns are 1 for one that runs after its run is cancelled,
--- and the number of its run.
+-- List the unfinished jobs of these schedulers.
 -- rows: scheduler_id int
-SELECT j.scheduler_id, j.id, j.created_ms, j.starts,
-    CASE WHEN j.traits & FLAG_COMPENSATES <> 0 OR (j.traits & FLAG_CLEANUP <> 0 AND j.cancel_requested = 0) THEN 1 ELSE 0 END,
-    coalesce(j.flow_id, j.id)
-FROM rows CROSS JOIN jobs AS j
-WHERE j.scheduler_id = :scheduler_id AND j.scheduler_id IS NOT NULL AND j.state IN (WAITING, DELAYED, ACTIVE, WAITING_CHILDREN);
+SELECT OPEN_JOB_COLUMNS
+FROM rows CROSS JOIN schedulers AS s ON s.id = :scheduler_id CROSS JOIN jobs AS j ON j.scheduler_id = s.id
+LEFT JOIN tick_runs AS l ON l.job_id = coalesce(j.flow_id, j.id)
+WHERE j.scheduler_id IS NOT NULL AND j.state IN (WAITING, DELAYED, ACTIVE, WAITING_CHILDREN);
+
+-- name: open_run
+-- Do the same for one run, which may be a retried backfill.
+-- params: scheduler_id int, root_id int
+SELECT OPEN_JOB_COLUMNS FROM schedulers AS s CROSS JOIN jobs AS j ON j.id = :root_id
+LEFT JOIN tick_runs AS l ON l.job_id = :root_id WHERE s.id = :scheduler_id AND j.flow_id IS NULL AND j.state + 0 < COMPLETED
+UNION ALL
+SELECT OPEN_JOB_COLUMNS FROM schedulers AS s CROSS JOIN jobs AS j ON j.flow_id = :root_id
+LEFT JOIN tick_runs AS l ON l.job_id = :root_id WHERE s.id = :scheduler_id AND j.flow_id IS NOT NULL AND j.state + 0 < COMPLETED;
+
+-- name: run_has_started
+-- Find a job of a run that a worker has started since a time.
+-- params: root_id int, since_ms int
+SELECT j.id FROM jobs AS j WHERE j.id = :root_id AND j.starts > 0 AND j.started_at >= :since_ms
+UNION ALL
+SELECT j.id FROM jobs AS j WHERE j.flow_id = :root_id AND j.flow_id IS NOT NULL AND j.starts > 0 AND j.started_at + 0 >= :since_ms
+LIMIT 1;
+
+-- name: overrun_before
+-- Get the run of the tick before this regular (1) run's, if it was delayed and was then cancelled (4) by a replacement.
+-- params: root_id int
+SELECT p.job_id FROM tick_runs AS l CROSS JOIN ticks AS t ON t.scheduler_id = l.scheduler_id AND t.tick_ms = (
+    SELECT e.tick_ms FROM ticks AS e WHERE e.scheduler_id = l.scheduler_id AND e.tick_ms < l.tick_ms ORDER BY e.tick_ms DESC LIMIT 1
+) CROSS JOIN tick_runs AS p ON p.job_id = t.job_id
+WHERE l.job_id = :root_id AND l.source = 1 AND p.delay_ms > 0
+AND (t.open_runs > 0 OR (t.outcome = 4 AND t.cause IS NOT NULL));
+
+-- name: end_delays
+-- Stop these runs from holding later ticks back.
+-- each: id int
+UPDATE tick_runs SET delay_ms = 0 WHERE job_id IN (SELECT :id FROM rows);
+
+-- name: schedulers_with_backlogs
+-- Load the schedulers that have a backlog of version 0.9, each after that backlog.
+SELECT s.backlog, SCHEDULER_COLUMNS FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id
+WHERE s.backlog IS NOT NULL ORDER BY s.id;
+
+-- name: clear_backlog
+-- Remove a backlog that has been converted.
+-- params: id int
+UPDATE schedulers SET backlog = NULL WHERE id = :id;
 
 -- name: get_trigger
 -- Get the run that was triggered with a run key.
@@ -126,7 +165,7 @@ WHERE name > :after AND name >= :from_name AND name < :below_name ORDER BY name 
 -- name: list_scheduler_ticks
 -- Get a page of schedulers with their next ticks and the states of their last runs.
 -- params: after text, page small
-SELECT s.name, s.queue, s.template, s.next_tick, j.state, DUE_AT
+SELECT s.name, s.queue, s.template, FIRST_UNFIRED, j.state, DUE_AT
 FROM schedulers AS s LEFT JOIN jobs AS j ON j.id = s.last_job_id AND j.created_ms = s.last_job_created_ms
 WHERE s.name > :after ORDER BY s.name LIMIT :page;
 
@@ -134,7 +173,7 @@ WHERE s.name > :after ORDER BY s.name LIMIT :page;
 -- Get a page of the schedulers that have an owner.
 -- params: kind text, namespace text, owner_name text, name text, page small
 SELECT
-    c.owner_kind, c.owner_namespace, c.owner_name, c.name, c.owner, s.next_tick, s.last_tick, s.last_job_id,
+    c.owner_kind, c.owner_namespace, c.owner_name, c.name, c.owner, FIRST_UNFIRED, s.last_tick, s.last_job_id,
     s.last_job_created_ms, s.problem_reason, s.problem_message, s.last_is_flow
 FROM scheduler_specs AS c CROSS JOIN schedulers AS s ON s.id = c.scheduler_id
 WHERE c.owner_kind IS NOT NULL
@@ -149,7 +188,8 @@ SELECT j.state, DUE_AT FROM jobs AS j WHERE j.id = :id AND j.created_ms = :creat
 -- name: recent_ticks
 -- List the jobs that a scheduler's latest ticks created.
 -- params: scheduler_id int, page small
-SELECT coalesce(job_id, latest_id) FROM ticks WHERE scheduler_id = :scheduler_id ORDER BY tick_ms DESC LIMIT :page;
+SELECT coalesce(job_id, latest_id) FROM ticks WHERE scheduler_id = :scheduler_id AND waits + 0 <= 1
+ORDER BY tick_ms DESC LIMIT :page;
 
 -- name: recent_triggers
 -- List the jobs of a scheduler's manual runs. They are the latest ones if the run keys start with a timestamp.

@@ -26,6 +26,12 @@ VALUES (:graph_id, :slot, :template, :max_holders, 0, 1 + coalesce((
 -- params: slot text
 SELECT count(*) FROM slots WHERE held = 1 AND slot = :slot;
 
+-- name: slot_holder_runs
+-- List the run and the scheduler of the first graphs that hold a slot.
+-- params: slot text, page small
+SELECT coalesce(j.flow_id, j.id), j.scheduler_id FROM slots AS s CROSS JOIN jobs AS j ON j.id = s.graph_id
+WHERE s.held = 1 AND s.slot = :slot ORDER BY s.place LIMIT :page;
+
 -- name: first_slot_waiters
 -- List the graphs at the head of a line.
 -- params: slot text, page small

@@ -1,7 +1,7 @@
 -- name: aging_ticks
 -- List the recent records that have not changed since a given time. The last column is 0 unless one is still in use.
 -- params: before int, page small
-SELECT scheduler_id, tick_ms, open_runs + is_marked FROM ticks WHERE is_old = 0 AND fired_at < :before
+SELECT scheduler_id, tick_ms, open_runs + waits FROM ticks WHERE is_old = 0 AND fired_at < :before
 ORDER BY fired_at, scheduler_id, tick_ms LIMIT :page;
 
 -- name: age_ticks

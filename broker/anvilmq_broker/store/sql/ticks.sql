@@ -22,6 +22,27 @@ WHERE t.scheduler_id = :scheduler_id AND t.tick_ms <= :until_ms AND t.tick_ms >=
 SELECT TICK_COLUMNS FROM ticks AS t WHERE t.scheduler_id = :scheduler_id AND t.tick_ms < :before
 ORDER BY t.tick_ms DESC LIMIT :page;
 
+-- name: waiting_ticks
+-- List the ticks of a scheduler that wait for their regular runs. `waiting.MAX_TICKS` limits their number.
+-- params: scheduler_id int
+SELECT TICK_COLUMNS FROM ticks AS t INDEXED BY ticks_waiting WHERE t.scheduler_id = :scheduler_id AND t.waits > 1
+ORDER BY t.tick_ms;
+
+-- name: completed_steps_of_run
+-- List some steps of a flow that a worker has completed.
+-- params: root_id int, page small
+SELECT coalesce((SELECT e.key FROM edges AS e WHERE e.child_id = j.id), j.name) FROM jobs AS j
+WHERE j.flow_id = :root_id AND j.flow_id IS NOT NULL AND j.state + 0 = COMPLETED AND j.starts > 0
+AND j.traits & FLAG_CLEANUP = 0 LIMIT :page;
+
+-- name: durable_job_of_run
+-- Find a job of a run that has saved steps.
+-- params: root_id int
+SELECT j.id FROM jobs AS j WHERE j.id = :root_id AND j.traits & FLAG_DURABLE <> 0
+UNION ALL
+SELECT j.id FROM jobs AS j WHERE j.flow_id = :root_id AND j.flow_id IS NOT NULL AND j.traits & FLAG_DURABLE <> 0
+LIMIT 1;
+
 -- name: ticks_of_jobs
 -- For each job that is part of a tick's run, get its root, the root's state, end, source and start, and the record.
 -- A manual trigger has no record, even if its time is that of a tick. The subquery keeps PostgreSQL from reading
@@ -53,18 +74,18 @@ INSERT INTO ticks (
 -- rows: scheduler_id int, tick_ms int, fired_at int, job_id int, outcome int, is_handled int
 -- rows: open_runs int, latest_id int, latest_created_ms int, latest_source int, latest_started_ms int, run_id int
 -- rows: run_created_ms int, run_source int, run_started_ms int, finished_ms int, queue text, step text
--- rows: message text, completed_id int, completed_ms int, day int, last_ms int, timing text, is_marked int
--- rows: is_restored int, is_old int, was_rejected int, has_steps int, returned_id int
+-- rows: message text, completed_id int, completed_ms int, day int, last_ms int, timing text, waits int
+-- rows: is_restored int, is_old int, was_rejected int, has_steps int, returned_id int, due_ms int, cause int
 INSERT INTO ticks (
     scheduler_id, tick_ms, fired_at, job_id, outcome, is_handled, open_runs, latest_id,
     latest_created_ms, latest_source, latest_started_ms, run_id, run_created_ms, run_source, run_started_ms,
-    finished_ms, queue, step, message, completed_id, completed_ms, day, last_ms, timing, is_marked, is_restored,
-    is_old, was_rejected, has_steps, returned_id
+    finished_ms, queue, step, message, completed_id, completed_ms, day, last_ms, timing, waits, is_restored,
+    is_old, was_rejected, has_steps, returned_id, due_ms, cause
 ) SELECT
     :scheduler_id, :tick_ms, :fired_at, :job_id, :outcome, :is_handled, :open_runs, :latest_id,
     :latest_created_ms, :latest_source, :latest_started_ms, :run_id, :run_created_ms, :run_source, :run_started_ms,
-    :finished_ms, :queue, :step, :message, :completed_id, :completed_ms, :day, :last_ms, :timing, :is_marked,
-    :is_restored, :is_old, :was_rejected, :has_steps, :returned_id
+    :finished_ms, :queue, :step, :message, :completed_id, :completed_ms, :day, :last_ms, :timing, :waits,
+    :is_restored, :is_old, :was_rejected, :has_steps, :returned_id, :due_ms, :cause
 FROM rows WHERE true
 ON CONFLICT (scheduler_id, tick_ms) DO UPDATE SET
     fired_at = excluded.fired_at, job_id = excluded.job_id, outcome = excluded.outcome,
@@ -75,8 +96,9 @@ ON CONFLICT (scheduler_id, tick_ms) DO UPDATE SET
     run_started_ms = excluded.run_started_ms, finished_ms = excluded.finished_ms, queue = excluded.queue,
     step = excluded.step, message = excluded.message, completed_id = excluded.completed_id,
     completed_ms = excluded.completed_ms, day = excluded.day, last_ms = excluded.last_ms, timing = excluded.timing,
-    is_marked = excluded.is_marked, is_restored = excluded.is_restored, is_old = excluded.is_old,
-    was_rejected = excluded.was_rejected, has_steps = excluded.has_steps, returned_id = excluded.returned_id;
+    waits = excluded.waits, is_restored = excluded.is_restored, is_old = excluded.is_old,
+    was_rejected = excluded.was_rejected, has_steps = excluded.has_steps, returned_id = excluded.returned_id,
+    due_ms = excluded.due_ms, cause = excluded.cause;
 
 -- name: delete_ticks
 -- Delete records.
@@ -86,10 +108,10 @@ DELETE FROM ticks WHERE (scheduler_id, tick_ms) IN (SELECT :scheduler_id, :tick_
 -- name: put_tick_runs
 -- Relate runs to their ticks, and record what has just started or retried them.
 -- params: now_ms int
--- rows: job_id int, scheduler_id int, tick_ms int, source int
-INSERT INTO tick_runs (job_id, scheduler_id, tick_ms, source, started_ms)
-SELECT :job_id, :scheduler_id, :tick_ms, :source, :now_ms FROM rows WHERE true
-ON CONFLICT (job_id) DO UPDATE SET source = excluded.source, started_ms = excluded.started_ms;
+-- rows: job_id int, scheduler_id int, tick_ms int, source int, delay_ms int
+INSERT INTO tick_runs (job_id, scheduler_id, tick_ms, source, started_ms, delay_ms)
+SELECT :job_id, :scheduler_id, :tick_ms, :source, :now_ms, :delay_ms FROM rows WHERE true
+ON CONFLICT (job_id) DO UPDATE SET source = excluded.source, started_ms = excluded.started_ms, delay_ms = excluded.delay_ms;
 
 -- name: stored_failed_runs
 -- List a tick's newest failed runs that are still stored. `job_id` is the schedule's own run.
@@ -110,12 +132,14 @@ DELETE FROM tick_runs WHERE job_id IN (
 -- name: count_tick_days
 -- Add to the daily counts.
 -- rows: scheduler_id int, day int, unfinished int, completed int, failed int, cancelled int, skipped int, missed int
-INSERT INTO tick_days (scheduler_id, day, unfinished, completed, failed, cancelled, skipped, missed)
-SELECT :scheduler_id, :day, :unfinished, :completed, :failed, :cancelled, :skipped, :missed FROM rows WHERE true
+-- rows: notable int, lost int
+INSERT INTO tick_days (scheduler_id, day, unfinished, completed, failed, cancelled, skipped, missed, notable, lost)
+SELECT :scheduler_id, :day, :unfinished, :completed, :failed, :cancelled, :skipped, :missed, :notable, :lost FROM rows WHERE true
 ON CONFLICT (scheduler_id, day) DO UPDATE SET
     unfinished = tick_days.unfinished + excluded.unfinished, completed = tick_days.completed + excluded.completed,
     failed = tick_days.failed + excluded.failed, cancelled = tick_days.cancelled + excluded.cancelled,
-    skipped = tick_days.skipped + excluded.skipped, missed = tick_days.missed + excluded.missed;
+    skipped = tick_days.skipped + excluded.skipped, missed = tick_days.missed + excluded.missed,
+    notable = tick_days.notable + excluded.notable, lost = tick_days.lost + excluded.lost;
 
 -- name: count_started_ticks
 -- Add only to the unfinished ticks of days, which is faster when many schedulers fire at once.
@@ -127,7 +151,7 @@ ON CONFLICT (scheduler_id, day) DO UPDATE SET unfinished = tick_days.unfinished 
 -- name: list_tick_days
 -- Get a scheduler's latest daily counts, newest first.
 -- params: scheduler_id int, page small
-SELECT day, unfinished, completed, failed, cancelled, skipped, missed FROM tick_days
+SELECT day, unfinished, completed, failed, cancelled, skipped, missed, notable, lost FROM tick_days
 WHERE scheduler_id = :scheduler_id ORDER BY day DESC LIMIT :page;
 
 -- name: list_uncounted_ticks
@@ -137,14 +161,14 @@ SELECT t.tick_ms, t.open_runs, t.outcome FROM ticks AS t INDEXED BY ticks_uncoun
 WHERE t.scheduler_id = :scheduler_id AND t.day IS NULL AND t.timing IS NULL ORDER BY t.tick_ms DESC LIMIT :page;
 
 -- name: recount_open_ticks
--- After a restore, get a page of the records that are unfinished or marked, each after its number of unfinished runs.
+-- After a restore, get a page of the records that are unfinished or waiting, each after its number of unfinished runs.
 -- params: scheduler_id int, tick_ms int, page small
 SELECT (SELECT count(*) FROM jobs AS j WHERE j.id = t.job_id AND j.state + 0 < COMPLETED) + (
     SELECT count(*) FROM tick_runs AS l CROSS JOIN jobs AS j ON j.id = l.job_id
     WHERE l.scheduler_id = t.scheduler_id AND l.tick_ms = t.tick_ms AND j.state + 0 < COMPLETED
     AND l.job_id <> coalesce(t.job_id, 0)
 ), TICK_COLUMNS FROM ticks AS t
-WHERE (t.scheduler_id, t.tick_ms) > (:scheduler_id, :tick_ms) AND (t.open_runs > 0 OR t.is_marked = 1)
+WHERE (t.scheduler_id, t.tick_ms) > (:scheduler_id, :tick_ms) AND (t.open_runs > 0 OR t.waits > 0)
 ORDER BY t.scheduler_id, t.tick_ms LIMIT :page;
 
 -- name: flag_restored_ticks

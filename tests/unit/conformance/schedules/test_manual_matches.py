@@ -228,7 +228,7 @@ def test_trigger_with_another_time_as_its_input_only_warns(schedules, store, use
     complete_next(store)
     [planned] = billing.plan().ticks
     assert planned.action is Action.RETRY
-    assert f"run {ids.encode(run.created_ms, run.number)} of its template" in planned.reason
+    assert f"run {ids.encode(run.created_ms, run.number)} may have done" in planned.reason
     reasons, [warning] = billing.retry_by_filter()
     assert reasons == {}
     assert "may have done its work" in warning

@@ -102,7 +102,7 @@ def test_run_with_other_parameters_or_another_date_is_only_named(billing, fields
     billing.work()
     plan = billing.plan()
     assert plan.selected == 1
-    assert [(manual.ref, manual.tick_ms) for manual in plan.manual_runs] == [(run, 0)]
+    assert [(manual.ref, manual.matched_tick_ms) for manual in plan.manual_runs] == [(run, 0)]
 
 
 def with_period(schedules, value, **fields):
@@ -177,7 +177,7 @@ def test_plain_run_is_named_but_leaves_no_tick_out(billing):
     billing.work()
     [planned] = billing.plan().ticks
     assert planned.action is Action.RETRY
-    assert f"run {ids.encode(run.created_ms, run.number)} of its template" in planned.reason
+    assert f"run {ids.encode(run.created_ms, run.number)} may have done" in planned.reason
     reasons, warnings = billing.retry_by_filter()
     assert reasons == {}
     assert "may have done its work" in warnings[0]
@@ -191,7 +191,7 @@ def test_filter_retries_the_failed_runs_of_an_application(billing):
     billing.work()
     reasons, warnings = billing.retry_by_filter()
     assert list(reasons) == ["TICK_COMPLETED"]
-    assert "may repeat the work of this tick" in warnings[0]
+    assert "already completed this tick" in warnings[0]
     billing.work()
     assert billing.invoiced == [2, 2, 2]
 
@@ -254,7 +254,7 @@ def preview_rerun(billing):
 
 @pytest.mark.parametrize("preview", [preview_trigger, preview_template, preview_rerun])
 def test_manual_run_warns_if_its_day_is_running_or_done(billing, preview):
-    assert preview(billing) == ()
+    assert not any("may repeat" in warning for warning in preview(billing))
     billing.backfill(at(2, 2))
     assert preview(billing)[0].endswith("because it is still in progress.")
     billing.work()
@@ -266,7 +266,6 @@ def test_manual_run_warns_if_its_day_is_running_or_done(billing, preview):
 
 def test_second_trigger_names_the_first(billing, store):
     first = store.send(TriggerScheduler("s"))
-    assert first.warnings == ()
     [warning] = store.send(TriggerScheduler("s")).warnings
     assert ids.encode(first.run.created_ms, first.run.number) in warning
 

@@ -148,3 +148,16 @@ def test_edit_that_reorders_the_ticks_of_a_day_hides_no_failure(schedules):
     billing.edit("0 4,6,22 * * *")
     billing.live_until(at(2, 4))
     assert billing.plan().selected == 1
+
+
+@pytest.mark.parametrize("late_ms", [0, 1_000, 3_600_000])
+@pytest.mark.parametrize(("cron", "hours"), [("0 2,5 * * *", [2, 5]), ("0 5 * * *", [5])])
+def test_edit_keeps_a_due_tick_unless_it_moves_to_the_future(schedules, late_ms, cron, hours):
+    billing = Billing(schedules)
+    schedules.store.clock.advance(at(2, 2) + late_ms - schedules.store.now_ms)
+    billing.edit(cron)
+    billing.live_until(at(2, 4))
+    billing.live_until(at(2, 6))
+    assert [tick.at_ms for tick in billing.history(outcomes=(Outcome.COMPLETED,)).ticks] == [
+        at(2, hour) for hour in reversed(hours)
+    ]

@@ -514,7 +514,7 @@ def test_unexpected_error_stops_the_repair_but_not_the_schedule(billing, schedul
 
     repair(schedules)
     with monkeypatch.context() as patch:
-        patch.setattr(repair_plans, "decide", broken)
+        patch.setattr(repair_plans.Planner, "decide", broken)
         billing.live_until(at(3, 9))
     assert schedules.get().health.repair.state is RepairState.STOPPED
     assert billing.invoiced == [3]
@@ -526,7 +526,7 @@ def test_repair_continues_if_other_schedulers_use_up_a_transaction(schedules, st
     [tick] = fail_hours(schedules, 1)
     other = schedules.define("other", job=new_job("other"), limit=1)
     repair(schedules)
-    monkeypatch.setattr("anvilmq_broker.store.handlers.schedulers.ticks.MAX_WORK", 1)
+    monkeypatch.setattr("anvilmq_broker.store.handlers.schedulers.firing.MAX_WORK", 1)
     store.clock.advance(SECOND)
     schedules.fire(other.uid, schedules.get().uid)
     assert store.claim(10) == []

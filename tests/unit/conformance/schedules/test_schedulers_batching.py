@@ -5,7 +5,7 @@ import pytest
 from anvilmq_broker.domain.messages.schedulers import FlowTarget
 from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.state import CatchUp, Concurrency
-from anvilmq_broker.store.handlers.schedulers import ticks
+from anvilmq_broker.store.handlers.schedulers import firing
 from tests.support.rules import rule
 from tests.support.trees import flat, node
 from tests.unit.conformance.scheduling import SECOND, Schedules
@@ -16,7 +16,7 @@ FLOW = {"job": None, "flow": FlowTarget("tree"), **CATCH_UP}
 
 @pytest.fixture
 def schedules(store, monkeypatch):
-    monkeypatch.setattr(ticks, "MAX_WORK", 20)
+    monkeypatch.setattr(firing, "MAX_WORK", 20)
     tree = node("root", *(node(f"leaf-{index}") for index in range(19)))
     store.send(UpsertTemplate("tree", TemplateSpec(flat(tree))))
     return Schedules(store)

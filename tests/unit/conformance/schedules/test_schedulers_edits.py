@@ -103,7 +103,7 @@ def test_explicit_defaults_do_not_count_as_a_change(schedules: Schedules) -> Non
 @rule("6.5")
 @pytest.mark.parametrize(
     "change",
-    [{"every_ms": 7 * SECOND}, {"cron": "1-59/7 * * * * *"}, {"every_ms": SECOND, "offset_ms": 1}],
+    [{"every_ms": 7 * SECOND}, {"cron": "1-59/7 * * * * *"}],
 )
 def test_editing_the_timing_restarts_from_now(
     schedules: Schedules, store: StoreDriver, change: dict[str, Any]

@@ -137,13 +137,16 @@ def test_backfill_splits_a_missed_range_after_an_edit(schedules, store):
 
 
 @rule("6.15")
-def test_backfill_does_not_prevent_a_delayed_tick(schedules, store):
-    schedules.define()
+@pytest.mark.parametrize(("settle", "runs"), [(complete, 1), (fail, 2)])
+def test_delayed_tick_fires_only_if_its_backfill_fails(schedules, store, settle, runs):
+    schedules.define(job=ONE_TRY)
     store.clock.advance(SECOND)
     assert history(store) == [(1, 1, "unfinished")]
     backfill(schedules, 1)
     schedules.fire()
-    assert schedules.ticks() == [START_MS + SECOND] * 2
+    store.settle(settle(store.start()))
+    schedules.after(500, 500)
+    assert schedules.ticks() == [START_MS + SECOND] * runs
 
 
 @rule("6.15")

@@ -23,7 +23,7 @@ def test_undone_ticks_are_counted_from_their_first_local_date(schedules):
     schedules.down(2 * DAY)
     run(schedules, fail, complete)
     assert schedules.get().health.undone == UndoneTicks(
-        failed=1, cancelled=0, skipped=0, missed=2, first_date="2027-01-16"
+        failed=1, cancelled=0, skipped=0, missed=2, first_date="2027-01-16", needs_attention=True
     )
 
 

@@ -1,8 +1,12 @@
-"""Records the runs that people start outside a schedule, and finds their ticks (rule 6.18)."""
+"""Binds each run that someone starts outside a schedule to a tick, once (rule 6.18).
+
+A run gets the tick that its time or its parameters name, or else the latest one. Its link is SAME
+only if it has that tick's date and inputs. Do not widen that: the broker cannot see whether a
+handler reads the date, so a wider match would leave ticks undone.
+"""
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Final, NamedTuple
@@ -12,13 +16,12 @@ from anvilmq_broker.domain.flows.template import Template
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import RunSource
 from anvilmq_broker.domain.messages.templates import RunTemplate
-from anvilmq_broker.domain.messages.tick_history import ManualKind, Outcome
+from anvilmq_broker.domain.messages.tick_history import Link, ManualKind, ManualRun, Outcome
 from anvilmq_broker.domain.queues import queue_scope
-from anvilmq_broker.domain.schedules import localtime, named_times, tick_records
+from anvilmq_broker.domain.schedules import localtime, named_times, tick_records, waiting
 from anvilmq_broker.domain.schedules.named_times import NamedTime
 from anvilmq_broker.domain.schedules.tick_records import DAY_MS, TickRecord
-from anvilmq_broker.store.handlers.common import run_inputs, tick_verdicts
-from anvilmq_broker.store.handlers.common.tick_verdicts import Cause
+from anvilmq_broker.store.handlers.common import repeat_warnings, run_inputs
 from anvilmq_broker.store.rows import definition_scopes, manual_rows, scheduler_rows, tick_rows
 from anvilmq_broker.store.rows.histories import History
 from anvilmq_broker.store.rows.scheduler_rows import Stored
@@ -30,9 +33,6 @@ _MAX_RECORDING: Final = 20
 """The number of histories in which one run appears."""
 _MAX_AHEAD_MS: Final = 366 * DAY_MS
 """How far ahead a run with a given time can do the work of a tick."""
-_MAY_REPEAT: Final = (
-    "This run may repeat the work of the tick of {name} at {time}, because {cause}."
-)
 
 
 class _Match(NamedTuple):
@@ -42,10 +42,11 @@ class _Match(NamedTuple):
     kind: ManualKind
     at_ms: int
     record: TickRecord | None = None
+    link: Link = Link.MAYBE
 
     @property
     def tick_ms(self) -> int:
-        """The tick whose work the run does, or 0. A tick that is done has no work left."""
+        """The tick whose work the run may do, or 0. A tick that is done has no work left."""
         if self.record is None or self.record.outcome == Outcome.COMPLETED:
             return 0
         return self.record.tick_ms
@@ -56,24 +57,46 @@ class Plan(NamedTuple):
 
     matches: Sequence[_Match] = ()
     warnings: tuple[str, ...] = ()
+    delay_ms: int = 0
 
     def record(self, tx: Transaction, run: JobRef) -> None:
         """Record that the run has been created. Only the first match of each scheduler is kept."""
         for match in self.matches:
-            manual_rows.add(tx.db, match.stored.number, run, match.kind, match.at_ms, match.tick_ms)
+            entry = ManualRun(
+                match.stored.number,
+                run.number,
+                run.created_ms,
+                match.kind.value,
+                match.at_ms,
+                match.tick_ms,
+                Outcome.UNFINISHED.value,
+                finished_ms=0,
+                link=match.link.value,
+            )
+            manual_rows.add(tx.db, entry, self.delay_ms)
 
 
-def plan_trigger(tx: Transaction, stored: Stored) -> Plan:
-    """Match a run that has the scheduler's own definition and the current time."""
-    record = _find_tick(tx, stored, tx.now_ms, stored.definition.spec.time_zone)
-    match = _Match(stored, ManualKind.TRIGGER, tx.now_ms, record)
-    if _has_other_time(tx, match, tx.now_ms, tx.now_ms):
-        match = match._replace(kind=ManualKind.OTHER_TIME_TRIGGER)
-    return Plan([match], tuple(_warnings(tx, match)))
+def plan_trigger(tx: Transaction, history: History) -> Plan:
+    """Bind a run that has the scheduler's own definition and the current time."""
+    stored = history.stored
+    now_ms = tx.now_ms
+    latest = _latest_record(history, now_ms)
+    of_date = _find_tick(tx, stored, now_ms, stored.definition.spec.time_zone)
+    match = _Match(stored, ManualKind.TRIGGER, now_ms, of_date or latest)
+    if of_date is not None and not _has_other_time(tx, match, now_ms, now_ms):
+        match = match._replace(link=Link.SAME)
+    warnings = repeat_warnings.of_undone_tick(history, latest, now_ms) if latest else []
+    if of_date is not None or match.tick_ms:
+        warnings += _warnings(tx, match)
+    is_held = tick_rows.has_held_ticks(tx.db, stored)
+    delay_ms = waiting.delay_of_requested_run(
+        stored.definition, now_ms, is_held=is_held, is_retry=False
+    )
+    return Plan([match], tuple(warnings), delay_ms)
 
 
 def plan_template_run(tx: Transaction, command: RunTemplate, definition: Template) -> Plan:
-    """Match a direct run with the schedulers of its template.
+    """Bind a direct run to the ticks of the schedulers of its template.
 
     Applications can start many runs without a time, so such a run gets no warnings, and is recorded
     only if it may do the work of a past tick.
@@ -98,31 +121,6 @@ def plan_template_run(tx: Transaction, command: RunTemplate, definition: Templat
     return Plan(matches, tuple(warnings))
 
 
-def of_waiting_ticks(tx: Transaction, schedulers: Sequence[Stored]) -> dict[int, dict[int, str]]:
-    """Return, by scheduler number, the ticks of its backlog whose work a manual run does.
-
-    Each tick comes with a text that names that run.
-    """
-    oldest = [
-        (stored.number, backlog.ticks[0])
-        for stored in schedulers
-        if (backlog := stored.definition.backlog) is not None and backlog.ticks
-    ]
-    if not oldest:
-        return {}
-    numbers = {number for (number,) in tx.db.run_rows("schedulers_with_manual_runs", oldest)}
-    causes = defaultdict[int, dict[int, str]](dict)
-    for stored in schedulers:
-        if stored.number not in numbers:
-            continue
-        history = History(tx.db, stored)
-        for tick_ms in history.waiting_ticks:
-            runs = history.manual_runs_by_tick.get(tick_ms, ())
-            if (obstacle := tick_verdicts.of_manual_runs(runs)) is not None:
-                causes[stored.number][tick_ms] = obstacle.text
-    return dict(causes)
-
-
 def _has_other_time(tx: Transaction, match: _Match, run_ms: int, parameters_ms: int) -> bool:
     if not match.tick_ms:
         return False
@@ -130,32 +128,12 @@ def _has_other_time(tx: Transaction, match: _Match, run_ms: int, parameters_ms: 
     return run_inputs.has_other_time(history, match.tick_ms, run_ms, parameters_ms)
 
 
-def _warnings(tx: Transaction, match: _Match, repeats: JobRef | None = None) -> Iterator[str]:
-    """Yield a warning if another run does the work of the tick that a new run is for."""
-    record = match.record
-    if record is None:
-        return
-    repeated = repeats.number if repeats else None
-    if repeated is not None and repeated == record.completed_id:
-        return  # The caller has chosen to repeat the very run that did the work.
+def _warnings(tx: Transaction, match: _Match, repeats: JobRef | None = None) -> list[str]:
+    if match.record is None:
+        return []
     history = History(tx.db, match.stored)
-    cause = _cause_of_repeat(history, record, repeated)
-    if cause is not None:
-        definition = history.scheduler_for(record).definition
-        time = localtime.to_local(record.tick_ms, localtime.get_zone(definition.spec.time_zone))
-        yield _MAY_REPEAT.format(name=definition.name, time=time.isoformat(), cause=cause)
-
-
-def _cause_of_repeat(history: History, record: TickRecord, repeated: int | None) -> str | None:
-    for obstacle in tick_verdicts.judge(history, record, repeated).obstacles:
-        if obstacle.cause is not Cause.OTHER_RUN:
-            return obstacle.text
-    if record.is_marked:
-        return "it is waiting for its turn in a repair"
-    next_tick_ms = history.stored.definition.next_tick_ms
-    if next_tick_ms is not None and next_tick_ms <= record.tick_ms and not record.is_handled:
-        return "the schedule will still run it"
-    return None
+    repeated = repeats.number if repeats else None
+    return repeat_warnings.of_new_run(history, match.record, tx.now_ms, repeated)
 
 
 class _Matcher:
@@ -178,11 +156,15 @@ class _Matcher:
         kind = ManualKind.TEMPLATE if command.run_time_ms else ManualKind.PLAIN
         for stored in self._permitted(alike or schedulers):
             record = _find_tick(tx, stored, at_ms, command.time_zone, ahead_ms)
-            if record is not None and not (alike or self._has_parameters_of(stored, record)):
-                record = None
-            match = _Match(stored, kind, at_ms, record)
-            if match.tick_ms or command.run_time_ms:
-                yield self._checked(match, at_ms if alike else match.tick_ms)
+            if record is not None and (alike or self._has_parameters_of(stored, record)):
+                match = _Match(stored, kind, at_ms, record)
+                if match.tick_ms or command.run_time_ms:
+                    yield self._linked(match, at_ms if alike else match.tick_ms)
+            elif command.run_time_ms:
+                if record is None and at_ms <= tx.now_ms:
+                    record = _latest_record(History(tx.db, stored), at_ms)
+                is_done = record is not None and record.outcome == Outcome.COMPLETED
+                yield _Match(stored, kind, at_ms, None if is_done else record)
 
     def by_named_time(self, named: NamedTime) -> Iterator[_Match]:
         """Match the run by a date or time that a scheduler would put in its parameters."""
@@ -202,18 +184,17 @@ class _Matcher:
             record = _find_tick(tx, stored, at_ms, stored.definition.spec.time_zone)
             match = _Match(stored, ManualKind.TEMPLATE, at_ms, record)
             if match.tick_ms:
-                yield self._checked(match, at_ms)
+                yield self._linked(match, at_ms)
 
-    def _checked(self, match: _Match, parameters_ms: int) -> _Match:
-        """Make a match only warn if the run has another time than its tick as an input."""
-        if match.kind is ManualKind.PLAIN:
-            return match
+    def _linked(self, match: _Match, parameters_ms: int) -> _Match:
+        """Link a run that has its tick's date and parameters, unless another time is an input."""
         run_ms = self._command.run_time_ms or self._tx.now_ms
-        if _has_other_time(self._tx, match, run_ms, parameters_ms):
-            return match._replace(kind=ManualKind.PLAIN)
-        if self._command.repeats and match.tick_ms:
-            return match._replace(kind=ManualKind.RERUN)
-        return match
+        if match.kind is ManualKind.PLAIN or _has_other_time(
+            self._tx, match, run_ms, parameters_ms
+        ):
+            return match
+        kind = ManualKind.RERUN if self._command.repeats and match.tick_ms else match.kind
+        return match._replace(kind=kind, link=Link.SAME)
 
     def _permitted(self, schedulers: list[Stored]) -> Iterator[Stored]:
         for stored in schedulers[:_MAX_RECORDING]:
@@ -236,7 +217,8 @@ class _Matcher:
     def _is_given(self, parameters_json: str | None) -> bool:
         if parameters_json is None:
             return False
-        return parameters.with_defaults(self._declared, parameters_json) == self._given
+        expected = parameters.with_defaults(self._declared, parameters_json)
+        return run_inputs.are_equal(expected, self._given)
 
     @cached_property
     def _given(self) -> dict[str, object]:
@@ -258,7 +240,7 @@ def _repeated_tick(tx: Transaction, command: RunTemplate, definition: Template) 
     ticks = [
         (name, run.scheduler_id, run.tick_ms)
         for name, run in manual_rows.of_jobs(tx.db, [earlier.number])
-        if not run.is_doubtful
+        if run.link == Link.SAME
     ]
     if (tick := tick_rows.of_jobs(tx.db, [earlier.number]).get(earlier.number)) is not None:
         ticks.append((earlier.scheduler, tick.record.scheduler_id, tick.record.tick_ms))
@@ -272,7 +254,8 @@ def _repeated_tick(tx: Transaction, command: RunTemplate, definition: Template) 
         if not run_inputs.keeps_period(source, command, definition, stored.definition.spec.flow):
             continue
         records = History(tx.db, stored).records_at([tick_ms])
-        matches += [_Match(stored, ManualKind.RERUN, source.run_time_ms, one) for one in records]
+        at_ms = source.run_time_ms
+        matches += [_Match(stored, ManualKind.RERUN, at_ms, one, Link.SAME) for one in records]
     undone = [match for match in matches if match.tick_ms]
     return next(iter(undone or matches), None)
 
@@ -301,6 +284,13 @@ def _find_tick(
         if record is not None and day == (record.day or blank.day):
             return record
     return None
+
+
+def _latest_record(history: History, at_ms: int) -> TickRecord | None:
+    """Return a record of its own for the last recorded tick up to a time."""
+    record = next(tick_rows.newest_first(history.db, history.stored.number, 0, at_ms + 1), None)
+    part = record and tick_records.clip(record, record.tick_ms, at_ms)
+    return part and tick_records.clip(part, part.end_ms, part.end_ms)
 
 
 def _latest_tick(history: History, at_ms: int) -> int | None:

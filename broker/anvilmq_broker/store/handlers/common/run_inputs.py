@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from datetime import datetime
 from typing import Final
 
 from anvilmq_broker.domain.flows import graph, parameters, references, substitution
@@ -37,6 +38,23 @@ def has_other_time(history: History, tick_ms: int, run_ms: int, parameters_ms: i
     return run_ms not in tick_times and _template_uses_time(history, target)
 
 
+def are_equal(one: Mapping[str, object], other: Mapping[str, object]) -> bool:
+    """Return whether two runs have the same parameters. Times compare as instants."""
+    if one.keys() != other.keys():
+        return False
+    return all(one[name] == other[name] or _are_same_time(one[name], other[name]) for name in one)
+
+
+def _are_same_time(one: object, other: object) -> bool:
+    if not isinstance(one, str) or not isinstance(other, str):
+        return False
+    try:
+        times = (datetime.fromisoformat(one), datetime.fromisoformat(other))
+    except ValueError:
+        return False
+    return all(time.tzinfo for time in times) and times[0] == times[1]
+
+
 def keeps_period(
     earlier: RunSource, command: RunTemplate, definition: Template, target: FlowTarget | None
 ) -> bool:
@@ -54,7 +72,10 @@ def keeps_period(
         return True
     used = parameters.with_defaults(definition.spec.parameters, earlier.parameters_json)
     given = parameters.with_defaults(definition.spec.parameters, command.parameters_json)
-    return all(used.get(name) == given.get(name) for name in _dated_parameters(target))
+    names = list(_dated_parameters(target))
+    return are_equal(
+        {name: used.get(name) for name in names}, {name: given.get(name) for name in names}
+    )
 
 
 def _dated_parameters(target: FlowTarget) -> Iterator[str]:

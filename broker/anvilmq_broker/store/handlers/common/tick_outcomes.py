@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.events import Kind
 from anvilmq_broker.domain.jobs.job import Change, Job
-from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource
-from anvilmq_broker.domain.schedules import tick_records
+from anvilmq_broker.domain.messages.tick_history import Cause, Outcome, TickSource, Waits
+from anvilmq_broker.domain.schedules import tick_records, waiting
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.domain.state import FinishReason, State
 from anvilmq_broker.store.rows import manual_rows, run_record_rows, scheduler_rows, tick_rows
@@ -48,6 +48,9 @@ def record_changes(tx: Transaction, changes: Sequence[Change]) -> dict[int, int]
     ticks = tick_rows.of_jobs(tx.db, [run.number for run in runs])
     triggers = {run.number: run.state for run in runs if run.number not in ticks}
     manual_rows.set_states(tx.db, triggers, tx.now_ms)
+    for run in runs:
+        if run.origin and run.number in triggers and not run.terminal:
+            tx.db.run("set_manual_delay", run.origin.number, run.number, _delay_of_retry(tx, run))
     runs = [run for run in runs if run.number in ticks]
     steps = _failed_steps(tx, runs)
     unsuccessful = [run.number for run in runs if run.level and run.state > State.COMPLETED]
@@ -68,10 +71,11 @@ def record_changes(tx: Transaction, changes: Sequence[Change]) -> dict[int, int]
                 started_ms=tick.started_ms,
                 step=steps.get(run.number, ""),
                 was_rejected=run.number in rejected,
+                cause=_cause_of_replacement(tx, run),
             )
         else:
             after = tick_records.started(before, run.ref, TickSource.RETRY, tx.now_ms)
-            writer.link(after, run.ref, TickSource.RETRY)
+            writer.link(key, run.ref, TickSource.RETRY, _delay_of_retry(tx, run))
         writer.save(before, after)
         latest[key] = replace(after, is_old=0)
         if tick.source in (TickSource.RETRY, TickSource.REPAIR):
@@ -96,7 +100,7 @@ def after_restore(tx: Transaction) -> None:
         writer = TickWriter(tx.db, tx.now_ms)
         for open_runs, *columns in rows:
             before = TickRecord(*columns)
-            after = replace(before, open_runs=open_runs, is_marked=0)
+            after = replace(before, open_runs=open_runs, waits=Waits.NO.value)
             if open_runs < before.open_runs:
                 after = replace(after, outcome=Outcome.UNKNOWN.value)
             if after != before:
@@ -105,6 +109,23 @@ def after_restore(tx: Transaction) -> None:
         writer.flush()
     tx.db.run("flag_restored_ticks")
     tx.db.run("recount_lost_manual_runs")
+
+
+def _cause_of_replacement(tx: Transaction, run: Job) -> Cause | None:
+    if run.finish_reason != FinishReason.REPLACED:
+        return None
+    has_started = run.starts or (run.level and tx.db.run("run_has_started", run.number, 0))
+    return Cause.REPLACED if has_started else Cause.NO_WORKER
+
+
+def _delay_of_retry(tx: Transaction, run: Job) -> int:
+    stored = scheduler_rows.find(tx.db, run.scheduler)
+    if stored is None:
+        return 0
+    is_held = tick_rows.has_held_ticks(tx.db, stored)
+    return waiting.delay_of_requested_run(
+        stored.definition, tx.now_ms, is_held=is_held, is_retry=True
+    )
 
 
 def _record_return(tx: Transaction, job: Job) -> None:

@@ -10,12 +10,14 @@ from typing import Final, TypeVar
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.tick_history import Link
 from anvilmq_broker.domain.queues.dead_letters import FailedTick
-from anvilmq_broker.domain.schedules import tick_records
+from anvilmq_broker.domain.schedules import decision, tick_records
+from anvilmq_broker.domain.schedules.decision import Decision, Request, Route, Verb
+from anvilmq_broker.domain.schedules.facts import Finding, Kind, Tick
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.domain.state import Concurrency, State
-from anvilmq_broker.store.handlers.common import tick_verdicts
-from anvilmq_broker.store.handlers.common.tick_verdicts import Cause, Obstacle
+from anvilmq_broker.store.handlers.common import tick_findings
 from anvilmq_broker.store.queries.job_scans import Candidate
 from anvilmq_broker.store.rows import manual_rows, scheduler_rows, tick_rows
 from anvilmq_broker.store.rows.histories import History
@@ -47,6 +49,8 @@ _MAY_BE_REPLACED: Final = (
     "`anvilmq schedule repair` lets them finish."
 )
 
+_BY_ID: Final = Request(Route.DIRECT)
+
 _JobT = TypeVar("_JobT", Job, Candidate)
 Selects = Callable[[JobRef], bool]
 """Tells whether a filter also selects a job of a given run."""
@@ -56,10 +60,10 @@ def refusals(
     tx: Transaction, jobs: Sequence[Job] | Sequence[Candidate], selects: Selects
 ) -> dict[int, Rejection]:
     """Return, by job number, why a filter must skip each job whose retry would repeat a tick."""
-    obstacles = _find_obstacles(tx, jobs)
-    if not obstacles:
+    decisions = _decide_all(tx, jobs, Request(Route.FILTER, selects=selects))
+    if not decisions:
         return {}
-    by_run = {root: _to_refusal(obstacle, selects) for root, obstacle in obstacles.items()}
+    by_run = {root: _to_refusal(decided) for root, decided in decisions.items()}
     by_job = {job.number: by_run.get(_root_of(job)) for job in jobs}
     return {number: refusal for number, refusal in by_job.items() if refusal is not None}
 
@@ -72,7 +76,8 @@ def without_superseded(tx: Transaction, jobs: Sequence[_JobT], selects: Selects)
 
 def warnings(tx: Transaction, jobs: Sequence[Job]) -> tuple[str, ...]:
     """Return what a user should know before retrying these jobs."""
-    of_ticks = dict.fromkeys(map(_to_warning, _find_obstacles(tx, jobs).values()))
+    decisions = _decide_all(tx, jobs, _BY_ID).values()
+    of_ticks = dict.fromkeys(_to_warning(one.warnings) for one in decisions if one.warnings)
     return (*of_ticks, *policy_warnings(tx, jobs, may_overlap=False))
 
 
@@ -80,15 +85,16 @@ def refusal_of_removed(
     tx: Transaction, run: JobRef, tick: FailedTick, selects: Selects
 ) -> Rejection | None:
     """Like `refusals`, for a removed job that a redrive would add again."""
-    obstacle = _obstacle(_find_history(tx, tick.scheduler), tick.tick_ms, run.number)
-    return _to_refusal(obstacle, selects)
+    history = _find_history(tx, tick.scheduler)
+    request = Request(Route.FILTER, selects=selects)
+    return _to_refusal(_decide(tx, history, tick.tick_ms, run.number, request))
 
 
 def warnings_of_removed(tx: Transaction, run: JobRef, tick: FailedTick) -> tuple[str, ...]:
     """Like `warnings`, for a removed job that a redrive would add again."""
     history = _find_history(tx, tick.scheduler)
-    if (obstacle := _obstacle(history, tick.tick_ms, run.number)) is not None:
-        return (_to_warning(obstacle),)
+    if findings := _decide(tx, history, tick.tick_ms, run.number, _BY_ID).warnings:
+        return (_to_warning(findings),)
     if history is None or history.stored.number != tick.scheduler_id:
         return (_HISTORY_LOST.format(name=tick.scheduler),)
     return ()
@@ -126,49 +132,56 @@ def _overlaps(tx: Transaction, scheduler_id: int, roots: set[int]) -> bool:
     return len(roots) > 1 or bool(tx.db.run("other_open_run", scheduler_id, min(roots)))
 
 
-def _find_obstacles(
-    tx: Transaction, jobs: Sequence[Job] | Sequence[Candidate]
-) -> dict[int, Obstacle]:
-    """Return, by the number of its root, why each unsuccessful run should not be retried."""
+def _decide_all(
+    tx: Transaction, jobs: Sequence[Job] | Sequence[Candidate], request: Request
+) -> dict[int, Decision]:
+    """Decide the retry of each unsuccessful run that has a tick, by the number of its root."""
     names = {_root_of(job): job.scheduler for job in jobs if job.scheduler or job.flow}
     ticks = tick_rows.of_jobs(tx.db, [root for root, name in names.items() if name])
     history_of = cache(partial(_find_history, tx))
-    obstacles: dict[int, Obstacle | None] = {}
+    decisions: dict[int, Decision] = {}
     for root, tick in ticks.items():
         if tick.state > State.COMPLETED:
             history = history_of(names[root])
-            obstacles[root] = _obstacle(history, tick.record.tick_ms, root, tick.record)
+            decisions[root] = _decide(tx, history, tick.record.tick_ms, root, request, tick.record)
     others = names.keys() - ticks.keys()
     for name, run in manual_rows.of_jobs(tx.db, others):
         others.discard(run.job_id)
-        if run.tick_ms and not run.does_work:
-            obstacle = _obstacle(history_of(name), run.tick_ms, run.job_id)
-            if obstacle is not None and run.is_doubtful:
-                # The run may do other work than the tick's, which a filter must not leave out.
-                obstacle = obstacle._replace(cause=Cause.DOUBT)
-            obstacles[run.job_id] = obstacle
+        earlier = decisions.get(run.job_id)  # A run can be in several histories.
+        if run.tick_ms and not run.does_work and (earlier is None or earlier.verb is Verb.START):
+            linked = request._replace(link=Link(run.link))
+            decided = _decide(tx, history_of(name), run.tick_ms, run.job_id, linked)
+            warned = [*earlier.warnings, *decided.warnings] if earlier else decided.warnings
+            decisions[run.job_id] = decided._replace(warnings=warned)
     # The runs of a deleted scheduler have no records, but its successor may have run their ticks.
     if orphans := sorted(root for root in others if names[root]):
         for job in tx.load_many(orphans):
             if job.origin is not None and job.state > State.COMPLETED:
                 history = history_of(job.scheduler)
-                obstacles[job.number] = _obstacle(history, job.origin.tick_ms, job.number)
-    return {root: obstacle for root, obstacle in obstacles.items() if obstacle is not None}
+                decisions[job.number] = _decide(
+                    tx, history, job.origin.tick_ms, job.number, request
+                )
+    return decisions
 
 
-def _obstacle(
-    history: History | None, tick_ms: int, root: int, record: TickRecord | None = None
-) -> Obstacle | None:
-    """Return why a run of a tick should not be retried. Pass its `record` if that is loaded."""
+def _decide(
+    tx: Transaction,
+    history: History | None,
+    tick_ms: int,
+    root: int,
+    request: Request,
+    record: TickRecord | None = None,
+) -> Decision:
+    """Decide the retry of a tick's run. Pass the tick's `record` if that is loaded."""
     if history is None:
-        return None
+        return Decision(Verb.START)
     stored = history.stored
     if record is None or record.scheduler_id != stored.number:
         record = history.record_for(tick_ms) or record
     if record is None:
         record = tick_records.blank(stored.number, stored.definition.spec, tick_ms)
-    obstacles = tick_verdicts.judge(history, record, root).obstacles
-    return obstacles[0] if obstacles else None
+    findings = tick_findings.gather(history, record, tx.now_ms, root)
+    return decision.decide(stored.definition, tx.now_ms, Tick(findings), (), request)
 
 
 def _find_history(tx: Transaction, name: str) -> History | None:
@@ -176,20 +189,19 @@ def _find_history(tx: Transaction, name: str) -> History | None:
     return None if stored is None else History(tx.db, stored)
 
 
-def _to_refusal(obstacle: Obstacle | None, selects: Selects) -> Rejection | None:
-    if obstacle is None or obstacle.cause is Cause.DOUBT:
+def _to_refusal(decided: Decision) -> Rejection | None:
+    if decided.finding is None:
         return None
-    if obstacle.rivals and not any(map(selects, obstacle.rivals)):
-        return None  # Nothing else would do the tick's work.
-    if obstacle.cause is Cause.DONE:
+    if decided.finding.kind is Kind.DONE:
         return SUPERSEDED
-    return Rejection("TICK_HAS_OTHER_RUN", _HAS_OTHER_RUN.format(cause=obstacle.text))
+    return Rejection("TICK_HAS_OTHER_RUN", _HAS_OTHER_RUN.format(cause=decided.reason))
 
 
-def _to_warning(obstacle: Obstacle) -> str:
-    if obstacle.cause is Cause.DONE:
+def _to_warning(findings: Sequence[Finding]) -> str:
+    if findings[0].kind is Kind.DONE:
         return _REPEATS_TICK
-    return _MAY_REPEAT_TICK.format(cause=obstacle.text)
+    causes = dict.fromkeys(finding.text for finding in findings)
+    return _MAY_REPEAT_TICK.format(cause="; ".join(causes))
 
 
 def _root_of(job: Job | Candidate) -> int:

@@ -19,7 +19,7 @@ from anvilmq_broker.domain.messages.schedulers import (
     UpsertedScheduler,
     UpsertScheduler,
 )
-from anvilmq_broker.domain.schedules import backlogs, definitions, tick_records
+from anvilmq_broker.domain.schedules import definitions, tick_records
 from anvilmq_broker.domain.schedules.scheduler import Scheduler, anchored
 from anvilmq_broker.domain.state import DefinitionType, UpsertOutcome
 from anvilmq_broker.store import protocol
@@ -27,7 +27,7 @@ from anvilmq_broker.store.handlers.common import kept_runs
 from anvilmq_broker.store.handlers.flows import templates
 from anvilmq_broker.store.handlers.maintenance import run_history
 from anvilmq_broker.store.handlers.queues import settings
-from anvilmq_broker.store.handlers.schedulers import moves, repairs, ticks
+from anvilmq_broker.store.handlers.schedulers import moves, repairs, triggers, waiting_ticks
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.queries import scheduler_queries
 from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
@@ -51,13 +51,19 @@ def upsert(tx: Transaction, command: UpsertScheduler) -> Applied:
     if isinstance(decision, Rejection):
         return Applied(decision, [])
     effects: list[Effect] = []
+    after = decision.after
+    warnings: tuple[str, ...] = ()
     # `definitions.upsert` returns the same object if the definition needs no change.
+    if stored is not None and after is not before:
+        edit = waiting_ticks.plan(tx, stored, after)
+        after = edit.after
+        warnings = (*edit.warnings, *moves.warnings(tx, stored, after))
+        if not command.dry_run:
+            _save(tx, stored, edit)
     if not command.dry_run and decision.after is not before:
-        effects.append(protocol.ticks_of(decision.after))  # Sets the timer for the next tick.
+        effects.append(protocol.ticks_of(after))  # Sets the timer for the next tick.
         if stored is None:
-            scheduler_rows.insert(tx.db, decision.after)
-        else:
-            _save(tx, stored, decision.after)
+            scheduler_rows.insert(tx.db, after)
         # A change to the owner's details alone is saved, but counts as UNCHANGED and has no event.
         if decision.outcome is not UpsertOutcome.UNCHANGED:
             tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name, queue=command.spec.queue)
@@ -66,8 +72,8 @@ def upsert(tx: Transaction, command: UpsertScheduler) -> Applied:
         definition_scopes.record_author(tx.db, command)
         if command.run_key:
             trigger = TriggerScheduler(command.name, command.run_key, command.allowed)
-            effects += ticks.trigger(tx, trigger).effects
-    return Applied(UpsertedScheduler(_record(tx, decision.after), decision.outcome), effects)
+            effects += triggers.trigger(tx, trigger).effects
+    return Applied(UpsertedScheduler(_record(tx, after), decision.outcome, warnings), effects)
 
 
 def delete(tx: Transaction, command: DeleteScheduler) -> Applied:
@@ -128,8 +134,11 @@ def suspend(tx: Transaction, command: SuspendScheduler) -> Applied:
     after = definitions.suspend(stored.definition, command.suspended, tx.now_ms)
     if isinstance(after, Rejection):
         return Applied(after, [])
-    effects = _change(tx, stored, after) if after is not stored.definition else []
-    return Applied(SchedulerFound(_record(tx, after)), effects)
+    if after is stored.definition:
+        return Applied(SchedulerFound(_record(tx, after)), [])
+    edit = waiting_ticks.plan(tx, stored, after)
+    effects = _change(tx, stored, edit)
+    return Applied(SchedulerFound(_record(tx, edit.after), warnings=edit.warnings), effects)
 
 
 def release(tx: Transaction, command: ReleaseDefinition) -> Applied:
@@ -151,7 +160,8 @@ def release(tx: Transaction, command: ReleaseDefinition) -> Applied:
         scheduler_rows.save(tx.db, stored, waiting)
         return Applied(ReleasedDefinition(False), [protocol.ticks_of(waiting)])
     after = replace(stored.definition, owner=None, updated_ms=tx.now_ms)
-    return Applied(ReleasedDefinition(True), _change(tx, stored, after))
+    edit = waiting_ticks.plan(tx, stored, after)
+    return Applied(ReleasedDefinition(True), _change(tx, stored, edit))
 
 
 def reanchor(tx: Transaction, command: ReanchorSchedulers) -> Applied:
@@ -173,40 +183,45 @@ def skip_past_ticks(tx: Transaction, backup_ms: int) -> None:
     while rows := tx.db.run("schedulers_after", after, _RESTORE_PAGE):
         page = [scheduler_rows.to_stored(row) for row in rows]
         restarted = [
-            scheduler_rows.Stored(stored.number, anchored(stored.definition, tx.now_ms))
+            scheduler_rows.Stored(stored.number, _restarted(stored.definition, tx.now_ms))
             for stored in page
         ]
         scheduler_rows.save_states(tx.db, restarted)
         suspensions = [
-            (one, tick_records.suspended_until(one.number, one.definition, backup_ms))
-            for one in page
+            tick_records.suspended_until(one.number, one.definition, backup_ms) for one in page
         ]
         unknown = [
-            (one, tick_records.since_backup(one.number, one.definition, backup_ms, tx.now_ms))
+            tick_records.since_backup(one.number, one.definition, backup_ms, tx.now_ms)
             for one in page
         ]
         for gaps in (suspensions, unknown):
-            TickWriter(tx.db, tx.now_ms).add_dropped(
-                [(one, gap) for one, gap in gaps if gap is not None]
-            )
+            TickWriter(tx.db, tx.now_ms).add_ranges([gap for gap in gaps if gap is not None])
         for stored in page:
             repairs.abandon(tx, stored)
         after = page[-1].definition.uid
 
 
-def _change(tx: Transaction, stored: scheduler_rows.Stored, after: Scheduler) -> list[Effect]:
-    _save(tx, stored, after)
+def _restarted(definition: Scheduler, now_ms: int) -> Scheduler:
+    # `tick_outcomes.after_restore` empties the waiting list.
+    return anchored(replace(definition, first_waiting_ms=None), now_ms)
+
+
+def _change(
+    tx: Transaction, stored: scheduler_rows.Stored, edit: waiting_ticks.Edit
+) -> list[Effect]:
+    _save(tx, stored, edit)
+    after = edit.after
     tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, after.name, queue=after.spec.queue)
     return [protocol.ticks_of(after)]
 
 
-def _save(tx: Transaction, stored: scheduler_rows.Stored, after: Scheduler) -> None:
+def _save(tx: Transaction, stored: scheduler_rows.Stored, edit: waiting_ticks.Edit) -> None:
     """Save an edit, and record the ticks that it drops or that a suspension has passed."""
-    for gap in backlogs.dropped_among_kept(stored.number, stored.definition, after, tx.now_ms):
-        TickWriter(tx.db, tx.now_ms).add_dropped([(stored, gap)])
+    after = edit.after
+    waiting_ticks.apply(tx, stored, edit)
     dropped = tick_records.dropped(stored.number, stored.definition, after, tx.now_ms)
     if dropped is not None:
-        TickWriter(tx.db, tx.now_ms).add_dropped([(stored, dropped)])
+        TickWriter(tx.db, tx.now_ms).add_ranges([dropped])
     if stored.definition.is_waiting and not after.is_waiting:
         tx.db.run("end_scheduler_wait", stored.number, tx.now_ms)
     moves.record(tx, stored, after)

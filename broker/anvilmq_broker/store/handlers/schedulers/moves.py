@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from anvilmq_broker.domain.messages.tick_history import Cause, Outcome
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.domain.schedules import tick_records, timeline, timings
+from anvilmq_broker.domain.schedules import localtime, tick_records, timeline, timings
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
+from anvilmq_broker.store.rows import tick_rows
 from anvilmq_broker.store.rows.histories import History
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 from anvilmq_broker.store.rows.tick_rows import TickWriter
@@ -29,6 +31,29 @@ def record(tx: Transaction, stored: Stored, after: Scheduler) -> None:
     if moved_ms is None or not before.created_ms < moved_ms <= tx.now_ms:
         return
     if history.record_for(moved_ms) is None:
-        cause = tick_records.EDITED
+        cause = Cause.EDITED
         skipped = tick_records.of_period(stored.number, after.spec, moved_ms, moved_ms, cause)
         TickWriter(tx.db, tx.now_ms).add_ranges([skipped])
+
+
+def warnings(tx: Transaction, stored: Stored, after: Scheduler) -> tuple[str, ...]:
+    """Warn if an edit moves a tick that has had its run into the future, where it fires again."""
+    if timings.are_equal(stored.definition.spec, after.spec):
+        return ()
+    latest = next(tick_rows.newest_first(tx.db, stored.number, 0, tx.now_ms + 1), None)
+    if latest is None or not (latest.open_runs or latest.outcome == Outcome.COMPLETED):
+        return ()
+    old = History(tx.db, stored).timeline.timing_of(latest.end_ms)
+    new = timings.decode(timings.encode(after.spec))
+    moved_ms = timeline.counterpart(latest.end_ms, old, new) if old else None
+    if old is None or moved_ms is None or moved_ms <= tx.now_ms:
+        return ()
+    old_time = localtime.to_local(latest.end_ms, localtime.get_zone(old.zone_name)).isoformat()
+    new_time = localtime.to_local(moved_ms, localtime.get_zone(new.zone_name)).isoformat()
+    if not after.spec.start_at_ms <= moved_ms <= (after.spec.end_at_ms or moved_ms):
+        return ()
+    warning = (
+        f"The tick of {after.name} at {old_time} has already run, and fires again at {new_time}. "
+        "To avoid that, use the old schedule until the new time has passed."
+    )
+    return (warning,)

@@ -1,11 +1,11 @@
-"""Decides what a repair does with each tick, without changing anything (rule 6.17).
+"""Plans what a repair does with each tick, without changing anything (rule 6.17).
 
-The same decision is made twice: when the ticks are marked, and when each one's turn comes.
+Each tick is planned twice: when the ticks are marked, and when each one's turn comes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.errors import Rejection
@@ -23,10 +23,11 @@ from anvilmq_broker.domain.messages.repairs import (
 )
 from anvilmq_broker.domain.messages.tick_history import ManualRun, Outcome
 from anvilmq_broker.domain.queues import queue_scope
-from anvilmq_broker.domain.schedules import schedule, tick_records
+from anvilmq_broker.domain.schedules import decision, tick_records
+from anvilmq_broker.domain.schedules.decision import Decision, Request, Route, Verb
+from anvilmq_broker.domain.schedules.facts import Finding, Kind, OpenRun, Tick
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
-from anvilmq_broker.store.handlers.common import tick_verdicts
-from anvilmq_broker.store.handlers.common.tick_verdicts import Cause, Obstacle, Verdict
+from anvilmq_broker.store.handlers.common import tick_findings
 from anvilmq_broker.store.handlers.managing import planned_steps, retry_plans
 from anvilmq_broker.store.handlers.managing.retry_plans import Plan
 from anvilmq_broker.store.handlers.managing.retry_slots import SlotPlan
@@ -35,7 +36,6 @@ from anvilmq_broker.store.handlers.schedulers.outdated_runs import CurrentDefini
 from anvilmq_broker.store.protocol import BLOCKED
 from anvilmq_broker.store.rows import tick_rows
 from anvilmq_broker.store.rows.histories import History
-from anvilmq_broker.store.rows.scheduler_rows import Stored
 from anvilmq_broker.store.transaction import Transaction
 from anvilmq_common.ticks import SUSPENDED
 
@@ -51,19 +51,14 @@ _INCLUSIONS: Final = {
     Outcome.SKIPPED: Inclusion.SKIPPED,
     Outcome.CANCELLED: Inclusion.CANCELLED,
 }
-_UNKNOWN: Final = Note("its outcome is not known; check it, and backfill it or mark it as done")
-_REJECTED: Final = Note("its approval was rejected")
-_DELIBERATE: Final = Note("someone may have cancelled it on purpose")
-_IN_SUSPENSION: Final = Note("someone had suspended the scheduler")
-_BEFORE_UPGRADE: Final = Note(
-    "check it first, because a backfill before the upgrade may have completed it"
-)
+_UNKNOWN: Final = "its outcome is not known; check it, and backfill it or mark it as done"
+_REJECTED: Final = "its approval was rejected"
 _STEPS_UNKNOWN: Final = Note(
     "its run was removed before the upgrade, so any steps that it saved will run again"
 )
 
 
-class Decision(NamedTuple):
+class TickPlan(NamedTuple):
     """The action to take on a tick.
 
     Attributes:
@@ -94,14 +89,14 @@ def select(
     records = tick_ranges.load(tx, history.stored, options.from_ms, options.to_ms)
     if isinstance(records, Rejection):
         return records
-    planner = _Planner(tx, history, options, allowed)
+    planner = Planner(tx, history, options, allowed)
     selections = []
     for whole, clipped in records:
         for part in _separate_exceptions(history, clipped):
-            decision = planner.decide(part)
-            if decision.rejection is BLOCKED:
+            tick_plan = planner.plan(part, planner.decide(part, ()))
+            if tick_plan.rejection is BLOCKED:
                 return BLOCKED
-            selections.append(Selection(whole, part, planner.describe(part, decision)))
+            selections.append(Selection(whole, part, planner.describe(part, tick_plan)))
     if count_selected(selections) > repairs.MAX_TICKS:
         problem = f"the range has more than {repairs.MAX_TICKS} ticks to repair"
         return Rejection(
@@ -114,17 +109,6 @@ def count_selected(selections: list[Selection]) -> int:
     """Return the number of ticks that a plan runs."""
     planned = (selection.planned for selection in selections)
     return sum(one.tick.count for one in planned if one.action is not Action.NONE)
-
-
-def decide(
-    tx: Transaction,
-    stored: Stored,
-    record: TickRecord,
-    options: RepairOptions,
-    allowed: list[str] | None,
-) -> Decision:
-    """Decide what to do with a tick now."""
-    return _Planner(tx, History(tx.db, stored), options, allowed).decide(record)
 
 
 def later_triggers(history: History, records: list[TickRecord]) -> list[JobRef]:
@@ -144,7 +128,7 @@ def related_manual_runs(history: History, records: list[TickRecord]) -> list[Man
     since_ms, _ = tick_records.bounds_of_day(first.tick_ms, history.timeline.current.zone_name)
     runs = [run for run in history.manual_runs if max(run.at_ms, run.created_ms) >= since_ms]
     # An unsuccessful run that matches a tick is named in that tick's own warning.
-    return [run for run in runs if run.does_work or not run.tick_ms][:_MAX_MANUAL_RUNS]
+    return [run for run in runs if run.does_work or not run.matched_tick_ms][:_MAX_MANUAL_RUNS]
 
 
 def _separate_exceptions(history: History, record: TickRecord) -> list[TickRecord]:
@@ -153,13 +137,42 @@ def _separate_exceptions(history: History, record: TickRecord) -> list[TickRecor
         return [record]
     # An edit ends a range, so only its first and last ticks can be near one.
     moved = [at_ms for at_ms in (record.tick_ms, record.end_ms) if history.other_times(at_ms)]
-    return tick_records.cut_out(
-        record, [*moved, *history.waiting_ticks, *history.manual_runs_by_tick]
-    )
+    return tick_records.cut_out(record, [*moved, *history.manual_runs_by_tick])
 
 
-class _Planner:
-    """Applies a repair's options to the verdicts about a scheduler's ticks."""
+def _of_outcome(record: TickRecord) -> Iterator[Finding]:
+    """Yield the facts that concern only a repair, about a tick that is not done."""
+    outcome = record.current_outcome
+    if outcome is Outcome.UNKNOWN:
+        yield Finding(Kind.NOT_SELECTED, _UNKNOWN)
+    if record.was_rejected:
+        yield Finding(Kind.NOT_SELECTED, _REJECTED)
+    if record.is_restored:
+        yield Finding(Kind.NOT_SELECTED, tick_findings.RESTORED, Inclusion.RESTORED)
+    if outcome in _INCLUSIONS:
+        cause = record.message if outcome is Outcome.CANCELLED else None
+        yield Finding(Kind.NOT_SELECTED, cause or "", _INCLUSIONS[outcome])
+    if record.predates_history:
+        text = "check it first, because a backfill before the upgrade may have completed it"
+        yield Finding(Kind.CAUTION, text)
+    # Only the runs that the broker itself expired or replaced have a recorded cause.
+    if outcome is Outcome.CANCELLED and not record.message:
+        yield Finding(Kind.CAUTION, "someone may have cancelled it on purpose")
+    if outcome is Outcome.SKIPPED and record.message == SUSPENDED:
+        yield Finding(Kind.CAUTION, "someone had suspended the scheduler")
+
+
+def _to_note(finding: Finding) -> Note:
+    """Explain why a finding leaves a tick out, and how to run it anyway."""
+    if finding.include is Inclusion.MANUAL:
+        return Note(f"{finding.text}, so it runs only on request", finding.include)
+    if finding.kind is Kind.MOVED:
+        return Note(f"{finding.text}; to run it anyway, leave that time out of the range")
+    return Note(finding.text, finding.include)
+
+
+class Planner:
+    """Decides whether a repair runs a tick, and then plans a retry or a new run."""
 
     def __init__(
         self, tx: Transaction, history: History, options: RepairOptions, allowed: list[str] | None
@@ -171,102 +184,71 @@ class _Planner:
         self._definition = CurrentDefinition(tx, history.stored.definition)
         self._jobs_left = _MAX_PLANNED_JOBS
 
-    def decide(self, record: TickRecord) -> Decision:
-        verdict = tick_verdicts.judge(self._history, record)
-        reasons = [*map(self._by_obstacle, verdict.obstacles), self._by_record(record)]
-        if (reason := next(filter(None, reasons), None)) is not None:
-            return Decision(Action.NONE, (reason,))
-        decision = Decision(Action.START)
-        if verdict.run is not None:
-            decision = self._by_run(record, verdict.run)
-        if decision.action is Action.NONE:
-            return decision
-        if decision.run is not None and verdict.obstacles:
+    def decide(
+        self, record: TickRecord, open_runs: Sequence[OpenRun], retried: int | None = None
+    ) -> Decision:
+        """Decide whether a tick runs. `retried` is the run to retry, once that is known."""
+        now_ms = self._tx.now_ms
+        findings = tick_findings.gather(self._history, record, now_ms, retried)
+        if record.is_undone:
+            findings += _of_outcome(record)
+        request = Request(Route.REPAIR, repair=self._options)
+        definition = self._history.stored.definition
+        return decision.decide(definition, now_ms, Tick(findings), open_runs, request)
+
+    def plan(self, record: TickRecord, decided: Decision) -> TickPlan:
+        """Choose between a retry and a new run, if the decision lets the tick start."""
+        if decided.verb is not Verb.START:
+            return TickPlan(Action.NONE, (_to_note(decided.finding),) if decided.finding else ())
+        run = tick_findings.standing_run(self._history, record)
+        tick_plan = TickPlan(Action.START) if run is None else self._by_run(record, run)
+        if tick_plan.action is Action.NONE:
+            return tick_plan
+        warnings = list(decided.warnings)
+        if tick_plan.run is not None and warnings:
             # Drop the doubts about the retried run itself, which the retry's plan covers.
-            verdict = tick_verdicts.judge(self._history, record, decision.run.number)
-        notes = [*self._warnings(record, verdict), *decision.notes]
-        if decision.action is Action.START and (custom_id := self._definition.fixed_custom_id):
+            warnings = list(self.decide(record, (), tick_plan.run.number).warnings)
+        if self._options.from_start and self._jobs_left > 0:
+            warnings += tick_findings.of_completed_steps(self._history, record)
+        notes = [*(Note(warning.text) for warning in warnings), *tick_plan.notes]
+        if tick_plan.action is Action.START and (custom_id := self._definition.fixed_custom_id):
             problem = f"it cannot start while another run holds custom ID {custom_id!r}"
             notes.append(Note(f"{problem}; add $(run.time) to that ID in the template"))
-        return decision._replace(notes=tuple(notes))
+        return tick_plan._replace(notes=tuple(notes))
 
-    def describe(self, record: TickRecord, decision: Decision) -> PlannedTick:
+    def describe(self, record: TickRecord, tick_plan: TickPlan) -> PlannedTick:
         view = self._history.view(record, self._allowed)
-        if decision.plan is None:
-            return PlannedTick(view, decision.action, notes=decision.notes)
-        steps = planned_steps.paths_to_run(self._tx, decision.plan)[:_MAX_LISTED_STEPS]
-        expiries = [at_ms for reset in decision.plan.resets for at_ms in reset.workspace_expiries]
+        retry = tick_plan.plan
+        if retry is None:
+            return PlannedTick(view, tick_plan.action, notes=tick_plan.notes)
+        steps = planned_steps.paths_to_run(self._tx, retry)[:_MAX_LISTED_STEPS]
+        expiries = [at_ms for reset in retry.resets for at_ms in reset.workspace_expiries]
         expires_ms = min(expiries, default=0)
-        return PlannedTick(view, decision.action, tuple(steps), decision.notes, expires_ms)
+        return PlannedTick(view, tick_plan.action, tuple(steps), tick_plan.notes, expires_ms)
 
-    def _by_obstacle(self, obstacle: Obstacle) -> Note | None:
-        """Return why an obstacle leaves a tick out, or None if the options override it."""
-        options = self._options
-        if obstacle.cause is Cause.DOUBT:
-            return None
-        if obstacle.cause is Cause.MANUAL_RUN:
-            text = f"{obstacle.text}, so it runs only on request"
-            return self._unless_included(Inclusion.MANUAL, text)
-        if obstacle.cause is not Cause.MOVED:
-            return Note(obstacle.text)
-        if options.from_ms <= obstacle.other_ms < (options.to_ms or schedule.LAST_MS):
-            return Note(f"{obstacle.text}; to run it anyway, leave that time out of the range")
-        return None
-
-    def _by_record(self, record: TickRecord) -> Note | None:
-        """Return why the repair does not select a tick with this outcome, if it does not."""
-        outcome = record.current_outcome
-        if outcome is Outcome.UNKNOWN:
-            return _UNKNOWN
-        if record.was_rejected:
-            return _REJECTED
-        if record.is_restored and Inclusion.RESTORED not in self._options.include:
-            return Note(tick_verdicts.RESTORED, Inclusion.RESTORED)
-        if outcome not in _INCLUSIONS:
-            return None
-        cause = record.message if outcome is Outcome.CANCELLED else None
-        return self._unless_included(_INCLUSIONS[outcome], cause or "")
-
-    def _unless_included(self, inclusion: Inclusion, text: str) -> Note | None:
-        return None if inclusion in self._options.include else Note(text, inclusion)
-
-    def _warnings(self, record: TickRecord, verdict: Verdict) -> Iterator[Note]:
-        """Yield the warnings about a selected tick that do not depend on its own run."""
-        if record.predates_history:
-            yield _BEFORE_UPGRADE
-        # Only the runs that the broker itself expired or replaced have a recorded cause.
-        if record.current_outcome is Outcome.CANCELLED and not record.message:
-            yield _DELIBERATE
-        if record.current_outcome is Outcome.SKIPPED and record.message == SUSPENDED:
-            yield _IN_SUSPENSION
-        for obstacle in verdict.obstacles:
-            # A repair retries the tick's own run, because only that can complete the tick.
-            if obstacle.cause is not Cause.OTHER_RUN:
-                yield Note(obstacle.text)
-
-    def _by_run(self, record: TickRecord, ref: JobRef) -> Decision:
+    def _by_run(self, record: TickRecord, ref: JobRef) -> TickPlan:
         from_start = self._options.from_start
         if self._jobs_left <= 0:
-            return Decision(Action.START if from_start else Action.RETRY)
+            return TickPlan(Action.START if from_start else Action.RETRY)
         self._jobs_left -= _JOBS_PER_PLAN
         run = self._tx.load(ref)
         if run is None:
-            return Decision(Action.START) if from_start else self._by_removed_run(record)
+            return TickPlan(Action.START) if from_start else self._by_removed_run(record)
         if (rejection := queue_scope.check([run], self._allowed)) is not None:
-            return Decision(Action.NONE, (Note(rejection.message),), rejection=rejection)
+            return TickPlan(Action.NONE, (Note(rejection.message),), rejection=rejection)
         if tick_rows.rejected_runs(self._tx.db, [run.number] if run.level else []):
-            return Decision(Action.NONE, (_REJECTED,))
-        return Decision(Action.START) if from_start else self._by_retry(run)
+            return TickPlan(Action.NONE, (Note(_REJECTED),))
+        return TickPlan(Action.START) if from_start else self._by_retry(run)
 
-    def _by_removed_run(self, record: TickRecord) -> Decision:
+    def _by_removed_run(self, record: TickRecord) -> TickPlan:
         """Start a new run, unless that would repeat steps which may have completed."""
         if record.has_steps == 0:
-            return Decision(Action.START)
+            return TickPlan(Action.START)
         if record.has_steps is None and self._history.stored.definition.spec.flow is None:
-            return Decision(Action.START, (_STEPS_UNKNOWN,))
+            return TickPlan(Action.START, (_STEPS_UNKNOWN,))
         return _refused(Rejection("JOB_NOT_FOUND", "its run has been removed"))
 
-    def _by_retry(self, run: Job) -> Decision:
+    def _by_retry(self, run: Job) -> TickPlan:
         tx = self._tx
         plan = retry_plans.keep_rejections(tx, _plan_retry(tx, run, self._allowed))
         if isinstance(plan, Rejection):
@@ -275,7 +257,7 @@ class _Planner:
             return _refused(Rejection("JOB_STATE", "its run has no step to retry"))
         self._jobs_left -= plan.retried_count
         if Inclusion.COMPENSATED not in self._options.include and retry_plans.later_steps(tx, plan):
-            return Decision(
+            return TickPlan(
                 Action.NONE, (Note("it may have undone its work", Inclusion.COMPENSATED),)
             )
         # A repair waits for its turn, and has already judged the tick.
@@ -285,12 +267,12 @@ class _Planner:
         if (queue := self._definition.abandoned_queue(run, plan)) is not None:
             old_queue = f"queue {queue!r}, which the scheduler no longer uses"
             if not run.level and not run.durable:
-                return Decision(Action.START, (Note(f"a retry would wait in {old_queue}"), *notes))
+                return TickPlan(Action.START, (Note(f"a retry would wait in {old_queue}"), *notes))
             notes.append(Note(f"its retry needs a worker in {old_queue}"))
         if (changed := self._definition.changed_input(run)) is not None:
             text = f"a retry keeps its old {changed}, but the scheduler now has a different value"
             notes.append(Note(text, from_start=True))
-        return Decision(Action.RETRY, tuple(notes), plan, run=run.ref)
+        return TickPlan(Action.RETRY, tuple(notes), plan, run=run.ref)
 
 
 def _plan_retry(tx: Transaction, run: Job, allowed: list[str] | None) -> Plan | Rejection:
@@ -299,5 +281,5 @@ def _plan_retry(tx: Transaction, run: Job, allowed: list[str] | None) -> Plan | 
     return retry_plans.for_job(tx, RetryJob(run.ref, allowed=allowed))
 
 
-def _refused(rejection: Rejection) -> Decision:
-    return Decision(Action.NONE, (Note(rejection.message, from_start=True),), rejection=rejection)
+def _refused(rejection: Rejection) -> TickPlan:
+    return TickPlan(Action.NONE, (Note(rejection.message, from_start=True),), rejection=rejection)

@@ -22,24 +22,28 @@ from anvilmq_broker.domain.messages.repairs import (
     RepairScheduler,
     RepairState,
 )
-from anvilmq_broker.domain.messages.tick_history import Outcome
+from anvilmq_broker.domain.messages.tick_history import Outcome, Waits
 from anvilmq_broker.domain.schedules import localtime, schedule, tick_records, unrecorded
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
-from anvilmq_broker.domain.state import Concurrency
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.common import pins
-from anvilmq_broker.store.handlers.schedulers import overlaps, repair_plans, tick_ranges
+from anvilmq_broker.store.handlers.schedulers import repair_plans, tick_ranges
 from anvilmq_broker.store.handlers.schedulers.repair_plans import Selection
 from anvilmq_broker.store.handlers.schedulers.runs import RunStarter
 from anvilmq_broker.store.protocol import Applied, Effect
 from anvilmq_broker.store.rows import definition_scopes, scheduler_rows
 from anvilmq_broker.store.rows.histories import History
+from anvilmq_broker.store.rows.open_runs import OpenRuns
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 from anvilmq_broker.store.rows.tick_rows import TickWriter
 from anvilmq_broker.store.transaction import Transaction
 
-EXCLUSIVE: Final = (Concurrency.FORBID, Concurrency.REPLACE)
-"""The policies under which a repair's runs and the regular runs take turns."""
+POLL_MS: Final = 500
+"""How often an active repair takes a turn."""
+MAX_REGULAR_RUNS: Final = 4
+"""The number of regular runs that can go between two of a repair's runs. If runs take two thirds of
+the interval, two keep the waiting list from growing. The others make up for pauses between runs.
+"""
 
 
 def start(tx: Transaction, command: RepairScheduler) -> Applied:
@@ -77,10 +81,13 @@ def start(tx: Transaction, command: RepairScheduler) -> Applied:
     repair = Repair(
         command.options, command.may_retry, command.may_add, planned.selected, tx.now_ms
     )
-    is_exclusive = stored.definition.spec.concurrency_policy in EXCLUSIVE
-    if is_exclusive and current is not None and current.run is not None:
-        # Regular ticks must still wait for this run, instead of counting it as an overlap.
-        repair = replace(repair, run=current.run, tick_ms=current.tick_ms, is_run_inherited=True)
+    if current is not None and (current.run is not None or current.delays_schedule):
+        # The ticks that the earlier repair has delayed go first.
+        repair = replace(
+            repair,
+            delays_schedule=current.delays_schedule,
+            yields_until_run=stored.definition.run_count + MAX_REGULAR_RUNS,
+        )
     stored = save(tx, stored, repair)
     return Applied(replace(planned, repair=repair), [protocol.ticks_of(stored.definition)])
 
@@ -96,19 +103,20 @@ def cancel(tx: Transaction, command: CancelRepair) -> Applied:
     if repair.state in (RepairState.RUNNING, RepairState.STOPPED):
         repair = end(tx, stored, repair, RepairState.CANCELLED)
     effects: list[Effect] = []
-    if repair.run is not None and overlaps.is_stranded(tx, stored, repair.run):
-        effects = cancel_at_once(tx, stored, repair.run)
+    if repair.run is not None and is_stranded(tx, stored, repair.run):
+        # Its clean-up would be stuck too.
+        starter = RunStarter(tx, [stored.definition])
+        starter.stop(stored, [repair.run], force=True)
+        effects = starter.effects
     stored = save(tx, stored, repair)
     return Applied(
         PlannedRepair(_zone(stored), repair), [*effects, protocol.ticks_of(stored.definition)]
     )
 
 
-def cancel_at_once(tx: Transaction, stored: Stored, run: JobRef) -> list[Effect]:
-    """Cancel a stuck or unstarted run. Its clean-up would be stuck too, or has nothing to undo."""
-    starter = RunStarter(tx, [stored.definition])
-    starter.stop(stored, [run], force=True)
-    return starter.effects
+def is_stranded(tx: Transaction, stored: Stored, run: JobRef) -> bool:
+    """Return whether a run waits only in queues that its scheduler no longer uses."""
+    return any(one.is_stranded for one in OpenRuns(tx.db, tx.now_ms).of_root(stored, run.number))
 
 
 def abandon(tx: Transaction, stored: Stored) -> None:
@@ -175,8 +183,8 @@ def _mark(tx: Transaction, selections: list[Selection]) -> None:
             if planned.action is Action.NONE:
                 parts.append(part)
             else:
-                parts += [replace(single, is_marked=1) for single in _expand(part)]
-        if any(part.is_marked for part in parts):
+                parts += [replace(single, waits=Waits.REPAIR.value) for single in _expand(part)]
+        if any(part.waits == Waits.REPAIR for part in parts):
             tick_ranges.split(writer, whole, parts)
     writer.flush()
 

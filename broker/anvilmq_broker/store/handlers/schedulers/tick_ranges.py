@@ -7,7 +7,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.errors import Rejection
-from anvilmq_broker.domain.schedules import scheduler, tick_records
+from anvilmq_broker.domain.schedules import tick_records
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.store.rows import tick_rows
 from anvilmq_broker.store.rows.scheduler_rows import Stored
@@ -30,14 +30,7 @@ class Clipped(NamedTuple):
 def end_of(tx: Transaction, stored: Stored, to_ms: int) -> int:
     """Return the exclusive end of a range, limited to the ticks that the schedule has passed."""
     # The schedule has yet to fire its next tick, even if a backfill has given it a record.
-    unplanned_ms = stored.definition.next_tick_ms
-    backlog = stored.definition.backlog
-    if backlog is not None and backlog.ticks:
-        # Later ticks may have been missed or skipped while those of the backlog were waiting.
-        unplanned_ms = scheduler.with_next_tick(
-            stored.definition, backlog.planned_until_ms
-        ).next_tick_ms
-    limits = (to_ms, tx.now_ms + 1, unplanned_ms)
+    limits = (to_ms, tx.now_ms + 1, stored.definition.next_tick_ms)
     return min(limit for limit in limits if limit)
 
 

@@ -1,123 +1,81 @@
-"""Decides whether a tick may run again, and which run stands for it (rule 6.16).
-
-Repairs, retries, redrives and their previews all ask `judge`. They differ only in their response
-to an obstacle: a repair or a filter leaves the tick out, and a request by ID gets a warning.
-DOUBT means that some of the work may have been done, and is only ever a warning.
+"""Collects the facts in a tick's history for `decision.decide`, and finds the run that stands for
+the tick (rule 6.16).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from enum import Enum, auto
-from typing import Final, NamedTuple
+from typing import Final
 
-from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.tick_history import ManualRun, Outcome, TickSource
+from anvilmq_broker.domain.messages.tick_history import Link, ManualRun, Outcome
+from anvilmq_broker.domain.schedules import facts
+from anvilmq_broker.domain.schedules.facts import Finding, Kind, format_id
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.store.rows.histories import History
 
 RESTORED: Final = "it may have run since the backup"
 _MAX_RUNS: Final = 100
+_MAX_NAMED_STEPS: Final = 10
 _PRECEDENCE: Final = (Outcome.FAILED, Outcome.CANCELLED)
 """Of two records of one moved tick, the one with the earlier of these outcomes runs again."""
 
 
-class Cause(Enum):
-    """Why another run of a tick would repeat work."""
-
-    DONE = auto()
-    RUNNING = auto()
-    MOVED = auto()
-    MANUAL_RUN = auto()
-    OTHER_RUN = auto()
-    DOUBT = auto()
-
-
-class Obstacle(NamedTuple):
-    """A reason not to run a tick.
-
-    Attributes:
-        text: The reason, which calls the tick "it".
-        other_ms: For MOVED, the tick's other time.
-        rivals: For OTHER_RUN, the failed runs that go first if the same filter selects them. If
-            there are none, the obstacle applies to every filter.
-    """
-
-    cause: Cause
-    text: str
-    other_ms: int = 0
-    rivals: tuple[JobRef, ...] = ()
-
-
-class Verdict(NamedTuple):
-    """The decision about one tick. It may run again if there are no obstacles.
-
-    Attributes:
-        run: The tick's own unsuccessful run that stands for it. It may have been removed.
-    """
-
-    obstacles: list[Obstacle]
-    run: JobRef | None = None
-
-
-def judge(history: History, record: TickRecord, retried: int | None = None) -> Verdict:
-    """Decide whether a tick may run again, or a range as far as its own record tells.
+def gather(
+    history: History, record: TickRecord, now_ms: int, retried: int | None = None
+) -> list[Finding]:
+    """Return the facts about a tick, or about a range as far as its own record tells.
 
     `retried` is the number of the unsuccessful run that the caller would retry, if it has chosen.
     """
-    if record.open_runs:
-        return Verdict([Obstacle(Cause.RUNNING, "it is still in progress")])
-    if record.outcome == Outcome.COMPLETED:
-        is_marked = record.run_source == TickSource.MARKED
-        return Verdict(
-            [Obstacle(Cause.DONE, "it is marked as done" if is_marked else "it is done")]
-        )
+    if findings := facts.of_own_runs(record):
+        return findings
     if record.timing is not None:
-        return Verdict([])
-    if record.tick_ms in history.waiting_ticks:
-        return Verdict([Obstacle(Cause.RUNNING, "it is waiting for its regular run")])
+        return []
+    if record.tick_ms <= now_ms and history.will_fire(record):
+        findings.append(Finding(Kind.AWAITS_REGULAR_RUN, "it is waiting for its regular run"))
     other_times = history.other_times(record.tick_ms)
     manual_runs = tuple(
         run
         for at_ms in sorted({record.tick_ms, *other_times})
         for run in history.manual_runs_by_tick.get(at_ms, ())
     )
-    obstacles = list(_of_other_times(history, record, other_times))
-    if (by_hand := of_manual_runs(manual_runs)) is not None:
-        obstacles.append(by_hand)
-    own_run = _standing_run(history, record)
+    findings += _of_other_times(history, record, other_times)
+    findings += facts.of_manual_runs(manual_runs)
     if retried is not None:
-        obstacles += _of_other_failures(history, record, own_run, manual_runs, retried)
+        own_run = standing_run(history, record)
+        findings += _of_other_failures(history, record, own_run, manual_runs, retried)
     # The plan of a retry names the handlers that returned in the retried run itself.
     for related in (record, *history.records_at(other_times)):
-        obstacles += [Obstacle(Cause.DOUBT, text) for text in history.doubts(related, retried)]
-    if doubtful := [run for run in manual_runs if run.is_doubtful and run.does_work]:
-        text = f"run {format_id(doubtful[-1].ref)} of its template may have done its work"
-        obstacles.append(Obstacle(Cause.DOUBT, text))
+        findings += [Finding(Kind.DOUBT, text) for text in history.doubts(related, retried)]
+    if doubtful := [run for run in manual_runs if run.link == Link.MAYBE and run.does_work]:
+        text = f"manual run {format_id(doubtful[-1].ref)} may have done its work"
+        findings.append(Finding(Kind.DOUBT, text))
     if partial := [run for run in manual_runs if not run.does_work and run.job_id != retried]:
-        obstacles.append(_partial_work("manual run", partial[-1].ref))
+        findings.append(_partial_work("manual run", partial[-1].ref))
     if record.is_restored:
-        obstacles.append(Obstacle(Cause.DOUBT, RESTORED))
-    return Verdict(obstacles, own_run)
+        findings.append(Finding(Kind.DOUBT, RESTORED))
+    return findings
 
 
-def of_manual_runs(runs: Sequence[ManualRun]) -> Obstacle | None:
-    """Return an obstacle if one of a tick's manual runs does its work."""
-    working = [run for run in runs if run.does_work and not run.is_doubtful]
-    if not working:
-        return None
-    verb = "has done" if working[-1].outcome == Outcome.COMPLETED else "is doing"
-    return Obstacle(Cause.MANUAL_RUN, f"manual run {format_id(working[-1].ref)} {verb} its work")
+def of_completed_steps(history: History, record: TickRecord) -> list[Finding]:
+    """Return a doubt if a new run would repeat steps that the tick's unsuccessful run completed."""
+    if record.run is None or not record.has_steps:
+        return []
+    rows = history.db.run("completed_steps_of_run", record.run_id, _MAX_NAMED_STEPS + 1)
+    names = [repr(name) for (name,) in sorted(rows)[:_MAX_NAMED_STEPS]]
+    if len(rows) > _MAX_NAMED_STEPS:
+        names.append("and others")
+    if names:
+        return [Finding(Kind.DOUBT, f"these completed steps would run again: {', '.join(names)}")]
+    is_stored = history.db.run("job_state", record.run.number, record.run.created_ms)
+    if is_stored and not history.db.run("durable_job_of_run", record.run_id):
+        return []
+    return [Finding(Kind.DOUBT, "any steps that its run completed would run again")]
 
 
-def format_id(run: JobRef) -> str:
-    """Return the ID of a run as users see it."""
-    return ids.encode(run.created_ms, run.number)
-
-
-def _standing_run(history: History, record: TickRecord) -> JobRef | None:
-    """Return the run that finished last.
+def standing_run(history: History, record: TickRecord) -> JobRef | None:
+    """Return the tick's own unsuccessful run that finished last. It may have been removed.
 
     If that has no steps to keep, and was cancelled or removed, a stored failure takes its place.
     """
@@ -141,12 +99,12 @@ def _of_other_failures(
     own_run: JobRef | None,
     manual_runs: Sequence[ManualRun],
     retried: int,
-) -> Iterator[Obstacle]:
-    """Yield an obstacle if another unsuccessful run stands for the tick, or did part of its work.
+) -> Iterator[Finding]:
+    """Yield a finding if another unsuccessful run stands for the tick, or did part of its work.
 
     The latest stored failure stands for it, unless its own failed run has steps to keep.
     """
-    failed = [run for run in manual_runs if run.outcome == Outcome.FAILED and not run.is_doubtful]
+    failed = [run for run in manual_runs if run.outcome == Outcome.FAILED and run.link == Link.SAME]
     numbers = [run.job_id for run in failed]
     if own_run is not None and (failed or own_run.number != retried):
         numbers.append(own_run.number)
@@ -173,23 +131,25 @@ def _of_other_failures(
         text = f"run {format_id(standing)} stands for it"
         if standing != own_run:
             text = f"manual {text}, and may have done part of its work"
-        yield Obstacle(Cause.OTHER_RUN, text, rivals=rivals)
+        yield Finding(Kind.OTHER_FAILURE, text, rivals=rivals)
     if own_run is not None and own_run != standing and own_run.number != retried:
         yield _partial_work("run", own_run)
 
 
-def _partial_work(kind: str, run: JobRef) -> Obstacle:
+def _partial_work(kind: str, run: JobRef) -> Finding:
     text = f"{kind} {format_id(run)} did not complete, but may have done part of its work"
-    return Obstacle(Cause.DOUBT, text)
+    return Finding(Kind.DOUBT, text)
 
 
-def _of_other_times(history: History, record: TickRecord, times: set[int]) -> Iterator[Obstacle]:
-    """Yield an obstacle for each other time of a moved tick that takes care of its work."""
+def _of_other_times(history: History, record: TickRecord, times: set[int]) -> Iterator[Finding]:
+    """Yield a finding for each other time of a moved tick that takes care of its work."""
     for other in history.records_at(times):
         if other.open_runs:
             state = "is in progress"
         elif other.outcome == Outcome.COMPLETED:
             state = "is done"
+        elif other.awaits_regular_run:
+            state = "is scheduled"
         elif other.outcome in _PRECEDENCE and _rank(other) < _rank(record):
             state = "has a run to retry"
         else:
@@ -200,8 +160,10 @@ def _of_other_times(history: History, record: TickRecord, times: set[int]) -> It
         yield _moved("is scheduled", next_tick_ms)
 
 
-def _moved(state: str, other_ms: int) -> Obstacle:
-    return Obstacle(Cause.MOVED, f"an edit moved it, and it {state} at another time", other_ms)
+def _moved(state: str, other_ms: int) -> Finding:
+    return Finding(
+        Kind.MOVED, f"an edit moved it, and it {state} at another time", other_ms=other_ms
+    )
 
 
 def _rank(record: TickRecord) -> tuple[int, int]:

@@ -1,0 +1,151 @@
+"""The facts from which `decision.decide` determines whether a tick runs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import NamedTuple
+
+from anvilmq_broker.domain import ids
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.repairs import Inclusion
+from anvilmq_broker.domain.messages.tick_history import Link, ManualRun, Outcome, TickSource, Waits
+from anvilmq_broker.domain.schedules.tick_records import TickRecord
+
+
+class Kind(Enum):
+    """A kind of fact in a tick's history. `Link` defines own, same and maybe runs."""
+
+    DONE = auto()
+    """An own run has completed the tick, or someone has marked it as done."""
+    RUNNING = auto()
+    """An own run is unfinished."""
+    SAME_DONE = auto()
+    """A same run has completed."""
+    SAME_RUNNING = auto()
+    """A same run is unfinished."""
+    AWAITS_REGULAR_RUN = auto()
+    """The tick is due, and the schedule has yet to start or skip it."""
+    MOVED = auto()
+    """An edit moved the tick, and its other time takes care of its work (rule 6.19)."""
+    OTHER_FAILURE = auto()
+    """Another unsuccessful run than the retried one stands for the tick."""
+    DOUBT = auto()
+    """Some work may repeat, as after a maybe run or a completed step."""
+    NOT_SELECTED = auto()
+    """A repair does not select a tick with this outcome, unless it has the finding's `include`."""
+    CAUTION = auto()
+    """Someone should check the tick before a repair runs it."""
+
+
+class Finding(NamedTuple):
+    """A fact in a tick's history that speaks against running it.
+
+    Attributes:
+        text: The fact, which calls the tick "it".
+        include: The option that makes a repair run the tick anyway.
+        other_ms: For MOVED, the tick's other time.
+        rivals: For OTHER_FAILURE, the failed runs that go first if the same filter selects them. If
+            there are none, the finding applies to every filter.
+    """
+
+    kind: Kind
+    text: str
+    include: Inclusion | None = None
+    other_ms: int = 0
+    rivals: tuple[JobRef, ...] = ()
+
+
+class Tick(NamedTuple):
+    """The tick to decide. Only a regular run needs more than its findings.
+
+    Attributes:
+        due_ms: The scheduled time with jitter.
+        waits: Why the tick is late. It is NO for a punctual one.
+        is_latest: Whether no later tick is due.
+        is_excess: Whether too many ticks are waiting, and this is one of the oldest.
+        predates_downtime: Whether it was due before the broker last started to serve.
+    """
+
+    findings: Sequence[Finding] = ()
+    at_ms: int = 0
+    due_ms: int = 0
+    waits: Waits = Waits.NO
+    is_latest: bool = True
+    is_excess: bool = False
+    predates_downtime: bool = False
+
+
+class Role(Enum):
+    """How an unfinished run affects the other ticks of its scheduler."""
+
+    ORDINARY = auto()
+    """The schedule or Run now started it, or someone retried such a run."""
+    BACKFILL = auto()
+    """It is a backfill, a redrive of a removed job or Run again. Only a repair waits for it."""
+    REPAIR = auto()
+    """It is the run of the repair that is in progress."""
+    CANCELLED_REPAIR = auto()
+    """It is the run of a repair that has been cancelled."""
+
+
+class OpenRun(NamedTuple):
+    """An unfinished run of the scheduler.
+
+    Attributes:
+        jobs: Its unfinished jobs.
+        delay_ms: For how long it holds each later tick back. See `waiting`.
+        has_started: Whether a worker has started one of its unfinished jobs. For a cancelled
+            repair, any job that has started since the repair started the run counts.
+        has_unstarted_job: Whether one of its unfinished jobs has not started.
+        awaits_worker: Whether one of its jobs is due, and none is running.
+        cleans_up: Whether it runs clean-up or compensation after a cancellation.
+        is_stranded: Whether it waits only for unstarted jobs of its own in queues that the
+            scheduler no longer uses.
+        is_abandoned: Whether that is true of its nested steps and loop items too, and those queues
+            have had no worker for a whole interval.
+        holds_slot: Whether it holds a template's concurrency slot that the tick's run needs.
+        follows_overrun: Whether it is delayed, and replaced a delayed run.
+    """
+
+    role: Role
+    root: int = 0
+    jobs: Sequence[JobRef] = ()
+    started_ms: int = 0
+    delay_ms: int = 0
+    has_started: bool = False
+    has_unstarted_job: bool = True
+    awaits_worker: bool = True
+    cleans_up: bool = False
+    is_stranded: bool = False
+    is_abandoned: bool = False
+    holds_slot: bool = False
+    follows_overrun: bool = False
+
+
+def of_own_runs(record: TickRecord) -> list[Finding]:
+    """Return a finding if a tick is in progress or done."""
+    if record.open_runs:
+        return [Finding(Kind.RUNNING, "it is still in progress")]
+    if record.outcome != Outcome.COMPLETED:
+        return []
+    is_marked = record.run_source == TickSource.MARKED
+    return [Finding(Kind.DONE, "it is marked as done" if is_marked else "it is done")]
+
+
+def of_manual_runs(runs: Sequence[ManualRun]) -> list[Finding]:
+    """Return a finding if one of a tick's manual runs does its work."""
+    working = [run for run in runs if run.link == Link.SAME and run.does_work]
+    completed = [run for run in working if run.outcome == Outcome.COMPLETED]
+    if completed:
+        text = f"manual run {format_id(completed[-1].ref)} has done its work"
+        return [Finding(Kind.SAME_DONE, text, Inclusion.MANUAL)]
+    if working:
+        text = f"manual run {format_id(working[-1].ref)} is doing its work"
+        return [Finding(Kind.SAME_RUNNING, text, Inclusion.MANUAL)]
+    return []
+
+
+def format_id(run: JobRef) -> str:
+    """Return the ID of a run as users see it."""
+    return ids.encode(run.created_ms, run.number)

@@ -1,0 +1,70 @@
+"""Words the warnings for a new run that a person requests for a tick (rule 6.18)."""
+
+from __future__ import annotations
+
+from anvilmq_broker.domain.messages.tick_history import Outcome, Waits
+from anvilmq_broker.domain.schedules import decision, localtime
+from anvilmq_broker.domain.schedules.decision import Request, Route
+from anvilmq_broker.domain.schedules.facts import Finding, Kind, Tick
+from anvilmq_broker.domain.schedules.tick_records import TickRecord
+from anvilmq_broker.store.handlers.common import tick_findings
+from anvilmq_broker.store.rows.histories import History
+from anvilmq_common.ticks import SUSPENDED
+
+
+def of_new_run(
+    history: History, record: TickRecord, now_ms: int, repeated: int | None = None
+) -> list[str]:
+    """Warn if a new run may repeat a tick's work. `repeated` is the run that it copies, if any."""
+    if repeated is not None and repeated == record.completed_id:
+        return []  # The caller has chosen to repeat the very run that did the work.
+    definition = history.stored.definition
+    findings = tick_findings.gather(history, record, now_ms, repeated)
+    findings = [finding for finding in findings if finding.kind is not Kind.OTHER_FAILURE]
+    if record.is_undone:
+        if record.waits == Waits.REPAIR:
+            findings.append(Finding(Kind.DOUBT, "it is waiting for its turn in a repair"))
+        elif record.tick_ms > now_ms and history.will_fire(record):
+            findings.append(Finding(Kind.DOUBT, "the schedule will still run it"))
+        if repeated is None:
+            findings += tick_findings.of_completed_steps(history, record)
+    decided = decision.decide(definition, now_ms, Tick(findings), (), Request(Route.DIRECT))
+    if not decided.warnings:
+        return []
+    causes = "; ".join(finding.text for finding in decided.warnings)
+    tick = f"the tick of {definition.name} at {local_time(history, record)}"
+    return [f"This run may repeat the work of {tick}, because {causes}."]
+
+
+def of_undone_tick(history: History, record: TickRecord, now_ms: int) -> list[str]:
+    """Warn that Run now does not finish the latest tick, if that is not done."""
+    if not record.is_undone or record.outcome == Outcome.UNKNOWN or record.message == SUSPENDED:
+        return []
+    if record.waits == Waits.REPAIR:
+        return []
+    findings = tick_findings.gather(history, record, now_ms)
+    if any(finding.kind is not Kind.DOUBT for finding in findings):
+        return []  # Another run takes care of the tick, which `of_new_run` says.
+    definition = history.stored.definition
+    zone = localtime.get_zone(history.timeline.current.zone_name)
+    time = local_time(history, record)
+    outcome = Outcome(record.outcome)
+    command = f"anvilmq schedule repair {definition.name} --from {time}"
+    if outcome is not Outcome.FAILED:
+        command += f" --include {outcome.name.lower()}"
+    if record.is_restored:
+        command += " --include restored"
+    state = "failed" if outcome is Outcome.FAILED else f"was {outcome.name.lower()}"
+    warning = (
+        f"The latest tick of {definition.name}, at {time}, {state}. This extra run has the date "
+        f"{localtime.to_local(now_ms, zone).date()}, and starts from the beginning."
+    )
+    if record.was_rejected:
+        return [warning]
+    return [f"{warning} To finish that tick instead, use `{command}`."]
+
+
+def local_time(history: History, record: TickRecord) -> str:
+    """Return a tick's time in the zone that gives the tick its date."""
+    zone = history.timeline.earlier_zone(record) or history.timeline.current.zone_name
+    return localtime.to_local(record.tick_ms, localtime.get_zone(zone)).isoformat()

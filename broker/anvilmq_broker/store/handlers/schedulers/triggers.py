@@ -1,0 +1,87 @@
+"""Starts the runs that people request from a scheduler: Run now and backfills."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain import rejections
+from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.schedulers import TriggeredScheduler, TriggerScheduler
+from anvilmq_broker.domain.messages.tick_history import TickSource
+from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.store import protocol
+from anvilmq_broker.store.handlers.adding import new_nodes
+from anvilmq_broker.store.handlers.common import manual_runs, repeat_warnings
+from anvilmq_broker.store.handlers.flows import rendering
+from anvilmq_broker.store.handlers.schedulers.runs import Run, RunStarter
+from anvilmq_broker.store.protocol import Applied
+from anvilmq_broker.store.rows import definition_scopes, scheduler_rows, tick_rows
+from anvilmq_broker.store.rows.histories import History
+from anvilmq_broker.store.transaction import Transaction
+
+
+def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
+    """Start a run immediately, regardless of the schedule.
+
+    Repeating a recent `run_key` returns the earlier run instead. With `tick_at_ms`, the run is a
+    backfill for that time, and does not become the scheduler's last run.
+    """
+    rejection = definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
+    if rejection is not None:
+        return Applied(rejection, [])
+    stored = scheduler_rows.find(tx.db, command.name)
+    if stored is None:
+        return Applied(rejections.scheduler_not_found(command.name), [])
+    earlier = _find_earlier_trigger(tx, stored.number, command.run_key)
+    if earlier is not None:
+        return Applied(earlier, [])
+    starter = RunStarter(tx, [stored.definition])
+    is_flow = stored.definition.spec.flow is not None
+    is_backfill = bool(command.tick_at_ms)
+    tick = command.tick_at_ms or tx.now_ms
+    nodes = starter.render(stored.definition, tick, tx.staged.next_number)
+    if isinstance(nodes, Rejection):
+        return rendering.to_applied(nodes)
+    history = History(tx.db, stored)
+    record = history.record_for(tick) if is_backfill else None
+    if record is not None:
+        warnings = repeat_warnings.of_new_run(history, record, tx.now_ms)
+        manual = manual_runs.Plan(warnings=tuple(warnings))
+    else:
+        manual = manual_runs.Plan() if is_backfill else manual_runs.plan_trigger(tx, history)
+    if command.dry_run:
+        rejection = starter.check(nodes)
+        preview = TriggeredScheduler(None, is_flow=is_flow, warnings=manual.warnings)
+        return Applied(rejection or preview, [])
+    request = Run(stored, tick, tx.staged.next_number, nodes, is_backfill=is_backfill)
+    (run,) = starter.start([request]).values()
+    if isinstance(run, Rejection):
+        return Applied(run, [])
+    if command.run_key:
+        key = (stored.number, command.run_key)
+        tx.db.run("put_trigger", *key, run.number, run.created_ms, tx.now_ms, int(is_flow))
+    effects = [*starter.effects, *new_nodes.added_effects(nodes, "scheduler")]
+    if is_backfill:
+        recorded_ms = tick if record is None else record.tick_ms
+        tick_rows.add_run(tx.db, stored, recorded_ms, run, TickSource.BACKFILL)
+    else:
+        manual.record(tx, run)
+        after = replace(stored.definition, last_run=run, last_is_flow=is_flow)
+        scheduler_rows.save(tx.db, stored, after)
+        effects.append(protocol.ticks_of(after))
+    return Applied(TriggeredScheduler(run, is_flow=is_flow, warnings=manual.warnings), effects)
+
+
+def _find_earlier_trigger(
+    tx: Transaction, scheduler_number: int, run_key: str
+) -> TriggeredScheduler | None:
+    """Return the run that was triggered with this idempotency key, unless the key has expired."""
+    if not run_key:
+        return None
+    rows = tx.db.run("get_trigger", scheduler_number, run_key)
+    for job_number, created_ms, triggered_ms, is_flow in rows:
+        if triggered_ms > tx.now_ms - retention.TRIGGERS_MS:
+            run = JobRef(job_number, created_ms)
+            return TriggeredScheduler(run, existing=True, is_flow=bool(is_flow))
+    return None

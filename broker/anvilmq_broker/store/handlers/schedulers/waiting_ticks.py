@@ -1,0 +1,121 @@
+"""Applies an edit or a suspension of a scheduler to the ticks that wait (rule 6.20)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from anvilmq_broker.domain.messages.tick_history import Cause, Outcome, Waits
+from anvilmq_broker.domain.schedules import scheduler, tick_records, timeline, timings
+from anvilmq_broker.domain.schedules.scheduler import Scheduler
+from anvilmq_broker.domain.schedules.tick_records import TickRecord
+from anvilmq_broker.store.rows import tick_rows
+from anvilmq_broker.store.rows.histories import History
+from anvilmq_broker.store.rows.scheduler_rows import Stored
+from anvilmq_broker.store.rows.tick_rows import TickWriter
+from anvilmq_broker.store.transaction import Transaction
+from anvilmq_common.ticks import SUSPENDED
+
+
+class Edit(NamedTuple):
+    """The effects of an edit on the waiting list.
+
+    Attributes:
+        after: The edited scheduler, with its first waiting tick.
+        added: The due ticks that the cursor had not passed, and that the new schedule keeps.
+        dropped: The ticks that are skipped.
+        forgotten: The ticks that no longer exist, or that now have a time in the future.
+    """
+
+    after: Scheduler
+    added: list[int]
+    dropped: list[TickRecord]
+    forgotten: list[TickRecord]
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        if not self.dropped:
+            return ()
+        count = len(self.dropped)
+        ticks = "1 waiting tick" if count == 1 else f"{count:,} waiting ticks"
+        action = "Suspending" if self.after.suspended else "This edit of"
+        name = self.after.name
+        command = f"anvilmq schedule repair {name}"
+        remedy = f"To run skipped ticks later, use `{command}` with `--include skipped`."
+        return (f"{action} {name} skips {ticks}. {remedy}",)
+
+
+def plan(tx: Transaction, stored: Stored, after: Scheduler) -> Edit:
+    """Determine what an edit does with each due tick, without changing anything."""
+    before = stored.definition
+    edit = Edit(after, [], [], [])
+    is_retimed = not timings.are_equal(before.spec, after.spec)
+    if before.first_waiting_ms is None and not is_retimed:
+        return edit
+    history = History(tx.db, stored)
+    kept = []
+    for record in tick_rows.waiting(tx.db, stored.number).values():
+        new_ms = _new_time(history, after, record.tick_ms)
+        if after.suspended or new_ms is None or new_ms < after.spec.start_at_ms:
+            edit.dropped.append(record)
+        elif _has_ended(after, new_ms) or new_ms > max(tx.now_ms, record.tick_ms):
+            edit.forgotten.append(record)
+        else:
+            kept.append(record.tick_ms)
+    if is_retimed and not after.suspended:
+        # The edit restarts the cursor, so the due ticks that it keeps must join the list.
+        edit.added.extend(_kept_at_cursor(history, after, tx.now_ms))
+    first_ms = min([*kept, *edit.added], default=None)
+    return edit._replace(after=replace(after, first_waiting_ms=first_ms))
+
+
+def apply(tx: Transaction, stored: Stored, edit: Edit) -> None:
+    """Change the waiting list as planned."""
+    writer = TickWriter(tx.db, tx.now_ms)
+    message = SUSPENDED if edit.after.suspended else tick_records.EDITED
+    for record in edit.dropped:
+        writer.save(record, tick_records.skipped(record, Cause.DROPPED, message))
+    for record in edit.forgotten:
+        forget(writer, record)
+    for at_ms in edit.added:
+        record = writer.isolate(stored, at_ms)
+        due_ms = scheduler.due_ms_of(stored.definition, at_ms)
+        writer.save(record, tick_records.waiting(record, Waits.DUE, due_ms))
+    writer.flush()
+
+
+def forget(writer: TickWriter, record: TickRecord) -> None:
+    """Take a tick off the waiting list, and delete its record if that says nothing else."""
+    if record.outcome == Outcome.UNKNOWN and record.latest_id is None:
+        writer.delete(record)
+    else:
+        writer.save(record, replace(record, waits=Waits.NO.value))
+
+
+def _kept_at_cursor(history: History, after: Scheduler, now_ms: int) -> Iterator[int]:
+    due = scheduler.unexamined_ticks(history.stored.definition, now_ms)
+    handled = {record.tick_ms for record in history.records_at(due) if record.is_handled}
+    for at_ms in due:
+        new_ms = _new_time(history, after, at_ms)
+        if at_ms in handled or new_ms is None or _has_ended(after, new_ms):
+            continue
+        if after.spec.start_at_ms <= new_ms <= now_ms:
+            yield at_ms
+
+
+def _new_time(history: History, after: Scheduler, at_ms: int) -> int | None:
+    """Return the time that a tick has in the edited schedule, or None if that lacks it."""
+    new = timings.decode(timings.encode(after.spec))
+    if new.count(at_ms - 1, at_ms):
+        return at_ms
+    old = history.timeline.timing_of(at_ms)
+    if old is None:
+        # New time zone data has moved the tick. Only another schedule can remove it.
+        return at_ms if timings.are_equal(history.stored.definition.spec, after.spec) else None
+    return timeline.counterpart(at_ms, old, new)
+
+
+def _has_ended(definition: Scheduler, at_ms: int) -> bool:
+    return definition.has_reached_limit or 0 < definition.spec.end_at_ms < at_ms

@@ -1,0 +1,174 @@
+"""Loads the facts about the unfinished runs that a new one would overlap (rule 6.6)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+from anvilmq_broker.domain.flows import slots
+from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.tick_history import TickSource
+from anvilmq_broker.domain.schedules import overdue
+from anvilmq_broker.domain.schedules.decision import EXCLUSIVE
+from anvilmq_broker.domain.schedules.facts import OpenRun, Role
+from anvilmq_broker.domain.state import Concurrency, State
+from anvilmq_broker.store.db.protocol import Database, Row
+from anvilmq_broker.store.rows import definition_scopes
+from anvilmq_broker.store.rows.scheduler_rows import Stored
+
+_MIN_UNSERVED_MS: Final = 120_000
+_MAX_SLOT_HOLDERS: Final = 20
+
+UnservedMs = Callable[[str], float]
+"""Tells for how long a queue has had no worker while the broker was serving."""
+
+
+class _OpenJob(NamedTuple):
+    """A row of OPEN_JOB_COLUMNS."""
+
+    scheduler_id: int
+    root: int
+    number: int
+    created_ms: int
+    state: int
+    run_at_ms: int | None
+    queue: str
+    current_queues: str
+    starts: int
+    recent_starts: int
+    cleans_up: int
+    is_merged: int
+    is_step: int
+    source: int | None
+    started_ms: int | None
+    delay_ms: int
+
+    @property
+    def is_pending(self) -> bool:
+        return self.state != State.WAITING_CHILDREN
+
+
+class OpenRuns:
+    """Reads unfinished runs. Without `unserved_ms`, none of them counts as abandoned."""
+
+    def __init__(self, db: Database, now_ms: int, unserved_ms: UnservedMs | None = None) -> None:
+        self._db = db
+        self._now_ms = now_ms
+        self._unserved_ms = unserved_ms
+
+    def for_ticks(self, schedulers: Sequence[Stored]) -> dict[int, list[OpenRun]]:
+        """Return, by scheduler number, the runs that may block a regular tick."""
+        wanted = [
+            stored
+            for stored in schedulers
+            if stored.definition.spec.concurrency_policy != Concurrency.ALLOW
+            or stored.definition.spec.latest_waits
+        ]
+        if not wanted:
+            return {}
+        rows = defaultdict[int, list[Row]](list)
+        for row in self._db.run_rows("open_runs", [(stored.number,) for stored in wanted]):
+            rows[row[0]].append(row)
+        runs = {}
+        for stored in wanted:
+            runs[stored.number] = self._to_runs(stored, rows[stored.number])
+            repair = stored.definition.repair
+            if repair is None or repair.run is None:
+                continue
+            if all(run.root != repair.run.number for run in runs[stored.number]):
+                # The repair may have retried a backfill, whose jobs have no scheduler.
+                runs[stored.number] += self.of_root(stored, repair.run.number)
+        return runs
+
+    def for_repair(self, stored: Stored) -> list[OpenRun]:
+        """Return the runs for which a repair may have to wait."""
+        if stored.definition.spec.concurrency_policy not in EXCLUSIVE:
+            # These policies allow any number of runs, and it only matters whether there is one.
+            has_run = self._db.run("other_open_run", stored.number, 0)
+            return [OpenRun(Role.ORDINARY)] if has_run else []
+        if self._db.run("open_backfill", stored.number):
+            return [OpenRun(Role.BACKFILL)]
+        return self.for_ticks([stored])[stored.number]
+
+    def of_root(self, stored: Stored, root: int) -> list[OpenRun]:
+        """Return one run, or nothing if it has no unfinished job."""
+        return self._to_runs(stored, self._db.run("open_run", stored.number, root))
+
+    def in_slots_of(self, stored: Stored, nodes: Sequence[NewNode]) -> list[OpenRun]:
+        """Return the scheduler's runs that hold a full concurrency slot which a new run needs."""
+        limits = {node.step.concurrency for node in nodes if node.step and node.step.concurrency}
+        roots = set[int]()
+        for limit in limits:
+            holders = self._db.run("slot_holder_runs", slots.digest(limit), _MAX_SLOT_HOLDERS)
+            if len(holders) >= limit.limit:
+                roots.update(root for root, owner in holders if owner == stored.number)
+        runs = (run for root in sorted(roots) for run in self.of_root(stored, root))
+        return [run._replace(holds_slot=True) for run in runs]
+
+    def _to_runs(self, stored: Stored, rows: Sequence[Row]) -> list[OpenRun]:
+        by_root = defaultdict[int, list[_OpenJob]](list)
+        for row in rows:
+            job = _OpenJob(*row)
+            by_root[job.root].append(job)
+        return [self._to_run(stored, sorted(by_root[root])) for root in sorted(by_root)]
+
+    def _to_run(self, stored: Stored, jobs: list[_OpenJob]) -> OpenRun:
+        first = jobs[0]
+        role = _role(stored, first)
+        started_ms = first.started_ms or first.created_ms
+        has_started = any(job.starts for job in jobs)
+        if role is Role.CANCELLED_REPAIR:
+            has_started = bool(self._db.run("run_has_started", first.root, started_ms))
+        pending = [job for job in jobs if job.is_pending]
+        is_running = any(job.state == State.ACTIVE for job in pending)
+        has_due_job = any((job.run_at_ms or 0) <= self._now_ms for job in pending)
+        follows_overrun = False
+        if first.delay_ms and stored.definition.spec.concurrency_policy == Concurrency.REPLACE:
+            follows_overrun = bool(self._db.run("overrun_before", first.root))
+        return OpenRun(
+            role,
+            first.root,
+            [JobRef(job.number, job.created_ms) for job in jobs],
+            started_ms,
+            first.delay_ms,
+            has_started,
+            has_unstarted_job=not all(job.starts for job in jobs),
+            awaits_worker=has_due_job and not is_running,
+            cleans_up=any(job.cleans_up for job in jobs),
+            is_stranded=bool(pending) and all(map(_is_stranded, pending)),
+            is_abandoned=self._is_abandoned(stored, jobs),
+            follows_overrun=follows_overrun,
+        )
+
+    def _is_abandoned(self, stored: Stored, jobs: list[_OpenJob]) -> bool:
+        spec = stored.definition.spec
+        pending = [job for job in jobs if job.is_pending]
+        if self._unserved_ms is None or spec.flow is None or not pending:
+            return False
+        # A job that a handler has added may rightly use any queue. Its parent has started.
+        if any(job.recent_starts or (job.is_merged and not job.is_step) for job in jobs):
+            return False
+        queues = {job.queue for job in pending}
+        needed_ms = max(overdue.interval_ms(spec), _MIN_UNSERVED_MS)
+        if any(self._unserved_ms(queue) < needed_ms for queue in queues):
+            return False
+        current = definition_scopes.template_queues(self._db, spec.flow.template)
+        return bool(current) and queues.isdisjoint(current)
+
+
+def _role(stored: Stored, job: _OpenJob) -> Role:
+    if job.source != TickSource.REPAIR:
+        return Role.ORDINARY
+    repair = stored.definition.repair
+    if repair is not None and repair.is_running and repair.run and repair.run.number == job.root:
+        return Role.REPAIR
+    return Role.CANCELLED_REPAIR
+
+
+def _is_stranded(job: _OpenJob) -> bool:
+    """Return whether a job is unstarted, and in a queue that its scheduler no longer uses."""
+    if job.recent_starts or job.is_merged or not job.current_queues:
+        return False
+    return job.queue not in job.current_queues.split()
