@@ -1,12 +1,11 @@
 """Reconciliation of a Broker's StatefulSet, Service, Secrets and volume."""
 
 import base64
-import subprocess
 from contextlib import contextmanager
 
 import pytest
 
-from tests.e2e.docs import snippets
+from tests.e2e.kubernetes import tokens
 from tests.e2e.kubernetes.operator_.process import mark_broker_ready
 from tests.e2e.kubernetes.resources import (
     ADMIN,
@@ -20,7 +19,6 @@ from tests.e2e.kubernetes.resources import (
     scheduler,
 )
 from tests.e2e.kubernetes.waiting import wait_until
-from tools.cluster import settings
 
 
 def uid(kubectl, resource):
@@ -177,15 +175,7 @@ def test_commands_in_the_guide_add_a_token_and_keep_the_others(kubectl, operator
     mark_broker_ready(kubectl)
     before = kubectl.get(ADMIN)["data"]
     entry = "- {name: importer, token: s3cret, scopes: [{scope: read}]}"
-    (block,) = snippets.read(
-        "docs/howto/secure-the-broker.md", "### Add a token on Kubernetes", "## Rotate a token"
-    )
-    script = f"""
-kubectl() {{ command kubectl --namespace={kubectl.namespace} "$@"; }}
-append_entry() {{ echo '{entry}' >> "$1"; }}
-EDITOR=append_entry
-{block.text}"""
-    subprocess.run(["bash", "-ec", script], cwd=tmp_path, env=settings.environment(), check=True)
+    tokens.add_entry(kubectl, entry, tmp_path)
 
     expected = base64.b64decode(before["tokens.yaml"]) + f"{entry}\n".encode()
     assert kubectl.get(ADMIN)["data"] == before | {
