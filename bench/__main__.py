@@ -28,6 +28,7 @@ _BENCHMARKS = [
     "job_names",
     "scheduler_burst",
     "tick_history",
+    "calendars",
     "celery_tasks",
     "celery_workers",
     "idle",

@@ -93,8 +93,14 @@ spec:
             type: object
             description: The schedule, and the job or flow to create on each run.
             x-kubernetes-validations:
-            - rule: has(self.schedule) != has(self.everySeconds)
+            - rule: (has(self.schedule) || has(self.schedules)) != has(self.everySeconds)
               message: set either schedule or everySeconds, but not both
+            - rule: '!has(self.schedule) || !has(self.schedules)'
+              message: set either schedule or schedules, but not both
+            - rule: '!has(self.everySeconds) || !(has(self.everyWeeks) || has(self.businessDay) || (has(self.excludeDates) && size(self.excludeDates) > 0))'
+              message: everyWeeks, excludeDates and businessDay need a cron expression; replace everySeconds with schedule
+            - rule: '!has(self.everyWeeks) || has(self.startTime)'
+              message: everyWeeks needs a first week; set startTime to the first run
             - rule: has(self.jobTemplate) != has(self.flow)
               message: set either jobTemplate or flow, but not both
             - rule: '!has(self.history) || has(self.flow) || (has(self.jobTemplate) && !has(self.jobTemplate.queue))'
@@ -116,18 +122,68 @@ spec:
                   Cron expression, evaluated in timeZone. Use five fields, six fields with seconds first, or a macro
                   such as @daily or "@every 1h30m". With @manual, the schedule runs only when you trigger it manually.
                   Month and weekday names, ranges, steps, lists, L (last day), 5L (last Friday) and 5#2 (second Friday)
-                  are supported. Set exactly one of schedule and everySeconds.
+                  are supported. Set exactly one of schedule, schedules and everySeconds.
                 minLength: 1
                 maxLength: 100
                 x-kubernetes-validations:
                 - rule: '!self.contains(''TZ='')'
                   message: the time zone belongs in timeZone, not in schedule
+              schedules:
+                type: array
+                description: >-
+                  Several cron expressions in place of schedule. They share one history and one concurrency policy, and
+                  equal times give one run.
+                minItems: 1
+                maxItems: 20
+                x-kubernetes-list-type: atomic
+                items:
+                  type: string
+                  minLength: 1
+                  maxLength: 100
+                  x-kubernetes-validations:
+                  - rule: '!self.contains(''TZ='')'
+                    message: the time zone belongs in timeZone, not in schedules
+              everyWeeks:
+                type: integer
+                format: int32
+                description: >-
+                  Runs only in every Nth week. The first week starts on the date of startTime in timeZone, so startTime
+                  is required.
+                minimum: 1
+                maximum: 52
+              excludeDates:
+                type: array
+                description: >-
+                  Dates in timeZone that have no runs, such as holidays. Each is a date (2027-03-26), an inclusive range
+                  (2027-03-26/2027-03-29), or a month and day that applies every year (12-24). With businessDay, their
+                  runs move instead.
+                maxItems: 1000
+                x-kubernetes-list-type: atomic
+                items:
+                  type: string
+                  maxLength: 64
+                  x-kubernetes-validations:
+                  # Kustomize turns an unquoted date into a time at midnight.
+                  - rule: self.matches('^([0-9]{2}-[0-9]{2}|[0-9]{4}-[0-9]{2}-[0-9]{2}(T00:00:00Z|/[0-9]{4}-[0-9]{2}-[0-9]{2})?)$')
+                    message: must be YYYY-MM-DD, a range YYYY-MM-DD/YYYY-MM-DD, or MM-DD for every year
+              businessDay:
+                type: integer
+                format: int32
+                description: >-
+                  Moves each run to the Nth day from Monday to Friday that is not in excludeDates. The run's own date
+                  counts, and a negative number counts backwards. For example, -1 with the schedule "0 18 L * *" is the
+                  last business day of each month.
+                minimum: -23
+                maximum: 23
+                x-kubernetes-validations:
+                - rule: self != 0
+                  message: use 1 for the next business day or -1 for the previous one, or leave businessDay out
               everySeconds:
                 type: integer
                 format: int64
                 description: >-
                   Interval between runs in seconds, aligned to the Unix epoch. For example, 3600 runs at the start of
-                  every UTC hour. Set exactly one of schedule and everySeconds.
+                  every UTC hour. Set exactly one of schedule, schedules and everySeconds.
                 minimum: 1
                 maximum: 315360000
               offsetSeconds:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from functools import partial
 from typing import Any, Final, Literal, TypedDict, cast
@@ -49,7 +49,7 @@ class TimingOptions(TypedDict, total=False):
 
     Attributes:
         cron: A cron expression with five fields, or six with seconds first, or a macro such as
-            `@daily`.
+            `@daily`. A list of up to 20 expressions fires at the times of each one.
         every: An interval of at least 100 ms, aligned to the Unix epoch.
         offset: How far to shift the alignment of `every`.
         time_zone: The IANA time zone for `cron`. Defaults to `Etc/UTC`.
@@ -57,9 +57,14 @@ class TimingOptions(TypedDict, total=False):
         end: A timezone-aware datetime after which the schedule does not fire.
         limit: The maximum total number of runs.
         jitter: The longest random delay to add to each run.
+        every_weeks: Fire only in every Nth week, counted from the local date of `start`.
+        exclude_dates: Up to 1,000 local dates on which `cron` does not fire. Each is a `date`, or
+            text such as "2027-03-26", "2027-03-26/2027-03-29" or "12-24" for every year.
+        business_day: Move each run to the Nth day from Monday to Friday that is not excluded. Its
+            own date counts, and a negative number counts backwards.
     """
 
-    cron: str | None
+    cron: str | Sequence[str] | None
     every: Duration | None
     offset: Duration | None
     time_zone: str | None
@@ -67,6 +72,9 @@ class TimingOptions(TypedDict, total=False):
     end: datetime | None
     limit: int | None
     jitter: Duration | None
+    every_weeks: int | None
+    exclude_dates: Iterable[date | str] | None
+    business_day: int | None
 
 
 class ScheduleOptions(TimingOptions, total=False):
@@ -197,6 +205,8 @@ class Scheduler(msgspec.Struct, frozen=True):
         queue: The job's queue. It is empty if the scheduler starts a flow.
         job_name: The job's name. It is empty if the scheduler starts a flow.
         template: The flow template's name. It is empty if the scheduler adds a single job.
+        cron: The first cron expression. It is empty for an interval.
+        extra_crons: The other cron expressions, if it has several.
         owner: The Kubernetes resource that manages the scheduler, if any.
         next_tick_at: The next fire time, without jitter. It is None if the scheduler is suspended,
             past its end time or limit, or has a problem.
@@ -259,6 +269,10 @@ class Scheduler(msgspec.Struct, frozen=True):
     latest_waits: bool = False
     overdue_at: datetime | None = None
     repair: Repair | None = None
+    extra_crons: tuple[str, ...] = ()
+    every_weeks: int | None = None
+    exclude_dates: tuple[str, ...] = ()
+    business_day: int | None = None
 
 
 class SchedulePreview(msgspec.Struct, frozen=True):
@@ -544,7 +558,43 @@ def build_schedule(options: TimingOptions) -> pb.Schedule:
         raise TypeError(f"set only one of cron and every, got {cron=} and {every=}")
     message = pb.Schedule()
     _write(message, options, _TIMING_FIELDS)
+    try:
+        if cron is not None:
+            message.cron, *extra_crons = _to_expressions(cron)
+            message.extra_crons.extend(extra_crons)
+    except (TypeError, ValueError) as error:
+        raise option_values.option_error("cron", error) from error
+    try:
+        message.exclude_dates.extend(_to_excluded_dates(options.get("exclude_dates") or ()))
+    except (TypeError, ValueError) as error:
+        raise option_values.option_error("exclude_dates", error) from error
     return message
+
+
+def _to_expressions(cron: str | Sequence[str]) -> list[str]:
+    if isinstance(cron, str) or not isinstance(cron, list | tuple):
+        return [option_values.text(cron)]
+    if not cron:
+        raise ValueError("must have at least one expression")
+    return [option_values.text(expression) for expression in cron]
+
+
+def _to_excluded_dates(entries: Iterable[date | str]) -> list[str]:
+    """Return the entries as sorted text, so that a set gives the same definition in every run."""
+    if isinstance(entries, str | date):
+        raise TypeError(f"must be a list, such as [{entries!r}]")
+    texts = set()
+    for entry in entries:
+        if isinstance(entry, datetime) or not isinstance(entry, str | date):
+            raise TypeError(f"must contain only dates and strings, got {entry!r}")
+        texts.add(entry if isinstance(entry, str) else entry.isoformat())
+    return sorted(texts)
+
+
+def _to_business_day(value: Any) -> int:
+    if option_values.integer(value) == 0:
+        raise ValueError("cannot be 0; use 1 for the next business day or -1 for the previous one")
+    return int(value)
 
 
 def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Scheduler:
@@ -600,6 +650,10 @@ def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Schedul
         outcome=outcome,
         template=spec.flow.template,
         last_flow_id=message.last_flow_id or None,
+        extra_crons=tuple(schedule.extra_crons),
+        every_weeks=schedule.every_weeks or None,
+        exclude_dates=tuple(schedule.exclude_dates),
+        business_day=schedule.business_day or None,
     )
 
 
@@ -620,7 +674,6 @@ def _write(message: Any, options: Mapping[str, Any], fields: Mapping[str, _Field
 _Field = tuple[str, Callable[[Any], Any]]
 
 _TIMING_FIELDS: Final[dict[str, _Field]] = {
-    "cron": ("cron", option_values.text),
     "every": ("every_ms", durations.parse_ms),
     "offset": ("offset_ms", durations.parse_ms),
     "time_zone": ("time_zone", option_values.text),
@@ -628,6 +681,8 @@ _TIMING_FIELDS: Final[dict[str, _Field]] = {
     "end": ("end_at_ms", option_values.instant_ms),
     "limit": ("limit", option_values.at_least_one),
     "jitter": ("jitter_ms", durations.parse_ms),
+    "every_weeks": ("every_weeks", option_values.at_least_one),
+    "business_day": ("business_day", _to_business_day),
 }
 _SPEC_FIELDS: Final[dict[str, _Field]] = {
     "concurrency_policy": ("concurrency_policy", option_values.one_of(pb.ConcurrencyPolicy)),

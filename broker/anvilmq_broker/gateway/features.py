@@ -69,5 +69,6 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "done_ticks",
     "run_records",
     "waiting_definitions",
+    "calendars",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

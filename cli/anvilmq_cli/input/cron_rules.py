@@ -2,6 +2,7 @@
 requires the `broker` extra.
 """
 
+from anvilmq.manifests import convert
 from anvilmq.manifests.specs import ManifestError
 from anvilmq_broker.domain.schedules import schedule
 from anvilmq_broker.gateway import offline
@@ -13,12 +14,11 @@ from anvilmq_proto.v1.scheduler_service_pb2 import (
 )
 
 
-def lint_scheduler(scheduler: Scheduler) -> list[str]:
+def lint_scheduler(scheduler: Scheduler, now_ms: int) -> list[str]:
     """Return the warnings for a scheduler. Raises ManifestError if a broker would reject it."""
     with as_manifest_error():
         offline.check_scheduler(scheduler)
-    timing = scheduler.spec.schedule
-    return lint(timing.cron, timing.time_zone) if timing.cron else []
+    return list(preview(convert.warnings_request(scheduler.spec.schedule), now_ms).warnings)
 
 
 def lint(expression: str, time_zone: str) -> list[str]:

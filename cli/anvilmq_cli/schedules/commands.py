@@ -39,10 +39,10 @@ class TimingFlags(TypedDict):
     """Options that describe a schedule to preview."""
 
     cron: Annotated[
-        str | None,
+        list[str] | None,
         option(
             "--cron EXPR",
-            "Cron expression with five fields, six fields (seconds first) or a macro such as @daily.",
+            "Cron expression with five fields, six fields (seconds first) or a macro such as @daily. Repeatable.",
         ),
     ]
     every: Annotated[
@@ -59,6 +59,27 @@ class TimingFlags(TypedDict):
         str | None,
         option(
             "--time-zone ZONE", "Time zone for --cron, such as Europe/Berlin. Defaults to Etc/UTC."
+        ),
+    ]
+    start: Annotated[str | None, option("--start TIME", "Time at which the schedule starts.")]
+    every_weeks: Annotated[
+        int | None,
+        option("--every-weeks N", "Keep only every Nth week, from --start.", min=1, max=52),
+    ]
+    exclude_date: Annotated[
+        list[str] | None,
+        option(
+            "--exclude-date DATE",
+            "Date without runs: 2027-03-26, 2027-03-26/2027-03-29, or 12-24 for every year. Repeatable.",
+        ),
+    ]
+    business_day: Annotated[
+        int | None,
+        option(
+            "--business-day N",
+            "Move each run to the Nth business day from its date. A negative number counts backwards.",
+            min=-23,
+            max=23,
         ),
     ]
 
@@ -137,7 +158,7 @@ async def preview(
         )
     start = times.parse("--after", after, cli.now_ms(), looks_ahead=True) if after else None
     if name is None:
-        schedule = _timing(flags)
+        schedule = _timing(flags, cli.now_ms())
     else:
         async with cli.admin() as admin:
             scheduler = (await admin.get_scheduler(GetSchedulerRequest(name=name))).scheduler
@@ -304,7 +325,7 @@ async def _for_each_schedule(
     return exits.for_error(failures[0]) if failures else exits.SUCCESS
 
 
-def _timing(flags: TimingFlags) -> Schedule:
+def _timing(flags: TimingFlags, now_ms: int) -> Schedule:
     from anvilmq_proto.v1.scheduler_service_pb2 import Schedule
 
     cron, every = flags["cron"], flags["every"]
@@ -312,9 +333,24 @@ def _timing(flags: TimingFlags) -> Schedule:
         raise exits.UsageError("--every", "cannot be combined with --cron")
     if cron is None and every is None:
         raise exits.UsageError("--cron", "specify either --cron or --every")
-    message = Schedule(time_zone=flags["time_zone"] or "")
+    if flags["every_weeks"] and not flags["start"]:
+        raise exits.UsageError("--every-weeks", "requires --start")
+    if flags["business_day"] == 0:
+        raise exits.UsageError(
+            "--business-day", "use 1 for the next business day or -1 for the previous one"
+        )
+    message = Schedule(
+        time_zone=flags["time_zone"] or "",
+        every_weeks=flags["every_weeks"],
+        exclude_dates=flags["exclude_date"],
+        business_day=flags["business_day"],
+    )
     if cron is not None:
-        message.cron = cron
+        message.cron, *extra_crons = cron
+        message.extra_crons.extend(extra_crons)
+    if flags["start"]:
+        start = times.parse("--start", flags["start"], now_ms, looks_ahead=True)
+        message.start_at_ms = start.to_ms(message.time_zone)
     if every is not None:
         message.every_ms = times.duration_ms("--every", every)
     if flags["offset"] is not None:

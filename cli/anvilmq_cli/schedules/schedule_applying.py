@@ -110,7 +110,7 @@ def _check_offline(
     for entry in entries:
         if isinstance(entry.value, pb.Scheduler):
             try:
-                warnings[entry.where] = cron_rules.lint_scheduler(entry.value)
+                warnings[entry.where] = cron_rules.lint_scheduler(entry.value, cli.now_ms())
             except ManifestError as error:
                 problems[entry.where] = entry.explain(str(error))
     return True

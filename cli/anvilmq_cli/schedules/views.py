@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from anvilmq.tooling import job_reasons, proto_values, repairing, time_text, undone_ticks
+from anvilmq.tooling import (
+    job_reasons,
+    proto_values,
+    repairing,
+    schedule_text,
+    time_text,
+    undone_ticks,
+)
 from anvilmq.tooling.health import scheduler_conditions
 from anvilmq_cli.output import job_views
 from anvilmq_cli.output.printer import View
@@ -84,6 +91,7 @@ def details(scheduler: pb.Scheduler, now_ms: int, slot_wait: str = "") -> list[t
             ),
         ),
         ("When", when(schedule)),
+        ("Excluded", ", ".join(schedule.exclude_dates)),
         ("Time zone", schedule.time_zone),
         ("Start", time_text.relative(schedule.start_at_ms, now_ms)),
         ("End", time_text.relative(schedule.end_at_ms, now_ms)),
@@ -150,7 +158,7 @@ def details(scheduler: pb.Scheduler, now_ms: int, slot_wait: str = "") -> list[t
 def when(schedule: pb.Schedule) -> str:
     """Format the cron expression or interval."""
     if schedule.HasField("cron"):
-        return schedule.cron
+        return schedule_text.with_rules(schedule)
     shift = f" +{time_text.exact(schedule.offset_ms)}" if schedule.offset_ms else ""
     return f"every {time_text.exact(schedule.every_ms)}{shift}"
 
@@ -161,7 +169,7 @@ def state(scheduler: pb.Scheduler) -> str:
         return "problem"
     if scheduler.spec.suspended:
         return "suspended"
-    if scheduler.spec.schedule.cron.strip().lower() == "@manual":
+    if schedule_text.expressions(scheduler.spec.schedule).strip().lower() == "@manual":
         return "manual"
     return "active" if scheduler.next_tick_at_ms else "inactive"
 

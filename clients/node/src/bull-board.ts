@@ -192,8 +192,12 @@ export class AnvilMQAdapter extends BaseAdapter {
     try {
       // Keep the settings that Bull Board's form does not show.
       const { startAtMs, jitterMs, offsetMs = 0 } = spec.schedule ?? {};
+      const { everyWeeks, excludeDates, businessDay } = spec.schedule ?? {};
       const schedule = {
         ...toSchedule(repeat),
+        everyWeeks,
+        excludeDates,
+        businessDay,
         startAtMs,
         jitterMs,
         offsetMs: offsetMs % (repeat.every ?? 1),

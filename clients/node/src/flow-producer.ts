@@ -44,7 +44,7 @@ import {
 } from "./producer/schedulers";
 import { type FlowQuery, readFlow } from "./queries/flows";
 import { Connection } from "./transport/connection";
-import { graphFeatures } from "./transport/features";
+import { graphFeatures, scheduleFeatures } from "./transport/features";
 import { type BaseOptions, readSettings } from "./transport/settings";
 
 export interface JobNode {
@@ -216,6 +216,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
       flow,
       concurrencyPolicy: repeat.concurrencyPolicy && POLICIES[repeat.concurrencyPolicy],
     };
+    await this[internal.connection].require(...scheduleFeatures(spec.schedule));
     if ((await this.#findScheduler(id))?.spec?.job) {
       const message = `scheduler '${id}' belongs to a queue. Use an ID that is unique across queues and flows`;
       throw new AnvilError({ code: status.ALREADY_EXISTS, reason: "NAME_CONFLICT", message });

@@ -153,6 +153,31 @@ test("a scheduler creates jobs and cannot be changed through another queue", asy
   assert.deepEqual(await queue.getJobSchedulers(), []);
 });
 
+test("a scheduler follows a business calendar", async (t) => {
+  const { queue } = setup(t);
+  const calendar = {
+    patterns: ["0 18 * * SAT", "0 9 * * SAT"],
+    everyWeeks: 2,
+    excludeDates: ["2140-01-11", "12-24"],
+    businessDay: 1,
+    startDate: Date.parse("2140-01-09T00:00:00Z"),
+  };
+  const { next, pattern, patterns, everyWeeks, excludeDates, businessDay, startDate } =
+    await queue.upsertJobScheduler("payroll", calendar);
+  assert.equal(next, Date.parse("2140-01-12T09:00:00Z"));
+  assert.equal(pattern, undefined);
+  assert.deepEqual({ patterns, everyWeeks, excludeDates, businessDay, startDate }, calendar);
+  for (const [repeat, message] of [
+    [{ pattern: "@daily", patterns: ["@daily"] }, /only one of pattern and patterns/],
+    [{ pattern: "@daily", businessDay: 0 }, /repeat.businessDay: must be/],
+    [{ pattern: "@daily", everyWeeks: 2 }, /everyWeeks: needs a first week; set startDate/],
+    [{ pattern: "@daily", excludeDates: ["03/04/2027"] }, /excludeDates\[0\]: must be YYYY-MM-DD/],
+    [{ pattern: "0 18 LW * *" }, /write L and set businessDay to -1/],
+  ] satisfies [object, RegExp][]) {
+    await assert.rejects(queue.upsertJobScheduler("payroll", repeat), message);
+  }
+});
+
 test("waiting for a job can time out or be aborted", async (t) => {
   const job = await setup(t).queue.add("job", null);
   await assert.rejects(job.waitUntilFinished({ timeout: 20 }), { reason: "WAIT_TIMEOUT" });

@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from anvilmq.tooling import flow_steps, proto_values, run_times, time_text
+from anvilmq.tooling import flow_steps, proto_values, run_times, schedule_text, time_text
 from anvilmq.tooling.pod_progress import handler_progress, pod_name
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.flow_service_pb2 import RunTime
@@ -146,6 +146,8 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "enum": enum_field,
     "error_text": proto_values.error_text,
     "exact_duration": time_text.exact,
+    "cron_expressions": schedule_text.expressions,
+    "cron_with_rules": schedule_text.with_rules,
     "iso": timestamp,
     "item_name": flow_steps.item_name,
     "label": label,

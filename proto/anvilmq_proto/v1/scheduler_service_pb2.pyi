@@ -106,7 +106,7 @@ REPAIR_ACTION_RETRY: RepairAction
 REPAIR_ACTION_START: RepairAction
 
 class Schedule(_message.Message):
-    __slots__ = ("cron", "every_ms", "offset_ms", "time_zone", "start_at_ms", "end_at_ms", "limit", "jitter_ms")
+    __slots__ = ("cron", "every_ms", "offset_ms", "time_zone", "start_at_ms", "end_at_ms", "limit", "jitter_ms", "extra_crons", "every_weeks", "exclude_dates", "business_day")
     CRON_FIELD_NUMBER: _ClassVar[int]
     EVERY_MS_FIELD_NUMBER: _ClassVar[int]
     OFFSET_MS_FIELD_NUMBER: _ClassVar[int]
@@ -115,6 +115,10 @@ class Schedule(_message.Message):
     END_AT_MS_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     JITTER_MS_FIELD_NUMBER: _ClassVar[int]
+    EXTRA_CRONS_FIELD_NUMBER: _ClassVar[int]
+    EVERY_WEEKS_FIELD_NUMBER: _ClassVar[int]
+    EXCLUDE_DATES_FIELD_NUMBER: _ClassVar[int]
+    BUSINESS_DAY_FIELD_NUMBER: _ClassVar[int]
     cron: str
     every_ms: int
     offset_ms: int
@@ -123,7 +127,11 @@ class Schedule(_message.Message):
     end_at_ms: int
     limit: int
     jitter_ms: int
-    def __init__(self, cron: _Optional[str] = ..., every_ms: _Optional[int] = ..., offset_ms: _Optional[int] = ..., time_zone: _Optional[str] = ..., start_at_ms: _Optional[int] = ..., end_at_ms: _Optional[int] = ..., limit: _Optional[int] = ..., jitter_ms: _Optional[int] = ...) -> None: ...
+    extra_crons: _containers.RepeatedScalarFieldContainer[str]
+    every_weeks: int
+    exclude_dates: _containers.RepeatedScalarFieldContainer[str]
+    business_day: int
+    def __init__(self, cron: _Optional[str] = ..., every_ms: _Optional[int] = ..., offset_ms: _Optional[int] = ..., time_zone: _Optional[str] = ..., start_at_ms: _Optional[int] = ..., end_at_ms: _Optional[int] = ..., limit: _Optional[int] = ..., jitter_ms: _Optional[int] = ..., extra_crons: _Optional[_Iterable[str]] = ..., every_weeks: _Optional[int] = ..., exclude_dates: _Optional[_Iterable[str]] = ..., business_day: _Optional[int] = ...) -> None: ...
 
 class FlowTarget(_message.Message):
     __slots__ = ("template", "parameters_json", "history")

@@ -24,6 +24,8 @@ _FIELDS_OF_FEATURE: Final = {
     "approvals": "ListFlowsRequest.awaiting_approval",
     "backfill": "TriggerSchedulerRequest.tick_at_ms",
     "blocked_jobs": "ReportProgressRequest.blocked",
+    "calendars": """Schedule.extra_crons Schedule.every_weeks Schedule.exclude_dates
+        Schedule.business_day""",
     "child_removal": """DeleteJobRequest.keep_for_parent CleanQueueRequest.remove_parents
         CleanQueueRequest.keep_for_parent ObliterateQueueRequest.keep_for_parent""",
     "compensated_retries": "RetryJobsRequest.skip_compensated RedriveJobsRequest.skip_compensated",
@@ -102,6 +104,10 @@ _DESCRIPTIONS: Final = {
     ),
     "anvilmq.v1.MarkTicksDoneRequest.name": "marking ticks as done",
     "anvilmq.v1.TriggerSchedulerRequest.dry_run": "a dry run of a schedule's run",
+    "extra_crons": "a schedule with several expressions",
+    "every_weeks": "a schedule that skips weeks",
+    "exclude_dates": "a schedule with excluded dates",
+    "business_day": "a schedule on business days",
     "message_id": "sending a message",
     "result_json": "a graph's own result",
     "all": "a list of conditions",

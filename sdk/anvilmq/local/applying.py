@@ -9,13 +9,13 @@ from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq.local import steps
 from anvilmq.local.bundle import Bundle, Resource
-from anvilmq.manifests import definitions, field_paths, resources
+from anvilmq.manifests import convert, definitions, field_paths, resources
 from anvilmq.manifests.resources import FLOW_TEMPLATE, QUEUE
 from anvilmq_proto.v1.flow_template_service_pb2 import (
     RunFlowTemplateRequest,
     UpsertFlowTemplateRequest,
 )
-from anvilmq_proto.v1.scheduler_service_pb2 import PreviewScheduleRequest, UpsertSchedulerRequest
+from anvilmq_proto.v1.scheduler_service_pb2 import UpsertSchedulerRequest
 
 
 async def apply_definitions(admin: Admin, bundle: Bundle, only: Resource | None = None) -> None:
@@ -50,12 +50,7 @@ async def apply_scheduler(admin: Admin, scheduler: Resource, *, is_suspended: bo
     schedule = message.spec.schedule
     if not schedule.cron:
         return []
-    # A schedule that has ended has no clock changes ahead, so its warnings do not vary by date.
-    request = PreviewScheduleRequest(count=1)
-    request.schedule.cron = schedule.cron
-    request.schedule.time_zone = schedule.time_zone
-    request.schedule.end_at_ms = 1
-    preview = await admin.preview_schedule(request)
+    preview = await admin.preview_schedule(convert.warnings_request(schedule))
     return [str(scheduler.error(f"spec.schedule: {warning}")) for warning in preview.warnings]
 
 

@@ -227,6 +227,15 @@ def queue(name: str, spec: specs.QueueSpec) -> queue_service_pb2.ApplyQueueReque
     return queue_service_pb2.ApplyQueueRequest(queue=spec.queue_name or name, config=config)
 
 
+def warnings_request(
+    schedule: scheduler_service_pb2.Schedule,
+) -> scheduler_service_pb2.PreviewScheduleRequest:
+    """Return a preview request whose response has no warnings about upcoming clock changes."""
+    request = scheduler_service_pb2.PreviewScheduleRequest(schedule=schedule, count=1)
+    request.schedule.end_at_ms = schedule.start_at_ms or 1
+    return request
+
+
 def node_index(nodes: Sequence[specs.Node], path: str) -> int | None:
     """Return the index of the node at a path such as `root.children[1].job`, or None."""
     index, parent = 0, None
@@ -245,6 +254,10 @@ def _schedule(spec: specs.SchedulerSpec) -> scheduler_service_pb2.Schedule:
         end_at_ms=_timestamp_ms("endTime", spec.end_time),
         limit=spec.limit,
         jitter_ms=_ms(spec.jitter_seconds),
+        every_weeks=spec.every_weeks,
+        # Kustomize turns an unquoted date into a time at midnight.
+        exclude_dates=[entry.removesuffix("T00:00:00Z") for entry in spec.exclude_dates],
+        business_day=spec.business_day,
     )
     if spec.every_seconds:
         # The CRD always fills in a time zone, but the broker rejects one on an interval.
@@ -253,7 +266,9 @@ def _schedule(spec: specs.SchedulerSpec) -> scheduler_service_pb2.Schedule:
             spec.offset_seconds * 1_000,
         )
     else:
-        message.cron, message.time_zone = spec.schedule or "", spec.time_zone
+        message.cron, *extra_crons = spec.schedules or [spec.schedule or ""]
+        message.extra_crons.extend(extra_crons)
+        message.time_zone = spec.time_zone
     return message
 
 

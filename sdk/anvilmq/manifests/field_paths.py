@@ -10,7 +10,10 @@ from anvilmq.manifests import convert, specs
 _PATH: Final = re.compile(
     r"(?:^|(?<=; ))(?:scheduler\.|template\.|(?=root\b|nodes\.|config\.|parameters\[))([^\s:]+)(?=: )"
 )
-_SCHEDULE_HINT: Final = re.compile(r"\b(use|set|than) ((?:jitter|start_at|end_at)_ms)\b")
+_SCHEDULE_HINT: Final = re.compile(
+    r"\b(use|set|than) ((?:jitter|start_at|end_at)_ms|business_day)\b"
+)
+_CRON_PATH: Final = re.compile(r"spec\.schedule\.(?:cron|extra_crons\[(\d+)\])")
 _RENAMES: Final = (
     (r"^config\.defaults", "jobDefaults"),
     (r"^config\.dead_letter_", "deadLetter."),
@@ -57,6 +60,9 @@ def _translate_path(path: str, document: dict[str, Any]) -> str:
             index = convert.node_index(msgspec.convert(spec["nodes"], list[specs.Node]), path) or 0
             path = f"nodes[{index}]{path[node_path.end() :].replace('.key', '.name')}"
             job = spec["nodes"][index]["job"]
+        elif "schedules" in spec and (cron_path := _CRON_PATH.fullmatch(path)):
+            position = 0 if cron_path[1] is None else int(cron_path[1]) + 1
+            path = f"schedules[{position}]"
         for pattern, replacement in _RENAMES:
             path = re.sub(pattern, replacement, path)
         if path.endswith(".data") and job.get("dataJSON"):

@@ -13,7 +13,7 @@ _SPELLINGS: Final = {
     "maxAttempts": ("backoffLimit", "retries", "retryStrategy"),
     "optional": ("continueOn", "onError", "continue-on-error"),
     "params": ("arguments", "inputs", "parameters"),
-    "schedule": ("cron", "schedules"),
+    "schedule": ("cron",),
     "steps": ("tasks", "templates", "jobs"),
     "template": ("templateRef", "taskRef", "uses"),
     "when": ("if",),

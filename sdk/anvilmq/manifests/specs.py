@@ -116,6 +116,10 @@ class SchedulerSpec(_Spec, frozen=True):
     """The spec of a JobScheduler."""
 
     schedule: str | None = None
+    schedules: Annotated[list[str], Meta(min_length=1, max_length=20)] | None = None
+    every_weeks: Annotated[int, Meta(ge=1, le=52)] = 0
+    exclude_dates: list[str] = msgspec.field(default_factory=list)
+    business_day: Annotated[int, Meta(ge=-23, le=23)] | None = None
     every_seconds: PositiveSeconds | None = None
     offset_seconds: Seconds = 0
     time_zone: str = ""

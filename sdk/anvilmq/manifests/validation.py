@@ -23,6 +23,9 @@ from anvilmq.manifests.specs import JobTemplate, ManifestError, SchedulerSpec, T
 from anvilmq_proto.v1.types_pb2 import JobSpec
 
 API_VERSION: Final = resources.API_VERSION
+_EXCLUDED_DATE: Final = re.compile(
+    r"\d\d-\d\d|\d{4}-\d\d-\d\d(T00:00:00Z|/\d{4}-\d\d-\d\d)?", re.ASCII
+)
 # Protobuf cannot parse messages nested 100 deep. The broker enforces its own, lower limit.
 _MAX_ENCODABLE_DEPTH: Final = 90
 _WORDING: Final = (
@@ -168,18 +171,22 @@ def check_scheduler(spec: SchedulerSpec) -> None:
 
 
 def _check_timing(spec: SchedulerSpec) -> None:
-    if (spec.schedule is None) == (spec.every_seconds is None):
+    has_cron = spec.schedule is not None or spec.schedules is not None
+    if has_cron == (spec.every_seconds is not None):
         raise ManifestError(
             'schedule: set exactly one of schedule (such as "0 2 * * *") and everySeconds'
         )
+    if spec.schedule is not None and spec.schedules is not None:
+        raise ManifestError(
+            "schedules: cannot be combined with schedule; list every expression here"
+        )
     if spec.schedule is not None:
-        if "TZ=" in spec.schedule.upper():
-            raise ManifestError("schedule: cannot include a time zone; set timeZone instead")
-        if not spec.schedule.startswith("@") and len(spec.schedule.split()) not in {5, 6}:
-            expected = "5 fields (minute hour day month weekday) or 6 with seconds first"
-            raise ManifestError(f"schedule: expected {expected}, got {spec.schedule!r}")
-        if spec.offset_seconds:
-            raise ManifestError("offsetSeconds: can only be used with everySeconds")
+        _check_expression(spec.schedule, "schedule")
+    for index, expression in enumerate(spec.schedules or ()):
+        _check_expression(expression, f"schedules[{index}]")
+    if has_cron and spec.offset_seconds:
+        raise ManifestError("offsetSeconds: can only be used with everySeconds")
+    _check_calendar(spec)
     if spec.every_seconds is not None:
         if spec.time_zone not in {"", "Etc/UTC"}:
             raise ManifestError(
@@ -188,6 +195,39 @@ def _check_timing(spec: SchedulerSpec) -> None:
         if spec.offset_seconds >= spec.every_seconds:
             raise ManifestError(
                 f"offsetSeconds: must be less than everySeconds ({spec.every_seconds})"
+            )
+
+
+def _check_expression(expression: str, field: str) -> None:
+    if "TZ=" in expression.upper():
+        raise ManifestError(f"{field}: cannot include a time zone; set timeZone instead")
+    if not expression.startswith("@") and len(expression.split()) not in {5, 6}:
+        expected = "5 fields (minute hour day month weekday) or 6 with seconds first"
+        raise ManifestError(f"{field}: expected {expected}, got {expression!r}")
+
+
+def _check_calendar(spec: SchedulerSpec) -> None:
+    if spec.business_day == 0:
+        raise ManifestError(
+            "businessDay: cannot be 0; use 1 for the next business day or -1 for the previous one"
+        )
+    rules = {
+        "everyWeeks": spec.every_weeks,
+        "excludeDates": spec.exclude_dates,
+        "businessDay": spec.business_day,
+    }
+    for field, value in rules.items():
+        if value and spec.every_seconds is not None:
+            raise ManifestError(
+                f"{field}: needs a cron expression; replace everySeconds with schedule"
+            )
+    if spec.every_weeks and not spec.start_time:
+        raise ManifestError("everyWeeks: needs a first week; set startTime to the first run")
+    for index, entry in enumerate(spec.exclude_dates):
+        if not _EXCLUDED_DATE.fullmatch(entry):
+            raise ManifestError(
+                f"excludeDates[{index}]: must be YYYY-MM-DD, a range YYYY-MM-DD/YYYY-MM-DD, "
+                f"or MM-DD for every year, got {entry[:64]!r}"
             )
 
 

@@ -86,6 +86,13 @@ TEMPLATES = [
     {"root": {"graph": {"steps": STEPS[:1], "name": "g", "result_json": '["$(steps.a.result)"]'}}},
 ]
 BOUNDS = {"start_at_ms": 1, "end_at_ms": 4_000_000_000_000, "limit": 3, "jitter_ms": 4}
+CALENDAR = {
+    "time_zone": "Asia/Tokyo",
+    "extra_crons": ["0 18 L * *"],
+    "every_weeks": 2,
+    "exclude_dates": ["12-24", "2027-03-26", "2027-04-01/2027-04-05"],
+    "business_day": -2,
+}
 SCHEDULERS = [
     {
         "schedule": {"cron": "0 2 * * *", "time_zone": "Europe/Berlin", **BOUNDS},
@@ -98,6 +105,7 @@ SCHEDULERS = [
         "overdue_after_ms": 7_000,
         "description": "d",
     },
+    {"schedule": {"cron": "0 9 1 * *", **CALENDAR, **BOUNDS}, "job": LIFO},
     {"schedule": {"every_ms": 60_000, "offset_ms": 1_000}, "job": LIFO, "latest_waits": True},
     {"schedule": {"cron": "@manual"}, "flow": {"template": "stored", "parameters_json": '{"p":1}'}},
     {

@@ -100,6 +100,24 @@ async def test_scheduler_lists_scheduled_and_manual_runs(site):
     assert "No runs are scheduled" in text
 
 
+async def test_scheduler_pages_show_a_calendar(site):
+    schedule = {
+        "cron": "0 18 L * *",
+        "extra_crons": ["0 9 15 * *"],
+        "business_day": -1,
+        "exclude_dates": ["12-24", "2040-03-26"],
+    }
+    definition = {"schedule": schedule, "job": spec("mail")}
+    await site.admin.upsert_scheduler(
+        scheduler_api.UpsertSchedulerRequest(scheduler={"name": "payroll", "spec": definition})
+    )
+    for path in ("/schedulers", "/scheduler?name=payroll"):
+        text = await site.read(path)
+        assert "0 18 L * *; 0 9 15 * *" in text
+        assert "the listed dates up to 26 March 2040" in text
+    assert "12-24, 2040-03-26" in text
+
+
 @pytest.mark.parametrize(("branches", "leaves"), [(2, 2), (1, 200), (100, 2)])
 async def test_graph_draws_each_job_once_and_marks_the_failed_path(site, branches, leaves):
     html = (await site.http.get(f"/flows/{await site.add_failed_flow(branches, leaves)}")).text

@@ -26,6 +26,10 @@ INTERVAL = {"everySeconds": 60, "jobTemplate": JOB}
 FLOW = {"schedule": "0 2 * * *", "flow": {"templateRef": {"name": "billing"}}}
 SCHEDULER_EDITS = {
     "schedule": (CRON, "0 3 * * *"),
+    "schedules": ({"schedules": ["0 2 * * *"], "jobTemplate": JOB}, ["0 2 * * *", "0 3 * * *"]),
+    "everyWeeks": (CRON | {"startTime": "2040-01-01T00:00:00Z"}, 2),
+    "excludeDates": (CRON, ["12-24"]),
+    "businessDay": (CRON, -1),
     "everySeconds": (INTERVAL, 120),
     "offsetSeconds": (INTERVAL, 5),
     "timeZone": (CRON, "Asia/Tokyo"),

@@ -29,11 +29,28 @@ class FlowTarget(Value, frozen=True):
     history: tuple[int, int] | None = None
 
 
+class CalendarSpec(Value, frozen=True):
+    """The rules that add, drop or move the ticks of a cron expression (rule 6.21).
+
+    Attributes:
+        extra_crons: The expressions after the first.
+        every_weeks: Keeps every Nth week, or all weeks if it is 0.
+        anchor_day: With `every_weeks`, the local date of the start time, in days since 1970-01-01.
+        business_day: The business day to which each tick moves, or 0 to leave it in place.
+    """
+
+    extra_crons: tuple[str, ...] = ()
+    every_weeks: int = 0
+    anchor_day: int = 0
+    exclude_dates: tuple[str, ...] = ()
+    business_day: int = 0
+
+
 class SchedulerSpec(Value, frozen=True):
     """A scheduler's specification, which the gateway has already validated.
 
-    It has either `cron` with `time_zone`, or `every_ms` with `offset_ms`. It runs either `job` or
-    `flow`. If `suspended` is None, an upsert keeps the stored value.
+    It has either `cron` with `time_zone` and perhaps `calendar`, or `every_ms` with `offset_ms`. It
+    runs either `job` or `flow`. If `suspended` is None, an upsert keeps the stored value.
     """
 
     cron: str = ""
@@ -54,6 +71,7 @@ class SchedulerSpec(Value, frozen=True):
     flow: FlowTarget | None = None
     overdue_after_ms: int = 0
     latest_waits: bool = False
+    calendar: CalendarSpec | None = None
 
     @property
     def queue(self) -> str:

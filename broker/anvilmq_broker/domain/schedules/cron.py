@@ -27,6 +27,7 @@ _RANGE: Final = re.compile(
 )
 _NTH_WEEKDAY: Final = re.compile(r"([0-9]|[A-Z]{3})(?:#[0-9]+|L)|L([0-9]|[A-Z]{3})")
 _WILD_HOUR: Final = re.compile(r"[*?]|0+/")
+_NO_W: Final = "W (nearest weekday) is not supported"
 _AWS_ADVICE: Final = (
     "This looks like an AWS expression, which ends with a year, but six fields start with seconds here. "
     "Remove the last field, and write weekdays as names because AWS numbers them differently."
@@ -83,7 +84,10 @@ class Fields(msgspec.Struct, frozen=True):
         """Return the matching days of a month in ascending order."""
         if month not in self.months:
             return ()
-        first_weekday, length = monthrange(year, month)
+        return self.days_in(*monthrange(year, month))
+
+    def days_in(self, first_weekday: int, length: int) -> Sequence[int]:
+        """Like `days_of`, for a matching month of this length and first weekday (0 is Monday)."""
         all_days = range(1, length + 1)
         if not self.day_given and not self.weekday_given:
             return all_days
@@ -210,11 +214,22 @@ def _uneven_step_warnings(text: str, field: _Field, *, smallest: int) -> list[st
     if len(items) > 1 or start != "*" or not smallest <= int(step or 1) < field.size:
         return []
     values = ",".join(map(str, _expand(items, field)))
+    advice = _interval_advice(text, field)
+    if field is _DAY and int(step) in (14, 21, 28):
+        advice = every_weeks_advice(int(step) // 7)
     message = (
         f"The step in {items[0]!r} starts over at the end of the {field.label} field, so the runs are not "
-        f"evenly spaced. If that is intended, write {values}.{_interval_advice(text, field)}"
+        f"evenly spaced. If that is intended, write {values}.{advice}"
     )
     return [message]
+
+
+def every_weeks_advice(weeks: int) -> str:
+    """Return a sentence to append to a warning about a schedule that is meant to skip weeks."""
+    return (
+        f" For one run every {weeks} weeks, write a weekly expression such as '0 9 * * FRI', "
+        f"and set everyWeeks to {weeks} and startTime to the first run."
+    )
 
 
 def _interval_advice(text: str, field: _Field) -> str:
@@ -356,8 +371,15 @@ def _resolve_name(name: str, field: _Field) -> int | None:
 def _unsupported_syntax_hint(item: str) -> str:
     if item.startswith(("R", "H")):
         return "; H and R are not supported, so use jitter_ms to spread out schedulers"
+    if item == "LW":
+        return f"; {_NO_W}. For the last business day, write L and set business_day to -1"
+    if item.endswith("W") and item[:-1].isdigit():
+        return (
+            f"; {_NO_W}. Write {item[:-1]}, and set business_day to 1 for the next business day, "
+            "or to -1 for the previous one"
+        )
     if item.endswith("W"):
-        return "; W (nearest weekday) is not supported"
+        return f"; {_NO_W}"
     if item.startswith("L"):
         return "; use L alone for the last day of the month, or a weekday such as 5L for the last Friday"
     return ""

@@ -11,6 +11,10 @@ import msgspec
 
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import cron, localtime, schedule, timings
+from anvilmq_broker.domain.schedules.calendar_days import CalendarDays, fields_of
+from anvilmq_broker.domain.schedules.calendars import Calendar
+from anvilmq_broker.domain.schedules.excluded_dates import ExcludedDates
+from anvilmq_broker.domain.schedules.wall_clock import WallClockTiming
 
 _MONTHS: Final = (
     "January February March April May June July August September October November December".split()
@@ -19,6 +23,11 @@ _WEEKDAYS: Final = "Sunday Monday Tuesday Wednesday Thursday Friday Saturday".sp
 _ORDINALS: Final = {1: "1st", 2: "2nd", 3: "3rd", 4: "4th", 5: "5th", -1: "last"}
 _MAX_LISTED_TIMES: Final = 6
 """Maximum number of times of day to list individually. Longer lists are summarized."""
+_MAX_LISTED_DATES: Final = 3
+_NO_TICKS: Final = (
+    "The calendar has no dates left to run on, so the scheduler runs only when it is triggered. "
+    "Use @manual if that is intended."
+)
 _SPANS: Final = {"day": 86_400_000, "hour": 3_600_000, "minute": 60_000}
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - wall times have no time zone
 
@@ -49,6 +58,9 @@ def preview(spec: SchedulerSpec, after_ms: int, count: int) -> Preview:
     timing = timings.parse(spec)
     ticks: list[int] = []
     at = max(after_ms, spec.start_at_ms - 1)
+    warnings = _warnings(timing)
+    if isinstance(timing, Calendar) and timing.next_after(at) is None:
+        return Preview([], description(schedule.Manual(timing.zone_name)), [*warnings, _NO_TICKS])
     while len(ticks) < min(count, spec.limit or count):
         tick = timing.next_after(at)
         if tick is None or (spec.end_at_ms and tick > spec.end_at_ms):
@@ -58,7 +70,7 @@ def preview(spec: SchedulerSpec, after_ms: int, count: int) -> Preview:
     return Preview(
         [Tick(tick, _local(tick, timing.zone_name)) for tick in ticks],
         description(timing),
-        [*timing.warnings, *_dst_warnings(timing, ticks)],
+        [*warnings, *_dst_warnings(timing, ticks)],
     )
 
 
@@ -67,12 +79,27 @@ def description(timing: schedule.Schedule) -> str:
     Friday".
     """
     if isinstance(timing, schedule.Every):
-        shift = f", shifted by {_duration(timing.offset_ms)}" if timing.offset_ms else ""
-        return f"Every {_duration(timing.every_ms).removeprefix('1 ')}{shift}"
+        return _interval(timing)
     if isinstance(timing, schedule.Manual):
         return "Only when triggered manually"
-    time, is_list = _time(timing.fields)
-    days = _days(timing.fields)
+    if isinstance(timing, Calendar):
+        return _calendar(timing.days)
+    return _expression(timing.fields)
+
+
+def _interval(timing: schedule.Every) -> str:
+    every = f"Every {_duration(timing.every_ms).removeprefix('1 ')}"
+    days, rest_ms = divmod(timing.every_ms, _SPANS["day"])
+    if rest_ms or timing.offset_ms % 1000:
+        return f"{every}, shifted by {_duration(timing.offset_ms)}" if timing.offset_ms else every
+    first = _EPOCH + timedelta(milliseconds=timing.offset_ms)
+    weekday = f", on {_weekday(first)}" if days % 7 == 0 else ""
+    return f"{every}{weekday} at {_clock(first)} UTC"
+
+
+def _expression(fields: cron.Fields) -> str:
+    time, is_list = _time(fields)
+    days = _days(fields)
     if not days:
         return f"{time} every day" if is_list else time
     return (
@@ -82,12 +109,62 @@ def description(timing: schedule.Schedule) -> str:
     )
 
 
+def _calendar(days: CalendarDays) -> str:
+    """Describe the expressions, and then each rule in a sentence of its own."""
+    first, *others = dict.fromkeys(_expression(fields_of(text)) for text in days.expressions)
+    sentences = ["; ".join([first, *(other[0].lower() + other[1:] for other in others)])]
+    if days.spec.every_weeks > 1:
+        anchor = localtime.date_of(days.spec.anchor_day)
+        sentences.append(
+            f"Only one week in {days.spec.every_weeks}, counted from {_weekday(anchor)} {_date(anchor)}"
+        )
+    if days.spec.business_day:
+        sentences.append(_move(days.spec.business_day))
+    if days.spec.exclude_dates:
+        lead = "Holidays are" if days.spec.business_day else "Not on"
+        sentences.append(f"{lead} {_exclusions(days.excluded)}")
+    return ". ".join(sentences)
+
+
+def _move(business_day: int) -> str:
+    if abs(business_day) == 1:
+        direction = "next" if business_day > 0 else "previous"
+        return f"If that is not a business day, on the {direction} one"
+    direction = "forward" if business_day > 0 else "back"
+    return f"Moved to business day {abs(business_day)}, counting {direction} from that date"
+
+
+def _exclusions(excluded: ExcludedDates) -> str:
+    parts = []
+    if len(excluded.yearly) > _MAX_LISTED_DATES:
+        parts.append(f"{len(excluded.yearly)} dates of every year")
+    elif excluded.yearly:
+        dates = [f"{day.day} {_MONTHS[day.month - 1]}" for day in excluded.yearly]
+        parts.append(f"{_join(dates)} of every year")
+    if excluded.last_day is not None:
+        parts.append(f"the listed dates up to {_date(localtime.date_of(excluded.last_day))}")
+    return ", plus ".join(parts)
+
+
+def _warnings(timing: schedule.Schedule) -> list[str]:
+    """Return the warnings about a schedule's expressions. Each of several is named."""
+    if not isinstance(timing, Calendar):
+        return list(timing.warnings)
+    warnings = []
+    for text in timing.days.expressions:
+        prefix = f"{text!r}: " if len(timing.days.expressions) > 1 else ""
+        warnings += [prefix + warning for warning in cron.warnings(text)]
+        if not fields_of(text).matches_any_date:
+            warnings.append(f"{text!r} matches no date. Write L for the last day of the month.")
+    return warnings
+
+
 def _dst_warnings(timing: schedule.Schedule, ticks: Sequence[int]) -> list[str]:
     """Explain how daylight saving time affects the ticks, with one sentence per affected day."""
-    if not isinstance(timing, schedule.Cron):
+    if not isinstance(timing, WallClockTiming):
         return []
     zone = localtime.get_zone(timing.zone_name)
-    repeated: dict[date, list[str]] = {}
+    repeated: dict[tuple[date, bool], list[str]] = {}
     by_day: list[tuple[date, str]] = []
     for tick in ticks:
         local = localtime.to_local(tick, zone)
@@ -95,9 +172,11 @@ def _dst_warnings(timing: schedule.Schedule, ticks: Sequence[int]) -> list[str]:
             first, last = (_EPOCH + timedelta(seconds=wall) for wall in gap)
             by_day.append((local.date(), _gap_warning(first, last, local)))
         elif local.replace(fold=0).utcoffset() != local.replace(fold=1).utcoffset():
-            repeated.setdefault(local.date(), []).append(_clock(local))
-    for day, clocks in repeated.items():
-        by_day.append((day, _fold_warning(day, min(clocks), max(clocks), timing.fields.wild)))
+            second_pass_ms = round(local.replace(fold=1).timestamp()) * 1000
+            fires_twice = timing.count(second_pass_ms - 1, second_pass_ms) > 0
+            repeated.setdefault((local.date(), fires_twice), []).append(_clock(local))
+    for (day, fires_twice), clocks in repeated.items():
+        by_day.append((day, _fold_warning(day, min(clocks), max(clocks), fires_twice)))
     return [sentence for _, sentence in sorted(by_day)]
 
 
@@ -208,11 +287,11 @@ def _gap_warning(first: datetime, last: datetime, to: datetime) -> str:
     return f"On {_date(first)} the clocks skip {_clock(first)} to {_clock(last)}, so one run starts at {target}."
 
 
-def _fold_warning(day: date, first: str, last: str, wild: bool) -> str:
+def _fold_warning(day: date, first: str, last: str, fires_twice: bool) -> str:
     times = first if first == last else f"{first} to {last}"
     effect = (
         "and the schedule fires both times"
-        if wild
+        if fires_twice
         else "but the schedule fires only the first time"
     )
     return f"On {_date(day)} the clocks repeat {times}, {effect}."
@@ -238,6 +317,10 @@ def _quantity(step: int, unit: str) -> str:
 
 def _date(day: date) -> str:
     return f"{day.day} {_MONTHS[day.month - 1]} {day.year}"
+
+
+def _weekday(day: date) -> str:
+    return _WEEKDAYS[day.isoweekday() % 7]
 
 
 def _clock(at: datetime) -> str:

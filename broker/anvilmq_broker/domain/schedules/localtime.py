@@ -16,6 +16,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 DAY_S: Final = 86_400
 EPOCH_ORDINAL: Final = date(1970, 1, 1).toordinal()
+LAST_DAY: Final = date.max.toordinal() - EPOCH_ORDINAL
 DEFAULT_ZONE: Final = "Etc/UTC"
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -68,6 +69,21 @@ def refresh_zone_names() -> None:
 def to_local(at_ms: int, zone: ZoneInfo) -> datetime:
     """Convert Unix milliseconds to an aware datetime in `zone`."""
     return (_EPOCH + timedelta(milliseconds=at_ms)).astimezone(zone)
+
+
+def date_of(day: int) -> date:
+    """Convert days since 1970-01-01 to a date."""
+    return date.fromordinal(EPOCH_ORDINAL + day)
+
+
+def day_number(local_date: date) -> int:
+    """Convert a date to days since 1970-01-01."""
+    return local_date.toordinal() - EPOCH_ORDINAL
+
+
+def offset_at(zone_name: str, at_s: int) -> int:
+    """Return a zone's UTC offset at a Unix time, both in seconds."""
+    return _offset_s(get_zone(zone_name), at_s)
 
 
 def offset_periods(zone_name: str, start_s: int, end_s: int) -> Iterator[tuple[int, int, int]]:

@@ -1,15 +1,4 @@
-"""Calculate the ticks (scheduled fire times) of cron, interval and manual schedules (rules 6.1, 6.4
-and 6.5).
-
-For cron schedules, time is divided into periods with a constant UTC offset. Ticks within a period
-are counted arithmetically, so the cost depends on the number of days and not on the number of
-ticks.
-
-Daylight saving time creates gaps (skipped local times) and folds (repeated local times). An
-expression with a fixed hour fires at the end of a gap, and only in the first pass of a fold. An
-expression with a wildcard hour fires whenever the local clock shows a matching time, which includes
-both passes of a fold.
-"""
+"""Parses cron, calendar, interval and manual schedules, and calculates their ticks (rule 6.1)."""
 
 from __future__ import annotations
 
@@ -22,12 +11,18 @@ from typing import Final, Protocol
 
 import msgspec
 
-from anvilmq_broker.domain.schedules import cron, localtime
+from anvilmq_broker.domain.messages.schedulers import CalendarSpec
+from anvilmq_broker.domain.schedules import calendar_days, calendars, cron, localtime, wall_clock
+from anvilmq_broker.domain.schedules.calendars import Calendar
+from anvilmq_broker.domain.schedules.wall_clock import MatchGroups, WallClockTiming
 
 Invalid = cron.Invalid
 MIN_EVERY_MS: Final = 100
-LAST_MS: Final = 253_402_300_799_999
-"""The end of the year 9999. No tick is later than this, either in UTC or in local time."""
+NEEDS_CRON: Final = (
+    "several expressions, excluded dates, weeks and business days need cron fields, "
+    "such as '0 9 * * *'"
+)
+LAST_MS: Final = wall_clock.LAST_MS
 
 _CRON_INTERVALS_MS: Final = frozenset(
     [minutes * 60_000 for minutes in (1, 2, 3, 4, 5, 6, 10, 12, 15, 20, 30)]
@@ -36,15 +31,8 @@ _CRON_INTERVALS_MS: Final = frozenset(
 _MAX_EVERY_MS: Final = 100 * 365 * 86_400_000
 _UNIT_MS: Final = {"H": 3_600_000, "M": 60_000, "S": 1_000, "MS": 1}
 _DURATION_TERM: Final = re.compile(r"([0-9]*\.?[0-9]+)(MS|H|M|S)")
-_FIRST_MS: Final = -86_400_000
 _DAY_S: Final = localtime.DAY_S
-_YEAR_S: Final = 366 * _DAY_S
-_SEARCH_S: Final = 41 * _YEAR_S
-"""How far ahead to search. The rarest date, a fifth Monday in February, can take 40 years (2088 to
-2128).
-"""
-_LOOK_BACK_S: Final = 3 * _DAY_S
-_LAST_DAY: Final = date.max.toordinal() - localtime.EPOCH_ORDINAL
+_WEEK_MS: Final = 7 * 86_400_000
 
 
 class Timing(Protocol):
@@ -105,98 +93,24 @@ class Manual(msgspec.Struct, frozen=True):
         return 0
 
 
-class Cron(msgspec.Struct, frozen=True):
-    """A cron expression in a time zone.
-
-    The private methods work in wall time, which is seconds since 1970-01-01 on the local clock. A
-    match is a wall time that the expression selects.
-    """
+class Cron(WallClockTiming, frozen=True):
+    """A cron expression in a time zone."""
 
     text: str
-    zone_name: str
     fields: cron.Fields
     warnings: tuple[str, ...] = ()
 
-    def next_after(self, after_ms: int) -> int | None:
-        start, end = max(after_ms, _FIRST_MS) // 1000, LAST_MS // 1000
-        # Search one year first, because almost every expression matches within a year.
-        for span in (_YEAR_S, _SEARCH_S):
-            for wall_range in self._wall_ranges(start, min(start + span, end)):
-                wall = (
-                    wall_range.low
-                    if wall_range.moved
-                    else self._first_match(wall_range.low, wall_range.high)
-                )
-                if wall is not None:
-                    return (wall - wall_range.offset) * 1000
-        return None
-
-    def last_until(self, until_ms: int, after_ms: int) -> int | None:
-        until, after = min(until_ms, LAST_MS) // 1000, max(after_ms, _FIRST_MS) // 1000
-        for span in (_YEAR_S, until - after):
-            for wall_range in reversed(list(self._wall_ranges(max(after, until - span), until))):
-                wall = (
-                    wall_range.low
-                    if wall_range.moved
-                    else self._last_match(wall_range.low, wall_range.high)
-                )
-                if wall is not None:
-                    return (wall - wall_range.offset) * 1000
-        return None
-
-    def count(self, after_ms: int, until_ms: int) -> int:
-        wall_ranges = self._wall_ranges(
-            max(after_ms, _FIRST_MS) // 1000, min(until_ms, LAST_MS) // 1000
-        )
-        return sum(
-            1 if wall_range.moved else self._count_matches(wall_range.low, wall_range.high)
-            for wall_range in wall_ranges
-        )
-
-    def matches_in_gap(self, end_ms: int) -> tuple[int, int] | None:
-        """Return the first and last scheduled times that were skipped by a daylight saving gap
-        ending at `end_ms`.
-
-        Return None if no gap ends then, the gap contains no scheduled time, or the hour is a
-        wildcard.
-        """
-        end = end_ms // 1000
-        (*_, before), (*_, offset) = (next(self._periods(at, at + 1)) for at in (end - 1, end))
-        first = None if self.fields.wild else self._first_match(end + before, end + offset)
-        last = None if first is None else self._last_match(end + before, end + offset)
-        return None if first is None or last is None else (first, last)
-
-    def _periods(self, start_s: int, end_s: int) -> Iterator[tuple[int, int, int]]:
-        return localtime.offset_periods(self.zone_name, start_s, end_s)
-
-    def _wall_ranges(self, after_s: int, until_s: int) -> Iterator[_WallRange]:
-        """Yield the wall time ranges that can contain ticks in the interval (after_s, until_s]."""
-        seen = before = None
-        # Look back far enough to detect local times that already occurred before the clocks were
-        # set back.
-        look_back = 0 if self.fields.wild else _LOOK_BACK_S
-        for start, end, offset in self._periods(after_s + 1 - look_back, until_s + 1):
-            low, high = start + offset, end + offset
-            if not self.fields.wild:
-                if before is not None and offset > before and after_s < start:
-                    skipped = self._first_match(start + before, low) is not None
-                    if skipped and self._first_match(low, low + 1) is None:
-                        # All scheduled times that daylight saving time skips fire once, when the
-                        # skipped period ends.
-                        yield _WallRange(low, low + 1, offset, moved=True)
-                low = low if seen is None else max(low, seen)
-                seen = high if seen is None else max(high, seen)
-                before = offset
-            low = max(low, after_s + 1 + offset)
-            if low < high:
-                yield _WallRange(low, high, offset)
+    def match_groups(self) -> MatchGroups:
+        if self.fields.wild:
+            return MatchGroups(every=self, wild=self, fixed=None)
+        return MatchGroups(every=self, wild=None, fixed=self)
 
     def _days(self, first: int, last: int) -> Iterator[int]:
         """Yield the matching days from `first` to `last`, in either direction, as days since the
         epoch.
         """
         step = 1 if first <= last else -1
-        low, high = min(first, last), min(max(first, last), _LAST_DAY)
+        low, high = min(first, last), min(max(first, last), localtime.LAST_DAY)
         if low > high:
             return
         at, end = (date.fromordinal(localtime.EPOCH_ORDINAL + day) for day in ((low, high)[::step]))
@@ -208,7 +122,7 @@ class Cron(msgspec.Struct, frozen=True):
                 )
                 yield from (before + day for day in days[::step] if low <= before + day <= high)
 
-    def _first_match(self, low: int, high: int) -> int | None:
+    def first_match(self, low: int, high: int) -> int | None:
         """Return the first match in the wall time range [low, high)."""
         if low >= high:
             return None
@@ -218,7 +132,7 @@ class Cron(msgspec.Struct, frozen=True):
                 return day * _DAY_S + second if day * _DAY_S + second < high else None
         return None
 
-    def _last_match(self, low: int, high: int) -> int | None:
+    def last_match(self, low: int, high: int) -> int | None:
         """Return the last match in the wall time range [low, high)."""
         for day in self._days((high - 1) // _DAY_S, low // _DAY_S):
             second = self._match(self._matches_below(min(high - day * _DAY_S, _DAY_S)) - 1)
@@ -226,7 +140,7 @@ class Cron(msgspec.Struct, frozen=True):
                 return day * _DAY_S + second if day * _DAY_S + second >= low else None
         return None
 
-    def _count_matches(self, low: int, high: int) -> int:
+    def count_matches(self, low: int, high: int) -> int:
         """Count the matches in the wall time range [low, high)."""
         first, last = low // _DAY_S, (high - 1) // _DAY_S
         per_day = len(self.fields.hours) * len(self.fields.minutes) * len(self.fields.seconds)
@@ -263,20 +177,7 @@ class Cron(msgspec.Struct, frozen=True):
         return minute_of_day * 60 + fields.seconds[second]
 
 
-class _WallRange(msgspec.Struct, frozen=True):
-    """A wall time range [low, high) with a constant UTC offset, in seconds.
-
-    If `moved` is set, the range holds a single tick that was moved to the end of a daylight saving
-    gap.
-    """
-
-    low: int
-    high: int
-    offset: int
-    moved: bool = False
-
-
-Schedule = Cron | Every | Manual
+Schedule = Cron | Calendar | Every | Manual
 
 
 def parse_every(every_ms: int, offset_ms: int = 0) -> Every:
@@ -307,12 +208,47 @@ def parse_cron(text: str, zone_name: str = "") -> Schedule:
     fields = cron.parse(text)
     warnings = cron.warnings(text)
     if fields.matches_any_date:
-        return Cron(text, _resolve_zone(zone_name), fields, tuple(warnings))
+        return Cron(_resolve_zone(zone_name), text, fields, tuple(warnings))
     warnings.append(
         f"{text!r} matches no date, so the scheduler runs only when it is triggered. "
         "Use @manual if that is intended, or L for the last day of the month."
     )
     return Manual(_resolve_zone(zone_name), tuple(warnings))
+
+
+def parse_calendar(text: str, zone_name: str, spec: CalendarSpec) -> Calendar | Manual:
+    """Parse a calendar. `text` is its first expression.
+
+    Raises:
+        Invalid: An expression or a rule is malformed, or the time zone is unknown.
+    """
+    texts = (text, *spec.extra_crons)
+    if len(texts) > calendars.MAX_EXPRESSIONS:
+        raise Invalid(
+            "extra_crons",
+            f"a schedule can have at most {calendars.MAX_EXPRESSIONS} expressions, got {len(texts)}",
+        )
+    expressions = []
+    for index, expression in enumerate(texts):
+        try:
+            if _has_fields(expression):
+                expressions.append(expression)
+        except Invalid as error:
+            field = f"extra_crons[{index - 1}]" if index else "cron"
+            raise Invalid(field, str(error)) from None
+    calendar = calendars.build(tuple(expressions), _resolve_zone(zone_name), spec)
+    return calendar if expressions else Manual(calendar.zone_name)
+
+
+def _has_fields(text: str) -> bool:
+    """Check an expression of a calendar, and return False if it is `@manual`."""
+    expression = cron.normalize(text)
+    if expression == "@MANUAL":
+        return False
+    if expression.split()[:1] == ["@EVERY"]:
+        raise Invalid("cron", f"{text!r} is an interval, but {NEEDS_CRON}")
+    calendar_days.fields_of(text)
+    return True
 
 
 def _parse_every_macro(text: str, zone_name: str) -> Every:
@@ -331,9 +267,11 @@ def _parse_every_macro(text: str, zone_name: str) -> Every:
         )
     zone = _resolve_zone(zone_name)
     warning = f"@every is aligned to UTC, so {zone} does not affect when it fires."
-    # Cron fields cannot keep any other interval, such as a fortnight.
+    # Cron fields alone cannot keep any other interval, such as a fortnight.
     if every_ms in _CRON_INTERVALS_MS:
         warning += " Use cron fields for a local time."
+    elif every_ms % _WEEK_MS == 0 and every_ms <= calendars.MAX_EVERY_WEEKS * _WEEK_MS:
+        warning += cron.every_weeks_advice(int(every_ms // _WEEK_MS))
     return Every(
         int(every_ms), 0, zone, () if zone in (localtime.DEFAULT_ZONE, "UTC") else (warning,)
     )

@@ -253,7 +253,7 @@ def of_period(
         cause=cause.value if cause else None,
         message=_RANGE_MESSAGES.get(cause),
         last_ms=min(last_ms, spec.end_at_ms or last_ms),
-        timing=timings.encode(spec),
+        timing=timings.encode_period(spec, first_ms, last_ms),
     )
 
 

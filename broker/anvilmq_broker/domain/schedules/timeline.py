@@ -2,7 +2,8 @@
 
 An edit *moves* a tick if both schedules have the same number of ticks on its day, or one in its
 week or month. The tick in the same position of the other schedule is its *counterpart*, and stands
-for the same work.
+for the same work. In a calendar, two ticks are also counterparts if they come from the same unmoved
+times.
 """
 
 from __future__ import annotations
@@ -13,7 +14,9 @@ from functools import cached_property
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from anvilmq_broker.domain.schedules import localtime, schedule, tick_records, timings
+from anvilmq_broker.domain.messages.schedulers import CalendarSpec
+from anvilmq_broker.domain.schedules import calendars, localtime, schedule, tick_records, timings
+from anvilmq_broker.domain.schedules.calendars import Calendar
 from anvilmq_broker.domain.schedules.schedule import Schedule
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.schedules.tick_records import DAY_MS, TickRecord
@@ -134,6 +137,50 @@ def counterpart(tick_ms: int, old: Schedule, new: Schedule) -> int | None:
         return None
     if isinstance(old, schedule.Every) and isinstance(new, schedule.Every):
         return tick_ms - old.offset_ms + new.offset_ms if old.every_ms == new.every_ms else None
+    return _in_calendars(tick_ms, old, new)
+
+
+def _in_calendars(tick_ms: int, old: Schedule, new: Schedule) -> int | None:
+    """Match the unmoved times of calendars, because holidays distort their weeks and months."""
+    if not isinstance(old, Calendar) and not isinstance(new, Calendar):
+        return _in_same_period(tick_ms, old, new)
+    before = _as_calendar(old)
+    after = _as_calendar(new)
+    if before is None or after is None:
+        return _in_same_period(tick_ms, old, new)
+    moved_ms = _from_same_sources(tick_ms, before, after)
+    if moved_ms is not None or before.has_same_pattern(after):
+        return moved_ms
+    return _in_same_period(tick_ms, old, new)
+
+
+def _as_calendar(timing: Schedule) -> Calendar | None:
+    if isinstance(timing, schedule.Cron):
+        return calendars.build((timing.text,), timing.zone_name, CalendarSpec())
+    return timing if isinstance(timing, Calendar) else None
+
+
+def _from_same_sources(tick_ms: int, old: Calendar, new: Calendar) -> int | None:
+    """Return the new tick that stands for the same unmoved times, and for no others.
+
+    A tick into which another has merged also has work of its own, so it is no counterpart.
+    """
+    sources = old.sources_of(tick_ms)
+    targets = set()
+    # Moves preserve the order, so the first and last sources decide for those between them.
+    for source_ms in {*sources[:1], *sources[-1:]}:
+        new_source_ms: int | None = source_ms
+        if not _has_tick(new.unmoved(), source_ms):
+            new_source_ms = _in_same_period(source_ms, old.unmoved(), new.unmoved())
+        targets.add(None if new_source_ms is None else new.tick_from(new_source_ms))
+    moved_ms = targets.pop() if len(targets) == 1 else None
+    if moved_ms is None or _has_tick(old, moved_ms):
+        return None
+    return moved_ms if len(new.sources_of(moved_ms)) == len(sources) else None
+
+
+def _in_same_period(tick_ms: int, old: Schedule, new: Schedule) -> int | None:
+    """Return the tick in the same position of the same day, week or month."""
     day = tick_records.day_of(tick_ms, old.zone_name)
     if _only_tick(old, day, day + 1) is None:
         return _in_same_position(tick_ms, day, old, new)

@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 from functools import lru_cache
+from itertools import pairwise
 from typing import Final
 
 import msgspec
+from msgspec.structs import astuple, replace
 
-from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
+from anvilmq_broker.domain.messages.schedulers import CalendarSpec, SchedulerSpec
 from anvilmq_broker.domain.schedules import localtime, schedule
+from anvilmq_broker.domain.schedules.calendars import Calendar
 from anvilmq_broker.domain.schedules.schedule import Schedule
 
 _MAX_CACHED_TIMINGS: Final = 16_384
 _MAX_CACHED_RESULTS: Final = 4
+_DAY_MS: Final = 86_400_000
+_SAMPLE_START_MS: Final = 1_893_456_000_000
+"""The start of 2030. Sampling from a fixed time keeps an irregular schedule's interval constant."""
+_SAMPLE_TICKS: Final = 8
 
 
 class TimingSpec(msgspec.Struct, frozen=True, array_like=True):
@@ -26,16 +33,22 @@ class TimingSpec(msgspec.Struct, frozen=True, array_like=True):
     time_zone: str
     every_ms: int
     offset_ms: int
+    calendar: CalendarSpec | None = None
 
 
 def of(spec: SchedulerSpec) -> TimingSpec:
     """Return the timing of a scheduler."""
-    return TimingSpec(spec.cron, spec.time_zone, spec.every_ms, spec.offset_ms)
+    return TimingSpec(spec.cron, spec.time_zone, spec.every_ms, spec.offset_ms, spec.calendar)
 
 
 def are_equal(one: SchedulerSpec, other: SchedulerSpec) -> bool:
     """Return whether two specs have the same timing."""
     return of(one) == of(other)
+
+
+def differ_only_in_exclusions(one: SchedulerSpec, other: SchedulerSpec) -> bool:
+    """Return whether two specs have the same timing, apart from any excluded dates."""
+    return _with_exclusions(of(one), ()) == _with_exclusions(of(other), ())
 
 
 def parse(spec: SchedulerSpec) -> Schedule:
@@ -54,9 +67,35 @@ def clear_cache() -> None:
     _parse.cache_clear()
 
 
+def shortest_interval_ms(spec: SchedulerSpec) -> int | None:
+    """Estimate the shortest time between two ticks, or return None if there are not two.
+
+    It ignores the time zone and the excluded dates, so clock changes and holidays do not alter it.
+    """
+    if not spec.cron:
+        return spec.every_ms
+    return _sample_interval_ms(_with_exclusions(replace(of(spec), time_zone=""), ()))
+
+
 def encode(spec: SchedulerSpec) -> str:
     """Encode a scheduler's timing for storage."""
-    return msgspec.json.encode(of(spec)).decode()
+    return _encode(of(spec))
+
+
+def encode_period(spec: SchedulerSpec, first_ms: int, last_ms: int) -> str:
+    """Encode a timing that is valid only for one period, without the irrelevant excluded dates."""
+    if spec.calendar is None or not spec.calendar.exclude_dates:
+        return encode(spec)
+    try:
+        calendar = parse(spec)
+    except schedule.Invalid:
+        return encode(spec)
+    entries: tuple[str, ...] = ()
+    if isinstance(calendar, Calendar) and first_ms <= last_ms:
+        # A tick's local date can differ from its date in UTC, and a gap can delay it by a day.
+        days = range(first_ms // _DAY_MS - 2, min(last_ms // _DAY_MS + 1, localtime.LAST_DAY) + 1)
+        entries = calendar.days.excluded.entries_within(calendar.days.affecting(days))
+    return _encode(_with_exclusions(of(spec), entries))
 
 
 def decode(encoded: str) -> Schedule:
@@ -67,9 +106,35 @@ def decode(encoded: str) -> Schedule:
         return schedule.Manual(localtime.DEFAULT_ZONE)
 
 
+def _encode(timing: TimingSpec) -> str:
+    fields = astuple(timing)
+    # Without a calendar, a timing keeps the form that earlier releases stored.
+    return msgspec.json.encode(fields if timing.calendar else fields[:-1]).decode()
+
+
+def _with_exclusions(timing: TimingSpec, entries: tuple[str, ...]) -> TimingSpec:
+    calendar = replace(timing.calendar or CalendarSpec(), exclude_dates=entries)
+    return replace(timing, calendar=None if calendar == CalendarSpec() else calendar)
+
+
+@lru_cache(maxsize=_MAX_CACHED_TIMINGS)
+def _sample_interval_ms(timing: TimingSpec) -> int | None:
+    try:
+        parsed = _parse(timing).schedule
+    except schedule.Invalid:
+        return None
+    ticks = [_SAMPLE_START_MS]
+    while len(ticks) <= _SAMPLE_TICKS and (tick := parsed.next_after(ticks[-1])) is not None:
+        ticks.append(tick)
+    return min((later - earlier for earlier, later in pairwise(ticks[1:])), default=None)
+
+
 @lru_cache(maxsize=_MAX_CACHED_TIMINGS)
 def _parse(timing: TimingSpec) -> _CachedTiming:
     # Parsing costs more than the rest of a loop iteration, and many schedulers share an expression.
+    if timing.calendar is not None:
+        calendar = schedule.parse_calendar(timing.cron, timing.time_zone, timing.calendar)
+        return _CachedTiming(calendar)
     if timing.cron:
         return _CachedTiming(schedule.parse_cron(timing.cron, timing.time_zone))
     return _CachedTiming(schedule.parse_every(timing.every_ms, timing.offset_ms))

@@ -9,9 +9,14 @@ import msgspec
 from anvilmq_broker.domain import nesting
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import NewJob
-from anvilmq_broker.domain.messages.schedulers import FlowTarget, SchedulerRecord, SchedulerSpec
+from anvilmq_broker.domain.messages.schedulers import (
+    CalendarSpec,
+    FlowTarget,
+    SchedulerRecord,
+    SchedulerSpec,
+)
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.domain.schedules import describe, schedule
+from anvilmq_broker.domain.schedules import describe, schedule, tick_records
 from anvilmq_broker.domain.state import CatchUp, Concurrency
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import enum_or_default, format_job_id, proto_enum
@@ -31,6 +36,9 @@ _DEFAULT_PREVIEW: Final = 5
 _MAX_PREVIEW: Final = 100
 DEFAULT_CATCH_UP_RUNS: Final = 100
 MAX_CATCH_UP_RUNS: Final = 1_000
+_CALENDAR_FIELDS: Final = ("extra_crons", "every_weeks", "exclude_dates", "business_day")
+_LAST_ANCHOR_MS: Final = schedule.LAST_MS - tick_records.DAY_MS
+"""A later time can have a local date beyond the year 9999."""
 
 
 def parse_scheduler_name(text: str, field: str = "name") -> str:
@@ -118,6 +126,7 @@ def parse_schedule(
         raise schedule_invalid(field, "is required; set its cron or every_ms field")
     requested = message.schedule
     timing = requested.WhichOneof("timing")
+    _check_bounds(requested, field)
     try:
         if timing == "cron":
             spec = _parse_cron(requested, field)
@@ -128,7 +137,13 @@ def parse_schedule(
     except schedule.Invalid as error:
         path = f"{field}.{error.field}"
         raise Rejected(Rejection(error.reason, f"{path}: {error}", path)) from None
-    return _with_bounds(spec, requested, field)
+    return msgspec.structs.replace(
+        spec,
+        start_at_ms=requested.start_at_ms,
+        end_at_ms=requested.end_at_ms,
+        limit=requested.limit,
+        jitter_ms=requested.jitter_ms,
+    )
 
 
 def _parse_cron(requested: pb.Schedule, field: str) -> SchedulerSpec:
@@ -136,11 +151,40 @@ def _parse_cron(requested: pb.Schedule, field: str) -> SchedulerSpec:
         raise schedule_invalid(
             f"{field}.offset_ms", "applies only to every_ms; omit it when using cron"
         )
-    parsed = schedule.parse_cron(requested.cron, requested.time_zone)
-    return SchedulerSpec(cron=requested.cron.strip(), time_zone=parsed.zone_name)
+    calendar = _parse_calendar(requested, field)
+    if calendar is None:
+        parsed = schedule.parse_cron(requested.cron, requested.time_zone)
+    else:
+        parsed = schedule.parse_calendar(requested.cron, requested.time_zone, calendar)
+    return SchedulerSpec(cron=requested.cron.strip(), time_zone=parsed.zone_name, calendar=calendar)
+
+
+def _parse_calendar(requested: pb.Schedule, field: str) -> CalendarSpec | None:
+    if not any(getattr(requested, name) for name in _CALENDAR_FIELDS):
+        return None
+    anchor_day = 0
+    if requested.every_weeks:
+        if not requested.start_at_ms:
+            raise schedule_invalid(
+                f"{field}.every_weeks", "needs a first week; set start_at_ms to the first run"
+            )
+        start_ms = min(requested.start_at_ms, _LAST_ANCHOR_MS)
+        anchor_day = tick_records.day_of(start_ms, requested.time_zone)
+    return CalendarSpec(
+        extra_crons=tuple(text.strip() for text in requested.extra_crons),
+        every_weeks=requested.every_weeks,
+        anchor_day=anchor_day,
+        exclude_dates=tuple(requested.exclude_dates),
+        business_day=requested.business_day,
+    )
 
 
 def _parse_interval(requested: pb.Schedule, field: str) -> SchedulerSpec:
+    for name in _CALENDAR_FIELDS:
+        if getattr(requested, name):
+            raise schedule_invalid(
+                f"{field}.{name}", f"cannot be combined with an interval; {schedule.NEEDS_CRON}"
+            )
     if requested.time_zone:
         raise schedule_invalid(
             f"{field}.time_zone", "applies only to cron, because intervals use UTC; omit time_zone"
@@ -153,7 +197,7 @@ def _parse_interval(requested: pb.Schedule, field: str) -> SchedulerSpec:
     return SchedulerSpec(every_ms=parsed.every_ms, offset_ms=parsed.offset_ms)
 
 
-def _with_bounds(spec: SchedulerSpec, requested: pb.Schedule, field: str) -> SchedulerSpec:
+def _check_bounds(requested: pb.Schedule, field: str) -> None:
     for name, maximum in _SCHEDULE_RANGES.items():
         value = getattr(requested, name)
         if not 0 <= value <= maximum:
@@ -162,13 +206,6 @@ def _with_bounds(spec: SchedulerSpec, requested: pb.Schedule, field: str) -> Sch
             )
     if requested.end_at_ms and requested.end_at_ms < requested.start_at_ms:
         raise schedule_invalid(f"{field}.end_at_ms", "must not be earlier than start_at_ms")
-    return msgspec.structs.replace(
-        spec,
-        start_at_ms=requested.start_at_ms,
-        end_at_ms=requested.end_at_ms,
-        limit=requested.limit,
-        jitter_ms=requested.jitter_ms,
-    )
 
 
 _SCHEDULE_RANGES: Final = {
@@ -291,4 +328,9 @@ def _schedule_message(spec: SchedulerSpec) -> pb.Schedule:
         message.cron = spec.cron
     else:
         message.every_ms = spec.every_ms
+    if spec.calendar is not None:
+        message.extra_crons.extend(spec.calendar.extra_crons)
+        message.every_weeks = spec.calendar.every_weeks
+        message.exclude_dates.extend(spec.calendar.exclude_dates)
+        message.business_day = spec.calendar.business_day
     return message

@@ -18,7 +18,7 @@ import { EXPENDABLE_HEADER } from "../transport/features";
 import { escapeName, MAX_NAME_LENGTH, QueueName } from "./client";
 import { openShape, toCount, toFlag, toNumber } from "./input";
 
-export interface RepeatOptions extends schedulers.RepeatOptions {
+export interface RepeatOptions extends Omit<schedulers.RepeatOptions, schedulers.CalendarOption> {
   /**
    * Also run once when the scheduler is created or its schedule changes. Intervals do so by
    * default.

@@ -1,6 +1,16 @@
 import type { Init } from "../common/payloads";
 import { decodeLeniently, type Untyped } from "../common/payloads";
-import { date, integer, milliseconds, oneOf, shape, text } from "../common/validation";
+import {
+  array,
+  type Check,
+  check,
+  date,
+  integer,
+  milliseconds,
+  oneOf,
+  shape,
+  text,
+} from "../common/validation";
 import { ConcurrencyPolicy, type Schedule, type Scheduler } from "../generated/api";
 import { type JobsOptions, toTimestamp } from "./job-options";
 
@@ -14,6 +24,20 @@ export const POLICIES = {
 export interface RepeatOptions {
   /** A cron expression with five fields, or six with seconds first. */
   pattern?: string;
+  /** Up to 20 cron expressions in place of `pattern`. Equal times give one run. */
+  patterns?: string[];
+  /** Runs only in every Nth week, counted from the date of `startDate` in `tz`. */
+  everyWeeks?: number;
+  /**
+   * Up to 1,000 dates in `tz` that have no runs, such as "2027-03-26", "2027-03-26/2027-03-29", or
+   * "12-24" for every year.
+   */
+  excludeDates?: string[];
+  /**
+   * Moves each run to the Nth day from Monday to Friday that is not excluded. Its own date counts,
+   * and a negative number counts backwards.
+   */
+  businessDay?: number;
   /** Interval in milliseconds, aligned to the Unix epoch. */
   every?: number;
   /** Shifts each interval later by this many milliseconds. */
@@ -31,6 +55,10 @@ export interface RepeatOptions {
    */
   concurrencyPolicy?: keyof typeof POLICIES;
 }
+
+/** The options that BullMQ does not have. */
+export const CALENDAR_OPTIONS = ["patterns", "everyWeeks", "excludeDates", "businessDay"] as const;
+export type CalendarOption = (typeof CALENDAR_OPTIONS)[number];
 
 export interface JobTemplate<Data = Untyped, Name extends string = string> {
   /** Defaults to the scheduler's ID. */
@@ -54,9 +82,21 @@ export interface JobScheduler<Data = Untyped> extends RepeatOptions {
   template: { data: Data };
 }
 
+const texts: Check = (value, path) => {
+  array(value, path);
+  for (const [index, item] of (value as unknown[]).entries()) text(item, `${path}[${index}]`);
+};
+
 const checkRepeat = shape<RepeatOptions>(
   {
     pattern: text,
+    patterns: texts,
+    everyWeeks: integer(1, 52),
+    excludeDates: texts,
+    businessDay: check(
+      "an integer from 1 to 23, or from -1 to -23 to count backwards",
+      (value) => Number.isInteger(value) && value !== 0 && Math.abs(value as number) <= 23,
+    ),
     every: milliseconds,
     offset: milliseconds,
     tz: text,
@@ -70,11 +110,18 @@ const checkRepeat = shape<RepeatOptions>(
 
 export function toSchedule(repeat: RepeatOptions): Init<Schedule> {
   checkRepeat(repeat, "repeat");
-  if (!repeat.pattern === (typeof repeat.every !== "number")) {
+  if (repeat.pattern && repeat.patterns)
+    throw new TypeError("repeat: set only one of pattern and patterns");
+  const [cron, ...extraCrons] = repeat.patterns ?? [repeat.pattern];
+  if (!cron === (typeof repeat.every !== "number")) {
     throw new TypeError("repeat: set exactly one of pattern and every");
   }
   return {
-    cron: repeat.pattern,
+    cron,
+    extraCrons: extraCrons as string[],
+    everyWeeks: repeat.everyWeeks,
+    excludeDates: repeat.excludeDates,
+    businessDay: repeat.businessDay,
     everyMs: repeat.every,
     offsetMs: repeat.offset,
     timeZone: repeat.tz,
@@ -97,6 +144,7 @@ export function fromScheduler({
     key: name,
     name: spec?.job?.name ?? spec?.flow?.template ?? name,
     pattern: schedule.cron || undefined,
+    ...readCalendar(schedule),
     every: schedule.everyMs || undefined,
     offset: schedule.offsetMs || undefined,
     tz: schedule.timeZone || undefined,
@@ -108,4 +156,18 @@ export function fromScheduler({
     iterationCount: runCount,
     template: { data: decodeLeniently(spec?.job?.data, spec?.job?.contentType) },
   };
+}
+
+/** Returns only the options that are set, so that other schedulers keep their earlier shape. */
+function readCalendar(schedule: Schedule): RepeatOptions {
+  const { cron = "", extraCrons, everyWeeks, excludeDates, businessDay } = schedule;
+  const options: RepeatOptions = {};
+  if (extraCrons.length) {
+    options.pattern = undefined;
+    options.patterns = [cron, ...extraCrons];
+  }
+  if (everyWeeks) options.everyWeeks = everyWeeks;
+  if (excludeDates.length) options.excludeDates = excludeDates;
+  if (businessDay) options.businessDay = businessDay;
+  return options;
 }

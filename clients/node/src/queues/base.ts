@@ -17,7 +17,7 @@ import type { Spec } from "../producer/job-options";
 import { holdQueue } from "../producer/queue-limits";
 import { MAX_BATCH_ITEMS } from "../transport/batches";
 import type { Request } from "../transport/codec";
-import { specFeatures } from "../transport/features";
+import { scheduleFeatures, specFeatures } from "../transport/features";
 import { QueueGetters } from "./getters";
 import { SchedulerList, type SchedulerSelection } from "./schedulers";
 
@@ -343,7 +343,10 @@ export abstract class QueueBase<
     spec: Init<api.SchedulerSpec>,
     runKey?: string,
   ): Promise<api.UpsertSchedulerResponse> {
-    await this[internal.connection].require(...specFeatures([spec.job ?? {}]));
+    await this[internal.connection].require(
+      ...specFeatures([spec.job ?? {}]),
+      ...scheduleFeatures(spec.schedule),
+    );
     if (spec.concurrencyPolicy === api.ConcurrencyPolicy.COALESCE)
       await this[internal.connection].require("job_controls");
     return this[internal.connection].call("UpsertScheduler", { scheduler: { name, spec }, runKey });

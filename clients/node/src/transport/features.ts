@@ -1,12 +1,13 @@
 import { status } from "@grpc/grpc-js";
 import { AnvilError } from "../common/errors";
 import type { Init } from "../common/payloads";
-import type { Graph, JobPolicy, JobSpec } from "../generated/api";
+import type { Graph, JobPolicy, JobSpec, Schedule } from "../generated/api";
 
 /** The features that older brokers lack, each with what it means to a user of this client. */
 const FEATURES = {
   any_conditions: "a choice of conditions",
   approvals: "listing or rejecting approvals",
+  calendars: "patterns, everyWeeks, excludeDates or businessDay",
   child_removal: "removing a child in a flow",
   custom_ids: "jobId",
   dead_letters: "a dead-letter setting",
@@ -82,6 +83,14 @@ export function graphFeatures({
   if ([...steps, ...finallySteps].some(({ when }) => when?.any?.length))
     features.push("any_conditions");
   return [...features, ...specFeatures([{ matchKeyOnly }, ...specs])];
+}
+
+/** Returns the features that are needed to store a schedule. */
+export function scheduleFeatures(schedule: Init<Schedule> | null | undefined): Feature[] {
+  const { extraCrons, everyWeeks, excludeDates, businessDay } = schedule ?? {};
+  return extraCrons?.length || everyWeeks || excludeDates?.length || businessDay
+    ? ["calendars"]
+    : [];
 }
 
 /** Returns the features that are needed to add these jobs. */

@@ -28,6 +28,9 @@ if (process.env.RELEASE === "88a466e") {
       () => flows.addGraph(graph),
       () => queue.upsertJobScheduler(queueName, { every: 1000 }, counted),
       () => queue.upsertJobScheduler(queueName, { every: 1000, concurrencyPolicy: "coalesce" }),
+      () => queue.upsertJobScheduler(queueName, { pattern: "@daily", excludeDates: ["12-24"] }),
+      () =>
+        flows.upsertTemplateScheduler("t", { patterns: ["@daily", "@hourly"] }, { template: "t" }),
       () => queue.configure({ groupConcurrency: 2, deadLetterQueue: "dead" }),
       () => queue.setGlobalRateLimit(1, 1000, { strict: true }),
       () => queue.drain(true, { includeStarted: true }),

@@ -152,6 +152,18 @@ INVALID: dict[str, tuple[Object, str]] = {
         "cannot be Retain",
     ),
     "both job and flow": (scheduler(flow=FLOW), "either jobTemplate or flow"),
+    "one and several expressions": (scheduler(schedules=["@daily"]), "schedule or schedules"),
+    "a zone in one of several expressions": (
+        scheduler(schedule=None, schedules=["@daily", "TZ=UTC 0 9 * * *"]),
+        "belongs in timeZone",
+    ),
+    "holidays in an interval": (
+        scheduler(schedule=None, everySeconds=60, excludeDates=["12-24"]),
+        "replace everySeconds with schedule",
+    ),
+    "weeks without a start": (scheduler(everyWeeks=2), "set startTime to the first run"),
+    "an ambiguous date": (scheduler(excludeDates=["03/04/2027"]), "must be YYYY-MM-DD"),
+    "business day 0": (scheduler(businessDay=0), "use 1 for the next business day"),
     "an offset alone": (scheduler(offsetSeconds=1), "offsetSeconds requires everySeconds"),
     "an offset equal to the interval": (
         scheduler(schedule=None, everySeconds=60, offsetSeconds=60),

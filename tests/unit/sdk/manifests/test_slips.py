@@ -48,7 +48,7 @@ FOREIGN_FIELDS = [
         "steps": "tasks templates jobs",
         "params": "arguments inputs parameters",
         "template": "templateRef taskRef uses",
-        "schedule": "cron schedules",
+        "schedule": "cron",
         "timeZone": "timezone",
         "workspace": "workspaces volumeClaimTemplates",
         "concurrency": "synchronization",
@@ -67,7 +67,7 @@ def complaint(manifest, *, asks_broker=False):
         if manifest["kind"] == "FlowTemplate" and asks_broker:
             template_rules.check(definitions.template("slip", spec))
         elif manifest["kind"] == "JobScheduler" and asks_broker:
-            cron_rules.lint_scheduler(definitions.scheduler("slip", spec))
+            cron_rules.lint_scheduler(definitions.scheduler("slip", spec), now_ms=1)
     except ManifestError as error:
         return str(error)
     return "\n".join(pitfalls.warnings(manifest["kind"], spec, {}))
