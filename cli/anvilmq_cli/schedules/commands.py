@@ -288,9 +288,11 @@ async def _set_suspended(cli: Cli, names: list[str], *, suspended: bool) -> int:
     from anvilmq_proto.v1.scheduler_service_pb2 import SetSchedulerSuspendedRequest
 
     async def set_one(admin: Admin, name: str) -> str:
-        await admin.set_scheduler_suspended(
+        response = await admin.set_scheduler_suspended(
             SetSchedulerSuspendedRequest(name=name, suspended=suspended)
         )
+        for warning in response.warnings:
+            cli.terminal.error(f"warning: {warning}")
         return "suspended" if suspended else "resumed"
 
     return await _for_each_schedule(cli, names, set_one)

@@ -37,6 +37,7 @@ async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
         response = await admin.upsert_scheduler(
             pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=dry_run)
         )
+        _print_warnings(cli, response)
         if response.scheduler.spec.suspended and not scheduler.spec.HasField("suspended"):
             cli.terminal.note(
                 f"{scheduler.name} stays suspended; set `suspend: false`, or run "
@@ -75,7 +76,7 @@ async def lint(cli: Cli, files: list[str], *, server: bool, strict: bool) -> int
         async with cli.admin() as admin:
             for entry in entries:
                 if isinstance(entry.value, pb.Scheduler):
-                    await _check_on_server(admin, entry, entry.value, problems, warnings)
+                    await _check_on_server(cli, admin, entry, entry.value, problems, warnings)
     else:
         is_checked = _check_offline(cli, entries, problems, warnings)
     templates = schedule_files.template_outlines(entry.document for entry in all_entries)
@@ -117,6 +118,7 @@ def _check_offline(
 
 
 async def _check_on_server(
+    cli: Cli,
     admin: Admin,
     entry: Entry[pb.Scheduler],
     scheduler: pb.Scheduler,
@@ -124,13 +126,15 @@ async def _check_on_server(
     warnings: dict[str, list[str]],
 ) -> None:
     warnings[entry.where] = []
+    request = pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=True)
     try:
-        await admin.upsert_scheduler(pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=True))
+        _print_warnings(cli, await admin.upsert_scheduler(request))
     except errors.OwnedByCrd as error:
         # The broker checks ownership last, so the file is valid but must be applied with kubectl.
         # That is no mistake in a manifest.
         if not validation.is_manifest(entry.document):
             warnings[entry.where].append(describe_error(error))
+        await _preview_as_owner(cli, admin, request)
     except _DEFINITION_ERRORS as error:
         problems[entry.where] = entry.explain(describe_error(error))
         return
@@ -138,6 +142,22 @@ async def _check_on_server(
         pb.PreviewScheduleRequest(schedule=scheduler.spec.schedule, count=100)
     )
     warnings[entry.where].extend(response.warnings)
+
+
+async def _preview_as_owner(cli: Cli, admin: Admin, dry_run: pb.UpsertSchedulerRequest) -> None:
+    """Print the warnings that the operator would get for the resource's next generation."""
+    # The file is valid, so a token that cannot do this must not fail the command.
+    with contextlib.suppress(errors.CallError):
+        stored = await admin.get_scheduler(pb.GetSchedulerRequest(name=dry_run.scheduler.name))
+        dry_run.scheduler.owner.CopyFrom(stored.scheduler.owner)
+        dry_run.scheduler.owner.generation += 1
+        _print_warnings(cli, await admin.upsert_scheduler(dry_run))
+
+
+def _print_warnings(cli: Cli, response: pb.UpsertSchedulerResponse) -> None:
+    """Print an edit's effects on ticks, which are not faults of the file, even for --strict."""
+    for warning in response.warnings:
+        cli.terminal.error(f"warning: {warning}")
 
 
 def _print_report(cli: Cli, verdicts: list[Verdict]) -> None:

@@ -46,12 +46,14 @@ async def apply_scheduler(admin: Admin, scheduler: Resource, *, is_suspended: bo
     if is_suspended:
         message.spec.suspended = True
     with blamed_on(scheduler):
-        await admin.upsert_scheduler(UpsertSchedulerRequest(scheduler=message))
+        response = await admin.upsert_scheduler(UpsertSchedulerRequest(scheduler=message))
+    warnings = list(response.warnings)
     schedule = message.spec.schedule
     if not schedule.cron:
-        return []
+        return warnings
     preview = await admin.preview_schedule(convert.warnings_request(schedule))
-    return [str(scheduler.error(f"spec.schedule: {warning}")) for warning in preview.warnings]
+    warnings += [str(scheduler.error(f"spec.schedule: {text}")) for text in preview.warnings]
+    return warnings
 
 
 def run_request(run: Resource) -> RunFlowTemplateRequest:
