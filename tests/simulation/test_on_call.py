@@ -14,9 +14,9 @@ FIRST_SEEDS = range(15)
 
 
 async def play(scenario, database="memory"):
-    """Return a history, which must have no violation apart from those of the known faults."""
+    """Return a history, which must have no violation."""
     played = await history.run(scenario, database)
-    violations = played.violations().get(None, [])
+    violations = played.violations()
     assert not violations, "\n".join([*map(str, violations), *played.effects.trace])
     return played
 
@@ -35,9 +35,9 @@ async def run(seeds, database="memory"):
     return counts
 
 
-async def new_faults(scenario):
+async def faults_of(scenario):
     played = await history.run(scenario)
-    return {violation.fault for violation in played.violations().get(None, [])}
+    return {violation.fault for violation in played.violations()}
 
 
 @pytest.mark.parametrize(
@@ -65,7 +65,7 @@ async def test_histories_pass_on_a_persistent_database():
 async def test_first_seeds_find_a_planted_fault(monkeypatch, plant, seed, expected):
     assert seed in FIRST_SEEDS
     plant(monkeypatch)
-    assert expected in await new_faults(generate(seed))
+    assert expected in await faults_of(generate(seed))
 
 
 def daily(*incidents, kind="plain", **options):
@@ -111,7 +111,7 @@ async def test_excuse_without_evidence_is_refused(monkeypatch, excuse):
     plant, scenario = _FALSE_EXCUSES[excuse]
     (await history.run(scenario)).effects.check()
     plant(monkeypatch)
-    assert await new_faults(scenario) == {Fault.MISSING}
+    assert await faults_of(scenario) == {Fault.MISSING}
 
 
 _RETRY_AFTER_BACKFILL = daily(_FAILURE, Incident(1.6, "backfill"), Incident(1.7, "retry_by_filter"))
@@ -146,4 +146,4 @@ async def test_repeat_needs_an_earlier_warning_and_an_outage_needs_none(
 ):
     (await history.run(scenario)).effects.check()
     plant(monkeypatch)
-    assert await new_faults(scenario) == expected
+    assert await faults_of(scenario) == expected

@@ -40,8 +40,8 @@ def _parse_arguments():
     return parser.parse_args()
 
 
-def _has_new_violation(fault, played):
-    return any(violation.fault is fault for violation in played.violations().get(None, []))
+def _has_violation(fault, played):
+    return any(violation.fault is fault for violation in played.violations())
 
 
 async def _run_seed(seed, options, counts):
@@ -52,16 +52,14 @@ async def _run_seed(seed, options, counts):
     uses_postgres = options.postgres_every and (seed + 1) % options.postgres_every == 0
     database = "postgres" if uses_postgres else "memory"
     played = await history.run(scenario, database, real_timers=options.real_timers)
-    by_fault = played.violations()
-    violations = by_fault.pop(None, [])
+    violations = played.violations()
     counts.update(played.person.counts)
     excused = played.effects.judge()[1]
     counts.update({f"excused because {cause.value}": count for cause, count in excused.items()})
-    counts.update(f"known fault {known.name}" for known in by_fault)
     if violations and options.explain:
-        smaller = await history.shrink(scenario, partial(_has_new_violation, violations[0].fault))
+        smaller = await history.shrink(scenario, partial(_has_violation, violations[0].fault))
         played = await history.run(smaller, database)
-        violations = played.violations().get(None, violations)
+        violations = played.violations() or violations
     if options.trace or (violations and options.explain):
         print(*played.effects.trace, sep="\n")
     first_of_each_kind = {violation.fault: violation for violation in reversed(violations)}

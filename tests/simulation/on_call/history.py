@@ -5,7 +5,7 @@ import contextlib
 import math
 from collections import Counter
 
-from tests.simulation.on_call import judge, known_faults, reading
+from tests.simulation.on_call import judge, reading
 from tests.simulation.on_call.application import Application
 from tests.simulation.on_call.definitions import Definitions
 from tests.simulation.on_call.deployment import (
@@ -75,12 +75,7 @@ class History:
         self._deletion = ""
 
     def violations(self):
-        """Return the violations by the known fault that explains them. New ones are under None."""
-        by_fault = {}
-        for violation in self.effects.judge()[0]:
-            known = known_faults.recognize(self.evidence, violation)
-            by_fault.setdefault(known, []).append(violation)
-        return by_fault
+        return self.effects.judge()[0]
 
     async def start(self):
         self.effects.note(str(self._scenario))

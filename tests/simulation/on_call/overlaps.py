@@ -72,8 +72,14 @@ def has_overrun_twice(evidence, tick):
 def _blocks(evidence, run, tick, moment):
     if evidence.policy == "Coalesce":
         is_open = run.spans(moment - INSTANT, moment + evidence.jitter)
-        is_unstarted = run.started >= moment - INSTANT
-        return is_open and is_unstarted and not evidence.is_abandoned(run, moment)
+        # The policy looks at each job, and the root of a flow starts last.
+        moments = (moment - INSTANT, moment + evidence.jitter)
+        has_unstarted_job = any(not job.has_started for at in moments for job in run.jobs_at(at))
+        return (
+            is_open
+            and (has_unstarted_job or run.started >= moment - INSTANT)
+            and not evidence.is_abandoned(run, moment)
+        )
     if evidence.policy != "Forbid":
         return False
     if run.origin is Origin.SCHEDULE and run.tick > tick.at:
