@@ -12,7 +12,7 @@ from functools import partial
 
 import structlog
 
-from tests.simulation.on_call import history
+from tests.simulation.on_call import history, sequences
 from tests.simulation.on_call.scenario import generate
 
 _PROGRESS_EVERY = 100
@@ -22,6 +22,11 @@ def _parse_arguments():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--first", type=int, default=0, help="First seed.")
     parser.add_argument("--seeds", type=int, default=2_000, help="Number of seeds.")
+    parser.add_argument(
+        "--sequences",
+        action="store_true",
+        help=f"Number every short sequence. The first {sequences.count(3)} have up to three actions.",
+    )
     parser.add_argument(
         "--postgres-every", type=int, default=0, help="Run every Nth seed on PostgreSQL."
     )
@@ -46,7 +51,7 @@ def _has_violation(fault, played):
 
 async def _run_seed(seed, options, counts):
     """Add a history's commands and excuses to `counts`, and return whether it passed."""
-    scenario = generate(seed)
+    scenario = sequences.numbered(seed) if options.sequences else generate(seed)
     for name in options.without:
         scenario = scenario.without(name)
     uses_postgres = options.postgres_every and (seed + 1) % options.postgres_every == 0

@@ -161,3 +161,26 @@ async def test_many_worker_ids_displace_neither_a_busy_worker_nor_a_queues_only_
         listed = {record.identity.worker_id for record in await rig.workers()}
         assert len(listed) <= 7  # Sparing those two workers can delay an eviction by one claim.
         assert {"w", "only"} <= listed
+
+
+def test_absence_of_a_queue_that_no_longer_fits_is_not_underestimated(monkeypatch):
+    monkeypatch.setattr("anvilmq_broker.engine.absences.MAX_QUEUES", 1)
+    absences = Absences()
+    absences.record("first", 10)
+    absences.record("second", 20)
+    assert (absences.left_at_ms("first"), absences.left_at_ms("second")) == (10, 20)
+
+
+@rule("6.6")
+async def test_queue_is_unserved_from_the_end_of_its_last_session_or_claim():
+    async with Rig() as rig:
+        worker = await rig.working()
+        await claim(rig, "polled", worker_id="poller")
+        await rig.engine.advance(2 * MINUTE)
+        assert rig.store.unserved_ms(QUEUE) == 0
+        worker.close()
+        await rig.engine.settle()
+        await rig.engine.advance(MINUTE)
+        await rig.workers()
+        assert rig.store.unserved_ms(QUEUE) == MINUTE
+        assert rig.store.unserved_ms("polled") == 2 * MINUTE

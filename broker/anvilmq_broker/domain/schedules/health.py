@@ -48,6 +48,6 @@ def needs_attention(spec: SchedulerSpec, counts: DayCounts) -> bool:
         return False
     if spec.catch_up == CatchUp.ALL or counts.notable > counts.total * _TOLERATED_SHARE:
         return True
-    timing = timings.decode(timings.encode(spec))
+    timing = timings.parse_leniently(spec)
     after_ms = tick_records.start_of(counts.day, timing.zone_name) - 1
     return timing.count(after_ms, after_ms + DAY_MS) <= _MAX_RARE_TICKS

@@ -56,6 +56,14 @@ def parse(spec: SchedulerSpec) -> Schedule:
     return _parse(of(spec)).schedule
 
 
+def parse_leniently(spec: SchedulerSpec) -> Schedule:
+    """Like `parse`, but return a schedule without ticks instead of raising."""
+    try:
+        return parse(spec)
+    except schedule.Invalid:
+        return schedule.Manual(localtime.DEFAULT_ZONE)
+
+
 def cached(spec: SchedulerSpec) -> schedule.Timing:
     """Like `parse`, but return a timing that also remembers its recent results."""
     timing = _parse(of(spec))

@@ -168,7 +168,7 @@ def _has_records(
     first_day = oldest_day or tick_records.day_of(oldest_ms, spec.time_zone)
     if day != first_day or not is_old:
         return day >= first_day
-    timing = timings.decode(timings.encode(spec))
+    timing = timings.parse_leniently(spec)
     return not timing.count(tick_records.start_of(day, timing.zone_name) - 1, oldest_ms - 1)
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.messages.repairs import (
     CancelRepair,
     Inclusion,
@@ -13,9 +14,10 @@ from anvilmq_broker.domain.messages.schedulers import FlowTarget, SuspendSchedul
 from anvilmq_broker.domain.messages.tick_history import ListTicks, Outcome
 from anvilmq_broker.domain.state import CatchUp, Concurrency, State
 from tests.support import graphs
-from tests.support.bundles import complete, fail, new_job, policy, ref
+from tests.support.bundles import complete, fail, new_job, policy
 from tests.support.clock import START_MS
 from tests.support.rules import rule
+from tests.unit.conformance.schedules.hourly import Hourly, hour_of
 from tests.unit.conformance.scheduling import HOUR, MINUTE
 
 pytestmark = rule("6.20")
@@ -27,85 +29,6 @@ ALL = FORBID | {"catch_up": CatchUp.ALL}
 exclusive = pytest.mark.parametrize(
     "options", [FORBID, REPLACE, LATEST_WAITS], ids=["forbid", "replace", "latest_waits"]
 )
-
-
-class Hourly:
-    """An hourly scheduler and its worker. Ticks are numbered by their hour, starting at 1.
-
-    Attributes:
-        completed: The ticks whose runs have completed, in that order.
-        interrupted: The minutes for which each cancelled run had been running.
-        delay_ms: How long after its tick the latest run started.
-        has_one_slot: Whether the worker takes one job at a time, so that other runs queue up.
-    """
-
-    def __init__(self, schedules):
-        self.schedules = schedules
-        self.store = schedules.store
-        self.completed = []
-        self.interrupted = []
-        self.delay_ms = None
-        self.has_one_slot = False
-        self._queue = None
-        self._running = None
-        self._started_ms = 0
-
-    def define(self, queue="old", **options):
-        self._queue = queue
-        job = new_job(queue, policy=policy(max_attempts=1))
-        self.schedules.define(**{"job": job, "every_ms": HOUR, **options})
-
-    def fail_next(self):
-        [delivery] = self.store.claim(10, self._queue)
-        self.store.settle(fail(delivery))
-
-    def fail_hours(self, count):
-        for _ in range(count):
-            self.schedules.after(HOUR, HOUR)
-            self.fail_next()
-
-    def repair(self, **options):
-        planned = self.schedules.send(RepairScheduler("s", RepairOptions(0, **options)))
-        self.schedules.fire()
-        return planned
-
-    def work(self, hours, *, minutes_per_run=10):
-        for _ in range(round(hours * 6)):
-            self._claim()
-            self.store.clock.advance(10 * MINUTE)
-            elapsed = (self.store.now_ms - self._started_ms) // MINUTE
-            if self._running and elapsed >= minutes_per_run:
-                self.completed.append(hour_of(self._running.tick_at_ms))
-                self._settle(complete)
-            self.schedules.fire()
-            if self._running and self.store.job(ref(self._running)).cancel_requested:
-                self.interrupted.append(elapsed)
-                self._settle(fail)
-
-    def _claim(self):
-        if self.has_one_slot and self._running:
-            return
-        for delivery in self.store.claim(1 if self.has_one_slot else 10, self._queue):
-            assert self._running is None, "two runs overlap"
-            self._running = delivery
-            self._started_ms = self.store.now_ms
-            self.delay_ms = self.store.now_ms - delivery.tick_at_ms
-
-    def _settle(self, outcome):
-        self.store.settle(outcome(self._running))
-        self._running = None
-
-    def ticks(self, outcome):
-        page = self.store.query(ListTicks("s", outcomes=(outcome,), limit=1_000))
-        return sorted(hour_of(one.at_ms) + n for one in page.ticks for n in range(one.count))
-
-    @property
-    def progress(self):
-        return self.schedules.get().health.repair
-
-
-def hour_of(tick_ms):
-    return (tick_ms - START_MS) // HOUR
 
 
 @pytest.fixture
@@ -573,3 +496,101 @@ def test_hung_run_of_a_cancelled_repair_delays_no_repair_under_other_policies(ho
     repair_again(hourly)
     [delivery] = hourly.store.claim(10, "old")
     assert hour_of(delivery.tick_at_ms) == 2
+
+
+def retry_after(hourly, minutes):
+    """Fail the first run, and retry it some minutes later."""
+    hourly.fail_hours(1)
+    hourly.schedules.after(minutes * MINUTE, 10 * MINUTE)
+    hourly.store.send(RetryJob(hourly.schedules.get().last_run))
+
+
+@pytest.mark.parametrize(
+    ("minutes", "completed", "skipped"), [(30, [1, 2, 3], []), (70, [1, 3], [2])]
+)
+def test_tick_waits_one_interval_for_a_retry_under_forbid(hourly, minutes, completed, skipped):
+    hourly.define(**FORBID)
+    retry_after(hourly, 50)
+    hourly.work(7 / 6, minutes_per_run=minutes)
+    hourly.work(0.5)
+    assert hourly.completed == completed
+    assert hourly.ticks(Outcome.SKIPPED) == skipped
+
+
+def test_tick_waits_for_a_retry_only_until_its_deadline(hourly):
+    hourly.define(starting_deadline_ms=5 * MINUTE, **FORBID)
+    retry_after(hourly, 50)
+    hourly.work(1, minutes_per_run=30)
+    assert hourly.completed == [1]
+    assert hourly.ticks(Outcome.MISSED) == [2]
+
+
+def test_tick_waits_for_the_retry_of_a_trigger(hourly, schedules, store):
+    hourly.define(**FORBID)
+    schedules.after(50 * MINUTE, 50 * MINUTE)
+    run = schedules.trigger()
+    hourly.fail_next()
+    store.send(RetryJob(run))
+    hourly.work(1, minutes_per_run=30)
+    assert hourly.completed == [0, 1]
+
+
+def test_next_tick_still_replaces_a_retry(hourly):
+    hourly.define(**REPLACE)
+    retry_after(hourly, 50)
+    hourly.work(1, minutes_per_run=30)
+    assert hourly.interrupted == [10]
+
+
+def test_trigger_with_nothing_waiting_still_costs_the_tick_that_it_overlaps(hourly, schedules):
+    hourly.define(**FORBID)
+    schedules.after(50 * MINUTE, 50 * MINUTE)
+    schedules.trigger()
+    hourly.work(1, minutes_per_run=30)
+    assert hourly.ticks(Outcome.SKIPPED) == [1]
+
+
+@pytest.mark.parametrize(("minute", "completed"), [(5, [1, 2, 3, 4, 5]), (30, [1, 2, 3, 4])])
+def test_waiting_tick_survives_a_move_of_its_time(hourly, schedules, minute, completed):
+    miss_four_hours(hourly)
+    hourly.define(offset_ms=minute * MINUTE, **ALL)
+    hourly.work(7 / 6)
+    assert hourly.completed == completed
+    assert hourly.ticks(Outcome.SKIPPED) == []
+    # The fourth tick keeps its time unless its new one was in the future.
+    assert (START_MS + 4 * HOUR in schedules.ticks()) == (minute == 5)
+
+
+def test_suspension_says_how_many_ticks_it_skips(hourly, schedules):
+    miss_four_hours(hourly)
+    [warning] = schedules.send(SuspendScheduler("s", True)).warnings
+    assert warning.startswith("Suspending s skips 3 waiting ticks.")
+    assert schedules.get().health.undone.needs_attention
+    assert schedules.send(SuspendScheduler("s", False)).warnings == ()
+
+
+def test_dry_run_of_an_edit_names_the_ticks_that_it_would_skip(hourly, schedules):
+    miss_four_hours(hourly)
+    [warning] = schedules.upsert(every_ms=3 * HOUR, dry_run=True, **ALL).warnings
+    assert "skips 2 waiting ticks" in warning
+    assert hourly.ticks(Outcome.SKIPPED) == []
+
+
+def test_scheduler_reports_its_oldest_waiting_tick_as_the_next(hourly, schedules):
+    miss_four_hours(hourly)
+    assert schedules.get().next_tick_at_ms == START_MS + 2 * HOUR
+
+
+@pytest.mark.parametrize(
+    ("catch_up", "completed", "missed"),
+    [(CatchUp.NONE, [1], [2, 3]), (CatchUp.LATEST, [1, 3], [2])],
+)
+def test_catch_up_policy_applies_to_a_tick_that_waited_as_the_latest(
+    hourly, schedules, catch_up, completed, missed
+):
+    hourly.define(catch_up=catch_up, **LATEST_WAITS)
+    hourly.work(2.5, minutes_per_run=200)
+    schedules.down(40 * MINUTE)
+    hourly.work(0.5)
+    assert hourly.completed == completed
+    assert hourly.ticks(Outcome.MISSED) == missed

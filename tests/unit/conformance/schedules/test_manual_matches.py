@@ -9,7 +9,7 @@ from anvilmq_broker.domain.flows.parameters import Parameter
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, JobFilter
 from anvilmq_broker.domain.messages.repairs import Action, RepairOptions, RepairScheduler
-from anvilmq_broker.domain.messages.schedulers import FlowTarget
+from anvilmq_broker.domain.messages.schedulers import FlowTarget, TriggerScheduler
 from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.state import State
 from tests.support import graphs
@@ -329,3 +329,31 @@ def test_rerun_counts_only_if_it_keeps_the_date_in_its_parameters(schedules, sto
     billing.work()
     billing.repair()
     assert billing.invoiced == invoiced
+
+
+def test_trigger_on_a_later_date_names_both_dates_and_the_completed_steps(schedules, store):
+    billing = Billing(schedules, "30 23 * * *")
+    billing.put_template(
+        graphs.template_nodes(graphs.step("charge"), graphs.step("mail", "charge"))
+    )
+    billing.advance_to(at(2, 23, 30))
+    complete_next(store)
+    billing.fail_until(at(3, 8))
+    undone, repeat = store.send(TriggerScheduler("s", dry_run=True)).warnings
+    assert "at 2040-04-02T23:30:00+00:00, failed. This extra run has the date 2040-04-03" in undone
+    assert repeat.endswith("these completed steps would run again: 'charge'.")
+
+
+def test_trigger_on_a_later_date_makes_every_route_warn_and_none_skip(schedules):
+    billing = Billing(schedules, "0 18 * * 1")
+    billing.fail_until(at(5, 8))
+    schedules.trigger()
+    billing.work()
+    [planned] = billing.plan().ticks
+    assert planned.action is Action.RETRY
+    assert "may have done its work" in planned.reason
+    [warning] = schedules.send(TriggerScheduler("s", tick_at_ms=at(2, 18), dry_run=True)).warnings
+    assert "may have done its work" in warning
+    reasons, [warning] = billing.retry_by_filter()
+    assert reasons == {}
+    assert "may have done its work" in warning

@@ -2,6 +2,7 @@
 
 import pytest
 
+from anvilmq_broker.domain.messages.schedulers import FlowTarget
 from anvilmq_broker.domain.messages.tick_history import (
     Outcome,
 )
@@ -161,3 +162,15 @@ def test_edit_keeps_a_due_tick_unless_it_moves_to_the_future(schedules, late_ms,
     assert [tick.at_ms for tick in billing.history(outcomes=(Outcome.COMPLETED,)).ticks] == [
         at(2, hour) for hour in reversed(hours)
     ]
+
+
+@pytest.mark.parametrize(
+    ("cron", "count"), [("30 23 * * *", 1), ("0 4 * * *", 0), ("0 1 * * *", 0)]
+)
+def test_edit_warns_only_if_a_finished_tick_fires_again(schedules, cron, count):
+    billing = Billing(schedules)
+    billing.live_until(at(2, 12))
+    edited = schedules.upsert(cron=cron, job=None, flow=FlowTarget("billing"))
+    assert len(edited.warnings) == count
+    billing.live_until(at(2, 23, 45))
+    assert billing.invoiced == [2] * (1 + count)

@@ -1,11 +1,15 @@
 """The counts of undone ticks in a scheduler's health."""
 
+import pytest
+
 from anvilmq_broker.domain.messages.owners import UndoneTicks
+from anvilmq_broker.domain.messages.schedulers import SuspendScheduler
+from anvilmq_broker.domain.messages.tick_history import ListTicks, MarkTicksDone
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.domain.state import CatchUp
-from tests.support.bundles import complete, fail, new_job, policy
+from anvilmq_broker.domain.state import CatchUp, Concurrency
+from tests.support.bundles import complete, configure, fail, new_job, policy
 from tests.support.rules import rule
-from tests.unit.conformance.scheduling import DAY
+from tests.unit.conformance.scheduling import DAY, HOUR, MINUTE
 
 pytestmark = rule("6.10")
 
@@ -41,3 +45,79 @@ def test_failure_stops_counting_when_its_record_expires(schedules, store, monkey
     run(schedules, fail, *[complete] * 12)
     store.prune_all()
     assert schedules.get().health.undone is None
+
+
+def needs_attention(schedules):
+    return schedules.get().health.undone.needs_attention
+
+
+@pytest.mark.parametrize(
+    ("options", "failures", "expected"),
+    [
+        ({"every_ms": HOUR}, 1, True),
+        ({"every_ms": 10 * MINUTE}, 1, False),
+        ({"every_ms": 10 * MINUTE}, 2, True),
+        ({"every_ms": 10 * MINUTE, "catch_up": CatchUp.ALL}, 1, True),
+    ],
+)
+def test_failures_warn_if_each_tick_matters_or_many_fail(schedules, options, failures, expected):
+    schedules.define(job=ONE_TRY, **options)
+    run(schedules, *[fail] * failures, *[complete] * 11, every_ms=options["every_ms"])
+    assert needs_attention(schedules) is expected
+    [day] = schedules.store.query(ListTicks("s", day_count=1)).days
+    assert day.needs_attention is expected
+
+
+@pytest.mark.parametrize(
+    ("policy_name", "has_worker", "expected"),
+    [
+        ("FORBID", False, True),
+        ("FORBID", True, False),
+        ("REPLACE", False, True),
+        ("REPLACE", True, False),
+        ("COALESCE", False, False),
+    ],
+)
+def test_overlap_warns_only_if_no_worker_had_the_run(
+    schedules, store, policy_name, has_worker, expected
+):
+    schedules.define(job=ONE_TRY, every_ms=HOUR, concurrency_policy=Concurrency[policy_name])
+    schedules.after(HOUR, HOUR)
+    running = store.start() if has_worker else None
+    schedules.after(HOUR, HOUR)
+    if running:
+        store.settle(fail(running) if policy_name == "REPLACE" else complete(running))
+    assert needs_attention(schedules) is expected
+
+
+def test_one_tick_that_an_error_skipped_always_warns(schedules, store):
+    schedules.define(job=ONE_TRY, every_ms=MINUTE)
+    store.send(configure(max_jobs=1))
+    schedules.after(2 * MINUTE, MINUTE)
+    store.settle(complete(store.start()))
+    run(schedules, *[complete] * 11, every_ms=MINUTE)
+    assert needs_attention(schedules)
+
+
+def test_partly_pruned_day_is_left_out(schedules, store, monkeypatch):
+    monkeypatch.setattr(retention, "OLD_TICKS_KEPT", 1)
+    schedules.define(job=ONE_TRY, every_ms=HOUR)
+    run(schedules, fail, complete, every_ms=HOUR)
+    schedules.send(SuspendScheduler("s", True))
+    store.clock.advance(9 * DAY)
+    store.prune_all()
+    assert schedules.get().health.undone is None
+
+
+@rule("6.18")
+@pytest.mark.parametrize(("marked", "is_healthy"), [(1, False), (2, True)])
+def test_marking_the_latest_tick_ends_failing_and_overdue(schedules, store, marked, is_healthy):
+    schedules.define(job=ONE_TRY, every_ms=DAY, overdue_after_ms=HOUR)
+    run(schedules, complete)
+    success_ms = store.now_ms
+    run(schedules, fail, fail)
+    store.clock.advance(2 * HOUR)
+    store.send(MarkTicksDone("s", 0, success_ms + marked * DAY + 1))
+    health = schedules.get().health
+    assert (health.consecutive_failures == 0, not health.overdue) == (is_healthy, is_healthy)
+    assert health.last_success_at_ms == success_ms

@@ -49,11 +49,11 @@ def of_undone_tick(history: History, record: TickRecord, now_ms: int) -> list[st
     zone = localtime.get_zone(history.timeline.current.zone_name)
     time = local_time(history, record)
     outcome = Outcome(record.outcome)
-    command = f"anvilmq schedule repair {definition.name} --from {time}"
+    options = f"--from {time}"
     if outcome is not Outcome.FAILED:
-        command += f" --include {outcome.name.lower()}"
+        options += f" --include {outcome.name.lower()}"
     if record.is_restored:
-        command += " --include restored"
+        options += " --include restored"
     state = "failed" if outcome is Outcome.FAILED else f"was {outcome.name.lower()}"
     warning = (
         f"The latest tick of {definition.name}, at {time}, {state}. This extra run has the date "
@@ -61,7 +61,8 @@ def of_undone_tick(history: History, record: TickRecord, now_ms: int) -> list[st
     )
     if record.was_rejected:
         return [warning]
-    return [f"{warning} To finish that tick instead, use `{command}`."]
+    command = f"`anvilmq schedule repair {definition.name} {options}`"
+    return [f"{warning} To finish that tick instead, use {command}."]
 
 
 def local_time(history: History, record: TickRecord) -> str:

@@ -44,7 +44,7 @@ def warnings(tx: Transaction, stored: Stored, after: Scheduler) -> tuple[str, ..
     if latest is None or not (latest.open_runs or latest.outcome == Outcome.COMPLETED):
         return ()
     old = History(tx.db, stored).timeline.timing_of(latest.end_ms)
-    new = timings.decode(timings.encode(after.spec))
+    new = timings.parse_leniently(after.spec)
     moved_ms = timeline.counterpart(latest.end_ms, old, new) if old else None
     if old is None or moved_ms is None or moved_ms <= tx.now_ms:
         return ()

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.tick_history import Cause, Outcome, Waits
-from anvilmq_broker.domain.schedules import scheduler, tick_records, timeline, timings
+from anvilmq_broker.domain.schedules import localtime, scheduler, tick_records, timeline, timings
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.store.rows import tick_rows
@@ -42,8 +42,10 @@ class Edit(NamedTuple):
         ticks = "1 waiting tick" if count == 1 else f"{count:,} waiting ticks"
         action = "Suspending" if self.after.suspended else "This edit of"
         name = self.after.name
-        command = f"anvilmq schedule repair {name}"
-        remedy = f"To run skipped ticks later, use `{command}` with `--include skipped`."
+        zone = localtime.get_zone(timings.parse_leniently(self.after.spec).zone_name)
+        time = localtime.to_local(self.dropped[0].tick_ms, zone).isoformat()
+        command = f"`anvilmq schedule repair {name} --from {time} --include skipped`"
+        remedy = f"To run skipped ticks later, use {command}."
         return (f"{action} {name} skips {ticks}. {remedy}",)
 
 
@@ -107,7 +109,7 @@ def _kept_at_cursor(history: History, after: Scheduler, now_ms: int) -> Iterator
 
 def _new_time(history: History, after: Scheduler, at_ms: int) -> int | None:
     """Return the time that a tick has in the edited schedule, or None if that lacks it."""
-    new = timings.decode(timings.encode(after.spec))
+    new = timings.parse_leniently(after.spec)
     if new.count(at_ms - 1, at_ms):
         return at_ms
     old = history.timeline.timing_of(at_ms)

@@ -1,0 +1,79 @@
+"""Runs that block a schedule from a queue which it no longer uses."""
+
+import math
+
+import pytest
+
+from anvilmq_broker.domain.messages.graphs import RunLimit
+from anvilmq_broker.domain.messages.schedulers import FlowTarget
+from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
+from anvilmq_broker.domain.messages.tick_history import Outcome
+from anvilmq_broker.domain.state import Concurrency
+from tests.support import graphs
+from tests.support.bundles import complete
+from tests.support.rules import rule
+from tests.unit.conformance.schedules.hourly import Hourly
+from tests.unit.conformance.scheduling import HOUR, MINUTE
+
+pytestmark = rule("6.6")
+
+
+def nested(hourly, queue):
+    graphs.store_template(hourly.store, "inner", graphs.step("load", job={"queue": queue}))
+    first = graphs.step("first", job={"queue": "first"})
+    graphs.store_template(hourly.store, "outer", first, graphs.step("n", "first", template="inner"))
+    hourly.define("new", job=None, flow=FlowTarget("outer"), concurrency_policy=Concurrency.FORBID)
+
+
+def with_slot(hourly, queue, limit=1):
+    load = graphs.step("load", job={"queue": queue})
+    spec = TemplateSpec(graphs.template_nodes(load), concurrency=RunLimit("outer", limit))
+    hourly.store.send(UpsertTemplate("outer", spec))
+    hourly.define("new", job=None, flow=FlowTarget("outer"))
+
+
+def correct_queue(schedules, define, unserved_ms):
+    """Start a run in the old queue, and correct the template before the next tick."""
+    hourly = Hourly(schedules)
+    schedules.store.store.unserved_ms = lambda _queue: unserved_ms
+    define(hourly, "old")
+    schedules.after(HOUR, HOUR)
+    schedules.after(MINUTE, MINUTE)
+    for delivery in schedules.store.claim(1, "first"):
+        schedules.store.settle(complete(delivery))
+    define(hourly, "new")
+    return hourly
+
+
+@pytest.mark.parametrize("define", [nested, with_slot])
+@pytest.mark.parametrize(("unserved_ms", "cancelled"), [(math.inf, [1]), (HOUR - 1, [])])
+def test_run_is_cancelled_after_a_whole_interval_without_a_worker(
+    schedules, define, unserved_ms, cancelled
+):
+    hourly = correct_queue(schedules, define, unserved_ms)
+    schedules.after(HOUR, HOUR)
+    assert hourly.ticks(Outcome.CANCELLED) == cancelled
+
+
+@pytest.mark.parametrize("define", [nested, with_slot])
+def test_interval_counts_only_while_the_broker_is_up(schedules, define):
+    hourly = correct_queue(schedules, define, math.inf)
+    schedules.serving_since_ms = schedules.store.now_ms
+    schedules.after(59 * MINUTE, 59 * MINUTE)
+    assert hourly.ticks(Outcome.CANCELLED) == []
+    schedules.after(HOUR, HOUR)
+    assert hourly.ticks(Outcome.CANCELLED) == [1]
+
+
+@pytest.mark.parametrize("define", [nested, with_slot])
+def test_run_in_a_current_queue_is_never_cancelled(schedules, define):
+    hourly = correct_queue(schedules, define, math.inf)
+    define(hourly, "old")
+    schedules.after(2 * HOUR, HOUR)
+    assert hourly.ticks(Outcome.CANCELLED) == []
+
+
+def test_run_that_leaves_a_slot_free_is_not_cancelled(schedules):
+    hourly = correct_queue(schedules, lambda hourly, queue: with_slot(hourly, queue, 2), math.inf)
+    schedules.after(HOUR, HOUR)
+    assert hourly.ticks(Outcome.CANCELLED) == []
