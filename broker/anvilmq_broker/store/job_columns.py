@@ -83,7 +83,13 @@ OF_POLICY: Final = (
 """Fields of `Policy` that are stored as they are."""
 
 OF_PARTS: Final = {
-    "origin": (Column("scheduler_id"), Column("scheduler", type="text"), Column("tick_ms")),
+    "origin": (
+        Column("scheduler_id"),
+        Column("scheduler", type="text"),
+        Column("tick_ms"),
+        Column("tick_date", type="text"),
+        Column("has_other_inputs"),
+    ),
     "caused_by": (Column("caused_by"), Column("caused_by_created_ms")),
     "flow": (Column("flow_id"), Column("flow_created_ms")),
 }

@@ -11,11 +11,11 @@ from typing import Any
 
 from anvilmq.admin import Admin
 from anvilmq.local.runner import AddedValues
-from anvilmq.tooling import time_text
 from anvilmq_cli import exits
 from anvilmq_cli.local import edits
 from anvilmq_cli.local.saved_runs import Outline, Record
 from anvilmq_common import references as grammar
+from anvilmq_common import run_placeholders
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse
 
 
@@ -46,13 +46,14 @@ async def for_new_references(admin: Admin, record: Record, current: Outline) -> 
 
 def _inputs(run: GetFlowResponse, template: str) -> dict[str, Any]:
     """Return the known values for the steps of a template, by names such as `params.day`."""
-    inputs = {"run.time": time_text.iso(run.run_time.at_ms), "run.date": run.run_time.date}
-    # A nested template has its own parameters and ID, which differ from one use to the next.
-    if template == run.template:
-        inputs["run.id"] = run.root.job.job_id
-        for document in (run.defaults_json, run.parameters_json):
-            for name, value in json.loads(document or "{}").items():
-                inputs[f"params.{name}"] = value
+    inputs = run_placeholders.by_name(run.root.job.job_id, run.run_time.at_ms, run.run_time.date)
+    if template != run.template:
+        # A nested template has its own parameters and ID, which differ from one use to the next.
+        del inputs["run.id"]
+        return inputs
+    for document in (run.defaults_json, run.parameters_json):
+        for name, value in json.loads(document or "{}").items():
+            inputs[f"params.{name}"] = value
     return inputs
 
 

@@ -12,11 +12,13 @@ import msgspec
 
 from anvilmq import errors
 from anvilmq.tooling import run_parameters, run_times
+from anvilmq_common import run_placeholders
+from anvilmq_common.references import RUN_NAMES
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse, RunTime
 from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest, SchedulerSpec
 
-_PLACEHOLDER: Final = re.compile(r"\$\$\(|\$\((run\.(?:id|time|date))\)")
+_PLACEHOLDER: Final = re.compile(rf"\$\$\(|\$\(({'|'.join(map(re.escape, RUN_NAMES))})\)")
 """Matches a placeholder, or the escape `$$(`."""
 _TIME_PLACEHOLDERS: Final = {"run.time", "run.date"}
 
@@ -84,12 +86,7 @@ def date_of(time: RunTime) -> str:
 
 def _render(expression: str, flow_id: str, time: RunTime) -> str:
     """Replace the placeholders in a scheduler's JSON. None of their values needs escaping."""
-    utc = run_times.local_time(RunTime(at_ms=time.at_ms))
-    values = {
-        "run.id": flow_id,
-        "run.time": utc.isoformat(timespec="milliseconds").replace("+00:00", "Z"),
-        "run.date": date_of(time),
-    }
+    values = run_placeholders.by_name(flow_id, time.at_ms, date_of(time))
     return _PLACEHOLDER.sub(lambda match: values[match[1]] if match[1] else "$(", expression)
 
 

@@ -37,5 +37,6 @@ def _details(job: Job) -> dict[str, str]:
         "node_key": job.node_key,
         "scheduler": job.scheduler,
         "tick_at": job.tick_at and job.tick_at.isoformat().replace("+00:00", "Z"),
+        "tick_date": job._attempt.delivery.tick_date,  # noqa: SLF001
     }
     return {name: str(value) for name, value in details.items() if value}

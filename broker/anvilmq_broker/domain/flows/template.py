@@ -7,7 +7,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import UTC
 from typing import Any, Final
 
 import msgspec
@@ -38,6 +38,7 @@ from anvilmq_broker.domain.messages.templates import (
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.domain.state import UpsertOutcome
+from anvilmq_common import run_placeholders
 from anvilmq_common.references import SubstitutionError, split_parameter
 
 RUN_KEY_PREFIX: Final = "tpl:"
@@ -98,15 +99,22 @@ class Run(msgspec.Struct, frozen=True):
     """Overrides the value of `run.time`."""
 
     def values(self) -> dict[str, Any]:
-        """Return the values by placeholder name."""
-        at = datetime.fromtimestamp(self.at_ms / 1_000, UTC)
-        local = localtime.to_local(self.at_ms, localtime.get_zone(self.zone)) if self.zone else at
-        text = at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        return {
-            "run.id": self.id,
-            "run.time": self.time or text,
-            "run.date": local.date().isoformat(),
-        }
+        """Return the values by placeholder name. Raises UnknownZone."""
+        values = run_placeholders.by_name(self.id, self.at_ms, self._date())
+        if self.time:
+            values["run.time"] = self.time
+        return values
+
+    def known_date(self) -> str | None:
+        """Return the value of `run.date`, or None if the time zone no longer exists."""
+        try:
+            return self._date()
+        except localtime.UnknownZone:
+            return None
+
+    def _date(self) -> str:
+        zone = localtime.get_zone(self.zone) if self.zone else UTC
+        return run_placeholders.format_date(self.at_ms, zone)
 
 
 def content_hash(spec: TemplateSpec) -> str:

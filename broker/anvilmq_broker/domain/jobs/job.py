@@ -74,11 +74,17 @@ use the name.
 class Origin(msgspec.Struct, frozen=True):
     """The scheduler and fire time that created a job. `number` is the scheduler's row ID, which is
     never reused.
+
+    Attributes:
+        date: The run's `$(run.date)`, or None if it is unknown.
+        has_other_inputs: 1 if the run has other data or parameters than its scheduler (rule 6.10).
     """
 
     number: int
     scheduler: str
     tick_ms: int
+    date: str | None = None
+    has_other_inputs: int | None = None
 
 
 class FlowPosition(msgspec.Struct, frozen=True, gc=False):

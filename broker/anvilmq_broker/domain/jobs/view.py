@@ -231,5 +231,6 @@ def delivery(job: Job, body: Body) -> Delivery:
         progress_json=body.progress_json,
         scheduler=job.scheduler,
         tick_at_ms=job.origin.tick_ms if job.origin else 0,
+        tick_date=job.origin.date if job.origin else None,
         custom_id=job.custom_id,
     )

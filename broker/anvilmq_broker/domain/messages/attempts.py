@@ -34,6 +34,7 @@ class Delivery(Value, frozen=True):
         pool: The session pool that receives the job. The engine sets this.
         scheduler: Name of the scheduler that created the job.
         tick_at_ms: The scheduled time before jitter, or the time of a manual trigger.
+        tick_date: The `$(run.date)` of a scheduled job, if it is known.
     """
 
     number: int
@@ -63,6 +64,7 @@ class Delivery(Value, frozen=True):
     checkpoints: list[Checkpoint] | None = None
     checkpoint_bytes: int = 0
     custom_id: str = ""
+    tick_date: str | None = None
 
 
 class LeaseOptions(Value, frozen=True):

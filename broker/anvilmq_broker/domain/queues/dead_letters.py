@@ -32,6 +32,7 @@ class FailedTick(Value, frozen=True):
     scheduler: str
     tick_ms: int
     failed_ms: int
+    date: str | None = None
 
 
 class FailedJob(Value, frozen=True):

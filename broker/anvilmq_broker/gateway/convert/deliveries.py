@@ -69,6 +69,7 @@ def append_deliveries(target: Any, deliveries: Sequence[Delivery]) -> None:
         if delivery.scheduler:
             message.scheduler = delivery.scheduler
             message.tick_at_ms = delivery.tick_at_ms
+            message.tick_date = delivery.tick_date or ""
 
 
 def append_interrupts(target: Any, interrupts: Iterable[Interrupt]) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from anvilmq.manifests import allowed_names, foreign_references, specs
 from anvilmq.manifests.pod_references import misspellings, scripts
@@ -21,11 +21,27 @@ from anvilmq_common import references as grammar
 _VARIABLE_REMEDY: Final = "put it in the value of a variable"
 _NEEDS_TEMPLATE: Final = "stays as text, because only the steps of a FlowTemplate can use it"
 _SCHEDULER_REMEDY: Final = "move the job into a template, and run that with flow.templateRef"
+_DATE_VARIABLE_REMEDY: Final = (
+    "read the variable ANVILMQ_JOB_TICK_DATE instead, which has the same date"
+)
+_DATE_HEADER_REMEDY: Final = (
+    "read the request's header AnvilMQ-Job-Tick-Date instead, which has the same date"
+)
 _POOL_REMEDY: Final = "pass the value in the job's data, and write $(data.FIELD) in a variable"
 _GENERAL_REMEDY: Final = (
     "references work only in a pod's variables, image tags and resource quantities, and in the key of a secretKeyRef or "
     "configMapKeyRef"
 )
+
+
+class _Remedies(NamedTuple):
+    """How a job that is not a step can get a value that only steps can refer to."""
+
+    general: str
+    for_date: str
+
+    def of(self, reference: str) -> str:
+        return self.for_date if reference == "$(run.date)" else self.general
 
 
 def scheduler_warnings(job: specs.JobTemplate) -> Iterator[str]:
@@ -36,7 +52,13 @@ def scheduler_warnings(job: specs.JobTemplate) -> Iterator[str]:
             "; a flow has no waitingRuns Latest, so Forbid then skips a run instead of delaying it"
         )
     field = f"jobTemplate.{'http' if job.http else 'pod'}"
-    yield from _outside_template(strings_in(job.http or job.pod), field, remedy)
+    date_remedy = remedy
+    if job.http is not None:
+        date_remedy = _DATE_HEADER_REMEDY
+    elif job.pod is not None:
+        date_remedy = _DATE_VARIABLE_REMEDY
+    remedies = _Remedies(remedy, date_remedy)
+    yield from _outside_template(strings_in(job.http or job.pod), field, remedies)
     options = {
         "data": job.data,
         "dataJSON": job.data_json,
@@ -46,23 +68,28 @@ def scheduler_warnings(job: specs.JobTemplate) -> Iterator[str]:
     }
     for where, text in with_fields(options, "jobTemplate"):
         for name in filter(is_valid, grammar.names_in(text)):
-            yield f"{where}: $({name}) {_NEEDS_TEMPLATE}; {remedy}"
+            # The date reaches the handler, but cannot be part of a group ID or a label.
+            is_payload = where.startswith("jobTemplate.data")
+            advice = remedies.of(f"$({name})") if is_payload else remedy
+            yield f"{where}: $({name}) {_NEEDS_TEMPLATE}; {advice}"
 
 
 def pool_warnings(handler: Mapping[str, Any], field: str) -> Iterator[str]:
     """Yield the references that stay as text in the handler at the path `field` of a WorkerPool."""
     form = "http" if handler.get("http") else "pod"
     strings = strings_in(handler.get(form), handler.get("allowedNames") or ())
-    return _outside_template(strings, f"{field}.{form}", _POOL_REMEDY)
+    return _outside_template(strings, f"{field}.{form}", _Remedies(_POOL_REMEDY, _POOL_REMEDY))
 
 
-def _outside_template(strings: Iterable[PodString], field: str, remedy: str) -> Iterator[str]:
-    """Warn of the strings of a job that is not a step. `remedy` says how it gets a flow's value."""
+def _outside_template(
+    strings: Iterable[PodString], field: str, remedies: _Remedies
+) -> Iterator[str]:
+    """Warn of the strings of a job that is not a step."""
     for string in strings:
         where = f"{field}{string.field}"
-        yield from misplaced(string, where, flow_remedy=remedy)
+        yield from misplaced(string, where, flow_remedies=remedies)
         for reference in string.flow_references:
-            yield f"{where}: {reference} {_NEEDS_TEMPLATE}; {remedy}"
+            yield f"{where}: {reference} {_NEEDS_TEMPLATE}; {remedies.of(reference)}"
 
 
 def rejection_remedy(pod: Any, rejection: str) -> str:
@@ -80,26 +107,27 @@ def rejection_remedy(pod: Any, rejection: str) -> str:
     return ""
 
 
-def misplaced(string: PodString, where: str, *, flow_remedy: str | None = None) -> Iterator[str]:
+def misplaced(
+    string: PodString, where: str, *, flow_remedies: _Remedies | None = None
+) -> Iterator[str]:
     """Warn of the references in a string that cannot be replaced where they are written.
 
     `string` is that string, and `where` is its path. `string.kind` names the kind of field, such as
     "variable" for the value of an environment variable. It is empty if the field does not support
-    references. `flow_remedy` is set for a job that is not a step, and says how it can get a value
-    from a flow.
+    references. `flow_remedies` is set for a job that is not a step.
     """
-    yield from misspellings.warnings(string, where, is_step=flow_remedy is None)
+    yield from misspellings.warnings(string, where, is_step=flow_remedies is None)
     if string.kind == "image" and string.references and not TAGGED_IMAGE.fullmatch(string.text):
         yield f"{where}: only the tag or digest can be a reference, unless a FlowTemplate has allowedNames.images"
     if string.kind == "variable" and re.search(r"(?<!\$)\$\(params\)", string.text):
         yield f"{where}: $(params) stays as text; name one parameter, as in $(params.NAME)"
     if not string.kind:
-        yield from _unsupported_field_warnings(string, where, flow_remedy)
+        yield from _unsupported_field_warnings(string, where, flow_remedies)
         yield from scripts.pasted_values(string, where)
 
 
 def _unsupported_field_warnings(
-    string: PodString, where: str, flow_remedy: str | None
+    string: PodString, where: str, flow_remedies: _Remedies | None
 ) -> Iterator[str]:
     """Warn of each reference in a string whose field, at the path `where`, supports none."""
     remedy = _unsupported_field_remedy(string)
@@ -111,10 +139,10 @@ def _unsupported_field_warnings(
         is_meant_as_reference = is_data(reference) or name.startswith("steps.") or is_valid(name)
         if not is_meant_as_reference:
             continue
-        if flow_remedy is None or is_data(reference):
+        if flow_remedies is None or is_data(reference):
             yield f"{where}: {reference} stays as text; {remedy}"
         else:
-            yield f"{where}: {reference} {_NEEDS_TEMPLATE}; {flow_remedy}"
+            yield f"{where}: {reference} {_NEEDS_TEMPLATE}; {flow_remedies.of(reference)}"
 
 
 def _unsupported_field_remedy(string: PodString) -> str:

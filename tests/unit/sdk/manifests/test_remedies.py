@@ -3,6 +3,7 @@
 import copy
 import json
 import re
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -306,16 +307,6 @@ async def test_scheduler_that_replaces_runs_with_a_workspace(author):
     assert list(await author.run(scheduler, manifest, scheduler="often")) == ["a"]
 
 
-def test_advice_for_the_run_date_offers_no_utc_time_and_names_what_a_flow_lacks(author):
-    job = step("a", main={"env": env(V="$(run.date)")})["job"]
-    scheduler = resource(
-        "JobScheduler", "nightly", schedule="30 0 * * *", timeZone="Asia/Tokyo", jobTemplate=job
-    )
-    [warning] = author.warnings(scheduler)
-    assert "ANVILMQ_JOB_TICK_AT" not in warning
-    assert "a flow has no waitingRuns Latest" in warning
-
-
 @pytest.mark.parametrize(
     "fields",
     [
@@ -323,6 +314,38 @@ def test_advice_for_the_run_date_offers_no_utc_time_and_names_what_a_flow_lacks(
         {"main": {"command": ["echo"], "args": ["$(run.date)"]}},
         {"job": {"data": {"day": "$(run.date)"}}},
         {"job": {"dataJSON": '"$(run.date)"'}},
+    ],
+)
+async def test_run_date_in_the_pod_of_a_scheduler(author, fields):
+    timing = {"schedule": "30 0 * * *", "timeZone": "Asia/Tokyo"}
+    mistake = resource("JobScheduler", "nightly", jobTemplate=step("a", **fields)["job"], **timing)
+    author.reads("read the variable ANVILMQ_JOB_TICK_DATE instead", mistake)
+    scheduler = resource("JobScheduler", "nightly", jobTemplate=step("a")["job"], **timing)
+    async with testing.env(manifests=[write(author.directory, scheduler)]) as environment:
+        stub = environment.stub("*", result="done")
+        tick = datetime(2020, 12, 28, 15, 30, tzinfo=UTC)
+        await environment.app.backfill("nightly", start=tick, end=tick + timedelta(hours=1))
+    [call] = stub.calls
+    assert call.env["ANVILMQ_JOB_TICK_AT"] == "2020-12-28T15:30:00Z"
+    assert call.env["ANVILMQ_JOB_TICK_DATE"] == "2020-12-29"
+
+
+def test_advice_for_a_template_names_what_a_flow_lacks(author):
+    job = step("a", main={"env": env(V="$(run.id)")})["job"]
+    scheduler = resource(
+        "JobScheduler", "nightly", schedule="30 0 * * *", timeZone="Asia/Tokyo", jobTemplate=job
+    )
+    [warning] = author.warnings(scheduler)
+    assert "a flow has no waitingRuns Latest" in warning
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"main": {"env": env(V="$(run.time)")}},
+        {"main": {"command": ["echo"], "args": ["$(run.time)"]}},
+        {"job": {"data": {"day": "$(run.time)"}}},
+        {"job": {"dataJSON": '"$(run.time)"'}},
         {"job": {"labels": {"day": "$(run.date)"}}},
     ],
 )

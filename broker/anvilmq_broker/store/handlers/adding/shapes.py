@@ -18,7 +18,7 @@ from anvilmq_broker.domain.jobs.job import FRONT_READY_AT, FlowPosition, Job, Or
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import Node
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import protocol, schema
+from anvilmq_broker.store import job_columns, protocol, schema
 from anvilmq_broker.store.cache import Queue, Running
 from anvilmq_broker.store.db.protocol import Scalar
 from anvilmq_broker.store.handlers.adding.inserts import Rows
@@ -55,6 +55,7 @@ Member = tuple[int, NewJob, FlowPosition | None, Origin | None]
 
 _number: Final = itemgetter(0)
 _NO_BODY: Final = view.Body()
+_ORIGIN_COLUMNS: Final = [column.name for column in job_columns.OF_PARTS["origin"]]
 
 
 class Shape:
@@ -132,7 +133,12 @@ class Shape:
                 order_key=creation.order_key(new, now), node=node, custom_id=new.custom_id,
             )  # fmt: skip
         if origin is not None:
-            delivery = replace(delivery, scheduler=origin.scheduler, tick_at_ms=origin.tick_ms)
+            delivery = replace(
+                delivery,
+                scheduler=origin.scheduler,
+                tick_at_ms=origin.tick_ms,
+                tick_date=origin.date,
+            )
         return protocol.Started(slot, delivery, active.timeout_at_ms, active.run_at_ms)
 
     def numbers(self) -> list[int]:
@@ -202,9 +208,8 @@ class Shape:
             each["level"] = [position.level for position in positions]
             each["pending"] = [position.children for position in positions]
         if job.origin is not None:
-            each["scheduler_id"], each["scheduler"], each["tick_ms"] = zip(
-                *map(astuple, origins), strict=True
-            )
+            values_by_column = zip(*map(astuple, origins), strict=True)
+            each.update(zip(_ORIGIN_COLUMNS, values_by_column, strict=True))
         return Rows(len(numbers), job_rows.to_columns(job, self.queue.id, self._flags), each)
 
 

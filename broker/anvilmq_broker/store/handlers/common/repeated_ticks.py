@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from anvilmq_broker.domain.flows import parameters
-from anvilmq_broker.domain.flows.template import Template
+from anvilmq_broker.domain.flows.template import Run, Template
 from anvilmq_broker.domain.jobs.job import NO_SCHEDULER, Job, Origin
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import RunSource
@@ -22,15 +22,16 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 class RepeatedTick(NamedTuple):
-    """The tick that a new run counts for."""
+    """The tick that a new run counts for. `date` is that run's `$(run.date)`, if it is known."""
 
     scheduler: Stored
     tick_ms: int
+    date: str | None
 
     @property
     def origin(self) -> Origin:
         """The new run's origin. Like a backfill, it is not one of the scheduler's regular runs."""
-        return Origin(NO_SCHEDULER, self.scheduler.definition.name, self.tick_ms)
+        return Origin(NO_SCHEDULER, self.scheduler.definition.name, self.tick_ms, self.date)
 
     def record(self, tx: Transaction, run: JobRef) -> None:
         """Record that the run has been created."""
@@ -53,31 +54,37 @@ def of_rerun(tx: Transaction, command: RunTemplate, template: Template) -> Repea
     name = earlier.origin.scheduler
     if definition_scopes.check_scheduler(tx.db, name, command.allowed) is not None:
         return None
-    return _find(tx, name, tick.record.scheduler_id, tick.record.tick_ms)
+    date = Run("", command.run_time_ms, command.time_zone).known_date()
+    return _find(tx, name, tick.record.scheduler_id, tick.record.tick_ms, date)
 
 
 def of_failures(tx: Transaction, jobs: Sequence[Job]) -> dict[int, FailedTick]:
     """Return the ticks of the single jobs among these failed ones, by job number."""
-    names = {job.number: job.scheduler for job in jobs if job.origin and job.flow is None}
-    return {
-        number: FailedTick(tick.record.scheduler_id, names[number], tick.record.tick_ms, tx.now_ms)
-        for number, tick in tick_rows.of_jobs(tx.db, list(names)).items()
-    }
+    origins = {job.number: job.origin for job in jobs if job.origin and job.flow is None}
+    failed_ticks = {}
+    for number, tick in tick_rows.of_jobs(tx.db, list(origins)).items():
+        origin = origins[number]
+        failed_ticks[number] = FailedTick(
+            tick.record.scheduler_id, origin.scheduler, tick.record.tick_ms, tx.now_ms, origin.date
+        )
+    return failed_ticks
 
 
 def of_redrive(tx: Transaction, tick: FailedTick | None) -> RepeatedTick | None:
     """Return the tick of a removed job that a redrive adds again, if its scheduler still exists."""
     if tick is None:
         return None
-    return _find(tx, tick.scheduler, tick.scheduler_id, tick.tick_ms)
+    return _find(tx, tick.scheduler, tick.scheduler_id, tick.tick_ms, tick.date)
 
 
-def _find(tx: Transaction, name: str, scheduler_id: int, tick_ms: int) -> RepeatedTick | None:
+def _find(
+    tx: Transaction, name: str, scheduler_id: int, tick_ms: int, date: str | None
+) -> RepeatedTick | None:
     stored = scheduler_rows.find(tx.db, name)
     # A scheduler that was deleted and created again has the same name, but another history.
     if stored is None or stored.number != scheduler_id:
         return None
-    return RepeatedTick(stored, tick_ms)
+    return RepeatedTick(stored, tick_ms, date)
 
 
 def _has_same_inputs(earlier: RunSource, command: RunTemplate, template: Template) -> bool:

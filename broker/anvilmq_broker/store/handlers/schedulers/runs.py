@@ -185,15 +185,14 @@ class RunStarter:
             tx.skip_numbers(unused)
         # A backfill is a manual run for a past tick. It gets NO_SCHEDULER in place of the
         # scheduler's number, so that it does not count as one of the scheduler's regular runs.
-        origin = Origin(
-            NO_SCHEDULER if run.is_backfill else run.scheduler.number, definition.name, run.tick
-        )
+        scheduler_number = NO_SCHEDULER if run.is_backfill else run.scheduler.number
+        run_info = self._run_info(definition, run.tick, run.number)
+        origin = Origin(scheduler_number, definition.name, run.tick, run_info.known_date())
         if definition.spec.flow is None:
             return writer.add_run(run.nodes[0].job, origin, effects)
         effects.append(protocol.FlowsAdded(1, len(run.nodes)))
         target = definition.spec.flow
         stored = self._inputs.find_template(target.template)
-        run_info = self._run_info(definition, run.tick, run.number)
         parameters = template.target_parameters(target, run_info)
         # `target_parameters` can also return a rejection, but not here, because the same parameters
         # were accepted when the run was rendered.
