@@ -85,6 +85,7 @@ class Reason(StrEnum):
     FLOW_NOT_FOUND = "FlowNotFound"
     SUBMISSION_UNKNOWN = "SubmissionUnknown"
     VERSION_NOT_APPLIED = "VersionNotApplied"
+    INVALID_RECREATE_POLICY = "InvalidRecreatePolicy"
     PENDING = "Pending"
     RUNNING = "Running"
     # JobScheduler: RunsHealthy
@@ -191,6 +192,9 @@ DATABASE_PROBLEMS: Final = frozenset(
     }
 )
 """Reasons for DatabaseAvailable=False."""
+
+POLICY_OBSTACLES: Final = frozenset({Reason.INVALID_RECREATE_POLICY, Reason.BROKER_TOO_OLD})
+"""Reasons of a new FlowRun that waits until a user lets its recreate policy take effect."""
 
 UNSUCCESSFUL: Final = frozenset(
     {
@@ -309,7 +313,9 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
     "FlowRun": {
         (Condition.SUCCEEDED, Status.TRUE): frozenset({Reason.SUCCEEDED}),
         (Condition.SUCCEEDED, Status.FALSE): UNSUCCESSFUL,
-        (Condition.SUCCEEDED, Status.UNKNOWN): WAITING | {Reason.PENDING, Reason.RUNNING},
+        (Condition.SUCCEEDED, Status.UNKNOWN): WAITING
+        | POLICY_OBSTACLES
+        | {Reason.PENDING, Reason.RUNNING},
         (Condition.RECONCILING, Status.TRUE): _COMMON[Condition.RECONCILING, Status.TRUE]
         | {Reason.PAUSED},
         (Condition.RECONCILING, Status.FALSE): frozenset({Reason.DONE, Reason.REQUEST_DENIED}),

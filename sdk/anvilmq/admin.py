@@ -832,6 +832,12 @@ class Admin:
         """Store and remove records of FlowRuns. The call is safe to retry."""
         return await self._call(system.UpdateRunRecordsResponse, request, timeout_s)
 
+    async def claim_database(
+        self, request: system.ClaimDatabaseRequest, *, timeout_s: float | None = None
+    ) -> system.ClaimDatabaseResponse:
+        """Store the UID of the Broker resource that uses the database. The operator calls this."""
+        return await self._call(system.ClaimDatabaseResponse, request, timeout_s)
+
     async def get_storage_info(
         self, request: system.GetStorageInfoRequest, *, timeout_s: float | None = None
     ) -> system.GetStorageInfoResponse:

@@ -32,6 +32,10 @@ SAFE_TO_IGNORE = {
         f"LastRun.failed_{name}": "only the broker sets it"
         for name in ("count", "flow_id", "reason", "at_ms")
     },
+    "ListRunRecordsRequest.exclude_kept": "an older broker keeps no records",
+    "UpdateRunRecordsRequest.replace_kept": "an older broker keeps no records",
+    "RunRecord.failure_reason": "only a kept record needs it",
+    "RunRecord.taken_over_at_ms": "only the broker sets it",
     "Owner.restored": "only the broker sets it",
     "Owner.waiting": "only the broker sets it",
     "RunHealth.backfill_failures": "only the broker sets it",

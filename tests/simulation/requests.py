@@ -210,6 +210,7 @@ def builders(specs, world):
         "ResumeBroker": dict,
         "SetMaintenance": lambda: {"enabled": flip(0.2)},
         "ReleaseDefinition": lambda: {"type": 2, "name": "inner", "owner": OWNER},
+        "ClaimDatabase": lambda: {"broker_uid": pick(*KEYS)},
         "ListRunRecords": lambda: {"namespace": "shop"},
         "UpdateRunRecords": lambda: {
             pick("store", "remove"): [{"namespace": "shop", "name": "run", "uid": pick(*KEYS)}]

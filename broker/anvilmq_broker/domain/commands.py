@@ -69,6 +69,7 @@ SchedulerCommand = (
     | schedulers.FireDue
     | schedulers.ReanchorSchedulers
     | owners.ReleaseDefinition
+    | owners.ClaimDatabase
 )
 SchedulerOutcome = (
     schedulers.UpsertedScheduler
@@ -79,6 +80,7 @@ SchedulerOutcome = (
     | repairs.PlannedRepair
     | tick_history.MarkedTicks
     | owners.ReleasedDefinition
+    | owners.ClaimedDatabase
 )
 Command = (
     adding.AddJobs

@@ -34,7 +34,7 @@ _AUDITED: Final = _NEVER_LIMITED | frozenset(
     UpdateQueue ApplyQueue ResetQueue PauseQueue ResumeQueue RateLimitFor DrainQueue CleanQueue ObliterateQueue
     ReleaseDeduplication UpdateGroup PauseGroup ResumeGroup RetryFlow CancelFlow DeleteFlowTemplate RunFlowTemplate
     DeleteScheduler SetSchedulerSuspended TriggerScheduler RepairScheduler CancelRepair MarkTicksDone
-    UpdateRunRecords""".split()
+    UpdateRunRecords ClaimDatabase""".split()
 )
 PATHS: Final = frozenset(path for path in METHODS if path.rpartition("/")[2] in _AUDITED)
 """The RPCs that are audited. A test lists the others, so that each new RPC needs a decision."""
@@ -51,6 +51,7 @@ _MAX_ITEMS: Final = 20
 MAX_FLOWS: Final = 250
 """This keeps a line well below the 16 KiB at which container runtimes split it."""
 _CHANGE_FLAGS: Final = {
+    "ClaimDatabase": "changed",
     "DeleteFlowTemplate": "deleted",
     "DeleteReceipt": "deleted",
     "DeleteScheduler": "deleted",

@@ -70,5 +70,7 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "run_records",
     "waiting_definitions",
     "calendars",
+    "recreate_policy",
+    "database_claims",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

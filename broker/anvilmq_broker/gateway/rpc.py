@@ -147,6 +147,7 @@ HANDLERS: Final[Mapping[str, Handler]] = {
     "/anvilmq.v1.SystemService/ReleaseDefinition": system.release_definition,
     "/anvilmq.v1.SystemService/ListRunRecords": run_records.list_run_records,
     "/anvilmq.v1.SystemService/UpdateRunRecords": run_records.update_run_records,
+    "/anvilmq.v1.SystemService/ClaimDatabase": system.claim_database,
 }
 """Handlers of the unary RPCs."""
 

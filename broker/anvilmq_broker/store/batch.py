@@ -44,7 +44,7 @@ from anvilmq_broker.domain.messages.maintenance import (
     StoreRestartGraces,
     Trim,
 )
-from anvilmq_broker.domain.messages.owners import ReleaseDefinition
+from anvilmq_broker.domain.messages.owners import ClaimDatabase, ReleaseDefinition
 from anvilmq_broker.domain.messages.queues import ApplyQueue, LimitQueue, ResetQueue, UpdateQueue
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, ReleaseReceipt
 from anvilmq_broker.domain.messages.repairs import CancelRepair, RepairScheduler
@@ -73,6 +73,7 @@ from anvilmq_broker.store.handlers.maintenance import (
     pruning,
     restart_graces,
     restore_hold,
+    restored_owners,
 )
 from anvilmq_broker.store.handlers.managing import (
     approvals,
@@ -168,6 +169,7 @@ _HANDLERS: dict[type, Handler] = {
     FireDue: ticks.fire_due,
     ReanchorSchedulers: _each(definitions.reanchor),
     ReleaseDefinition: _each(definitions.release),
+    ClaimDatabase: _each(restored_owners.claim_database),
 }
 
 

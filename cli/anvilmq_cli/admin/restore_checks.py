@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from typing import Final
 
 from anvilmq import errors
@@ -15,7 +15,7 @@ from anvilmq_common import ticks
 from anvilmq_proto.v1 import scheduler_service_pb2 as schedulers
 from anvilmq_proto.v1 import system_service_pb2 as system
 from anvilmq_proto.v1 import types_pb2 as types
-from anvilmq_proto.v1.flow_service_pb2 import BatchGetFlowsRequest, FlowSummary, ListFlowsRequest
+from anvilmq_proto.v1.flow_service_pb2 import ListFlowsRequest
 from anvilmq_proto.v1.job_service_pb2 import ListJobsRequest
 
 NEW_RUNS: Final = "flowruns"
@@ -23,7 +23,6 @@ NEW_RUNS: Final = "flowruns"
 ENDED_SUSPENSIONS: Final = "suspensions"
 """The check that lists the schedulers whose resources have resumed them since the backup."""
 _MAX_LISTED: Final = 10_000
-_MAX_COMPARED: Final = 100
 _QUEUED: Final = (types.JOB_STATE_WAITING, types.JOB_STATE_DELAYED)
 _UNFINISHED: Final = (*_QUEUED, types.JOB_STATE_WAITING_CHILDREN)
 _REMOVALS: Final = {
@@ -36,7 +35,7 @@ _REMOVALS: Final = {
 async def check_restore(info: system.GetServerInfoResponse, admin: Admin) -> AsyncIterator[Finding]:
     """Yield the effects of ending the hold, if there is one, and the waiting definitions."""
     if info.restore_held_at_ms:
-        for check in (_check_queued_jobs, _check_new_runs, _check_suspensions):
+        for check in (_check_queued_jobs, _check_runs, _check_suspensions):
             async for finding in check(info, admin):
                 yield finding
         yield _describe_unknown_period(info)
@@ -86,66 +85,51 @@ async def _check_queued_jobs(
     yield Finding("jobs", "warning", detail, remedy)
 
 
-async def _check_new_runs(
-    info: system.GetServerInfoResponse, admin: Admin
-) -> AsyncIterator[Finding]:
-    """Report the flows that were added during the hold. A FlowRun with a record adds none."""
+async def _check_runs(info: system.GetServerInfoResponse, admin: Admin) -> AsyncIterator[Finding]:
+    """Report the flows that were added during the hold, and the FlowRuns that added none."""
+    records = await _run_records(info, admin)
+    resources = {record.flow_id: f"FlowRun {record.name}" for record in records}
     request = ListFlowsRequest(root_states=_UNFINISHED)
-    roots = [
-        root
+    new_runs = [
+        f"{resources.get(root.job_id, root.name)} ({root.job_id})"
         async for page in pages(admin.list_flows, request, lambda page: page.roots, _MAX_LISTED)
         for root in page.roots
         if root.created_at_ms >= info.restore_held_at_ms
     ]
-    if not roots:
-        return
-    resources = await _run_names(info, admin)
-    names: list[str] = []
-    for root in roots:
-        text = root.job_id
-        if len(names) < _MAX_COMPARED and (earlier := await _earlier_flow(info, admin, root)):
-            text += f", which looks like a repeat of flow {earlier}"
-        names.append(f"{resources.get(root.job_id, root.name)} ({text})")
-    yield Finding(
-        NEW_RUNS,
-        "warning",
-        f"these have no record in the backup, and will run even if they have run before: {', '.join(names)}",
-        "Hooks, FlowRuns that are newer than the backup, and backups from before 0.9 have no records. "
-        "Stop a repeat with `anvilmq flow cancel FLOW_ID --force`.",
-    )
+    if new_runs:
+        yield Finding(
+            NEW_RUNS,
+            "warning",
+            f"these are new since the restore, and will run even if they have run before: {', '.join(new_runs)}",
+            "They are hooks, have the policy RunAgain, or have no record in the backup. "
+            "To stop one, remove its FlowRun from Git, or else run `anvilmq flow cancel FLOW_ID --force`.",
+        )
+    finished = [
+        f"{record.name} ({_describe_outcome(record)})"
+        for record in records
+        if record.taken_over_at_ms >= info.restore_held_at_ms and record.finished_at_ms
+    ]
+    if finished:
+        yield Finding(
+            "outcomes",
+            "warning",
+            f"these FlowRuns show a recorded outcome, and will not run: {', '.join(finished)}",
+            "If one is needed again, such as the migration of a database that was lost too, "
+            "give it another name.",
+        )
 
 
-async def _earlier_flow(info: system.GetServerInfoResponse, admin: Admin, root: types.Job) -> str:
-    """Return the ID of a recent restored flow with the same template and parameters, or ""."""
-
-    async def describe(flow_ids: list[str]) -> Sequence[FlowSummary]:
-        request = BatchGetFlowsRequest(flow_ids=flow_ids, include_source=True)
-        return (await admin.batch_get_flows(request)).flows
-
-    for new in await describe([root.job_id]):
-        if not new.template:
-            break
-        request = ListFlowsRequest(template=new.template, page_size=_MAX_COMPARED)
-        roots = (await admin.list_flows(request)).roots
-        restored = [one.job_id for one in roots if one.created_at_ms < info.restore_held_at_ms]
-        if not restored:
-            break
-        for earlier in await describe(restored):
-            if earlier.parameters == new.parameters:
-                return earlier.flow_id
-    return ""
+def _describe_outcome(record: system.RunRecord) -> str:
+    state = types.JobState.Name(record.state).removeprefix("JOB_STATE_").lower()
+    return f"{record.failure_reason or state} at {time_text.iso(record.finished_at_ms)}"
 
 
-async def _run_names(info: system.GetServerInfoResponse, admin: Admin) -> dict[str, str]:
-    """Return the names of the recorded FlowRuns by the IDs of their flows."""
+async def _run_records(info: system.GetServerInfoResponse, admin: Admin) -> list[system.RunRecord]:
     if "run_records" not in info.features or not info.namespace:
-        return {}
+        return []
     request = system.ListRunRecordsRequest(namespace=info.namespace)
-    return {
-        record.flow_id: f"FlowRun {record.name}"
-        async for page in pages(admin.list_run_records, request, lambda page: page.records, None)
-        for record in page.records
-    }
+    listing = pages(admin.list_run_records, request, lambda page: page.records, None)
+    return [record async for page in listing for record in page.records]
 
 
 async def _check_suspensions(
@@ -201,7 +185,7 @@ async def _check_waiting(
         owner = definition.owner
         if not owner.waiting:
             continue
-        detail = f"the restored {owner.kind} {owner.name} is waiting for its resource"
+        detail = f"the stored {owner.kind} {owner.name} is waiting for its resource"
         if definition.type == system.DEFINITION_TYPE_SCHEDULER and not owner.retain:
             detail += ", and does not fire"
         command = f"anvilmq {_REMOVALS[definition.type]} {definition.name}"

@@ -148,7 +148,7 @@ def lint(cli: Cli, files: Files, *, strict: Strict = False) -> int:
     """
     from anvilmq.manifests.specs import ManifestError
     from anvilmq_cli.flows import flow_files
-    from anvilmq_cli.input import documents, pool_lint, queue_lint
+    from anvilmq_cli.input import documents, pool_lint, queue_lint, run_lint
     from anvilmq_cli.output import lint_report
 
     all_entries = _entries(cli, files)
@@ -164,6 +164,7 @@ def lint(cli: Cli, files: Files, *, strict: Strict = False) -> int:
     verdicts = [_verdict(entry, outlines) for entry in entries]
     verdicts += pool_verdicts
     verdicts += queue_lint.check_queues(all_entries)
+    verdicts += run_lint.check_runs(all_entries)
     if cli.printer.format.is_table:
         lint_report.print_verdicts(cli.terminal, verdicts)
     else:

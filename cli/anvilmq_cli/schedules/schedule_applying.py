@@ -9,7 +9,7 @@ from anvilmq import errors
 from anvilmq.manifests import validation
 from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli.calls import applying
-from anvilmq_cli.input import documents, pool_lint, queue_lint
+from anvilmq_cli.input import documents, pool_lint, queue_lint, run_lint
 from anvilmq_cli.input.documents import Entry
 from anvilmq_cli.output import lint_report
 from anvilmq_cli.output.lint_report import Verdict
@@ -90,6 +90,7 @@ async def lint(cli: Cli, files: list[str], *, server: bool, strict: bool) -> int
         verdicts.append(Verdict(entry.where, problem, messages, has_file_warning))
     verdicts += pool_verdicts
     verdicts += queue_lint.check_queues(all_entries)
+    verdicts += run_lint.check_runs(all_entries)
     _print_report(cli, verdicts)
     return lint_report.exit_code(verdicts, strict=strict)
 

@@ -20,7 +20,7 @@ from anvilmq_operator import conditions, model
 from anvilmq_operator.plan import blockers, verdicts, view
 from anvilmq_operator.plan.definitions import definition
 from anvilmq_operator.plan.definitions.definition import Rejection, Stored
-from anvilmq_operator.plan.runs import records, run
+from anvilmq_operator.plan.runs import policy, records, run
 from anvilmq_operator.plan.schedulers import run_health
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import NEEDS_NEWER_BROKER, STALLED, Condition, Reason
@@ -71,7 +71,12 @@ class Entry(msgspec.Struct, frozen=True):
     last_run: dict[str, str] | None = None
     is_suspended: bool = False
     request_hash: str = ""
-    """Identifies the work of a FlowRun that the broker keeps a record of."""
+    """Identifies the work that a FlowRun asks for."""
+    is_recorded: bool = False
+    """Whether the broker keeps a record of the FlowRun."""
+    recreate_policy: str = ""
+    confirmed_policy: str = ""
+    """The last value of `recreate_policy` that took effect."""
 
     @property
     def is_stalled(self) -> bool:
@@ -120,6 +125,8 @@ class KnownRecord(NamedTuple):
     uid: str
     flow_id: str
     is_restored: bool = False
+    is_kept: bool = False
+    failure_reason: str = ""
 
 
 @dataclass
@@ -150,8 +157,13 @@ class Registry:
         template changes.
         """
         self.flows: dict[model.Key, PollResult] = {}
-        self.run_records: dict[str, dict[str, KnownRecord]] = {}
-        """The broker's records of FlowRuns by namespace and name, once a resync has listed them."""
+        self.run_records: dict[str, dict[str, KnownRecord | None]] = {}
+        """The broker's records of FlowRuns by namespace and name, once a resync has listed them.
+
+        None means that a FlowRun has none. A kept record is here only while its FlowRun exists.
+        """
+        self.claims: dict[str, str] = {}
+        """The UID of the Broker that each namespace's database is known to have stored."""
         self.new_databases: dict[str, NewDatabase] = {}
         self.finished_runs: dict[model.Key, str] = {}
         """The ID of each scheduler's latest run, if it is known to have finished."""
@@ -281,6 +293,7 @@ class Registry:
         """Forget what a broker is known to have stored."""
         self.sent -= {key for key in self.sent if key.namespace == namespace}
         self.run_records.pop(namespace, None)
+        self.claims.pop(namespace, None)
 
     def require_broker(self, namespace: str, missing_cause: str) -> bool:
         """Record why the namespace gets no default Broker, and return whether that is news."""
@@ -545,6 +558,9 @@ def entry_of(resource: model.Resource) -> Entry:
         is_overdue=conditions.is_true(resource.status, Condition.OVERDUE),
         is_suspended=bool(resource.spec.get("suspend")),
         request_hash=records.request_hash(resource),
+        is_recorded=run.is_recorded(resource),
+        recreate_policy=policy.of(resource),
+        confirmed_policy=run.confirmed_policy(resource),
     )
 
 

@@ -20,6 +20,7 @@ from anvilmq import errors
 from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import model
 from anvilmq_operator.clients import kube, observe, runs
+from anvilmq_operator.controllers import database_claims
 from anvilmq_operator.controllers.context import (
     CREATE_BROKER,
     HANDLERS,
@@ -160,6 +161,7 @@ class Resync:
         ctx = self._ctx
         before = {entry.key: entry for entry in ctx.registry.of(namespace, *model.DEFINITIONS)}
         is_applied = self.is_listed
+        is_claimed = await self._claim_database(namespace)
         listed = await self._list(namespace)
         # `_with_blocker` asks the broker what blocks a scheduler's run. If that call fails, the
         # remaining definitions are still compared, but without asking.
@@ -180,11 +182,22 @@ class Resync:
                     ctx.log.info("broker_silent", namespace=namespace, error=str(error))
                     can_inspect = False
             self._queue_if_outdated(entry, stored)
+        if not is_claimed:
+            return False
         # No cached resource has claimed the definitions that remain in `listed`.
         for key, orphans in listed.items():
             for orphan in orphans:
                 await self._sweep(namespace, key, orphan)
         return is_applied
+
+    async def _claim_database(self, namespace: str) -> bool:
+        """Return whether the claim succeeded. A broker that refuses writes is still compared."""
+        try:
+            await database_claims.claim(self._ctx.brokers, self._ctx.registry, namespace)
+        except errors.AnvilError as error:
+            self._ctx.log.info("round_failed", namespace=namespace, error=str(error))
+            return False
+        return True
 
     def _queue_if_outdated(self, entry: Entry, stored: Stored | None) -> None:
         """Queue a resource if its status or the broker's copy of it, `stored`, needs an update.

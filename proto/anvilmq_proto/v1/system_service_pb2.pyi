@@ -366,7 +366,7 @@ class ReleaseDefinitionResponse(_message.Message):
     def __init__(self, released: bool = ...) -> None: ...
 
 class RunRecord(_message.Message):
-    __slots__ = ("namespace", "name", "uid", "template", "spec_hash", "flow_id", "state", "finish_message", "finished_at_ms", "restored")
+    __slots__ = ("namespace", "name", "uid", "template", "spec_hash", "flow_id", "state", "finish_message", "finished_at_ms", "restored", "kept", "failure_reason", "taken_over_at_ms")
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     UID_FIELD_NUMBER: _ClassVar[int]
@@ -377,6 +377,9 @@ class RunRecord(_message.Message):
     FINISH_MESSAGE_FIELD_NUMBER: _ClassVar[int]
     FINISHED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     RESTORED_FIELD_NUMBER: _ClassVar[int]
+    KEPT_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_REASON_FIELD_NUMBER: _ClassVar[int]
+    TAKEN_OVER_AT_MS_FIELD_NUMBER: _ClassVar[int]
     namespace: str
     name: str
     uid: str
@@ -387,19 +390,26 @@ class RunRecord(_message.Message):
     finish_message: str
     finished_at_ms: int
     restored: bool
-    def __init__(self, namespace: _Optional[str] = ..., name: _Optional[str] = ..., uid: _Optional[str] = ..., template: _Optional[str] = ..., spec_hash: _Optional[str] = ..., flow_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., finish_message: _Optional[str] = ..., finished_at_ms: _Optional[int] = ..., restored: bool = ...) -> None: ...
+    kept: bool
+    failure_reason: str
+    taken_over_at_ms: int
+    def __init__(self, namespace: _Optional[str] = ..., name: _Optional[str] = ..., uid: _Optional[str] = ..., template: _Optional[str] = ..., spec_hash: _Optional[str] = ..., flow_id: _Optional[str] = ..., state: _Optional[_Union[_types_pb2.JobState, str]] = ..., finish_message: _Optional[str] = ..., finished_at_ms: _Optional[int] = ..., restored: bool = ..., kept: bool = ..., failure_reason: _Optional[str] = ..., taken_over_at_ms: _Optional[int] = ...) -> None: ...
 
 class ListRunRecordsRequest(_message.Message):
-    __slots__ = ("namespace", "name", "page_size", "page_token")
+    __slots__ = ("namespace", "name", "page_size", "page_token", "names", "exclude_kept")
     NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    NAMES_FIELD_NUMBER: _ClassVar[int]
+    EXCLUDE_KEPT_FIELD_NUMBER: _ClassVar[int]
     namespace: str
     name: str
     page_size: int
     page_token: str
-    def __init__(self, namespace: _Optional[str] = ..., name: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
+    names: _containers.RepeatedScalarFieldContainer[str]
+    exclude_kept: bool
+    def __init__(self, namespace: _Optional[str] = ..., name: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., names: _Optional[_Iterable[str]] = ..., exclude_kept: bool = ...) -> None: ...
 
 class ListRunRecordsResponse(_message.Message):
     __slots__ = ("records", "next_page_token")
@@ -410,13 +420,27 @@ class ListRunRecordsResponse(_message.Message):
     def __init__(self, records: _Optional[_Iterable[_Union[RunRecord, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class UpdateRunRecordsRequest(_message.Message):
-    __slots__ = ("store", "remove")
+    __slots__ = ("store", "remove", "replace_kept")
     STORE_FIELD_NUMBER: _ClassVar[int]
     REMOVE_FIELD_NUMBER: _ClassVar[int]
+    REPLACE_KEPT_FIELD_NUMBER: _ClassVar[int]
     store: _containers.RepeatedCompositeFieldContainer[RunRecord]
     remove: _containers.RepeatedCompositeFieldContainer[RunRecord]
-    def __init__(self, store: _Optional[_Iterable[_Union[RunRecord, _Mapping]]] = ..., remove: _Optional[_Iterable[_Union[RunRecord, _Mapping]]] = ...) -> None: ...
+    replace_kept: bool
+    def __init__(self, store: _Optional[_Iterable[_Union[RunRecord, _Mapping]]] = ..., remove: _Optional[_Iterable[_Union[RunRecord, _Mapping]]] = ..., replace_kept: bool = ...) -> None: ...
 
 class UpdateRunRecordsResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class ClaimDatabaseRequest(_message.Message):
+    __slots__ = ("broker_uid",)
+    BROKER_UID_FIELD_NUMBER: _ClassVar[int]
+    broker_uid: str
+    def __init__(self, broker_uid: _Optional[str] = ...) -> None: ...
+
+class ClaimDatabaseResponse(_message.Message):
+    __slots__ = ("changed",)
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
+    changed: bool
+    def __init__(self, changed: bool = ...) -> None: ...

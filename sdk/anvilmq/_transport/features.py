@@ -65,6 +65,7 @@ _FIELDS_OF_FEATURE: Final = {
     "removed_handlers": "CancelJobRequest.handler_removed",
     "repairs": "RepairSchedulerRequest.name CancelRepairRequest.name",
     "retention_counts": "JobPolicy.keep_completed JobPolicy.keep_failed SettleJobsRequest.retention",
+    "recreate_policy": "RunRecord.kept ListRunRecordsRequest.names",
     "retry_plans": "RetryFlowRequest.done_steps PlanRetryRequest.flow PlanRetryRequest.job",
     "run_limits": "FlowTemplate.concurrency",
     "run_times": "RunFlowTemplateRequest.run_time_ms RunFlowTemplateRequest.time_zone",

@@ -11,6 +11,7 @@ import pytest
 
 from anvilmq.admin import Admin
 from anvilmq.tooling.connection import Settings
+from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
@@ -294,16 +295,34 @@ def is_held(broker):
 @rule("8.7")
 @pytest.mark.parametrize("command", ["admin resume --dry-run", "doctor"])
 def test_hold_shows_what_will_run_and_what_is_unknown(held, command):
-    (earlier,) = held.call("ListFlows").roots
     flow_id = start_flow(held)
     result = Shell(held).run(command)
     text = result.out + result.err
     assert "even if they have finished since the backup: 1 in mail, 1 in db" in text
-    assert f"will run even if they have run before: migrate ({flow_id}, " in text
-    assert f"looks like a repeat of flow {earlier.job_id})" in text
+    assert f"will run even if they have run before: migrate ({flow_id})" in text
+    assert "recorded outcome" not in text
     assert "nothing is known of the work between the backup and the restore" in text
     assert result.code == (1 if command == "doctor" else 0)
     assert is_held(held)
+
+
+@rule("8.8")
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_hold_lists_the_runs_that_show_a_recorded_outcome(held, monkeypatch, is_kept):
+    get_server_info = Admin.get_server_info
+
+    async def in_namespace(*arguments, **options):
+        info = await get_server_info(*arguments, **options)
+        info.namespace = "shop"
+        return info
+
+    monkeypatch.setattr(Admin, "get_server_info", in_namespace)
+    outcome = {"flow_id": ids.encode(1_000, 99), "state": 5, "finished_at_ms": 2_000}
+    for name, uid in (("schema", "old"), ("schema", "new"), ("unclaimed", "old")):
+        record = {"namespace": "shop", "name": name, "uid": uid, "kept": is_kept} | outcome
+        held.call("UpdateRunRecords", store=[record])
+    text = Shell(held).run("admin resume --dry-run").err
+    assert "and will not run: schema (completed at 1970-01-01T00:00:02.000Z)." in text
 
 
 def test_hold_shows_a_suspension_that_has_ended_since_the_restore(held):

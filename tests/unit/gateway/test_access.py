@@ -213,6 +213,7 @@ WHOLE_BROKER = [
         "VerifyBackup",
         "ListRunRecords",
         "UpdateRunRecords",
+        "ClaimDatabase",
     )
 ]
 

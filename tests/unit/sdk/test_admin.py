@@ -46,7 +46,7 @@ IMPLEMENTED = {
     ),
     system_service_pb2: (
         "GetServerInfo ListDefinitions ReleaseDefinition GetStorageInfo CreateBackup CompactStorage SetMaintenance"
-        " ResumeBroker ListBackups VerifyBackup ListRunRecords UpdateRunRecords"
+        " ResumeBroker ListBackups VerifyBackup ListRunRecords UpdateRunRecords ClaimDatabase"
     ),
 }
 RPCS = [(module, name) for module, names in IMPLEMENTED.items() for name in names.split()]

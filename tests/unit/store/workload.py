@@ -50,7 +50,12 @@ from anvilmq_broker.domain.messages.maintenance import (
     StoreRestartGraces,
     Trim,
 )
-from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleaseDefinition
+from anvilmq_broker.domain.messages.owners import (
+    ClaimDatabase,
+    ListDefinitions,
+    Owner,
+    ReleaseDefinition,
+)
 from anvilmq_broker.domain.messages.queues import GetQueue, ListQueues, QueueSettings, UpdateQueue
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, GetReceipt, ListReceipts
 from anvilmq_broker.domain.messages.repairs import (
@@ -518,6 +523,7 @@ def template_workload(store: StoreDriver) -> Iterator[str]:
     store.send(RunTemplate("report", '{"day":"2027-01-16"}', run_key="run-uid", is_reported=True))
     store.send(UpdateRunRecords(store=[record]))
     store.query(ListRunRecords("team"))
+    store.query(ListRunRecords("team", excludes_kept=True))
     store.send(UpdateRunRecords(remove=[record]))
     yield "record a FlowRun"
     store.send(UpsertTemplate("report", TemplateSpec(flat(node("root", queue="moved"))), owner))
@@ -575,6 +581,7 @@ def scheduler_workload(store: StoreDriver) -> Iterator[str]:
     batch = store.store.begin(store.now_ms)
     restored_owners.mark(batch)
     batch.commit()
+    store.send(ClaimDatabase("broker-uid"))
     store.send(ReleaseDefinition("allow", managed, awaits_resource=True))
     store.send(UpsertScheduler("allow", spec, managed))
     store.send(DeleteTemplate("restored", managed))

@@ -16,7 +16,8 @@ class Owner(Value, frozen=True):
     uid.
 
     Attributes:
-        is_restored: Whether it comes from a backup, and its resource has not been applied since.
+        is_restored: Whether it comes from a backup or from an earlier Broker, and its resource has
+            not been applied since.
         is_waiting: Whether the operator has found that resource missing (rule 8.9).
     """
 
@@ -50,6 +51,18 @@ class ReleasedDefinition(msgspec.Struct, frozen=True, array_like=True, tag=114):
     """Whether the owner was removed."""
 
     released: bool
+
+
+class ClaimDatabase(msgspec.Struct, frozen=True, array_like=True, tag=1_383):
+    """Store the UID of the Broker resource (rule 8.9). Returns ClaimedDatabase."""
+
+    broker_uid: str
+
+
+class ClaimedDatabase(msgspec.Struct, frozen=True, array_like=True, tag=1_384):
+    """Whether the database belonged to another Broker."""
+
+    has_changed: bool
 
 
 class FailedRuns(Value, frozen=True):

@@ -1,4 +1,4 @@
-"""Messages about the records that keep FlowRuns from running again after a restore (rule 8.8)."""
+"""Messages about the records that keep FlowRuns from running again (rule 8.8)."""
 
 from __future__ import annotations
 
@@ -15,6 +15,9 @@ class RunRecord(Value, frozen=True):
         flow: The root of the flow, or None until the template is run with `uid` as the run key.
         state: The terminal state of the flow, or 0 if it has not finished.
         is_restored: Whether it comes from a backup, and no resource has claimed it since.
+        is_kept: Whether it outlives its FlowRun.
+        failure_reason: The operator's reason for a FlowRun that failed without a flow.
+        taken_over_at_ms: When `uid` took it over from an earlier FlowRun, or 0.
     """
 
     namespace: str
@@ -27,22 +30,30 @@ class RunRecord(Value, frozen=True):
     finish_message: str = ""
     finished_at_ms: int = 0
     is_restored: bool = False
+    is_kept: bool = False
+    failure_reason: str = ""
+    taken_over_at_ms: int = 0
 
 
 class UpdateRunRecords(msgspec.Struct, frozen=True, array_like=True, tag=1_380):
-    """Store and remove records. Returns Done."""
+    """Store and remove records. Returns Done.
+
+    A kept record stays kept unless `replaces_kept` is set, which an older operator never does.
+    """
 
     store: list[RunRecord] = []
     remove: list[RunRecord] = []
+    replaces_kept: bool = False
 
 
 class ListRunRecords(msgspec.Struct, frozen=True, array_like=True, tag=1_381):
-    """List a namespace's records by name, or only the one with `name`. Returns RunRecordPage."""
+    """List a namespace's records by name, or only those with `names`. Returns RunRecordPage."""
 
     namespace: str
-    name: str = ""
+    names: list[str] = []
     limit: int = 100
     after: str = ""
+    excludes_kept: bool = False
 
 
 class RunRecordPage(msgspec.Struct, frozen=True, array_like=True, tag=1_382):

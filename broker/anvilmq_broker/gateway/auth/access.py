@@ -111,6 +111,7 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "ReleaseDefinition": Rule(OPERATE, QueueCheck.STORED),
         "ListRunRecords": Rule(("read", "admin"), QueueCheck.ALL),
         "UpdateRunRecords": Rule(ADMIN, QueueCheck.ALL),
+        "ClaimDatabase": Rule(ADMIN, QueueCheck.ALL),
     },
     "QueueService": {
         "ListQueues": Rule(READ, QueueCheck.LIST, ""),

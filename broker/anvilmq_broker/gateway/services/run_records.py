@@ -31,9 +31,10 @@ async def list_run_records(
     """Return a page of a namespace's records."""
     query = ListRunRecords(
         parse_resource_name(request.namespace, "namespace"),
-        parse_owner_filter(request.name, "name"),
+        _parse_names(request),
         validate.page_size(request.page_size),
         context.pages.position(request, str) or "",
+        request.exclude_kept,
     )
     page = await context.query(query, RunRecordPage)
     return pb.ListRunRecordsResponse(
@@ -47,10 +48,24 @@ async def update_run_records(
 ) -> pb.UpdateRunRecordsResponse:
     """Store and remove records."""
     command = UpdateRunRecords(
-        _parse_records(request.store, "store"), _parse_records(request.remove, "remove")
+        _parse_records(request.store, "store"),
+        _parse_records(request.remove, "remove"),
+        request.replace_kept,
     )
     await context.submit(command, Done)
     return pb.UpdateRunRecordsResponse()
+
+
+def _parse_names(request: pb.ListRunRecordsRequest) -> list[str]:
+    count = len(request.names)
+    if count > _MAX_RECORDS:
+        raise invalid("names", f"must have at most {_MAX_RECORDS} names, got {count}")
+    names = {
+        parse_resource_name(name, f"names[{index}]") for index, name in enumerate(request.names)
+    }
+    if request.name:
+        names.add(parse_owner_filter(request.name, "name"))
+    return sorted(names)
 
 
 def _parse_records(messages: Sequence[pb.RunRecord], field: str) -> list[RunRecord]:
@@ -74,6 +89,10 @@ def _parse_record(message: pb.RunRecord, field: str) -> RunRecord:
         int(message.state),
         validate.text(message.finish_message, f"{field}.finish_message", _MAX_MESSAGE_BYTES),
         validate.instant(message.finished_at_ms, f"{field}.finished_at_ms"),
+        is_kept=message.kept,
+        failure_reason=validate.plain_text(
+            message.failure_reason, f"{field}.failure_reason", limits.MAX_NAME_BYTES
+        ),
     )
 
 
@@ -98,4 +117,7 @@ def _record_message(record: RunRecord) -> pb.RunRecord:
         finish_message=record.finish_message,
         finished_at_ms=record.finished_at_ms,
         restored=record.is_restored,
+        kept=record.is_kept,
+        failure_reason=record.failure_reason,
+        taken_over_at_ms=record.taken_over_at_ms,
     )

@@ -6,6 +6,8 @@ from msgspec.structs import asdict
 
 from anvilmq_broker.domain.messages.maintenance import GetInfo, Info
 from anvilmq_broker.domain.messages.owners import (
+    ClaimDatabase,
+    ClaimedDatabase,
     DefinitionPage,
     ListDefinitions,
     ReleasedDefinition,
@@ -105,6 +107,17 @@ async def release_definition(
     )
     result = await context.submit(command, ReleasedDefinition)
     return pb.ReleaseDefinitionResponse(released=result.released)
+
+
+async def claim_database(
+    context: Context, _call: Call, request: pb.ClaimDatabaseRequest
+) -> pb.ClaimDatabaseResponse:
+    """Store the UID of the Broker resource."""
+    if not request.broker_uid:
+        raise required("broker_uid")
+    broker_uid = validate.plain_text(request.broker_uid, "broker_uid", limits.MAX_NAME_BYTES)
+    result = await context.submit(ClaimDatabase(broker_uid), ClaimedDatabase)
+    return pb.ClaimDatabaseResponse(changed=result.has_changed)
 
 
 def _caller_message(call: Call) -> pb.Caller:

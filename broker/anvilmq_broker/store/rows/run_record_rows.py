@@ -16,9 +16,11 @@ def find_all(db: Database, keys: Iterable[tuple[str, str]]) -> list[RunRecord]:
 
 def list_page(db: Database, query: ListRunRecords) -> RunRecordPage:
     """Return a page of a namespace's records."""
-    if query.name:
-        return RunRecordPage(find_all(db, [(query.namespace, query.name)]))
-    rows = db.run("list_run_records", query.namespace, query.after, query.limit + 1)
+    if query.names:
+        named = find_all(db, [(query.namespace, name) for name in query.names])
+        return RunRecordPage(sorted(named, key=lambda record: record.name))
+    statement = "list_run_records_not_kept" if query.excludes_kept else "list_run_records"
+    rows = db.run(statement, query.namespace, query.after, query.limit + 1)
     records = [_to_record(row) for row in rows[: query.limit]]
     return RunRecordPage(records, records[-1].name if len(rows) > query.limit else "")
 
@@ -43,11 +45,12 @@ def copy_outcomes(db: Database, flow_numbers: list[int]) -> None:
 def _to_record(row: Row) -> RunRecord:
     (
         namespace, name, uid, template, spec_hash, flow_number, flow_created_ms, state, message, finished_ms,
-        is_restored,
+        is_restored, is_kept, failure_reason, taken_over_ms,
     ) = row  # fmt: skip
     flow = JobRef(flow_number, flow_created_ms) if flow_number else None
     return RunRecord(
-        namespace, name, uid, template, spec_hash, flow, state, message, finished_ms, bool(is_restored)
+        namespace, name, uid, template, spec_hash, flow, state, message, finished_ms, bool(is_restored),
+        bool(is_kept), failure_reason, taken_over_ms,
     )  # fmt: skip
 
 
@@ -63,4 +66,7 @@ def _to_row(record: RunRecord) -> tuple[Scalar, ...]:
         record.state,
         record.finish_message,
         record.finished_at_ms,
+        int(record.is_kept),
+        record.failure_reason,
+        record.taken_over_at_ms,
     )

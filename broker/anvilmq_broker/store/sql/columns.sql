@@ -56,7 +56,7 @@ m.scheduler_id, m.job_id, m.created_ms, m.kind, m.at_ms, m.tick_ms, m.outcome, m
 -- define: RUN_RECORD_COLUMNS
 -- The fields of a RunRecord, in order.
 r.namespace, r.name, r.uid, r.template, r.spec_hash, r.flow_id, r.flow_created_ms, r.state, r.finish_message,
-    r.finished_ms, r.is_restored
+    r.finished_ms, r.is_restored, r.is_kept, r.failure_reason, r.taken_over_ms
 
 -- define: ENDED_AT
 -- If the scheduler `s` has ended, the time of its last tick or failure. Otherwise it is NULL.

@@ -19,3 +19,16 @@ SELECT value FROM meta WHERE key = 'restore_origin';
 -- Record the restore that created the data.
 -- params: value text
 INSERT INTO meta (key, value) VALUES ('restore_origin', :value) ON CONFLICT (key) DO UPDATE SET value = excluded.value;
+
+-- name: get_broker_uid
+-- Get the UID of the Broker resource that last claimed the data.
+SELECT value FROM meta WHERE key = 'broker_uid';
+
+-- name: set_broker_uid
+-- Record the Broker resource that claims the data.
+-- params: value text
+INSERT INTO meta (key, value) VALUES ('broker_uid', :value) ON CONFLICT (key) DO UPDATE SET value = excluded.value;
+
+-- name: clear_broker_uid
+-- Forget the Broker resource that claimed the data.
+DELETE FROM meta WHERE key = 'broker_uid';

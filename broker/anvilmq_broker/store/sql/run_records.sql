@@ -3,6 +3,12 @@
 -- params: namespace text, after text, page small
 SELECT RUN_RECORD_COLUMNS FROM run_records AS r WHERE r.namespace = :namespace AND r.name > :after ORDER BY r.name LIMIT :page;
 
+-- name: list_run_records_not_kept
+-- Get a page of a namespace's records that end with their FlowRuns.
+-- params: namespace text, after text, page small
+SELECT RUN_RECORD_COLUMNS FROM run_records AS r INDEXED BY run_records_not_kept
+WHERE r.namespace = :namespace AND r.name > :after AND r.is_kept = 0 ORDER BY r.name LIMIT :page;
+
 -- name: get_run_records
 -- Get the records of these FlowRuns.
 -- rows: namespace text, name text
@@ -11,22 +17,25 @@ SELECT RUN_RECORD_COLUMNS FROM rows CROSS JOIN run_records AS r WHERE r.namespac
 -- name: put_run_records
 -- Create or replace records.
 -- rows: namespace text, name text, uid text, template text, spec_hash text, flow_id int, flow_created_ms int, state int
--- rows: finish_message text, finished_ms int
+-- rows: finish_message text, finished_ms int, is_kept int, failure_reason text, taken_over_ms int
 INSERT INTO run_records (
-    namespace, name, uid, template, spec_hash, flow_id, flow_created_ms, state, finish_message, finished_ms, is_restored
+    namespace, name, uid, template, spec_hash, flow_id, flow_created_ms, state, finish_message, finished_ms, is_restored,
+    is_kept, failure_reason, taken_over_ms
 )
-SELECT :namespace, :name, :uid, :template, :spec_hash, :flow_id, :flow_created_ms, :state, :finish_message, :finished_ms, 0
+SELECT :namespace, :name, :uid, :template, :spec_hash, :flow_id, :flow_created_ms, :state, :finish_message, :finished_ms, 0,
+    :is_kept, :failure_reason, :taken_over_ms
 FROM rows WHERE true
 ON CONFLICT (namespace, name) DO UPDATE SET
     uid = excluded.uid, template = excluded.template, spec_hash = excluded.spec_hash, flow_id = excluded.flow_id,
     flow_created_ms = excluded.flow_created_ms, state = excluded.state, finish_message = excluded.finish_message,
-    finished_ms = excluded.finished_ms, is_restored = 0;
+    finished_ms = excluded.finished_ms, is_restored = 0, is_kept = excluded.is_kept,
+    failure_reason = excluded.failure_reason, taken_over_ms = excluded.taken_over_ms;
 
 -- name: delete_run_record
 -- Delete a record, unless it belongs to another resource or may still be taken over.
 -- The concatenation keeps PostgreSQL from searching the index of flows for the UID.
 -- params: namespace text, name text, uid text
-DELETE FROM run_records WHERE namespace = :namespace AND name = :name AND uid || '' = :uid AND is_restored = 0;
+DELETE FROM run_records WHERE namespace = :namespace AND name = :name AND uid || '' = :uid AND is_restored = 0 AND is_kept = 0;
 
 -- name: link_run_record
 -- Give a FlowRun's record its flow, if it has none.

@@ -28,7 +28,9 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowRun
 metadata:
   name: migrate-1.14.0   # A FlowRun runs once, so each version needs a new name.
-  annotations: {argocd.argoproj.io/sync-wave: "4"}
+  annotations:
+    argocd.argoproj.io/sync-wave: "4"
+    anvilmq.io/recreate-policy: RunAgain   # A rebuilt namespace may have an empty database.
 spec:
   templateRef: {name: migrate, version: "1.14.0"}
   deletionPolicy: CancelAndWait

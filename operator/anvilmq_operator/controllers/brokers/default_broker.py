@@ -10,6 +10,7 @@ from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import kube, observe
 from anvilmq_operator.controllers.context import Context, broker_key
 from anvilmq_operator.errors import KubeError
+from anvilmq_operator.plan.runs import policy
 from anvilmq_operator.plan.runs.run import recreated_by
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render import tokens
@@ -55,7 +56,7 @@ async def _may_be_rebuilding(ctx: Context, namespace: str) -> bool:
     created_ms = []
     async for body in ctx.kube.list(model.FLOW_RUN, namespace):
         run = model.resource(model.FLOW_RUN, body)
-        if recreated_by(run):
+        if recreated_by(run) or policy.keeps_outcome(run):
             created_ms.append(conditions.parse_ms(run.created) or 0)
     wait_ms = _REBUILD_DELAYS * settings.implicit_broker_seconds * 1_000
     return bool(created_ms) and abs(ctx.clock.wall_ms() - min(created_ms)) < wait_ms

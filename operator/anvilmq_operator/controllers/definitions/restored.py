@@ -1,6 +1,7 @@
 """Keeps restored definitions until their resources arrive.
 
 The database and the cluster go back in time separately, so a missing resource proves no deletion.
+The same holds for the schedulers and templates of a database that has outlived its Broker.
 """
 
 from __future__ import annotations

@@ -24,6 +24,7 @@ from anvilmq_operator.clients.events import Events
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.clock import Clock
+from anvilmq_operator.controllers import database_claims
 from anvilmq_operator.controllers.pools.removed_handlers import RemovedHandlers
 from anvilmq_operator.controllers.registry import DryRun, Registry
 from anvilmq_operator.errors import KubeError
@@ -243,6 +244,7 @@ class ManagedPools:
     async def _restored_owners(self, namespace: str) -> set[str]:
         """Return the UIDs that own restored definitions, whose handlers wait with them."""
         try:
+            await database_claims.claim(self._brokers, self._registry, namespace)
             stored = await self._brokers.definitions(namespace, owner_namespace=namespace)
         except errors.AnvilError:
             return set()  # No job is cancelled either until the broker responds.

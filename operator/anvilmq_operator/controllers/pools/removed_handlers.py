@@ -20,6 +20,7 @@ from anvilmq_operator.clients import runs
 from anvilmq_operator.clients.events import Events
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clients.rpc import PAGE, Brokers
+from anvilmq_operator.controllers import database_claims
 from anvilmq_operator.controllers.registry import Registry
 from anvilmq_operator.plan.view import BrokerState
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, system_service_pb2, types_pb2
@@ -98,6 +99,7 @@ class RemovedHandlers:
         """Return the broker's copy of a resource that is missing, if it still has one."""
         if model.Key(owner["kind"], namespace, owner["name"]) in self._registry.entries:
             return []
+        await database_claims.claim(self._brokers, self._registry, namespace)
         stored = await self._brokers.definitions(
             namespace, owner_namespace=namespace, owner_kind=owner["kind"]
         )

@@ -1,60 +1,60 @@
-"""Reads and maintains the broker's records of the FlowRuns that a GitOps tool would recreate.
+"""Reads and maintains the broker's records of the FlowRuns that may be recreated (rule 8.8).
 
 `Registry.run_records` mirrors each namespace's records, so a resync calls the broker only if a
-FlowRun has changed.
+FlowRun has changed. Kept records accumulate for ever, so they are only looked up by name.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
 from anvilmq import errors
+from anvilmq.manifests.recreate_policy import KEEP_OUTCOME, value_problem
 from anvilmq.tooling.paging import all_pages
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import kube, observe
 from anvilmq_operator.clients.rpc import PAGE
 from anvilmq_operator.controllers.context import Context
-from anvilmq_operator.controllers.registry import Entry, KnownRecord
+from anvilmq_operator.controllers.registry import Entry, KnownRecord, entry_of
+from anvilmq_operator.plan.runs import policy, run
 from anvilmq_operator.plan.runs import records as rules
-from anvilmq_operator.plan.runs.run import TERMINAL_REASONS
+from anvilmq_operator.plan.view import BrokerState
 from anvilmq_proto.v1.system_service_pb2 import (
     ListRunRecordsRequest,
+    ListRunRecordsResponse,
     RunRecord,
     UpdateRunRecordsRequest,
 )
 
 BATCH: Final = 500
-_STATES: Final = {str(reason): state for state, reason in TERMINAL_REASONS.items()}
+_STATES: Final = {str(reason): state for state, reason in run.TERMINAL_REASONS.items()}
+_Mirror = dict[str, KnownRecord | None]
 
 
 async def find(ctx: Context, resource: model.Resource) -> RunRecord | None:
-    """Return a FlowRun's own record, after taking over a restored one if it matches.
+    """Return a FlowRun's own record, after taking over an earlier one if its policy allows that.
 
     Raises AnvilError.
     """
     key = resource.key
-    if not _may_have_records(ctx, key.namespace):
+    if not _may_support(ctx, key.namespace, rules.FEATURE):
         return None
-    request = ListRunRecordsRequest(namespace=key.namespace, name=key.name)
     try:
-        response = await ctx.brokers.call(
-            key.namespace, "ListRunRecords", lambda admin: admin.list_run_records(request)
-        )
+        response = await _list(ctx, ListRunRecordsRequest(namespace=key.namespace, name=key.name))
     except errors.Unimplemented:
         return None
     for record in response.records:
         if rules.can_take_over(resource, record):
             record.uid = resource.uid
+            record.kept = policy.keeps_outcome(resource)
             await _store(ctx, key.namespace, [record])
-            message = (
-                f"this FlowRun does not start again, because the restored data shows that it started "
-                f"flow {record.flow_id}, which continues if it is unfinished; "
-                "to repeat all of its steps, delete the FlowRun and let it be recreated"
+            record.taken_over_at_ms = ctx.clock.wall_ms()  # The broker has just set this too.
+            await ctx.events.post(
+                resource, "RunRestored", rules.describe_takeover(resource, record)
             )
-            await ctx.events.post(resource, "RunRestored", message)
         if record.uid == resource.uid:
             return record
     return None
@@ -62,69 +62,157 @@ async def find(ctx: Context, resource: model.Resource) -> RunRecord | None:
 
 async def announce(ctx: Context, resource: model.Resource) -> None:
     """Store the record of a FlowRun that is about to be submitted. Raises AnvilError."""
-    namespace = resource.key.namespace
-    if _may_have_records(ctx, namespace):
-        with contextlib.suppress(errors.Unimplemented):
-            await _store(ctx, namespace, [rules.before_submission(resource)])
+    await _store_if_possible(ctx, rules.before_submission(resource))
+
+
+async def apply_policy(ctx: Context, resource: model.Resource) -> str:
+    """Update a FlowRun's record if its recreate policy has changed. Raises AnvilError.
+
+    Return the policy that is now in effect.
+    """
+    wanted = policy.of(resource)
+    confirmed = run.confirmed_policy(resource)
+    if wanted == confirmed or not run.has_result(resource):
+        return confirmed
+    broker = await ctx.broker(resource.key.namespace)
+    if (obstacle := policy.obstacle(wanted, broker)) is not None:
+        await ctx.events.post(resource, "RecreatePolicyIgnored", obstacle.message, warning=True)
+        return confirmed
+    if broker.state is not BrokerState.READY:
+        return confirmed  # A resync queues the FlowRun when the broker is ready.
+    record = _from_status(entry_of(resource), is_kept=policy.keeps_outcome(resource))
+    await _store_if_possible(ctx, record)
+    return wanted
 
 
 async def sync(ctx: Context, namespace: str) -> None:
-    """Record the FlowRuns that have a flow, and remove the records of deleted ones.
+    """Update the records of the FlowRuns that have a result, and remove those of deleted ones.
 
     Raises AnvilError or KubeError.
     """
-    if not _may_have_records(ctx, namespace):
+    _queue_unconfirmed(ctx, namespace)
+    if not _may_support(ctx, namespace, rules.FEATURE):
         return
     known = await _load(ctx, namespace)
+    can_keep = _may_support(ctx, namespace, policy.FEATURE)
+    if can_keep:
+        await _load_kept(ctx, namespace, known)
     entries = {entry.key.name: entry for entry in ctx.registry.of(namespace, model.FLOW_RUN)}
-    outdated = [
-        _from_status(entry)
-        for name, entry in entries.items()
-        if entry.request_hash
-        and entry.flow_id
-        and known.get(name) != KnownRecord(entry.uid, entry.flow_id)
-    ]
+    outdated = []
+    for name, entry in entries.items():
+        stored = known.get(name)
+        if not _needs_record(entry, stored):
+            continue
+        is_kept = can_keep and _must_keep(entry, stored)
+        if stored != KnownRecord(entry.uid, entry.flow_id, False, is_kept, _failure_reason(entry)):
+            outdated.append(_from_status(entry, is_kept=is_kept))
     for start in range(0, len(outdated), BATCH):
         await _store_valid(ctx, namespace, outdated[start : start + BATCH])
-    unclaimed = {
-        name: record.uid
-        for name, record in known.items()
-        if not record.is_restored and (name not in entries or entries[name].uid != record.uid)
-    }
+    await _remove_unclaimed(ctx, namespace, known, entries)
+
+
+def _queue_unconfirmed(ctx: Context, namespace: str) -> None:
+    """Queue the FlowRuns whose policy was changed while the broker could not apply it."""
+    broker = ctx.registry.brokers.get(namespace)
+    for entry in ctx.registry.of(namespace, model.FLOW_RUN):
+        if (
+            entry.recreate_policy == entry.confirmed_policy
+            or entry.paused
+            or not _has_result(entry)
+        ):
+            continue
+        if broker is not None and policy.obstacle(entry.recreate_policy, broker) is None:
+            ctx.queue.add(entry.key)
+
+
+def _has_result(entry: Entry) -> bool:
+    return bool(entry.flow_id) or not entry.is_open
+
+
+def _failure_reason(entry: Entry) -> str:
+    """Return the reason of a FlowRun that has finished without a flow, or ""."""
+    return "" if entry.flow_id or entry.is_open else entry.reason
+
+
+def _needs_record(entry: Entry, stored: KnownRecord | None) -> bool:
+    """Return whether the broker's record under a FlowRun's name must describe that FlowRun."""
+    if not _has_result(entry):
+        return False
+    if entry.recreate_policy or (stored is not None and stored.is_kept):
+        return True  # Only the latest run of a name is remembered, even if it has no policy.
+    return entry.is_recorded and bool(entry.flow_id)
+
+
+def _must_keep(entry: Entry, stored: KnownRecord | None) -> bool:
+    if value_problem(entry.recreate_policy):
+        return stored is not None and stored.is_kept  # A misspelling must not end the protection.
+    return entry.recreate_policy == KEEP_OUTCOME
+
+
+async def _remove_unclaimed(
+    ctx: Context, namespace: str, known: _Mirror, entries: Mapping[str, Entry]
+) -> None:
+    """Remove the records that ended with their FlowRuns, and drop kept ones from the mirror."""
+    unclaimed = {}
+    for name, record in list(known.items()):
+        if record is None or record.is_kept:
+            if name not in entries:
+                del known[name]
+        elif not record.is_restored and (name not in entries or entries[name].uid != record.uid):
+            unclaimed[name] = record.uid
     # The deletion of a namespace may be the first step of a rebuild.
     if unclaimed and await observe.namespace_is_active(ctx.kube, namespace):
         for name, uid in unclaimed.items():
             await _remove_if_deleted(ctx, model.Key(model.FLOW_RUN, namespace, name), uid)
 
 
-def _may_have_records(ctx: Context, namespace: str) -> bool:
+def _may_support(ctx: Context, namespace: str, feature: str) -> bool:
     broker = ctx.registry.brokers.get(namespace)
-    return broker is not None and not broker.lacks(rules.FEATURE)
+    return broker is not None and not broker.lacks(feature)
 
 
-async def _load(ctx: Context, namespace: str) -> dict[str, KnownRecord]:
-    """Return the mirror of a namespace's records, and fill it if it is new."""
+async def _load(ctx: Context, namespace: str) -> _Mirror:
+    """Return the mirror of a namespace's records. Fill a new one with those that are not kept."""
     mirrors = ctx.registry.run_records
     if namespace in mirrors:
         return mirrors[namespace]
     # Register it first, so that a restore during the listing discards it.
     known = mirrors[namespace] = {}
-    request = ListRunRecordsRequest(namespace=namespace, page_size=PAGE)
-    fetch = partial(
-        ctx.brokers.call, namespace, "ListRunRecords", lambda admin: admin.list_run_records(request)
-    )
+    request = ListRunRecordsRequest(namespace=namespace, page_size=PAGE, exclude_kept=True)
     try:
-        async for page in all_pages(request, fetch):
+        async for page in all_pages(request, partial(_list, ctx, request)):
             for record in page.records:
-                listed = KnownRecord(record.uid, record.flow_id, record.restored)
-                known.setdefault(record.name, listed)
+                known.setdefault(record.name, _summary(record, is_restored=record.restored))
     except BaseException:
         mirrors.pop(namespace, None)
         raise
     return known
 
 
-def _from_status(entry: Entry) -> RunRecord:
+async def _load_kept(ctx: Context, namespace: str, known: _Mirror) -> None:
+    """Look up the records of the FlowRuns that have a result, and are missing from the mirror."""
+    names = [
+        entry.key.name
+        for entry in ctx.registry.of(namespace, model.FLOW_RUN)
+        if _has_result(entry) and entry.key.name not in known
+    ]
+    for start in range(0, len(names), BATCH):
+        request = ListRunRecordsRequest(namespace=namespace, names=names[start : start + BATCH])
+        try:
+            response = await _list(ctx, request)
+        except errors.Unimplemented:
+            return  # The broker has yet to report its features, and keeps no records.
+        for record in response.records:
+            known.setdefault(record.name, _summary(record, is_restored=record.restored))
+        for name in request.names:
+            known.setdefault(name, None)
+
+
+def _summary(record: RunRecord, *, is_restored: bool = False) -> KnownRecord:
+    return KnownRecord(record.uid, record.flow_id, is_restored, record.kept, record.failure_reason)
+
+
+def _from_status(entry: Entry, *, is_kept: bool) -> RunRecord:
     record = RunRecord(
         namespace=entry.key.namespace,
         name=entry.key.name,
@@ -132,12 +220,24 @@ def _from_status(entry: Entry) -> RunRecord:
         template=entry.template,
         spec_hash=entry.request_hash,
         flow_id=entry.flow_id,
+        kept=is_kept,
+        failure_reason=_failure_reason(entry),
     )
     if entry.reason in _STATES:
         record.state = _STATES[entry.reason]
+    if record.state or record.failure_reason:
         record.finish_message = entry.message
         record.finished_at_ms = conditions.parse_ms(entry.completion_time) or 0
     return record
+
+
+async def _store_if_possible(ctx: Context, record: RunRecord) -> None:
+    """Store a record. Only one that must be kept raises Unimplemented on an older broker."""
+    if record.kept:
+        await _store(ctx, record.namespace, [record])
+    elif _may_support(ctx, record.namespace, rules.FEATURE):
+        with contextlib.suppress(errors.Unimplemented):
+            await _store(ctx, record.namespace, [record])
 
 
 async def _store_valid(ctx: Context, namespace: str, records: Sequence[RunRecord]) -> None:
@@ -154,14 +254,14 @@ async def _store_valid(ctx: Context, namespace: str, records: Sequence[RunRecord
 
 
 async def _store(ctx: Context, namespace: str, records: Sequence[RunRecord]) -> None:
-    await _update(ctx, namespace, UpdateRunRecordsRequest(store=records))
+    await _update(ctx, namespace, UpdateRunRecordsRequest(store=records, replace_kept=True))
     _remember(ctx, namespace, records)
 
 
 def _remember(ctx: Context, namespace: str, records: Sequence[RunRecord]) -> None:
     known = ctx.registry.run_records.get(namespace, {})
     for record in records:
-        known[record.name] = KnownRecord(record.uid, record.flow_id)
+        known[record.name] = _summary(record)
 
 
 async def _remove_if_deleted(ctx: Context, key: model.Key, uid: str) -> None:
@@ -169,11 +269,20 @@ async def _remove_if_deleted(ctx: Context, key: model.Key, uid: str) -> None:
         live = await observe.resource(ctx.kube, key)
     if live is not None and live.uid == uid:
         return
+    if live is not None and policy.keeps_outcome(live) and not run.has_result(live):
+        return  # The FlowRun that replaced it may be about to take the record over.
     record = RunRecord(namespace=key.namespace, name=key.name, uid=uid)
     await _update(ctx, key.namespace, UpdateRunRecordsRequest(remove=[record]))
     known = ctx.registry.run_records.get(key.namespace, {})
-    if key.name in known and known[key.name].uid == uid:
+    mirrored = known.get(key.name)
+    if mirrored is not None and mirrored.uid == uid:
         del known[key.name]
+
+
+async def _list(ctx: Context, request: ListRunRecordsRequest) -> ListRunRecordsResponse:
+    return await ctx.brokers.call(
+        request.namespace, "ListRunRecords", lambda admin: admin.list_run_records(request)
+    )
 
 
 async def _update(ctx: Context, namespace: str, request: UpdateRunRecordsRequest) -> None:

@@ -19,11 +19,14 @@ from anvilmq_operator.plan import verdicts
 from anvilmq_operator.plan.definitions import definition
 from anvilmq_operator.plan.notices import notices
 from anvilmq_operator.plan.pools import attempts
+from anvilmq_operator.plan.runs import policy
 from anvilmq_operator.plan.runs import records as record_rules
 from anvilmq_operator.plan.runs import run as plan
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import Condition, Reason
+from anvilmq_proto.v1.system_service_pb2 import RunRecord
+from anvilmq_proto.v1.types_pb2 import JOB_STATE_CANCELLED
 
 FIRST_WAIT_S: Final = 5.0
 MAX_WAIT_S: Final = 60.0
@@ -97,7 +100,7 @@ async def _status_from_poll(
     now_ms = ctx.clock.wall_ms()
     if polled.error:
         return plan.waiting(resource, polled.error, now_ms)
-    if polled.summary is None and plan.recreated_by(resource):
+    if polled.summary is None and plan.is_recorded(resource):
         # The flow may have finished and expired while the operator was away.
         record = await records.find(ctx, resource)
         if record is not None and record.state and record.flow_id == polled.id:
@@ -190,21 +193,35 @@ async def _prepare_step_from_record(
     """Like `_prepare_step`, but show the recorded flow if the FlowRun has already started one."""
     now_ms = ctx.clock.wall_ms()
     broker = await ctx.broker(key.namespace)
-    if broker.state is not BrokerState.READY:
+    is_new = "submitTime" not in resource.status
+    awaits_policy = is_new and policy.obstacle(policy.of(resource), broker) is not None
+    if broker.state is not BrokerState.READY or awaits_policy:
         return await _prepare_step(ctx, key, resource, broker)
     try:
         record = await records.find(ctx, resource)
-        if record is not None and record.flow_id:
-            return plan.Step(status=record_rules.status_of(resource, record, now_ms))
+        if record is not None and record_rules.has_result(record):
+            can_retry = await _is_cancelled_but_stored(ctx, record)
+            status = record_rules.status_of(resource, record, now_ms, can_retry=can_retry)
+            return plan.Step(status=status)
         step = await _prepare_step(ctx, key, resource, broker, is_unsubmitted=record is not None)
         # After an earlier submission, a record without a flow could be untrue.
-        if step.submit and record is None and "submitTime" not in resource.status:
+        if step.submit and is_new:
             await records.announce(ctx, resource)
+    except errors.Unimplemented:
+        # The broker has yet to report its features, and has refused to keep the record.
+        return plan.Step(status=plan.waiting(resource, policy.too_old(broker), now_ms))
     except errors.AnvilError as error:
         ctx.retry_resync(key.namespace)
         verdict = Verdict(Reason.BROKER_NOT_READY, f"cannot check whether it has run: {error}")
         return plan.Step(status=plan.waiting(resource, verdict, now_ms))
     return step
+
+
+async def _is_cancelled_but_stored(ctx: Context, record: RunRecord) -> bool:
+    """Return whether a record's flow was cancelled, and can be retried. Raises AnvilError."""
+    if record.state != JOB_STATE_CANCELLED:
+        return False
+    return bool(await runs.summaries(ctx.brokers, record.namespace, [record.flow_id]))
 
 
 async def _prepare_step(
@@ -395,18 +412,27 @@ async def _run(ctx: Context, resource: model.Resource) -> str:
 async def _record_and_expire(
     ctx: Context, resource: model.Resource, expires_ms: int | None
 ) -> None:
-    """Update the annotation that survives a cluster restore, and apply the TTL. Report it if either
-    is denied.
+    """Apply the recreate policy and the TTL, and update the annotation that survives a cluster
+    restore. Report it if a request is denied.
     """
     key = resource.key
+    policy_in_effect = await records.apply_policy(ctx, resource)
+    if policy.keeps_outcome(resource) and policy_in_effect != policy.of(resource):
+        expires_ms = None  # Until its record is kept, only the FlowRun shows that it has run.
+    record = plan.record_update(resource, policy_in_effect)
     try:
-        if expires_ms is not None and await _expire(ctx, resource, expires_ms):
+        if expires_ms is not None and await _expire(
+            ctx, resource, expires_ms, is_annotation_current=record is None
+        ):
             return
-        if record := plan.record_update(resource):
+        if record is not None:
             # The UID keeps the annotation off a new FlowRun with the same name, which would then
             # never run.
             patch = {"metadata": {"uid": resource.uid, "annotations": {model.RUN_RECORD: record}}}
             await ctx.kube.patch(key.kind, key.namespace, key.name, patch)
+            if policy_in_effect != plan.confirmed_policy(resource):
+                message = policy.CONFIRMATIONS[policy_in_effect]
+                await ctx.events.post(resource, "RecreatePolicyApplied", message)
     except KubeError as error:
         if error.is_not_found:
             return
@@ -426,7 +452,9 @@ async def _record_and_expire(
         await ctx.write_status(resource, plan.recovered(resource, ctx.clock.wall_ms()))
 
 
-async def _expire(ctx: Context, resource: model.Resource, expires_ms: int) -> bool:
+async def _expire(
+    ctx: Context, resource: model.Resource, expires_ms: int, *, is_annotation_current: bool
+) -> bool:
     """Delete the FlowRun if its TTL has passed, and return whether it was deleted."""
     left_ms = expires_ms - ctx.clock.wall_ms()
     if left_ms > 0:
@@ -440,9 +468,13 @@ async def _expire(ctx: Context, resource: model.Resource, expires_ms: int) -> bo
     if tool := plan.recreated_by(resource):
         # Post the Event only once the run's outcome is saved in its annotation. Saving it triggers
         # another reconciliation, which would otherwise post the Event a second time.
-        is_annotation_current = plan.record_update(resource) is None
         if is_annotation_current:
-            message = f"the FlowRun is kept because {tool} would recreate it and run it again; remove its manifest instead"
+            effect = (
+                "recreate it" if policy.keeps_outcome(resource) else "recreate it and run it again"
+            )
+            message = (
+                f"the FlowRun is kept because {tool} would {effect}; remove its manifest instead"
+            )
             await ctx.events.post(resource, "TTLIgnored", message)
         return False
     broker = await ctx.broker(resource.key.namespace)

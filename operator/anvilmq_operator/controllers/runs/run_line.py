@@ -15,7 +15,7 @@ from anvilmq_operator import conditions, model
 from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.controllers.registry import Registry
 from anvilmq_operator.plan.runs import run
-from anvilmq_operator.reasons import WAITING, Condition, Reason
+from anvilmq_operator.reasons import POLICY_OBSTACLES, WAITING, Condition, Reason
 
 
 @dataclass
@@ -29,6 +29,7 @@ class _Pending:
         is_rejected: Whether its last submission was rejected for a reason that other templates do
             not share.
         is_denied: Whether Kubernetes denies writes to its status, so that it cannot be submitted.
+        has_policy_obstacle: Whether its recreate policy cannot take effect without a user's help.
     """
 
     key: model.Key
@@ -40,6 +41,7 @@ class _Pending:
     has_begun_submission: bool = False
     is_rejected: bool = False
     is_denied: bool = False
+    has_policy_obstacle: bool = False
 
     @property
     def place(self) -> tuple[str, int, str]:
@@ -89,6 +91,7 @@ class RunLine:
         pending = line[key.name]
         pending.has_begun_submission = "submitTime" in resource.status
         reason = conditions.reason_of(resource.status, Condition.SUCCEEDED)
+        pending.has_policy_obstacle = reason in POLICY_OBSTACLES
         # If the operator restarts, it loses the arrival numbers and breaks ties by name instead.
         # That could reorder runs in the middle of a long wait. So when a run starts to wait for its
         # template or its broker, switch to breaking ties by name right away.
@@ -227,6 +230,8 @@ class RunLine:
         """
         if pending.has_begun_submission:
             return True  # Its flow may already exist, so its template no longer matters.
+        if pending.has_policy_obstacle:
+            return False
         template = self._registry.templates.get((pending.key.namespace, pending.template))
         if template is None:
             return False

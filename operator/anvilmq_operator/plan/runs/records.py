@@ -1,7 +1,7 @@
-"""The rules for the broker's record of a FlowRun that a GitOps tool would recreate.
+"""The rules for the broker's record of a FlowRun that may be recreated (rule 8.8).
 
-The record lets a recreated FlowRun continue where the original stopped, after a rebuild has given
-it a new UID and an empty status.
+The record lets a recreated FlowRun continue where the original stopped, although it has a new UID
+and an empty status.
 """
 
 from __future__ import annotations
@@ -9,16 +9,17 @@ from __future__ import annotations
 from typing import Any, Final
 
 from anvilmq.manifests.definitions import spec_hash
-from anvilmq_operator import model
-from anvilmq_operator.plan.runs import run
+from anvilmq_operator import conditions, model
+from anvilmq_operator.plan.runs import policy, run
+from anvilmq_operator.reasons import UNSUCCESSFUL, Reason
 from anvilmq_proto.v1.system_service_pb2 import RunRecord
 
 FEATURE: Final = "run_records"
 
 
 def request_hash(resource: model.Resource) -> str:
-    """Return a hash of the work that a FlowRun asks for, or "" if it gets no record."""
-    if resource.key.kind != model.FLOW_RUN or not run.recreated_by(resource):
+    """Return a hash of the work that a FlowRun asks for, or "" for another kind."""
+    if resource.key.kind != model.FLOW_RUN:
         return ""
     reference = resource.spec["templateRef"]
     request = {"version": reference.get("version", ""), "params": resource.spec.get("params") or {}}
@@ -33,20 +34,73 @@ def before_submission(resource: model.Resource) -> RunRecord:
         uid=resource.uid,
         template=resource.spec["templateRef"]["name"],
         spec_hash=request_hash(resource),
+        kept=policy.keeps_outcome(resource),
     )
 
 
+def has_result(record: RunRecord) -> bool:
+    """Return whether a record's FlowRun started a flow, or finished without one."""
+    return bool(record.flow_id or record.failure_reason)
+
+
 def can_take_over(resource: model.Resource, record: RunRecord) -> bool:
-    """Return whether a FlowRun replaces the one that a restored record describes."""
+    """Return whether a new FlowRun continues the one that a record describes."""
     if record.uid == resource.uid or "submitTime" in resource.status:
         return False
-    return record.restored and record.spec_hash == request_hash(resource)
+    if record.spec_hash != request_hash(resource) or not has_result(record):
+        return False
+    if policy.keeps_outcome(resource):
+        return True
+    return record.restored and policy.accepts_earlier_outcome(resource)
 
 
-def status_of(resource: model.Resource, record: RunRecord, now_ms: int) -> dict[str, Any]:
-    """Build the status that shows a record's outcome, or follows its unfinished flow."""
-    reason = run.TERMINAL_REASONS.get(record.state)
+def describe_takeover(resource: model.Resource, record: RunRecord) -> str:
+    """Explain why a new FlowRun starts no flow, and how to repeat its work."""
+    if not policy.keeps_outcome(resource):
+        return (
+            "this FlowRun does not start again, because the restored data shows that it started "
+            f"flow {record.flow_id}, which continues if it is unfinished; "
+            "to repeat all of its steps, delete the FlowRun and let it be recreated"
+        )
+    if record.flow_id:
+        result = f"started flow {record.flow_id}, which continues if it is unfinished"
+    else:
+        result = f"failed with {record.failure_reason}"
+    return (
+        f"this FlowRun does not start again, because an earlier one with its name {result}; "
+        f"to run all of its steps, create {policy.replacement(resource)}"
+    )
+
+
+def status_of(
+    resource: model.Resource, record: RunRecord, now_ms: int, *, can_retry: bool = False
+) -> dict[str, Any]:
+    """Build the status that shows a record's outcome, or follows its unfinished flow.
+
+    `can_retry` means that the flow was cancelled and still exists.
+    """
+    reason = _outcome(record)
     if reason is None:
         return run.submitted(resource, record.flow_id, now_ms)
-    status = run.finished(resource, reason, record.finish_message, now_ms, record.finished_at_ms)
-    return status | {"flowId": record.flow_id}
+    # The notes come first, because a long message is truncated.
+    sentences = []
+    if record.taken_over_at_ms:
+        finished_at = conditions.rfc3339(record.finished_at_ms)
+        sentences.append(f"this is the recorded outcome of an earlier FlowRun from {finished_at}")
+    if can_retry:
+        sentences.append(run.retry_advice(record.flow_id))
+    if record.finish_message:
+        sentences.append(record.finish_message)
+    status = run.finished(resource, reason, "; ".join(sentences), now_ms, record.finished_at_ms)
+    if record.flow_id:
+        status["flowId"] = record.flow_id
+    return status
+
+
+def _outcome(record: RunRecord) -> Reason | None:
+    """Return the reason of a record's outcome, or None if its flow is unfinished."""
+    if record.flow_id:
+        return run.TERMINAL_REASONS.get(record.state)
+    if record.failure_reason in UNSUCCESSFUL:
+        return Reason(record.failure_reason)
+    return Reason.FAILED  # A newer operator has recorded a reason that this one does not know.

@@ -9,6 +9,7 @@ import msgspec
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import view
+from anvilmq_operator.plan.runs import policy
 from anvilmq_operator.plan.runs.steps import Statuses
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
@@ -52,6 +53,9 @@ class Step(msgspec.Struct, frozen=True):
 class Record(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     """Contents of the RUN_RECORD annotation. It includes the FlowRun's name, so that a renamed copy
     runs again.
+
+    Attributes:
+        recreate_policy: The last value of the policy that took effect.
     """
 
     name: str
@@ -59,6 +63,7 @@ class Record(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
     outcome: Reason | None = None
     message: str = ""
     completion_time: str = ""
+    recreate_policy: str = ""
 
 
 def decide(
@@ -92,7 +97,17 @@ def needs_record(resource: model.Resource, now_ms: int) -> bool:
     """Return whether only the broker's record can tell if the FlowRun has already run."""
     if is_finished(resource) or resource.is_paused or flow_id(resource):
         return False
-    return bool(recreated_by(resource)) and _status_after_cluster_restore(resource, now_ms) is None
+    return is_recorded(resource) and _status_after_cluster_restore(resource, now_ms) is None
+
+
+def is_recorded(resource: model.Resource) -> bool:
+    """Return whether the broker keeps a record of the FlowRun."""
+    return bool(recreated_by(resource) or policy.of(resource))
+
+
+def has_result(resource: model.Resource) -> bool:
+    """Return whether the FlowRun has started a flow, or has finished without one."""
+    return bool(flow_id(resource)) or is_finished(resource)
 
 
 def _decide_submission(
@@ -111,11 +126,11 @@ def _decide_submission(
     """
     submitted_ms = conditions.parse_ms(resource.status.get("submitTime"))
     is_receipt_expired = submitted_ms is not None and now_ms - submitted_ms > RECEIPT_MS
-    awaits_record = bool(recreated_by(resource)) and broker.state is not BrokerState.READY
+    awaits_record = is_recorded(resource) and broker.state is not BrokerState.READY
     if is_receipt_expired and not (is_unsubmitted or awaits_record):
         message = (
             "submission was not confirmed within 24 hours; "
-            "check whether the flow ran, then create a new FlowRun"
+            f"check whether the flow ran, then create {policy.replacement(resource)}"
         )
         return Step(status=finished(resource, Reason.SUBMISSION_UNKNOWN, message, now_ms))
     if (obstacle := view.broker_obstacle(broker)) is not None:
@@ -123,6 +138,8 @@ def _decide_submission(
         return Step(status=status, needs_broker=broker.state is BrokerState.MISSING)
     if submitted_ms is not None:
         return Step(submit=True)  # The flow may already exist, so the template is not checked.
+    if (verdict := policy.obstacle(policy.of(resource), broker)) is not None:
+        return Step(status=waiting(resource, verdict, now_ms))
     if (step := _await_version(resource, template, now_ms)) is not None:
         return step
     if (obstacle := _template_obstacle(template)) is not None:
@@ -159,7 +176,8 @@ def _await_version(resource: model.Resource, template: TemplateView, now_ms: int
         # The operator or the broker has been down, and the template is about to be applied.
         return Step(status=status)
     message = (
-        f"waited {timeout_s} seconds for {problem}; apply that version, then create a new FlowRun"
+        f"waited {timeout_s} seconds for {problem}; apply that version, "
+        f"then create {policy.replacement(resource)}"
     )
     return Step(status=finished(resource, Reason.VERSION_NOT_APPLIED, message, now_ms))
 
@@ -351,20 +369,32 @@ def recovered(resource: model.Resource, now_ms: int) -> dict[str, Any]:
     )
 
 
-def record_update(resource: model.Resource) -> str | None:
+def record_update(resource: model.Resource, policy_in_effect: str) -> str | None:
     """Return a new value for the RUN_RECORD annotation, or None if it needs no update."""
+    if not has_result(resource):
+        return None
+    current = Record(resource.key.name, flow_id(resource), recreate_policy=policy_in_effect)
     if is_finished(resource):
         main = conditions.find(resource.status, Condition.SUCCEEDED)
-        completed = resource.status.get("completionTime", "")
-        current = Record(
-            resource.key.name, flow_id(resource), Reason(main["reason"]), main["message"], completed
+        current = msgspec.structs.replace(
+            current,
+            outcome=Reason(main["reason"]),
+            message=main["message"],
+            completion_time=resource.status.get("completionTime", ""),
         )
-    elif flow_id(resource):
-        current = Record(resource.key.name, flow_id(resource))
-    else:
-        return None
     text = msgspec.json.encode(current).decode()
     return None if text == resource.annotations.get(model.RUN_RECORD) else text
+
+
+def confirmed_policy(resource: model.Resource) -> str:
+    """Return the recreate policy that the operator last confirmed for the FlowRun."""
+    annotated = _annotated_record(resource)
+    return policy.NOT_SET if annotated is None else annotated.recreate_policy
+
+
+def retry_advice(id: str) -> str:
+    """Explain how to continue a cancelled flow."""
+    return f"to continue it and keep its completed steps, run `kubectl anvilmq flow retry {id}`"
 
 
 def polled(
@@ -396,6 +426,8 @@ def polled(
         message = types_pb2.FinishReason.Name(summary.finish_reason).removeprefix("FINISH_REASON_")
     if reason is Reason.SUCCEEDED:
         message = ""
+    if reason is Reason.CANCELLED and policy.keeps_outcome(resource):
+        message = f"{message}; {retry_advice(summary.flow_id)}"
     finished_ms = summary.finished_at_ms or now_ms
     return finished(resource, reason, message, now_ms, finished_ms) | fields
 
@@ -446,12 +478,11 @@ def _status_after_cluster_restore(resource: model.Resource, now_ms: int) -> dict
     A restore drops the status, but keeps the RUN_RECORD annotation, which has the run's flow ID
     and outcome. Returns None if the annotation shows neither, as for a new FlowRun.
     """
-    try:
-        earlier = msgspec.json.decode(resource.annotations.get(model.RUN_RECORD, ""), type=Record)
-    except msgspec.DecodeError:
+    if "submitTime" in resource.status or not policy.accepts_earlier_outcome(resource):
         return None
-    if earlier.name != resource.key.name:
-        return None  # This is a renamed copy of another FlowRun, so it must run again.
+    earlier = _annotated_record(resource)
+    if earlier is None:
+        return None
     if earlier.outcome is not None and earlier.outcome in {Reason.SUCCEEDED, *UNSUCCESSFUL}:
         finished_ms = conditions.parse_ms(earlier.completion_time)
         status = finished(resource, earlier.outcome, earlier.message, now_ms, finished_ms)
@@ -461,6 +492,16 @@ def _status_after_cluster_restore(resource: model.Resource, now_ms: int) -> dict
     if earlier.flow_id:  # The run was submitted, but no outcome was recorded.
         return submitted(resource, earlier.flow_id, now_ms)
     return None
+
+
+def _annotated_record(resource: model.Resource) -> Record | None:
+    """Return the contents of the RUN_RECORD annotation, if it is valid and about this FlowRun."""
+    try:
+        record = msgspec.json.decode(resource.annotations.get(model.RUN_RECORD, ""), type=Record)
+    except msgspec.DecodeError:
+        return None
+    # A renamed copy of another FlowRun must run again.
+    return record if record.name == resource.key.name else None
 
 
 def _add_missing_stalled_condition(resource: model.Resource, now_ms: int) -> dict[str, Any] | None:

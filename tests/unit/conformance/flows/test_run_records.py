@@ -5,7 +5,12 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.jobs import DeleteJob, RetryJob
-from anvilmq_broker.domain.messages.owners import ListDefinitions, Owner, ReleaseDefinition
+from anvilmq_broker.domain.messages.owners import (
+    ClaimDatabase,
+    ListDefinitions,
+    Owner,
+    ReleaseDefinition,
+)
 from anvilmq_broker.domain.messages.run_records import ListRunRecords, RunRecord, UpdateRunRecords
 from anvilmq_broker.domain.messages.schedulers import (
     FireDue,
@@ -75,9 +80,53 @@ def test_restored_record_can_be_removed_only_after_it_is_claimed(store):
     claimed = replace(record, uid="u2")
     store.send(UpdateRunRecords([claimed]))
     store.send(UpdateRunRecords(remove=[record]))
-    assert records(store) == [claimed]
+    assert records(store) == [replace(claimed, taken_over_at_ms=store.now_ms)]
     store.send(UpdateRunRecords(remove=[claimed]))
     assert records(store) == []
+
+
+@rule("8.8")
+def test_older_operator_can_neither_remove_a_kept_record_nor_end_its_protection(store):
+    kept = replace(RECORD, flow=start_run(store), is_kept=True)
+    store.send(UpdateRunRecords([kept], replaces_kept=True))
+    plain = replace(kept, is_kept=False)
+    store.send(UpdateRunRecords([plain]))
+    store.send(UpdateRunRecords(remove=[plain]))
+    assert records(store) == [kept]
+    store.send(UpdateRunRecords([plain], replaces_kept=True))
+    store.send(UpdateRunRecords(remove=[plain]))
+    assert records(store) == []
+
+
+def test_kept_record_can_be_left_out_of_a_listing_and_found_by_name(store):
+    kept = replace(RECORD, name="kept", is_kept=True, failure_reason="VersionNotApplied")
+    store.send(UpdateRunRecords([RECORD, kept]))
+    assert store.query(ListRunRecords("shop", excludes_kept=True)).records == [RECORD]
+    assert store.query(ListRunRecords("shop", ["kept", "missing"])).records == [kept]
+
+
+@rule("8.9")
+def test_only_another_brokers_claim_marks_templates_and_it_never_marks_records(store):
+    store.send(UpdateRunRecords([replace(RECORD, flow=start_run(store))]))
+
+    def is_marked_after_claim(broker_uid):
+        store.send(ClaimDatabase(broker_uid))
+        (template,) = store.query(ListDefinitions()).definitions
+        return template.owner.is_restored
+
+    assert not is_marked_after_claim("b1")
+    store.reopen()
+    assert not is_marked_after_claim("b1")
+    assert is_marked_after_claim("b2")
+    assert not records(store)[0].is_restored
+
+
+@rule("8.9")
+def test_claim_after_a_restore_does_not_mark_an_applied_template_again(store):
+    store.send(ClaimDatabase("b1"))
+    restore(store)
+    start_run(store)
+    assert not store.send(ClaimDatabase("b2")).has_changed
 
 
 @rule("8.9")

@@ -56,6 +56,10 @@ class Site:
             connection.hello, store_id=self._data_dir.name, restore_origin=store.restore_origin()
         )
 
+    @property
+    def data_dir(self):
+        return self._data_dir
+
     def _store(self):
         return file_store(self._data_dir, rng=SystemRandomSource())
 

@@ -1,4 +1,4 @@
-"""Marks everything that a resource owns in a restored database (rules 8.8 and 8.9)."""
+"""Marks the owners in a database that was restored or has a new Broker (rules 8.8 and 8.9)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import ownership
+from anvilmq_broker.domain.messages.owners import ClaimDatabase, ClaimedDatabase
 from anvilmq_broker.store.handlers.queues import settings
+from anvilmq_broker.store.protocol import Applied
 from anvilmq_broker.store.rows.scheduler_rows import decode_owner
 from anvilmq_broker.store.transaction import Transaction
 
@@ -17,13 +19,34 @@ _PAGE: Final = 500
 
 def mark(tx: Transaction) -> None:
     """Mark the owners of all definitions, and the records of FlowRuns, as restored."""
-    _mark_rows(tx, "list_owned", "set_scheduler_owner")
-    _mark_rows(tx, "list_owned_templates", "set_template_owner")
+    _mark_schedulers_and_templates(tx)
     for queue in tx.cache.queues.values():
         controls = tx.controls(queue)
         if controls.owner is not None:
             settings.save(tx, queue, replace(controls, owner=ownership.restored(controls.owner)))
     tx.db.run("flag_restored_run_records")
+    # Everything is marked, so a new Broker's claim has nothing to add.
+    tx.db.run("clear_broker_uid")
+
+
+def claim_database(tx: Transaction, command: ClaimDatabase) -> Applied:
+    """Store a Broker's UID. If it replaces another, mark the schedulers and templates.
+
+    Queues and records are not marked, because a reinstallation would then keep a pause that was
+    removed from its manifests, or skip its migration.
+    """
+    stored_uids = [uid for (uid,) in tx.db.run("get_broker_uid")]
+    if command.broker_uid in stored_uids:
+        return Applied(ClaimedDatabase(has_changed=False), [])
+    tx.db.run("set_broker_uid", command.broker_uid)
+    if stored_uids:
+        _mark_schedulers_and_templates(tx)
+    return Applied(ClaimedDatabase(has_changed=bool(stored_uids)), [])
+
+
+def _mark_schedulers_and_templates(tx: Transaction) -> None:
+    _mark_rows(tx, "list_owned", "set_scheduler_owner")
+    _mark_rows(tx, "list_owned_templates", "set_template_owner")
 
 
 def _mark_rows(tx: Transaction, list_statement: str, update_statement: str) -> None:

@@ -1,0 +1,22 @@
+"""Checks the recreate policy of the FlowRuns that either `lint` command finds."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from anvilmq.manifests import recreate_policy
+from anvilmq.manifests.resources import FLOW_RUN
+from anvilmq_cli.input.documents import Entry
+from anvilmq_cli.output.lint_report import Verdict
+
+T = TypeVar("T")
+
+
+def check_runs(entries: list[Entry[T]]) -> list[Verdict]:
+    """Return a verdict for each FlowRun whose policy is misspelled. Kubernetes accepts any."""
+    verdicts = []
+    for entry in entries:
+        metadata = entry.document.get("metadata") if entry.kind == FLOW_RUN else None
+        if isinstance(metadata, dict) and (warnings := recreate_policy.warnings(metadata)):
+            verdicts.append(Verdict(entry.where, None, warnings))
+    return verdicts

@@ -1,0 +1,375 @@
+"""A FlowRun's annotation says whether it runs again when it is recreated."""
+
+import copy
+
+import pytest
+
+from anvilmq import errors
+from anvilmq_broker.gateway import features
+from anvilmq_operator import conditions
+from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2
+from tests.support.rules import rule
+from tests.unit.operator_ import runs
+from tests.unit.operator_.restores.sites import in_git, site
+from tests.unit.operator_.runs import RUN
+
+pytestmark = rule("8.8")
+
+POLICY = "anvilmq.io/recreate-policy"
+TOOLS = {
+    "kubectl": {},
+    "Argo CD": {"argocd.argoproj.io/tracking-id": "run-1"},
+    "Helm": {"meta.helm.sh/release-name": "shop"},
+    "a hook": {"helm.sh/hook": "pre-install"},
+}
+STEPS = [
+    {"name": "debit", "job": {"queue": "reports", "name": "debit"}},
+    {"name": "credit", "dependsOn": ["debit"], "job": {"queue": "reports", "name": "credit"}},
+]
+PARAMS = [{"name": "month", "default": "May"}]
+TEMPLATE = in_git("FlowTemplate", "payout", steps=STEPS, params=PARAMS)
+FAIL = {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True, "error": {"message": "declined"}}
+RECORDED = "this is the recorded outcome of an earlier FlowRun from "
+
+
+def flow_run(policy, tool="kubectl", name="run-1", **spec):
+    annotations = TOOLS[tool] | ({POLICY: policy} if policy else {})
+    return {
+        "kind": "FlowRun",
+        "metadata": {"name": name, "annotations": annotations},
+        "spec": {"templateRef": {"name": "payout"}} | spec,
+    }
+
+
+def succeeded(place, name="run-1"):
+    return conditions.find(place.harness.status("FlowRun", name), "Succeeded")
+
+
+def flow_id(place):
+    return place.harness.status(*RUN).get("flowId")
+
+
+async def complete(place):
+    for _ in STEPS:
+        await runs.work(place.admin, runs.COMPLETE)
+    await runs.poll(place.harness)
+
+
+async def delete(place):
+    await place.harness.delete(*RUN)
+    await place.resync()
+
+
+async def annotate(place, policy):
+    """Change the annotation, without a resync."""
+    live = place.harness.api.get(*RUN)
+    live["metadata"]["annotations"].pop(POLICY, None)
+    if policy:
+        live["metadata"]["annotations"][POLICY] = policy
+    place.harness.reconciler.handle_event("FlowRun", "MODIFIED", copy.deepcopy(live))
+    await place.harness.settle()
+
+
+async def remove_flow(place, job_id):
+    await place.admin.delete_job(job_service_pb2.DeleteJobRequest(job_id=job_id))
+
+
+def without_kept_records(patch):
+    patch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"recreate_policy"}))
+
+
+@pytest.fixture
+async def place(tmp_path):
+    async with site(tmp_path) as started:
+        await started.apply(TEMPLATE)
+        yield started
+
+
+@pytest.mark.parametrize("tool", TOOLS)
+async def test_kept_outcome_outlives_the_run_and_its_flow(place, tool):
+    await place.apply(flow_run("KeepOutcome", tool))
+    await complete(place)
+    original = place.harness.status(*RUN)
+    await remove_flow(place, original["flowId"])
+    for _ in range(2):
+        await delete(place)
+        await place.advance(3_600_000)
+        await place.apply(flow_run("KeepOutcome", tool))
+        assert succeeded(place)["reason"] == "Succeeded"
+        assert succeeded(place)["message"] == RECORDED + original["completionTime"]
+        assert place.harness.status(*RUN)["completionTime"] == original["completionTime"]
+        assert await place.flows() == []
+
+
+@pytest.mark.parametrize("tool", ["kubectl", "Argo CD"])
+@pytest.mark.parametrize("policy", ["RunAgain", None])
+async def test_new_resources_policy_decides_and_only_its_run_is_remembered(place, tool, policy):
+    await place.apply(flow_run("KeepOutcome", tool))
+    await complete(place)
+    await delete(place)
+    await place.apply(flow_run(policy, tool))
+    assert len(await place.flows()) == 2
+    await delete(place)
+    assert await place.records() == {}
+
+
+@pytest.mark.parametrize("change", ["template", "version", "parameters"])
+async def test_kept_outcome_does_not_apply_to_other_work(place, change):
+    def release(name, version, month):
+        template = in_git("FlowTemplate", name, **TEMPLATE["spec"], version=version)
+        template["spec"]["updatePolicy"] = "NewRuns"
+        reference = {"name": name, "version": version}
+        return template, flow_run("KeepOutcome", templateRef=reference, params={"month": month})
+
+    await place.apply(*release("refund", "1", "May"))
+    await complete(place)
+    await delete(place)
+    await place.harness.delete("FlowTemplate", "refund")
+    await place.resync()
+    changed = {
+        "template": ("charge", "1", "May"),
+        "version": ("refund", "2", "May"),
+        "parameters": ("refund", "1", "June"),
+    }
+    await place.apply(*release(*changed[change]))
+    assert succeeded(place)["reason"] == "Running"
+    assert len(await place.flows()) == 2
+
+
+async def test_returning_run_follows_a_retained_flow(place):
+    manifest = flow_run("KeepOutcome", deletionPolicy="Retain")
+    await place.apply(manifest)
+    await delete(place)
+    await place.apply(manifest)
+    assert succeeded(place)["reason"] == "Running"
+    await complete(place)
+    assert succeeded(place)["reason"] == "Succeeded"
+    assert await place.flows() == [flow_id(place)]
+
+
+async def test_run_that_its_deletion_cancelled_names_a_retry_that_keeps_its_steps(place):
+    await place.apply(flow_run("KeepOutcome"))
+    await runs.work(place.admin, runs.COMPLETE)
+    await delete(place)
+    await place.apply(flow_run("KeepOutcome"))
+    assert succeeded(place)["reason"] == "Cancelled"
+    assert f"flow retry {flow_id(place)}" in succeeded(place)["message"]
+
+    await place.admin.retry_flow(flow_service_pb2.RetryFlowRequest(flow_id=flow_id(place)))
+    await runs.work(place.admin, runs.COMPLETE)  # Only the second step remains.
+    place.harness.clock.advance(600_000)
+    assert (await runs.poll(place.harness))["reason"] == "Succeeded"
+
+
+async def test_run_that_follows_a_flow_until_it_is_cancelled_names_the_retry(place):
+    manifest = flow_run("KeepOutcome", deletionPolicy="Retain")
+    await place.apply(manifest)
+    await delete(place)
+    await place.apply(manifest)
+    await place.admin.cancel_flow(flow_service_pb2.CancelFlowRequest(flow_id=flow_id(place)))
+    assert f"flow retry {flow_id(place)}" in (await runs.poll(place.harness))["message"]
+
+
+async def test_cancelled_run_names_no_retry_once_its_flow_is_gone(place):
+    await place.apply(flow_run("KeepOutcome"))
+    cancelled_id = flow_id(place)
+    await delete(place)
+    await place.apply(flow_run("KeepOutcome"))
+    await remove_flow(place, cancelled_id)
+    await delete(place)
+    await place.apply(flow_run("KeepOutcome"))
+    assert succeeded(place)["reason"] == "Cancelled"
+    assert "flow retry" not in succeeded(place)["message"]
+
+
+async def test_record_shows_a_retry_that_happened_while_the_run_was_away(place):
+    await place.apply(flow_run("KeepOutcome"))
+    await runs.work(place.admin, FAIL)
+    assert (await runs.poll(place.harness))["reason"] == "Failed"
+    failed_id = flow_id(place)
+    await delete(place)
+    await place.admin.retry_flow(flow_service_pb2.RetryFlowRequest(flow_id=failed_id))
+    await place.apply(flow_run("KeepOutcome"))
+    assert (succeeded(place)["reason"], flow_id(place)) == ("Running", failed_id)
+
+
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+async def test_run_that_failed_without_a_flow_stays_failed(place, tmp_path, is_rebuilt):
+    manifest = flow_run("KeepOutcome", templateRef={"name": "payout", "version": "2"})
+    await place.apply(manifest)
+    await place.advance(700_000)
+    await place.harness.converge(*RUN)
+    failure = succeeded(place)
+    assert failure["reason"] == "VersionNotApplied"
+    assert failure["message"].endswith("create a FlowRun with another name")
+    failed_at = place.harness.status(*RUN)["completionTime"]
+    await delete(place)
+    template = in_git(
+        "FlowTemplate", "payout", **TEMPLATE["spec"], version="2", updatePolicy="NewRuns"
+    )
+
+    async def check_return(destination):
+        await destination.apply(template, manifest)
+        assert succeeded(destination)["reason"] == "VersionNotApplied"
+        assert succeeded(destination)["message"] == f"{RECORDED}{failed_at}; {failure['message']}"
+        assert await destination.flows() == []
+
+    if is_rebuilt:
+        async with site(tmp_path, await place.back_up()) as rebuilt:
+            await check_return(rebuilt)
+    else:
+        await check_return(place)
+
+
+async def test_run_that_was_neither_submitted_nor_finished_runs_when_it_returns(place):
+    place.harness.link.failures["RunFlowTemplate"] = [
+        errors.from_code(5, "", reason="TEMPLATE_NOT_FOUND")
+    ]
+    await runs.apply(place.harness, "FlowRun", flow_run("KeepOutcome"))
+    await delete(place)
+    assert (await place.records())["run-1"].flow_id == ""
+    await place.apply(flow_run("KeepOutcome"))
+    assert await place.flows() == [flow_id(place)]
+
+
+@pytest.mark.parametrize(("policy", "flow_count"), [("KeepOutcome", 1), (None, 1), ("RunAgain", 2)])
+async def test_only_run_again_ignores_a_restored_record(place, tmp_path, policy, flow_count):
+    await place.apply(flow_run(policy, "Argo CD"))
+    await complete(place)
+    async with site(tmp_path, await place.back_up()) as rebuilt:
+        await rebuilt.apply(TEMPLATE, flow_run(policy, "Argo CD"))
+        assert len(await rebuilt.flows()) == flow_count
+        assert succeeded(rebuilt)["message"].startswith(RECORDED) == (flow_count == 1)
+
+
+@pytest.mark.parametrize(("policy", "flow_count"), [("KeepOutcome", 1), (None, 1), ("RunAgain", 2)])
+async def test_only_run_again_ignores_the_annotation_in_a_cluster_backup(place, policy, flow_count):
+    await place.apply(flow_run(policy))
+    await complete(place)
+    saved = flow_run(policy)
+    saved["metadata"]["annotations"] = place.harness.api.get(*RUN)["metadata"]["annotations"]
+    await delete(place)
+    await place.apply(saved)
+    assert len(await place.flows()) == flow_count
+
+
+async def test_concurrency_keeps_a_repeat_behind_the_restored_flow(place, tmp_path):
+    template = in_git("FlowTemplate", "payout", **TEMPLATE["spec"], concurrency={"limit": 1})
+    await place.apply(template, flow_run("RunAgain"))
+    async with site(tmp_path, await place.back_up()) as rebuilt:
+        await rebuilt.apply(template, flow_run("RunAgain"))
+        await rebuilt.resume()
+        await complete(rebuilt)  # Each claim finds one job, which belongs to the restored flow.
+        assert succeeded(rebuilt)["reason"] == "Running"
+        await complete(rebuilt)
+        assert succeeded(rebuilt)["reason"] == "Succeeded"
+
+
+@pytest.mark.parametrize("policy", ["KeepOutcome", "RunAgain"])
+@pytest.mark.parametrize("is_finished", [False, True])
+async def test_adding_a_policy_starts_nothing_and_is_confirmed_once(place, policy, is_finished):
+    await place.apply(flow_run(None))
+    if is_finished:
+        await complete(place)
+    await annotate(place, policy)
+    assert (await place.records())["run-1"].kept == (policy == "KeepOutcome")
+    await place.resync()
+    await place.harness.converge(*RUN)
+    assert await place.flows() == [flow_id(place)]
+    assert place.harness.api.events().count("RecreatePolicyApplied") == 1
+
+
+@pytest.mark.parametrize(
+    ("policy", "is_kept"), [("RunAgain", False), (None, False), ("Keep", True)]
+)
+async def test_only_a_valid_change_ends_the_protection(place, policy, is_kept):
+    await place.apply(flow_run("KeepOutcome"))
+    await complete(place)
+    await annotate(place, policy)
+    assert ("RecreatePolicyIgnored" in place.harness.api.events()) == is_kept
+    await place.resync()
+    await delete(place)
+    assert ("run-1" in await place.records()) == is_kept
+
+
+async def test_policy_that_was_added_during_an_outage_takes_effect_afterwards(place):
+    await place.apply(flow_run(None))
+    await complete(place)
+    place.harness.pod_ready(ready=False)
+    await place.cluster.step()
+    await annotate(place, "KeepOutcome")
+    assert "RecreatePolicyApplied" not in place.harness.api.events()
+    place.harness.pod_ready()
+    await place.cluster.step()
+    await place.resync()
+    assert "RecreatePolicyApplied" in place.harness.api.events()
+    assert (await place.records())["run-1"].kept
+
+
+async def test_restore_from_before_the_annotation_does_not_end_the_protection(place):
+    backup = await place.back_up()
+    await place.apply(flow_run("KeepOutcome"))
+    await complete(place)
+    await place.serve(backup)
+    await place.cluster.step()
+    await place.resync()
+    await delete(place)
+    await place.apply(flow_run("KeepOutcome"))
+    assert succeeded(place)["reason"] == "Succeeded"
+    assert await place.flows() == []
+
+
+async def test_ttl_deletes_a_run_only_after_its_record_is_kept(place, monkeypatch):
+    await place.apply(flow_run(None, ttlSecondsAfterFinished=60))
+    await complete(place)
+    with monkeypatch.context() as patch:
+        without_kept_records(patch)
+        await place.cluster.step()
+        await place.advance(120_000)
+        await annotate(place, "KeepOutcome")
+        assert "RecreatePolicyIgnored" in place.harness.api.events()
+        assert succeeded(place)["reason"] == "Succeeded"
+    await place.cluster.step()
+    await place.resync()
+    assert not any(key[0] == "FlowRun" for key in place.harness.api.objects)
+    await place.apply(flow_run("KeepOutcome", ttlSecondsAfterFinished=60))
+    assert len(await place.flows()) == 1
+
+
+async def test_unknown_policy_waits_without_delaying_other_runs(place):
+    template = in_git("FlowTemplate", "payout", **TEMPLATE["spec"], concurrency={"limit": 1})
+    await place.apply(template, flow_run("keepOutcome"), flow_run(None, name="run-2"))
+    assert succeeded(place)["reason"] == "InvalidRecreatePolicy"
+    assert "must be KeepOutcome or RunAgain, got 'keepOutcome'" in succeeded(place)["message"]
+    assert succeeded(place, "run-2")["reason"] == "Running"
+    await annotate(place, "KeepOutcome")
+    assert succeeded(place)["reason"] == "Running"
+
+
+@pytest.mark.parametrize("has_reported_features", [True, False])
+async def test_kept_run_waits_for_a_broker_that_can_keep_it(
+    place, monkeypatch, has_reported_features
+):
+    with monkeypatch.context() as patch:
+        without_kept_records(patch)
+        if has_reported_features:
+            await place.cluster.step()
+        await place.apply(flow_run("KeepOutcome"), flow_run("RunAgain", name="run-2"))
+        assert succeeded(place)["reason"] == "BrokerTooOld"
+        assert succeeded(place, "run-2")["reason"] == "Running"
+        assert len(await place.flows()) == 1
+    await place.cluster.step()
+    await place.resync()
+    assert succeeded(place)["reason"] == "Running"
+
+
+async def test_resync_leaves_a_record_that_a_waiting_run_will_take_over(place):
+    await place.apply(flow_run(None, "Argo CD"))
+    await complete(place)
+    await place.harness.delete(*RUN)
+    place.harness.link.failures["ListRunRecords"] = [errors.Unavailable("down")]
+    replacement = flow_run("KeepOutcome", "Argo CD")
+    replacement["metadata"]["uid"] = "replacement"
+    await runs.apply(place.harness, "FlowRun", replacement)
+    await place.resync()
+    assert succeeded(place)["reason"] == "Succeeded"

@@ -1,0 +1,122 @@
+"""A database that outlives its cluster keeps its schedules until their resources return."""
+
+import uuid
+from contextlib import asynccontextmanager
+
+import pytest
+
+from anvilmq import errors
+from anvilmq_broker.gateway import features
+from anvilmq_proto.v1 import queue_service_pb2
+from tests.support.rules import rule
+from tests.unit.operator_ import runs
+from tests.unit.operator_.harness import running
+from tests.unit.operator_.restores.sites import Site, in_git, site
+
+pytestmark = rule("8.9")
+
+MINUTE_MS = 60_000
+JOB = {"queue": "reports", "name": "pay"}
+TEMPLATE = in_git("FlowTemplate", "refund", steps=[{"name": "pay", "job": JOB}])
+SCHEDULER = in_git(
+    "JobScheduler", "billing", everySeconds=60, jobTemplate={"queue": "billing", "name": "charge"}
+)
+
+
+@pytest.fixture
+async def original(tmp_path):
+    async with site(tmp_path) as started:
+        yield started
+
+
+@asynccontextmanager
+async def new_cluster(original, directory):
+    """Start another operator and Broker on the intact database, before any resync."""
+    await original.stop()
+    async with running(directory) as harness:
+        harness.clock.advance(original.harness.clock.wall_ms() - harness.clock.wall_ms())
+        metadata = {"name": "default", "uid": str(uuid.uuid4())}
+        harness.api.put("Broker", {"metadata": metadata, "spec": {}})
+        place = Site(harness, directory)
+        try:
+            await place.serve(data_dir=original.data_dir)
+            await harness.reconciler.resync.audit()
+            yield place
+        finally:
+            await place.stop()
+
+
+async def test_schedulers_and_templates_wait_but_queues_are_reset(original, tmp_path):
+    await original.apply(TEMPLATE, SCHEDULER, in_git("Queue", "mail", paused=True))
+    await original.advance(MINUTE_MS)
+    async with new_cluster(original, tmp_path) as place:
+        await place.cluster.start()
+        await place.resync()
+        await place.advance(2 * MINUTE_MS + 1_000)
+        assert await place.waiting() == {"billing": True, "refund": True}
+        assert (await place.harness.scheduler("billing")).run_count == 1
+        queue = await place.admin.get_queue(queue_service_pb2.GetQueueRequest(queue="mail"))
+        assert not queue.queue.config.paused
+
+        await place.apply(TEMPLATE, SCHEDULER)
+        await place.advance(1)
+        assert await place.ticks("billing") == ["unfinished", "missed", "unfinished"]
+
+        await place.harness.delete("JobScheduler", "billing")
+        await place.resync()
+        assert await place.waiting() == {"refund": False}
+
+
+@rule("8.8")
+@pytest.mark.parametrize(("policy", "flow_count"), [("KeepOutcome", 1), ("RunAgain", 2), ("", 2)])
+async def test_only_a_kept_outcome_prevents_a_repeat(original, tmp_path, policy, flow_count):
+    run = in_git("FlowRun", "run-1", templateRef={"name": "refund"})
+    run["metadata"]["annotations"]["anvilmq.io/recreate-policy"] = policy
+    await original.apply(TEMPLATE, run)
+    await runs.work(original.admin, runs.COMPLETE)
+    async with new_cluster(original, tmp_path) as place:
+        await place.cluster.start()
+        await place.resync()
+        await place.apply(TEMPLATE, run)
+        assert len(await place.flows()) == flow_count
+
+
+async def test_nothing_is_removed_until_the_database_is_claimed(original, tmp_path):
+    await original.apply(SCHEDULER)
+    async with new_cluster(original, tmp_path) as place:
+        place.harness.link.failures["ClaimDatabase"] = [errors.StorageFull("full")] * 50
+        await place.cluster.start()
+        await place.resync()
+        assert await place.waiting() == {"billing": False}
+        place.harness.link.failures.clear()
+        await place.resync()
+        assert await place.waiting() == {"billing": True}
+
+
+async def test_restored_pool_keeps_the_jobs_of_a_surviving_scheduler(original, tmp_path):
+    job = {"http": {"url": "https://billing.test/charge"}}
+    await original.apply(in_git("JobScheduler", "billing", everySeconds=60, jobTemplate=job))
+    await original.advance(MINUTE_MS)
+    pool = original.harness.api.get("WorkerPool", "anvilmq-runner")
+    async with new_cluster(original, tmp_path) as place:
+        await place.cluster.start()
+        place.harness.api.put("WorkerPool", pool)
+        await place.harness.ctx.managed_pools.sync("shop")
+        assert await place.ticks("billing") == ["unfinished"]
+
+
+async def test_upgrade_stores_the_first_uid_and_still_removes_a_deleted_scheduler(
+    tmp_path, monkeypatch
+):
+    supported = features.SUPPORTED
+    monkeypatch.setattr(features, "SUPPORTED", tuple(set(supported) - {"database_claims"}))
+    async with site(tmp_path) as place:
+        await place.apply(SCHEDULER)
+        assert "ClaimDatabase" not in place.harness.link.calls
+        place.harness.api.drop("JobScheduler", "billing")  # The operator is down.
+        place.harness.ctx.registry.entries.clear()
+        monkeypatch.setattr(features, "SUPPORTED", supported)
+        await place.cluster.step()
+        await place.resync()
+        assert "ClaimDatabase" in place.harness.link.calls
+        assert await place.waiting() == {}
