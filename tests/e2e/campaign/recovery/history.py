@@ -94,7 +94,8 @@ class RecoveryHistory:
         self._start_cluster()
         for manifest in self._repository.manifests():
             await self._apply(manifest)
-        migration = await self._add_run(Origin.GIT, self._repository.templates[0])
+        origin = self._random.choice([Origin.GIT, Origin.KEPT])
+        migration = await self._add_run(origin, self._repository.templates[0])
         await self._wait(lambda: self._has_finished(migration.name), "the migration has finished")
         for scheduler in self._repository.schedulers:
             await self._wait_for_suspension(scheduler)
@@ -105,11 +106,13 @@ class RecoveryHistory:
         async with asyncio.TaskGroup() as tasks:
             if random.random() < 0.5:
                 tasks.create_task(self._fail_api_server(Random(random.random())))
-            for origin in random.sample([Origin.GIT, *Origin], 2):
+            for origin in random.sample([Origin.GIT, Origin.KEPT, *Origin], 2):
                 run = await self._add_run(origin, self._repository.templates[1])
             if random.random() < 0.7:
                 await self._wait_for_slow_pod(f"{run.name}/{random.choice(['s0', 's1'])}")
             await asyncio.sleep(random.uniform(1, 3))
+            if random.random() < 0.4:
+                await self._recreate_runs()
             await self._back_up(expires_migration=random.random() < 0.3)
             if random.random() < 0.5:
                 origin = random.choice(list(Origin))
@@ -120,6 +123,7 @@ class RecoveryHistory:
                 await self._set_suspended(scheduler, is_suspended=not scheduler.fields["suspend"])
             await asyncio.sleep(random.uniform(0, 4))
             disasters = [self._restore, self._restore, self._lose_volume, *[self._rebuild] * 3]
+            disasters += [self._reinstall, self._reinstall, self._recreate_runs]
             await random.choice(disasters)()
 
     async def _wait_for_slow_pod(self, position):
@@ -143,7 +147,8 @@ class RecoveryHistory:
 
     async def _add_run(self, origin, template):
         name = f"{origin.name.lower()}-{len(self._repository.runs)}"
-        run = Run(name, template, origin, time.monotonic())
+        deletion_policy = self._random.choice(["Cancel", "Cancel", "Retain"])
+        run = Run(name, template, origin, time.monotonic(), deletion_policy)
         self._repository.runs.append(run)
         manifest = run.manifest()
         await self._apply(
@@ -200,7 +205,7 @@ class RecoveryHistory:
         """Return the finished work and the flows that the database is known to have."""
         finished = set(self._newest.finished)
         for pod in list(self._record.pods):
-            key = promise.key_of(pod)
+            key = promise.key_of(pod, self._evidence)
             if pod.container.exit_code == 0 and key not in finished:
                 job = await self._job(pod.job_id)
                 if job and job.state == types.JOB_STATE_COMPLETED:
@@ -266,6 +271,57 @@ class RecoveryHistory:
         await self._resume()
         await self._apply_wave(others[before_resume:])
 
+    async def _reinstall(self):
+        """Lose the cluster but not its volume. The schedules may arrive after several resyncs."""
+        finished, _ = await self._read_progress()
+        await self._lose_cluster(keeps_volume=True)
+        self._evidence.recreations.append(time.time())
+        interruption = promise.Interruption(time.monotonic(), "", finished, "the pod was lost")
+        self._evidence.interruptions.append(interruption)
+        self._start_cluster()
+        broker, *others = self._repository.manifests()
+        self._random.shuffle(others)
+        first_wave = self._random.randint(0, len(others))
+        for manifest in (broker, *others[:first_wave]):
+            await self._apply(manifest)
+
+        async def is_ready():
+            live = await self._api.get(path(self._namespace, "brokers", "default"))
+            return condition(live, "Ready").get("status") == "True" and await self._server_info()
+
+        await self._wait(is_ready, "the Broker is ready")
+        await self._apply_wave(others[first_wave:])
+
+    async def _recreate_runs(self):
+        """Delete the FlowRuns that are in Git, and sync them again."""
+        self._record.tell("delete the FlowRuns that are in Git")
+        runs = self._repository.runs_in_git()
+        targets = [path(self._namespace, "flowruns", run.name) for run in runs]
+        for target in targets:
+            await self._api.delete(target)
+
+        async def are_gone():
+            return not any([await self._api.get(target) for target in targets])
+
+        await self._wait(are_gone, "the FlowRuns are gone")
+        self._evidence.recreations.append(time.time())
+        manifests = [self._repository.tracked(run.manifest()) for run in runs]
+        await self._apply_wave(manifests)
+
+    async def _retry_cancelled_runs(self):
+        """Follow the advice of each FlowRun whose deletion had cancelled its flow."""
+        for name, run in list(self._record.live["flowruns"].items()):
+            message = condition(run, "Succeeded").get("message", "")
+            flow_id = self._flow_id(name)
+            root = await self._job(flow_id) if f"flow retry {flow_id}" in message else None
+            if root is None or root.state != types.JOB_STATE_CANCELLED:
+                continue
+            finished, _ = await self._read_progress()
+            interruption = promise.Interruption(time.monotonic(), f"{name}/", finished, message)
+            self._evidence.interruptions.append(interruption)
+            self._record.tell(f"retry flow {flow_id} of {name}")
+            await self._installation.admin.retry_flow(flows.RetryFlowRequest(flow_id=flow_id))
+
     async def _apply_wave(self, manifests):
         if manifests:
             await asyncio.sleep(self._random.uniform(1, 4))
@@ -278,8 +334,8 @@ class RecoveryHistory:
             for part in ("operator", "runner")
         ]
 
-    async def _lose_cluster(self):
-        self._record.tell("lose the cluster")
+    async def _lose_cluster(self, *, keeps_volume=False):
+        self._record.tell(f"lose the cluster{', but not its volume' if keeps_volume else ''}")
         self._record.stop_pods()
         for supervisor in self._supervisors:
             supervisor.cancel()
@@ -292,6 +348,8 @@ class RecoveryHistory:
         async def remove_objects():
             is_empty = True
             for plural in _CLUSTER_CONTENT:
+                if keeps_volume and plural == "persistentvolumeclaims":
+                    continue
                 for item in (await self._api.get(path(self._namespace, plural)))["items"]:
                     metadata = item["metadata"]
                     if (plural, metadata["name"]) == ("serviceaccounts", "default"):
@@ -365,9 +423,13 @@ class RecoveryHistory:
     async def _has_finished_until(self, moment):
         """Collect the broker's account, and return whether the work up to a Unix time has ended."""
         admin = self._installation.admin
+        await self._retry_cancelled_runs()
         is_finished = True
-        for name in list(self._record.live["flowruns"]):
+        for name, run in list(self._record.live["flowruns"].items()):
             is_finished &= await self._has_finished(name)
+            if condition(run, "Succeeded").get("reason") == "Cancelled":
+                # The status has yet to show the retry, unless a restore has lost the flow.
+                is_finished &= await self._job(self._flow_id(name)) is None
         self._evidence.failures.clear()
         for root in (await admin.list_flows(flows.ListFlowsRequest(page_size=500))).roots:
             if root.state != types.JOB_STATE_COMPLETED:

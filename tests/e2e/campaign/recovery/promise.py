@@ -10,11 +10,14 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import NamedTuple
 
+from anvilmq_broker.domain import ids
 from anvilmq_proto.v1 import scheduler_service_pb2 as schedulers
 from bench.pod_scale.node import variables
 from tests.e2e.campaign.record import condition
 from tests.e2e.campaign.recovery.repository import Origin, positions
 from tests.support.effects import Cause, Effects, Fault
+
+_ALWAYS_NEW = (Origin.HOOK, Origin.AGAIN)
 
 
 class Backup(NamedTuple):
@@ -45,6 +48,21 @@ class Restore(NamedTuple):
     shown: str
 
 
+class Interruption(NamedTuple):
+    """The end of attempts whose success the broker could not learn, as their pods were taken away.
+
+    Attributes:
+        at: When their work could start again, as a value of `time.monotonic`.
+        prefix: The start of the keys that it affected.
+        finished: The keys of the work that the broker showed as completed.
+    """
+
+    at: float
+    prefix: str
+    finished: frozenset
+    shown: str
+
+
 @dataclass
 class Suspension:
     """The Unix times at which a suspension was shown to be in effect, and at which it ended."""
@@ -62,9 +80,12 @@ class Evidence:
         periods: The Unix times between which each scheduler's ticks are judged.
         ticks: The history of each scheduler.
         failures: The message of each flow that did not complete, by ID.
+        recreations: The Unix times at which FlowRuns were recreated on an intact database.
     """
 
     restores: list[Restore] = field(default_factory=list)
+    recreations: list[float] = field(default_factory=list)
+    interruptions: list[Interruption] = field(default_factory=list)
     suspensions: list[Suspension] = field(default_factory=list)
     periods: dict[str, tuple[float, float]] = field(default_factory=dict)
     ticks: dict[str, list] = field(default_factory=dict)
@@ -77,13 +98,26 @@ def tick_of(pod):
     return datetime.fromisoformat(text).timestamp() if pod.scheduler else None
 
 
-def key_of(pod):
-    """Return the business key of a pod's work. Each sync asks for a hook anew."""
+def key_of(pod, evidence):
+    """Return the business key of a pod's work."""
     if pod.scheduler:
         return _tick_key(pod.scheduler, tick_of(pod), pod.position)
-    if pod.position.startswith("hook"):
-        return f"{pod.position} of {pod.run}"
-    return pod.position
+    return _run_key(pod.position, pod.run, evidence)
+
+
+def _run_key(position, flow_id, evidence):
+    """Return the key of a FlowRun's work, which depends on when that work is asked for anew."""
+    origin = Origin[position.partition("-")[0].upper()]
+    if origin in _ALWAYS_NEW:
+        return f"{position} of {flow_id}"
+    if origin is Origin.GIT and flow_id:
+        return f"{position} after {_recreations_before(flow_id, evidence)} recreations"
+    return position
+
+
+def _recreations_before(flow_id, evidence):
+    created_ms, _ = ids.decode(flow_id)
+    return sum(at * 1_000 <= created_ms for at in evidence.recreations)
 
 
 def judge(record, repository, evidence):
@@ -104,7 +138,7 @@ def _tick_key(scheduler, at, position):
 def _record_effects(effects, record, evidence):
     last_successes = {}
     for pod in record.pods:
-        key = key_of(pod)
+        key = key_of(pod, evidence)
         if pod.scheduler and _was_suspended(evidence, pod.scheduler, tick_of(pod)):
             effects.report(Fault.SUSPENDED, key, f"pod {pod.name} started")
         if pod.container.exit_code != 0:
@@ -116,6 +150,12 @@ def _record_effects(effects, record, evidence):
             if earlier.started_at < restore.started_at and key not in restore.backup.finished:
                 event = effects.inject("restore", Cause.RESTORE, at=pod.started_at)
                 effects.excuse_repeat(key, event, shown=restore.shown)
+        for one in evidence.interruptions if earlier else ():
+            is_between = earlier.started_at < one.at < pod.started_at
+            if is_between and key.startswith(one.prefix) and key not in one.finished:
+                event = effects.inject("interruption", Cause.ATTEMPT, at=pod.started_at)
+                effects.excuse_repeat(key, event, shown=one.shown)
+                break
         effects.record(key, by=f"{pod.name} of {pod.run}", at=pod.ended_at)
         last_successes[key] = pod
 
@@ -132,9 +172,11 @@ def _judge_run(effects, record, evidence, run):
     flow_id = versions[-1].get("status", {}).get("flowId")
     live = record.live["flowruns"].get(run.name)
     outcome = condition(live, "Succeeded") if live else {}
-    keys = list(positions(run.template, run.name))
-    if run.origin is Origin.HOOK:
-        keys = [f"{key} of {flow_id}" for key in keys]
+    keys = [_run_key(key, flow_id, evidence) for key in positions(run.template, run.name)]
+    must_be_new = run.origin is Origin.GIT and flow_id and not evidence.restores
+    if must_be_new and _recreations_before(flow_id, evidence) < len(evidence.recreations):
+        effects.report(Fault.MISSING, run.name, f"it shows an earlier FlowRun's flow {flow_id}")
+    if run.origin in _ALWAYS_NEW:
         owners = {
             version["metadata"]["uid"]
             for version in versions
@@ -143,7 +185,8 @@ def _judge_run(effects, record, evidence, run):
         if flow_id and len(owners) > 1:
             effects.report(Fault.MISSING, run.name, f"it shows an earlier sync's flow {flow_id}")
     excuse = None
-    if live is None or outcome.get("reason") == "FlowNotFound":
+    # A cancelled flow cannot be retried once a restore has lost it.
+    if live is None or outcome.get("reason") in ("FlowNotFound", "Cancelled"):
         for restore in evidence.restores:
             if run.created_at < restore.started_at and flow_id not in restore.backup.accepted:
                 excuse = (Cause.RESTORE, restore.shown)

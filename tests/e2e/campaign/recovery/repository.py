@@ -18,8 +18,17 @@ class Origin(enum.Enum):
     """How a FlowRun gets into the cluster."""
 
     GIT = "Git"
+    KEPT = "Git, with the policy KeepOutcome"
+    AGAIN = "Git, with the policy RunAgain"
     HOOK = "a hook"
     KUBECTL = "kubectl"
+
+
+_ANNOTATIONS = {
+    Origin.KEPT: {"anvilmq.io/recreate-policy": "KeepOutcome"},
+    Origin.AGAIN: {"anvilmq.io/recreate-policy": "RunAgain"},
+    Origin.HOOK: {"argocd.argoproj.io/hook": "PostSync"},
+}
 
 
 @dataclass
@@ -30,12 +39,13 @@ class Run:
     template: Template
     origin: Origin
     created_at: float
+    deletion_policy: str = "Cancel"
 
     def manifest(self):
         spec = {"templateRef": {"name": self.template.name}, "params": {"position": self.name}}
+        spec["deletionPolicy"] = self.deletion_policy
         manifest = resources.resource("FlowRun", self.name, spec)
-        if self.origin is Origin.HOOK:
-            manifest["metadata"]["annotations"] = {"argocd.argoproj.io/hook": "PostSync"}
+        manifest["metadata"]["annotations"] = dict(_ANNOTATIONS.get(self.origin, {}))
         return manifest
 
 
@@ -54,9 +64,12 @@ class Repository:
 
     def manifests(self):
         """Return the manifests that are in Git, each after those that it uses."""
-        runs = [run for run in self.runs if run.origin is not Origin.KUBECTL]
-        others = [item.manifest() for item in (*self.templates, *self.schedulers, *runs)]
+        items = (*self.templates, *self.schedulers, *self.runs_in_git())
+        others = [item.manifest() for item in items]
         return [self.tracked(manifest) for manifest in (resources.broker(), *others)]
+
+    def runs_in_git(self):
+        return [run for run in self.runs if run.origin is not Origin.KUBECTL]
 
     def tracked(self, manifest):
         """Add the annotation by which Argo CD recognizes its resources."""
