@@ -2,13 +2,17 @@
 
 import json
 import re
+from datetime import timedelta
 from zoneinfo import ZoneInfo
 
 from tests.simulation.on_call.application import ITEMS
 from tests.simulation.on_call.deployment import QUEUE, SCHEDULE, TEMPLATE
-from tests.simulation.on_call.scenario import DAY, HOUR, START
+from tests.simulation.on_call.scenario import DAY, HOLIDAY, HOUR, START, WEEK
 
 _PARAMETERS = [{"name": "at"}, {"name": "version", "default": "0"}]
+_DAYS_BY_HOUR = {1: 0, 3: 1, 16: 4}
+"""How far holidays move a Thursday's tick in place of each `hour`: to Friday, or to Monday."""
+_LISTED_PERIODS = 150
 
 
 def _without_unset(fields):
@@ -20,6 +24,8 @@ class Definitions:
 
     Attributes:
         hour: The time of a tick, in 24ths of its period.
+        has_holiday: Whether a daily calendar excludes the day `HOLIDAY`.
+        old_holidays: The number of excluded dates from before the history.
         nested_queue: The queue of the nested template, if there is one.
     """
 
@@ -31,6 +37,8 @@ class Definitions:
         self.nested_queue = QUEUE
         self.has_extra_step = False
         self.is_suspended = False
+        self.has_holiday = "holiday" in scenario.options
+        self.old_holidays = 1
         self._scenario = scenario
         self._options = scenario.options
         self._run_time = "$(run.date)" if scenario.period_s == DAY else "$(run.time)"
@@ -40,9 +48,17 @@ class Definitions:
     @property
     def offset(self):
         """The time of a tick within its period, in periods."""
+        if "calendar" in self._options and self._scenario.period_s >= WEEK:
+            return (_DAYS_BY_HOUR[self.hour] * DAY + 9 * HOUR) / self._scenario.period_s
         noon = START.replace(hour=12)
         behind_s = -noon.astimezone(ZoneInfo(self.time_zone)).utcoffset().total_seconds()
         return self.hour / 24 + behind_s / self._scenario.period_s
+
+    @property
+    def holidays(self):
+        """The periods that have no tick."""
+        is_daily_calendar = "calendar" in self._options and self._scenario.period_s == DAY
+        return frozenset({HOLIDAY} if is_daily_calendar and self.has_holiday else ())
 
     @property
     def queues(self):
@@ -82,7 +98,9 @@ class Definitions:
         }
         if kept := self._options.get("history"):
             schedule["history"] = {"completed": kept, "failed": kept}
-        if period_s == DAY:
+        if "calendar" in self._options:
+            schedule |= self._calendar()
+        elif period_s == DAY:
             schedule |= {"schedule": f"0 {self.hour} * * *", "timeZone": self.time_zone}
         else:
             schedule |= {"everySeconds": period_s, "offsetSeconds": period_s * self.hour // 24}
@@ -92,6 +110,26 @@ class Definitions:
         else:
             schedule["jobTemplate"] = self._job("last")
         return schedule
+
+    def _calendar(self):
+        period_s = self._scenario.period_s
+        days = [-30 - index for index in range(self.old_holidays)]
+        if period_s == HOUR:
+            minute, second = divmod(HOUR * self.hour // 24, 60)
+            times = [f"{second} {minute} {hours} * * *" for hours in ("0-12", "*/2", "13-23")]
+            fields = {"schedules": times}
+        elif period_s == DAY:
+            days += self.holidays
+            times = [f"0 {self.hour} * * {weekdays}" for weekdays in ("MON-FRI", "FRI-SUN")]
+            fields = {"schedules": times, "timeZone": self.time_zone}
+        else:
+            for period in range(_LISTED_PERIODS):
+                thursday = period * period_s // DAY
+                days += range(thursday, thursday + _DAYS_BY_HOUR[self.hour])
+            fields = {"schedule": "0 9 * * THU", "businessDay": 1}
+            if period_s > WEEK:
+                fields |= {"everyWeeks": period_s // WEEK, "startTime": START.isoformat()}
+        return fields | {"excludeDates": [str(START.date() + timedelta(day)) for day in days]}
 
     def _templates(self):
         if self._scenario.kind == "tree":

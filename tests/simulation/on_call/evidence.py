@@ -36,6 +36,7 @@ class Edit:
 
     Attributes:
         offset: The time of a tick within its period.
+        holidays: The periods that the calendar excludes.
         is_recreated: Whether the test deleted the schedule first.
         response: What the commands printed.
     """
@@ -46,6 +47,7 @@ class Edit:
     is_suspended: bool = False
     is_recreated: bool = False
     response: str = ""
+    holidays: frozenset[int] = frozenset()
 
 
 @dataclass
@@ -126,7 +128,15 @@ class Evidence:
             for offset in offsets
             if first + INSTANT < period + offset <= last + INSTANT
             and self.edit_at(period + offset).offset == offset
+            and period not in self.edit_at(period + offset).holidays
         ]
+
+    def is_holiday(self, period):
+        """Return whether a period had no tick, and the calendar excluded it at a tick's time."""
+        is_excluded = any(
+            period in self.edit_at(period + one.offset).holidays for one in self.edits
+        )
+        return is_excluded and not self.ticks(period, period + 1)
 
     def period_at(self, moment):
         """Return the period whose work a run for this time does.

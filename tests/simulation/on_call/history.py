@@ -176,6 +176,10 @@ class History:
                 definitions.hour = 1
             case "edit_zone" if self._scenario.period_s == DAY:
                 definitions.time_zone = "America/New_York"
+            case "edit_holiday":
+                definitions.has_holiday = not definitions.has_holiday
+            case "edit_old_holidays":
+                definitions.old_holidays += 1
             case "recreate":
                 await self._site.app.unschedule(SCHEDULE)
                 self._deletion = f"{SCHEDULE} was deleted"
@@ -197,6 +201,7 @@ class History:
             self._site.now(),
             definitions.offset,
             definitions.queues,
+            holidays=definitions.holidays,
             is_suspended=definitions.is_suspended,
             is_recreated=bool(self._deletion),
             response=response,
@@ -258,6 +263,8 @@ class History:
 
     async def _expect_work(self, period):
         """Expect a period's work after the last repairs, unless it is out of their reach."""
+        if self.evidence.is_holiday(period):
+            return
         keys = [(period, step) for step in self.application.steps]
         for key in keys:
             self.effects.expect(key)

@@ -54,7 +54,9 @@ def judge(evidence, effects, periods):
         ticks = evidence.ticks(period, period + 1)
         for tick in ticks:
             _judge_tick(evidence, effects, tick)
-        if not ticks:
+        if evidence.is_holiday(period):
+            _judge_holiday(evidence, effects, period)
+        elif not ticks:
             # Only an edit that moves a tick into the past leaves a period without one.
             shown = _shown(evidence, period, reading.is_dropped)
             _expect(effects, Tick(period), [(Excuse.EDIT, shown or _deletion(evidence, period))])
@@ -72,6 +74,15 @@ def _expect(effects, key, excuses):
             effects.note(f"excuse for {key}: {excuse.value}")
             effects.excuse_loss(key, Event(excuse.value, excuse.cause, 0), shown=shown)
             return
+
+
+def _judge_holiday(evidence, effects, period):
+    """Only a person may start a run on an excluded date, and the history must not ask for one."""
+    for run in evidence.runs:
+        if run.origin in (Origin.SCHEDULE, Origin.REPAIR) and evidence.period_of(run) == period:
+            effects.report(Fault.WRONG_INPUTS, run, "it ran on an excluded date")
+    if row := _shown(evidence, period, reading.is_dropped):
+        effects.report(Fault.FALSE_ALARM, Tick(period), row)
 
 
 def _judge_tick(evidence, effects, tick):
@@ -101,6 +112,8 @@ def _excuses_for_tick(evidence, tick):
     for old, new in evidence.changes(tick.at, until):
         if new.is_recreated:
             yield Excuse.EDIT, new.response
+        if tick.period in new.holidays:
+            yield Excuse.EDIT, reading.about_waiting_ticks(new.response)
         if new.is_suspended and not old.is_suspended:
             yield Excuse.SUSPENSION, reading.about_waiting_ticks(new.response)
     for run in evidence.runs:

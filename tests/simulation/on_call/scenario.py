@@ -6,6 +6,7 @@ Times are in periods, and each period's work is due once. The generator has thes
 - No backup is restored, and no step is a pod.
 - A healthy run takes at most two thirds of its period.
 - A backfill covers one period.
+- A calendar moves a tick only within its period, so no two ticks merge.
 """
 
 import math
@@ -21,6 +22,8 @@ START = datetime.fromtimestamp(3_131 * WEEK, UTC)
 
 OUTAGES = ("dependency", "workers", "broker", "suspension", "wrong_queue")
 EDITS = ("edit_data", "edit_steps", "move_later", "move_earlier", "edit_zone", "recreate")
+HOLIDAY = 2
+"""The day that a daily calendar can exclude."""
 
 # Each option has its probability and its values.
 _OPTIONS = {
@@ -138,6 +141,35 @@ class Scenario:
 
 
 def generate(seed):
+    scenario = _without_calendar(seed)
+    # A separate generator leaves the rest of a seed's history the same.
+    rng = random.Random(f"calendar {seed}")
+    return _with_calendar(scenario, rng) if rng.random() < 0.3 else scenario
+
+
+def _with_calendar(scenario, rng):
+    """Express the schedule as a calendar, and edit its excluded dates, often after an incident."""
+    options = scenario.options | {"calendar": True}
+    names = ["edit_old_holidays"]
+    if scenario.period_s == DAY:
+        names += ["edit_holiday", "edit_holiday"]
+        if rng.random() < 0.5:
+            options["holiday"] = True
+    if scenario.period_s == WEEK:
+        names += ["move_later", "move_earlier"]
+        scenario = replace(scenario, period_s=rng.choice([WEEK, 2 * WEEK]))
+    incidents = list(scenario.incidents)
+    for _ in range(0 if scenario.is_plain_outage else rng.randint(1, 3)):
+        earlier = rng.choice(scenario.incidents)
+        at = earlier.at + earlier.length + rng.choice([0.001, 0.05, 0.3])
+        incidents.append(
+            Incident(round(rng.choice([at, rng.uniform(0.5, 3)]), 3), rng.choice(names))
+        )
+    incidents.sort(key=lambda one: one.at)
+    return replace(scenario, options=options, incidents=tuple(incidents))
+
+
+def _without_calendar(seed):
     rng = random.Random(seed)
     period_s, periods = rng.choice([(HOUR, 5), (HOUR, 7), (DAY, 5), (DAY, 11), (WEEK, 4)])
     kind = rng.choice(list(_OPTIONS_BY_KIND))
