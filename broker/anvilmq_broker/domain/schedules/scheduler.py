@@ -131,8 +131,11 @@ def edited(scheduler: Scheduler, spec: SchedulerSpec, suspended: bool, now_ms: i
         problem_reason="",
         problem_message="",
     )
-    if not timings.are_equal(scheduler.spec, spec) or scheduler.suspended:
+    if not timings.differ_only_in_exclusions(scheduler.spec, spec) or scheduler.suspended:
         return anchored(after, now_ms)
+    if not timings.are_equal(scheduler.spec, spec):
+        # A new anchor would end an overdue period, which a new holiday must not do (rule 6.21).
+        return with_next_tick(after, now_ms)
     # Keep a pending tick that is delayed by jitter. `plan` decides what happens to overdue ticks.
     return with_next_tick(
         after, now_ms if scheduler.next_tick_ms is None else min(scheduler.next_tick_ms - 1, now_ms)

@@ -31,8 +31,9 @@ def record(tx: Transaction, stored: Stored, after: Scheduler) -> None:
     if moved_ms is None or not before.created_ms < moved_ms <= tx.now_ms:
         return
     if history.record_for(moved_ms) is None:
+        # A holiday moves all of a day's ticks, so later ones can be in the past too.
         cause = Cause.EDITED
-        skipped = tick_records.of_period(stored.number, after.spec, moved_ms, moved_ms, cause)
+        skipped = tick_records.of_period(stored.number, after.spec, moved_ms, tx.now_ms, cause)
         TickWriter(tx.db, tx.now_ms).add_ranges([skipped])
 
 
