@@ -6,6 +6,7 @@ import shutil
 
 import yaml
 
+from anvilmq.manifests import definitions, yaml_loader
 from tests.e2e.kubernetes import pools, resources
 from tools.cluster.commands import run
 from tools.cluster.settings import ROOT
@@ -103,3 +104,24 @@ def test_argocd_component_adds_a_sidecar_with_the_tools_of_the_repo_servers_imag
         "anvilmq:4",
     ]
     assert pod["volumes"][0]["configMap"]["name"] in specs
+
+
+def test_unquoted_holidays_are_the_same_after_kubectl_kustomize_and_helm(tmp_path):
+    dates = "[2027-03-26, 01-01, 2027-04-01/2027-04-05]"
+    manifest = yaml.safe_dump(resources.scheduler(excludeDates="DATES"))
+    chart = tmp_path / "chart"
+    (chart / "templates").mkdir(parents=True)
+    (chart / "Chart.yaml").write_text("{apiVersion: v2, name: shop, version: 1.0.0}")
+    (chart / "values.yaml").write_text(f"holidays: {dates}")
+    templated = manifest.replace("DATES", "{{ toJson .Values.holidays }}")
+    (chart / "templates/payroll.yaml").write_text(templated)
+    (tmp_path / "payroll.yaml").write_text(manifest.replace("DATES", dates))
+    (tmp_path / "kustomization.yaml").write_text("resources: [payroll.yaml]")
+    for output in (
+        run("kubectl", "label", "--local", "-f", tmp_path / "payroll.yaml", "a=b", "-o", "json"),
+        run("kubectl", "kustomize", tmp_path),
+        run("helm", "template", chart),
+    ):
+        [rendered] = yaml_loader.load_all(output.encode())
+        schedule = definitions.scheduler("payroll", rendered["spec"]).spec.schedule
+        assert schedule.exclude_dates == ["2027-03-26", "01-01", "2027-04-01/2027-04-05"]
