@@ -96,10 +96,18 @@ def with_known_workers(recorded, served_queues):
     return corrected
 
 
+def with_doubtful_repetitions(recorded):
+    """Apply rule 6.18 to a history. Before 0.10, Run again for another time matched its tick."""
+    for run in recorded.get("manual_runs", ()):
+        if run["kind"] == "MANUAL_RUN_KIND_RERUN" and run["at_ms"] != run["tick_at_ms"]:
+            run.update(tick_at_ms="0", possible_tick_at_ms=run["tick_at_ms"])
+    return recorded
+
+
 def check_responses(client, transcript):
     served_queues = [job["queue"] for job in client.jobs() if job["state"] == "JOB_STATE_ACTIVE"]
     for method, request, recorded in transcript:
-        expected = with_known_workers(recorded, served_queues)
+        expected = with_doubtful_repetitions(with_known_workers(recorded, served_queues))
         actual = without_new_fields(client.call(method, **request), expected)
         assert actual == expected, (method, request)
 
