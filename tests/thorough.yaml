@@ -71,6 +71,11 @@ on-call:
     - $BIN/python -m tests.support.postgres
     - $BIN/python -m tests.support.shards tests.simulation.on_call --seeds 1000 --postgres-every 50
 
+sequences:
+  tests: Every sequence of up to three actions on four schedules, judged by its effects
+  run:
+    - $BIN/python -m tests.support.shards tests.simulation.on_call --sequences --seeds 5852
+
 soak:
   tests: Exact delivery and resource use over 20 minutes
   run:

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.simulation.on_call import history, planted
+from tests.simulation.on_call import history, planted, sequences
 from tests.simulation.on_call.judge import Excuse
 from tests.simulation.on_call.scenario import DAY, Incident, Scenario, generate
 from tests.support import databases
@@ -48,6 +48,17 @@ async def test_no_work_is_repeated_or_dropped_without_a_cause(seeds):
     # A person who always backed off would never repeat anything.
     commands = {"repair", "retry_by_id", "retry_by_filter", "backfill", "trigger"}
     assert counts.keys() >= {*commands, Cause.ATTEMPT, Cause.PERSON, Cause.POLICY}
+
+
+@pytest.mark.parametrize("number", range(sequences.count(1)))
+async def test_each_single_action_repeats_and_drops_nothing(number):
+    await play(sequences.numbered(number))
+
+
+def test_sequences_are_numbered_without_gaps_or_duplicates():
+    scenarios = [sequences.numbered(number) for number in range(sequences.count(2))]
+    with_two_actions = [one for one in scenarios if len(one.incidents) == 3]
+    assert len({repr(one) for one in with_two_actions}) == len(with_two_actions) == 4 * 10 * 10
 
 
 async def test_histories_pass_on_a_persistent_database():
