@@ -55,10 +55,9 @@ async def test_each_single_action_repeats_and_drops_nothing(number):
     await play(sequences.numbered(number))
 
 
-def test_sequences_are_numbered_without_gaps_or_duplicates():
-    scenarios = [sequences.numbered(number) for number in range(sequences.count(2))]
-    with_two_actions = [one for one in scenarios if len(one.incidents) == 3]
-    assert len({repr(one) for one in with_two_actions}) == len(with_two_actions) == 4 * 10 * 10
+def test_sequences_are_numbered_without_duplicates():
+    scenarios = {repr(sequences.numbered(number)) for number in range(sequences.count(2))}
+    assert len(scenarios) == 4 * (9 + 10 * 9 + 1)
 
 
 async def test_histories_pass_on_a_persistent_database():

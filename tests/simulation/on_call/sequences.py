@@ -4,6 +4,9 @@ The first action comes shortly before the third tick, and each run takes two thi
 actions are therefore enough to make ticks wait.
 """
 
+from functools import cache
+from itertools import product
+
 from tests.simulation.on_call.scenario import DAY, Incident, Scenario
 
 SCHEDULES = (
@@ -32,9 +35,24 @@ _FIRST_ACTION = 2.9
 _PAUSE = 0.14
 
 
+@cache
+def _of_length(length):
+    """Return the sequences of a length, without those that have an action with no effect."""
+    return [
+        (schedule, actions)
+        for actions in product(ACTIONS, repeat=length)
+        if actions[-1] != "wait" and _cancels_only_repairs(actions)
+        for schedule in SCHEDULES
+    ]
+
+
+def _cancels_only_repairs(actions):
+    return "cancel_repair" not in actions or "repair" in actions[: actions.index("cancel_repair")]
+
+
 def count(depth):
     """Return the number of sequences that have up to `depth` actions."""
-    return sum(len(SCHEDULES) * len(ACTIONS) ** length for length in range(1, depth + 1))
+    return sum(len(_of_length(length)) for length in range(1, depth + 1))
 
 
 def numbered(number):
@@ -42,14 +60,11 @@ def numbered(number):
     length = 1
     while number >= count(length):
         length += 1
-    rest, schedule = divmod(number - count(length - 1), len(SCHEDULES))
+    (kind, options), actions = _of_length(length)[number - count(length - 1)]
     incidents = [_FAILURES]
     at = _FIRST_ACTION
-    for position in range(length):
-        rest, index = divmod(rest, len(ACTIONS))
-        name, duration = list(ACTIONS.items())[index]
+    for position, name in enumerate(actions):
         if name != "wait":
-            incidents.append(Incident(round(at, 3), name, duration, seed=position))
-        at += duration + _PAUSE
-    kind, options = SCHEDULES[schedule]
+            incidents.append(Incident(round(at, 3), name, ACTIONS[name], seed=position))
+        at += ACTIONS[name] + _PAUSE
     return Scenario(0, DAY, 3, kind, options | {"run_length": 0.64}, tuple(incidents))
