@@ -632,7 +632,7 @@ def history_workload(store: StoreDriver) -> Iterator[str]:
     database.run("ended_runs_with_open_jobs", 99, 5)
     database.run("trim_plain_runs", 99, 1)
     database.run("set_manual_delay", 99, 1, 1)
-    database.run("waiting_ticks", 99)
+    database.run_each("waiting_ticks", [99])
     database.run("open_run", 99, 1)
     database.run("run_has_started", 1, 1)
     database.run("overrun_before", 1)

@@ -51,17 +51,17 @@ def covering(db: Database, ticks: list[Tick]) -> dict[Tick, TickRecord]:
     return records
 
 
-def waiting(db: Database, scheduler_id: int) -> dict[int, TickRecord]:
-    """Return the records of the ticks that wait for their regular runs, by time and in order."""
-    records = (TickRecord(*row) for row in db.run("waiting_ticks", scheduler_id))
-    return {record.tick_ms: record for record in records}
+def waiting(db: Database, scheduler_ids: Sequence[int]) -> list[TickRecord]:
+    """Return the records of the ticks that wait for their regular runs, oldest first."""
+    rows = db.run_each("waiting_ticks", sorted(scheduler_ids)) if scheduler_ids else []
+    return sorted((TickRecord(*row) for row in rows), key=lambda record: record.tick_ms)
 
 
 def has_held_ticks(db: Database, stored: Stored) -> bool:
     """Return whether any tick of a scheduler waits for its turn."""
     if stored.definition.first_waiting_ms is None:
         return False
-    return any(Waits(record.waits).is_in_turn for record in waiting(db, stored.number).values())
+    return any(Waits(record.waits).is_in_turn for record in waiting(db, [stored.number]))
 
 
 def of_jobs(db: Database, numbers: Sequence[int]) -> dict[int, TickOfRun]:

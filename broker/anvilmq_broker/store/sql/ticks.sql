@@ -23,10 +23,9 @@ SELECT TICK_COLUMNS FROM ticks AS t WHERE t.scheduler_id = :scheduler_id AND t.t
 ORDER BY t.tick_ms DESC LIMIT :page;
 
 -- name: waiting_ticks
--- List the ticks of a scheduler that wait for their regular runs. `waiting.MAX_TICKS` limits their number.
--- params: scheduler_id int
-SELECT TICK_COLUMNS FROM ticks AS t INDEXED BY ticks_waiting WHERE t.scheduler_id = :scheduler_id AND t.waits > 1
-ORDER BY t.tick_ms;
+-- List the ticks of these schedulers that wait for their regular runs. `waiting.MAX_TICKS` limits their number.
+-- each: id int
+SELECT TICK_COLUMNS FROM rows CROSS JOIN ticks AS t INDEXED BY ticks_waiting WHERE t.scheduler_id = :id AND t.waits > 1;
 
 -- name: completed_steps_of_run
 -- List some steps of a flow that a worker has completed.

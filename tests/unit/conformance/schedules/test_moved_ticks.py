@@ -7,6 +7,7 @@ from anvilmq_broker.domain.messages.tick_history import (
     Outcome,
 )
 from anvilmq_broker.domain.queues import retention
+from anvilmq_broker.domain.state import CatchUp, Concurrency
 from tests.support.bundles import fail
 from tests.support.rules import rule
 from tests.unit.conformance.schedules.billing import NOT_RUN, Billing, at
@@ -174,3 +175,14 @@ def test_edit_warns_only_if_a_finished_tick_fires_again(schedules, cron, count):
     assert len(edited.warnings) == count
     billing.live_until(at(2, 23, 45))
     assert billing.invoiced == [2] * (1 + count)
+
+
+def test_waiting_tick_keeps_its_date_after_an_edit_of_the_zone(schedules):
+    billing = Billing(schedules)
+    in_turn = {"catch_up": CatchUp.ALL, "concurrency_policy": Concurrency.FORBID}
+    billing.edit(**in_turn)
+    billing.miss_until(at(4, 12))
+    billing.edit(time_zone="America/New_York", **in_turn)
+    for minute in range(1, 4):
+        billing.live_until(at(4, 12, minute))
+    assert billing.invoiced == [2, 3, 4]

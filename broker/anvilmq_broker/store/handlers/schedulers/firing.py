@@ -144,9 +144,10 @@ class Firing:
         rendered yet.
         """
         stored = line.stored
-        if tick.waits is not Waits.NO and tick.at_ms in line.records:
-            # An edit may have changed the time zone while the tick waited.
-            stored = History(self._tx.db, stored).scheduler_for(line.records[tick.at_ms])
+        record = line.waiting.get(tick.at_ms)
+        if record and record.day != tick_records.day_of(tick.at_ms, line.after.spec.time_zone):
+            # The time zone has changed while the tick waited, and the tick keeps its date.
+            stored = History(self._tx.db, stored).scheduler_for(record)
         definition = self._with_expiry(stored.definition, tick)
         # If firing has already raised an unexpected error, this command is being repeated with
         # `_rejection` set, so that the tick is skipped instead of rendered again.
@@ -269,7 +270,8 @@ class Firing:
 
     def _take(self, line: Line, tick: Tick) -> TickRecord:
         """Return a tick's record for `TickWriter.save`, which takes it off the waiting list."""
-        line.waiting.pop(tick.at_ms, None)
+        if tick.at_ms in line.waiting:
+            return line.waiting.pop(tick.at_ms)
         if tick.at_ms in line.records:
             return self._history.isolate(line.stored, tick.at_ms)
         return tick_records.blank(line.stored.number, line.after.spec, tick.at_ms)

@@ -39,7 +39,7 @@ def record(tx: Transaction, stored: Stored, after: Scheduler) -> None:
 
 def warnings(tx: Transaction, stored: Stored, after: Scheduler) -> tuple[str, ...]:
     """Warn if an edit moves a tick that has had its run into the future, where it fires again."""
-    if timings.are_equal(stored.definition.spec, after.spec):
+    if timings.are_equal(stored.definition.spec, after.spec) or after.has_reached_limit:
         return ()
     latest = next(tick_rows.newest_first(tx.db, stored.number, 0, tx.now_ms + 1), None)
     if latest is None or not (latest.open_runs or latest.outcome == Outcome.COMPLETED):

@@ -16,7 +16,6 @@ from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.schedules import facts, scheduler, tick_records, waiting
 from anvilmq_broker.domain.schedules.facts import OpenRun, Role
 from anvilmq_broker.domain.schedules.scheduler import Plan
-from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.schedulers import firing, repair_runs
 from anvilmq_broker.store.handlers.schedulers.lines import Line
@@ -128,6 +127,9 @@ def _line_up(tx: Transaction, lines: list[Line], open_runs: OpenRuns) -> None:
     by_number = {line.stored.number: line for line in lines}
     for (number, at_ms), record in tick_rows.covering(tx.db, wanted).items():
         by_number[number].records[at_ms] = record
+    numbers = [line.stored.number for line in lines if line.after.has_ticks_to_examine]
+    for record in tick_rows.waiting(tx.db, numbers):
+        by_number[record.scheduler_id].waiting[record.tick_ms] = record
     for line in lines:
         _list_ticks(tx, line)
     due = [line for line in lines if line.ticks]
@@ -139,12 +141,11 @@ def _line_up(tx: Transaction, lines: list[Line], open_runs: OpenRuns) -> None:
 
 
 def _list_ticks(tx: Transaction, line: Line) -> None:
-    listed: list[TickRecord] = []
-    if line.after.has_ticks_to_examine:
-        line.waiting = tick_rows.waiting(tx.db, line.stored.number)
-        # A tick is in the future if the clock has been set back.
-        listed = [record for record in line.waiting.values() if record.tick_ms <= tx.now_ms]
-        line.records |= line.waiting
+    if not line.waiting and not line.arrivals:
+        return
+    # A waiting tick is in the future if the clock has been set back.
+    listed = [record for record in line.waiting.values() if record.tick_ms <= tx.now_ms]
+    line.records |= line.waiting
     handled = {at_ms for at_ms, record in line.records.items() if record.is_handled}
     arrivals = [at_ms for at_ms in line.arrivals if at_ms not in handled]
     findings = {at_ms: facts.of_own_runs(record) for at_ms, record in line.records.items()}

@@ -58,7 +58,7 @@ def plan(tx: Transaction, stored: Stored, after: Scheduler) -> Edit:
         return edit
     history = History(tx.db, stored)
     kept = []
-    for record in tick_rows.waiting(tx.db, stored.number).values():
+    for record in tick_rows.waiting(tx.db, [stored.number]):
         new_ms = _new_time(history, after, record.tick_ms)
         if after.suspended or new_ms is None or new_ms < after.spec.start_at_ms:
             edit.dropped.append(record)
