@@ -1,4 +1,4 @@
-"""Compare the ticks of random calendars with an independent answer from cronsim and dateutil."""
+"""Compare the ticks of random calendars with those that cronsim and dateutil give."""
 
 from __future__ import annotations
 

@@ -191,7 +191,7 @@ def parse_every(every_ms: int, offset_ms: int = 0) -> Every:
     return Every(every_ms, offset_ms)
 
 
-def parse_cron(text: str, zone_name: str = "") -> Schedule:
+def parse_cron(text: str, zone_name: str = "") -> Cron | Every | Manual:
     """Parse a cron expression, `@every DURATION` or `@manual`.
 
     An expression for an impossible date, such as `0 0 31 2 *`, is a common way to write a

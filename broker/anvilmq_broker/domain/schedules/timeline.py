@@ -59,9 +59,10 @@ class Timeline:
         for era in self.eras:
             start_ms = max(after_ms, era.after_ms)
             end_ms = min(until_ms, era.until_ms)
-            first_ms = era.timing.next_after(start_ms) if start_ms < end_ms else None
-            if first_ms is not None and first_ms <= end_ms:
-                ticks += [first_ms, era.timing.last_until(end_ms, start_ms) or first_ms]
+            # Search within the era first, because a calendar's next tick can be decades away.
+            last_ms = era.timing.last_until(end_ms, start_ms) if start_ms < end_ms else None
+            if last_ms is not None:
+                ticks += [era.timing.next_after(start_ms) or last_ms, last_ms]
         return (ticks[0], ticks[-1]) if ticks else None
 
     def counterparts(self, tick_ms: int) -> set[int]:
