@@ -84,16 +84,25 @@ def _blocks(evidence, run, tick, moment):
         return False
     if run.origin is Origin.SCHEDULE and run.tick > tick.at:
         return False
-    if run.origin is Origin.RETRY:
-        decided = max(moment, run.start + 1)
+    first = _first_without_a_pause(evidence, run)
+    if first.origin is Origin.RETRY:
+        decided = max(moment, first.start + 1)
     else:
-        decided = max(moment, tick.at + _delay(evidence, run))
+        decided = max(moment, tick.at + _delay(evidence, first))
     if "waiting_runs" in evidence.options:
         # The tick waits until the next one takes its place.
         decided = max(decided, evidence.ticks(tick.at, tick.at + 3)[0].at)
     is_open = run.spans(decided - evidence.jitter, decided + evidence.jitter)
     has_met_tick = run.start <= evidence.waits_until(tick)
     return is_open and has_met_tick and not evidence.is_abandoned(run, decided)
+
+
+def _first_without_a_pause(evidence, run):
+    """Return the start of a run. Retrying a step of an unfinished flow gives it no more time."""
+    for earlier in reversed(evidence.runs[: evidence.runs.index(run)]):
+        if earlier.id == run.id and earlier.end == run.start:
+            return _first_without_a_pause(evidence, earlier)
+    return run
 
 
 def _catches_up_in_turn(evidence):

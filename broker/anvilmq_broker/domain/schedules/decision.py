@@ -2,10 +2,13 @@
 
 `decide` asks these questions in order, and the first answer other than START applies:
 
-1. Does an abandoned run block the tick?
+1. Does an abandoned run block a regular tick?
 2. Does the tick's history speak against another run? `_TABLE` has the answer for each route.
-3. Has a regular tick waited for too long?
+3. Has a regular tick waited for too long? This also applies if the history makes it wait.
 4. Is the run of another tick unfinished?
+
+A regular tick is *in turn* if a run holds it back (HELD), or if it is caught up after downtime
+(OUTAGE). Such ticks run one after another. Any other late tick is DUE, and has no such protection.
 
 `facts` defines the inputs. The function is pure, so plans, dry runs and histories call it too.
 """
@@ -233,7 +236,9 @@ def _by_lateness(definition: Scheduler, now_ms: int, tick: Tick) -> Decision | N
     if tick.due_ms > now_ms:
         return Decision(Verb.WAIT, "it is delayed by jitter", waits=tick.waits)
     is_past_deadline = 0 < spec.starting_deadline_ms < now_ms - tick.due_ms
-    if is_past_deadline and not (tick.waits.is_in_turn and definition.is_delayed_by_repair):
+    # A repair must cost no tick, so the ticks that it delays have no deadline.
+    is_exempt = tick.waits.is_in_turn and definition.is_delayed_by_repair
+    if is_past_deadline and not is_exempt:
         return Decision(Verb.MISS)
     if tick.waits is Waits.DUE and tick.predates_downtime:
         if spec.catch_up == CatchUp.NONE:
@@ -273,7 +278,8 @@ def _by_overlap(
         return Decision(Verb.GIVE_UP, TOO_SLOW, Cause.DROPPED, runs=blockers)
     # A replaced run's clean-up goes first, and only the latest tick waits for it.
     awaits_cleanup = is_replace and any(run.cleans_up for run in blockers)
-    if (spec.latest_waits or awaits_cleanup) and not tick.is_latest and not tick.waits.is_in_turn:
+    is_superseded = not tick.is_latest and not tick.waits.is_in_turn
+    if is_superseded and (spec.latest_waits or awaits_cleanup):
         return _skip_for(definition, blockers)
     return Decision(Verb.START, runs=blockers) if blockers else _START
 
@@ -298,9 +304,10 @@ def _may_replace(definition: Scheduler, blockers: Sequence[OpenRun]) -> bool:
         return True
     if not spec.latest_waits:
         return False
-    # Rule 6.13 replaces the runs that have not started. Only Forbid sees any others.
-    is_forbid = spec.concurrency_policy == Concurrency.FORBID
-    return not (is_forbid and any(run.has_started for run in blockers))
+    # Rule 6.13 replaces the runs that have not started. Other policies block only for such runs.
+    if spec.concurrency_policy == Concurrency.FORBID:
+        return not any(run.has_started for run in blockers)
+    return True
 
 
 def _skip_for(definition: Scheduler, blockers: Sequence[OpenRun]) -> Decision:

@@ -94,16 +94,18 @@ class OpenRun(NamedTuple):
 
     Attributes:
         jobs: Its unfinished jobs.
-        delay_ms: For how long it holds each later tick back. See `waiting`.
+        started_ms: When it was created or last retried.
+        delay_ms: For how long after its own time each later tick waits for this run, before the
+            policy applies. A run that started late or was retried thus gets one full interval.
         has_started: Whether a worker has started one of its unfinished jobs. For a cancelled
             repair, any job that has started since the repair started the run counts.
         has_unstarted_job: Whether one of its unfinished jobs has not started.
         awaits_worker: Whether one of its jobs is due, and none is running.
         cleans_up: Whether it runs clean-up or compensation after a cancellation.
-        is_stranded: Whether it waits only for unstarted jobs of its own in queues that the
-            scheduler no longer uses.
-        is_abandoned: Whether that is true of its nested steps and loop items too, and those queues
-            have had no worker for a whole interval.
+        is_stranded: Whether it waits only for unstarted jobs that it was created with, in queues
+            that the scheduler no longer uses. A tick replaces it at once.
+        is_abandoned: Whether it waits only for unstarted jobs in such queues, which may include
+            nested steps and loop items, and those queues have had no worker for a whole interval.
         holds_slot: Whether it holds a template's concurrency slot that the tick's run needs.
         follows_overrun: Whether it is delayed, and replaced a delayed run.
     """
