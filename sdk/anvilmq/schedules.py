@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import secrets
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import date, datetime, timedelta
@@ -37,6 +38,8 @@ from anvilmq_proto.v1.job_service_pb2 import WaitJobRequest, WaitJobResponse
 ConcurrencyPolicy = Literal["allow", "forbid", "replace", "coalesce"]
 CatchUp = Literal["latest", "none", "all"]
 UpsertOutcome = Literal["created", "updated", "unchanged", "stale_generation", "unspecified"]
+
+_log: Final = logging.getLogger("anvilmq.producer")
 
 _PAGE_SIZE: Final = 1_000
 _MAX_HISTORY: Final = 100_000
@@ -83,7 +86,7 @@ class ScheduleOptions(TimingOptions, total=False):
     Attributes:
         concurrency_policy: What to do if the previous run has not finished. "allow" (the default)
             starts another run, "forbid" skips the new run, and "replace" cancels the previous run.
-            "coalesce" skips the new run only if an earlier one has not started.
+            "coalesce" skips the new run while an earlier one has any job that has not started.
         catch_up: Which runs to start after they were missed during broker downtime: "latest" (the
             default), "none" or "all".
         max_catch_up_runs: The most runs that `catch_up="all"` starts, from 1 to 1,000. Defaults to
@@ -302,7 +305,7 @@ async def upsert(
     """
     dry_run = options.get("dry_run", False)
     if root is None or not isinstance(spec, Spec):
-        return await _upsert(client, name, build_spec(spec, options), dry_run=dry_run)
+        return _accept(await _upsert(client, name, build_spec(spec, options), dry_run=dry_run))
     # Check the scheduler with only one job first, so that a rejected call does not replace the
     # stored flow.
     trial = build_spec(replace(spec, children={}), {**options, "history": None})
@@ -312,22 +315,34 @@ async def upsert(
     changed = await scheduled_flows.store(client, name, root, dry_run=dry_run)
     template = scheduled_flows.template_name(name)
     if dry_run and changed:
-        return replace(checked, queue="", job_name="", template=template)
-    stored = await _upsert(client, name, build_spec(template, options), dry_run=dry_run)
+        return replace(_accept(checked), queue="", job_name="", template=template)
+    stored = _accept(await _upsert(client, name, build_spec(template, options), dry_run=dry_run))
     return (
         replace(stored, outcome="updated") if changed and stored.outcome == "unchanged" else stored
     )
 
 
-async def _upsert(client: Client, name: str, spec: pb.SchedulerSpec, *, dry_run: bool) -> Scheduler:
+async def _upsert(
+    client: Client, name: str, spec: pb.SchedulerSpec, *, dry_run: bool
+) -> pb.UpsertSchedulerResponse:
     request = pb.UpsertSchedulerRequest(
         scheduler=pb.Scheduler(name=name, spec=spec), dry_run=dry_run
     )
-    response = await client.call(pb.UpsertSchedulerResponse, request)
+    return await client.call(pb.UpsertSchedulerResponse, request)
+
+
+def _accept(response: pb.UpsertSchedulerResponse) -> Scheduler:
+    """Log the warnings about an edit, and return the scheduler."""
+    _log_warnings(response.warnings)
     outcome = cast(
         "UpsertOutcome", proto_values.enum_name(types_pb2.UpsertOutcome, response.outcome)
     )
     return read(response.scheduler, outcome)
+
+
+def _log_warnings(warnings: Collection[str]) -> None:
+    for warning in warnings:
+        _log.warning("schedule_warning: %s", warning)
 
 
 async def list_all(client: Client, prefix: str, queue: str) -> list[Scheduler]:
@@ -367,6 +382,7 @@ async def trigger(client: Client, name: str, run_key: str | None) -> tuple[types
     # Generate a key if there is none, so that a retry cannot start a second run.
     request = pb.TriggerSchedulerRequest(name=name, run_key=run_key or secrets.token_hex(16))
     response = await client.call(pb.TriggerSchedulerResponse, request)
+    _log_warnings(response.warnings)
     # A generated key can only match this call's own earlier request, which does not count as an
     # existing run.
     return await get_job(

@@ -202,9 +202,10 @@ export class AnvilMQAdapter extends BaseAdapter {
         jitterMs,
         offsetMs: offsetMs % (repeat.every ?? 1),
       };
-      await connection.call("UpsertScheduler", {
+      const { warnings } = await connection.call("UpsertScheduler", {
         scheduler: { name, spec: { ...spec, schedule } },
       });
+      for (const warning of warnings) process.emitWarning(warning);
       return "updated";
     } catch (error) {
       if (error instanceof AnvilError && error.code !== status.INVALID_ARGUMENT) throw error;

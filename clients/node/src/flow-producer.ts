@@ -221,9 +221,10 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
       const message = `scheduler '${id}' belongs to a queue. Use an ID that is unique across queues and flows`;
       throw new AnvilError({ code: status.ALREADY_EXISTS, reason: "NAME_CONFLICT", message });
     }
-    const { scheduler } = await this[internal.connection].call("UpsertScheduler", {
+    const { scheduler, warnings } = await this[internal.connection].call("UpsertScheduler", {
       scheduler: { name: id, spec },
     });
+    for (const warning of warnings) process.emitWarning(warning);
     return fromScheduler(scheduler as api.Scheduler);
   }
 

@@ -342,10 +342,11 @@ export class Queue<
   async triggerJobScheduler(id: string): Promise<Job<Data, Result, Name> | undefined> {
     const spec = (await this[internal.findScheduler](id))?.spec?.job;
     if (spec?.queue !== this.brokerName) return undefined;
-    const { jobId } = await this[internal.connection].call("TriggerScheduler", {
+    const { jobId, warnings } = await this[internal.connection].call("TriggerScheduler", {
       name: id,
       runKey: randomUUID(),
     });
+    for (const warning of warnings) process.emitWarning(warning);
     return this[internal.toJob](jobId, spec);
   }
 

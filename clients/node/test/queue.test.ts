@@ -153,6 +153,18 @@ test("a scheduler creates jobs and cannot be changed through another queue", asy
   assert.deepEqual(await queue.getJobSchedulers(), []);
 });
 
+test("a trigger that leaves a tick undone emits the broker's warning", async (t) => {
+  const { queue } = setup(t);
+  const warn = t.mock.method(process, "emitWarning", () => {});
+  await queue.upsertJobScheduler(queue.name, { every: 100, concurrencyPolicy: "forbid" });
+  await until(async () => {
+    await queue.triggerJobScheduler(queue.name);
+    return warn.mock.callCount() > 0;
+  });
+  await queue.removeJobScheduler(queue.name);
+  assert.match(String(warn.mock.calls[0]?.arguments[0]), new RegExp(`tick of ${queue.name}`));
+});
+
 test("a scheduler follows a business calendar", async (t) => {
   const { queue } = setup(t);
   const calendar = {

@@ -8,6 +8,7 @@ from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq_operator import model
 from anvilmq_proto.v1.job_service_pb2 import ListJobsRequest
+from tests.support.waiting import until
 from tests.unit.operator_.harness import make_scheduler
 from tests.unit.operator_.runs import apply, resync
 
@@ -43,6 +44,19 @@ async def test_each_request_starts_one_run(harness):
             count,
             count,
         )
+
+
+async def test_edit_and_trigger_that_repeat_a_tick_get_events(harness):
+    await apply(harness, "JobScheduler", make_scheduler(timeZone="UTC"))
+    scheduler = await harness.scheduler("nightly")
+    harness.clock.advance(scheduler.next_tick_at_ms - harness.clock.wall_ms())
+    await until(lambda: jobs(harness))
+    assert "TickWarning" not in harness.api.events()
+    await request(harness, "1")
+    assert harness.api.events().count("TickWarning") == 1
+    await apply(harness, "JobScheduler", make_scheduler(timeZone="UTC", schedule="30 23 * * *"))
+    await resync(harness)
+    assert harness.api.events().count("TickWarning") == 2
 
 
 async def test_copy_or_restore_starts_no_run(harness):

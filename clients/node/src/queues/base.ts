@@ -349,7 +349,10 @@ export abstract class QueueBase<
     );
     if (spec.concurrencyPolicy === api.ConcurrencyPolicy.COALESCE)
       await this[internal.connection].require("job_controls");
-    return this[internal.connection].call("UpsertScheduler", { scheduler: { name, spec }, runKey });
+    const request = { scheduler: { name, spec }, runKey };
+    const response = await this[internal.connection].call("UpsertScheduler", request);
+    for (const warning of response.warnings) process.emitWarning(warning);
+    return response;
   }
 
   async getJobSchedulersCount(): Promise<number> {

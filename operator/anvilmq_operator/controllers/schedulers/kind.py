@@ -9,7 +9,7 @@ from anvilmq.manifests import pitfalls
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.definitions.base import Kind
-from anvilmq_operator.controllers.schedulers import triggers
+from anvilmq_operator.controllers.schedulers import tick_warnings, triggers
 from anvilmq_operator.plan import view
 from anvilmq_operator.plan.definitions import definition as plan
 from anvilmq_operator.reasons import Condition, Reason
@@ -34,6 +34,7 @@ class SchedulerKind(Kind):
         response = await ctx.brokers.call(
             self.namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(request)
         )
+        await tick_warnings.post(ctx, self.resource, response.warnings)
         return plan.stored_of(
             response.scheduler, ctx.registry.pooled_queues(self.namespace)
         ), response.outcome
@@ -179,6 +180,7 @@ async def _sync_previous(
             response = await ctx.brokers.call(
                 namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(upsert)
             )
+            await tick_warnings.post(ctx, resource, response.warnings)
             stored = response.scheduler
     except (errors.NotFound, errors.InvalidArgument):
         # The previous generation is gone or has become invalid too, so it cannot create runs.

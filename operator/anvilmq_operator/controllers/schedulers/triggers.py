@@ -10,6 +10,7 @@ import msgspec
 from anvilmq import errors
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.context import Context
+from anvilmq_operator.controllers.schedulers import tick_warnings
 from anvilmq_operator.plan.definitions import definition
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
 
@@ -81,4 +82,5 @@ async def _send(ctx: Context, resource: model.Resource, request_id: str) -> dict
     except errors.AnvilError as error:
         ctx.log.info("broker_silent", namespace=resource.key.namespace, error=str(error))
         return {}
+    await tick_warnings.post(ctx, resource, run.warnings)
     return {"jobId": run.flow_id or run.job_id}

@@ -49,6 +49,19 @@ async def test_backfill_preview_has_the_outcomes_from_before_a_move(hour: int) -
         assert [run.earlier_outcome for run in preview] == ["failed", "completed"]
 
 
+async def test_warnings_of_a_trigger_and_an_edit_are_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async with testing.env(app, start=START) as env:
+        await app.schedule("nightly", report.spec(), cron="0 1 * * *")
+        await env.advance("3h")
+        assert "schedule_warning" not in caplog.text
+        await app.trigger("nightly")
+        assert "schedule_warning: This run may repeat the work" in caplog.text
+        await app.schedule("nightly", report.spec(), cron="0 23 * * *")
+        assert caplog.text.count("fires again at 2027-03-01T23:00:00+00:00") == 1
+
+
 async def test_older_broker_cannot_mark_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"done_ticks"}))
     async with testing.env(app, start=START):
