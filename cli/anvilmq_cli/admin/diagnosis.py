@@ -316,7 +316,10 @@ async def _check_queues(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
     for condition, (check, healthy_text, problem_text, remedy) in _QUEUE_CHECKS.items():
         affected = [name for name, current in conditions.items() if condition in current]
         if affected:
-            yield Finding(check, "warning", f"{problem_text}: {list_names(affected)}", remedy)
+            advice = (
+                _advise_on_workers(queues, affected, remedy) if condition == "no_worker" else remedy
+            )
+            yield Finding(check, "warning", f"{problem_text}: {list_names(affected)}", advice)
         elif healthy_text:  # A check without this text reports only problems.
             yield Finding(check, "ok", healthy_text)
     with_blocked_jobs = [queue for queue in queues if "blocked" in conditions[queue.queue]]
@@ -328,6 +331,19 @@ async def _check_queues(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
     kept = [job for queue in queues async for job in _jobs_in_restart_grace(admin, queue)]
     if kept:
         yield _restart_grace_warning(kept, now_ms)
+
+
+def _advise_on_workers(queues: list[Queue], unserved: list[str], remedy: str) -> str:
+    """Return the remedy for queues without workers. A dead-letter queue may not need one."""
+    targets = health.dead_letter_targets(queues)
+    with_dead_letters = [name for name in unserved if name in targets]
+    if not with_dead_letters:
+        return remedy
+    advice = (
+        f"The jobs in {list_names(with_dead_letters)} are dead letters. Fix their cause, and then "
+        "run `anvilmq job redrive --queue QUEUE`."
+    )
+    return advice if with_dead_letters == unserved else f"{remedy} {advice}"
 
 
 async def _jobs_in_restart_grace(admin: Admin, queue: Queue) -> AsyncIterator[Job]:
@@ -377,6 +393,7 @@ def _check_repairs(schedulers: list[Scheduler]) -> Iterator[Finding]:
 def _check_undone_ticks(schedulers: list[Scheduler]) -> Iterator[Finding]:
     """Name the schedules with undone ticks, even if their latest runs have succeeded."""
     serious = []
+    occasional = []
     routine = []
     outcomes: set[str] = set()
     for scheduler in schedulers:
@@ -384,6 +401,8 @@ def _check_undone_ticks(schedulers: list[Scheduler]) -> Iterator[Finding]:
         if undone_ticks.need_attention(scheduler):
             serious.append(text)
             outcomes.update(undone_ticks.counts(scheduler))
+        elif not undone_ticks.are_routine(scheduler):
+            occasional.append(text)
         elif undone_ticks.counts(scheduler):
             routine.append(text)
     if serious:
@@ -394,6 +413,8 @@ def _check_undone_ticks(schedulers: list[Scheduler]) -> Iterator[Finding]:
             f"Run them with `{command}`, or use `anvilmq schedule mark-done` if they need no run."
         )
         yield Finding("ticks", "warning", f"undone: {list_names(serious)}", remedy)
+    if occasional:
+        yield Finding("ticks", "ok", f"only a small share is undone: {list_names(occasional)}")
     if routine:
         yield Finding("ticks", "ok", f"only skipped or replaced: {list_names(routine)}")
 

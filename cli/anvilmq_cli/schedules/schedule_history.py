@@ -74,7 +74,12 @@ def describe_manual_run(message: pb.ManualRun, time_zone: str) -> str:
     run = tick_history.read_manual_run(message, time_zone)
     run_at = run.run_at.isoformat(timespec="seconds")
     line = f"manual run {run.run_id} ({run.kind}) for {run_at}: {run.outcome}"
-    return f"{line}, matching the tick at {run.tick_at.isoformat()}" if run.tick_at else line
+    if tick_history.matches_tick(message):
+        return f"{line}, matching the tick at {format_time(message.tick_at_ms, time_zone)}"
+    if message.possible_tick_at_ms:
+        tick_at = format_time(message.possible_tick_at_ms, time_zone)
+        return f"{line}, which may or may not be for the tick at {tick_at}"
+    return line
 
 
 def note_unrecorded(cli: Cli, periods: Sequence[pb.UnrecordedPeriod], time_zone: str) -> None:

@@ -132,16 +132,38 @@ def _print_plan(cli: Cli, response: pb.RepairSchedulerResponse) -> None:
                 cli.terminal.out(format_tick(planned.tick, time_zone))
     elif not cli.printer.format.is_table:
         cli.printer.one(response, View(columns=(), details=lambda _: (), name=lambda _: ""))
-    elif response.ticks:
+    else:
+        _print_table(cli, response)
+    if response.omitted_count:
+        cli.terminal.note(f"{response.omitted_count} more records are not listed")
+    _note_doubts(cli, response)
+
+
+def _print_table(cli: Cli, response: pb.RepairSchedulerResponse) -> None:
+    """List the ticks that are not done, and state each warning that retries share only once."""
+    time_zone = response.time_zone
+    shared = repairing.shared_notes(response.ticks)
+    rows = []
+    done_count = 0
+    for planned in response.ticks:
+        if repairing.is_done(planned):
+            done_count += planned.tick.count
+        else:
+            rows.append(repairing.without_notes(planned, shared))
+    if rows:
         columns = (
             Column[pb.PlannedTick]("TICK", lambda one: format_tick(one.tick, time_zone)),
             Column[pb.PlannedTick]("OUTCOME", lambda one: _outcome(one.tick)),
             Column[pb.PlannedTick]("ACTION", lambda one: _action(one, time_zone)),
         )
-        tables.print_table(cli.terminal, columns, list(response.ticks))
-    if response.omitted_count:
-        cli.terminal.note(f"{response.omitted_count} more records are not listed")
-    _note_doubts(cli, response)
+        tables.print_table(cli.terminal, columns, rows)
+    for note, ticks in shared:
+        period = f"{format_tick(ticks[0], time_zone)} to {format_tick(ticks[-1], time_zone)}"
+        cli.terminal.error(
+            f"warning: for {len(ticks)} ticks from {period}, {repairing.describe_note(note)}"
+        )
+    if done_count:
+        cli.terminal.note(f"leaving out {format_count(done_count)} that already completed")
 
 
 def _note_doubts(cli: Cli, response: pb.RepairSchedulerResponse) -> None:
@@ -154,11 +176,11 @@ def _note_doubts(cli: Cli, response: pb.RepairSchedulerResponse) -> None:
         )
     for run in response.manual_runs:
         cli.terminal.note(describe_manual_run(run, response.time_zone))
-    if response.manual_runs:
+    if any(tick_history.matches_tick(run) for run in response.manual_runs):
         cli.terminal.note(
             "if a manual run has done a tick's work, record that with `anvilmq schedule mark-done`"
         )
-    elif response.trigger_ids:  # An older broker reports only these.
+    if response.trigger_ids and not response.manual_runs:  # An older broker reports only these.
         cli.terminal.note(
             "these manual runs have completed since the first failure, and may have done some of "
             f"the work: {', '.join(response.trigger_ids)}"

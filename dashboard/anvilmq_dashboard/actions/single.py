@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -132,20 +131,11 @@ async def _retry_group(context: Context, group: str) -> str:
     return f"{group} is no longer halted."
 
 
-async def _run_scheduler(context: Context, name: str) -> str:
-    # The broker finds recent manual runs by sorting their keys.
-    run_key = f"dashboard-{context.info.now_at_ms}-{secrets.token_hex(4)}"
-    await context.admin.trigger_scheduler(
-        scheduler_api.TriggerSchedulerRequest(name=name, run_key=run_key)
-    )
-    return f"Started a run of {name}."
-
-
 async def _suspend_scheduler(context: Context, name: str) -> str:
-    await context.admin.set_scheduler_suspended(
+    response = await context.admin.set_scheduler_suspended(
         scheduler_api.SetSchedulerSuspendedRequest(name=name, suspended=True)
     )
-    return f"Suspended {name}."
+    return " ".join([f"Suspended {name}.", *response.warnings])
 
 
 async def _resume_scheduler(context: Context, name: str) -> str:
@@ -171,11 +161,17 @@ async def _dismiss_repair(context: Context, name: str) -> str:
     return f"Dismissed the repair of {name}."
 
 
-async def _describe_scheduler_run(context: Context) -> str:
-    if "done_ticks" not in context.info.features:
-        return ""
-    request = scheduler_api.TriggerSchedulerRequest(name=context.param("id"), dry_run=True)
-    return " ".join((await context.admin.trigger_scheduler(request)).warnings)
+async def _describe_suspension(context: Context) -> str:
+    """Preview a suspension as an edit, because only an edit has a dry run."""
+    name = context.param("id")
+    # The suspension itself reports any error, and needs fewer scopes than an edit.
+    with suppress(errors.CallError):
+        stored = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=name))
+        edited = scheduler_api.Scheduler(name=name, spec=stored.scheduler.spec)
+        edited.spec.suspended = True
+        request = scheduler_api.UpsertSchedulerRequest(scheduler=edited, dry_run=True)
+        return " ".join((await context.admin.upsert_scheduler(request)).warnings)
+    return ""
 
 
 async def _describe_repair_cancellation(_context: Context) -> str:
@@ -276,8 +272,7 @@ ACTIONS: Final = {
     "resume-group": Action(_resume_group),
     "retry-group": Action(_retry_group),
     "skip-job": Action(_resume_group, _describe_group_skip),
-    "run-scheduler": Action(_run_scheduler, _describe_scheduler_run),
-    "suspend-scheduler": Action(_suspend_scheduler),
+    "suspend-scheduler": Action(_suspend_scheduler, _describe_suspension),
     "resume-scheduler": Action(_resume_scheduler),
     "cancel-repair": Action(_cancel_repair, _describe_repair_cancellation),
     "dismiss-repair": Action(_dismiss_repair),

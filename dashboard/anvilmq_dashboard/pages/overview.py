@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from typing import Final
 
 from starlette.responses import Response
 
 from anvilmq.tooling import old_approvals, undone_ticks
-from anvilmq.tooling.health import scheduler_conditions
+from anvilmq.tooling.health import dead_letter_targets, scheduler_conditions
 from anvilmq_dashboard.pages import lookups
 from anvilmq_dashboard.presentation import health
 from anvilmq_dashboard.web.context import Context
@@ -39,21 +40,21 @@ async def show(context: Context) -> Response:
         if not health.queue_problems(report.queue)
         and not health.is_recent(report.latest_failure, context.info.now_at_ms)
     ]
-    with_undone = [item for item in schedulers.schedulers if undone_ticks.counts(item)]
+    groups: dict[str, list[scheduler_api.Scheduler]] = defaultdict(list)
+    for scheduler in schedulers.schedulers:
+        groups[_worst_problem(scheduler)].append(scheduler)
     return context.render(
         "overview.html",
         page=page,
         queues=queues,
         workers=workers,
         schedulers=schedulers,
-        failing_schedulers=[
-            item for item in schedulers.schedulers if health.of_scheduler(item).tone == "danger"
-        ],
-        stopped_repairs=[
-            item for item in schedulers.schedulers if "repair_stopped" in scheduler_conditions(item)
-        ],
-        unrepaired=[item for item in with_undone if undone_ticks.need_attention(item)],
-        skipping=[item for item in with_undone if not undone_ticks.need_attention(item)],
+        failing_schedulers=groups["failing"],
+        stopped_repairs=groups["repair_stopped"],
+        unrepaired=groups["unrepaired"],
+        occasional=groups["occasional"],
+        skipping=groups["skipping"],
+        dead_letter_queues=dead_letter_targets(page.queues),
         approvals=approvals,
         old_approvals=old_approvals.select(approvals.approvals, context.info.now_at_ms),
         max_wait_days=old_approvals.MAX_WAIT_DAYS,
@@ -61,6 +62,19 @@ async def show(context: Context) -> Response:
         old_failures=[report.queue for report in old],
         activity=await lookups.load_activity(context, page.queues),
     )
+
+
+def _worst_problem(scheduler: scheduler_api.Scheduler) -> str:
+    """Return the one group in which the overview lists a scheduler."""
+    if health.of_scheduler(scheduler).tone == "danger":
+        return "failing"
+    if "repair_stopped" in scheduler_conditions(scheduler):
+        return "repair_stopped"
+    if not undone_ticks.counts(scheduler):
+        return "healthy"
+    if undone_ticks.need_attention(scheduler):
+        return "unrepaired"
+    return "skipping" if undone_ticks.are_routine(scheduler) else "occasional"
 
 
 async def _list_approvals(context: Context) -> flow_api.ListApprovalsResponse:

@@ -6,6 +6,7 @@ import asyncio
 
 from starlette.responses import Response
 
+from anvilmq.tooling import health
 from anvilmq_dashboard.pages import lookups
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
@@ -24,4 +25,13 @@ async def show(context: Context) -> Response:
     report, activity = await asyncio.gather(
         lookups.report_on(context, queue), lookups.load_activity(context, [queue])
     )
-    return context.render("queue.html", queue=queue, report=report, activity=activity)
+    dead_letter_queues: set[str] = set()
+    if "no_worker" in health.queue_conditions(queue):
+        dead_letter_queues = health.dead_letter_targets((await lookups.list_queues(context)).queues)
+    return context.render(
+        "queue.html",
+        queue=queue,
+        report=report,
+        activity=activity,
+        dead_letter_queues=dead_letter_queues,
+    )

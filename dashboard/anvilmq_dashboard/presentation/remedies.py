@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from anvilmq.tooling import proto_values, repairing
@@ -22,6 +23,8 @@ REPAIR_OPTIONS: Final = {
 _FROM_START: Final = f"“{REPAIR_OPTIONS['from_start']}” would run it from the start"
 _PHRASES: Final = {
     r"`anvilmq schedule repair \S+ --cancel`": "“Cancel repair”",
+    r"`anvilmq schedule repair \S+` with `--include skipped`": "“Repair” with “Were skipped”",
+    r"`anvilmq schedule repair \S+ --from [^`]+`": "“Repair” on the scheduler's page",
     r"`anvilmq schedule repair`": "“Repair” on the scheduler's page",
     r"\(with `flow retry`, use --from \S+\)": "with “Retry from here”",
     r"`anvilmq job retry STEP_ID --restart`": "“Restart” on its page",
@@ -41,15 +44,21 @@ def with_buttons(message: object) -> str:
     return text
 
 
+def without_undone_tick(warnings: Iterable[str]) -> list[str]:
+    """Omit the broker's advice to repair the latest tick, for a page that offers that repair."""
+    return [warning for warning in warnings if not warning.startswith("The latest tick of ")]
+
+
 def notes_of(planned: scheduler_api.PlannedTick) -> list[str]:
     """Return the reasons and warnings of a tick's plan, each with its remedy."""
     if not planned.notes:
         # A broker of version 0.8 sends only the text.
         return [with_buttons(planned.reason)] if planned.reason else []
-    return [_describe(note) for note in planned.notes]
+    return [describe_note(note) for note in planned.notes]
 
 
-def _describe(note: scheduler_api.PlanNote) -> str:
+def describe_note(note: scheduler_api.PlanNote) -> str:
+    """Return a note's text, followed by its remedy."""
     parts = [with_buttons(note.text).removesuffix(".")] if note.text else []
     if button := REPAIR_OPTIONS.get(_inclusion(note)):
         parts.append(f"click “{button}” to run it")

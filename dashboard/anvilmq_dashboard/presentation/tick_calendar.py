@@ -18,18 +18,51 @@ OUTCOMES: Final = ("failed", "missed", "cancelled", "skipped", "unfinished", "co
 _RECENT_DAYS: Final = 31
 _MONTHS_PER_ROW: Final = 6
 _MONTHS: Final = 12
+_MIN_SHARE: Final = 0.15
+
+
+class Share(NamedTuple):
+    """An outcome's part of a day's bar, in percent of its width."""
+
+    outcome: str
+    start: float
+    width: float
 
 
 class Day(NamedTuple):
-    """A date in the schedule's time zone, and its nonzero counts by outcome, worst first."""
+    """A date in the schedule's time zone.
+
+    Attributes:
+        counts: The nonzero counts by outcome, worst first.
+        needs_attention: Whether its undone ticks call for a warning. An older broker does not say.
+    """
 
     date: date
     counts: dict[str, int]
+    needs_attention: bool | None = None
 
     @property
     def outcome(self) -> str:
-        """The worst outcome, or an empty string if the day has no ticks."""
+        """The outcome that marks the day: the most frequent if it is healthy, or else the worst."""
+        if self.needs_attention is False:
+            return max(self.counts, key=self.counts.__getitem__)
         return next(iter(self.counts), "")
+
+    @property
+    def shares(self) -> list[Share]:
+        """The share of each outcome, if there are several. A small one is widened to be visible."""
+        if len(self.counts) < 2:
+            return []
+        weights = {
+            outcome: max(count / self.total, _MIN_SHARE) for outcome, count in self.counts.items()
+        }
+        shares = []
+        start = 0.0
+        for outcome, weight in weights.items():
+            width = 100 * weight / sum(weights.values())
+            shares.append(Share(outcome, round(start, 1), round(width, 1)))
+            start += width
+        return shares
 
     @property
     def total(self) -> int:
@@ -38,7 +71,7 @@ class Day(NamedTuple):
     @property
     def has_problem(self) -> bool:
         """Whether a tick has ended without being done."""
-        return self.outcome not in ("", "unfinished", "completed")
+        return any(outcome not in ("unfinished", "completed") for outcome in self.counts)
 
     @property
     def summary(self) -> str:
@@ -61,7 +94,8 @@ class Calendar:
         self._days: dict[date, Day] = {}
         for message in sorted(days, key=lambda message: message.date):
             counts = {outcome: getattr(message, outcome) for outcome in OUTCOMES}
-            day = Day(date.fromisoformat(message.date), _without_zeros(counts))
+            verdict = message.needs_attention if message.HasField("needs_attention") else None
+            day = Day(date.fromisoformat(message.date), _without_zeros(counts), verdict)
             if day.counts:
                 self._days[day.date] = day
 

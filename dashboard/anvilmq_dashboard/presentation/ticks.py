@@ -24,7 +24,7 @@ def repair_groups(ticks: Iterable[scheduler_api.PlannedTick]) -> RepairGroups:
     for planned in ticks:
         if planned.action != scheduler_api.REPAIR_ACTION_NONE:
             groups.selected.append(planned)
-        elif planned.tick.outcome == scheduler_api.TICK_OUTCOME_COMPLETED:
+        elif repairing.is_done(planned):
             groups.done.append(planned)
         else:
             groups.left_out.append(planned)
@@ -65,14 +65,19 @@ def long_date(day: date) -> str:
 FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "local_time": local_time,
     "long_date": long_date,
+    "matches_tick": tick_history.matches_tick,
+    "needs_attention": undone_ticks.need_attention,
     "repair_action": repair_action,
     "repair_counts": repairing.describe_counts,
     "repair_groups": repair_groups,
     "repair_notes": remedies.notes_of,
+    "repair_note": remedies.describe_note,
     "repair_options": remedies.options_of,
+    "shared_notes": repairing.shared_notes,
     "tick_date": tick_date,
     "tick_duration": tick_history.duration_ms,
     "tick_error": tick_history.error_of,
     "tick_time": tick_time,
     "undone_ticks": undone_ticks.describe,
+    "without_shared_notes": repairing.without_notes,
 }

@@ -71,6 +71,15 @@ def queue_conditions(queue: Queue) -> list[QueueCondition]:
     return [condition for condition, applies in conditions.items() if applies]
 
 
+def dead_letter_targets(queues: Iterable[Queue]) -> set[str]:
+    """Return the names of the queues that receive the dead letters of other queues."""
+    return {
+        queue.config.dead_letter_queue
+        for queue in queues
+        if queue.config.dead_letter_queue not in ("", queue.queue)
+    }
+
+
 def scheduler_conditions(scheduler: Scheduler) -> list[SchedulerCondition]:
     """Return the conditions that apply to a scheduler, starting with the one that explains the
     others best.

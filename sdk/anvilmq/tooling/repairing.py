@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -103,6 +103,13 @@ class RepairPlan(msgspec.Struct, frozen=True):
     unrecorded: tuple[UnrecordedPeriod, ...] = ()
 
 
+class SharedNote(NamedTuple):
+    """A note of a plan, and the ticks that have it."""
+
+    note: pb.PlanNote
+    ticks: list[pb.Tick]
+
+
 def to_inclusions(names: Iterable[str]) -> list[str]:
     """Convert inclusions such as "missed" to the names of their enum values.
 
@@ -188,6 +195,41 @@ def describe_action(planned: pb.PlannedTick) -> str:
     elif planned.action == pb.REPAIR_ACTION_START:
         action = "start a new run"
     return f"{action} ({planned.reason})" if planned.reason else action
+
+
+def is_done(planned: pb.PlannedTick) -> bool:
+    """Return whether a plan leaves out a tick because it has completed."""
+    is_completed = planned.tick.outcome == pb.TICK_OUTCOME_COMPLETED
+    return is_completed and planned.action == pb.REPAIR_ACTION_NONE
+
+
+def shared_notes(plan: Iterable[pb.PlannedTick]) -> list[SharedNote]:
+    """Return the doubts that several retries have in common, which a plan states only once."""
+    by_text: dict[str, SharedNote] = {}
+    for planned in plan:
+        for note in planned.notes:
+            if planned.action == pb.REPAIR_ACTION_RETRY and note.from_start:
+                by_text.setdefault(note.text, SharedNote(note, [])).ticks.append(planned.tick)
+    return [shared for shared in by_text.values() if len(shared.ticks) > 1]
+
+
+def without_notes(planned: pb.PlannedTick, shared: Iterable[SharedNote]) -> pb.PlannedTick:
+    """Return a tick's plan without the notes that it shares with other ticks."""
+    texts = {one.note.text for one in shared}
+    notes = [note for note in planned.notes if note.text not in texts]
+    if len(notes) == len(planned.notes):
+        return planned
+    shortened = pb.PlannedTick()
+    shortened.CopyFrom(planned)
+    shortened.ClearField("notes")
+    shortened.notes.extend(notes)
+    shortened.reason = "; ".join(describe_note(note) for note in notes)
+    return shortened
+
+
+def describe_note(note: pb.PlanNote) -> str:
+    """Return a retry's note, followed by its remedy as an option of the CLI."""
+    return f"{note.text}; --from-start would start a new run" if note.from_start else note.text
 
 
 def describe_counts(repair: types_pb2.Repair) -> str:

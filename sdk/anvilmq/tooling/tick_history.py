@@ -174,6 +174,11 @@ def fetch_pages(
     return all_pages(request, lambda: call(request))
 
 
+def matches_tick(run: pb.ManualRun) -> bool:
+    """Return whether a manual run has a tick's date and inputs, so that repairs leave that out."""
+    return bool(run.tick_at_ms) and not run.possible_tick_at_ms
+
+
 def read_manual_run(message: pb.ManualRun, time_zone: str) -> ManualRun:
     """Convert a protobuf manual run to a `ManualRun`."""
     return ManualRun(

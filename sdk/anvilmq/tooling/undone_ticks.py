@@ -26,10 +26,19 @@ def describe(scheduler: Scheduler) -> str:
 
 
 def need_attention(scheduler: Scheduler) -> bool:
-    """Return whether a tick is undone for another cause than a routine skip or replacement."""
+    """Return whether the undone ticks call for a warning (rule 6.10)."""
     undone = scheduler.health.undone
-    if undone.failed or undone.missed:
-        return True
-    if undone.cancelled and scheduler.spec.concurrency_policy != CONCURRENCY_POLICY_REPLACE:
+    if undone.HasField("needs_attention"):
+        return undone.needs_attention
+    # An older broker does not know the causes, so only the outcomes can decide.
+    if not are_routine(scheduler):
         return True
     return undone.skipped > 0 and scheduler.health.repair.skipped_count > 0
+
+
+def are_routine(scheduler: Scheduler) -> bool:
+    """Return whether each undone tick was skipped or replaced."""
+    undone = scheduler.health.undone
+    if undone.failed or undone.missed:
+        return False
+    return not undone.cancelled or scheduler.spec.concurrency_policy == CONCURRENCY_POLICY_REPLACE

@@ -82,7 +82,9 @@ async def test_read_only_token_cannot_perform_any_action(site):
         "scheduler": "report",
         "repair": "report",
     }
-    paths = [f"/actions/{name}?id={targets[name.split('-')[1]]}" for name in ACTIONS]
+    paths = [
+        f"/actions/{name}?id={targets[name.split('-')[1]]}" for name in (*ACTIONS, "run-scheduler")
+    ]
     paths += [
         f"/bulk/{name}?state=failed"
         for name in ("job/retry", "job/delete", "queue/pause", "group/resume")

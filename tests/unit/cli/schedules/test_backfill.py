@@ -151,7 +151,6 @@ def test_repair_shows_its_plan_asks_and_can_be_cancelled(shell, broker, complete
     assert shell.run(f"{repair} --dry-run").lines == [
         "TICK OUTCOME ACTION",
         f"{TICKS[1]} failed retry report",
-        f"{TICKS[2]} completed none (it is done)",
     ]
     assert shell.run(repair, stdin="n\n", tty=True).code == 1
     assert shell.run(f"{repair} --to 2025-03-01").code == 2

@@ -1,5 +1,10 @@
 """`schedule list` and `doctor` show undone ticks after a later run has succeeded."""
 
+import pytest
+
+from anvilmq.tooling import undone_ticks
+from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
+
 JOB = {"queue": "mail", "name": "send", "policy": {"max_attempts": 1}}
 
 
@@ -37,11 +42,86 @@ def test_failed_tick_is_shown_until_it_is_marked_as_done(shell, broker):
 def test_tick_that_the_policy_skipped_is_shown_without_a_warning(shell, broker):
     define(broker, concurrency_policy="CONCURRENCY_POLICY_FORBID")
     broker.advance(60)
-    broker.advance(60)
-    broker.complete(broker.claim())
+    lease = broker.claim()
+    for _ in range(6):
+        broker.advance(10)
+        broker.call("RenewLeases", leases=[lease])
+    broker.complete(lease)
     detail = "only skipped or replaced: digest (1 skipped since 2030-03-17)"
     assert findings(shell) == [("ok", detail)]
     assert listed_count(shell) == "1"
+
+
+def test_tick_that_was_skipped_for_lack_of_a_worker_gets_a_warning(shell, broker):
+    define(broker, concurrency_policy="CONCURRENCY_POLICY_FORBID")
+    broker.advance(120)
+    broker.complete(broker.claim())
+    assert findings(shell) == [("warning", "undone: digest (1 skipped since 2030-03-17)")]
+
+
+def test_rare_failure_of_a_frequent_schedule_is_only_mentioned(shell, broker):
+    define(broker)
+    for settle in (broker.fail, *[broker.complete] * 10):
+        broker.advance(60)
+        settle(broker.claim())
+    detail = "only a small share is undone: digest (1 failed since 2030-03-17)"
+    assert findings(shell) == [("ok", detail)]
+
+
+@pytest.mark.parametrize(("outcome", "expected"), [("failed", True), ("skipped", False)])
+def test_outcome_decides_if_the_broker_gives_no_verdict(outcome, expected):
+    assert undone_ticks.need_attention(Scheduler(health={"undone": {outcome: 1}})) is expected
+
+
+def test_plan_counts_the_completed_ticks(shell, broker):
+    define(broker)
+    for settle in (broker.complete, broker.fail, broker.complete):
+        broker.advance(60)
+        settle(broker.claim())
+    plan = shell.run("schedule repair digest --from today --dry-run")
+    assert [line.split()[1] for line in plan.lines] == ["OUTCOME", "failed"]
+    assert "leaving out 2 ticks that already completed" in plan.err
+    assert (
+        len(shell.run("schedule repair digest --from today --dry-run -o json").json["ticks"]) == 3
+    )
+
+
+def test_plan_states_a_doubt_about_several_retries_once(shell, broker):
+    steps = [{"name": "stage", "job": JOB}, {"name": "load", "job": JOB, "depends_on": ["stage"]}]
+    graph = {"steps": steps, "finally_steps": [{"name": "notify", "job": JOB}]}
+    broker.call("UpsertFlowTemplate", template={"name": "etl", "root": {"graph": graph}})
+    define(broker, job=None, flow={"template": "etl"})
+    for _ in range(3):
+        broker.advance(60)
+        for settle in (broker.complete, broker.fail, broker.complete):
+            settle(broker.claim())
+    plan = shell.run("schedule repair digest --from today --dry-run")
+    assert "finally" not in plan.out
+    assert plan.err.count("which `finally` ('notify') may have undone") == 1
+    assert "warning: for 3 ticks from 2030-03-17T" in plan.err
+    restart = shell.run("schedule repair digest --from today --dry-run --from-start")
+    assert restart.out.count("these completed steps would run again") == 3
+
+
+@pytest.mark.parametrize(("hours", "is_match"), [(9, True), (32, False)])
+def test_plan_advises_marking_only_for_a_run_with_the_ticks_date(shell, broker, hours, is_match):
+    define(broker, schedule={"cron": "0 2 18 * *"})
+    broker.advance(hours * 3_600)
+    broker.fail(broker.claim())
+    shell.run("schedule run digest")
+    broker.complete(broker.claim())
+    plan = shell.run("schedule repair digest --from 2030-03-18 --dry-run")
+    assert ("matching the tick" in plan.err) is is_match
+    assert ("mark-done" in plan.err) is is_match
+    assert ("may or may not be for the tick" in plan.err) is not is_match
+
+
+def test_doctor_advises_a_redrive_for_dead_letters(shell, broker):
+    broker.call("UpdateQueue", queue="mail", config={"dead_letter_queue": "dead"})
+    broker.add_failed()
+    text = " ".join(shell.run("doctor").out.split())
+    assert "The jobs in dead are dead letters" in text
+    assert "start a worker" not in text
 
 
 def test_doctor_advises_a_repair_that_includes_the_undone_ticks(shell, broker):

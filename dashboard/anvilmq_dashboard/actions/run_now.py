@@ -1,0 +1,95 @@
+"""Runs a scheduler now. If its latest tick is not done, the user may finish that tick instead."""
+
+from __future__ import annotations
+
+import secrets
+from typing import Final, NamedTuple
+
+from starlette.responses import Response
+
+from anvilmq import errors
+from anvilmq.tooling import proto_values, repairing, tick_history
+from anvilmq_dashboard.presentation import remedies
+from anvilmq_dashboard.web.context import Context
+from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
+
+_UNDONE: Final = ("failed", "missed", "cancelled", "skipped")
+
+
+class Finish(NamedTuple):
+    """The repair of one tick.
+
+    Attributes:
+        form: The fields of the repair's form that select the tick.
+        planned: The tick's plan, or None if the broker refuses to plan a repair.
+        refusal: Why the broker refuses.
+    """
+
+    form: dict[str, str]
+    planned: scheduler_api.PlannedTick | None = None
+    refusal: str = ""
+
+
+async def perform(context: Context) -> Response:
+    """Start a run, but ask first if the broker has a warning about it."""
+    name = context.param("id")
+    if not context.param("confirmed") and "done_ticks" in context.info.features:
+        preview = scheduler_api.TriggerSchedulerRequest(name=name, dry_run=True)
+        if warnings := list((await context.admin.trigger_scheduler(preview)).warnings):
+            return await _ask(context, name, warnings)
+    # The broker finds recent manual runs by sorting their keys.
+    run_key = f"dashboard-{context.info.now_at_ms}-{secrets.token_hex(4)}"
+    await context.admin.trigger_scheduler(
+        scheduler_api.TriggerSchedulerRequest(name=name, run_key=run_key)
+    )
+    return context.render("done.html", message=f"Started a run of {name}.")
+
+
+async def _ask(context: Context, name: str, warnings: list[str]) -> Response:
+    """Offer both choices if the latest tick is not done, and otherwise ask for confirmation."""
+    now_ms = context.info.now_at_ms
+    request = scheduler_api.ListTicksRequest(name=name, to_at_ms=now_ms + 1, page_size=1)
+    page = await context.admin.list_ticks(request)
+    if not page.ticks or _outcome(page.ticks[0]) not in _UNDONE:
+        effect = " ".join(warnings)
+        return context.render("confirm.html", verb="run", subject="scheduler", effect=effect)
+    tick = page.ticks[0]
+    return context.render(
+        "run_now.html",
+        name=name,
+        tick=tick,
+        time_zone=page.time_zone,
+        finish=await _plan_finish(context, name, tick),
+        warnings=remedies.without_undone_tick(warnings),
+    )
+
+
+async def _plan_finish(context: Context, name: str, tick: scheduler_api.Tick) -> Finish:
+    """Plan the repair of a tick, or of the last one in a range."""
+    from_ms = tick.last_at_ms
+    to_ms = from_ms + 1
+    outcome = _outcome(tick)
+    form = {
+        "start": tick_history.local_time(from_ms, "UTC").isoformat(),
+        "end": tick_history.local_time(to_ms, "UTC").isoformat(),
+    }
+    if outcome in repairing.INCLUSIONS:
+        form[outcome] = "1"
+    request = scheduler_api.RepairSchedulerRequest(
+        name=name,
+        from_at_ms=from_ms,
+        to_at_ms=to_ms,
+        include=repairing.to_inclusions([outcome]),
+        dry_run=True,
+    )
+    try:
+        plan = await context.admin.repair_scheduler(request)
+    except (errors.PermissionDenied, errors.FailedPrecondition) as error:
+        return Finish(form, refusal=error.message)
+    if not plan.ticks:
+        return Finish(form, refusal="it cannot be repaired at present")
+    return Finish(form, plan.ticks[0])
+
+
+def _outcome(tick: scheduler_api.Tick) -> str:
+    return proto_values.enum_name(scheduler_api.TickOutcome, tick.outcome)
