@@ -187,8 +187,9 @@ async def run(
 ) -> int:
     """Run a schedule now and print the job or flow ID.
 
-    This also works for suspended and finished schedules, and does not affect future runs. If the
-    connection fails, the run may or may not have started. Use --run-key to make it safe to retry.
+    This also works for suspended and finished schedules. The concurrency policy applies to a tick
+    that is due while the run is unfinished, so Forbid can skip that tick. If the connection fails,
+    the run may or may not have started. Use --run-key to make it safe to retry.
     """
     from anvilmq_cli.calls.results import wait_and_print
     from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
@@ -217,7 +218,7 @@ async def run(
 
 
 async def suspend(cli: Cli, names: Names) -> int:
-    """Suspend schedules. Runs missed during the suspension are not made up later."""
+    """Suspend schedules. Waiting ticks are skipped, and so are those during the suspension."""
     return await _set_suspended(cli, names, suspended=True)
 
 

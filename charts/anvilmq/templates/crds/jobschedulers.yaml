@@ -254,8 +254,10 @@ spec:
                 type: string
                 description: >-
                   Controls what happens when a run is due while an earlier one is unfinished or waiting for a retry.
-                  Allow starts the new run. Forbid skips it. Replace cancels the earlier run and starts the new one.
-                  Coalesce skips the new run only if an earlier one has not started, so runs never accumulate.
+                  Allow starts the new run. Forbid skips it, but delays it instead behind a repair or a manual retry,
+                  or if waitingRuns is Latest, which is the default for a pod or http. Replace cancels the earlier run
+                  and starts the new one. Coalesce skips the new run while an earlier one has any job that has not
+                  started, so for a flow it acts like Forbid until the last step starts.
                 default: Allow
                 enum: [Allow, Forbid, Replace, Coalesce]
               startingDeadlineSeconds:
@@ -263,7 +265,8 @@ spec:
                 format: int64
                 description: >-
                   Skips a run that cannot be created within this many seconds of its scheduled time. With waitingRuns
-                  Latest, the run must also have started by then. If unset, there is no deadline.
+                  Latest, the run must also have started by then. A run that a repair has delayed is exempt, and starts
+                  however late it is. If unset, there is no deadline.
                 minimum: 1
                 maximum: 315360000
               waitingRuns:
@@ -649,8 +652,8 @@ spec:
                 type: string
                 description: >-
                   Controls what happens to the schedule in the broker when this resource is deleted. Delete removes it.
-                  Retain keeps it running, but the operator no longer manages it. Existing jobs and flows are kept in
-                  both cases.
+                  Retain keeps it running, but the operator no longer manages it. Existing jobs and flows are kept, but
+                  the unfinished jobs of the scheduler's own pod or http are cancelled.
                 default: Delete
                 enum: [Delete, Retain]
           status:
