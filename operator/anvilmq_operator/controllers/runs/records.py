@@ -1,7 +1,7 @@
 """Reads and maintains the broker's records of the FlowRuns that may be recreated (rule 8.8).
 
 `Registry.run_records` mirrors each namespace's records, so a resync calls the broker only if a
-FlowRun has changed. Kept records accumulate for ever, so they are only looked up by name.
+FlowRun has changed. Kept records accumulate indefinitely, so they are only looked up by name.
 """
 
 from __future__ import annotations

@@ -106,7 +106,7 @@ def key_of(pod, evidence):
 
 
 def _run_key(position, flow_id, evidence):
-    """Return the key of a FlowRun's work, which depends on when that work is asked for anew."""
+    """Return the key of a FlowRun's work, which depends on when that work is requested again."""
     origin = Origin[position.partition("-")[0].upper()]
     if origin in _ALWAYS_NEW:
         return f"{position} of {flow_id}"
