@@ -69,6 +69,7 @@ async def test_copy_or_restore_starts_no_run(harness):
             harness, "JobScheduler", {"metadata": metadata, "spec": copy.deepcopy(live["spec"])}
         )
     assert len(await jobs(harness)) == 1
+    assert "TriggerFailed" not in harness.api.events()
 
 
 async def test_request_is_not_sent_until_it_has_been_recorded(harness):
@@ -111,3 +112,19 @@ async def test_request_that_cannot_start_gets_a_warning(harness, cause):
     await harness.settle(within_s=6)
     assert list(await jobs(harness)) == []
     assert "TriggerFailed" in harness.api.events()
+
+
+@pytest.mark.parametrize("value", ["v1", "/v1"])
+async def test_request_without_a_uid_gets_a_remedy_that_starts_it(harness, value):
+    harness.api.get(*NIGHTLY)["metadata"]["annotations"] = {model.TRIGGER: value}
+    await harness.deliver(*NIGHTLY)
+    await harness.settle(within_s=6)
+    assert list(await jobs(harness)) == []
+    [event] = [item for item in harness.api.objects.values() if item.get("type") == "Warning"]
+    assert event["reason"] == "TriggerFailed"
+    command = event["message"].split("`")[1].split()
+    [(key, corrected)] = [word.split("=") for word in command if "=" in word]
+    harness.api.get(*NIGHTLY)["metadata"]["annotations"] = {key: corrected}
+    await harness.deliver(*NIGHTLY)
+    assert harness.status(*NIGHTLY)["trigger"]["id"] == "v1"
+    assert len(await jobs(harness)) == 1

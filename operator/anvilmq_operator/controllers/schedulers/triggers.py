@@ -25,9 +25,14 @@ async def start_requested_run(
     ctx: Context, resource: model.Resource, status: dict[str, Any] | None
 ) -> dict[str, Any] | None:
     """Start the requested run, if there is one, and add it to the new status. Raises KubeError."""
-    uid, _, request_id = resource.annotations.get(model.TRIGGER, "").partition("/")
+    value = resource.annotations.get(model.TRIGGER, "")
+    uid, slash, request_id = value.partition("/")
     request = resource.status.get("trigger", {})
-    if uid == resource.uid and request_id != request.get("id"):
+    # Another resource's UID is no mistake, because a copy or a restore keeps the annotation.
+    lacks_uid = not uid or (not slash and uid != resource.uid)
+    if value and lacks_uid:
+        await _report_missing_uid(ctx, resource, value.removeprefix("/"))
+    elif uid == resource.uid and request_id != request.get("id"):
         request = await _record(ctx, resource, request_id)
     if not request or request.keys() & {"jobId", "message"}:
         return status
@@ -49,6 +54,16 @@ async def start_requested_run(
     else:
         ctx.queue.add(resource.key, ctx.settings.poll_seconds)
     return status | {"trigger": request | outcome}
+
+
+async def _report_missing_uid(ctx: Context, resource: model.Resource, request_id: str) -> None:
+    if not _REQUEST_ID.fullmatch(request_id):
+        request_id = "1"
+    problem = (
+        f"{model.TRIGGER} has no UID, so it starts no run; to start one, run `kubectl annotate "
+        f"--overwrite jobscheduler {resource.key.name} {model.TRIGGER}={resource.uid}/{request_id}`"
+    )
+    await ctx.events.post(resource, "TriggerFailed", problem, warning=True)
 
 
 async def _record(ctx: Context, resource: model.Resource, request_id: str) -> dict[str, str]:
