@@ -266,7 +266,9 @@ async def test_a_scheduler_warns_of_references_that_only_steps_can_use(harness):
     (warning,) = harness.status("JobScheduler", "load")["warnings"]
     assert warning.endswith(
         "$(run.date) stays as text, because only the steps of a FlowTemplate can use it; "
-        "read the variable ANVILMQ_JOB_TICK_DATE instead, which has the same date"
+        "read the variable ANVILMQ_JOB_TICK_DATE instead, or "
+        "move the job into a template, and run that with flow.templateRef; "
+        "a flow has no waitingRuns Latest, so Forbid then skips a run instead of delaying it"
     )
 
 

@@ -21,12 +21,8 @@ from anvilmq_common import references as grammar
 _VARIABLE_REMEDY: Final = "put it in the value of a variable"
 _NEEDS_TEMPLATE: Final = "stays as text, because only the steps of a FlowTemplate can use it"
 _SCHEDULER_REMEDY: Final = "move the job into a template, and run that with flow.templateRef"
-_DATE_VARIABLE_REMEDY: Final = (
-    "read the variable ANVILMQ_JOB_TICK_DATE instead, which has the same date"
-)
-_DATE_HEADER_REMEDY: Final = (
-    "read the request's header AnvilMQ-Job-Tick-Date instead, which has the same date"
-)
+_DATE_VARIABLE_REMEDY: Final = "read the variable ANVILMQ_JOB_TICK_DATE instead"
+_DATE_HEADER_REMEDY: Final = "read the request's header AnvilMQ-Job-Tick-Date instead"
 _POOL_REMEDY: Final = "pass the value in the job's data, and write $(data.FIELD) in a variable"
 _GENERAL_REMEDY: Final = (
     "references work only in a pod's variables, image tags and resource quantities, and in the key of a secretKeyRef or "
@@ -54,9 +50,9 @@ def scheduler_warnings(job: specs.JobTemplate) -> Iterator[str]:
     field = f"jobTemplate.{'http' if job.http else 'pod'}"
     date_remedy = remedy
     if job.http is not None:
-        date_remedy = _DATE_HEADER_REMEDY
+        date_remedy = f"{_DATE_HEADER_REMEDY}, or {remedy}"
     elif job.pod is not None:
-        date_remedy = _DATE_VARIABLE_REMEDY
+        date_remedy = f"{_DATE_VARIABLE_REMEDY}, or {remedy}"
     remedies = _Remedies(remedy, date_remedy)
     yield from _outside_template(strings_in(job.http or job.pod), field, remedies)
     options = {

@@ -3,7 +3,7 @@
 import copy
 import json
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 
 import pytest
 
@@ -330,6 +330,21 @@ async def test_run_date_in_the_pod_of_a_scheduler(author, fields):
     assert call.env["ANVILMQ_JOB_TICK_DATE"] == "2020-12-29"
 
 
+async def test_run_date_in_the_request_of_a_scheduler(author):
+    job = {"http": {"url": "http://reports.example/build"}}
+    timing = {"schedule": "30 0 * * *", "timeZone": "Asia/Tokyo"}
+    mistake = resource(
+        "JobScheduler", "nightly", jobTemplate=job | {"data": "$(run.date)"}, **timing
+    )
+    author.reads("read the request's header AnvilMQ-Job-Tick-Date instead", mistake)
+    scheduler = resource("JobScheduler", "nightly", jobTemplate=job, **timing)
+    async with testing.env(manifests=[write(author.directory, scheduler)]) as environment:
+        stub = environment.stub("*", result="done")
+        await environment.app.backfill("nightly", date(2020, 12, 29), date(2020, 12, 30))
+    headers = {name.lower(): value for name, value in stub.calls[0].request.headers.items()}
+    assert headers["anvilmq-job-tick-date"] == "2020-12-29"
+
+
 def test_advice_for_a_template_names_what_a_flow_lacks(author):
     job = step("a", main={"env": env(V="$(run.id)")})["job"]
     scheduler = resource(
@@ -342,10 +357,10 @@ def test_advice_for_a_template_names_what_a_flow_lacks(author):
 @pytest.mark.parametrize(
     "fields",
     [
-        {"main": {"env": env(V="$(run.time)")}},
-        {"main": {"command": ["echo"], "args": ["$(run.time)"]}},
-        {"job": {"data": {"day": "$(run.time)"}}},
-        {"job": {"dataJSON": '"$(run.time)"'}},
+        {"main": {"env": env(V="$(run.date)")}},
+        {"main": {"command": ["echo"], "args": ["$(run.date)"]}},
+        {"job": {"data": {"day": "$(run.date)"}}},
+        {"job": {"dataJSON": '"$(run.date)"'}},
         {"job": {"labels": {"day": "$(run.date)"}}},
     ],
 )
