@@ -28,6 +28,7 @@ _DEFINITION_ERRORS: Final = (
     errors.Unimplemented,
 )
 """Errors caused by the definition itself rather than by permissions or the connection."""
+_SHOWN_TIMES: Final = 3
 
 
 async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
@@ -115,6 +116,11 @@ def _check_offline(
                 warnings[entry.where] = cron_rules.lint_scheduler(entry.value, cli.now_ms())
             except ManifestError as error:
                 problems[entry.where] = entry.explain(str(error))
+            else:
+                request = pb.PreviewScheduleRequest(
+                    schedule=entry.value.spec.schedule, count=_SHOWN_TIMES
+                )
+                _print_meaning(cli, entry.value, cron_rules.preview(request, cli.now_ms()))
     return True
 
 
@@ -143,6 +149,14 @@ async def _check_on_server(
         pb.PreviewScheduleRequest(schedule=scheduler.spec.schedule, count=100)
     )
     warnings[entry.where].extend(response.warnings)
+    _print_meaning(cli, scheduler, response)
+
+
+def _print_meaning(cli: Cli, scheduler: pb.Scheduler, preview: pb.PreviewScheduleResponse) -> None:
+    """Show when a schedule runs, because a valid one can still differ from what was meant."""
+    times = [tick.local for tick in preview.ticks[:_SHOWN_TIMES]]
+    cli.terminal.note(f"{scheduler.name}: {preview.description}")
+    cli.terminal.note(f"  next: {', '.join(times) or 'none'}")
 
 
 async def _preview_as_owner(cli: Cli, admin: Admin, dry_run: pb.UpsertSchedulerRequest) -> None:
