@@ -15,8 +15,6 @@ _ADVICE: Final = {
     ),
     "schedule trigger": "`anvilmq schedule run`",
 }
-_OTHER_DATA: Final = "A schedule always runs with its own data"
-_OTHER_PARAMETERS: Final = "A schedule always runs with its own parameters"
 _OPTION_ADVICE: Final = {
     ("worker run", "--reload"): (
         "worker run cannot reload. Use `anvilmq dev --app MODULE:APP --reload`, which also runs a broker"
@@ -24,10 +22,6 @@ _OPTION_ADVICE: Final = {
     ("schedule run", "--at"): (
         "This command runs a schedule now. Use `anvilmq schedule backfill NAME --from START --to END` for past times"
     ),
-    ("schedule run", "-d"): _OTHER_DATA,
-    ("schedule run", "--data"): _OTHER_DATA,
-    ("schedule run", "-p"): _OTHER_PARAMETERS,
-    ("schedule run", "--param"): _OTHER_PARAMETERS,
 }
 
 

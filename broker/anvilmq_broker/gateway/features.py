@@ -72,5 +72,6 @@ SUPPORTED: Final[tuple[str, ...]] = (
     "calendars",
     "recreate_policy",
     "database_claims",
+    "trigger_inputs",
 )
 """Features that are advertised by GetServerInfo and at the start of a worker session."""

@@ -174,6 +174,20 @@ async def run(
     cli: Cli,
     name: Name,
     *,
+    data: Annotated[
+        str | None,
+        option(
+            "-d --data JSON|@FILE|-",
+            "Payload that replaces the job's data in this run. Use @FILE to read a file, or - for stdin.",
+        ),
+    ] = None,
+    param: Annotated[
+        list[str] | None,
+        option(
+            "-p --param NAME=VALUE",
+            "Value that replaces a parameter of the flow in this run. It is parsed as JSON unless the parameter is a string. Can be repeated.",
+        ),
+    ] = None,
     run_key: Annotated[
         str | None,
         option(
@@ -190,16 +204,28 @@ async def run(
     This also works for suspended and finished schedules. The concurrency policy applies to a tick
     that is due while the run is unfinished, so Forbid can skip that tick. If the connection fails,
     the run may or may not have started. Use --run-key to make it safe to retry.
+
+    With --data or --param, the run keeps the schedule's other parameters, options and time zone. If
+    its inputs differ from the schedule's, it does no tick's work and does not end a series of
+    failures or an overdue period.
     """
     from anvilmq_cli.calls.results import wait_and_print
+    from anvilmq_cli.schedules import run_inputs
     from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
 
     if log and not wait:
         raise exits.UsageError("--log", "requires --wait")
     key = values.key("--run-key", run_key)
+    request = TriggerSchedulerRequest(name=name, run_key=key, dry_run=dry_run)
+    if data is not None:
+        if param:
+            raise exits.UsageError("--data", "cannot be combined with --param")
+        request.data_json = values.json_text("--data", data, cli.terminal).decode()
     async with cli.admin() as admin:
-        request = TriggerSchedulerRequest(name=name, run_key=key, dry_run=dry_run)
-        response = await admin.trigger_scheduler(request)
+        if param:
+            request.parameters_json = await run_inputs.parameters_json(cli, admin, name, param)
+        with run_inputs.errors_named_by_flag():
+            response = await admin.trigger_scheduler(request)
         for warning in response.warnings:
             cli.terminal.error(f"warning: {warning}")
         run_id = response.job_id or response.flow_id
@@ -279,6 +305,8 @@ async def lint(
     Checks fields, cron expressions and time zones without contacting a broker, and exits with code
     1 if any are invalid. Checking expressions and time zones offline requires the `broker` extra.
     Use --server to also check that referenced flow templates exist.
+
+    Each schedule's description and next three times are printed on standard error.
     """
     from anvilmq_cli.schedules import schedule_applying
 

@@ -327,16 +327,20 @@ class SetSchedulerSuspendedResponse(_message.Message):
     def __init__(self, scheduler: _Optional[_Union[Scheduler, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class TriggerSchedulerRequest(_message.Message):
-    __slots__ = ("name", "run_key", "tick_at_ms", "dry_run")
+    __slots__ = ("name", "run_key", "tick_at_ms", "dry_run", "data_json", "parameters_json")
     NAME_FIELD_NUMBER: _ClassVar[int]
     RUN_KEY_FIELD_NUMBER: _ClassVar[int]
     TICK_AT_MS_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    DATA_JSON_FIELD_NUMBER: _ClassVar[int]
+    PARAMETERS_JSON_FIELD_NUMBER: _ClassVar[int]
     name: str
     run_key: str
     tick_at_ms: int
     dry_run: bool
-    def __init__(self, name: _Optional[str] = ..., run_key: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+    data_json: str
+    parameters_json: str
+    def __init__(self, name: _Optional[str] = ..., run_key: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., dry_run: bool = ..., data_json: _Optional[str] = ..., parameters_json: _Optional[str] = ...) -> None: ...
 
 class TriggerSchedulerResponse(_message.Message):
     __slots__ = ("job_id", "flow_id", "existing", "warnings")

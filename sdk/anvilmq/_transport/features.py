@@ -75,6 +75,7 @@ _FIELDS_OF_FEATURE: Final = {
     "strict_rate_limits": "RateLimit.strict",
     "template_versions": "FlowTemplate.version RunFlowTemplateRequest.version",
     "tick_history": "ListTicksRequest.name RunFlowTemplateRequest.repeats_flow_id",
+    "trigger_inputs": "TriggerSchedulerRequest.data_json TriggerSchedulerRequest.parameters_json",
     "waiting_definitions": "ReleaseDefinitionRequest.await_resource",
     "worker_settings": "ClaimJobsRequest.lease_ms ClaimJobsRequest.max_stalled RateLimitForRequest.reset_worker_limits",
 }
@@ -105,6 +106,8 @@ _DESCRIPTIONS: Final = {
     ),
     "anvilmq.v1.MarkTicksDoneRequest.name": "marking ticks as done",
     "anvilmq.v1.TriggerSchedulerRequest.dry_run": "a dry run of a schedule's run",
+    "anvilmq.v1.TriggerSchedulerRequest.data_json": "running a schedule with other data",
+    "anvilmq.v1.TriggerSchedulerRequest.parameters_json": "running a schedule with other parameters",
     "extra_crons": "a schedule with several expressions",
     "every_weeks": "a schedule that skips weeks",
     "exclude_dates": "a schedule with excluded dates",

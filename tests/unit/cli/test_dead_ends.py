@@ -17,8 +17,6 @@ PREVIEW = "schedule preview --cron '30 2 * * *' --time-zone Europe/Berlin --coun
         ("queue purge mail", "Use `anvilmq queue drain` to delete waiting jobs"),
         ("schedule trigger nightly", "Use `anvilmq schedule run`"),
         ("schedule run nightly --at 2030-01-31", "Use `anvilmq schedule backfill"),
-        ("schedule run nightly -d {}", "A schedule always runs with its own data"),
-        ("schedule run nightly -p day=1", "A schedule always runs with its own parameters"),
         ("lint a.yaml", "Use `anvilmq schedule lint` or `anvilmq flow template lint`"),
         ("flow lint a.yaml", "Use `anvilmq flow template lint`"),
     ],

@@ -174,6 +174,8 @@ class TriggerScheduler(msgspec.Struct, frozen=True, array_like=True, tag=14):
 
     Attributes:
         tick_at_ms: The past time to backfill (rule 6.11), or 0 for an ordinary manual run.
+        data_json: Replaces the data of the scheduler's job in this run, unless it is empty.
+        parameters_json: Replaces some parameters of the scheduler's flow in this run.
     """
 
     name: str
@@ -181,6 +183,8 @@ class TriggerScheduler(msgspec.Struct, frozen=True, array_like=True, tag=14):
     allowed: list[str] | None = None
     tick_at_ms: int = 0
     dry_run: bool = False
+    data_json: str = ""
+    parameters_json: str = ""
 
 
 class TriggeredScheduler(msgspec.Struct, frozen=True, array_like=True, tag=112):

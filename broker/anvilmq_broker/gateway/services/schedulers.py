@@ -25,6 +25,7 @@ from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.auth import access
 from anvilmq_broker.gateway.context import Call, Context
 from anvilmq_broker.gateway.convert.common import format_job_id, proto_enum
+from anvilmq_broker.gateway.convert.graphs import parse_parameters
 from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.convert.owners import parse_owner
 from anvilmq_broker.gateway.convert.schedulers import (
@@ -187,7 +188,10 @@ async def trigger_scheduler(
             "tick_at_ms",
             f"must not be in the future, got {tick_at_ms} when the broker's time is {now_ms}",
         )
-    command = TriggerScheduler(name, run_key, call.allowed, tick_at_ms, request.dry_run)
+    data_json, parameters_json = _parse_inputs(request, context.limits.max_payload_bytes)
+    command = TriggerScheduler(
+        name, run_key, call.allowed, tick_at_ms, request.dry_run, data_json, parameters_json
+    )
     result = await context.submit(command, TriggeredScheduler, call.source)
     run = format_job_id(result.run)
     return pb.TriggerSchedulerResponse(
@@ -196,6 +200,19 @@ async def trigger_scheduler(
         existing=result.existing,
         warnings=result.warnings,
     )
+
+
+def _parse_inputs(request: pb.TriggerSchedulerRequest, max_data_bytes: int) -> tuple[str, str]:
+    """Validate a trigger's data and parameters as for a direct job or run. Raises Rejected."""
+    data_json = request.data_json
+    if data_json:
+        validate.json_text(data_json, "data_json", max_data_bytes)
+    parameters_json = parse_parameters(request.parameters_json, "parameters_json")
+    if data_json and parameters_json:
+        raise invalid("data_json", "cannot be combined with parameters_json")
+    if request.tick_at_ms and (data_json or parameters_json):
+        raise invalid("tick_at_ms", "cannot be combined with data_json or parameters_json")
+    return data_json, parameters_json
 
 
 async def preview_schedule(

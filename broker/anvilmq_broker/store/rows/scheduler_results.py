@@ -42,6 +42,8 @@ def record(db: Database, finished: list[Job], repeated: dict[int, int], now_ms: 
         # a flow.
         if job.origin is None or job.level > 1:
             continue
+        if job.origin.has_other_inputs:
+            continue  # It did other work, so it shows nothing about the schedule's own.
         number = repeated.get(job.number, job.origin.number)
         newest_tick = newest_ticks.get(number, 0)
         corrects_result = job.state is State.COMPLETED and job.origin.tick_ms == newest_tick

@@ -15,6 +15,7 @@ from anvilmq_broker.domain.flows import parameters, template
 from anvilmq_broker.domain.flows.template import Template
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import RunSource
+from anvilmq_broker.domain.messages.schedulers import TriggerScheduler
 from anvilmq_broker.domain.messages.templates import RunTemplate
 from anvilmq_broker.domain.messages.tick_history import Link, ManualKind, ManualRun, Outcome
 from anvilmq_broker.domain.queues import queue_scope
@@ -76,14 +77,20 @@ class Plan(NamedTuple):
             manual_rows.add(tx.db, entry, self.delay_ms)
 
 
-def plan_trigger(tx: Transaction, history: History) -> Plan:
-    """Bind a run that has the scheduler's own definition and the current time."""
+def plan_trigger(tx: Transaction, history: History, change: TriggerScheduler | None = None) -> Plan:
+    """Bind a run that has the scheduler's definition and the current time.
+
+    `change` is the request if it gives the run other inputs. Such a run never has the link SAME.
+    """
     stored = history.stored
     now_ms = tx.now_ms
     latest = _latest_record(history, now_ms)
     of_date = _find_tick(tx, stored, now_ms, stored.definition.spec.time_zone)
     match = _Match(stored, ManualKind.TRIGGER, now_ms, of_date or latest)
-    if of_date is not None and not _has_other_time(tx, match, now_ms, now_ms):
+    if change is not None:
+        named = _named_tick(tx, history, change.data_json or change.parameters_json)
+        match = match._replace(record=named or match.record)
+    elif of_date is not None and not _has_other_time(tx, match, now_ms, now_ms):
         match = match._replace(link=Link.SAME)
     warnings = repeat_warnings.of_undone_tick(history, latest, now_ms) if latest else []
     # A tick that is done is of no concern once the schedule has passed another time.
@@ -95,6 +102,19 @@ def plan_trigger(tx: Transaction, history: History) -> Plan:
         stored.definition, now_ms, is_held=is_held, is_retry=False
     )
     return Plan([match], tuple(warnings), delay_ms)
+
+
+def _named_tick(tx: Transaction, history: History, inputs_json: str) -> TickRecord | None:
+    """Return the first tick whose date or time appears in a run's inputs."""
+    stored = history.stored
+    for named in named_times.find(inputs_json, tx.now_ms):
+        at_ms = history.timeline.only_tick_on(named.day) if named.is_date else named.at_ms
+        if at_ms is None:
+            continue
+        record = _find_tick(tx, stored, at_ms, stored.definition.spec.time_zone)
+        if record is not None:
+            return record
+    return None
 
 
 def plan_template_run(tx: Transaction, command: RunTemplate, definition: Template) -> Plan:

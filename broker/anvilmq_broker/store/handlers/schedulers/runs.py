@@ -46,6 +46,8 @@ class Run(NamedTuple):
         replaces: The unfinished runs to cancel.
         is_backfill: Whether the run is excluded from the scheduler's results and overlap checks
             (rule 6.11).
+        has_other_inputs: Whether the run is excluded only from the results, because `scheduler`
+            has other data or parameters than the stored one (rule 6.10).
     """
 
     scheduler: Stored
@@ -54,12 +56,20 @@ class Run(NamedTuple):
     nodes: list[NewNode]
     replaces: Sequence[JobRef] = ()
     is_backfill: bool = False
+    has_other_inputs: bool = False
 
 
 class RunStarter:
-    """Starts runs of the given schedulers, and collects the effects."""
+    """Starts runs of the given schedulers, and collects the effects.
 
-    def __init__(self, tx: Transaction, definitions: list[Scheduler]) -> None:
+    Nested templates may use the queues of the token that stored the scheduler. If `caller_scope` is
+    set, they may use the queues that match those patterns instead.
+    """
+
+    def __init__(
+        self, tx: Transaction, definitions: list[Scheduler], caller_scope: list[str] | None = None
+    ) -> None:
+        self._caller_scope = caller_scope
         self.effects: list[Effect] = []
         self.passes_left = MAX_PASSES
         self._tx = tx
@@ -151,7 +161,8 @@ class RunStarter:
                 ),
                 *nodes[1:],
             ]
-        return flows.composer(self._tx, scope).prepare(nodes, zone=run.zone)
+        nested_scope = scope if self._caller_scope is None else self._caller_scope
+        return flows.composer(self._tx, nested_scope).prepare(nodes, zone=run.zone)
 
     def _run_pass(self, runs: Sequence[Run], outcomes: dict[int, Outcome]) -> Rejection | None:
         """Start the runs and record their outcomes, or return the rejection of the first
@@ -187,7 +198,13 @@ class RunStarter:
         # scheduler's number, so that it does not count as one of the scheduler's regular runs.
         scheduler_number = NO_SCHEDULER if run.is_backfill else run.scheduler.number
         run_info = self._run_info(definition, run.tick, run.number)
-        origin = Origin(scheduler_number, definition.name, run.tick, run_info.known_date())
+        origin = Origin(
+            scheduler_number,
+            definition.name,
+            run.tick,
+            run_info.known_date(),
+            has_other_inputs=1 if run.has_other_inputs else None,
+        )
         if definition.spec.flow is None:
             return writer.add_run(run.nodes[0].job, origin, effects)
         effects.append(protocol.FlowsAdded(1, len(run.nodes)))

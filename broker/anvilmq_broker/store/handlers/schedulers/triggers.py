@@ -14,6 +14,7 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.common import manual_runs, repeat_warnings
 from anvilmq_broker.store.handlers.flows import rendering
+from anvilmq_broker.store.handlers.schedulers import other_inputs
 from anvilmq_broker.store.handlers.schedulers.runs import Run, RunStarter
 from anvilmq_broker.store.protocol import Applied
 from anvilmq_broker.store.rows import definition_scopes, scheduler_rows, tick_rows
@@ -25,7 +26,8 @@ def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
     """Start a run immediately, regardless of the schedule.
 
     Repeating a recent `run_key` returns the earlier run instead. With `tick_at_ms`, the run is a
-    backfill for that time, and does not become the scheduler's last run.
+    backfill for that time, and does not become the scheduler's last run. Neither does a run with
+    other inputs.
     """
     rejection = definition_scopes.check_scheduler(tx.db, command.name, command.allowed)
     if rejection is not None:
@@ -36,11 +38,19 @@ def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
     earlier = _find_earlier_trigger(tx, stored.number, command.run_key)
     if earlier is not None:
         return Applied(earlier, [])
-    starter = RunStarter(tx, [stored.definition])
+    changed_spec = other_inputs.changed_spec(tx, stored.definition.spec, command)
+    if isinstance(changed_spec, Rejection):
+        return Applied(changed_spec, [])
+    has_other_inputs = changed_spec is not None
+    source = stored
+    if changed_spec is not None:
+        source = replace(stored, definition=replace(stored.definition, spec=changed_spec))
+    # The caller's own inputs must reach only the queues that a direct run of the template could.
+    starter = RunStarter(tx, [source.definition], command.allowed if has_other_inputs else None)
     is_flow = stored.definition.spec.flow is not None
     is_backfill = bool(command.tick_at_ms)
     tick = command.tick_at_ms or tx.now_ms
-    nodes = starter.render(stored.definition, tick, tx.staged.next_number)
+    nodes = starter.render(source.definition, tick, tx.staged.next_number)
     if isinstance(nodes, Rejection):
         return rendering.to_applied(nodes)
     history = History(tx.db, stored)
@@ -48,13 +58,22 @@ def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
     if record is not None:
         warnings = repeat_warnings.of_new_run(history, record, tx.now_ms)
         manual = manual_runs.Plan(warnings=tuple(warnings))
+    elif is_backfill:
+        manual = manual_runs.Plan()
     else:
-        manual = manual_runs.Plan() if is_backfill else manual_runs.plan_trigger(tx, history)
+        manual = manual_runs.plan_trigger(tx, history, command if has_other_inputs else None)
     if command.dry_run:
         rejection = starter.check(nodes)
         preview = TriggeredScheduler(None, is_flow=is_flow, warnings=manual.warnings)
         return Applied(rejection or preview, [])
-    request = Run(stored, tick, tx.staged.next_number, nodes, is_backfill=is_backfill)
+    request = Run(
+        source,
+        tick,
+        tx.staged.next_number,
+        nodes,
+        is_backfill=is_backfill,
+        has_other_inputs=has_other_inputs,
+    )
     (run,) = starter.start([request]).values()
     if isinstance(run, Rejection):
         return Applied(run, [])
@@ -67,8 +86,10 @@ def trigger(tx: Transaction, command: TriggerScheduler) -> Applied:
         tick_rows.add_run(tx.db, stored, recorded_ms, run, TickSource.BACKFILL)
     else:
         manual.record(tx, run)
-        after = replace(stored.definition, last_run=run, last_is_flow=is_flow)
-        scheduler_rows.save(tx.db, stored, after)
+        after = stored.definition
+        if not has_other_inputs:
+            after = replace(after, last_run=run, last_is_flow=is_flow)
+            scheduler_rows.save(tx.db, stored, after)
         effects.append(protocol.ticks_of(after))
     return Applied(TriggeredScheduler(run, is_flow=is_flow, warnings=manual.warnings), effects)
 

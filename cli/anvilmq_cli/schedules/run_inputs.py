@@ -1,0 +1,36 @@
+"""Reads the options of `schedule run` that replace a scheduler's data or parameters."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from anvilmq.admin import Admin
+from anvilmq.errors import CallError
+from anvilmq_cli.context import Cli
+from anvilmq_cli.exits import UsageError
+from anvilmq_cli.flows import template_values
+from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest
+
+_FLAG_OF_FIELD: Final = {"data_json": "--data", "parameters_json": "--param"}
+
+
+async def parameters_json(cli: Cli, admin: Admin, name: str, pairs: list[str]) -> str:
+    """Return the values of --param as JSON, with the types that the template declares."""
+    spec = (await admin.get_scheduler(GetSchedulerRequest(name=name))).scheduler.spec
+    if not spec.HasField("flow"):
+        raise UsageError("--param", f"{name} runs a single job, so use --data instead")
+    return await template_values.for_run(cli, admin, spec.flow.template, pairs, None)
+
+
+@contextmanager
+def errors_named_by_flag() -> Iterator[None]:
+    """Report the broker's errors about inputs under their options instead of the request fields."""
+    try:
+        yield
+    except CallError as error:
+        for field, flag in _FLAG_OF_FIELD.items():
+            if field in error.fields:
+                error.fields = {flag: error.fields[field].removeprefix(f"{field}: ")}
+        raise
