@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import shlex
 from contextlib import asynccontextmanager
 from typing import NamedTuple
@@ -30,6 +31,11 @@ class Result(NamedTuple):
     @property
     def json(self):
         return json.loads(self.out)
+
+    @property
+    def err_without_times(self):
+        """The stderr of `schedule lint`, without each schedule's description and next times."""
+        return re.sub(r"(?m)^.+\n  next: .+\n", "", self.err)
 
     @property
     def lines(self):

@@ -27,4 +27,4 @@ def test_manifests_pass_strict_lint(shell, kind, command):
         ]
     result = shell.run(f"{command} --strict -", stdin=json.dumps(manifests))
     assert [line for line in result.lines if not line.endswith(": ok")] == []
-    assert (result.code, result.err, len(result.lines)) == (0, "", len(manifests))
+    assert (result.code, result.err_without_times, len(result.lines)) == (0, "", len(manifests))

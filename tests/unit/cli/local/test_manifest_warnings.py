@@ -83,7 +83,7 @@ def test_strict_lint_accepts_the_manifest_of_a_scheduler_that_the_operator_owns(
     broker.call("UpsertScheduler", scheduler={"name": "a", "spec": spec, "owner": owner})
     manifest = resource("JobScheduler", "a", schedule="@daily", jobTemplate=job)
     result = shell.run("schedule lint --server --strict -", stdin=yaml.safe_dump(manifest))
-    assert (result.code, result.lines, result.err) == (0, ["stdin: a: ok"], "")
+    assert (result.code, result.lines, result.err_without_times) == (0, ["stdin: a: ok"], "")
 
 
 def test_lint_finds_the_unused_parameter_in_the_json_of_a_stored_template(shell):

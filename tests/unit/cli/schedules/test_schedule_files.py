@@ -290,8 +290,8 @@ def test_lint_accepts_valid_files_offline(shell, tmp_path):
     file.write_text(f"{MANIFEST}\n---\n{PLAIN}", encoding="utf-8")
     result = shell.run("schedule", "lint", str(file))
     assert result.code == 0
-    assert result.err == ""
-    assert shell.run("schedule", "lint", "-", stdin=PLAIN).err == ""
+    assert result.err_without_times == ""
+    assert shell.run("schedule", "lint", "-", stdin=PLAIN).err_without_times == ""
     assert result.out.splitlines() == [f"{file} (1): nightly-report: ok", f"{file} (2): often: ok"]
     assert shell.connections == []
 
@@ -333,7 +333,7 @@ def test_server_lint_only_warns_about_a_kubernetes_owner(shell, broker):
     }
     broker.call("UpsertScheduler", scheduler={"name": "often", "spec": SENT.spec, "owner": owner})
     result = shell.run("schedule lint --server -", stdin=PLAIN)
-    assert (result.code, result.err) == (0, "")
+    assert (result.code, result.err_without_times) == (0, "")
     assert "OWNED_BY_CRD" in result.out
 
 

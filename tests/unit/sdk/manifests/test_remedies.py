@@ -334,7 +334,7 @@ async def test_run_date_in_the_request_of_a_scheduler(author):
     job = {"http": {"url": "http://reports.example/build"}}
     timing = {"schedule": "30 0 * * *", "timeZone": "Asia/Tokyo"}
     mistake = resource(
-        "JobScheduler", "nightly", jobTemplate=job | {"data": "$(run.date)"}, **timing
+        "JobScheduler", "nightly", jobTemplate=job | {"data": {"day": "$(run.date)"}}, **timing
     )
     author.reads("read the request's header AnvilMQ-Job-Tick-Date instead", mistake)
     scheduler = resource("JobScheduler", "nightly", jobTemplate=job, **timing)
