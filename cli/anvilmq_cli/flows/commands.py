@@ -207,6 +207,7 @@ async def run(
     \b
     anvilmq flow run import-catalogue -p bucket=s3://drop -p day=2026-11-30 -p parts=8 --wait
     """
+    from anvilmq_cli.calls import template_parameters
     from anvilmq_cli.flows import template_values
     from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 
@@ -214,7 +215,7 @@ async def run(
     key = values.key("--run-key", run_key)
     run_time_ms = template_values.run_time_ms(at, time_zone, cli.now_ms())
     async with cli.admin() as admin:
-        parameters_json = await template_values.for_run(cli, admin, template, param, params)
+        parameters_json = await template_parameters.for_run(cli, admin, template, param, params)
         request = RunFlowTemplateRequest(
             template=template,
             parameters_json=parameters_json,

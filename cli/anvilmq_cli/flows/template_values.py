@@ -1,56 +1,21 @@
-"""Parses template parameters from the command line and prints rendered templates."""
+"""Handles the options of a template's run, and prints rendered templates."""
 
 from __future__ import annotations
 
-import json
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from anvilmq.errors import CallError
 from anvilmq.tooling import proto_values, run_times
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.flows import views
 from anvilmq_cli.input import times, values
-from anvilmq_proto.v1 import flow_template_service_pb2 as pb
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterator
 
-    from anvilmq.admin import Admin
     from anvilmq_cli.context import Cli
     from anvilmq_proto.v1.types_pb2 import FlowNode
-
-
-async def for_run(
-    cli: Cli, admin: Admin, template: str, pairs: list[str] | None, params_json: str | None
-) -> str:
-    """Return the parameters as JSON, fetching the template if its parameter types are needed to
-    parse --param.
-    """
-    declared: Iterable[pb.FlowParameter] = ()
-    if pairs:
-        stored = (await admin.get_flow_template(pb.GetFlowTemplateRequest(name=template))).template
-        declared = stored.parameters
-    return as_text(cli, declared, pairs, params_json)
-
-
-def as_text(
-    cli: Cli, declared: Iterable[pb.FlowParameter], pairs: list[str] | None, params_json: str | None
-) -> str:
-    """Combine --params and --param into one JSON object. Values from --param take precedence."""
-    parameters: dict[str, Any] = {}
-    if params_json is not None:
-        data = values.json_text("--params", params_json, cli.terminal)
-        parameters = json.loads(data)
-        if not isinstance(parameters, dict):
-            raise UsageError("--params", 'must be a JSON object, such as {"day": "2026-11-30"}')
-        if not pairs:
-            # Pass the text through unchanged to preserve number precision.
-            return data.decode()
-    types = {parameter.name: parameter.type for parameter in declared}
-    for name, text in values.pairs("--param", pairs).items():
-        parameters[name] = _value(name, text, types.get(name, pb.PARAMETER_TYPE_STRING))
-    return json.dumps(parameters, ensure_ascii=False)
 
 
 @contextmanager
@@ -97,13 +62,3 @@ def print_tree(cli: Cli, root: FlowNode) -> None:
     ]
     for name, job in steps or [(node.key or "root", node.job) for node in proto_values.walk(root)]:
         cli.terminal.out(f"{name}: {job.data.decode(errors='replace') or 'no data'}")
-
-
-def _value(name: str, text: str, type_: int) -> Any:
-    if type_ in {pb.PARAMETER_TYPE_UNSPECIFIED, pb.PARAMETER_TYPE_STRING}:
-        return text
-    try:
-        return json.loads(text)
-    except ValueError:
-        kind = proto_values.enum_label(pb.ParameterType, type_)
-        raise UsageError("--param", f"{name} must be a JSON {kind}, got {text!r}") from None

@@ -199,6 +199,7 @@ def render(
     anvilmq flow template render import.yaml -p day=2026-11-30 -o yaml
     """
     from anvilmq.manifests.specs import ManifestError
+    from anvilmq_cli.calls import template_parameters
     from anvilmq_cli.flows import template_values
     from anvilmq_cli.input import template_rules
 
@@ -214,7 +215,7 @@ def render(
         raise exits.CommandExit(
             exits.FAILED, f"error: {entries[0].where}: {entries[0].explain(str(error))}"
         ) from error
-    parameters_json = template_values.as_text(cli, template.parameters, param, params)
+    parameters_json = template_parameters.as_text(cli, template.parameters, param, params)
     at_ms = times.parse("--at", at or "now", cli.now_ms()).to_ms("UTC")
     try:
         root = template_rules.render(template, parameters_json, at_ms)

@@ -11,6 +11,7 @@ from anvilmq.local.bundle import Bundle, Resource
 from anvilmq.manifests import definitions
 from anvilmq.manifests.resources import FLOW_RUN, FLOW_TEMPLATE, JOB_SCHEDULER
 from anvilmq_cli import exits
+from anvilmq_cli.calls import template_parameters
 from anvilmq_cli.context import Cli
 from anvilmq_cli.flows import template_values
 from anvilmq_cli.input.times import Moment
@@ -53,7 +54,7 @@ def apply_parameters(cli: Cli, bundle: Bundle, entry: Resource, request: Request
             )
         return "{}"
     declared = definitions.template(template.name, template.spec).parameters
-    from_options = template_values.as_text(cli, declared, request.param, request.params)
+    from_options = template_parameters.as_text(cli, declared, request.param, request.params)
     if entry.kind == FLOW_TEMPLATE:
         return from_options
     # A scheduler has its parameters in spec.flow.params, and a FlowRun in spec.params.

@@ -8,9 +8,9 @@ from typing import Final
 
 from anvilmq.admin import Admin
 from anvilmq.errors import CallError
+from anvilmq_cli.calls import template_parameters
 from anvilmq_cli.context import Cli
 from anvilmq_cli.exits import UsageError
-from anvilmq_cli.flows import template_values
 from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest
 
 _FLAG_OF_FIELD: Final = {"data_json": "--data", "parameters_json": "--param"}
@@ -21,7 +21,7 @@ async def parameters_json(cli: Cli, admin: Admin, name: str, pairs: list[str]) -
     spec = (await admin.get_scheduler(GetSchedulerRequest(name=name))).scheduler.spec
     if not spec.HasField("flow"):
         raise UsageError("--param", f"{name} runs a single job, so use --data instead")
-    return await template_values.for_run(cli, admin, spec.flow.template, pairs, None)
+    return await template_parameters.for_run(cli, admin, spec.flow.template, pairs, None)
 
 
 @contextmanager
