@@ -1,4 +1,4 @@
-"""A manual run with other data or parameters does not stand in for the scheduler's own work."""
+"""A manual run with other data or parameters does not count as the scheduler's own work."""
 
 import json
 
