@@ -21,13 +21,13 @@ class Finish(NamedTuple):
 
     Attributes:
         form: The fields of the repair's form that select the tick.
-        planned: The tick's plan, or None if the broker refuses to plan a repair.
-        refusal: Why the broker refuses.
+        planned: The tick's plan, or None if the broker rejects the request.
+        problem: Why the repair cannot be planned.
     """
 
     form: dict[str, str]
     planned: scheduler_api.PlannedTick | None = None
-    refusal: str = ""
+    problem: str = ""
 
 
 async def perform(context: Context) -> Response:
@@ -85,9 +85,9 @@ async def _plan_finish(context: Context, name: str, tick: scheduler_api.Tick) ->
     try:
         plan = await context.admin.repair_scheduler(request)
     except (errors.PermissionDenied, errors.FailedPrecondition) as error:
-        return Finish(form, refusal=error.message)
+        return Finish(form, problem=error.message)
     if not plan.ticks:
-        return Finish(form, refusal="it cannot be repaired at present")
+        return Finish(form, problem="it cannot be repaired at present")
     return Finish(form, plan.ticks[0])
 
 
