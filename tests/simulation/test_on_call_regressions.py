@@ -16,6 +16,12 @@ def scenario(period_s, kind, options, *incidents):
 
 
 HISTORIES = {
+    "later_time_after_completed_steps": scenario(
+        DAY, "graph", {}, SECOND_RUN_FAILS, Incident(1.5, "move_later")
+    ),
+    "run_now_in_a_suspension": scenario(
+        WEEK, "plain", {}, Incident(0.9, "suspension", length=1), Incident(1.5, "trigger")
+    ),
     "retry_spans_a_tick": scenario(
         HOUR,
         "plain",

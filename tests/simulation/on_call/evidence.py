@@ -182,7 +182,9 @@ class Evidence:
 
     def is_abandoned(self, run, moment):
         """Return whether a run waits only in queues that the schedule no longer uses."""
-        used = {QUEUE, *self.edit_at(moment + 2 * INSTANT).queues}
+        used = set(self.edit_at(moment + 2 * INSTANT).queues)
+        if not any(outage.start <= moment < outage.end for outage in self.outages["workers"]):
+            used.add(QUEUE)  # Its workers finish the jobs that are left there.
         jobs = run.jobs_at(moment)
         can_proceed = any(job.queue in used and job.state != State.WAITING_CHILDREN for job in jobs)
         return not can_proceed and any(job.queue not in used for job in jobs)

@@ -81,8 +81,10 @@ def _judge_holiday(evidence, effects, period):
     for run in evidence.runs:
         if run.origin in (Origin.SCHEDULE, Origin.REPAIR) and evidence.period_of(run) == period:
             effects.report(Fault.WRONG_INPUTS, run, "it ran on an excluded date")
-    if row := _shown(evidence, period, reading.is_dropped):
-        effects.report(Fault.FALSE_ALARM, Tick(period), row)
+    for row in evidence.rows[period]:
+        # A range shows only its first and last ticks, so it may span an excluded date.
+        if reading.is_dropped(row) and period in reading.named_periods(evidence.scenario, row):
+            effects.report(Fault.FALSE_ALARM, Tick(period), row.text)
 
 
 def _judge_tick(evidence, effects, tick):
@@ -181,6 +183,7 @@ def _is_stuck(evidence, run):
 def _excuse_for_ending(evidence, run, reason):
     """Return the evidence for the reason with which a job of a run ended, or None."""
     at = run.endings[reason]
+    start = overlaps.first_without_a_pause(evidence, run).start
     options = evidence.options
     match reason:
         case FinishReason.ATTEMPTS_EXHAUSTED | FinishReason.NON_RETRYABLE:
@@ -191,7 +194,7 @@ def _excuse_for_ending(evidence, run, reason):
         case FinishReason.EXPIRED:
             limit = options.get("expiry", math.inf)
             if "waiting_runs" in options and "deadline" in options and run.tick is not None:
-                limit = min(limit, run.tick + options["deadline"] - run.start)
+                limit = min(limit, run.tick + options["deadline"] - start)
         case FinishReason.DEADLINE_EXCEEDED:
             limit = options.get("timeout", math.inf)
         case FinishReason.SIGNAL_TIMEOUT:
@@ -200,7 +203,7 @@ def _excuse_for_ending(evidence, run, reason):
             limit = DAY / evidence.scenario.period_s
         case _:
             return None
-    return Excuse.DEADLINE if run.start + limit <= at + evidence.jitter else None
+    return Excuse.DEADLINE if start + limit <= at + evidence.jitter else None
 
 
 def _excuse_for_cancellation(evidence, run, at):

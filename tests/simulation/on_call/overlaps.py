@@ -84,7 +84,7 @@ def _blocks(evidence, run, tick, moment):
         return False
     if run.origin is Origin.SCHEDULE and run.tick > tick.at:
         return False
-    first = _first_without_a_pause(evidence, run)
+    first = first_without_a_pause(evidence, run)
     if first.origin is Origin.RETRY:
         decided = max(moment, first.start + 1)
     else:
@@ -97,11 +97,11 @@ def _blocks(evidence, run, tick, moment):
     return is_open and has_met_tick and not evidence.is_abandoned(run, decided)
 
 
-def _first_without_a_pause(evidence, run):
+def first_without_a_pause(evidence, run):
     """Return the start of a run. Retrying a step of an unfinished flow gives it no more time."""
     for earlier in reversed(evidence.runs[: evidence.runs.index(run)]):
         if earlier.id == run.id and earlier.end == run.start:
-            return _first_without_a_pause(evidence, earlier)
+            return first_without_a_pause(evidence, earlier)
     return run
 
 

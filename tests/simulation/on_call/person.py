@@ -295,7 +295,12 @@ class Person:
     def _is_ahead_of_tick(self, period):
         """Return whether Run now can only mean an extra run, because no tick so far needs it."""
         has_ticked = bool(self._evidence.ticks(period, self._site.now()))
-        return not has_ticked and (period == 0 or self._application.is_done(period - 1))
+        # A deleted schedule leaves no history of an earlier tick that could need the run.
+        is_forgotten = any(
+            edit.is_recreated and edit.at > period - 1 for edit in self._evidence.edits
+        )
+        is_caught_up = period == 0 or is_forgotten or self._application.is_done(period - 1)
+        return not has_ticked and is_caught_up
 
     def _period_of(self, time):
         return self._evidence.period_at(self._scenario.moment_of(time))

@@ -53,6 +53,11 @@ def history(scenario, output):
     return rows
 
 
+def named_periods(scenario, row):
+    """Return the periods of the times in a row."""
+    return {scenario.period_of(time) for time in re.findall(_TIME, row.text)}
+
+
 def planned_actions(scenario, output):
     """Return what the plan of a repair does, by period. It omits the periods that do not run."""
     row = rf"^({_TIME}) +\w+(?: \((\d+) ticks\))? +((?:retry|start a new run).*)"

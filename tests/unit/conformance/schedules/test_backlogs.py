@@ -2,7 +2,7 @@
 
 import pytest
 
-from anvilmq_broker.domain.messages.jobs import RetryJob
+from anvilmq_broker.domain.messages.jobs import CancelJob, RetryJob
 from anvilmq_broker.domain.messages.repairs import (
     CancelRepair,
     Inclusion,
@@ -14,7 +14,7 @@ from anvilmq_broker.domain.messages.schedulers import FlowTarget, SuspendSchedul
 from anvilmq_broker.domain.messages.tick_history import ListTicks, Outcome
 from anvilmq_broker.domain.state import CatchUp, Concurrency, State
 from tests.support import graphs
-from tests.support.bundles import complete, fail, new_job, policy
+from tests.support.bundles import complete, fail, new_job, policy, ref
 from tests.support.clock import START_MS
 from tests.support.rules import rule
 from tests.unit.conformance.schedules.hourly import Hourly, hour_of
@@ -594,3 +594,20 @@ def test_catch_up_policy_applies_to_a_tick_that_waited_as_the_latest(
     hourly.work(0.5)
     assert hourly.completed == completed
     assert hourly.ticks(Outcome.MISSED) == missed
+
+
+def test_repair_leaves_out_a_tick_whose_cancelled_handler_returned_meanwhile(
+    hourly, schedules, store
+):
+    hourly.define()
+    hourly.fail_hours(2)
+    hourly.repair(include=(Inclusion.CANCELLED,))
+    repaired = store.start("old")
+    store.send(RetryJob(schedules.get().last_run))
+    retried = store.start("old")
+    store.send(CancelJob(ref(retried)))
+    store.clock.advance(MINUTE)
+    store.settle(complete(retried), complete(repaired))
+    schedules.after(MINUTE, MINUTE)
+    assert store.claim(9, "old") == []
+    assert (hourly.progress.completed, hourly.progress.passed) == (1, 1)

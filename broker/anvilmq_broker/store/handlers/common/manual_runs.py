@@ -86,7 +86,7 @@ def plan_trigger(tx: Transaction, history: History, change: TriggerScheduler | N
     now_ms = tx.now_ms
     latest = _latest_record(history, now_ms)
     of_date = _find_tick(tx, stored, now_ms, stored.definition.spec.time_zone)
-    match = _Match(stored, ManualKind.TRIGGER, now_ms, of_date or latest)
+    match = _Match(stored, ManualKind.TRIGGER, now_ms, of_date or _latest_tick_at(history, now_ms))
     if change is not None:
         named = _named_tick(tx, history, change.data_json or change.parameters_json)
         match = match._replace(record=named or match.record)
@@ -184,7 +184,7 @@ class _Matcher:
                     yield self._linked(match, at_ms if alike else match.tick_ms)
             elif command.run_time_ms:
                 if record is None and at_ms <= tx.now_ms:
-                    record = _latest_record(History(tx.db, stored), at_ms)
+                    record = _latest_tick_at(History(tx.db, stored), at_ms)
                 is_done = record is not None and record.outcome == Outcome.COMPLETED
                 yield _Match(stored, kind, at_ms, None if is_done else record)
 
@@ -294,7 +294,7 @@ def _find_tick(
         return None
     history = History(tx.db, stored)
     day = tick_records.day_of(at_ms, zone)
-    latest_ms = _latest_tick(history, at_ms)
+    latest_ms = _recent_tick_ms(history, at_ms)
     # A run that is given only a date starts at midnight, and means that day's only tick.
     for tick_ms in (latest_ms, history.timeline.only_tick_on(day)):
         if tick_ms is None or tick_ms > until_ms:
@@ -315,7 +315,21 @@ def _latest_record(history: History, at_ms: int) -> TickRecord | None:
     return part and tick_records.clip(part, part.end_ms, part.end_ms)
 
 
-def _latest_tick(history: History, at_ms: int) -> int | None:
+def _latest_tick_at(history: History, at_ms: int) -> TickRecord | None:
+    """Like `_latest_record`, but also consider the ticks that get their records later."""
+    record = _latest_record(history, at_ms)
+    definition = history.stored.definition
+    if definition.suspended:
+        after_ms = definition.updated_ms
+    elif definition.next_tick_ms is not None:
+        after_ms = definition.next_tick_ms - 1
+    else:
+        return record
+    later = history.timeline.bounds(max(after_ms, record.tick_ms if record else 0), at_ms)
+    return tick_records.blank(history.stored.number, definition.spec, later[1]) if later else record
+
+
+def _recent_tick_ms(history: History, at_ms: int) -> int | None:
     """Return the last tick in the two days up to a time."""
     scheduled = history.timeline.bounds(at_ms - 2 * DAY_MS, at_ms)
     latest_ms = scheduled[1] if scheduled else None

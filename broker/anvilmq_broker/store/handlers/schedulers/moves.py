@@ -42,7 +42,7 @@ def warnings(tx: Transaction, stored: Stored, after: Scheduler) -> tuple[str, ..
     if timings.are_equal(stored.definition.spec, after.spec) or after.has_reached_limit:
         return ()
     latest = next(tick_rows.newest_first(tx.db, stored.number, 0, tx.now_ms + 1), None)
-    if latest is None or not (latest.open_runs or latest.outcome == Outcome.COMPLETED):
+    if latest is None or (latest.latest is None and latest.outcome != Outcome.COMPLETED):
         return ()
     old = History(tx.db, stored).timeline.timing_of(latest.end_ms)
     new = timings.parse_leniently(after.spec)

@@ -19,6 +19,7 @@ from anvilmq_broker.domain.messages.repairs import (
     Inclusion,
     Note,
     PlannedTick,
+    Repair,
     RepairOptions,
 )
 from anvilmq_broker.domain.messages.tick_history import ManualRun, Outcome
@@ -162,6 +163,13 @@ def _of_outcome(record: TickRecord) -> Iterator[Finding]:
         yield Finding(Kind.CAUTION, "someone had suspended the scheduler")
 
 
+def _has_returned_since_plan(record: TickRecord, repair: Repair | None) -> bool:
+    """Return whether a cancelled handler has returned after the repair was planned."""
+    if repair is None or not repair.is_running or record.returned_id is None:
+        return False
+    return (record.finished_ms or 0) > repair.started_ms
+
+
 def _to_note(finding: Finding) -> Note:
     """Explain why a finding leaves a tick out, and how to run it anyway."""
     if finding.include is Inclusion.MANUAL:
@@ -192,8 +200,10 @@ class Planner:
         findings = tick_findings.gather(self._history, record, now_ms, retried)
         if record.is_undone:
             findings += _of_outcome(record)
-        request = Request(Route.REPAIR, repair=self._options)
         definition = self._history.stored.definition
+        if _has_returned_since_plan(record, definition.repair):
+            findings.append(Finding(Kind.NOT_SELECTED, "a cancelled run may have done its work"))
+        request = Request(Route.REPAIR, repair=self._options)
         return decision.decide(definition, now_ms, Tick(findings), open_runs, request)
 
     def plan(self, record: TickRecord, decided: Decision) -> TickPlan:
