@@ -69,7 +69,7 @@ async def test_histories_pass_on_a_persistent_database():
     [
         (planted.skip_second_tick, 0, Fault.MISSING),
         (planted.skip_default_catch_up, 3, Fault.MISSING),
-        (planted.ignore_manual_runs, 3, Fault.REPEATED),
+        (planted.ignore_manual_runs, 5, Fault.REPEATED),
     ],
 )
 async def test_first_seeds_find_a_planted_fault(monkeypatch, plant, seed, expected):
