@@ -104,11 +104,27 @@ def with_doubtful_repetitions(recorded):
     return recorded
 
 
+def with_unknown_ticks_merged(response):
+    """Merge adjacent unknown ticks. Since 0.10, each one that waited at a backup has a record."""
+    merged = []
+    for tick in response["ticks"]:
+        if merged and merged[-1]["outcome"] == tick["outcome"] == "TICK_OUTCOME_UNKNOWN":
+            count = int(merged[-1]["count"]) + int(tick["count"])
+            merged[-1] = merged[-1] | {"at_ms": tick["at_ms"], "count": str(count)}
+        else:
+            merged.append(tick)
+    return response | {"ticks": merged}
+
+
 def check_responses(client, transcript):
     served_queues = [job["queue"] for job in client.jobs() if job["state"] == "JOB_STATE_ACTIVE"]
     for method, request, recorded in transcript:
         expected = with_doubtful_repetitions(with_known_workers(recorded, served_queues))
-        actual = without_new_fields(client.call(method, **request), expected)
+        response = client.call(method, **request)
+        if method == "Scheduler/ListTicks":
+            expected = with_unknown_ticks_merged(expected)
+            response = with_unknown_ticks_merged(response)
+        actual = without_new_fields(response, expected)
         assert actual == expected, (method, request)
 
 

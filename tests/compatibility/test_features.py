@@ -42,6 +42,7 @@ SAFE_TO_IGNORE = {
     "RunHealth.blocked": "only the broker sets it",
     "RunHealth.repair": "only the broker sets it",
     "RunHealth.undone": "only the broker sets it",
+    "UndoneTicks.needs_attention": "only the broker sets it",
     "Repair.skipped_count": "only the broker sets it",
     "RunHealth.failures": "only the broker sets it",
     **{

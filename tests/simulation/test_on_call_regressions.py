@@ -16,6 +16,9 @@ def scenario(period_s, kind, options, *incidents):
 
 
 HISTORIES = {
+    "run_now_before_the_first_tick_after_a_suspension": scenario(
+        DAY, "graph", {}, Incident(0.9, "suspension", length=1.1), Incident(2.05, "trigger")
+    ),
     "later_time_after_completed_steps": scenario(
         DAY, "graph", {}, SECOND_RUN_FAILS, Incident(1.5, "move_later")
     ),

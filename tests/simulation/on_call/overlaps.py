@@ -52,8 +52,10 @@ def is_superseded(evidence, tick):
     later = evidence.ticks(tick.at, min(evidence.waits_until(tick), tick.at + 2))
     if not later:
         return False
-    runs = evidence.scheduled_runs(later[0].at, later[0].at)
-    return any(run.origin is not Origin.REPAIR and run.start <= later[0].at for run in runs)
+    downtime = evidence.downtime_at(later[0].at)
+    moment = later[0].at if downtime is None else downtime.end + INSTANT
+    runs = evidence.scheduled_runs(moment, moment)
+    return any(run.origin is not Origin.REPAIR and run.start <= moment for run in runs)
 
 
 def has_overrun_twice(evidence, tick):

@@ -41,6 +41,7 @@ class _OpenJob(NamedTuple):
     cleans_up: int
     is_merged: int
     is_step: int
+    has_other_inputs: int | None
     source: int | None
     started_ms: int | None
     delay_ms: int
@@ -118,7 +119,9 @@ class OpenRuns:
         first = jobs[0]
         role = _role(stored, first)
         started_ms = first.started_ms or first.created_ms
-        has_started = any(job.starts for job in jobs)
+        # A run with other inputs counts as started, so that no tick is merged with it.
+        starts = [job.starts or job.has_other_inputs for job in jobs]
+        has_started = any(starts)
         if role is Role.CANCELLED_REPAIR:
             has_started = bool(self._db.run("run_has_started", first.root, started_ms))
         pending = [job for job in jobs if job.is_pending]
@@ -134,7 +137,7 @@ class OpenRuns:
             started_ms,
             first.delay_ms,
             has_started,
-            has_unstarted_job=not all(job.starts for job in jobs),
+            has_unstarted_job=not all(starts),
             awaits_worker=has_due_job and not is_running,
             cleans_up=any(job.cleans_up for job in jobs),
             is_stranded=bool(pending) and all(map(_is_stranded, pending)),

@@ -181,3 +181,22 @@ def test_run_reaches_only_the_queues_of_a_direct_run(schedules, store):
     graphs.run_deferred_work(store)
     assert store.claim(2, "payments") == []
     assert [store.state(run) for run in runs] == [State.FAILED, State.FAILED]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"concurrency_policy": Concurrency.COALESCE},
+        {"concurrency_policy": Concurrency.ALLOW, "latest_waits": True},
+        {"concurrency_policy": Concurrency.FORBID, "latest_waits": True},
+    ],
+    ids=["coalesce", "allow latest", "forbid latest"],
+)
+def test_unstarted_run_and_a_tick_are_not_merged(schedules, store, fields):
+    billing = define(schedules, JOB, **fields)
+    trigger(schedules, data_json='"other"')
+    billing.advance_to(at(2, 2))
+    first = store.start()
+    store.settle(complete(first))
+    billing.advance_to(at(2, 3))
+    assert [first.data, *(job.data for job in store.claim())] == [b'"other"', JOB["job"].data]

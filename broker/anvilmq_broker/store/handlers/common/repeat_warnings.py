@@ -38,8 +38,10 @@ def of_new_run(
 
 def of_undone_tick(history: History, record: TickRecord, now_ms: int) -> list[str]:
     """Warn that Run now does not finish the latest tick, if that is not done."""
-    if not record.is_undone or record.outcome == Outcome.UNKNOWN or record.message == SUSPENDED:
+    if not record.is_undone or record.outcome == Outcome.UNKNOWN:
         return []
+    if record.message == SUSPENDED and history.stored.definition.suspended:
+        return []  # People keep a scheduler suspended to run it only by hand.
     if record.waits == Waits.REPAIR:
         return []
     findings = tick_findings.gather(history, record, now_ms)
