@@ -378,10 +378,11 @@ def ticks_of(definition: Scheduler) -> Ticks:
 
     A repair or a waiting tick makes it due at once.
     """
-    due = None if definition.is_waiting else scheduler.due_ms(definition)
+    is_waiting = definition.is_waiting
+    due = None if is_waiting else scheduler.due_ms(definition)
     if definition.has_ticks_to_examine:
         due = 0
-    is_stopped = definition.suspended or definition.is_waiting
+    is_stopped = definition.suspended or is_waiting
     status = scheduler_status(due, is_stopped, definition.problem_reason)
     return Ticks(definition.uid, 0 if definition.is_repairing else due, status)
 

@@ -8,6 +8,7 @@ import hashlib
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC
+from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
@@ -100,21 +101,24 @@ class Run(msgspec.Struct, frozen=True):
 
     def values(self) -> dict[str, Any]:
         """Return the values by placeholder name. Raises UnknownZone."""
-        values = run_placeholders.by_name(self.id, self.at_ms, self._date())
+        values = run_placeholders.by_name(self.id, self.at_ms, self.date())
         if self.time:
             values["run.time"] = self.time
         return values
 
-    def known_date(self) -> str | None:
-        """Return the value of `run.date`, or None if the time zone no longer exists."""
-        try:
-            return self._date()
-        except localtime.UnknownZone:
-            return None
-
-    def _date(self) -> str:
+    def date(self) -> str:
+        """Return the value of `run.date`."""
         zone = localtime.get_zone(self.zone) if self.zone else UTC
         return run_placeholders.format_date(self.at_ms, zone)
+
+
+@lru_cache(maxsize=1_024)
+def known_date(at_ms: int, zone: str) -> str | None:
+    """Return the value of `run.date`, or None if the time zone no longer exists."""
+    try:
+        return Run("", at_ms, zone).date()
+    except localtime.UnknownZone:
+        return None
 
 
 def content_hash(spec: TemplateSpec) -> str:

@@ -55,7 +55,7 @@ class Cause(IntEnum):
 
     ERROR = 1
     DROPPED = 2
-    """It was waiting, and did not fit in the list or was removed by a suspension or an edit."""
+    """It was dropped while it waited, as by a suspension, an edit or a run that took too long."""
     NO_WORKER = 3
     """The earlier run, or its own replaced run, was waiting for a worker."""
     OVERLAP = 4

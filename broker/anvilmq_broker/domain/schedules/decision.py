@@ -89,6 +89,7 @@ class Decision(NamedTuple):
         cause: For a regular tick that is skipped, the cause to store.
         waits: For a regular tick that waits, its entry in the waiting list.
         runs: The runs to cancel, or those that a starting run replaces.
+        skips_cleanup: Whether the cancelled runs get no clean-up, because that would be stuck.
         finding: The fact in the tick's history that stops it, if one does.
     """
 
@@ -97,6 +98,7 @@ class Decision(NamedTuple):
     cause: Cause | None = None
     waits: Waits = Waits.NO
     runs: Sequence[OpenRun] = ()
+    skips_cleanup: bool = False
     finding: Finding | None = None
     warnings: Sequence[Finding] = ()
 
@@ -130,6 +132,8 @@ def decide(
 ) -> Decision:
     """Decide what happens to a tick now, given the unfinished runs of the other ticks."""
     is_regular = request.route is Route.REGULAR
+    if is_regular and tick.is_latest and not (tick.waits or tick.findings or open_runs):
+        return _START  # This is the usual case, for which no question has anything to examine.
     if is_regular and (cancellation := _by_abandoned_runs(definition, now_ms, open_runs)):
         return cancellation
     decision = _by_history(tick, request)
@@ -154,18 +158,21 @@ def _by_abandoned_runs(
     definition: Scheduler, now_ms: int, open_runs: Sequence[OpenRun]
 ) -> Decision | None:
     """Cancel a run that would block the schedule although no worker is going to finish it."""
+    is_replace = definition.spec.concurrency_policy == Concurrency.REPLACE
     for run in open_runs:
         if not run.holds_slot and not _blocks(definition, run):
             continue
-        if run.is_abandoned:
-            return Decision(Verb.CANCEL, STRANDED, runs=[run])
+        # Replace cancels an ordinary run anyway, and then waits for its clean-up.
+        is_replaced = is_replace and run.role is Role.ORDINARY and not run.holds_slot
+        if run.is_abandoned and not (is_replaced and run.can_clean_up):
+            return Decision(Verb.CANCEL, STRANDED, runs=[run], skips_cleanup=not run.can_clean_up)
         if run.holds_slot or run.role is Role.ORDINARY:
             continue
         # As with a regular run, workers of the old queue have until the next tick to start it.
         if run.is_stranded and _has_ticked_since(definition, run.started_ms, now_ms):
-            return Decision(Verb.CANCEL, STRANDED, runs=[run])
+            return Decision(Verb.CANCEL, STRANDED, runs=[run], skips_cleanup=True)
         if run.role is Role.CANCELLED_REPAIR and not run.has_started:
-            return Decision(Verb.CANCEL, UNSTARTED, runs=[run])
+            return Decision(Verb.CANCEL, UNSTARTED, runs=[run], skips_cleanup=True)
     return None
 
 
@@ -259,6 +266,8 @@ def _by_overlap(
     """Wait out the delay of each blocking run, and then apply the concurrency policy."""
     spec = definition.spec
     blockers = [run for run in open_runs if _blocks(definition, run)]
+    if blockers and tick.is_overtaken:
+        return _skip_for(definition, tick, blockers)  # It must not replace a newer run.
     holders = [run for run in blockers if _holds_back(definition, now_ms, tick.at_ms, run)]
     if holders:
         is_repair = any(run.role is not Role.ORDINARY for run in holders)
@@ -270,7 +279,7 @@ def _by_overlap(
             return Decision(Verb.WAIT, _AWAITS_RUN, waits=Waits.OUTAGE)
         if spec.latest_waits and tick.is_latest:
             return Decision(Verb.WAIT, _AWAITS_RUN, waits=Waits.DUE)
-        return _skip_for(definition, blockers)
+        return _skip_for(definition, tick, blockers)
 
     is_replace = spec.concurrency_policy == Concurrency.REPLACE
     if is_replace and tick.waits.is_in_turn and any(run.follows_overrun for run in blockers):
@@ -280,7 +289,7 @@ def _by_overlap(
     awaits_cleanup = is_replace and any(run.cleans_up for run in blockers)
     is_superseded = not tick.is_latest and not tick.waits.is_in_turn
     if is_superseded and (spec.latest_waits or awaits_cleanup):
-        return _skip_for(definition, blockers)
+        return _skip_for(definition, tick, blockers)
     return Decision(Verb.START, runs=blockers) if blockers else _START
 
 
@@ -310,7 +319,9 @@ def _may_replace(definition: Scheduler, blockers: Sequence[OpenRun]) -> bool:
     return True
 
 
-def _skip_for(definition: Scheduler, blockers: Sequence[OpenRun]) -> Decision:
+def _skip_for(definition: Scheduler, tick: Tick, blockers: Sequence[OpenRun]) -> Decision:
+    if tick.waits.is_in_turn:
+        return Decision(Verb.SKIP, OVERLAP, Cause.DROPPED)
     if definition.spec.concurrency_policy == Concurrency.COALESCE:
         return Decision(Verb.SKIP, OVERLAP, Cause.COALESCED)
     if blockers and all(run.awaits_worker for run in blockers):

@@ -64,6 +64,7 @@ class Tick(NamedTuple):
         waits: Why the tick is late. It is NO for a punctual one.
         is_latest: Whether no later tick is due.
         is_excess: Whether too many ticks are waiting, and this is one of the oldest.
+        is_overtaken: Whether a later tick has fired while this one waited.
         predates_downtime: Whether it was due before the broker last started to serve.
     """
 
@@ -74,6 +75,7 @@ class Tick(NamedTuple):
     is_latest: bool = True
     is_excess: bool = False
     predates_downtime: bool = False
+    is_overtaken: bool = False
 
 
 class Role(Enum):
@@ -105,7 +107,8 @@ class OpenRun(NamedTuple):
         is_stranded: Whether it waits only for unstarted jobs that it was created with, in queues
             that the scheduler no longer uses. A tick replaces it at once.
         is_abandoned: Whether it waits only for unstarted jobs in such queues, which may include
-            nested steps and loop items, and those queues have had no worker for a whole interval.
+            nested steps and loop items, and no worker has come for them in a long time.
+        can_clean_up: For an abandoned run, whether it has clean-up in another queue.
         holds_slot: Whether it holds a template's concurrency slot that the tick's run needs.
         follows_overrun: Whether it is delayed, and replaced a delayed run.
     """
@@ -121,6 +124,7 @@ class OpenRun(NamedTuple):
     cleans_up: bool = False
     is_stranded: bool = False
     is_abandoned: bool = False
+    can_clean_up: bool = False
     holds_slot: bool = False
     follows_overrun: bool = False
 

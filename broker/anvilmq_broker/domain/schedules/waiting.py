@@ -56,9 +56,16 @@ def line_up(
         elif is_held and not waits.is_in_turn:
             waits = Waits.HELD
         is_held = is_held or waits.is_in_turn  # Later ticks wait behind this one.
-        tick_findings = findings.get(at_ms, ())
-        is_latest = at_ms == latest_ms
-        ticks.append(Tick(tick_findings, at_ms, due_ms, waits, is_latest, False, predates_downtime))
+        tick = Tick(
+            findings.get(at_ms, ()),
+            at_ms,
+            due_ms,
+            waits,
+            is_latest=at_ms == latest_ms,
+            predates_downtime=predates_downtime,
+            is_overtaken=stored_waits is not Waits.NO and at_ms < (definition.last_tick_ms or 0),
+        )
+        ticks.append(tick)
     return _with_excess(definition, ticks) if len(ticks) > MAX_TICKS else ticks
 
 
@@ -80,7 +87,7 @@ def _with_excess(definition: Scheduler, ticks: list[Tick]) -> list[Tick]:
 
 def delay_of_regular_run(tick: Tick, now_ms: int) -> int:
     """Return the delay of a run that the schedule starts now. A punctual one has none."""
-    return now_ms - tick.at_ms if tick.waits.is_in_turn else 0
+    return now_ms - tick.at_ms if tick.waits.is_in_turn and not tick.is_overtaken else 0
 
 
 def delay_of_requested_run(

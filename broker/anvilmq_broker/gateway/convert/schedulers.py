@@ -152,6 +152,7 @@ def _parse_cron(requested: pb.Schedule, field: str) -> SchedulerSpec:
             f"{field}.offset_ms", "applies only to every_ms; omit it when using cron"
         )
     calendar = _parse_calendar(requested, field)
+    parsed: schedule.Schedule
     if calendar is None:
         parsed = schedule.parse_cron(requested.cron, requested.time_zone)
     else:

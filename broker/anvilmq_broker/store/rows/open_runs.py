@@ -125,6 +125,7 @@ class OpenRuns:
         if role is Role.CANCELLED_REPAIR:
             has_started = bool(self._db.run("run_has_started", first.root, started_ms))
         pending = [job for job in jobs if job.is_pending]
+        queues = {job.queue for job in pending}
         is_running = any(job.state == State.ACTIVE for job in pending)
         has_due_job = any((job.run_at_ms or 0) <= self._now_ms for job in pending)
         follows_overrun = False
@@ -142,6 +143,7 @@ class OpenRuns:
             cleans_up=any(job.cleans_up for job in jobs),
             is_stranded=bool(pending) and all(map(_is_stranded, pending)),
             is_abandoned=self._is_abandoned(stored, jobs),
+            can_clean_up=any(job.cleans_up and job.queue not in queues for job in jobs),
             follows_overrun=follows_overrun,
         )
 
@@ -155,6 +157,10 @@ class OpenRuns:
             return False
         queues = {job.queue for job in pending}
         needed_ms = max(overdue.interval_ms(spec), _MIN_UNSERVED_MS)
+        # Workers may start only on demand, so each job must have been due for some time too.
+        due_before_ms = self._now_ms - max(needed_ms // 2, _MIN_UNSERVED_MS)
+        if any((job.run_at_ms or job.created_ms) > due_before_ms for job in pending):
+            return False
         if any(self._unserved_ms(queue) < needed_ms for queue in queues):
             return False
         current = definition_scopes.template_queues(self._db, spec.flow.template)

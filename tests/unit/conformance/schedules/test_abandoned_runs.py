@@ -5,6 +5,7 @@ import math
 import pytest
 
 from anvilmq_broker.domain.messages.graphs import RunLimit
+from anvilmq_broker.domain.messages.queues import ApplyQueue, QueueSettings
 from anvilmq_broker.domain.messages.schedulers import FlowTarget
 from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.messages.tick_history import Outcome
@@ -75,5 +76,45 @@ def test_run_in_a_current_queue_is_never_cancelled(schedules, define):
 
 def test_run_that_leaves_a_slot_free_is_not_cancelled(schedules):
     hourly = correct_queue(schedules, lambda hourly, queue: with_slot(hourly, queue, 2), math.inf)
+    schedules.after(HOUR, HOUR)
+    assert hourly.ticks(Outcome.CANCELLED) == []
+
+
+@pytest.mark.parametrize("policy", [Concurrency.FORBID, Concurrency.REPLACE])
+@pytest.mark.parametrize(("cleanup_queue", "count"), [("locks", 1), ("old", 0)])
+def test_clean_up_runs_unless_it_is_in_the_old_queue(
+    schedules, store, policy, cleanup_queue, count
+):
+    def define(hourly, queue):
+        load = graphs.step("load", job={"queue": queue})
+        unlock = graphs.step("unlock", job={"queue": cleanup_queue.replace("old", queue)})
+        graphs.store_template(store, "outer", load, finally_steps=[unlock])
+        hourly.define("new", job=None, flow=FlowTarget("outer"), concurrency_policy=policy)
+
+    correct_queue(schedules, define, math.inf)
+    schedules.after(HOUR, HOUR)
+    cleanups = store.claim(9, cleanup_queue)
+    assert len(cleanups) == count
+    for delivery in cleanups:
+        store.settle(complete(delivery))
+    schedules.after(MINUTE, MINUTE)
+    assert len(store.claim(9, "new")) == 1
+
+
+def test_job_that_has_only_just_become_due_may_still_get_a_worker(schedules, store):
+    hourly = Hourly(schedules)
+    store.store.unserved_ms = lambda _queue: math.inf
+    nested(hourly, "old")
+    schedules.after(HOUR + 59 * MINUTE, MINUTE)
+    store.settle(complete(store.start("first")))
+    nested(hourly, "new")
+    schedules.after(MINUTE, MINUTE)
+    assert hourly.ticks(Outcome.CANCELLED) == []
+
+
+@pytest.mark.parametrize("define", [nested, with_slot])
+def test_run_in_a_paused_queue_is_not_cancelled(schedules, store, define):
+    hourly = correct_queue(schedules, define, math.inf)
+    store.send(ApplyQueue("old", QueueSettings(), paused=True))
     schedules.after(HOUR, HOUR)
     assert hourly.ticks(Outcome.CANCELLED) == []

@@ -1,5 +1,8 @@
 """Regular ticks that wait behind a repair or an outage."""
 
+import re
+from datetime import datetime
+
 import pytest
 
 from anvilmq_broker.domain.messages.jobs import CancelJob, RetryJob
@@ -611,3 +614,31 @@ def test_repair_leaves_out_a_tick_whose_cancelled_handler_returned_meanwhile(
     schedules.after(MINUTE, MINUTE)
     assert store.claim(9, "old") == []
     assert (hourly.progress.completed, hourly.progress.passed) == (1, 1)
+
+
+def test_tick_that_waited_for_its_backfill_does_not_replace_a_newer_run(hourly, schedules, store):
+    hourly.define(**REPLACE)
+    hourly.fail_hours(1)
+    hourly.repair()
+    repaired = store.start("old")
+    schedules.after(HOUR, HOUR)
+    schedules.send(TriggerScheduler("s", tick_at_ms=START_MS + 2 * HOUR))
+    backfill = store.start("old")
+    store.settle(complete(repaired))
+    schedules.after(HOUR, 10 * MINUTE)
+    newer = store.start("old")
+    store.settle(fail(backfill))
+    schedules.after(MINUTE, MINUTE)
+    assert not store.job(ref(newer)).cancel_requested
+    assert hourly.ticks(Outcome.FAILED) == [2]
+
+
+def test_advice_of_a_suspension_selects_only_the_ticks_that_were_waiting(hourly, schedules):
+    miss_four_hours(hourly)
+    [warning] = schedules.send(SuspendScheduler("s", True)).warnings
+    times = re.search(r"--from (\S+) --to (\S+) ", warning).groups()
+    from_ms, to_ms = (round(datetime.fromisoformat(time).timestamp() * 1_000) for time in times)
+    schedules.after(3 * HOUR, HOUR)
+    schedules.send(SuspendScheduler("s", False))
+    options = RepairOptions(from_ms, to_ms, include=(Inclusion.SKIPPED,))
+    assert schedules.send(RepairScheduler("s", options)).selected == 3

@@ -186,3 +186,10 @@ def test_waiting_tick_keeps_its_date_after_an_edit_of_the_zone(schedules):
     for minute in range(1, 4):
         billing.live_until(at(4, 12, minute))
     assert billing.invoiced == [2, 3, 4]
+
+
+def test_edit_warns_if_the_next_tick_moves_into_the_past(schedules):
+    billing = Billing(schedules, "0 20 * * *")
+    billing.live_until(at(2, 12))
+    [warning] = schedules.upsert(cron="0 2 * * *", job=None, flow=FlowTarget("billing")).warnings
+    assert "moves to 2040-04-02T02:00:00+00:00, which has passed" in warning

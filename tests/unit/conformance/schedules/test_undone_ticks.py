@@ -121,3 +121,11 @@ def test_marking_the_latest_tick_ends_failing_and_overdue(schedules, store, mark
     health = schedules.get().health
     assert (health.consecutive_failures == 0, not health.overdue) == (is_healthy, is_healthy)
     assert health.last_success_at_ms == success_ms
+
+
+@rule("6.18")
+def test_marking_skipped_ticks_does_not_hide_a_run_that_hangs(schedules, store):
+    schedules.define(every_ms=HOUR, concurrency_policy=Concurrency.FORBID)
+    schedules.after(4 * HOUR, HOUR)
+    store.send(MarkTicksDone("s", 0, store.now_ms + 1))
+    assert schedules.get().health.overdue

@@ -64,7 +64,9 @@ def of_undone_tick(history: History, record: TickRecord, now_ms: int) -> list[st
     if record.was_rejected:
         return [warning]
     command = f"`anvilmq schedule repair {definition.name} {options}`"
-    return [f"{warning} To finish that tick instead, use {command}."]
+    return [
+        f"{warning} {command} would resume that tick instead. Do not use both for the same work."
+    ]
 
 
 def local_time(history: History, record: TickRecord) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from anvilmq_broker.domain.flows import parameters
-from anvilmq_broker.domain.flows.template import Run, Template
+from anvilmq_broker.domain.flows.template import Template, known_date
 from anvilmq_broker.domain.jobs.job import NO_SCHEDULER, Job, Origin
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import RunSource
@@ -54,7 +54,7 @@ def of_rerun(tx: Transaction, command: RunTemplate, template: Template) -> Repea
     name = earlier.origin.scheduler
     if definition_scopes.check_scheduler(tx.db, name, command.allowed) is not None:
         return None
-    date = Run("", command.run_time_ms, command.time_zone).known_date()
+    date = known_date(command.run_time_ms, command.time_zone)
     return _find(tx, name, tick.record.scheduler_id, tick.record.tick_ms, date)
 
 

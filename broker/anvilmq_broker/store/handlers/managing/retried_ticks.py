@@ -153,14 +153,20 @@ def _decide_all(
             decided = _decide(tx, history_of(name), run.tick_ms, run.job_id, linked)
             warned = [*earlier.warnings, *decided.warnings] if earlier else decided.warnings
             decisions[run.job_id] = decided._replace(warnings=warned)
-    # The runs of a deleted scheduler have no records, but its successor may have run their ticks.
-    if orphans := sorted(root for root in others if names[root]):
-        for job in tx.load_many(orphans):
-            if job.origin is not None and job.state > State.COMPLETED:
-                history = history_of(job.scheduler)
-                decisions[job.number] = _decide(
-                    tx, history, job.origin.tick_ms, job.number, request
-                )
+    # A run has no link once its scheduler or its root is gone, but its jobs know their tick.
+    orphans = {
+        _root_of(job): job.number for job in jobs if job.scheduler and _root_of(job) in others
+    }
+    roots = {job.number: job for job in tx.load_many(sorted(orphans))} if orphans else {}
+    children = tx.load_many([number for root, number in orphans.items() if root not in roots])
+    for job in (*roots.values(), *children):
+        history = history_of(job.scheduler)
+        if job.origin is None or job.state <= State.COMPLETED or history is None:
+            continue
+        record = history.record_for(job.origin.tick_ms)
+        root = _root_of(job)
+        if record is None or record.completed_id != root:
+            decisions[root] = _decide(tx, history, job.origin.tick_ms, root, request, record)
     return decisions
 
 

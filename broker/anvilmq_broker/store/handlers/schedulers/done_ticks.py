@@ -40,7 +40,9 @@ def mark(tx: Transaction, command: MarkTicksDone) -> Applied:
             writer.save(recent, tick_records.marked_done(recent, command.note, tx.now_ms))
         writer.flush()
         latest = next(tick_rows.newest_first(tx.db, stored.number, 0, tx.now_ms + 1))
-        if latest.end_ms == marked[-1].end_ms:
+        # A run that still hangs keeps the scheduler overdue.
+        has_open_run = tx.db.run("other_open_run", stored.number, 0)
+        if latest.end_ms == marked[-1].end_ms and not has_open_run:
             tx.db.run("end_scheduler_failures", stored.number)
         tx.log.add_tick(events.Kind.SCHEDULER_CHANGED, command.name, queue=spec.queue)
     # A repair leaves out a tick that is marked as done, so no warning needs to mention it.

@@ -108,7 +108,7 @@ class Firing:
                 yield line, step
                 if isinstance(step, Run):
                     next_job_number += len(step.nodes)
-                    if not _starts_together(line, tick):
+                    if tick.is_latest or not _starts_together(line, tick):
                         break
 
     def _decide(self, line: Line, tick: Tick) -> Decision:
@@ -121,8 +121,7 @@ class Firing:
             line.open_runs = [run for run in line.open_runs if run not in decided.runs]
 
     def _cancel(self, line: Line, decided: Decision) -> None:
-        """Cancel a run at once. Its clean-up would be stuck too, or has nothing to undo."""
-        self._starter.stop(line.stored, _jobs_of(decided.runs), force=True)
+        self._starter.stop(line.stored, _jobs_of(decided.runs), force=decided.skips_cleanup)
         repair_runs.note_cancellation(self._tx, line, decided.runs, decided.reason)
 
     def _must_postpone(self, line: Line) -> bool:
@@ -148,7 +147,9 @@ class Firing:
         if record and record.day != tick_records.day_of(tick.at_ms, line.after.spec.time_zone):
             # The time zone has changed while the tick waited, and the tick keeps its date.
             stored = History(self._tx.db, stored).scheduler_for(record)
-        definition = self._with_expiry(stored.definition, tick)
+        definition = stored.definition
+        if definition.spec.latest_waits:
+            definition = self._with_expiry(definition, tick)
         # If firing has already raised an unexpected error, this command is being repeated with
         # `_rejection` set, so that the tick is skipped instead of rendered again.
         rendered = self._rejection or self._starter.render(definition, tick.at_ms, job_number)
@@ -160,16 +161,17 @@ class Firing:
         if isinstance(rendered, Rejection):
             self._work += _REJECTED_FLOW_WORK if definition.spec.flow else 1
             return rendered
+        replaced_jobs = _jobs_of(replaced) if replaced else ()
         is_replace = definition.spec.concurrency_policy == Concurrency.REPLACE
         awaits_cleanup = is_replace and any(run.cleans_up for run in replaced)
         # The runs to replace must be cancelled, and finish cleaning up, before this one starts.
-        if awaits_cleanup and self._starter.stop(stored, _jobs_of(replaced)):
+        if awaits_cleanup and self._starter.stop(stored, replaced_jobs):
             repair_runs.note_cancellation(self._tx, line, replaced, _REPLACED)
             return Decision(Verb.WAIT, waits=tick.waits or Waits.DUE)
         if definition.spec.flow is not None and self._tx.has_run_slots:
             self._free_slots(line, tick, rendered)
         self._work += sum(1 + len(node.job.data) // _BYTES_PER_JOB for node in rendered)
-        return Run(stored, tick.at_ms, job_number, rendered, replaces=_jobs_of(replaced))
+        return Run(stored, tick.at_ms, job_number, rendered, replaces=replaced_jobs)
 
     def _free_slots(self, line: Line, tick: Tick, nodes: list[NewNode]) -> None:
         """Cancel the abandoned runs that keep a new one from its template's concurrency slot."""
@@ -179,11 +181,9 @@ class Firing:
                 self._cancel(line, decided)
 
     def _with_expiry(self, definition: Scheduler, tick: Tick) -> Scheduler:
-        """Make the run expire at its starting deadline, if the scheduler lets only the latest tick
-        wait.
-        """
+        """Make the run expire at its starting deadline (rule 6.13)."""
         spec = definition.spec
-        if not (spec.latest_waits and spec.starting_deadline_ms and spec.job):
+        if not (spec.starting_deadline_ms and spec.job):
             return definition
         if tick.waits.is_in_turn and definition.is_delayed_by_repair:
             return definition
@@ -196,7 +196,7 @@ class Firing:
         now_ms = self._tx.now_ms
         root = nodes[0].job
         line.after = scheduler.fired(line.after, tick.at_ms, run)
-        delay_ms = waiting.delay_of_regular_run(tick, now_ms)
+        delay_ms = waiting.delay_of_regular_run(tick, now_ms) if tick.waits else 0
         if line.after.repair is not None:
             if line.after.spec.concurrency_policy == Concurrency.REPLACE:
                 repair_runs.note_cancellation(self._tx, line, line.open_runs, _REPLACED)
@@ -282,7 +282,7 @@ class Firing:
         skipped = missed = 0
         for line in self._lines:
             is_postponed = line.plan is None or bool(line.ticks)
-            if line.ticks or line.waiting or line.after.has_ticks_to_examine:
+            if line.ticks or line.records or line.waiting:
                 self._keep_remaining(line)
             before = line.stored.definition
             if line.after != before:
@@ -310,12 +310,15 @@ class Firing:
                 line.after = replace(line.after, next_tick_ms=tick.at_ms)
             else:
                 self._record_wait(line, tick, tick.waits)
-        line.after = replace(line.after, first_waiting_ms=min(line.waiting, default=None))
+        if line.after.first_waiting_ms is None or line.after.has_ticks_to_examine:
+            line.after = replace(line.after, first_waiting_ms=min(line.waiting, default=None))
 
     def _timer(self, line: Line, is_postponed: bool) -> protocol.Ticks:
         """Return the earliest timer for the next tick, the waiting list or the repair."""
         definition = line.after
         timer = protocol.ticks_of(definition)
+        if definition.repair is None and not line.waiting and not line.waits_for:
+            return timer
         now_ms = self._tx.now_ms
         if line.waits_for is protocol.NOT_RENDERED:
             timer = replace(timer, due_ms=now_ms + _RENDER_RETRY_MS, awaits_render=True)

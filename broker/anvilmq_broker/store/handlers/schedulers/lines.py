@@ -20,7 +20,8 @@ class Line:
         after: The scheduler to save.
         recorded_until_ms: Its last tick that has a record.
         serving_since_ms: The end of its last downtime.
-        plan: The ticks that have just become due. It is None if the command had no work left.
+        plan: The move of its cursor. It is None if the command had no work left.
+        arrivals: The ticks that have just become due.
         ticks: The due ticks that have yet to be decided, oldest first.
         records: The records of those that have one, by time.
         waiting: The waiting list, by time.
@@ -36,6 +37,7 @@ class Line:
         self.recorded_until_ms = recorded_until_ms
         self.serving_since_ms = serving_since_ms
         self.plan: Plan | None = None
+        self.arrivals: Sequence[int] = ()
         self.ticks = deque[Tick]()
         self.records: dict[int, TickRecord] = {}
         self.waiting: dict[int, TickRecord] = {}
@@ -44,7 +46,3 @@ class Line:
         self.is_repairs_turn = False
         self.awaits_render = False
         self.waits_for: Rejection | None = None
-
-    @property
-    def arrivals(self) -> Sequence[int]:
-        return self.plan.ticks if self.plan else ()

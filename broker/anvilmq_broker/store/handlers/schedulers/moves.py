@@ -21,26 +21,43 @@ def record(tx: Transaction, stored: Stored, after: Scheduler) -> None:
         return
     tx.db.run("insert_past_timing", stored.number, tx.now_ms, old_encoded)
     tx.db.run("trim_past_timings", stored.number, retention.PAST_TIMINGS_KEPT)
-    old = timings.decode(old_encoded)
-    upcoming_ms = old.next_after(tx.now_ms)
-    has_ended = before.next_tick_ms is None and not before.suspended
-    if upcoming_ms is None or has_ended:
-        return
     history = History(tx.db, Stored(stored.number, after))
-    moved_ms = timeline.counterpart(upcoming_ms, old, history.timeline.current)
-    if moved_ms is None or not before.created_ms < moved_ms <= tx.now_ms:
-        return
-    if history.record_for(moved_ms) is None:
+    moved_ms = _moved_into_past(tx, before, after)
+    if moved_ms is not None and history.record_for(moved_ms) is None:
         # A holiday moves all of a day's ticks, so later ones can be in the past too.
         cause = Cause.EDITED
         skipped = tick_records.of_period(stored.number, after.spec, moved_ms, tx.now_ms, cause)
         TickWriter(tx.db, tx.now_ms).add_ranges([skipped])
 
 
+def _moved_into_past(tx: Transaction, before: Scheduler, after: Scheduler) -> int | None:
+    """Return the new time of the next tick, if an edit has moved it into the past."""
+    old = timings.parse_leniently(before.spec)
+    upcoming_ms = old.next_after(tx.now_ms)
+    has_ended = before.next_tick_ms is None and not before.suspended
+    if upcoming_ms is None or has_ended:
+        return None
+    moved_ms = timeline.counterpart(upcoming_ms, old, timings.parse_leniently(after.spec))
+    return moved_ms if moved_ms is not None and before.created_ms < moved_ms <= tx.now_ms else None
+
+
 def warnings(tx: Transaction, stored: Stored, after: Scheduler) -> tuple[str, ...]:
-    """Warn if an edit moves a tick that has had its run into the future, where it fires again."""
+    """Warn if an edit makes a tick fire again, or moves the next one into the past."""
     if timings.are_equal(stored.definition.spec, after.spec) or after.has_reached_limit:
         return ()
+    moved_ms = _moved_into_past(tx, stored.definition, after)
+    if moved_ms is None or after.suspended:
+        return _of_repeated_tick(tx, stored, after)
+    if History(tx.db, stored).records_at([moved_ms]):
+        return ()
+    zone = localtime.get_zone(timings.parse_leniently(after.spec).zone_name)
+    time = localtime.to_local(moved_ms, zone).isoformat()
+    command = f"`anvilmq schedule repair {after.name} --from {time} --include skipped`"
+    problem = f"The next tick of {after.name} moves to {time}, which has passed, so it is skipped."
+    return (f"{problem} To run it, use {command}.",)
+
+
+def _of_repeated_tick(tx: Transaction, stored: Stored, after: Scheduler) -> tuple[str, ...]:
     latest = next(tick_rows.newest_first(tx.db, stored.number, 0, tx.now_ms + 1), None)
     if latest is None or (latest.latest is None and latest.outcome != Outcome.COMPLETED):
         return ()

@@ -197,12 +197,11 @@ class RunStarter:
         # A backfill is a manual run for a past tick. It gets NO_SCHEDULER in place of the
         # scheduler's number, so that it does not count as one of the scheduler's regular runs.
         scheduler_number = NO_SCHEDULER if run.is_backfill else run.scheduler.number
-        run_info = self._run_info(definition, run.tick, run.number)
         origin = Origin(
             scheduler_number,
             definition.name,
             run.tick,
-            run_info.known_date(),
+            template.known_date(run.tick, definition.spec.time_zone),
             has_other_inputs=1 if run.has_other_inputs else None,
         )
         if definition.spec.flow is None:
@@ -210,6 +209,7 @@ class RunStarter:
         effects.append(protocol.FlowsAdded(1, len(run.nodes)))
         target = definition.spec.flow
         stored = self._inputs.find_template(target.template)
+        run_info = self._run_info(definition, run.tick, run.number)
         parameters = template.target_parameters(target, run_info)
         # `target_parameters` can also return a rejection, but not here, because the same parameters
         # were accepted when the run was rendered.

@@ -14,7 +14,7 @@ from anvilmq_broker.domain.messages.long_calls import AwaitingRender
 from anvilmq_broker.domain.messages.schedulers import FireDue
 from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.schedules import facts, scheduler, tick_records, waiting
-from anvilmq_broker.domain.schedules.facts import OpenRun, Role
+from anvilmq_broker.domain.schedules.facts import OpenRun, Role, Tick
 from anvilmq_broker.domain.schedules.scheduler import Plan
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.schedulers import firing, repair_runs
@@ -63,9 +63,11 @@ def _fire(tx: Transaction, command: FireDue, error: Exception | None = None) -> 
     for line in lines:
         if planned >= firing.MAX_WORK:
             break
-        repair_effects = repair_runs.advance(tx, line, open_runs)
-        effects += repair_effects
-        planned += len(repair_effects) + _plan(line, tx.now_ms)
+        if line.after.repair is not None:
+            repair_effects = repair_runs.advance(tx, line, open_runs)
+            effects += repair_effects
+            planned += len(repair_effects)
+        planned += _plan(line, tx.now_ms)
     missed = [
         tick_records.of_period(line.stored.number, line.after.spec, *line.plan.missed)
         for line in lines
@@ -77,7 +79,9 @@ def _fire(tx: Transaction, command: FireDue, error: Exception | None = None) -> 
 
 
 def _unserved_ms(tx: Transaction, serving_since_ms: int, queue: str) -> float:
-    if tx.unserved_ms is None:
+    found = tx.find_queue(queue)
+    # A pool scales to zero while its queue is paused.
+    if tx.unserved_ms is None or (found is not None and tx.controls(found).paused):
         return 0
     return min(tx.unserved_ms(queue), tx.now_ms - serving_since_ms)
 
@@ -101,14 +105,15 @@ def _plan(line: Line, now_ms: int) -> int:
     if definition.is_waiting:
         line.plan = Plan([], definition)
         return 0
-    is_behind_repair = definition.is_delayed_by_repair and definition.first_waiting_ms is not None
+    is_behind_repair = definition.first_waiting_ms is not None and definition.is_delayed_by_repair
     if line.is_held or is_behind_repair:
         # The starting deadline does not apply to the ticks that a repair delays.
         definition = replace(definition, spec=replace(definition.spec, starting_deadline_ms=0))
     line.plan = scheduler.plan(definition, now_ms, line.serving_since_ms)
     spec = line.after.spec
     line.after = line.plan.after if spec is definition.spec else replace(line.plan.after, spec=spec)
-    work = len(line.plan.ticks)
+    line.arrivals = line.plan.ticks
+    work = len(line.arrivals)
     if line.plan.missed:
         # Each day of a long outage gets a row of counts.
         first_ms, last_ms = line.plan.missed
@@ -141,8 +146,14 @@ def _line_up(tx: Transaction, lines: list[Line], open_runs: OpenRuns) -> None:
 
 
 def _list_ticks(tx: Transaction, line: Line) -> None:
-    if not line.waiting and not line.arrivals:
-        return
+    if not (line.waiting or line.records or line.is_held):
+        match line.arrivals:
+            case []:
+                return
+            case [at_ms] if at_ms >= line.serving_since_ms:
+                # This is the usual case, for which `line_up` would find nothing to add.
+                line.ticks.append(Tick((), at_ms, scheduler.due_ms_of(line.after, at_ms)))
+                return
     # A waiting tick is in the future if the clock has been set back.
     listed = [record for record in line.waiting.values() if record.tick_ms <= tx.now_ms]
     line.records |= line.waiting

@@ -43,8 +43,9 @@ class Edit(NamedTuple):
         action = "Suspending" if self.after.suspended else "This edit of"
         name = self.after.name
         zone = localtime.get_zone(timings.parse_leniently(self.after.spec).zone_name)
-        time = localtime.to_local(self.dropped[0].tick_ms, zone).isoformat()
-        command = f"`anvilmq schedule repair {name} --from {time} --include skipped`"
+        first = localtime.to_local(self.dropped[0].tick_ms, zone).isoformat()
+        end = localtime.to_local(self.dropped[-1].tick_ms + 1_000, zone).isoformat()
+        command = f"`anvilmq schedule repair {name} --from {first} --to {end} --include skipped`"
         remedy = f"To run skipped ticks later, use {command}."
         return (f"{action} {name} skips {ticks}. {remedy}",)
 
