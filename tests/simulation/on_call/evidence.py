@@ -136,9 +136,9 @@ class Evidence:
         is_excluded = any(
             period in self.edit_at(period + one.offset).holidays for one in self.edits
         )
-        return is_excluded and all(map(self._is_postponed, self.ticks(period, period + 1)))
+        return is_excluded and all(map(self.is_postponed, self.ticks(period, period + 1)))
 
-    def _is_postponed(self, tick):
+    def is_postponed(self, tick):
         """Return whether an edit moved a waiting tick into the future."""
         changes = self.changes(tick.at, self.waits_until(tick))
         is_moved = any(new.at < tick.period + new.offset for _, new in changes)

@@ -90,6 +90,9 @@ def _judge_holiday(evidence, effects, period):
 def _judge_tick(evidence, effects, tick):
     if evidence.regular_run(tick) is not None:
         return
+    has_later_time = evidence.ticks(tick.at, tick.period + 1) or evidence.is_holiday(tick.period)
+    if has_later_time and evidence.is_postponed(tick):
+        return  # The tick is judged at its new time.
     if not evidence.is_done(tick.period, evidence.waits_until(tick)):
         _expect(effects, tick, _excuses_for_tick(evidence, tick))
 
@@ -177,7 +180,10 @@ def _is_stuck(evidence, run):
     if any(one.start <= until and run.start <= one.end for one in evidence.outages["workers"]):
         return False
     others = [one for one in evidence.runs if one is not run and one.spans(run.start, until)]
-    return all(evidence.is_abandoned(one, run.start) for one in others)
+    # Workers that start on demand get half a period to take a job from an old queue.
+    return all(
+        evidence.is_abandoned(one, run.start) and one.start <= run.start - 0.5 for one in others
+    )
 
 
 def _excuse_for_ending(evidence, run, reason):

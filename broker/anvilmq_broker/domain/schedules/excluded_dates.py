@@ -105,7 +105,7 @@ def _parse_range(entry: str) -> tuple[int, int]:
     first = _parse_date(match[1], entry)
     last = _parse_date(match[2], entry) if match[2] else first
     if last < first:
-        raise _Malformed(entry, f"{entry!r} ends before it starts; write {last}/{first}")
+        raise _Malformed(entry, f"{entry!r} ends before it starts; check both dates and years")
     return localtime.day_number(first), localtime.day_number(last)
 
 

@@ -24,7 +24,11 @@ DAY_MS: Final = 86_400_000
 MAX_MESSAGE: Final = 200
 EDITED: Final = "the schedule was changed"
 
-_RANGE_MESSAGES: Final[dict[Cause | None, str]] = {Cause.SUSPENDED: SUSPENDED, Cause.EDITED: EDITED}
+_RANGE_MESSAGES: Final[dict[Cause | None, str]] = {
+    Cause.SUSPENDED: SUSPENDED,
+    Cause.EDITED: EDITED,
+    Cause.DROPPED: EDITED,
+}
 _OUTCOMES: Final = {State.COMPLETED: Outcome.COMPLETED, State.FAILED: Outcome.FAILED}
 _CANCELLATION_CAUSES: Final[dict[int | None, str]] = {
     FinishReason.EXPIRED: "it expired before it could run",

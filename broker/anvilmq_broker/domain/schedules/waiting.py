@@ -91,15 +91,15 @@ def delay_of_regular_run(tick: Tick, now_ms: int) -> int:
 
 
 def delay_of_requested_run(
-    definition: Scheduler, now_ms: int, *, is_held: bool, is_retry: bool
+    definition: Scheduler, now_ms: int, *, is_held: bool, is_other_work: bool
 ) -> int:
     """Return the delay of a run that a person starts or retries now.
 
-    It gets one full interval if ticks are held behind it (`is_held`). So does a retry under
-    Forbid.
+    It gets one full interval if ticks are held behind it (`is_held`). Under Forbid, so does a
+    run that cannot stand for the next tick (`is_other_work`): a retry, or a run with other inputs.
     """
     policy = definition.spec.concurrency_policy
-    is_delayed = is_held or (is_retry and policy == Concurrency.FORBID)
+    is_delayed = is_held or (is_other_work and policy == Concurrency.FORBID)
     next_ms = definition.first_unfired_ms
     if policy not in EXCLUSIVE or not is_delayed or next_ms is None:
         return 0

@@ -93,7 +93,7 @@ def test_date_means_the_same_unquoted_and_after_kustomize(shell, spelling):
         ("schedule: '@daily', excludeDates: [2027-02-29]", "a date that does not exist"),
         (
             "schedule: '@daily', excludeDates: [2027-02-03/2027-02-01]",
-            "write 2027-02-01/2027-02-03",
+            "ends before it starts; check both dates and years",
         ),
         (f"schedule: '@daily', excludeDates: {['01-01'] * 1_001}", "at most 1000 entries"),
         ("schedule: '@daily', businessDay: 0", "businessDay: cannot be 0"),

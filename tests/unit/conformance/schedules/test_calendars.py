@@ -173,6 +173,7 @@ def test_every_tick_that_a_new_holiday_moves_into_the_past_is_skipped(schedules)
     billing.edit("0 2,4,20 17 * *", calendar=holidays(17, business_day=-1))
     assert recorded_ticks(billing) == 2
     assert schedules.get().next_tick_at_ms == at(16, 20)
+    assert schedules.get().health.undone.needs_attention
 
 
 @rule("6.19")

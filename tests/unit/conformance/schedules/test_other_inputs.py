@@ -200,3 +200,14 @@ def test_unstarted_run_and_a_tick_are_not_merged(schedules, store, fields):
     store.settle(complete(first))
     billing.advance_to(at(2, 3))
     assert [first.data, *(job.data for job in store.claim())] == [b'"other"', JOB["job"].data]
+
+
+def test_tick_waits_for_it_under_forbid(schedules, store):
+    billing = define(schedules, JOB, concurrency_policy=Concurrency.FORBID)
+    billing.advance_to(at(2, 1))
+    trigger(schedules, data_json='"other"')
+    other = store.start()
+    billing.advance_to(at(2, 2))
+    store.settle(complete(other))
+    billing.advance_to(at(2, 3))
+    assert [job.data for job in store.claim()] == [JOB["job"].data]

@@ -99,7 +99,7 @@ def plan_trigger(tx: Transaction, history: History, change: TriggerScheduler | N
         warnings += _warnings(tx, match)
     is_held = tick_rows.has_held_ticks(tx.db, stored)
     delay_ms = waiting.delay_of_requested_run(
-        stored.definition, now_ms, is_held=is_held, is_retry=False
+        stored.definition, now_ms, is_held=is_held, is_other_work=change is not None
     )
     return Plan([match], tuple(warnings), delay_ms)
 

@@ -124,7 +124,7 @@ def _delay_of_retry(tx: Transaction, run: Job) -> int:
         return 0
     is_held = tick_rows.has_held_ticks(tx.db, stored)
     return waiting.delay_of_requested_run(
-        stored.definition, tx.now_ms, is_held=is_held, is_retry=True
+        stored.definition, tx.now_ms, is_held=is_held, is_other_work=True
     )
 
 

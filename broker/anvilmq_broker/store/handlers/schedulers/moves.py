@@ -24,8 +24,10 @@ def record(tx: Transaction, stored: Stored, after: Scheduler) -> None:
     history = History(tx.db, Stored(stored.number, after))
     moved_ms = _moved_into_past(tx, before, after)
     if moved_ms is not None and history.record_for(moved_ms) is None:
+        # People edit holidays routinely, and do not expect that to cost a run.
+        is_holiday = timings.differ_only_in_exclusions(before.spec, after.spec)
+        cause = Cause.DROPPED if is_holiday else Cause.EDITED
         # A holiday moves all of a day's ticks, so later ones can be in the past too.
-        cause = Cause.EDITED
         skipped = tick_records.of_period(stored.number, after.spec, moved_ms, tx.now_ms, cause)
         TickWriter(tx.db, tx.now_ms).add_ranges([skipped])
 
