@@ -357,3 +357,15 @@ def test_trigger_on_a_later_date_makes_every_route_warn_and_none_skip(schedules)
     reasons, [warning] = billing.retry_by_filter()
     assert reasons == {}
     assert "may have done its work" in warning
+
+
+@pytest.mark.parametrize(("hour", "has_doubt"), [(-1, False), (1, True)])
+def test_trigger_before_the_tick_of_its_date_is_a_doubt(schedules, hour, has_doubt):
+    billing = Billing(schedules)
+    billing.live_until(at(3) + hour * 3_600_000)
+    schedules.trigger()
+    billing.work()
+    billing.fail_until(at(3, 9))
+    planned = billing.plan().ticks[-1]
+    assert planned.action is Action.RETRY
+    assert ("may have done its work" in planned.reason) is has_doubt

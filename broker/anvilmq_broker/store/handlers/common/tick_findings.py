@@ -8,10 +8,10 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.tick_history import Link, ManualRun, Outcome
-from anvilmq_broker.domain.schedules import facts
+from anvilmq_broker.domain.messages.tick_history import Link, ManualKind, ManualRun, Outcome
+from anvilmq_broker.domain.schedules import facts, tick_records
 from anvilmq_broker.domain.schedules.facts import Finding, Kind, format_id
-from anvilmq_broker.domain.schedules.tick_records import TickRecord
+from anvilmq_broker.domain.schedules.tick_records import DAY_MS, TickRecord
 from anvilmq_broker.store.rows.histories import History
 
 RESTORED: Final = "it may have run since the backup"
@@ -48,7 +48,8 @@ def gather(
     # The plan of a retry names the handlers that returned in the retried run itself.
     for related in (record, *history.records_at(other_times)):
         findings += [Finding(Kind.DOUBT, text) for text in history.doubts(related, retried)]
-    if doubtful := [run for run in manual_runs if run.link == Link.MAYBE and run.does_work]:
+    related_runs = (*_earlier_on_its_date(history, record), *manual_runs)
+    if doubtful := [run for run in related_runs if run.link == Link.MAYBE and run.does_work]:
         text = f"manual run {format_id(doubtful[-1].ref)} may have done its work"
         findings.append(Finding(Kind.DOUBT, text))
     if partial := [run for run in manual_runs if not run.does_work and run.job_id != retried]:
@@ -56,6 +57,19 @@ def gather(
     if record.is_restored:
         findings.append(Finding(Kind.DOUBT, RESTORED))
     return findings
+
+
+def _earlier_on_its_date(history: History, record: TickRecord) -> list[ManualRun]:
+    """Return the triggers that came before a day's only tick. They were bound to an earlier one."""
+    triggers = [
+        run
+        for run in history.manual_runs
+        if run.kind == ManualKind.TRIGGER and 0 < record.tick_ms - run.at_ms < DAY_MS
+    ]
+    if not triggers or record.day is None or history.timeline.only_tick_on(record.day) is None:
+        return []
+    start_ms = tick_records.start_of(record.day, history.timeline.current.zone_name)
+    return [run for run in triggers if run.at_ms >= start_ms]
 
 
 def of_completed_steps(history: History, record: TickRecord) -> list[Finding]:
