@@ -16,6 +16,15 @@ def scenario(period_s, kind, options, *incidents):
 
 
 HISTORIES = {
+    "redrive_of_a_removed_run_now": scenario(
+        DAY,
+        "plain",
+        {"letters": True, "retention": HOUR},
+        Incident(0.9, "suspension", length=1),
+        Incident(1, "dependency", 0.6, "all"),
+        Incident(1.5, "trigger"),
+        Incident(2.5, "redrive_by_filter"),
+    ),
     "run_now_before_the_first_tick_after_a_suspension": scenario(
         DAY, "graph", {}, Incident(0.9, "suspension", length=1.1), Incident(2.05, "trigger")
     ),

@@ -272,7 +272,9 @@ class History:
             return
         plan = await self.person.read_plan(period)
         is_deleted = any(edit.is_recreated and edit.at > period for edit in self.evidence.edits)
-        if is_deleted and reading.admits_gap(plan):
+        # A plan cannot name a date that the calendar has since excluded.
+        is_excluded = period in self._definitions.holidays
+        if is_deleted and (is_excluded or reading.admits_gap(plan)):
             event = self.effects.inject("the schedule was deleted", Cause.PERSON)
         elif self._is_held_by_custom_id(period):
             event = self.effects.inject("a stored run holds the custom ID", Cause.POLICY)

@@ -215,6 +215,8 @@ def _excuse_for_ending(evidence, run, reason):
 def _excuse_for_cancellation(evidence, run, at):
     if any(run.start <= requested <= at for requested in evidence.cancellations[run.id]):
         return Excuse.CANCELLATION
+    if run.start + evidence.options.get("timeout", math.inf) <= at + evidence.jitter:
+        return Excuse.DEADLINE  # If its clean-up fails, the flow ends with that reason instead.
     if run.tick is None:
         return None
     # A durable handler compensates before it ends, so its cancellation began earlier.

@@ -17,6 +17,7 @@ from anvilmq_broker.domain.jobs.view import Body
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import JobRef, Value
 from anvilmq_broker.domain.messages.queues import QueueSettings
+from anvilmq_broker.domain.messages.tick_history import ManualRun
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import FinishReason, State
 
@@ -26,13 +27,17 @@ _HEADER_PREFIX: Final = "anvilmq-failed-"
 
 
 class FailedTick(Value, frozen=True):
-    """The tick of a scheduled job, and the time at which the job failed. It is stored."""
+    """The tick of a scheduled job, and the time at which the job failed. It is stored.
+
+    For a trigger, `tick_ms` is its own time, and `manual` is its entry in the history.
+    """
 
     scheduler_id: int
     scheduler: str
     tick_ms: int
     failed_ms: int
     date: str | None = None
+    manual: ManualRun | None = None
 
 
 class FailedJob(Value, frozen=True):

@@ -6,27 +6,33 @@ import json
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from anvilmq_broker.domain.flows import parameters
 from anvilmq_broker.domain.flows.template import Template, known_date
 from anvilmq_broker.domain.jobs.job import NO_SCHEDULER, Job, Origin
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import RunSource
 from anvilmq_broker.domain.messages.templates import RunTemplate
-from anvilmq_broker.domain.messages.tick_history import TickSource
+from anvilmq_broker.domain.messages.tick_history import ManualRun, TickSource
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.queues.dead_letters import FailedTick
 from anvilmq_broker.domain.schedules import localtime
-from anvilmq_broker.store.rows import definition_scopes, scheduler_rows, tick_rows
+from anvilmq_broker.store.rows import definition_scopes, manual_rows, scheduler_rows, tick_rows
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 from anvilmq_broker.store.transaction import Transaction
 
 
 class RepeatedTick(NamedTuple):
-    """The tick that a new run counts for. `date` is that run's `$(run.date)`, if it is known."""
+    """The tick that a new run counts for. `date` is that run's `$(run.date)`, if it is known.
+
+    If the run repeats the trigger in `manual`, it has that trigger's time and link instead.
+    """
 
     scheduler: Stored
     tick_ms: int
     date: str | None
+    manual: ManualRun | None = None
 
     @property
     def origin(self) -> Origin:
@@ -35,7 +41,11 @@ class RepeatedTick(NamedTuple):
 
     def record(self, tx: Transaction, run: JobRef) -> None:
         """Record that the run has been created."""
-        tick_rows.add_run(tx.db, self.scheduler, self.tick_ms, run, TickSource.RETRY)
+        if self.manual is None:
+            tick_rows.add_run(tx.db, self.scheduler, self.tick_ms, run, TickSource.RETRY)
+        else:
+            entry = replace(self.manual, job_id=run.number, created_ms=run.created_ms)
+            manual_rows.add(tx.db, entry, delay_ms=0)
 
 
 def of_rerun(tx: Transaction, command: RunTemplate, template: Template) -> RepeatedTick | None:
@@ -67,6 +77,11 @@ def of_failures(tx: Transaction, jobs: Sequence[Job]) -> dict[int, FailedTick]:
         failed_ticks[number] = FailedTick(
             tick.record.scheduler_id, origin.scheduler, tick.record.tick_ms, tx.now_ms, origin.date
         )
+    for name, run in manual_rows.of_jobs(tx.db, origins.keys() - failed_ticks.keys()):
+        date = origins[run.job_id].date
+        failed_ticks[run.job_id] = FailedTick(
+            run.scheduler_id, name, run.at_ms, tx.now_ms, date, run
+        )
     return failed_ticks
 
 
@@ -74,7 +89,8 @@ def of_redrive(tx: Transaction, tick: FailedTick | None) -> RepeatedTick | None:
     """Return the tick of a removed job that a redrive adds again, if its scheduler still exists."""
     if tick is None:
         return None
-    return _find(tx, tick.scheduler, tick.scheduler_id, tick.tick_ms, tick.date)
+    repeated = _find(tx, tick.scheduler, tick.scheduler_id, tick.tick_ms, tick.date)
+    return repeated._replace(manual=tick.manual) if repeated else None
 
 
 def _find(

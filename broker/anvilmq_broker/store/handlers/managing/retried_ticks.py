@@ -87,13 +87,13 @@ def refusal_of_removed(
     """Like `refusals`, for a removed job that a redrive would add again."""
     history = _find_history(tx, tick.scheduler)
     request = Request(Route.FILTER, selects=selects)
-    return _to_refusal(_decide(tx, history, tick.tick_ms, run.number, request))
+    return _to_refusal(_decide_removed(tx, history, run, tick, request))
 
 
 def warnings_of_removed(tx: Transaction, run: JobRef, tick: FailedTick) -> tuple[str, ...]:
     """Like `warnings`, for a removed job that a redrive would add again."""
     history = _find_history(tx, tick.scheduler)
-    if findings := _decide(tx, history, tick.tick_ms, run.number, _BY_ID).warnings:
+    if findings := _decide_removed(tx, history, run, tick, _BY_ID).warnings:
         return (_to_warning(findings),)
     if history is None or history.stored.number != tick.scheduler_id:
         return (_HISTORY_LOST.format(name=tick.scheduler),)
@@ -168,6 +168,17 @@ def _decide_all(
         if record is None or record.completed_id != root:
             decisions[root] = _decide(tx, history, job.origin.tick_ms, root, request, record)
     return decisions
+
+
+def _decide_removed(
+    tx: Transaction, history: History | None, run: JobRef, tick: FailedTick, request: Request
+) -> Decision:
+    if tick.manual is None:
+        return _decide(tx, history, tick.tick_ms, run.number, request)
+    if not tick.manual.tick_ms:
+        return Decision(Verb.START)
+    linked = request._replace(link=Link(tick.manual.link))
+    return _decide(tx, history, tick.manual.tick_ms, run.number, linked)
 
 
 def _decide(
