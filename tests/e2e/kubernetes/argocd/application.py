@@ -70,13 +70,16 @@ class Application:
 
         wait_until(is_compared, f"Argo CD has compared commit {revision}")
 
-    def sync(self):
-        """Start a sync of every resource, as the Sync button does."""
+    def sync(self, *, force_replace=False):
+        """Start a sync of every resource, as the Sync button does, with its Force and Replace."""
         options = {
             "prune": True,
             "syncOptions": self.spec["syncPolicy"]["syncOptions"],
             "syncStrategy": {"hook": {}},
         }
+        if force_replace:
+            options["syncOptions"] = [*options["syncOptions"], "Replace=true"]
+            options["syncStrategy"] = {"hook": {"force": True}}
         self._argocd.patch(self._resource, {"operation": {"sync": options}})
 
     def terminate_sync(self):

@@ -1,10 +1,13 @@
 """A real S3 server, and a namespace that Argo CD heals and that keeps its backups there."""
 
+import time
+
 import yaml
 
 from tests.e2e.kubernetes import pools
 from tests.e2e.kubernetes.argocd.application import Application
 from tests.e2e.kubernetes.resources import BROKER
+from tests.e2e.kubernetes.waiting import wait_until
 from tests.support import seaweedfs
 from tests.support.broker_process import free_ports
 from tools.cluster import lifecycle
@@ -65,3 +68,16 @@ class Site:
     def add_job(self):
         with pools.connected(self.kubectl) as app:
             return app.ref("reports", "announce").add_sync({"text": "done"}).id
+
+
+def delete_namespace(kubectl):
+    name = f"namespace/{kubectl.namespace}"
+    kubectl("delete", name, "--wait=false")
+
+    def is_gone():
+        # Unless the namespace changes, Kubernetes first waits for half of the pods' longest grace
+        # period, even if they have ended.
+        kubectl.run("annotate", name, f"checked={time.monotonic()}", "--overwrite")
+        return not kubectl.exists(name)
+
+    wait_until(is_gone, "the namespace is gone", timeout=400)

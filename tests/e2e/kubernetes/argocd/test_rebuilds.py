@@ -18,6 +18,7 @@ from anvilmq_proto.v1.scheduler_service_pb2 import (
     TICK_OUTCOME_UNKNOWN,
 )
 from tests.e2e.kubernetes import plugin, pools, resources
+from tests.e2e.kubernetes.argocd.sites import delete_namespace
 from tests.e2e.kubernetes.backups import back_up
 from tests.e2e.kubernetes.receiver import Receiver
 from tests.e2e.kubernetes.resources import BROKER, resource
@@ -207,19 +208,6 @@ def reach_the_backup(shop):
         "a tick of the pipeline has completed",
         WAIT_S,
     )
-
-
-def delete_namespace(kubectl):
-    name = f"namespace/{kubectl.namespace}"
-    kubectl("delete", name, "--wait=false")
-
-    def is_gone():
-        # Unless the namespace changes, Kubernetes first waits for half of the pods' longest grace
-        # period, even if they have ended.
-        kubectl.run("annotate", name, f"checked={time.monotonic()}", "--overwrite")
-        return not kubectl.exists(name)
-
-    wait_until(is_gone, "the namespace is gone", WAIT_S)
 
 
 def rebuild(shop, argocd, layout):
