@@ -42,7 +42,8 @@ def payroll(name, **fields):
 
 
 def template():
-    main = pools.container('echo "$DAY"', env=[{"name": "DAY", "value": "$(run.date)"}])
+    day = {"name": "DAY", "value": "$(run.date)"}
+    main = pools.container('echo "$DAY $ANVILMQ_JOB_TICK_DATE"', env=[day])
     job = {"pod": {"spec": {"containers": [main]}}, "resultFrom": "LastLineText"}
     return resources.resource("FlowTemplate", "pay", {"steps": [{"name": "pay", "job": job}]})
 
@@ -78,7 +79,7 @@ def test_payroll_follows_the_shared_holidays(site):
     with pools.connected(site.kubectl) as app:
         [run] = app.backfill_sync("past", date(2024, 3, 1), date(2024, 4, 1))
         assert run.state == "completed"
-        assert plugin.jobs_of(app, run.id)["pay"].result == b'"2024-03-28"'
+        assert plugin.jobs_of(app, run.id)["pay"].result == b'"2024-03-28 2024-03-28"'
 
     commit(site, HOLIDAYS.replace("2140-12-30", "2140-12-29/2140-12-30"))
     wait_for_next_run(site, "2140-12-28T17:00:00Z")
