@@ -26,7 +26,12 @@ def check_delete(
 
 def restored(owner: Owner) -> Owner:
     """Mark an owner in a restored database, if an operator manages it."""
-    return replace(owner, is_restored=bool(owner.manager))
+    return replace(owner, is_restored=bool(owner.manager), has_outlived_broker=False)
+
+
+def outlived(owner: Owner) -> Owner:
+    """Mark an owner in a database that has a new Broker, if an operator manages it."""
+    return replace(restored(owner), has_outlived_broker=True)
 
 
 def waiting(owner: Owner | None) -> Owner | None:
@@ -50,6 +55,9 @@ def check_upsert(
         caller: The owner named in the request.
         adopt: Whether the caller can take over a definition that has no owner.
     """
+    if stored is not None and stored.is_waiting and stored.has_outlived_broker:
+        # A reinstallation may have moved the definition into code, or to another resource.
+        return None
     if caller is None:
         return rejections.owned_by_crd(name, stored, "edit", kind) if stored else None
     if stored is None:

@@ -19,6 +19,7 @@ class Owner(Value, frozen=True):
         is_restored: Whether it comes from a backup or from an earlier Broker, and its resource has
             not been applied since.
         is_waiting: Whether the operator has found that resource missing (rule 8.9).
+        has_outlived_broker: Whether it comes from an earlier Broker, rather than from a backup.
     """
 
     kind: str
@@ -31,6 +32,7 @@ class Owner(Value, frozen=True):
     retain: bool = False
     is_restored: bool = False
     is_waiting: bool = False
+    has_outlived_broker: bool = False
 
 
 class ReleaseDefinition(msgspec.Struct, frozen=True, array_like=True, tag=17):

@@ -7,7 +7,7 @@ import pytest
 
 from anvilmq import errors
 from anvilmq_broker.gateway import features
-from anvilmq_proto.v1 import queue_service_pb2
+from anvilmq_proto.v1 import flow_template_service_pb2, queue_service_pb2, scheduler_service_pb2
 from tests.support.rules import rule
 from tests.unit.operator_ import runs
 from tests.unit.operator_.harness import running
@@ -79,6 +79,53 @@ async def test_only_a_kept_outcome_prevents_a_repeat(original, tmp_path, policy,
         await place.resync()
         await place.apply(TEMPLATE, run)
         assert len(await place.flows()) == flow_count
+
+
+async def declare_in_code(place):
+    """Store the scheduler again without an owner, as an application would."""
+    scheduler = {"name": "billing", "spec": (await place.harness.scheduler("billing")).spec}
+    await place.admin.upsert_scheduler(
+        scheduler_service_pb2.UpsertSchedulerRequest(scheduler=scheduler)
+    )
+
+
+async def test_application_takes_over_definitions_that_have_moved_into_its_code(original, tmp_path):
+    await original.apply(TEMPLATE, SCHEDULER)
+    async with new_cluster(original, tmp_path) as place:
+        await place.cluster.start()
+        await place.resync()
+        await declare_in_code(place)
+        request = flow_template_service_pb2.GetFlowTemplateRequest(name="refund")
+        template = (await place.admin.get_flow_template(request)).template
+        template.ClearField("owner")
+        await place.admin.upsert_flow_template(
+            flow_template_service_pb2.UpsertFlowTemplateRequest(template=template)
+        )
+        await place.resync()
+        await place.advance(MINUTE_MS)
+        assert await place.waiting() == {}
+        assert await place.ticks("billing") == ["unfinished"]
+
+
+async def test_application_cannot_take_over_a_scheduler_whose_resource_has_returned(
+    original, tmp_path
+):
+    await original.apply(SCHEDULER)
+    async with new_cluster(original, tmp_path) as place:
+        await place.cluster.start()
+        await place.resync()
+        await place.apply(SCHEDULER)
+        with pytest.raises(errors.OwnedByCrd):
+            await declare_in_code(place)
+
+
+async def test_application_cannot_take_over_a_scheduler_from_a_backup(original, tmp_path):
+    await original.apply(SCHEDULER)
+    async with site(tmp_path, await original.back_up()) as place:
+        await place.resync()
+        assert await place.waiting() == {"billing": True}
+        with pytest.raises(errors.OwnedByCrd):
+            await declare_in_code(place)
 
 
 async def test_nothing_is_removed_until_the_database_is_claimed(original, tmp_path):

@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import ownership
-from anvilmq_broker.domain.messages.owners import ClaimDatabase, ClaimedDatabase
+from anvilmq_broker.domain.messages.owners import ClaimDatabase, ClaimedDatabase, Owner
 from anvilmq_broker.store.handlers.queues import settings
 from anvilmq_broker.store.protocol import Applied
 from anvilmq_broker.store.rows.scheduler_rows import decode_owner
 from anvilmq_broker.store.transaction import Transaction
 
 _PAGE: Final = 500
+_Marker = Callable[[Owner], Owner]
 
 
 def mark(tx: Transaction) -> None:
     """Mark the owners of all definitions, and the records of FlowRuns, as restored."""
-    _mark_schedulers_and_templates(tx)
+    _mark_schedulers_and_templates(tx, ownership.restored)
     for queue in tx.cache.queues.values():
         controls = tx.controls(queue)
         if controls.owner is not None:
@@ -40,19 +42,21 @@ def claim_database(tx: Transaction, command: ClaimDatabase) -> Applied:
         return Applied(ClaimedDatabase(has_changed=False), [])
     tx.db.run("set_broker_uid", command.broker_uid)
     if stored_uids:
-        _mark_schedulers_and_templates(tx)
+        _mark_schedulers_and_templates(tx, ownership.outlived)
     return Applied(ClaimedDatabase(has_changed=bool(stored_uids)), [])
 
 
-def _mark_schedulers_and_templates(tx: Transaction) -> None:
-    _mark_rows(tx, "list_owned", "set_scheduler_owner")
-    _mark_rows(tx, "list_owned_templates", "set_template_owner")
+def _mark_schedulers_and_templates(tx: Transaction, marker: _Marker) -> None:
+    _mark_rows(tx, "list_owned", "set_scheduler_owner", marker)
+    _mark_rows(tx, "list_owned_templates", "set_template_owner", marker)
 
 
-def _mark_rows(tx: Transaction, list_statement: str, update_statement: str) -> None:
+def _mark_rows(
+    tx: Transaction, list_statement: str, update_statement: str, marker: _Marker
+) -> None:
     cursor = ("", "", "", "")
     while rows := tx.db.run(list_statement, *cursor, _PAGE):
         for kind, namespace, owner_name, name, encoded_owner, *_ in rows:
-            owner = ownership.restored(decode_owner(encoded_owner))
+            owner = marker(decode_owner(encoded_owner))
             tx.db.run(update_statement, name, msgspec.msgpack.encode(owner))
             cursor = (kind, namespace, owner_name, name)
