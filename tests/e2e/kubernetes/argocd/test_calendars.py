@@ -79,7 +79,8 @@ def test_payroll_follows_the_shared_holidays(site):
     with pools.connected(site.kubectl) as app:
         [run] = app.backfill_sync("past", date(2024, 3, 1), date(2024, 4, 1))
         assert run.state == "completed"
-        assert plugin.jobs_of(app, run.id)["pay"].result == b'"2024-03-28 2024-03-28"'
+        payment = app.handle(plugin.jobs_of(app, run.id)["pay"].job_id)
+        assert payment.result_sync(timeout=pools.WAIT) == "2024-03-28 2024-03-28"
 
     commit(site, HOLIDAYS.replace("2140-12-30", "2140-12-29/2140-12-30"))
     wait_for_next_run(site, "2140-12-28T17:00:00Z")
