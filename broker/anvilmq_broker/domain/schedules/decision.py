@@ -25,7 +25,7 @@ from anvilmq_broker.domain.messages.tick_history import Cause, Link, Waits
 from anvilmq_broker.domain.schedules import overdue, schedule, scheduler
 from anvilmq_broker.domain.schedules.facts import Finding, Kind, OpenRun, Role, Tick
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
-from anvilmq_broker.domain.state import CatchUp, Concurrency
+from anvilmq_broker.domain.state import Concurrency
 
 EXCLUSIVE: Final = (Concurrency.FORBID, Concurrency.REPLACE)
 """The policies under which a repair's runs and the regular runs take turns."""
@@ -247,11 +247,8 @@ def _by_lateness(definition: Scheduler, now_ms: int, tick: Tick) -> Decision | N
     is_exempt = tick.waits.is_in_turn and definition.is_delayed_by_repair
     if is_past_deadline and not is_exempt:
         return Decision(Verb.MISS)
-    if tick.waits is Waits.DUE and tick.predates_downtime:
-        if spec.catch_up == CatchUp.NONE:
-            return Decision(Verb.MISS)
-        if spec.catch_up == CatchUp.LATEST and not tick.is_latest:
-            return Decision(Verb.MISS)
+    if tick.waits is Waits.DUE and tick.is_left_out:
+        return Decision(Verb.MISS)
     if tick.is_excess:
         return Decision(Verb.SKIP, FULL, Cause.DROPPED)
     return None

@@ -65,7 +65,7 @@ class Tick(NamedTuple):
         is_latest: Whether no later tick is due.
         is_excess: Whether too many ticks are waiting, and this is one of the oldest.
         is_overtaken: Whether a later tick has fired while this one waited.
-        predates_downtime: Whether it was due before the broker last started to serve.
+        is_left_out: Whether it was due before downtime ended, and the catch-up policy omits it.
     """
 
     findings: Sequence[Finding] = ()
@@ -74,7 +74,7 @@ class Tick(NamedTuple):
     waits: Waits = Waits.NO
     is_latest: bool = True
     is_excess: bool = False
-    predates_downtime: bool = False
+    is_left_out: bool = False
     is_overtaken: bool = False
 
 

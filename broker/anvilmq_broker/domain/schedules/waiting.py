@@ -46,6 +46,8 @@ def line_up(
     for record in waiting:
         entries[record.tick_ms] = (record.due_ms or record.tick_ms, Waits(record.waits))
     latest_ms = max(entries, default=0)
+    late = (at_ms for at_ms, (due_ms, _) in entries.items() if due_ms < serving_since_ms)
+    last_late_ms = max(late, default=0)
     catches_up = _catches_up_in_turn(definition)
     ticks = []
     for at_ms, (due_ms, stored_waits) in sorted(entries.items()):
@@ -62,11 +64,18 @@ def line_up(
             due_ms,
             waits,
             is_latest=at_ms == latest_ms,
-            predates_downtime=predates_downtime,
+            is_left_out=predates_downtime and not _is_caught_up(definition, at_ms, last_late_ms),
             is_overtaken=stored_waits is not Waits.NO and at_ms < (definition.last_tick_ms or 0),
         )
         ticks.append(tick)
     return _with_excess(definition, ticks) if len(ticks) > MAX_TICKS else ticks
+
+
+def _is_caught_up(definition: Scheduler, at_ms: int, last_ms: int) -> bool:
+    """Return whether the catch-up policy runs a tick, of those that were due up to `last_ms`."""
+    if definition.spec.catch_up == CatchUp.LATEST:
+        return at_ms == last_ms
+    return definition.spec.catch_up == CatchUp.ALL
 
 
 def _catches_up_in_turn(definition: Scheduler) -> bool:

@@ -369,3 +369,14 @@ def test_trigger_before_the_tick_of_its_date_is_a_doubt(schedules, hour, has_dou
     planned = billing.plan().ticks[-1]
     assert planned.action is Action.RETRY
     assert ("may have done its work" in planned.reason) is has_doubt
+
+
+def test_retry_of_a_trigger_warns_if_the_tick_of_its_date_has_since_completed(schedules):
+    billing = Billing(schedules)
+    billing.live_until(at(3, 1))
+    schedules.trigger()
+    billing.work(fail)
+    billing.live_until(at(3, 9))
+    reasons, [warning] = billing.retry_by_filter()
+    assert reasons == {}
+    assert "already completed this tick" in warning

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 from typing import Final, TypeVar
 
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.tick_history import Link
+from anvilmq_broker.domain.messages.tick_history import Link, ManualKind, ManualRun
 from anvilmq_broker.domain.queues.dead_letters import FailedTick
 from anvilmq_broker.domain.schedules import decision, tick_records
 from anvilmq_broker.domain.schedules.decision import Decision, Request, Route, Verb
@@ -147,12 +147,15 @@ def _decide_all(
     others = names.keys() - ticks.keys()
     for name, run in manual_rows.of_jobs(tx.db, others):
         others.discard(run.job_id)
-        earlier = decisions.get(run.job_id)  # A run can be in several histories.
-        if run.tick_ms and not run.does_work and (earlier is None or earlier.verb is Verb.START):
-            linked = request._replace(link=Link(run.link))
-            decided = _decide(tx, history_of(name), run.tick_ms, run.job_id, linked)
-            warned = [*earlier.warnings, *decided.warnings] if earlier else decided.warnings
-            decisions[run.job_id] = decided._replace(warnings=warned)
+        if run.does_work:
+            continue
+        history = history_of(name)
+        for tick_ms, link in _ticks_of(history, run):
+            earlier = decisions.get(run.job_id)  # A run can have several ticks.
+            if earlier is None or earlier.verb is Verb.START:
+                decided = _decide(tx, history, tick_ms, run.job_id, request._replace(link=link))
+                warned = [*earlier.warnings, *decided.warnings] if earlier else decided.warnings
+                decisions[run.job_id] = decided._replace(warnings=warned)
     # A run has no link once its scheduler or its root is gone, but its jobs know their tick.
     orphans = {
         _root_of(job): job.number for job in jobs if job.scheduler and _root_of(job) in others
@@ -168,6 +171,17 @@ def _decide_all(
         if record is None or record.completed_id != root:
             decisions[root] = _decide(tx, history, job.origin.tick_ms, root, request, record)
     return decisions
+
+
+def _ticks_of(history: History | None, run: ManualRun) -> Iterator[tuple[int, Link]]:
+    """Yield a manual run's tick, and the later tick of its date if it is a trigger."""
+    if run.tick_ms:
+        yield run.tick_ms, Link(run.link)
+    if history is not None and run.kind == ManualKind.TRIGGER:
+        day = tick_records.day_of(run.at_ms, history.timeline.current.zone_name)
+        tick_ms = history.timeline.only_tick_on(day)
+        if tick_ms is not None and tick_ms > run.at_ms:
+            yield tick_ms, Link.MAYBE
 
 
 def _decide_removed(
