@@ -38,7 +38,7 @@ class Entry:
         without_run: The outcomes that are possible while no run has ended. No worker sees a skip,
             so the policies decide this. Once the record has shown one of them, it must keep it.
         is_offered: Whether the tick has come due while the scheduler was allowed to fire it.
-        may_wait: Whether the tick may still be waiting in the backlog.
+        may_wait: Whether the tick may still be waiting.
         has_manual_run: Whether a completed or unfinished trigger does the tick's work.
     """
 
@@ -74,7 +74,10 @@ class Ledger:
     def offer(self, tick_ms, *, may_skip, may_wait):
         """Note that a tick is due, and return whether it must start a run at once."""
         entry = self.entries[tick_ms]
-        must_fire = not (entry.is_offered or may_skip or may_wait)
+        # After the clock is set back, a tick can have a backfill, which it does not repeat.
+        may_wait = may_wait or bool(entry.open_runs and not entry.has_fired)
+        is_done = entry.result is not None and entry.result.outcome == "completed"
+        must_fire = not (entry.is_offered or may_skip or may_wait or is_done)
         entry.is_offered = True
         entry.may_wait = may_wait
         entry.without_run = entry.without_run - {ABSENT}

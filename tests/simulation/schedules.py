@@ -324,7 +324,13 @@ class History:
                 await self.world.call("RetryFlow", flow_id=run_id)
             else:
                 await self.world.call("RetryJob", job_id=run_id)
+            self._note_retry()
             await self._observe({run_id: "retry"})
+
+    def _note_retry(self):
+        """Under Forbid, the next tick waits for a retry."""
+        if self.known.policy == "FORBID":
+            self.known.is_behind = True
 
     async def retry_by_filter(self):
         failed = self._stored_runs("failed")
@@ -335,6 +341,8 @@ class History:
             run_id for run_id, entry in entries.items() if entry.open_runs or entry.has_manual_run
         }
         await self.world.call("RetryJobs", filter={"queue": QUEUE, "states": ["JOB_STATE_FAILED"]})
+        if failed:
+            self._note_retry()
         await self._observe({run.id: "retry" for run in self._stored_runs("failed", "cancelled")})
         for run in current:
             if run.id in busy:

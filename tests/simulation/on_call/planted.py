@@ -23,14 +23,15 @@ def _do_nothing(*_):
 
 
 def skip_second_tick(monkeypatch):
-    by_overlap = decision._by_overlap
+    decide = decision.decide
 
-    def blame_overlap(definition, *arguments):
-        if definition.run_count == 1 and definition.skipped_count == 0:
+    def blame_overlap(definition, now_ms, tick, open_runs, request):
+        is_second = definition.run_count == 1 and definition.skipped_count == 0
+        if is_second and request.route is decision.Route.REGULAR:
             return Decision(Verb.SKIP, decision.OVERLAP, Cause.OVERLAP)
-        return by_overlap(definition, *arguments)
+        return decide(definition, now_ms, tick, open_runs, request)
 
-    monkeypatch.setattr(decision, "_by_overlap", blame_overlap)
+    monkeypatch.setattr(decision, "decide", blame_overlap)
 
 
 def skip_default_catch_up(monkeypatch):
