@@ -150,3 +150,15 @@ differences:
   - reason: A warning no longer suggests ANVILMQ_JOB_TICK_AT, which is in UTC and can give another date. Pods still get that variable.
     releases: [a6e2566c]
     tests: [test_scheduled_time_in_the_pod_of_a_scheduler]
+
+  - reason: The test calls the CLI's internal check of a scheduler, which now also takes the time.
+    releases: [a6e2566c]
+    tests:
+      - test_field_that_is_indented_too_little_is_refused_unless_it_is_valid_there
+      - 'test_other_spelling_of_a_reference_is_reported[\\$\\(run\\.date\\)-$(run.day)]'
+      - 'test_other_spelling_of_a_reference_is_reported[\\$\\(run\\.date\\)-{{workflow.scheduledTime}}]'
+      - 'test_other_spelling_of_a_reference_is_reported[\\$\\(data\\.(\\w+)\\)-$(payload.\\1)]'
+
+  - reason: Since 0.10, `schedules` is a field of a JobScheduler, and no longer only one of another tool.
+    releases: [a6e2566c]
+    tests: ["test_field_of_another_tool_is_answered_with_ours[schedule-schedules]"]
