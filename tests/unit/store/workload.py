@@ -636,6 +636,7 @@ def history_workload(store: StoreDriver) -> Iterator[str]:
     database.run("open_run", 99, 1)
     database.run("run_has_started", 1, 1)
     database.run("overrun_before", 1)
+    database.run_each("started_flows", [1])
     database.run("durable_job_of_run", 1)
     database.run("completed_steps_of_run", 1, 5)
     database.run("slot_holder_runs", "slot", 5)

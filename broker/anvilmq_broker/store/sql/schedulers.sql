@@ -118,6 +118,13 @@ UNION ALL
 SELECT j.id FROM jobs AS j WHERE j.flow_id = :root_id AND j.flow_id IS NOT NULL AND j.starts > 0 AND j.started_at + 0 >= :since_ms
 LIMIT 1;
 
+-- name: started_flows
+-- Select those flows in which a worker has started a job.
+-- each: id int
+SELECT :id FROM rows WHERE (
+    SELECT j.id FROM jobs AS j WHERE j.flow_id = :id AND j.flow_id IS NOT NULL AND j.starts > 0 LIMIT 1
+) IS NOT NULL;
+
 -- name: overrun_before
 -- Get the run of the tick before this regular (1) run's, if it was delayed and was then cancelled (4) by a replacement.
 -- params: root_id int

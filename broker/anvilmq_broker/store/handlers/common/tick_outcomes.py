@@ -55,6 +55,7 @@ def record_changes(tx: Transaction, changes: Sequence[Change]) -> dict[int, int]
     steps = _failed_steps(tx, runs)
     unsuccessful = [run.number for run in runs if run.level and run.state > State.COMPLETED]
     rejected = tick_rows.rejected_runs(tx.db, unsuccessful)
+    replacements = _causes_of_replacements(tx, runs)
     writer = TickWriter(tx.db, tx.now_ms)
     latest: dict[Tick, TickRecord] = {}
     repeated = {}
@@ -71,7 +72,7 @@ def record_changes(tx: Transaction, changes: Sequence[Change]) -> dict[int, int]
                 started_ms=tick.started_ms,
                 step=steps.get(run.number, ""),
                 was_rejected=run.number in rejected,
-                cause=_cause_of_replacement(tx, run),
+                cause=replacements.get(run.number),
             )
         else:
             after = tick_records.started(before, run.ref, TickSource.RETRY, tx.now_ms)
@@ -111,11 +112,15 @@ def after_restore(tx: Transaction) -> None:
     tx.db.run("recount_lost_manual_runs")
 
 
-def _cause_of_replacement(tx: Transaction, run: Job) -> Cause | None:
-    if run.finish_reason != FinishReason.REPLACED:
-        return None
-    has_started = run.starts or (run.level and tx.db.run("run_has_started", run.number, 0))
-    return Cause.REPLACED if has_started else Cause.NO_WORKER
+def _causes_of_replacements(tx: Transaction, runs: Sequence[Job]) -> dict[int, Cause]:
+    """Return, by number, whether each replaced run had started or was waiting for a worker."""
+    replaced = [run for run in runs if run.finish_reason == FinishReason.REPLACED]
+    started = {run.number for run in replaced if run.starts}
+    if flows := sorted(run.number for run in replaced if run.level):
+        started.update(number for (number,) in tx.db.run_each("started_flows", flows))
+    return {
+        run.number: Cause.REPLACED if run.number in started else Cause.NO_WORKER for run in replaced
+    }
 
 
 def _delay_of_retry(tx: Transaction, run: Job) -> int:
