@@ -32,7 +32,7 @@ class TickSource(IntEnum):
 
 
 class Waits(IntEnum):
-    """What a tick waits for (rule 6.20). The values are stored."""
+    """The reason why a tick waits (rule 6.20). The values are stored."""
 
     NO = 0
     REPAIR = 1

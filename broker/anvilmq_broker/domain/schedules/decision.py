@@ -1,9 +1,9 @@
 """Decides whether a tick runs, for every route that can run it (rule 6.16).
 
-`decide` asks these questions in order, and the first answer other than START applies:
+`decide` asks these questions in order, and the first result other than START applies:
 
 1. Does an abandoned run block a regular tick?
-2. Does the tick's history speak against another run? `_TABLE` has the answer for each route.
+2. Does the tick's history prevent another run? `_TABLE` has the result for each route.
 3. Has a regular tick waited for too long? This also applies if the history makes it wait.
 4. Is the run of another tick unfinished?
 
@@ -67,7 +67,7 @@ class Request(NamedTuple):
 
 
 class Verb(Enum):
-    """What happens to a tick. WARN and IGNORE appear only in `_TABLE`, and stop nothing."""
+    """The action for a tick. WARN and IGNORE appear only in `_TABLE`, and stop nothing."""
 
     START = auto()
     WAIT = auto()
@@ -82,7 +82,7 @@ class Verb(Enum):
 
 
 class Decision(NamedTuple):
-    """The answer of `decide`.
+    """The result of `decide`.
 
     Attributes:
         reason: Why the tick does not start. For a repair that waits, it names what it waits for.

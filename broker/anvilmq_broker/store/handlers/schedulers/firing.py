@@ -1,4 +1,4 @@
-"""Carries out the decisions about the due ticks of many schedulers, in few statements."""
+"""Applies the decisions about the due ticks of many schedulers, in few statements."""
 
 from __future__ import annotations
 
