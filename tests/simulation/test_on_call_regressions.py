@@ -100,6 +100,15 @@ HISTORIES = {
     "run_now_after_completed_steps": scenario(
         DAY, "graph", {}, Incident(1, "dependency", 0.2, "last"), Incident(1.3, "trigger")
     ),
+    "run_now_twice_before_the_first_tick": scenario(
+        WEEK,
+        "graph",
+        {},
+        Incident(1, "dependency", 0.2, "all"),
+        Incident(1.3, "recreate"),
+        Incident(1.5, "trigger"),
+        Incident(1.8, "trigger"),
+    ),
 }
 
 

@@ -113,8 +113,10 @@ class History:
         await self._wait_for_repair()
         await self._wait_for_old_queues()
         await self._audit()
-        await self.person.repair_since(0, INCLUSIONS, "--keep-going")
-        await self._wait_for_repair()
+        in_progress = self.evidence.log.unfinished()
+        await self._repair()
+        if any(run.endings for run in in_progress):
+            await self._repair()  # A repair leaves out the runs that fail after its plan.
         if not self._scenario.is_plain_outage:
             await self._repair_despite_warnings("--from-start")
         if "custom_id" in self._options and not self._scenario.is_plain_outage:
@@ -237,6 +239,10 @@ class History:
             since = max(run.start, evidence.edits[-1].at)
             if evidence.ticks(since, self._site.now() - judge.MAX_START_DELAY - evidence.slack):
                 await self.person.cancel_run(run.id, "--force")
+
+    async def _repair(self):
+        await self.person.repair_since(0, INCLUSIONS, "--keep-going")
+        await self._wait_for_repair()
 
     async def _repair_despite_warnings(self, *flags):
         await self._audit()

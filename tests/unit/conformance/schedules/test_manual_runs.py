@@ -270,6 +270,38 @@ def test_second_trigger_names_the_first(billing, store):
     assert ids.encode(first.run.created_ms, first.run.number) in warning
 
 
+@pytest.mark.parametrize("settle", [complete, fail])
+def test_triggers_before_the_first_tick_name_each_other(schedules, store, settle):
+    billing = Billing(schedules, "0 2 20 * *")
+    assert preview_trigger(billing) == ()
+    first = schedules.trigger()
+    first_id = ids.encode(first.created_ms, first.number)
+    billing.work(settle)
+    billing.advance_to(at(5))
+    [warning] = preview_trigger(billing)
+    assert first_id in warning
+    second = schedules.trigger()
+    billing.work(fail)
+    billing.live_until(at(21))
+    [warning] = store.send(RetryFlow(second)).warnings
+    assert first_id in warning
+
+
+def test_only_trigger_before_the_first_tick_is_retried_without_a_warning(schedules, store):
+    billing = Billing(schedules, "0 2 20 * *")
+    run = schedules.trigger()
+    billing.work(fail)
+    assert not store.send(RetryFlow(run)).warnings
+
+
+def test_scheduler_that_never_fires_is_triggered_without_warnings(schedules, store):
+    billing = Billing(schedules, "0 2 20 * *")
+    store.send(SuspendScheduler("s", suspended=True))
+    schedules.trigger()
+    billing.live_until(at(5))
+    assert preview_trigger(billing) == ()
+
+
 @pytest.mark.usefixtures("waiting")
 def test_manual_run_warns_that_its_tick_is_waiting(billing):
     [warning] = preview_trigger(billing)

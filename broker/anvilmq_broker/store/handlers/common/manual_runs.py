@@ -95,7 +95,9 @@ def plan_trigger(tx: Transaction, history: History, change: TriggerScheduler | N
     warnings = repeat_warnings.of_undone_tick(history, latest, now_ms) if latest else []
     # A tick that is done is of no concern once the schedule has passed another time.
     is_current = latest is not None and not history.timeline.bounds(latest.tick_ms, now_ms)
-    if of_date is not None or match.tick_ms or is_current:
+    if match.record is None:
+        warnings += repeat_warnings.before_first_tick(history, now_ms)
+    elif of_date is not None or match.tick_ms or is_current:
         warnings += _warnings(tx, match)
     is_held = tick_rows.has_held_ticks(tx.db, stored)
     delay_ms = waiting.delay_of_requested_run(

@@ -18,7 +18,6 @@ def of_new_run(
     """Warn if a new run may repeat a tick's work. `repeated` is the run that it copies, if any."""
     if repeated is not None and repeated == record.completed_id:
         return []  # The caller has chosen to repeat the very run that did the work.
-    definition = history.stored.definition
     findings = tick_findings.gather(history, record, now_ms, repeated)
     findings = [finding for finding in findings if finding.kind is not Kind.OTHER_FAILURE]
     if record.is_undone:
@@ -28,12 +27,23 @@ def of_new_run(
             findings.append(Finding(Kind.DOUBT, "the schedule will still run it"))
         if repeated is None:
             findings += tick_findings.of_completed_steps(history, record)
+    tick = f"the tick of {history.stored.definition.name} at {local_time(history, record)}"
+    return _to_warnings(history, now_ms, findings, tick)
+
+
+def before_first_tick(history: History, now_ms: int) -> list[str]:
+    """Warn if a trigger may repeat another, although the scheduler has yet to fire."""
+    findings = tick_findings.before_first_tick(history, now_ms)
+    return _to_warnings(history, now_ms, findings, history.stored.definition.name)
+
+
+def _to_warnings(history: History, now_ms: int, findings: list[Finding], work: str) -> list[str]:
+    definition = history.stored.definition
     decided = decision.decide(definition, now_ms, Tick(findings), (), Request(Route.DIRECT))
     if not decided.warnings:
         return []
     causes = "; ".join(finding.text for finding in decided.warnings)
-    tick = f"the tick of {definition.name} at {local_time(history, record)}"
-    return [f"This run may repeat the work of {tick}, because {causes}."]
+    return [f"This run may repeat the work of {work}, because {causes}."]
 
 
 def of_undone_tick(history: History, record: TickRecord, now_ms: int) -> list[str]:

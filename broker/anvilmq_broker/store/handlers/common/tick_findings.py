@@ -48,15 +48,39 @@ def gather(
     # The plan of a retry names the handlers that returned in the retried run itself.
     for related in (record, *history.records_at(other_times)):
         findings += [Finding(Kind.DOUBT, text) for text in history.doubts(related, retried)]
-    related_runs = (*_earlier_on_its_date(history, record), *manual_runs)
-    if doubtful := [run for run in related_runs if run.link == Link.MAYBE and run.does_work]:
-        text = f"manual run {format_id(doubtful[-1].ref)} may have done its work"
-        findings.append(Finding(Kind.DOUBT, text))
-    if partial := [run for run in manual_runs if not run.does_work and run.job_id != retried]:
-        findings.append(_partial_work("manual run", partial[-1].ref))
+    findings += _of_maybe_runs([*_earlier_on_its_date(history, record), *manual_runs])
+    findings += _of_unsuccessful_runs(manual_runs, retried)
     if record.is_restored:
         findings.append(Finding(Kind.DOUBT, RESTORED))
     return findings
+
+
+def before_first_tick(history: History, at_ms: int, retried: int | None = None) -> list[Finding]:
+    """Return the facts about a trigger if its scheduler had yet to reach its first tick.
+
+    No tick relates such triggers, but they are likely to do the same work, as after a recreation.
+    """
+    definition = history.stored.definition
+    if definition.next_tick_ms is None:
+        return []  # People use such a scheduler only to run its job by hand.
+    ticks = history.timeline.bounds(definition.created_ms, definition.next_tick_ms)
+    if ticks is None or at_ms >= ticks[0]:
+        return []
+    triggers = [run for run in history.manual_runs if run.kind == ManualKind.TRIGGER]
+    earlier = [run for run in triggers if run.at_ms < ticks[0] and not run.tick_ms]
+    return [*_of_maybe_runs(earlier), *_of_unsuccessful_runs(earlier, retried)]
+
+
+def _of_maybe_runs(runs: Sequence[ManualRun]) -> list[Finding]:
+    working = [run for run in runs if run.link == Link.MAYBE and run.does_work]
+    if not working:
+        return []
+    return [Finding(Kind.DOUBT, f"manual run {format_id(working[-1].ref)} may have done its work")]
+
+
+def _of_unsuccessful_runs(runs: Sequence[ManualRun], retried: int | None) -> list[Finding]:
+    others = [run for run in runs if not run.does_work and run.job_id != retried]
+    return [_partial_work("manual run", others[-1].ref)] if others else []
 
 
 def _earlier_on_its_date(history: History, record: TickRecord) -> list[ManualRun]:

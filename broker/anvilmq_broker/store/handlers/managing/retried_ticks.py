@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Final, TypeVar
 
@@ -147,15 +147,10 @@ def _decide_all(
     others = names.keys() - ticks.keys()
     for name, run in manual_rows.of_jobs(tx.db, others):
         others.discard(run.job_id)
-        if run.does_work:
-            continue
-        history = history_of(name)
-        for tick_ms, link in _ticks_of(history, run):
-            earlier = decisions.get(run.job_id)  # A run can have several ticks.
-            if earlier is None or earlier.verb is Verb.START:
-                decided = _decide(tx, history, tick_ms, run.job_id, request._replace(link=link))
-                warned = [*earlier.warnings, *decided.warnings] if earlier else decided.warnings
-                decisions[run.job_id] = decided._replace(warnings=warned)
+        if not run.does_work:
+            # A run can appear in several histories.
+            decided = _decide_manual(tx, history_of(name), run, request)
+            decisions[run.job_id] = _combine(decisions.get(run.job_id), decided)
     # A run has no link once its scheduler or its root is gone, but its jobs know their tick.
     orphans = {
         _root_of(job): job.number for job in jobs if job.scheduler and _root_of(job) in others
@@ -173,15 +168,36 @@ def _decide_all(
     return decisions
 
 
-def _ticks_of(history: History | None, run: ManualRun) -> Iterator[tuple[int, Link]]:
-    """Yield a manual run's tick, and the later tick of its date if it is a trigger."""
+def _decide_manual(
+    tx: Transaction, history: History | None, run: ManualRun, request: Request
+) -> Decision:
+    """Decide the retry of a manual run. A trigger may also do the later tick of its date."""
+    decided = Decision(Verb.START)
+    if history is None:
+        return decided
     if run.tick_ms:
-        yield run.tick_ms, Link(run.link)
-    if history is not None and run.kind == ManualKind.TRIGGER:
-        day = tick_records.day_of(run.at_ms, history.timeline.current.zone_name)
-        tick_ms = history.timeline.only_tick_on(day)
-        if tick_ms is not None and tick_ms > run.at_ms:
-            yield tick_ms, Link.MAYBE
+        linked = request._replace(link=Link(run.link))
+        decided = _decide(tx, history, run.tick_ms, run.job_id, linked)
+    if run.kind != ManualKind.TRIGGER:
+        return decided
+    maybe = request._replace(link=Link.MAYBE)
+    if not run.tick_ms:
+        tick = Tick(tick_findings.before_first_tick(history, run.at_ms, run.job_id))
+        decided = decision.decide(history.stored.definition, tx.now_ms, tick, (), maybe)
+    day = tick_records.day_of(run.at_ms, history.timeline.current.zone_name)
+    later_ms = history.timeline.only_tick_on(day)
+    if later_ms is None or later_ms <= run.at_ms:
+        return decided
+    return _combine(decided, _decide(tx, history, later_ms, run.job_id, maybe))
+
+
+def _combine(earlier: Decision | None, later: Decision) -> Decision:
+    """Return the first decision that stops a retry, with the warnings up to that one."""
+    if earlier is None:
+        return later
+    if earlier.verb is not Verb.START:
+        return earlier
+    return later._replace(warnings=[*earlier.warnings, *later.warnings])
 
 
 def _decide_removed(
@@ -189,10 +205,7 @@ def _decide_removed(
 ) -> Decision:
     if tick.manual is None:
         return _decide(tx, history, tick.tick_ms, run.number, request)
-    if not tick.manual.tick_ms:
-        return Decision(Verb.START)
-    linked = request._replace(link=Link(tick.manual.link))
-    return _decide(tx, history, tick.manual.tick_ms, run.number, linked)
+    return _decide_manual(tx, history, tick.manual, request)
 
 
 def _decide(
