@@ -39,7 +39,7 @@ class TimingFlags(TypedDict):
     """Options that describe a schedule to preview."""
 
     cron: Annotated[
-        list[str] | None,
+        str | None,
         option(
             "--cron EXPR",
             "Cron expression with five fields, six fields (seconds first) or a macro such as @daily. Repeatable.",
@@ -377,7 +377,7 @@ def _timing(flags: TimingFlags, now_ms: int) -> Schedule:
         business_day=flags["business_day"],
     )
     if cron is not None:
-        message.cron, *extra_crons = cron
+        message.cron, *extra_crons = (expression.strip() for expression in cron.split(";"))
         message.extra_crons.extend(extra_crons)
     if flags["start"]:
         start = times.parse("--start", flags["start"], now_ms, looks_ahead=True)

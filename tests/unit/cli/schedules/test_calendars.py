@@ -57,7 +57,7 @@ def test_recipe_runs_on_the_right_days(shell, task):
 def test_preview_takes_every_field_as_a_flag(shell):
     response = preview(
         shell,
-        "--cron '0 9 * * SAT' --cron '0 18 * * SAT' --every-weeks 2 --start 2040-01-07 "
+        "--cron '0 9 * * SAT; 0 18 * * SAT' --every-weeks 2 --start 2040-01-07 "
         "--exclude-date 2040-01-09 --business-day 1 --time-zone Pacific/Auckland --after 2040-01-01",
     )
     assert times(response) == "01-10T09 01-10T18 01-23T09"
@@ -67,6 +67,12 @@ def test_preview_takes_every_field_as_a_flag(shell):
         "If that is not a business day, on the next one. "
         "Holidays are the listed dates up to 9 January 2040"
     )
+
+
+@pytest.mark.parametrize("default", ["@hourly", "@every 1h"])
+def test_last_cron_option_replaces_an_earlier_one(shell, default):
+    response = preview(shell, f"--cron '{default}' --cron '0 9 * * *'")
+    assert response["description"] == "At 09:00 every day"
 
 
 def test_first_week_starts_on_the_local_date_of_the_start_time(shell):
