@@ -232,7 +232,10 @@ def warnings_request(
 ) -> scheduler_service_pb2.PreviewScheduleRequest:
     """Return a preview request whose response has no warnings about upcoming clock changes."""
     request = scheduler_service_pb2.PreviewScheduleRequest(schedule=schedule, count=1)
-    request.schedule.end_at_ms = schedule.start_at_ms or 1
+    # Cron ticks fall on whole seconds, so a schedule that lasts only for this moment has none.
+    moment_ms = schedule.start_at_ms // 1_000 * 1_000 + 1
+    request.schedule.start_at_ms = moment_ms
+    request.schedule.end_at_ms = moment_ms
     return request
 
 

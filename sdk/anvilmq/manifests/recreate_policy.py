@@ -33,17 +33,16 @@ def warnings(metadata: Mapping[str, Any]) -> list[str]:
             if section == "annotations" and key == ANNOTATION:
                 if problem := value_problem(value):
                     problems.append(f"{field}: {problem}")
-            elif _resembles_annotation(str(key)):
+            elif _is_meant_as_policy(str(key), value):
                 problems.append(f"{field}: has no effect; use the annotation {ANNOTATION}")
     return problems
 
 
-def _resembles_annotation(key: str) -> bool:
-    """Compare the prefix and the name separately, because other tools have similar names."""
+def _is_meant_as_policy(key: str, value: object) -> bool:
+    """A similar name is not enough, because teams have their own keys, such as release-policy."""
     prefix, _, name = key.lower().rpartition("/")
-    has_our_prefix = not prefix or prefix.startswith("anvil") or _is_similar(prefix, GROUP)
-    return has_our_prefix and _is_similar(name, ANNOTATION.removeprefix(f"{GROUP}/"))
-
-
-def _is_similar(text: str, expected: str) -> bool:
-    return difflib.SequenceMatcher(None, text, expected).ratio() >= _MIN_SIMILARITY
+    has_our_value = str(value).lower() in (KEEP_OUTCOME.lower(), RUN_AGAIN.lower())
+    if prefix != GROUP and not has_our_value:
+        return False
+    expected = ANNOTATION.removeprefix(f"{GROUP}/")
+    return difflib.SequenceMatcher(None, name, expected).ratio() >= _MIN_SIMILARITY

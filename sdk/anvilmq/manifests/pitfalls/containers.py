@@ -57,15 +57,20 @@ def _ignored_arguments(container: Mapping[str, Any], where: str) -> Iterator[str
     script = scripts.find(container)
     if script is None or not script.is_shell or _READS_ARGUMENTS.search(script.text):
         return
-    # A sourced file inherits the arguments. Someone who means that also fills `$0`.
-    fills_name = any(argument in _PLACEHOLDERS for argument in script.arguments[:1])
-    if fills_name and _SOURCES_FILE.search(script.text):
+    if _may_pass_arguments_to_file(script):
         return
     if any(argument not in _PLACEHOLDERS for argument in script.arguments):
         yield (
             f"{where}: the shell runs only the first string after its options, and ignores the others; "
             'put the whole script in one string, or read them with "$0" and "$@"'
         )
+
+
+def _may_pass_arguments_to_file(script: scripts.Script) -> bool:
+    """A sourced file inherits the arguments after `$0`, and may expect its own path in `$0`."""
+    if not script.arguments or not _SOURCES_FILE.search(script.text):
+        return False
+    return len(script.arguments) > 1 or script.arguments[0] in script.text
 
 
 def _late_variables(pod: Any, field: str) -> Iterator[str]:

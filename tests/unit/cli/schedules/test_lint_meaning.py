@@ -37,6 +37,12 @@ def test_invalid_schedule_has_no_times(shell, mode):
     assert "next:" not in result.err
 
 
+def test_first_run_during_a_clock_change_gets_no_warning(shell):
+    document = FRIDAYS.replace("0 9 * * FRI", "'*/15 * * * *'").replace("2100-03-15", "2100-10-31")
+    result = shell.run("schedule lint --strict -", stdin=document)
+    assert (result.code, result.out) == (0, "stdin: payroll: ok\n")
+
+
 def test_json_output_stays_valid(shell):
     result = shell.run("schedule lint -o json -", stdin=FRIDAYS)
     assert [item["problem"] for item in result.json["items"]] == [""]

@@ -26,6 +26,7 @@ def lint(shell, command, section, entries):
         ("annotations", KEY, True, "must be KeepOutcome or RunAgain, got True"),
         ("annotations", "anvilmq.io/recreatePolicy", "KeepOutcome", MISSPELLED),
         ("annotations", "anvilmq.io/recreation-policy", "KeepOutcome", MISSPELLED),
+        ("annotations", "anvilmq.io/recreatePolicy", "Keep", MISSPELLED),
         ("annotations", "anvil.io/recreate-policy", "KeepOutcome", MISSPELLED),
         ("annotations", "anvilmq.com/recreate-policy", "KeepOutcome", MISSPELLED),
         ("annotations", "recreate-policy", "KeepOutcome", MISSPELLED),
@@ -51,3 +52,8 @@ def test_mistake_gets_a_warning(shell, command, section, key, value, problem):
 )
 def test_valid_policy_and_other_annotations_get_no_warning(shell, command, annotations):
     assert lint(shell, command, "annotations", annotations).code == 0
+
+
+@pytest.mark.parametrize("key", ["release-policy", "recreate-policy", "anvil.dev/release-policy"])
+def test_similar_label_with_an_unrelated_value_gets_no_warning(shell, command, key):
+    assert lint(shell, command, "labels", {key: "canary"}).code == 0

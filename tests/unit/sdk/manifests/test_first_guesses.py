@@ -64,6 +64,8 @@ def test_arguments_that_a_schedulers_script_ignores(author):
         ['echo "${1:-none}"', "sh", "one"],
         ["for name; do echo $name; done", "sh", "one"],
         [". /scripts/load.sh", "sh", "one"],
+        ["source /scripts/load.sh", "load", "--full"],
+        [". /scripts/load.sh", "/scripts/load.sh"],
         ["true", "--"],
     ],
 )
