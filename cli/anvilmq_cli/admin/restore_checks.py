@@ -129,7 +129,10 @@ async def _run_records(info: system.GetServerInfoResponse, admin: Admin) -> list
         return []
     request = system.ListRunRecordsRequest(namespace=info.namespace)
     listing = pages(admin.list_run_records, request, lambda page: page.records, None)
-    return [record async for page in listing for record in page.records]
+    try:
+        return [record async for page in listing for record in page.records]
+    except errors.PermissionDenied:
+        return []  # The other checks also work with a token that has only some queues.
 
 
 async def _check_suspensions(

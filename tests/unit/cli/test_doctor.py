@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq.tooling.connection import Settings
 from anvilmq_broker.domain import ids
@@ -306,17 +307,28 @@ def test_hold_shows_what_will_run_and_what_is_unknown(held, command):
     assert is_held(held)
 
 
-@rule("8.8")
-@pytest.mark.parametrize("is_kept", [False, True])
-def test_hold_lists_the_runs_that_show_a_recorded_outcome(held, monkeypatch, is_kept):
+@pytest.fixture
+def in_namespace(monkeypatch):
     get_server_info = Admin.get_server_info
 
-    async def in_namespace(*arguments, **options):
+    async def with_namespace(*arguments, **options):
         info = await get_server_info(*arguments, **options)
         info.namespace = "shop"
         return info
 
-    monkeypatch.setattr(Admin, "get_server_info", in_namespace)
+    monkeypatch.setattr(Admin, "get_server_info", with_namespace)
+
+
+@pytest.mark.usefixtures("in_namespace")
+def test_hold_is_described_to_a_token_that_cannot_list_records(held):
+    held.inject("ListRunRecords", errors.PermissionDenied("the token has only some queues"))
+    assert "nothing is known of the work" in Shell(held).run("doctor").out
+
+
+@rule("8.8")
+@pytest.mark.usefixtures("in_namespace")
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_hold_lists_the_runs_that_show_a_recorded_outcome(held, is_kept):
     outcome = {"flow_id": ids.encode(1_000, 99), "state": 5, "finished_at_ms": 2_000}
     for name, uid in (("schema", "old"), ("schema", "new"), ("unclaimed", "old")):
         record = {"namespace": "shop", "name": name, "uid": uid, "kept": is_kept} | outcome
