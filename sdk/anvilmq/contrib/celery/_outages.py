@@ -206,7 +206,9 @@ def _time_limit_s(task: Any) -> float:
     """Return the shorter of a running task's time limits, or infinity if it has none."""
     hard_s, soft_s = task.request.timelimit or (None, None)
     limits_s = (hard_s or task.time_limit, soft_s or task.soft_time_limit)
-    return min((float(limit_s) for limit_s in limits_s if limit_s), default=math.inf)
+    # A pool that ignores time limits also accepts values that are not numbers.
+    numbers = [limit_s for limit_s in limits_s if limit_s and isinstance(limit_s, int | float)]
+    return min(numbers, default=math.inf)
 
 
 def _create_file() -> str:

@@ -3,6 +3,7 @@
 import math
 import signal
 import time
+from datetime import timedelta
 from types import SimpleNamespace
 
 import pytest
@@ -92,3 +93,14 @@ def test_wait_after_a_crash_ends_before_a_time_limit(task, task_limits, message_
         assert caller.waits_after(error, before, after + 596)
     finally:
         outages.leave_task(task)
+
+
+def test_calls_wait_for_a_restart_if_the_limit_is_not_a_number(task):
+    """The thread and solo pools ignore time limits, so Celery accepts any value."""
+    task.time_limit = timedelta(minutes=5)
+    outages = Outages("broker:50051")
+    outages.set_restart_grace(math.inf)
+    outages.enter_task(task)
+    waits = CALLER.get().waits_after(errors.Unavailable(), 0, 0)
+    outages.leave_task(task)
+    assert waits
