@@ -183,6 +183,16 @@ test("a worker replaces a connection that never completes its handshake", async 
   assert.equal(proxy.ignoredConnections, 0);
 });
 
+test("a slow handshake can finish while another connection is tried", async (t) => {
+  const proxy = await startProxy(t);
+  proxy.handshakeMs = 6500;
+  const queue = closeAfter(t, new Queue(randomUUID(), { connection: proxy.url }));
+  const added = queue.add("job", 1);
+  await until(() => proxy.connectionCount() > 0);
+  proxy.ignoredConnections = Infinity;
+  assert.equal((await added).data, 1);
+});
+
 /** Starts one job for each lease. Each adds a job to one shared queue, and ignores a rejection. */
 async function startAdders(t: TestContext, leasesMs: number[]) {
   const workers: Worker[] = [];

@@ -11,7 +11,9 @@ export async function startProxy(
   let dropping = false;
   let refusing = false;
   let receivedBytes = 0;
+  let connectionCount = 0;
   const server = createServer((client) => {
+    connectionCount++;
     if (refusing) return void client.destroy();
     if (proxy.ignoredConnections > 0) {
       proxy.ignoredConnections--;
@@ -36,6 +38,7 @@ export async function startProxy(
     ignoredConnections: 0,
     port: (server.address() as AddressInfo).port,
     url: `127.0.0.1:${(server.address() as AddressInfo).port}`,
+    connectionCount: () => connectionCount,
     /** Returns the number of bytes that the broker has sent. */
     receivedBytes: () => receivedBytes,
     /** Breaks the current connections, and also each new one. */

@@ -103,10 +103,11 @@ export class Connection {
   #lastResponseAt = 0;
   #hasReachedBroker = false;
   #client: Client;
-  readonly #handshakes = new HandshakeWatch(
-    () => this.#state(),
-    () => this.#replaceStuckClient(),
-  );
+  readonly #handshakes = new HandshakeWatch({
+    state: () => this.#state(),
+    createSpare: () => this.#createSpareClient(),
+    replaceClient: (spare) => this.#replaceClient(spare),
+  });
   #certificatesVersion: string;
   readonly #closing = new AbortController();
   #features: string[] = [];
@@ -369,6 +370,7 @@ export class Connection {
 
   close(): void {
     this.#closing.abort();
+    this.#handshakes.stop();
     this.#client.close();
   }
 
@@ -438,25 +440,29 @@ export class Connection {
     );
   }
 
-  #replaceStuckClient(): void {
+  #createSpareClient(): Client | undefined {
     try {
-      const previous = this.#client;
       // A client that shares sockets would be given the stuck one again.
-      this.#client = this.#createClient({ sharesSocket: false });
-      previous.close();
+      return this.#createClient({ sharesSocket: false });
     } catch {
-      // The certificate files can be inconsistent during a rotation. The next check tries again.
+      // The certificate files can be inconsistent during a rotation. A later check tries again.
+      return undefined;
     }
+  }
+
+  #replaceClient(client: Client): void {
+    const previous = this.#client;
+    this.#client = client;
+    previous.close();
   }
 
   #reloadCertificates(): void {
     try {
       const version = certificatesVersion(this.settings);
       if (this.closed || version === this.#certificatesVersion) return;
-      const previous = this.#client;
-      this.#client = this.#createClient();
+      const client = this.#createClient();
       this.#certificatesVersion = version;
-      previous.close();
+      this.#replaceClient(client);
     } catch {
       // The files can be inconsistent during a rotation. The next retry reads them again.
     }
