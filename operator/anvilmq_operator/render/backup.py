@@ -17,6 +17,8 @@ SECRET: Final = "anvilmq-backup"
 LOCATION: Final = "ANVILMQ_BACKUP_LOCATION"
 RESTORE_FROM: Final = "ANVILMQ_RESTORE_FROM"
 ALLOW_EMPTY: Final = "OPTIONAL_ANVILMQ_RESTORE_ALLOW_EMPTY"
+VOLUME: Final = "backups"
+SOURCE_VOLUME: Final = "restore"
 CA_VOLUME: Final = "backup-ca"
 ENDPOINT: Final = "AWS_ENDPOINT_URL"
 S3_ONLY_ENDPOINT: Final = "AWS_ENDPOINT_URL_S3"
@@ -123,8 +125,8 @@ def secret_volumes(backup: Backup | None) -> list[dict[str, Any]]:
 def mounts(backup: Backup | None) -> list[dict[str, Any]]:
     """Return a mount for each of the `volumes`."""
     options: dict[str, dict[str, Any]] = {
-        "backups": {"mountPath": _PATH},
-        "restore": {"mountPath": _SOURCE_PATH, "readOnly": True},
+        VOLUME: {"mountPath": _PATH},
+        SOURCE_VOLUME: {"mountPath": _SOURCE_PATH, "readOnly": True},
     }
     return [{"name": volume["name"], **options[volume["name"]]} for volume in volumes(backup)]
 
@@ -134,8 +136,8 @@ def volumes(backup: Backup | None) -> list[dict[str, Any]]:
     if backup is None:
         return []
     claims = {
-        "backups": backup.claim_name,
-        "restore": backup.restore_source and backup.restore_source.claim_name,
+        VOLUME: backup.claim_name,
+        SOURCE_VOLUME: backup.restore_source and backup.restore_source.claim_name,
     }
     return [
         {"name": name, "persistentVolumeClaim": {"claimName": claim}}

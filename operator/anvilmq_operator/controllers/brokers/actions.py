@@ -120,6 +120,8 @@ async def _execute(state: Reconciliation, action: plan.Action, observed: plan.Ob
             before = observed.objects.get(key)
             after = await api.apply(manifest)
             state.ctx.applied[state.namespace][key] = drift.outcome(manifest, after)
+            if key == ("StatefulSet", n.NAME) and before is not None:
+                await _report_late_source(state, before, after)
             return before is None or not drift.is_unchanged(before, after)
         case plan.Delete(kind, name, uid, orphan):
             await api.delete(kind, state.namespace, name, uid, cascade="Orphan" if orphan else "")
@@ -157,12 +159,33 @@ async def _request_backup_check(state: Reconciliation, observed: plan.Observed) 
 
 async def _report_late_restore(state: Reconciliation, observed: plan.Observed) -> None:
     """Warn if `restoreFrom` has arrived after a default Broker created an empty database."""
-    has_source = (state.resource.spec.get("backup") or {}).get("restoreFrom")
+    own_settings = state.resource.spec.get("backup") or {}
+    if own_settings.get("restoreSource"):
+        return  # `_report_late_source` has the remedy for another location.
+    has_source = own_settings.get("restoreFrom")
     had_default_source = state.ctx.settings.broker_defaults.backup.get("restoreFrom")
     if has_source and not had_default_source and observed.stateful_set is not None:
         message = (
             "backup.restoreFrom may have no effect, because a default Broker started first with an empty database; "
             "if this namespace has backups, list them with `kubectl anvilmq restore`, and restore the newest"
+        )
+        await state.ctx.events.post(state.resource, "RestoreSkipped", message, warning=True)
+
+
+async def _report_late_source(
+    state: Reconciliation, before: plan.Manifest, after: plan.Manifest
+) -> None:
+    """Warn if `restoreSource` has arrived too late to be restored.
+
+    This is no condition, because nothing shows whether the source has backups, or whether it is
+    meant only for a later loss of the volume.
+    """
+    database = data_loss.from_status(state.resource.status)
+    if data_loss.is_source_late(database, before, after, state.broker.spec):
+        message = (
+            "backup.restoreSource is not restored if the volume already has a database, and this "
+            "broker started without it; to use one of its backups now, copy the .db and .json "
+            "files to the Broker's own backup location, and run `kubectl anvilmq restore`"
         )
         await state.ctx.events.post(state.resource, "RestoreSkipped", message, warning=True)
 

@@ -15,7 +15,7 @@ from anvilmq.tooling.restore_requests import Phase
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import pods
-from anvilmq_operator.plan.brokers.broker import Observed
+from anvilmq_operator.plan.brokers.broker import Manifest, Observed
 from anvilmq_operator.plan.brokers.restore import Restore
 from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_operator.render import backup
@@ -99,21 +99,58 @@ def is_result_of(restore: Restore, info: GetServerInfoResponse) -> bool:
 def is_restore_late(database: Database, observed: Observed, spec: model.BrokerSpec) -> bool:
     """Return whether `restoreFrom: auto` is about to reach a broker that has started empty.
 
-    It is also late if its location has changed, as when a wrong bucket is corrected.
+    It is also late if the Broker's own location has changed, as when a wrong bucket is corrected.
+    A change of `restoreSource` does not count, because a broker lists only its own location.
     """
     is_auto = spec.backup is not None and spec.backup.is_auto
     if not is_auto or observed.stateful_set is None or database.reason is not Reason.UNCHANGED:
         return False
-    containers = observed.stateful_set["spec"]["template"]["spec"]["containers"]
-    live = {
+    live = _variables(observed.stateful_set)
+    if backup.ALLOW_EMPTY not in live:
+        return True
+    if live.get(backup.LOCATION) != backup.settings(spec.backup)[backup.LOCATION]:
+        return True
+    # Every claim is mounted at the same path.
+    live_claim = _claim_name(_volumes(observed.stateful_set), backup.VOLUME)
+    return live_claim != _claim_name(backup.volumes(spec.backup), backup.VOLUME)
+
+
+def is_source_late(
+    database: Database | None, before: Manifest, after: Manifest, spec: model.BrokerSpec
+) -> bool:
+    """Return whether a new `restoreSource` has just reached a broker that may have data."""
+    if spec.backup is None or spec.backup.restore_source is None:
+        return False
+    earlier = _variables(before)
+    could_start_empty = backup.RESTORE_FROM not in earlier or backup.ALLOW_EMPTY in earlier
+    may_have_data = database is not None or could_start_empty
+    return may_have_data and _source(before) != _source(after)
+
+
+def _source(stateful_set: Manifest) -> tuple[str | None, str | None]:
+    """Return the path that an empty volume is restored from, and the claim of `restoreSource`."""
+    path = _variables(stateful_set).get(backup.RESTORE_FROM)
+    return path, _claim_name(_volumes(stateful_set), backup.SOURCE_VOLUME)
+
+
+def _variables(stateful_set: Manifest) -> dict[str, str | None]:
+    return {
         variable["name"]: variable.get("value")
-        for container in containers
+        for container in stateful_set["spec"]["template"]["spec"]["containers"]
         for variable in container.get("env") or ()
     }
-    desired = backup.settings(spec.backup)
-    return any(
-        live.get(name) != desired[name] for name in (backup.RESTORE_FROM, backup.ALLOW_EMPTY)
-    )
+
+
+def _volumes(stateful_set: Manifest) -> list[dict[str, Any]]:
+    return stateful_set["spec"]["template"]["spec"].get("volumes") or []
+
+
+def _claim_name(volumes: list[dict[str, Any]], volume_name: str) -> str | None:
+    for volume in volumes:
+        if volume["name"] == volume_name:
+            claim_name: str | None = volume.get("persistentVolumeClaim", {}).get("claimName")
+            return claim_name
+    return None
 
 
 def after_check(database: Database, unrestored_backup: str) -> Database:

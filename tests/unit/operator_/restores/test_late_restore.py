@@ -1,6 +1,7 @@
 """`restoreFrom: auto` that reaches a running broker reports the backups that it did not restore."""
 
 import pytest
+from msgspec.structs import replace
 
 from anvilmq import errors
 from anvilmq_operator.controllers.context import broker_key
@@ -11,6 +12,8 @@ from tests.unit.operator_.restores.cluster import Cluster
 BUCKET = {"s3": {"url": "s3://backups/shop"}}
 AUTO = BUCKET | {"restoreFrom": "auto"}
 WRONG_BUCKET = {"s3": {"url": "s3://backups/sohp"}, "restoreFrom": "auto"}
+SOURCE = {"restoreSource": {"url": "s3://backups/original"}}
+WRONG_SOURCE = {"restoreSource": {"url": "s3://backups/orignial"}}
 NOT_RESTORED = (
     "False/BackupNotRestored: the broker started empty, but its backup location has old.db"
 )
@@ -123,3 +126,76 @@ async def test_replaced_database_keeps_its_own_report(harness):
     await cluster.step()
     await harness.set_broker(backup=AUTO)
     assert (await roll_out(cluster))["reason"] == "DatabaseReplaced"
+
+
+def skipped_restores(harness):
+    events = [body for key, body in harness.api.objects.items() if key[0] == "Event"]
+    return [event["message"] for event in events if event["reason"] == "RestoreSkipped"]
+
+
+async def test_corrected_location_is_checked_although_the_source_is_unchanged(harness):
+    cluster = await start(harness, backup=WRONG_BUCKET | SOURCE)
+    await harness.set_broker(backup=AUTO | SOURCE)
+    assert (await roll_out(cluster))["DataIntact"].startswith(NOT_RESTORED)
+    assert skipped_restores(harness) == []
+
+
+async def test_corrected_claim_is_checked(harness):
+    cluster = await start(harness, backup={"claimName": "anvilmq-backup-a", "restoreFrom": "auto"})
+    await harness.set_broker(backup={"claimName": "anvilmq-backup-b", "restoreFrom": "auto"})
+    assert "ListBackups" not in harness.link.calls
+    assert (await roll_out(cluster))["DataIntact"].startswith(NOT_RESTORED)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [(AUTO, AUTO | SOURCE), (AUTO | WRONG_SOURCE, AUTO | SOURCE), (AUTO | SOURCE, AUTO)],
+    ids=["added", "changed", "removed"],
+)
+async def test_edit_of_the_source_does_not_report_the_brokers_own_location(harness, before, after):
+    cluster = await start(harness, backup=before)
+    await harness.set_broker(backup=after)
+    assert (await roll_out(cluster))["DataIntact"] == "True/Unchanged: "
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (BUCKET, AUTO | SOURCE),
+        (AUTO, BUCKET | SOURCE | {"restoreFrom": "latest"}),
+        (AUTO | WRONG_SOURCE, AUTO | SOURCE),
+        (
+            AUTO | {"restoreSource": {"claimName": "anvilmq-backup-a"}},
+            AUTO | {"restoreSource": {"claimName": "anvilmq-backup-b"}},
+        ),
+    ],
+    ids=["no restoreFrom", "no source", "wrong bucket", "wrong claim"],
+)
+async def test_source_that_reaches_a_running_broker_is_reported_once(harness, before, after):
+    cluster = await start(harness, backup=before)
+    await harness.set_broker(backup=after)
+    await roll_out(cluster)
+    await harness.set_broker(backup=after | {"keep": 3})
+    await roll_out(cluster)
+    (message,) = skipped_restores(harness)
+    assert message.startswith("backup.restoreSource is not restored if the volume already has")
+
+
+@pytest.mark.parametrize("defaults", [{}, AUTO], ids=["no defaults", "default restoreFrom"])
+async def test_source_that_follows_the_default_broker_is_reported_once(harness, defaults):
+    settings = harness.ctx.settings
+    broker_defaults = replace(settings.broker_defaults, backup=defaults)
+    harness.ctx.settings = replace(settings, broker_defaults=broker_defaults)
+    metadata = {"name": "default", "labels": {"anvilmq.io/implicit": "true"}}
+    for spec in ({}, {"backup": AUTO | SOURCE}):
+        harness.api.put("Broker", {"metadata": dict(metadata), "spec": spec})
+        await harness.converge("Broker", "default")
+    (message,) = skipped_restores(harness)
+    assert message.startswith("backup.restoreSource is not restored")
+
+
+async def test_source_that_is_corrected_before_the_broker_can_start_is_not_reported(harness):
+    latest = BUCKET | {"restoreFrom": "latest"}
+    await harness.set_broker(backup=latest | WRONG_SOURCE)
+    await harness.set_broker(backup=latest | SOURCE)
+    assert skipped_restores(harness) == []
