@@ -594,6 +594,8 @@ def needs_work(
         if stored is None or has_drifted(entry, stored):
             return True
         return bool(stored.problem_reason)
+    if entry.is_suspended and stored is not None and stored.is_restored:
+        return True  # The restored copy needs the suspension, even if the rest is rejected.
     # The spec is not applied. Try again, unless that would only repeat a known failure.
     if rejected:
         return False

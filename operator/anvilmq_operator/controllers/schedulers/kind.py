@@ -51,9 +51,27 @@ class SchedulerKind(Kind):
     ) -> dict[str, Any] | None:
         if self.resource.is_paused:
             return status
-        return await triggers.start_requested_run(
-            self.ctx, self.resource, await self._with_runs(status, stored)
-        )
+        status = await self._with_runs(status, stored)
+        status = await self._with_restored_copy_suspended(status, stored)
+        return await triggers.start_requested_run(self.ctx, self.resource, status)
+
+    async def _with_restored_copy_suspended(
+        self, status: dict[str, Any] | None, stored: plan.Stored | None
+    ) -> dict[str, Any] | None:
+        """Pass on the suspension of a resource that could not be applied, and return its status."""
+        resource = self.resource
+        if not resource.spec.get("suspend") or self.broker.state is not view.BrokerState.READY:
+            return status
+        if status is None:
+            may_have_restored_copy = stored is not None and stored.is_restored
+        else:
+            may_have_restored_copy = not conditions.is_true(status, Condition.READY)
+        if not may_have_restored_copy or not await _suspend_restored_copy(self.ctx, resource):
+            return status
+        if status is None:
+            return None
+        now = self.ctx.clock.wall_ms()
+        return plan.with_condition(resource, status, view.suspended(resource), now)
 
     async def _with_runs(
         self, status: dict[str, Any] | None, stored: plan.Stored | None
@@ -190,6 +208,37 @@ async def _sync_previous(
     now = ctx.clock.wall_ms()
     status = plan.with_condition(resource, status, view.suspended(resource), now)
     return plan.with_runs(resource, status, plan.stored_of(stored), now)
+
+
+async def _suspend_restored_copy(ctx: Context, resource: model.Resource) -> bool:
+    """Suspend a resource's restored copy, and return whether it has one that is now suspended.
+
+    A copy that only waited would later catch up on the ticks of the suspension (rule 8.9).
+    """
+    key = resource.key
+    get = pb.GetSchedulerRequest(name=key.name)
+    try:
+        get_response = await ctx.brokers.call(
+            key.namespace, "GetScheduler", lambda admin: admin.get_scheduler(get)
+        )
+        stored = get_response.scheduler
+        owner = stored.owner
+        if not owner.restored or model.Key(owner.kind, owner.namespace, owner.name) != key:
+            return False
+        if not stored.spec.suspended:
+            stored.spec.suspended = True
+            upsert = pb.UpsertSchedulerRequest(scheduler=stored)
+            response = await ctx.brokers.call(
+                key.namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(upsert)
+            )
+            await tick_warnings.post(ctx, resource, response.warnings)
+    except errors.NotFound:
+        return False
+    except errors.AnvilError as error:
+        # The status must still say why the resource was not applied. The next resync tries again.
+        ctx.log.info("broker_silent", namespace=key.namespace, error=str(error))
+        return False
+    return True
 
 
 def _with_message_suffix(status: dict[str, Any], suffix: str) -> dict[str, Any]:

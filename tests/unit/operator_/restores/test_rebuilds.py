@@ -26,7 +26,7 @@ FAIL = {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True, "error": {"mess
 
 
 def with_spec(manifest, **spec):
-    return manifest | {"spec": manifest["spec"] | spec}
+    return copy.deepcopy(manifest) | {"spec": manifest["spec"] | spec}
 
 
 def outcome(place):
@@ -220,6 +220,69 @@ async def test_every_tick_of_a_suspended_schedule_has_a_record(original, tmp_pat
         await rebuilt.advance(MINUTE_MS)
         await rebuilt.apply(SCHEDULER)
         assert await rebuilt.ticks("billing") == ["skipped", "unknown", "unknown", "skipped"]
+
+
+def suspended_status(place):
+    status = place.harness.status("JobScheduler", "billing")
+    return conditions.find(status, "Suspended")["status"]
+
+
+@rule("8.9")
+@pytest.mark.parametrize("obstacle", ["missing template", "rejected", "rejected and retained"])
+async def test_suspension_of_a_new_resource_counts_although_it_cannot_be_applied(
+    original, tmp_path, obstacle
+):
+    flow = {"templateRef": {"name": "refund"}}
+    scheduler = in_git("JobScheduler", "billing", everySeconds=60, flow=flow)
+    if obstacle == "rejected and retained":
+        scheduler = with_spec(scheduler, deletionPolicy="Retain")
+    await original.apply(TEMPLATE, scheduler)
+    async with site(tmp_path, await original.back_up()) as rebuilt:
+        suspended = with_spec(scheduler, suspend=True)
+        if obstacle != "missing template":
+            await rebuilt.apply(TEMPLATE)
+            suspended = with_spec(suspended, flow=flow | {"params": {"unknown": "1"}})
+        suspended["metadata"]["uid"] = "recreated"
+        await runs.apply(rebuilt.harness, "JobScheduler", suspended)
+        await rebuilt.resync()
+        await rebuilt.resume()
+        await rebuilt.advance(2 * MINUTE_MS + 1_000)
+        shown = suspended_status(rebuilt)
+
+        await runs.apply(rebuilt.harness, "JobScheduler", suspended | {"spec": scheduler["spec"]})
+        await runs.apply(rebuilt.harness, "FlowTemplate", copy.deepcopy(TEMPLATE))
+        await rebuilt.resync()
+        await rebuilt.advance(MINUTE_MS)
+        assert await rebuilt.ticks("billing") == ["skipped", "skipped", "unfinished"]
+        assert shown == "True"
+
+
+@rule("8.9")
+async def test_suspension_of_a_rejected_resource_counts_again_after_a_restore(original):
+    await original.apply(SCHEDULER)
+    backup = await original.back_up()
+    rejected = with_spec(SCHEDULER, suspend=True, jobTemplate=JOB | {"queue": "not a name"})
+    await runs.apply(original.harness, "JobScheduler", rejected)
+    assert original.harness.reason("JobScheduler", "billing", "Ready") == "InvalidSpec"
+    await restore_in_place(original, backup)
+    await original.advance(2 * MINUTE_MS)
+    await runs.apply(original.harness, "JobScheduler", copy.deepcopy(SCHEDULER))
+    await original.advance(1)
+    assert await original.ticks("billing") == ["skipped", "skipped"]
+
+
+@rule("8.9")
+async def test_new_resource_that_is_not_suspended_catches_up_once_it_is_applied(original, tmp_path):
+    flow = {"templateRef": {"name": "refund"}}
+    scheduler = in_git("JobScheduler", "billing", everySeconds=60, flow=flow)
+    await original.apply(TEMPLATE, scheduler)
+    async with site(tmp_path, await original.back_up()) as rebuilt:
+        await rebuilt.apply(scheduler)
+        await rebuilt.resume()
+        await rebuilt.advance(2 * MINUTE_MS + 1_000)
+        await rebuilt.apply(TEMPLATE)
+        await rebuilt.advance(1)
+        assert await rebuilt.ticks("billing") == ["missed", "unfinished"]
 
 
 async def test_restored_pool_keeps_the_handlers_and_jobs_of_a_waiting_scheduler(original, tmp_path):
