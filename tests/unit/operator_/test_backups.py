@@ -170,6 +170,7 @@ async def test_broker_on_hold_is_ready_and_says_so_until_it_resumes(harness):
         "1970-01-02T00:00:00Z",
     )
     assert "admin resume" in ready["message"]
+    assert "schedules then catch up on their ticks since the restore" in ready["message"]
     info.restore_held_at_ms = 0
     await harness.work(broker_key(NAMESPACE))
     status = harness.status("Broker", "default")

@@ -27,6 +27,10 @@ DEADLINE_MS: Final = 600_000
 PROVISIONING_MS: Final = 30_000
 """A new Broker reports Provisioning for this long before it reports PodNotReady."""
 _MAX_ERROR_LENGTH: Final = 2_048
+_HOLD_MESSAGE: Final = (
+    f"{blockers.RESTORE_HELD}; schedules then catch up on their ticks since the restore, even those "
+    "of a suspension that ends before the restored broker has received it"
+)
 _OPTIONAL_FIELDS: Final = (
     "storage",
     "readyReplicas",
@@ -282,7 +286,7 @@ def _ready(
             Condition.READY,
             Status.TRUE,
             Reason.AVAILABLE,
-            blockers.RESTORE_HELD
+            _HOLD_MESSAGE
             if outcome.restore_held_at_ms
             else outcome.connection_error
             or _internal_errors_warning(outcome)
