@@ -371,8 +371,10 @@ class RecoveryHistory:
         info = await self._wait(find_new_database, "the broker serves another database")
         shown = f"restored from {info.restore_origin.backup}" if info.restore_origin.backup else ""
         self._record.tell(f"  the broker is {shown or 'empty'}")
+        started_at = self._record.broker_started_at
+        launched_at = time.time() - (time.monotonic() - started_at)
         self._evidence.restores.append(
-            promise.Restore(backup, self._record.broker_started_at, time.time(), shown)
+            promise.Restore(backup, started_at, launched_at, time.time(), shown)
         )
         # The operator backs up the result of a named restore.
         self._newest = backup

@@ -18,6 +18,7 @@ from tests.e2e.campaign.recovery.repository import Origin, positions
 from tests.support.effects import Cause, Effects, Fault
 
 _ALWAYS_NEW = (Origin.HOOK, Origin.AGAIN)
+_CATCH_UP_WARNING = "schedules then catch up on their ticks since the restore"
 
 
 class Backup(NamedTuple):
@@ -39,11 +40,13 @@ class Restore(NamedTuple):
 
     Attributes:
         started_at: When its process started, as a value of `time.monotonic`.
+        launched_at: The same moment as a Unix time.
         serving_at: The Unix time at which it was seen to serve.
     """
 
     backup: Backup
     started_at: float
+    launched_at: float
     serving_at: float
     shown: str
 
@@ -139,7 +142,8 @@ def _record_effects(effects, record, evidence):
     last_successes = {}
     for pod in record.pods:
         key = key_of(pod, evidence)
-        if pod.scheduler and _was_suspended(evidence, pod.scheduler, tick_of(pod)):
+        suspension = _suspension_of(evidence, pod)
+        if suspension and not _was_lost_in_restore(record, evidence, suspension, pod):
             effects.report(Fault.SUSPENDED, key, f"pod {pod.name} started")
         if pod.container.exit_code != 0:
             continue
@@ -160,11 +164,42 @@ def _record_effects(effects, record, evidence):
         last_successes[key] = pod
 
 
-def _was_suspended(evidence, scheduler, at):
-    return any(
-        one.scheduler == scheduler and one.confirmed_at < at < one.ended_at
-        for one in evidence.suspensions
-    )
+def _suspension_of(evidence, pod):
+    """Return the suspension in which a pod's tick fell, or None."""
+    for one in evidence.suspensions:
+        if one.scheduler == pod.scheduler and one.confirmed_at < tick_of(pod) < one.ended_at:
+            return one
+    return None
+
+
+def _was_lost_in_restore(record, evidence, suspension, pod):
+    """Return whether a pod caught up on a suspension that the restored broker could not know of."""
+    restores = [one for one in evidence.restores if one.started_at < pod.started_at]
+    if not restores:
+        return False
+    restore = restores[-1]
+    if not restore.backup.at < suspension.confirmed_at < restore.launched_at < tick_of(pod):
+        return False
+    versions = _versions_between(record, pod.scheduler, restore.started_at, pod.started_at)
+    if not versions or versions[-1]["spec"]["suspend"]:
+        return False
+    if any(map(_could_pass_on_suspension, versions)):
+        return False
+    brokers = _versions_between(record, "default", restore.started_at, pod.started_at)
+    return any(_CATCH_UP_WARNING in condition(one, "Ready").get("message", "") for one in brokers)
+
+
+def _could_pass_on_suspension(scheduler):
+    """Return whether the operator has examined a suspended JobScheduler while it had a broker."""
+    reason = condition(scheduler, "Ready").get("reason")
+    return scheduler["spec"]["suspend"] and reason not in (None, "BrokerMissing", "BrokerNotReady")
+
+
+def _versions_between(record, name, start, end):
+    """Return the versions of a resource that existed at any time in a period."""
+    earlier = [version for at, version in record.versions[name] if at <= start]
+    later = [version for at, version in record.versions[name] if start < at < end]
+    return [version for version in (*earlier[-1:], *later) if version]
 
 
 def _judge_run(effects, record, evidence, run):
@@ -185,8 +220,9 @@ def _judge_run(effects, record, evidence, run):
         if flow_id and len(owners) > 1:
             effects.report(Fault.MISSING, run.name, f"it shows an earlier sync's flow {flow_id}")
     excuse = None
-    # A cancelled flow cannot be retried once a restore has lost it.
-    if live is None or outcome.get("reason") in ("FlowNotFound", "Cancelled"):
+    # A flow that the test's deletion has cancelled cannot be retried once a restore has lost it.
+    was_deleted = outcome.get("reason") == "Cancelled" and evidence.recreations
+    if live is None or outcome.get("reason") == "FlowNotFound" or was_deleted:
         for restore in evidence.restores:
             if run.created_at < restore.started_at and flow_id not in restore.backup.accepted:
                 excuse = (Cause.RESTORE, restore.shown)
