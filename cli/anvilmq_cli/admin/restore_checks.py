@@ -177,7 +177,8 @@ def _describe_unknown_period(info: system.GetServerInfoResponse) -> Finding:
         "warning",
         f"nothing is known of the work {period}, and its ticks will not run",
         "Find them with `anvilmq schedule history NAME`, and backfill those that did not run. "
-        "A FlowRun from that period runs again, and is listed only once it and its template are applied.",
+        "A FlowRun from that period runs again, and is listed only once it and its template are applied. "
+        "Schedules that are not suspended catch up on their ticks since the restore.",
     )
 
 

@@ -42,7 +42,7 @@ class TimingFlags(TypedDict):
         str | None,
         option(
             "--cron EXPR",
-            "Cron expression with five fields, six fields (seconds first) or a macro such as @daily. Repeatable.",
+            "Cron expression with five fields, six fields (seconds first) or a macro such as @daily. Separate several with semicolons.",
         ),
     ]
     every: Annotated[

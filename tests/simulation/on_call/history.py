@@ -282,20 +282,27 @@ class History:
         is_excluded = period in self._definitions.holidays
         if is_deleted and (is_excluded or reading.admits_gap(plan)):
             event = self.effects.inject("the schedule was deleted", Cause.PERSON)
-        elif self._is_held_by_custom_id(period):
+        elif await self._is_held_by_custom_id(period):
             event = self.effects.inject("a stored run holds the custom ID", Cause.POLICY)
         else:
             return
         for key in keys:
             self.effects.excuse_loss(key, event, shown=plan)
 
-    def _is_held_by_custom_id(self, period):
-        """Return whether a new run could not start, and the last retry waited in an old queue."""
+    async def _is_held_by_custom_id(self, period):
+        """Return whether a new run could not start, and the last run cannot be retried either.
+
+        That run waited in an old queue, or only its children are still stored.
+        """
         runs = [run for run in self.evidence.runs if self.evidence.period_of(run) == period]
         if "custom_id" not in self._options or not runs:
             return False
-        is_retry = self.evidence.first_start(runs[-1]) is not runs[-1]
-        return is_retry and self.evidence.is_abandoned(runs[-1], runs[-1].end)
+        last = runs[-1]
+        stored = {job.job_id for job in await self._site.jobs() if job.flow_id == last.id}
+        if stored and last.id not in stored:
+            return True
+        is_retry = self.evidence.first_start(last) is not last
+        return is_retry and self.evidence.is_abandoned(last, last.end)
 
     @staticmethod
     def _describe(run):

@@ -18,7 +18,8 @@ from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.rows import definition_scopes
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 
-_MIN_UNSERVED_MS: Final = 120_000
+MIN_UNSERVED_MS: Final = 120_000
+"""A queue whose last worker left more recently than this still counts as served."""
 _MAX_SLOT_HOLDERS: Final = 20
 
 UnservedMs = Callable[[str], float]
@@ -156,9 +157,9 @@ class OpenRuns:
         if any(job.recent_starts or (job.is_merged and not job.is_step) for job in jobs):
             return False
         queues = {job.queue for job in pending}
-        needed_ms = max(overdue.interval_ms(spec), _MIN_UNSERVED_MS)
+        needed_ms = max(overdue.interval_ms(spec), MIN_UNSERVED_MS)
         # Workers may start only on demand, so each job must have been due for some time too.
-        due_before_ms = self._now_ms - max(needed_ms // 2, _MIN_UNSERVED_MS)
+        due_before_ms = self._now_ms - max(needed_ms // 2, MIN_UNSERVED_MS)
         if any((job.run_at_ms or job.created_ms) > due_before_ms for job in pending):
             return False
         if any(self._unserved_ms(queue) < needed_ms for queue in queues):

@@ -1,10 +1,12 @@
 """One run stands for a tick, and a plan says what it cannot vouch for."""
 
+import math
+
 import pytest
 
 from anvilmq_broker.domain.messages.flows import RetryFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob
-from anvilmq_broker.domain.messages.repairs import Action, Inclusion
+from anvilmq_broker.domain.messages.repairs import Action, Inclusion, RepairOptions, RepairScheduler
 from anvilmq_broker.domain.messages.schedulers import (
     DeleteScheduler,
     FlowTarget,
@@ -131,6 +133,27 @@ def test_flow_of_an_old_queue_is_retried_there_with_a_warning(billing):
     assert planned.reason == (
         f"its retry needs a worker in queue {QUEUE!r}, which the scheduler no longer uses"
     )
+    assert billing.invoiced == [2]
+
+
+def test_flow_of_a_retired_queue_does_not_hold_up_later_ticks(billing, store):
+    billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
+    billing.advance_to(at(3, 2))
+    store.settle(fail(store.start("large")))
+    store.store.unserved_ms = lambda queue: math.inf if queue == QUEUE else 0
+    retired, current = billing.repair().ticks
+    assert retired.action is Action.NONE
+    assert "has no worker; start one there, and repeat the repair" in retired.reason
+    assert current.action is Action.RETRY
+    assert store.start("large").tick_at_ms == at(3, 2)
+
+
+def test_old_queue_is_not_retired_by_a_restart_during_the_repair(billing, schedules, store):
+    billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
+    store.store.unserved_ms = lambda _queue: 0
+    schedules.send(RepairScheduler("s", RepairOptions(0)))
+    store.store.unserved_ms = lambda _queue: math.inf
+    billing.live_until(store.now_ms + 1_000)
     assert billing.invoiced == [2]
 
 

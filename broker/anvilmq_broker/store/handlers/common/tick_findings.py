@@ -101,7 +101,7 @@ def of_completed_steps(history: History, record: TickRecord) -> list[Finding]:
     if record.run is None or not record.has_steps:
         return []
     rows = history.db.run("completed_steps_of_run", record.run_id, _MAX_NAMED_STEPS + 1)
-    names = [repr(name) for (name,) in sorted(rows)[:_MAX_NAMED_STEPS]]
+    names = sorted({repr(name) for (name,) in rows[:_MAX_NAMED_STEPS]})
     if len(rows) > _MAX_NAMED_STEPS:
         names.append("and others")
     if names:

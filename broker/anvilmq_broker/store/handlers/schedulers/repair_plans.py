@@ -37,6 +37,7 @@ from anvilmq_broker.store.handlers.schedulers.outdated_runs import CurrentDefini
 from anvilmq_broker.store.protocol import BLOCKED
 from anvilmq_broker.store.rows import tick_rows
 from anvilmq_broker.store.rows.histories import History
+from anvilmq_broker.store.rows.open_runs import MIN_UNSERVED_MS
 from anvilmq_broker.store.transaction import Transaction
 from anvilmq_common.ticks import SUSPENDED
 
@@ -278,11 +279,23 @@ class Planner:
             old_queue = f"queue {queue!r}, which the scheduler no longer uses"
             if not run.level and not run.durable:
                 return TickPlan(Action.START, (Note(f"a retry would wait in {old_queue}"), *notes))
+            if self._is_retired(queue):
+                problem = f"a retry would wait in {old_queue} and which has no worker"
+                remedy = "start one there, and repeat the repair"
+                return _refused(Rejection("JOB_STATE", f"{problem}; {remedy}"))
             notes.append(Note(f"its retry needs a worker in {old_queue}"))
         if (changed := self._definition.changed_input(run)) is not None:
             text = f"a retry keeps its old {changed}, but the scheduler now has a different value"
             notes.append(Note(text, from_start=True))
         return TickPlan(Action.RETRY, tuple(notes), plan, run=run.ref)
+
+    def _is_retired(self, old_queue: str) -> bool:
+        """Return whether a retry in a queue would only hold up the repair's later ticks."""
+        repair = self._history.stored.definition.repair
+        if repair is not None and repair.is_running:
+            return False  # The queue had a worker at the plan, which may now be reconnecting.
+        unserved_ms = self._tx.unserved_ms
+        return unserved_ms is not None and unserved_ms(old_queue) >= MIN_UNSERVED_MS
 
 
 def _plan_retry(tx: Transaction, run: Job, allowed: list[str] | None) -> Plan | Rejection:
