@@ -5,6 +5,7 @@ import contextlib
 import math
 from collections import Counter
 
+from anvilmq_broker.domain.state import FinishReason
 from tests.simulation.on_call import judge, reading
 from tests.simulation.on_call.application import Application
 from tests.simulation.on_call.definitions import Definitions
@@ -18,6 +19,7 @@ from tests.simulation.on_call.deployment import (
 )
 from tests.simulation.on_call.evidence import Edit, Evidence
 from tests.simulation.on_call.person import INCLUSIONS, Person
+from tests.simulation.on_call.runs import Origin
 from tests.simulation.on_call.scenario import COMMANDS, DAY, OUTAGES
 from tests.support import databases
 from tests.support.effects import Cause, Effects, Fault
@@ -122,6 +124,8 @@ class History:
         if "custom_id" in self._options and not self._scenario.is_plain_outage:
             await self._repair_despite_warnings()  # A stored run keeps a new one from starting.
         last = math.ceil(self._site.now())
+        while last in self._definitions.holidays:
+            last += 1
         await self.wait_until(last + 1.03)
         for _ in range(_MAX_REPAIR_PERIODS):
             if self.application.is_done(last):
@@ -284,17 +288,33 @@ class History:
             event = self.effects.inject("the schedule was deleted", Cause.PERSON)
         elif await self._is_held_by_custom_id(period):
             event = self.effects.inject("a stored run holds the custom ID", Cause.POLICY)
+        elif self._is_crowded_out(period):
+            event = self.effects.inject("two runs shared one worker until a timeout", Cause.POLICY)
         else:
             return
         for key in keys:
             self.effects.excuse_loss(key, event, shown=plan)
+
+    def _runs_of(self, period):
+        return [run for run in self.evidence.runs if self.evidence.period_of(run) == period]
+
+    def _is_crowded_out(self, period):
+        """Return whether the last run timed out because Allow let it overlap a repair."""
+        runs = self._runs_of(period)
+        if self._scenario.is_plain_outage or self.evidence.policy != "Allow" or not runs:
+            return False
+        last = runs[-1]
+        overlapping = self.evidence.scheduled_runs(last.start, last.end)
+        is_crowded = len(overlapping) > 1 and self._options.get("max_active") == 1
+        has_repair = any(run.origin is Origin.REPAIR for run in overlapping)
+        return is_crowded and has_repair and FinishReason.DEADLINE_EXCEEDED in last.endings
 
     async def _is_held_by_custom_id(self, period):
         """Return whether a new run could not start, and the last run cannot be retried either.
 
         That run waited in an old queue, or only its children are still stored.
         """
-        runs = [run for run in self.evidence.runs if self.evidence.period_of(run) == period]
+        runs = self._runs_of(period)
         if "custom_id" not in self._options or not runs:
             return False
         last = runs[-1]

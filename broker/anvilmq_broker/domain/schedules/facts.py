@@ -109,7 +109,8 @@ class OpenRun(NamedTuple):
         is_abandoned: Whether it waits only for unstarted jobs in such queues, which may include
             nested steps and loop items, and no worker has come for them in a long time.
         can_clean_up: For an abandoned run, whether it has clean-up in another queue.
-        holds_slot: Whether it holds a template's concurrency slot that the tick's run needs.
+        holds_slot: Whether it holds a template's concurrency slot that the tick's run needs, or is
+            in line for it behind an abandoned run, and needs the same queue.
         follows_overrun: Whether it is delayed, and replaced a delayed run.
     """
 

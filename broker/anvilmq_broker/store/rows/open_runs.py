@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.flows import slots
@@ -21,6 +21,7 @@ from anvilmq_broker.store.rows.scheduler_rows import Stored
 MIN_UNSERVED_MS: Final = 120_000
 """A queue whose last worker left more recently than this still counts as served."""
 _MAX_SLOT_HOLDERS: Final = 20
+_MAX_SLOT_WAITERS: Final = 100
 
 UnservedMs = Callable[[str], float]
 """Tells for how long a queue has had no worker while the broker was serving."""
@@ -59,6 +60,8 @@ class OpenRuns:
         self._db = db
         self._now_ms = now_ms
         self._unserved_ms = unserved_ms
+        self._deserted_queues: dict[int, set[str]] = {}
+        """By scheduler number, the queues of the abandoned runs that have been read."""
 
     def for_ticks(self, schedulers: Sequence[Stored]) -> dict[int, list[OpenRun]]:
         """Return, by scheduler number, the runs that may block a regular tick."""
@@ -99,15 +102,34 @@ class OpenRuns:
         return self._to_runs(stored, self._db.run("open_run", stored.number, root))
 
     def in_slots_of(self, stored: Stored, nodes: Sequence[NewNode]) -> list[OpenRun]:
-        """Return the scheduler's runs that hold a full concurrency slot which a new run needs."""
+        """Return the scheduler's runs that keep a new one from a full concurrency slot."""
         limits = {node.step.concurrency for node in nodes if node.step and node.step.concurrency}
-        roots = set[int]()
+        runs = {}
         for limit in limits:
-            holders = self._db.run("slot_holder_runs", slots.digest(limit), _MAX_SLOT_HOLDERS)
-            if len(holders) >= limit.limit:
-                roots.update(root for root, owner in holders if owner == stored.number)
-        runs = (run for root in sorted(roots) for run in self.of_root(stored, root))
-        return [run._replace(holds_slot=True) for run in runs]
+            slot = slots.digest(limit)
+            holders = self._db.run("slot_holder_runs", slot, _MAX_SLOT_HOLDERS)
+            if len(holders) < limit.limit:
+                continue
+            for jobs in self._jobs_of_own_runs(stored, holders):
+                runs[jobs[0].root] = self._to_run(stored, jobs)
+            if queues := self._deserted_queues.get(stored.number):
+                runs |= self._waiters_for(stored, slot, queues)
+        return [runs[root]._replace(holds_slot=True) for root in sorted(runs)]
+
+    def _waiters_for(self, stored: Stored, slot: str, queues: set[str]) -> dict[int, OpenRun]:
+        """Return, by root, the unstarted runs that would each take the slot and then get stuck."""
+        runs = {}
+        waiters = self._db.run("slot_waiter_runs", slot, _MAX_SLOT_WAITERS)
+        for jobs in self._jobs_of_own_runs(stored, waiters):
+            if any(job.queue in queues for job in jobs) and not any(job.starts for job in jobs):
+                run = self._to_run(stored, jobs)
+                runs[run.root] = run._replace(is_abandoned=True, can_clean_up=False)
+        return runs
+
+    def _jobs_of_own_runs(self, stored: Stored, runs: Sequence[Row]) -> Iterator[list[_OpenJob]]:
+        for root, owner in runs:
+            if owner == stored.number and (rows := self._db.run("open_run", owner, root)):
+                yield sorted(_OpenJob(*row) for row in rows)
 
     def _to_runs(self, stored: Stored, rows: Sequence[Row]) -> list[OpenRun]:
         by_root = defaultdict[int, list[_OpenJob]](list)
@@ -165,7 +187,10 @@ class OpenRuns:
         if any(self._unserved_ms(queue) < needed_ms for queue in queues):
             return False
         current = definition_scopes.template_queues(self._db, spec.flow.template)
-        return bool(current) and queues.isdisjoint(current)
+        if not current or not queues.isdisjoint(current):
+            return False
+        self._deserted_queues.setdefault(stored.number, set()).update(queues)
+        return True
 
 
 def _role(stored: Stored, job: _OpenJob) -> Role:

@@ -159,6 +159,10 @@ SELECT queue_id, group_id, sum(members) AS excess FROM (
         UNION ALL SELECT queue_id, group_id, -1 FROM jobs WHERE group_id IS NOT NULL AND state < COMPLETED
     ) AS parts GROUP BY queue_id, group_id HAVING sum(members) <> 0
 
+-- define: RUN_AND_SCHEDULER
+-- The root of job `j`, and the ID of its scheduler. The jobs of a backfill do not have that ID, but its link does.
+coalesce(j.flow_id, j.id), coalesce((SELECT l.scheduler_id FROM tick_runs AS l WHERE l.job_id = coalesce(j.flow_id, j.id)), j.scheduler_id)
+
 -- define: OPEN_JOB_COLUMNS
 -- The fields of an `open_runs._OpenJob`, for job `j` of scheduler `s` and the link `l` of its run. The starts before a
 -- repair's retry (source 4) are not recent, unless the job is suspended (outcome 5). A job is merged if it joined its flow

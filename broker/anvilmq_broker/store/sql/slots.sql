@@ -27,10 +27,16 @@ VALUES (:graph_id, :slot, :template, :max_holders, 0, 1 + coalesce((
 SELECT count(*) FROM slots WHERE held = 1 AND slot = :slot;
 
 -- name: slot_holder_runs
--- List the run and the scheduler of the first graphs that hold a slot.
+-- List the runs of the first graphs that hold a slot.
 -- params: slot text, page small
-SELECT coalesce(j.flow_id, j.id), j.scheduler_id FROM slots AS s CROSS JOIN jobs AS j ON j.id = s.graph_id
+SELECT RUN_AND_SCHEDULER FROM slots AS s CROSS JOIN jobs AS j ON j.id = s.graph_id
 WHERE s.held = 1 AND s.slot = :slot ORDER BY s.place LIMIT :page;
+
+-- name: slot_waiter_runs
+-- List the runs of the graphs at the head of a line.
+-- params: slot text, page small
+SELECT RUN_AND_SCHEDULER FROM slots AS s CROSS JOIN jobs AS j ON j.id = s.graph_id
+WHERE s.held = 0 AND s.slot = :slot ORDER BY s.place LIMIT :page;
 
 -- name: first_slot_waiters
 -- List the graphs at the head of a line.

@@ -6,7 +6,7 @@ import pytest
 
 from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.domain.messages.queues import ApplyQueue, QueueSettings
-from anvilmq_broker.domain.messages.schedulers import FlowTarget
+from anvilmq_broker.domain.messages.schedulers import FlowTarget, TriggerScheduler
 from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.messages.tick_history import Outcome
 from anvilmq_broker.domain.state import Concurrency
@@ -26,11 +26,11 @@ def nested(hourly, queue):
     hourly.define("new", job=None, flow=FlowTarget("outer"), concurrency_policy=Concurrency.FORBID)
 
 
-def with_slot(hourly, queue, limit=1):
+def with_slot(hourly, queue, limit=1, **fields):
     load = graphs.step("load", job={"queue": queue})
     spec = TemplateSpec(graphs.template_nodes(load), concurrency=RunLimit("outer", limit))
     hourly.store.send(UpsertTemplate("outer", spec))
-    hourly.define("new", job=None, flow=FlowTarget("outer"))
+    hourly.define("new", job=None, flow=FlowTarget("outer"), **fields)
 
 
 def correct_queue(schedules, define, unserved_ms):
@@ -72,6 +72,51 @@ def test_run_in_a_current_queue_is_never_cancelled(schedules, define):
     define(hourly, "old")
     schedules.after(2 * HOUR, HOUR)
     assert hourly.ticks(Outcome.CANCELLED) == []
+
+
+@pytest.mark.parametrize(("unserved_ms", "started"), [(math.inf, 1), (0, 0)])
+def test_abandoned_backfill_gives_up_its_slot(schedules, store, unserved_ms, started):
+    hourly = Hourly(schedules)
+    store.store.unserved_ms = lambda _queue: unserved_ms
+    with_slot(hourly, "old")
+    schedules.send(TriggerScheduler("s", tick_at_ms=store.now_ms - HOUR))
+    with_slot(hourly, "new")
+    schedules.after(HOUR, HOUR)
+    assert len(store.claim(9, "new")) == started
+
+
+def test_one_tick_clears_the_runs_that_wait_behind_an_abandoned_one(schedules, store):
+    hourly = Hourly(schedules)
+    store.store.unserved_ms = lambda _queue: math.inf
+    with_slot(hourly, "old")
+    schedules.after(5 * HOUR, HOUR)
+    with_slot(hourly, "new")
+    schedules.after(HOUR, HOUR)
+    assert hourly.ticks(Outcome.CANCELLED) == [1, 2, 3, 4, 5]
+    assert len(store.claim(9, "new")) == 1
+
+
+def test_backfill_does_not_inherit_the_slot_of_a_replaced_run(schedules, store):
+    hourly = Hourly(schedules)
+    store.store.unserved_ms = lambda _queue: math.inf
+    with_slot(hourly, "old", concurrency_policy=Concurrency.FORBID)
+    schedules.after(HOUR, HOUR)
+    schedules.send(TriggerScheduler("s", tick_at_ms=store.now_ms - HOUR))
+    with_slot(hourly, "new", concurrency_policy=Concurrency.FORBID)
+    schedules.after(HOUR, HOUR)
+    assert len(store.claim(9, "new")) == 1
+
+
+def test_next_holder_in_another_old_queue_gets_time_for_a_worker(schedules, store):
+    hourly = Hourly(schedules)
+    store.store.unserved_ms = lambda _queue: math.inf
+    with_slot(hourly, "old")
+    schedules.after(HOUR, HOUR)
+    with_slot(hourly, "on-demand")
+    schedules.trigger()
+    with_slot(hourly, "new")
+    schedules.after(HOUR, HOUR)
+    assert len(store.claim(9, "on-demand")) == 1
 
 
 def test_run_that_leaves_a_slot_free_is_not_cancelled(schedules):
