@@ -1,8 +1,11 @@
 """Global pytest configuration. A skipped test fails the run."""
 
+import fcntl
 import gc
+import os
 import signal
 import sys
+from contextlib import suppress
 
 import hypothesis
 import pytest
@@ -34,6 +37,24 @@ def pytest_collection():
         gc.freeze()
         gc.set_threshold(20_000)
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector):
+    """Let one process at a time import a test file or a directory's conftest.py.
+
+    The workers of pytest-xdist collect the same files at the same time. In a new checkout, each
+    would compile every module instead of loading the bytecode that the first one saved.
+    """
+    if not isinstance(collector, pytest.Module | pytest.Package):
+        return (yield)
+    descriptor = os.open(collector.path, os.O_RDONLY)
+    try:
+        with suppress(OSError):  # NFS locks only files that are open for writing.
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        return (yield)
+    finally:
+        os.close(descriptor)
 
 
 def pytest_collection_modifyitems(config, items):
