@@ -167,7 +167,7 @@ def metrics():
 
 def crds():
     for file in (ROOT / "crds").glob("*.yaml"):
-        spec = yaml.safe_load(file.read_text())["spec"]
+        spec = yaml.load(file.read_text(), yaml.CSafeLoader)["spec"]
         names = spec["names"]
         yield from (
             f"{names['kind']} is named {name}"

@@ -7,7 +7,7 @@ from anvilmq_broker.backup.manager import BackupManager, Policy
 from anvilmq_broker.domain.messages import storage
 from anvilmq_broker.domain.messages.jobs import DeleteJob
 from anvilmq_broker.engine.inproc import InprocEngine
-from tests.support import bundles
+from tests.support import bundles, databases
 from tests.support.rng import SeededRandom
 from tests.support.store_driver import file_store
 from tests.unit.engine.rig import Rig
@@ -17,6 +17,7 @@ HOUR_MS = 3_600_000
 
 class FileRig(Rig):
     def __init__(self, directory, *, later_ms=0, **policy):
+        databases.skip_migrations(directory)
         super().__init__(file_store(directory, rng=SeededRandom()))
         self.clock.advance(later_ms)
         self.manager = BackupManager(

@@ -20,7 +20,7 @@ from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertSched
 from anvilmq_broker.store.db.libsql import drivers, volume
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from tests.compatibility.broker import BASELINE
-from tests.support import bundles
+from tests.support import bundles, databases
 from tests.support.bulk_actions import run_bulk
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
@@ -35,6 +35,7 @@ class Site:
         self.data, self.backups, self.target = root / "data", root / "it's #1?", root / "new/data"
         self.clock = FakeClock()
         self.opened = []
+        databases.skip_migrations(self.data)
         self.live = self.open(self.data)
 
     def open(self, directory):

@@ -14,7 +14,8 @@ from anvilmq.manifests import inline
 
 ROOT = Path(__file__).resolve().parents[3]
 KINDS = {
-    path.stem: yaml.safe_load(path.read_text()) for path in sorted((ROOT / "crds").glob("*.yaml"))
+    path.stem: yaml.load(path.read_text(), yaml.CSafeLoader)
+    for path in sorted((ROOT / "crds").glob("*.yaml"))
 }
 
 

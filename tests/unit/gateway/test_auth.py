@@ -106,7 +106,7 @@ def test_disabled_authentication_grants_every_scope() -> None:
         ("- name: a\n\ttoken: b", "invalid YAML at line 2; replace the tab with spaces"),
         ("- {name: 2026-13-45}", "invalid YAML value"),
         ("- {name: !!int ''}", "invalid YAML value"),
-        ("[" * 5_000, "invalid YAML value"),
+        pytest.param("- " * 5_000, "invalid YAML value", id="deeply nested"),
         ("a: b", "Expected `array`"),
         ("- {name: a}", "scopes"),
         ("- {name: a, scopes: [], token: x, extra: 1}", "extra"),

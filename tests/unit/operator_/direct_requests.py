@@ -1,7 +1,7 @@
 """Passes the Kubernetes client's requests straight to a FakeApi.
 
-The client still encodes each request and decodes its response. Only the socket and the thread are
-left out, which would take half of the time of an operator test.
+The client still encodes each request and decodes its response. It uses no socket and no thread,
+and reads its token file only once. Those would take over half of the time of an operator test.
 """
 
 from concurrent.futures import Executor, Future
@@ -16,6 +16,9 @@ from tests.unit.operator_.fake_api import FakeApi
 def connect(kube: Kube, api: FakeApi) -> None:
     kube._api.rest_client.pool_manager = _DirectPool(api)
     kube._executor = _InlineExecutor()
+    configuration = kube._api.configuration
+    configuration.refresh_api_key_hook(configuration)
+    configuration.refresh_api_key_hook = None
 
 
 class _DirectPool(urllib3.PoolManager):

@@ -29,7 +29,7 @@ class Selection(NamedTuple):
 
     def includes(self, file):
         def is_under(paths):
-            return any((ROOT / file).is_relative_to(ROOT / path) for path in paths)
+            return any(f"{file}/".startswith(f"{path.rstrip('/')}/") for path in paths)
 
         return is_under(self.paths) and not is_under(self.ignored)
 

@@ -9,6 +9,7 @@ from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.maintenance import Prune, Pruned
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.maintenance.pruning import MAX_KEYS_PER_PASS
+from tests.support import databases
 from tests.support.bundles import complete, new_job, policy, slots
 from tests.support.clock import FakeClock
 from tests.support.graphs import add_graph, run_deferred_work, step
@@ -22,6 +23,7 @@ DAY = 24 * 3_600_000
 
 def opened(data_dir: Path) -> StoreDriver:
     data_dir.mkdir()
+    databases.skip_migrations(data_dir)
     return StoreDriver(lambda: file_store(data_dir, rng=SeededRandom()), FakeClock())
 
 
