@@ -62,7 +62,7 @@ run: $(STAMP) ## Start a broker and run sample jobs until Ctrl-C
 	@PYTHONSAFEPATH= exec $(BIN)/python -m examples.hello
 
 # One extra process keeps the cores busy while the real-process tests wait.
-test test-slow e2e-docs e2e-processes: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
+test-slow e2e-docs e2e-processes: JOBS = $(shell $(BIN)/python -c 'import os; print(getattr(os, "process_cpu_count", os.cpu_count)() + 1)')
 # CI also runs the conformance tests on libSQL, which triples their time.
 test: export ANVILMQ_TEST_DATABASES ?= memory
 test: lint ## Run static checks and the quick unit tests
