@@ -138,8 +138,15 @@ def _deletion(evidence, since, until=math.inf):
 
 
 def _is_dropped_by_catch_up(evidence, tick):
-    downtime = evidence.downtime_at(tick.at)
-    if downtime is None:
+    # The policy also applies to a tick that was still waiting when the downtime began.
+    until = evidence.waits_until(tick)
+    downtimes = [
+        outage
+        for outage in evidence.outages["broker"]
+        if outage is evidence.downtime_at(tick.at)
+        or ("waiting_runs" in evidence.options and tick.at < outage.start < until)
+    ]
+    if not downtimes:
         return False
     match evidence.options.get("catch_up"):
         case "All":
@@ -147,7 +154,7 @@ def _is_dropped_by_catch_up(evidence, tick):
         case "None":
             return True
         case _:
-            return bool(evidence.ticks(tick.at, downtime.end))
+            return bool(evidence.ticks(tick.at, downtimes[-1].end))
 
 
 def _has_passed_deadline(evidence, tick):

@@ -77,11 +77,10 @@ def _blocks(evidence, run, tick, moment):
         # The policy looks at each job, and the root of a flow starts last.
         moments = (moment - INSTANT, moment + evidence.jitter)
         has_unstarted_job = any(not job.has_started for at in moments for job in run.jobs_at(at))
-        return (
-            is_open
-            and (has_unstarted_job or run.started >= moment - INSTANT)
-            and not evidence.is_abandoned(run, moment)
-        )
+        # A run of the same catch-up is in the current queue, even if an edit follows at once.
+        is_abandoned = run.start < moment - INSTANT and evidence.is_abandoned(run, moment)
+        is_unstarted = has_unstarted_job or run.started >= moment - INSTANT
+        return is_open and is_unstarted and not is_abandoned
     if evidence.policy != "Forbid":
         return False
     if run.origin is Origin.SCHEDULE and run.tick > tick.at:

@@ -10,7 +10,7 @@ _WARNING = re.compile(r"warning:|error:|although|may have done|may repeat")
 _HARMLESS = re.compile(
     r"warning: skipping|is skipped, because"  # The command leaves that work alone.
     r"|cleanup would run"  # Clean-up is meant to run again.
-    r"|has the (Forbid|Replace) policy"  # This is about when the work runs.
+    r"|has the (Forbid|Replace|Coalesce) policy"  # This is about when the work runs.
 )
 _CAVEAT = re.compile(
     r"\(.*(may (have (done|undone|run|completed)|repeat)|again"

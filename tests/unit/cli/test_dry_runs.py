@@ -122,6 +122,10 @@ def replaceable_tick(shell, broker):
     return fail(broker, start_tick(shell, broker, "Replace"))
 
 
+def coalescing_tick(shell, broker):
+    return fail(broker, start_tick(shell, broker, "Coalesce"))
+
+
 def overlapping_tick(shell, broker):
     job_id = fail(broker, start_tick(shell, broker, "Forbid"))
     broker.advance(3_600)
@@ -170,6 +174,7 @@ SITUATIONS = [
     (optional_step, "completed steps run again: last", REDRIVES[:1]),
     (optional_step, "continued without it", (*RETRIES[1:], *REDRIVES[1:])),
     (replaceable_tick, "Replace policy", (*RETRIES, *REDRIVES)),
+    (coalescing_tick, "Coalesce policy", (*RETRIES, *REDRIVES)),
     (overlapping_tick, "Forbid policy", (*RETRIES, *REDRIVES)),
     (completed_tick, "completed", (*RETRIES, *REDRIVES, BACKFILL)),
     (completed_tick, "because it is done", ("schedule run hourly",)),

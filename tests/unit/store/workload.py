@@ -641,6 +641,7 @@ def history_workload(store: StoreDriver) -> Iterator[str]:
     database.run("completed_steps_of_run", 1, 5)
     database.run("slot_holder_runs", "slot", 5)
     database.run("slot_waiter_runs", "slot", 5)
+    database.run_each("awaited_slots", [1])
     database.run_each("end_delays", [1])
     database.run("clear_backlog", 99)
     database.run("end_scheduler_failures", 99)

@@ -18,8 +18,7 @@ from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.rows import definition_scopes
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 
-MIN_UNSERVED_MS: Final = 120_000
-"""A queue whose last worker left more recently than this still counts as served."""
+_MIN_UNSERVED_MS: Final = 120_000
 _MAX_SLOT_HOLDERS: Final = 20
 _MAX_SLOT_WAITERS: Final = 100
 
@@ -101,14 +100,26 @@ class OpenRuns:
         """Return one run, or nothing if it has no unfinished job."""
         return self._to_runs(stored, self._db.run("open_run", stored.number, root))
 
+    def is_unserved(self, queue: str) -> bool:
+        """Return whether a queue has been without a worker for longer than a restart takes."""
+        return self._unserved_ms is not None and self._unserved_ms(queue) >= _MIN_UNSERVED_MS
+
     def in_slots_of(self, stored: Stored, nodes: Sequence[NewNode]) -> list[OpenRun]:
         """Return the scheduler's runs that keep a new one from a full concurrency slot."""
-        limits = {node.step.concurrency for node in nodes if node.step and node.step.concurrency}
+        limits = [node.step.concurrency for node in nodes if node.step and node.step.concurrency]
+        return self._in_slots(stored, {slots.digest(limit): limit.limit for limit in limits})
+
+    def ahead_of(self, stored: Stored, runs: Sequence[OpenRun]) -> list[OpenRun]:
+        """Return the scheduler's runs that keep these ones waiting for a concurrency slot."""
+        numbers = sorted(job.number for run in runs for job in run.jobs)
+        rows = self._db.run_each("awaited_slots", numbers) if numbers else []
+        return self._in_slots(stored, {slot: 1 for (slot,) in rows})
+
+    def _in_slots(self, stored: Stored, min_holders: dict[str, int]) -> list[OpenRun]:
         runs = {}
-        for limit in limits:
-            slot = slots.digest(limit)
+        for slot, count in min_holders.items():
             holders = self._db.run("slot_holder_runs", slot, _MAX_SLOT_HOLDERS)
-            if len(holders) < limit.limit:
+            if len(holders) < count:
                 continue
             for jobs in self._jobs_of_own_runs(stored, holders):
                 runs[jobs[0].root] = self._to_run(stored, jobs)
@@ -179,9 +190,9 @@ class OpenRuns:
         if any(job.recent_starts or (job.is_merged and not job.is_step) for job in jobs):
             return False
         queues = {job.queue for job in pending}
-        needed_ms = max(overdue.interval_ms(spec), MIN_UNSERVED_MS)
+        needed_ms = max(overdue.interval_ms(spec), _MIN_UNSERVED_MS)
         # Workers may start only on demand, so each job must have been due for some time too.
-        due_before_ms = self._now_ms - max(needed_ms // 2, MIN_UNSERVED_MS)
+        due_before_ms = self._now_ms - max(needed_ms // 2, _MIN_UNSERVED_MS)
         if any((job.run_at_ms or job.created_ms) > due_before_ms for job in pending):
             return False
         if any(self._unserved_ms(queue) < needed_ms for queue in queues):

@@ -107,6 +107,20 @@ def test_backfill_does_not_inherit_the_slot_of_a_replaced_run(schedules, store):
     assert len(store.claim(9, "new")) == 1
 
 
+@pytest.mark.parametrize("policy", [Concurrency.FORBID, Concurrency.COALESCE])
+def test_slot_is_freed_for_a_run_that_is_already_in_line(schedules, store, policy):
+    hourly = Hourly(schedules)
+    store.store.unserved_ms = lambda _queue: 0
+    with_slot(hourly, "old", concurrency_policy=policy)
+    schedules.send(TriggerScheduler("s", tick_at_ms=store.now_ms - HOUR))
+    with_slot(hourly, "new", concurrency_policy=policy)
+    schedules.after(2 * HOUR, HOUR)
+    assert store.claim(9, "new") == []
+    store.store.unserved_ms = lambda _queue: math.inf
+    schedules.after(HOUR, HOUR)
+    assert len(store.claim(9, "new")) == 1
+
+
 def test_next_holder_in_another_old_queue_gets_time_for_a_worker(schedules, store):
     hourly = Hourly(schedules)
     store.store.unserved_ms = lambda _queue: math.inf

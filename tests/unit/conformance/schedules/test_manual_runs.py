@@ -287,6 +287,12 @@ def test_triggers_before_the_first_tick_name_each_other(schedules, store, settle
     assert first_id in warning
 
 
+def test_trigger_with_other_inputs_repeats_no_earlier_one(schedules, store):
+    Billing(schedules, "0 2 20 * *")
+    schedules.trigger()
+    assert store.send(TriggerScheduler("s", parameters_json='{"batch":1}')).warnings == ()
+
+
 def test_only_trigger_before_the_first_tick_is_retried_without_a_warning(schedules, store):
     billing = Billing(schedules, "0 2 20 * *")
     run = schedules.trigger()

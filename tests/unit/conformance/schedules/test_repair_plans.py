@@ -140,7 +140,7 @@ def test_flow_of_a_retired_queue_does_not_hold_up_later_ticks(billing, store):
     billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
     billing.advance_to(at(3, 2))
     store.settle(fail(store.start("large")))
-    store.store.unserved_ms = lambda queue: math.inf if queue == QUEUE else 0
+    store.store.unserved_ms = lambda queue: 1 if queue == QUEUE else 0
     retired, current = billing.repair().ticks
     assert retired.action is Action.NONE
     assert "has no worker; start one there, and repeat the repair" in retired.reason
@@ -153,8 +153,44 @@ def test_old_queue_is_not_retired_by_a_restart_during_the_repair(billing, schedu
     store.store.unserved_ms = lambda _queue: 0
     schedules.send(RepairScheduler("s", RepairOptions(0)))
     store.store.unserved_ms = lambda _queue: math.inf
+    schedules.serving_since_ms = store.now_ms
     billing.live_until(store.now_ms + 1_000)
     assert billing.invoiced == [2]
+
+
+def test_queue_that_is_retired_before_its_ticks_turn_gets_no_retry(billing, schedules, store):
+    billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
+    store.store.unserved_ms = lambda _queue: 0
+    store.send(RepairScheduler("s", RepairOptions(0, keep_going=True)))
+    store.store.unserved_ms = lambda _queue: math.inf
+    store.clock.advance(120_000)
+    schedules.fire(schedules.get().uid)
+    assert store.claim(9) == []
+    assert "has no worker" in schedules.get().health.repair.failure
+
+
+def test_retry_needs_a_worker_in_each_old_queue(schedules, store):
+    billing = Billing(schedules)
+    second = graphs.step("mail", "invoice", job={"queue": "second"})
+    billing.put_template(graphs.template_nodes(graphs.step("invoice"), second))
+    billing.fail_until(at(2, 9))
+    billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
+    store.store.unserved_ms = lambda queue: math.inf if queue == "second" else 0
+    [planned] = billing.plan().ticks
+    assert planned.action is Action.NONE
+    assert "queue 'second'" in planned.reason
+
+
+@pytest.mark.parametrize(("custom_id", "action"), [("", Action.START), ("$(run.id)", Action.NONE)])
+def test_unstarted_flow_of_a_retired_queue_starts_again(schedules, store, custom_id, action):
+    billing = Billing(schedules)
+    billing.advance_to(at(2, 9))
+    store.send(CancelJob(billing.history().ticks[0].run))
+    step = graphs.step("invoice", job={"queue": "large", "custom_id": custom_id})
+    billing.put_template(graphs.template_nodes(step))
+    store.store.unserved_ms = lambda _queue: math.inf
+    [planned] = billing.plan(include=(Inclusion.CANCELLED,)).ticks
+    assert planned.action is action
 
 
 def test_removed_job_without_steps_starts_again(single_job, store):

@@ -135,6 +135,33 @@ def test_redrive_does_not_count_for_a_new_scheduler_of_the_same_name(schedules, 
     assert outcomes(store, "s") == []
 
 
+@rule("6.11")
+@pytest.mark.parametrize("is_recreated", [False, True])
+@pytest.mark.parametrize("fails_first", [False, True])
+def test_redrive_keeps_the_time_of_a_deleted_schedulers_job(
+    schedules, store, is_recreated, fails_first
+):
+    store.send(configure(dead_letter_queue="dead"))
+    schedules.define(job=new_job(policy=ONE_TRY))
+    schedules.after(SECOND)
+    run = store.query(ListTicks("s")).ticks[0].run
+    original = store.start()
+    if fails_first:
+        store.settle(fail(original))
+    schedules.send(DeleteScheduler("s"))
+    store.clock.advance(1)
+    if is_recreated:
+        schedules.define()
+    if not fails_first:
+        store.settle(fail(original))
+    store.send(DeleteJob(run))
+    result = store.send(BulkBatch(BulkAction.REDRIVE, JobFilter(queue="dead")))
+    assert "was deleted with its history" in result.warnings[0]
+    redriven = store.start()
+    assert redriven.tick_at_ms == original.tick_at_ms
+    assert redriven.tick_date == original.tick_date
+
+
 @rule("6.16")
 def test_redrive_by_filter_skips_a_removed_job_whose_tick_was_backfilled(schedules, store, letter):
     schedules.send(TriggerScheduler("s", tick_at_ms=store.query(ListTicks("s")).ticks[0].at_ms))

@@ -95,7 +95,7 @@ def plan_trigger(tx: Transaction, history: History, change: TriggerScheduler | N
     warnings = repeat_warnings.of_undone_tick(history, latest, now_ms) if latest else []
     # A tick that is done is of no concern once the schedule has passed another time.
     is_current = latest is not None and not history.timeline.bounds(latest.tick_ms, now_ms)
-    if match.record is None:
+    if match.record is None and change is None:
         warnings += repeat_warnings.before_first_tick(history, now_ms)
     elif of_date is not None or match.tick_ms or is_current:
         warnings += _warnings(tx, match)

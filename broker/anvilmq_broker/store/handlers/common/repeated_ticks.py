@@ -27,9 +27,11 @@ class RepeatedTick(NamedTuple):
     """The tick that a new run counts for. `date` is that run's `$(run.date)`, if it is known.
 
     If the run repeats the trigger in `manual`, it has that trigger's time and link instead.
+    `scheduler` is None if it has been deleted. The run then only keeps its time and date.
     """
 
-    scheduler: Stored
+    name: str
+    scheduler: Stored | None
     tick_ms: int
     date: str | None
     manual: ManualRun | None = None
@@ -37,10 +39,12 @@ class RepeatedTick(NamedTuple):
     @property
     def origin(self) -> Origin:
         """The new run's origin. Like a backfill, it is not one of the scheduler's regular runs."""
-        return Origin(NO_SCHEDULER, self.scheduler.definition.name, self.tick_ms, self.date)
+        return Origin(NO_SCHEDULER, self.name, self.tick_ms, self.date)
 
     def record(self, tx: Transaction, run: JobRef) -> None:
         """Record that the run has been created."""
+        if self.scheduler is None:
+            return
         if self.manual is None:
             tick_rows.add_run(tx.db, self.scheduler, self.tick_ms, run, TickSource.RETRY)
         else:
@@ -65,7 +69,8 @@ def of_rerun(tx: Transaction, command: RunTemplate, template: Template) -> Repea
     if definition_scopes.check_scheduler(tx.db, name, command.allowed) is not None:
         return None
     date = known_date(command.run_time_ms, command.time_zone)
-    return _find(tx, name, tick.record.scheduler_id, tick.record.tick_ms, date)
+    stored = _find(tx, name, tick.record.scheduler_id)
+    return RepeatedTick(name, stored, tick.record.tick_ms, date) if stored else None
 
 
 def of_failures(tx: Transaction, jobs: Sequence[Job]) -> dict[int, FailedTick]:
@@ -82,25 +87,31 @@ def of_failures(tx: Transaction, jobs: Sequence[Job]) -> dict[int, FailedTick]:
         failed_ticks[run.job_id] = FailedTick(
             run.scheduler_id, name, run.at_ms, tx.now_ms, date, run
         )
+    for job in jobs:
+        is_unlinked = job.number in origins and job.number not in failed_ticks
+        if is_unlinked and _has_lost_scheduler(tx, job):
+            origin = origins[job.number]
+            failed_ticks[job.number] = FailedTick(
+                NO_SCHEDULER, origin.scheduler, origin.tick_ms, tx.now_ms, origin.date
+            )
     return failed_ticks
 
 
-def of_redrive(tx: Transaction, tick: FailedTick | None) -> RepeatedTick | None:
-    """Return the tick of a removed job that a redrive adds again, if its scheduler still exists."""
-    if tick is None:
-        return None
-    repeated = _find(tx, tick.scheduler, tick.scheduler_id, tick.tick_ms, tick.date)
-    return repeated._replace(manual=tick.manual) if repeated else None
+def _has_lost_scheduler(tx: Transaction, job: Job) -> bool:
+    stored = scheduler_rows.find(tx.db, job.scheduler)
+    return stored is None or job.created_ms < stored.definition.created_ms
 
 
-def _find(
-    tx: Transaction, name: str, scheduler_id: int, tick_ms: int, date: str | None
-) -> RepeatedTick | None:
+def of_redrive(tx: Transaction, tick: FailedTick) -> RepeatedTick:
+    """Return the tick of a removed job that a redrive adds again."""
+    stored = _find(tx, tick.scheduler, tick.scheduler_id)
+    return RepeatedTick(tick.scheduler, stored, tick.tick_ms, tick.date, tick.manual)
+
+
+def _find(tx: Transaction, name: str, scheduler_id: int) -> Stored | None:
     stored = scheduler_rows.find(tx.db, name)
     # A scheduler that was deleted and created again has the same name, but another history.
-    if stored is None or stored.number != scheduler_id:
-        return None
-    return RepeatedTick(stored, tick_ms, date)
+    return stored if stored is not None and stored.number == scheduler_id else None
 
 
 def _has_same_inputs(earlier: RunSource, command: RunTemplate, template: Template) -> bool:

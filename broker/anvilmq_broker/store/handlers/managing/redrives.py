@@ -223,8 +223,8 @@ def _add(
     tx: Transaction, body: Body, chain: Chain, effects: list[Effect]
 ) -> RedrivenJob | Rejection:
     new = dead_letters.restore(body, chain[-1])
-    if (tick := repeated_ticks.of_redrive(tx, chain[-1].tick)) is not None:
-        return _add_for_tick(tx, new, tick, effects)
+    if (tick := chain[-1].tick) is not None:
+        return _add_for_tick(tx, new, repeated_ticks.of_redrive(tx, tick), effects)
     [(added, more)] = adds.add_jobs(tx, [AddJobs([new])])
     if isinstance(added, Rejection):
         return added

@@ -48,6 +48,10 @@ _MAY_BE_REPLACED: Final = (
     "Scheduler {name} has the Replace policy, so its next tick cancels unfinished retried runs. "
     "`anvilmq schedule repair` lets them finish."
 )
+_MAY_COST_TICK: Final = (
+    "Scheduler {name} has the Coalesce policy, so it skips a tick while a retried run has a job that "
+    "has not started. `anvilmq schedule repair` costs no tick."
+)
 
 _BY_ID: Final = Request(Route.DIRECT)
 
@@ -123,6 +127,8 @@ def policy_warnings(
         policy = stored.definition.spec.concurrency_policy
         if policy == Concurrency.REPLACE and stored.definition.next_tick_ms is not None:
             sentences.append(_MAY_BE_REPLACED.format(name=name))
+        elif policy == Concurrency.COALESCE and stored.definition.next_tick_ms is not None:
+            sentences.append(_MAY_COST_TICK.format(name=name))
         elif policy == Concurrency.FORBID and (may_overlap or _overlaps(tx, stored.number, roots)):
             sentences.append(_OVERLAPS.format(name=name))
     return tuple(sentences)

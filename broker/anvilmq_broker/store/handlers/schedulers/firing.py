@@ -112,17 +112,26 @@ class Firing:
                         break
 
     def _decide(self, line: Line, tick: Tick) -> Decision:
-        now_ms = self._tx.now_ms
+        decided = self._decide_after_cancellations(line, tick)
+        is_blocked = decided.verb in (Verb.SKIP, Verb.WAIT) and decided.finding is None
+        if is_blocked and line.open_runs and self._tx.has_run_slots:
+            # The blocking run may itself be in line behind an abandoned one.
+            self._free_slots(line, tick, self._open_runs.ahead_of(line.stored, line.open_runs))
+            return self._decide_after_cancellations(line, tick)
+        return decided
+
+    def _decide_after_cancellations(self, line: Line, tick: Tick) -> Decision:
         while True:
-            decided = decision.decide(line.after, now_ms, tick, line.open_runs, _REGULAR)
+            decided = decision.decide(line.after, self._tx.now_ms, tick, line.open_runs, _REGULAR)
             if decided.verb is not Verb.CANCEL:
                 return decided
             self._cancel(line, decided)
-            line.open_runs = [run for run in line.open_runs if run not in decided.runs]
 
     def _cancel(self, line: Line, decided: Decision) -> None:
         self._starter.stop(line.stored, _jobs_of(decided.runs), force=decided.skips_cleanup)
         repair_runs.note_cancellation(self._tx, line, decided.runs, decided.reason)
+        cancelled = {run.root for run in decided.runs}
+        line.open_runs = [run for run in line.open_runs if run.root not in cancelled]
 
     def _must_postpone(self, line: Line) -> bool:
         """Return whether a scheduler's next run must be left for a later command."""
@@ -169,13 +178,13 @@ class Firing:
             repair_runs.note_cancellation(self._tx, line, replaced, _REPLACED)
             return Decision(Verb.WAIT, waits=tick.waits or Waits.DUE)
         if definition.spec.flow is not None and self._tx.has_run_slots:
-            self._free_slots(line, tick, rendered)
+            self._free_slots(line, tick, self._open_runs.in_slots_of(line.stored, rendered))
         self._work += sum(1 + len(node.job.data) // _BYTES_PER_JOB for node in rendered)
         return Run(stored, tick.at_ms, job_number, rendered, replaces=replaced_jobs)
 
-    def _free_slots(self, line: Line, tick: Tick, nodes: list[NewNode]) -> None:
-        """Cancel the abandoned runs that keep a new one from its template's concurrency slot."""
-        for holder in self._open_runs.in_slots_of(line.stored, nodes):
+    def _free_slots(self, line: Line, tick: Tick, holders: Sequence[OpenRun]) -> None:
+        """Cancel the abandoned runs among those that occupy a template's concurrency slots."""
+        for holder in holders:
             decided = decision.decide(line.after, self._tx.now_ms, tick, [holder], _REGULAR)
             if decided.verb is Verb.CANCEL:
                 self._cancel(line, decided)

@@ -24,12 +24,12 @@ class CurrentDefinition:
         self._tx = tx
         self._spec = scheduler.spec
 
-    def abandoned_queue(self, run: Job, plan: Plan) -> str | None:
-        """Return a queue in which a retry would wait, although the scheduler has left it."""
+    def old_queues(self, run: Job, plan: Plan) -> list[str]:
+        """Return the queues in which a retry would wait, although the scheduler has left them."""
         if self._spec.job is not None:
-            return None if run.queue == self._spec.job.queue else run.queue
+            return [] if run.queue == self._spec.job.queue else [run.queue]
         if self._template is None:
-            return None
+            return []
         # A job that a handler called or added later may rightly use any queue.
         queues = {
             job.queue
@@ -37,7 +37,7 @@ class CurrentDefinition:
             for job in reset.jobs
             if job.created_ms == run.created_ms and not job.called and not job.is_jobless
         }
-        return min(queues - self._template_queues, default=None)
+        return sorted(queues - self._template_queues)
 
     def changed_input(self, run: Job) -> str | None:
         """Return the name of an input in which a new run would differ from this one."""
@@ -47,6 +47,12 @@ class CurrentDefinition:
             return "job name"
         body = records.bodies_of(self._tx.db, [run.number])[run.number]
         return None if body.data == self._spec.job.data else "data"
+
+    @cached_property
+    def has_custom_ids(self) -> bool:
+        """Whether an earlier run of the template may hold an ID that a new one needs."""
+        nodes = self._template.spec.nodes if self._template else ()
+        return any(node.job.custom_id for node in nodes)
 
     @cached_property
     def fixed_custom_id(self) -> str | None:

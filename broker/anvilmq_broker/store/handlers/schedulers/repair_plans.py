@@ -5,7 +5,8 @@ Each tick is planned twice: when the ticks are marked, and when each one's turn 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.errors import Rejection
@@ -37,7 +38,6 @@ from anvilmq_broker.store.handlers.schedulers.outdated_runs import CurrentDefini
 from anvilmq_broker.store.protocol import BLOCKED
 from anvilmq_broker.store.rows import tick_rows
 from anvilmq_broker.store.rows.histories import History
-from anvilmq_broker.store.rows.open_runs import MIN_UNSERVED_MS
 from anvilmq_broker.store.transaction import Transaction
 from anvilmq_common.ticks import SUSPENDED
 
@@ -91,7 +91,7 @@ def select(
     records = tick_ranges.load(tx, history.stored, options.from_ms, options.to_ms)
     if isinstance(records, Rejection):
         return records
-    planner = Planner(tx, history, options, allowed)
+    planner = Planner(tx, history, options, allowed, partial(_has_no_worker, tx))
     selections = []
     for whole, clipped in records:
         for part in _separate_exceptions(history, clipped):
@@ -105,6 +105,10 @@ def select(
             "INVALID_FIELD", f"{problem}; repair a shorter range at a time", "from_at_ms"
         )
     return selections
+
+
+def _has_no_worker(tx: Transaction, queue: str) -> bool:
+    return tx.unserved_ms is not None and tx.unserved_ms(queue) > 0
 
 
 def count_selected(selections: list[Selection]) -> int:
@@ -181,11 +185,20 @@ def _to_note(finding: Finding) -> Note:
 
 
 class Planner:
-    """Decides whether a repair runs a tick, and then plans a retry or a new run."""
+    """Decides whether a repair runs a tick, and then plans a retry or a new run.
+
+    `is_retired` tells whether a queue that the scheduler has left no longer has any worker.
+    """
 
     def __init__(
-        self, tx: Transaction, history: History, options: RepairOptions, allowed: list[str] | None
+        self,
+        tx: Transaction,
+        history: History,
+        options: RepairOptions,
+        allowed: list[str] | None,
+        is_retired: Callable[[str], bool],
     ) -> None:
+        self._is_retired = is_retired
         self._tx = tx
         self._history = history
         self._options = options
@@ -275,27 +288,30 @@ class Planner:
         warnings = plan._replace(slots=SlotPlan(), tick_warnings=()).warnings
         of_steps = {warning for reset in plan.resets for warning in reset.warnings}
         notes = [Note(warning, from_start=warning in of_steps) for warning in warnings]
-        if (queue := self._definition.abandoned_queue(run, plan)) is not None:
-            old_queue = f"queue {queue!r}, which the scheduler no longer uses"
-            if not run.level and not run.durable:
-                return TickPlan(Action.START, (Note(f"a retry would wait in {old_queue}"), *notes))
-            if self._is_retired(queue):
-                problem = f"a retry would wait in {old_queue} and which has no worker"
-                remedy = "start one there, and repeat the repair"
-                return _refused(Rejection("JOB_STATE", f"{problem}; {remedy}"))
-            notes.append(Note(f"its retry needs a worker in {old_queue}"))
+        old_queues = self._definition.old_queues(run, plan)
+        if old_queues and not run.level and not run.durable:
+            note = Note(f"a retry would wait in {_describe_old(old_queues[0])}")
+            return TickPlan(Action.START, (note, *notes))
+        if retired := [queue for queue in old_queues if self._is_retired(queue)]:
+            return self._by_retired_queue(run, retired[0])
+        notes += [Note(f"its retry needs a worker in {_describe_old(one)}") for one in old_queues]
         if (changed := self._definition.changed_input(run)) is not None:
             text = f"a retry keeps its old {changed}, but the scheduler now has a different value"
             notes.append(Note(text, from_start=True))
         return TickPlan(Action.RETRY, tuple(notes), plan, run=run.ref)
 
-    def _is_retired(self, old_queue: str) -> bool:
-        """Return whether a retry in a queue would only hold up the repair's later ticks."""
-        repair = self._history.stored.definition.repair
-        if repair is not None and repair.is_running:
-            return False  # The queue had a worker at the plan, which may now be reconnecting.
-        unserved_ms = self._tx.unserved_ms
-        return unserved_ms is not None and unserved_ms(old_queue) >= MIN_UNSERVED_MS
+    def _by_retired_queue(self, run: Job, queue: str) -> TickPlan:
+        """Avoid a retry that would never finish, and would hold up the repair's later ticks."""
+        problem = f"a retry would wait in {_describe_old(queue)} and which has no worker"
+        has_started = self._tx.db.run("run_has_started", run.number, 0)
+        if not has_started and not self._definition.has_custom_ids:
+            return TickPlan(Action.START, (Note(problem),))
+        remedy = "start one there, and repeat the repair"
+        return _refused(Rejection("JOB_STATE", f"{problem}; {remedy}"))
+
+
+def _describe_old(queue: str) -> str:
+    return f"queue {queue!r}, which the scheduler no longer uses"
 
 
 def _plan_retry(tx: Transaction, run: Job, allowed: list[str] | None) -> Plan | Rejection:

@@ -196,19 +196,21 @@ class _Repairer:
         self.repair = replace(self.repair, message="")
         runs = open_runs.for_repair(self._stored) if rows else []
         for row in rows:
-            is_dealt_with = self._attempt(TickRecord(*row), runs)
+            is_dealt_with = self._attempt(TickRecord(*row), runs, open_runs)
             if not is_dealt_with or not self.repair.is_running:
                 return
         if len(rows) < _MAX_EXAMINED:
             state = RepairState.STOPPED if self.repair.failed else RepairState.COMPLETED
             self.repair = repairs.end(self._tx, self._stored, self.repair, state)
 
-    def _attempt(self, record: TickRecord, runs: Sequence[OpenRun]) -> bool:
+    def _attempt(self, record: TickRecord, runs: Sequence[OpenRun], open_runs: OpenRuns) -> bool:
         """Decide a tick again and run it. Return whether the next one can follow at once."""
         repair = self.repair
         stored = Stored(self._stored.number, replace(self._stored.definition, repair=repair))
         history = History(self._tx.db, stored)
-        planner = Planner(self._tx, history, repair.options, repair.may_retry)
+        planner = Planner(
+            self._tx, history, repair.options, repair.may_retry, open_runs.is_unserved
+        )
         decided = planner.decide(record, runs)
         if decided.verb in (Verb.WAIT, Verb.CANCEL):
             self._wait(decided)
