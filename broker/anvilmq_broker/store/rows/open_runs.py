@@ -100,10 +100,6 @@ class OpenRuns:
         """Return one run, or nothing if it has no unfinished job."""
         return self._to_runs(stored, self._db.run("open_run", stored.number, root))
 
-    def is_unserved(self, queue: str) -> bool:
-        """Return whether a queue has been without a worker for longer than a restart takes."""
-        return self._unserved_ms is not None and self._unserved_ms(queue) >= _MIN_UNSERVED_MS
-
     def in_slots_of(self, stored: Stored, nodes: Sequence[NewNode]) -> list[OpenRun]:
         """Return the scheduler's runs that keep a new one from a full concurrency slot."""
         limits = [node.step.concurrency for node in nodes if node.step and node.step.concurrency]

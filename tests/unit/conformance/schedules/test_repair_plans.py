@@ -162,8 +162,7 @@ def test_queue_that_is_retired_before_its_ticks_turn_gets_no_retry(billing, sche
     billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
     store.store.unserved_ms = lambda _queue: 0
     store.send(RepairScheduler("s", RepairOptions(0, keep_going=True)))
-    store.store.unserved_ms = lambda _queue: math.inf
-    store.clock.advance(120_000)
+    store.store.unserved_ms = lambda _queue: 1
     schedules.fire(schedules.get().uid)
     assert store.claim(9) == []
     assert "has no worker" in schedules.get().health.repair.failure

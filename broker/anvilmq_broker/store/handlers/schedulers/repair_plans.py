@@ -5,8 +5,7 @@ Each tick is planned twice: when the ticks are marked, and when each one's turn 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from anvilmq_broker.domain.errors import Rejection
@@ -91,7 +90,7 @@ def select(
     records = tick_ranges.load(tx, history.stored, options.from_ms, options.to_ms)
     if isinstance(records, Rejection):
         return records
-    planner = Planner(tx, history, options, allowed, partial(_has_no_worker, tx))
+    planner = Planner(tx, history, options, allowed)
     selections = []
     for whole, clipped in records:
         for part in _separate_exceptions(history, clipped):
@@ -105,10 +104,6 @@ def select(
             "INVALID_FIELD", f"{problem}; repair a shorter range at a time", "from_at_ms"
         )
     return selections
-
-
-def _has_no_worker(tx: Transaction, queue: str) -> bool:
-    return tx.unserved_ms is not None and tx.unserved_ms(queue) > 0
 
 
 def count_selected(selections: list[Selection]) -> int:
@@ -187,7 +182,7 @@ def _to_note(finding: Finding) -> Note:
 class Planner:
     """Decides whether a repair runs a tick, and then plans a retry or a new run.
 
-    `is_retired` tells whether a queue that the scheduler has left no longer has any worker.
+    With `has_just_restarted`, a queue without a worker is expected to get one back.
     """
 
     def __init__(
@@ -196,9 +191,10 @@ class Planner:
         history: History,
         options: RepairOptions,
         allowed: list[str] | None,
-        is_retired: Callable[[str], bool],
+        *,
+        has_just_restarted: bool = False,
     ) -> None:
-        self._is_retired = is_retired
+        self._unserved_ms = None if has_just_restarted else tx.unserved_ms
         self._tx = tx
         self._history = history
         self._options = options
@@ -292,13 +288,16 @@ class Planner:
         if old_queues and not run.level and not run.durable:
             note = Note(f"a retry would wait in {_describe_old(old_queues[0])}")
             return TickPlan(Action.START, (note, *notes))
-        if retired := [queue for queue in old_queues if self._is_retired(queue)]:
+        if retired := [queue for queue in old_queues if self._has_no_worker(queue)]:
             return self._by_retired_queue(run, retired[0])
         notes += [Note(f"its retry needs a worker in {_describe_old(one)}") for one in old_queues]
         if (changed := self._definition.changed_input(run)) is not None:
             text = f"a retry keeps its old {changed}, but the scheduler now has a different value"
             notes.append(Note(text, from_start=True))
         return TickPlan(Action.RETRY, tuple(notes), plan, run=run.ref)
+
+    def _has_no_worker(self, queue: str) -> bool:
+        return self._unserved_ms is not None and self._unserved_ms(queue) > 0
 
     def _by_retired_queue(self, run: Job, queue: str) -> TickPlan:
         """Avoid a retry that would never finish, and would hold up the repair's later ticks."""

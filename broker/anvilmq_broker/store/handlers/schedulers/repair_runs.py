@@ -38,6 +38,8 @@ from anvilmq_broker.store.transaction import Transaction
 
 _MAX_EXAMINED: Final = 20
 """The number of ticks that one turn examines if none of them starts a run."""
+_RECONNECTION_MS: Final = 120_000
+"""How long workers may take to return after downtime."""
 _AWAITS_OLD_QUEUE: Final = (
     "a worker in a queue that the scheduler no longer uses (if none is left, cancel the repair)"
 )
@@ -49,7 +51,7 @@ def advance(tx: Transaction, line: Line, open_runs: OpenRuns) -> list[Effect]:
     repair = line.after.repair
     if repair is None or not repair.is_active:
         return []
-    repairer = _Repairer(tx, line.stored, repair)
+    repairer = _Repairer(tx, line, repair)
     advanced = tx.contain(lambda: repairer.advance(open_runs))
     if isinstance(advanced, Exception):
         # The schedule must keep running, and the same error would recur at each turn.
@@ -90,7 +92,7 @@ def note_cancellation(tx: Transaction, line: Line, runs: Sequence[OpenRun], reas
     """End the repair's run if it is among those that a regular tick has cancelled."""
     repair = line.after.repair
     if repair is not None and repair.run and any(run.root == repair.run.number for run in runs):
-        repairer = _Repairer(tx, line.stored, repair)
+        repairer = _Repairer(tx, line, repair)
         repairer.end_run(reason)
         _save(tx, line, repairer.repair)
 
@@ -108,14 +110,15 @@ class _Repairer:
         awaits_render: Whether that run is waiting for its template to be rendered.
     """
 
-    def __init__(self, tx: Transaction, stored: Stored, repair: Repair) -> None:
+    def __init__(self, tx: Transaction, line: Line, repair: Repair) -> None:
         self.repair = repair
         self.effects: list[Effect] = []
         self.keeps_turn = False
         self.awaits_render = False
         self._tx = tx
-        self._stored = stored
-        self._is_exclusive = stored.definition.spec.concurrency_policy in EXCLUSIVE
+        self._stored = line.stored
+        self._uptime_ms = tx.now_ms - line.serving_since_ms
+        self._is_exclusive = line.stored.definition.spec.concurrency_policy in EXCLUSIVE
 
     def advance(self, open_runs: OpenRuns) -> Repair:
         if self.repair.run is not None:
@@ -196,20 +199,24 @@ class _Repairer:
         self.repair = replace(self.repair, message="")
         runs = open_runs.for_repair(self._stored) if rows else []
         for row in rows:
-            is_dealt_with = self._attempt(TickRecord(*row), runs, open_runs)
+            is_dealt_with = self._attempt(TickRecord(*row), runs)
             if not is_dealt_with or not self.repair.is_running:
                 return
         if len(rows) < _MAX_EXAMINED:
             state = RepairState.STOPPED if self.repair.failed else RepairState.COMPLETED
             self.repair = repairs.end(self._tx, self._stored, self.repair, state)
 
-    def _attempt(self, record: TickRecord, runs: Sequence[OpenRun], open_runs: OpenRuns) -> bool:
+    def _attempt(self, record: TickRecord, runs: Sequence[OpenRun]) -> bool:
         """Decide a tick again and run it. Return whether the next one can follow at once."""
         repair = self.repair
         stored = Stored(self._stored.number, replace(self._stored.definition, repair=repair))
         history = History(self._tx.db, stored)
         planner = Planner(
-            self._tx, history, repair.options, repair.may_retry, open_runs.is_unserved
+            self._tx,
+            history,
+            repair.options,
+            repair.may_retry,
+            has_just_restarted=self._uptime_ms < _RECONNECTION_MS,
         )
         decided = planner.decide(record, runs)
         if decided.verb in (Verb.WAIT, Verb.CANCEL):
