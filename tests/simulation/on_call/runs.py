@@ -122,13 +122,14 @@ class RunLog:
     def observe(self, now, events):
         """Apply the events that have just been committed."""
         of_jobs = [one for one in events if one.job and one.details.queue != DEAD_LETTERS]
-        fired = {one.job for one in of_jobs if one.details.kind == Kind.SCHEDULER_TICKED}
+        # Only these events have the tick of a run that the same transaction has removed.
+        ticked = [one for one in of_jobs if one.details.kind == Kind.SCHEDULER_TICKED]
+        fired = {one.job: one.details.tick_ms for one in ticked}
         changed = set()
         for event in of_jobs:
             if event.details.state and event.details.kind != Kind.SCHEDULER_TICKED:
-                changed.add(
-                    self._apply(now, event, event.job in fired or event.details.flow in fired)
-                )
+                fired_ms = fired.get(event.job) or fired.get(event.details.flow)
+                changed.add(self._apply(now, event, fired_ms))
         for run_id in changed & self._latest.keys():
             run = self._latest[run_id]
             jobs = tuple(self._pending[run_id].values())
@@ -136,7 +137,7 @@ class RunLog:
             if not jobs:
                 run.end = min(run.end, now)
 
-    def _apply(self, now, event, is_fired):
+    def _apply(self, now, event, fired_ms):
         details = event.details
         root = self._roots.setdefault(event.job, details.flow or event.job)
         run_id = ids.encode(root.created_ms, root.number)
@@ -150,7 +151,7 @@ class RunLog:
         run = self._latest.get(run_id)
         is_retried = details.previous_state in TERMINAL and self.request is not None
         if run is None or run.end <= now or (is_retried and run.request is not self.request):
-            run = self._begin(now, run_id, details, is_fired)
+            run = self._begin(now, run_id, details, fired_ms)
         if details.state == State.ACTIVE:
             self._started_jobs.add(event.job)
             run.started = min(run.started, now)
@@ -158,14 +159,15 @@ class RunLog:
         pending[event.job] = PendingJob(details.queue, State(details.state), has_started)
         return run_id
 
-    def _begin(self, now, run_id, details, is_fired):
+    def _begin(self, now, run_id, details, fired_ms):
         earlier = self._latest.get(run_id)
         if earlier is not None:
             earlier.end = min(earlier.end, now)
         tick = self._scenario.moment_of(details.tick_ms) if details.scheduler else None
         request = None
-        if is_fired:
+        if fired_ms is not None:
             origin = Origin.SCHEDULE
+            tick = self._scenario.moment_of(fired_ms)
         elif self.request is not None:
             request = self.request
             origin = request.origin
