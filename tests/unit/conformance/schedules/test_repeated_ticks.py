@@ -4,15 +4,17 @@ import pytest
 
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, RedriveJob
 from anvilmq_broker.domain.messages.common import JobRef
+from anvilmq_broker.domain.messages.flows import RetryFlow
 from anvilmq_broker.domain.messages.jobs import DeleteJob, JobFilter, ListJobs, RetryJob
 from anvilmq_broker.domain.messages.schedulers import (
     DeleteScheduler,
+    FlowTarget,
     GetScheduler,
     TriggerScheduler,
 )
 from anvilmq_broker.domain.messages.templates import RunTemplate
 from anvilmq_broker.domain.messages.tick_history import ListTicks
-from anvilmq_broker.domain.state import State
+from anvilmq_broker.domain.state import ChildFailure, Concurrency, State
 from tests.support.bundles import QUEUE, complete, configure, fail, new_job, policy
 from tests.support.rules import rule
 from tests.support.trees import node
@@ -237,3 +239,22 @@ def test_completed_job_of_a_deleted_scheduler_runs_again_on_request(store, orpha
     [warning] = store.send(RetryJob(orphan.run)).warnings
     assert "may repeat ticks" in warning
     assert len(store.claim(5)) == 1
+
+
+@rule("6.16")
+@pytest.mark.parametrize(
+    ("on_failure", "has_warning"),
+    [(ChildFailure.FAIL_PARENT, True), (ChildFailure.BLOCK_PARENT, False)],
+)
+def test_retry_under_coalesce_warns_only_if_the_run_has_ended(
+    schedules, store, on_failure, has_warning
+):
+    # A blocked run absorbs every tick until someone retries it, and no repair selects it.
+    child = node("child", policy=ONE_TRY, on_failure=on_failure)
+    templates.upsert(store, templates.spec(node("root", child), parameters=()))
+    schedules.define(job=None, flow=FlowTarget("nightly"), concurrency_policy=Concurrency.COALESCE)
+    schedules.after(SECOND)
+    store.settle(fail(store.start()))
+    run = store.query(ListTicks("s")).ticks[0].run
+    warnings = store.send(RetryFlow(run)).warnings
+    assert any("Coalesce policy" in warning for warning in warnings) == has_warning

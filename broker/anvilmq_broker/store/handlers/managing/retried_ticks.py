@@ -16,7 +16,7 @@ from anvilmq_broker.domain.schedules import decision, tick_records
 from anvilmq_broker.domain.schedules.decision import Decision, Request, Route, Verb
 from anvilmq_broker.domain.schedules.facts import Finding, Kind, Tick
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
-from anvilmq_broker.domain.state import Concurrency, State
+from anvilmq_broker.domain.state import TERMINAL, Concurrency, State
 from anvilmq_broker.store.handlers.common import tick_findings
 from anvilmq_broker.store.queries.job_scans import Candidate
 from anvilmq_broker.store.rows import manual_rows, scheduler_rows, tick_rows
@@ -128,7 +128,9 @@ def policy_warnings(
         if policy == Concurrency.REPLACE and stored.definition.next_tick_ms is not None:
             sentences.append(_MAY_BE_REPLACED.format(name=name))
         elif policy == Concurrency.COALESCE and stored.definition.next_tick_ms is not None:
-            sentences.append(_MAY_COST_TICK.format(name=name))
+            # A flow that is still unfinished already absorbs ticks, and may need the retry to end.
+            if any(root.state in TERMINAL for root in tx.load_many(sorted(roots))):
+                sentences.append(_MAY_COST_TICK.format(name=name))
         elif policy == Concurrency.FORBID and (may_overlap or _overlaps(tx, stored.number, roots)):
             sentences.append(_OVERLAPS.format(name=name))
     return tuple(sentences)
