@@ -15,11 +15,13 @@ from anvilmq_broker.domain.messages.repairs import (
 )
 from anvilmq_broker.domain.messages.schedulers import FlowTarget, SuspendScheduler, TriggerScheduler
 from anvilmq_broker.domain.messages.tick_history import ListTicks, Outcome
-from anvilmq_broker.domain.state import CatchUp, Concurrency, State
+from anvilmq_broker.domain.state import CatchUp, ChildFailure, Concurrency, State
 from tests.support import graphs
 from tests.support.bundles import complete, fail, new_job, policy, ref
 from tests.support.clock import START_MS
 from tests.support.rules import rule
+from tests.support.trees import node
+from tests.unit.conformance import templates
 from tests.unit.conformance.schedules.hourly import Hourly, hour_of
 from tests.unit.conformance.scheduling import HOUR, MINUTE
 
@@ -536,6 +538,28 @@ def test_tick_waits_for_the_retry_of_a_trigger(hourly, schedules, store):
     store.send(RetryJob(run))
     hourly.work(1, minutes_per_run=30)
     assert hourly.completed == [0, 1]
+
+
+@pytest.mark.parametrize("is_trigger", [False, True])
+def test_tick_waits_for_the_retry_of_a_child_whose_tree_has_ended(schedules, store, is_trigger):
+    child = node("child", policy=policy(max_attempts=1), on_failure=ChildFailure.IGNORE)
+    templates.upsert(store, templates.spec(node("root", child), parameters=()))
+    schedules.define(job=None, flow=FlowTarget("nightly"), every_ms=HOUR, **FORBID)
+    if is_trigger:
+        schedules.trigger()
+    else:
+        schedules.after(HOUR, HOUR)
+    failed = store.start()
+    store.settle(fail(failed))
+    store.settle(complete(store.start()))
+    schedules.after(50 * MINUTE, 50 * MINUTE)
+    store.send(RetryJob(ref(failed)))
+    retried = store.start()
+    schedules.after(20 * MINUTE, 10 * MINUTE)
+    store.settle(complete(retried))
+    schedules.after(MINUTE, MINUTE)
+    assert schedules.get().skipped_count == 0
+    assert store.start().tick_at_ms == store.now_ms - 11 * MINUTE
 
 
 def test_next_tick_still_replaces_a_retry(hourly):

@@ -29,13 +29,17 @@ def record_changes(tx: Transaction, changes: Sequence[Change]) -> dict[int, int]
     """
     runs = []
     direct_flows = {}
+    retried_trees = set()
     for change in changes:
         job = change.job
         if change.before.cancel_requested and job.returned_after_cancellation:
             _record_return(tx, job)
-        if not _may_be_run(job) or job.terminal == change.before.terminal:
+        if job.terminal == change.before.terminal:
             continue
-        if job.origin is not None:
+        if not _may_be_run(job):
+            if job.origin is not None and job.flow is not None and not job.terminal:
+                retried_trees.add(job.flow.number)
+        elif job.origin is not None:
             runs.append(job)
         elif not job.terminal or change.event is Kind.REMOVED:
             # `template_results` records the other changes, also for the fast path of completions.
@@ -43,14 +47,16 @@ def record_changes(tx: Transaction, changes: Sequence[Change]) -> dict[int, int]
     if direct_flows:
         manual_rows.set_states(tx.db, direct_flows, tx.now_ms)
         run_record_rows.copy_outcomes(tx.db, list(direct_flows))
+    if retried_trees:
+        _delay_ended_trees(tx, retried_trees)
     if not runs:
         return {}
     ticks = tick_rows.of_jobs(tx.db, [run.number for run in runs])
     triggers = {run.number: run.state for run in runs if run.number not in ticks}
     manual_rows.set_states(tx.db, triggers, tx.now_ms)
     for run in runs:
-        if run.origin and run.number in triggers and not run.terminal:
-            tx.db.run("set_manual_delay", run.origin.number, run.number, _delay_of_retry(tx, run))
+        if run.number in triggers and not run.terminal:
+            _delay_trigger(tx, run)
     runs = [run for run in runs if run.number in ticks]
     steps = _failed_steps(tx, runs)
     unsuccessful = [run.number for run in runs if run.level and run.state > State.COMPLETED]
@@ -121,6 +127,25 @@ def _causes_of_replacements(tx: Transaction, runs: Sequence[Job]) -> dict[int, C
     return {
         run.number: Cause.REPLACED if run.number in started else Cause.NO_WORKER for run in replaced
     }
+
+
+def _delay_ended_trees(tx: Transaction, roots: set[int]) -> None:
+    """Make later ticks wait for retried children, if their retry has not reopened their root."""
+    ended = [root for root in tx.load_many(sorted(roots)) if root.terminal]
+    ticks = tick_rows.of_jobs(tx.db, [root.number for root in ended])
+    writer = TickWriter(tx.db, tx.now_ms)
+    for root in ended:
+        if tick := ticks.get(root.number):
+            key = (tick.record.scheduler_id, tick.record.tick_ms)
+            writer.link(key, root.ref, TickSource.RETRY, _delay_of_retry(tx, root))
+        else:
+            _delay_trigger(tx, root)
+    writer.flush()
+
+
+def _delay_trigger(tx: Transaction, run: Job) -> None:
+    if run.origin is not None:
+        tx.db.run("set_manual_delay", run.origin.number, run.number, _delay_of_retry(tx, run))
 
 
 def _delay_of_retry(tx: Transaction, run: Job) -> int:
