@@ -232,8 +232,7 @@ argocd:
   shares_cluster: true
   run:
     - $BIN/python -m tests.support.seaweedfs
-    # The test of an undone upgrade needs a release with an earlier schema.
-    - ANVILMQ_TEST_RELEASE=1c729800 ANVILMQ_TEST_THOROUGH=only make e2e-cluster ARGS=tests/e2e/kubernetes/argocd
+    - ANVILMQ_TEST_THOROUGH=only make e2e-cluster ARGS=tests/e2e/kubernetes/argocd
     - ANVILMQ_TEST_RELEASE=3b696691 make e2e-cluster ARGS=tests/e2e/kubernetes/argocd/test_undo.py
 
 strict:
