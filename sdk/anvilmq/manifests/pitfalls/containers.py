@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from pathlib import PurePosixPath
 from typing import Any, Final
 
 from anvilmq.manifests import pod_defaults, pod_references, specs
@@ -67,10 +68,14 @@ def _ignored_arguments(container: Mapping[str, Any], where: str) -> Iterator[str
 
 
 def _may_pass_arguments_to_file(script: scripts.Script) -> bool:
-    """A sourced file inherits the arguments after `$0`, and may expect its own path in `$0`."""
+    """A sourced file inherits the arguments after `$0`, which may be a name or its path."""
     if not script.arguments or not _SOURCES_FILE.search(script.text):
         return False
-    return len(script.arguments) > 1 or script.arguments[0] in script.text
+    name, *inherited = script.arguments
+    if inherited or PurePosixPath(name).name in script.text:
+        return True
+    is_command = "/" in name or len(name.split()) > 1
+    return not is_command
 
 
 def _late_variables(pod: Any, field: str) -> Iterator[str]:

@@ -46,8 +46,9 @@ async def test_arguments_that_a_script_ignores(author, mistake, corrected, outpu
 
 
 @pytest.mark.parametrize("script", ["source /secrets/env", ". /secrets/env"])
-def test_command_after_a_sourced_file_is_ignored(author, script):
-    document = template(step("say", main=shell(script, "./migrate")))
+@pytest.mark.parametrize("command", ["./migrate", "python migrate.py"])
+def test_command_after_a_sourced_file_is_ignored(author, script, command):
+    document = template(step("say", main=shell(script, command)))
     author.reads("put the whole script in one string", document)
 
 
@@ -66,6 +67,8 @@ def test_arguments_that_a_schedulers_script_ignores(author):
         [". /scripts/load.sh", "sh", "one"],
         ["source /scripts/load.sh", "load", "--full"],
         [". /scripts/load.sh", "/scripts/load.sh"],
+        ['. "$SCRIPTS/load.sh"', "/scripts/load.sh"],
+        ["source /scripts/load.sh", "nightly-import"],
         ["true", "--"],
     ],
 )
