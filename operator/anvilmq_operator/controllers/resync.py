@@ -163,15 +163,23 @@ class Resync:
         is_applied = self.is_listed
         is_claimed = await self._claim_database(namespace)
         listed = await self._list(namespace)
+        has_new_marks = any(
+            item.owner.restored and not item.owner.waiting
+            for item in itertools.chain.from_iterable(listed.values())
+        )
+        is_from_backup = has_new_marks and await restored.may_be_from_backup(ctx, namespace)
         # `_with_blocker` asks the broker what blocks a scheduler's run. If that call fails, the
         # remaining definitions are still compared, but without asking.
         can_inspect = True
         pooled = ctx.registry.pooled_queues(namespace)
         for key, entry in before.items():
             definition = _pop_current_definition(listed.get(key, []), entry.uid)
-            if definition is not None and (definition.owner.uid != entry.uid or entry.is_suspended):
-                # The resource may be rejected or paused, and its restored copy must not fire then.
-                await restored.make_wait(ctx, namespace, definition)
+            if definition is not None:
+                # The resource may be rejected or paused, and a copy from a backup must not fire
+                # then. One that has only outlived a Broker is current, so it keeps running.
+                is_recreated = definition.owner.uid != entry.uid
+                if entry.is_suspended or (is_recreated and is_from_backup):
+                    await restored.make_wait(ctx, namespace, definition)
             stored = None if definition is None else stored_of(definition, pooled)
             if ctx.registry.is_being_sent(entry, stored):
                 is_applied = False

@@ -25,6 +25,12 @@ async def make_wait(ctx: Context, namespace: str, stored: pb.Definition) -> None
     )
 
 
+async def may_be_from_backup(ctx: Context, namespace: str) -> bool:
+    """Return False if the marked definitions have only outlived a Broker. Raises AnvilError."""
+    info = await _server_info(ctx, namespace)
+    return info.HasField("restore_origin")
+
+
 async def is_kept_by_hold(ctx: Context, namespace: str) -> bool:
     """Return whether a hold protects definitions that are not marked as restored.
 
@@ -36,9 +42,13 @@ async def is_kept_by_hold(ctx: Context, namespace: str) -> bool:
         return True
     if broker.is_restoring:
         return False  # The operator ends this hold, and a deleted scheduler must not fire then.
-    # The Broker's status may predate a restore.
+    info = await _server_info(ctx, namespace)
+    return bool(info.restore_held_at_ms)
+
+
+async def _server_info(ctx: Context, namespace: str) -> pb.GetServerInfoResponse:
+    """Ask the broker, because the Broker's status may predate a restore."""
     request = pb.GetServerInfoRequest()
-    info = await ctx.brokers.call(
+    return await ctx.brokers.call(
         namespace, "GetServerInfo", lambda admin: admin.get_server_info(request)
     )
-    return bool(info.restore_held_at_ms)

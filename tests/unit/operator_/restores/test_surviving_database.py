@@ -1,5 +1,6 @@
 """A database that outlives its cluster keeps its schedules until their resources return."""
 
+import copy
 import uuid
 from contextlib import asynccontextmanager
 
@@ -30,8 +31,8 @@ async def original(tmp_path):
 
 
 @asynccontextmanager
-async def new_cluster(original, directory):
-    """Start another operator and Broker on the intact database, before any resync."""
+async def new_cluster(original, directory, *, backup=None):
+    """Start another operator and Broker on the intact database or a backup, before any resync."""
     await original.stop()
     async with running(directory) as harness:
         harness.clock.advance(original.harness.clock.wall_ms() - harness.clock.wall_ms())
@@ -39,7 +40,7 @@ async def new_cluster(original, directory):
         harness.api.put("Broker", {"metadata": metadata, "spec": {}})
         place = Site(harness, directory)
         try:
-            await place.serve(data_dir=original.data_dir)
+            await place.serve(backup, data_dir=None if backup else original.data_dir)
             await harness.reconciler.resync.audit()
             yield place
         finally:
@@ -167,3 +168,40 @@ async def test_upgrade_stores_the_first_uid_and_still_removes_a_deleted_schedule
         await place.resync()
         assert "ClaimDatabase" in place.harness.link.calls
         assert await place.waiting() == {}
+
+
+async def recreate_scheduler(place, obstacle, **spec):
+    """Create the resource before the broker is ready, in a form that cannot be applied."""
+    scheduler = copy.deepcopy(SCHEDULER)
+    scheduler["metadata"]["uid"] = "recreated"
+    scheduler["spec"] |= spec
+    if obstacle == "paused":
+        scheduler["metadata"]["annotations"]["anvilmq.io/reconcile"] = "paused"
+    else:
+        scheduler["spec"]["jobTemplate"]["queue"] = "not a name"
+    await runs.apply(place.harness, "JobScheduler", scheduler)
+    await place.cluster.start()
+    await place.resync()
+
+
+@pytest.mark.parametrize("obstacle", ["paused", "rejected"])
+@pytest.mark.parametrize(("suspend", "run_count"), [(False, 2), (True, 0)])
+async def test_scheduler_whose_resource_cannot_be_applied_fires_unless_it_is_suspended(
+    original, tmp_path, obstacle, suspend, run_count
+):
+    await original.apply(SCHEDULER)
+    async with new_cluster(original, tmp_path) as place:
+        await recreate_scheduler(place, obstacle, suspend=suspend)
+        await place.advance(MINUTE_MS)
+        await place.advance(MINUTE_MS)
+        assert (await place.harness.scheduler("billing")).run_count == run_count
+
+
+@pytest.mark.parametrize("obstacle", ["paused", "rejected"])
+async def test_scheduler_from_a_backup_waits_if_its_resource_cannot_be_applied(
+    original, tmp_path, obstacle
+):
+    await original.apply(SCHEDULER)
+    async with new_cluster(original, tmp_path, backup=await original.back_up()) as place:
+        await recreate_scheduler(place, obstacle)
+        assert await place.waiting() == {"billing": True}
