@@ -10,7 +10,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from anvilmq_operator import proxies
-from anvilmq_operator.model import S3, Backup
+from anvilmq_operator.model import S3, Backup, BrokerSpec
 from anvilmq_operator.render import pod
 
 SECRET: Final = "anvilmq-backup"
@@ -27,6 +27,12 @@ NO_PROXY: Final = "NO_PROXY"
 _AMAZON_DOMAINS: Final = (".amazonaws.com", ".amazonaws.com.cn", ".amazonaws.eu", ".api.aws")
 _PATH: Final = "/backups"
 _SOURCE_PATH: Final = "/restore"
+
+
+def effective_location(spec: BrokerSpec) -> str | None:
+    """Return the backup location that the broker's pod gets, which `spec.env` can override."""
+    overrides = {variable.name: variable.value for variable in spec.env}
+    return (settings(spec.backup) | overrides).get(LOCATION)
 
 
 def settings(backup: Backup | None) -> dict[str, str]:

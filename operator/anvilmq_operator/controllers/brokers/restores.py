@@ -313,6 +313,10 @@ class Restorer:
         )
         if isinstance(result, pb.ListBackupsResponse):
             return data_loss.after_check(database, result.unrestored_backup)
+        if result is not None and is_final(result):
+            # The backup for a new image waits for this check, and would fail in the same way.
+            cause = f"its location cannot be listed: {result}"
+            self._ctx.upgrades.backups.fail(self._namespace, cause)
         return database
 
 

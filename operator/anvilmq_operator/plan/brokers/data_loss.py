@@ -108,7 +108,7 @@ def is_restore_late(database: Database, observed: Observed, spec: model.BrokerSp
     live = _variables(observed.stateful_set)
     if backup.ALLOW_EMPTY not in live:
         return True
-    if live.get(backup.LOCATION) != backup.settings(spec.backup)[backup.LOCATION]:
+    if live.get(backup.LOCATION) != backup.effective_location(spec):
         return True
     # Every claim is mounted at the same path.
     live_claim = _claim_name(_volumes(observed.stateful_set), backup.VOLUME)

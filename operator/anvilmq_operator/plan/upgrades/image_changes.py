@@ -199,7 +199,7 @@ def has_backup_location(observed: Observed, spec: model.BrokerSpec) -> bool:
     """
     if observed.stateful_set is None:
         return False
-    expected = {"name": backup.LOCATION, "value": backup.settings(spec.backup).get(backup.LOCATION)}
+    expected = {"name": backup.LOCATION, "value": backup.effective_location(spec)}
     containers = observed.stateful_set["spec"]["template"]["spec"]["containers"]
     return any(expected in container.get("env", ()) for container in containers)
 

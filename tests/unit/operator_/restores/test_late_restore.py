@@ -14,6 +14,7 @@ AUTO = BUCKET | {"restoreFrom": "auto"}
 WRONG_BUCKET = {"s3": {"url": "s3://backups/sohp"}, "restoreFrom": "auto"}
 SOURCE = {"restoreSource": {"url": "s3://backups/original"}}
 WRONG_SOURCE = {"restoreSource": {"url": "s3://backups/orignial"}}
+OWN_LOCATION = [{"name": "ANVILMQ_BACKUP_LOCATION", "value": "s3://backups/shop/jobs"}]
 NOT_RESTORED = (
     "False/BackupNotRestored: the broker started empty, but its backup location has old.db"
 )
@@ -110,6 +111,31 @@ async def test_broker_that_already_had_auto_is_not_checked_again(harness, edit):
     await harness.set_broker(**{"backup": AUTO} | edit)
     assert (await roll_out(cluster))["DataIntact"] == "True/Unchanged: "
     assert "ListBackups" not in harness.link.calls
+
+
+async def test_new_broker_whose_variables_set_the_location_is_checked(harness):
+    cluster = Cluster(harness)
+    cluster.responses["ListBackups"] = pb.ListBackupsResponse(unrestored_backup="old.db")
+    await harness.set_broker(backup=BUCKET, env=OWN_LOCATION)
+    assert (await roll_out(cluster))["DataIntact"].startswith(NOT_RESTORED)
+
+
+async def test_location_in_the_variables_is_not_taken_for_a_change(harness):
+    cluster = await start(harness, backup=AUTO, env=OWN_LOCATION)
+    assert (await roll_out(cluster))["database"] == {"id": "first", "reason": "Unchanged"}
+    assert "ListBackups" not in harness.link.calls
+
+
+async def test_new_image_does_not_wait_for_a_location_that_cannot_be_listed(harness):
+    cluster = Cluster(harness)
+    denial = errors.FailedPrecondition("access denied", reason="STORAGE_OPERATION_FAILED")
+    harness.link.failures["ListBackups"] = [denial] * 100
+    await harness.set_broker(backup=BUCKET)
+    await roll_out(cluster)
+    await harness.set_broker(backup=BUCKET, image="registry.test/broker:2")
+    status = await roll_out(cluster)
+    assert cluster.image == "registry.test/broker:2"
+    assert status["imageChanges"][0]["message"].endswith("access denied")
 
 
 async def test_broker_that_cannot_list_its_backups_is_not_asked(harness):
