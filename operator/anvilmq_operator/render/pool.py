@@ -27,6 +27,7 @@ pods.
 """
 
 _CONFIG: Final = f"{model.GROUP}/runner-config"
+_URL: Final = "ANVILMQ_URL"
 _CA_HASH: Final = f"{model.GROUP}/ca-hash"
 _TEMPLATE_HASH: Final = f"{model.GROUP}/template-hash"
 _MAX_CONFIG_BYTES: Final = 240 << 10
@@ -308,10 +309,22 @@ def _container(
     return {key: value for key, value in container.items() if value}
 
 
+def overrides_broker(spec: PoolSpec) -> bool:
+    """Return whether the pool sets its own URL, and so may serve another namespace's broker."""
+    variables = list(spec.env)
+    # The API server does not validate the template, so it can have any shape.
+    match spec.pod_template:
+        case {"spec": {"containers": containers}} if _is_named(containers):
+            for container in containers:
+                if _is_named(container.get("env")):
+                    variables += container["env"]
+    return any(variable.get("name") == _URL for variable in variables)
+
+
 def _variables(spec: PoolSpec, environment: Environment) -> dict[str, str]:
     """Return the environment variables that configure a pool's worker or runner."""
     variables = {
-        "ANVILMQ_URL": environment.url,
+        _URL: environment.url,
         # Unlike a variable, a file is updated when the token is rotated.
         "ANVILMQ_TOKEN_FILE": f"{pod.secret_path('anvilmq-token')}/token",
         "ANVILMQ_GRACE": f"{_grace_s(spec)}s",

@@ -10,6 +10,7 @@ from tests.unit.operator_ import replicas
 DEPLOYMENT = "anvilmq-pool-reports"
 APP = {"image": "registry.test/reports:1", "app": "shop:app", "concurrency": 1}
 RUNNER = {"handlers": [{"name": "warm", "http": {"url": "http://shop/warm"}}]}
+OTHER_BROKER = [{"name": "ANVILMQ_URL", "value": "anvilmq://anvilmq.shared:50051"}]
 OVER_QUOTA = 'pods "anvilmq-0" is forbidden: exceeded quota: team'
 
 
@@ -130,6 +131,23 @@ async def test_runner_is_exempt(harness):
     await refuse_broker(harness)
     assert size(harness) == 1
     assert workers(harness) == ["runner"]
+
+
+@pytest.mark.parametrize(
+    "override",
+    [
+        {"env": OTHER_BROKER},
+        {"podTemplate": {"spec": {"containers": [{"name": "worker", "env": OTHER_BROKER}]}}},
+    ],
+    ids=["env", "podTemplate"],
+)
+async def test_pool_that_serves_another_broker_is_exempt(harness, override):
+    await harness.broker_ready()
+    await apply_pool(harness, **APP, **override, replicas={"min": 2, "max": 2})
+    add_worker(harness, "busy", running_s=0)
+    await refuse_broker(harness)
+    assert size(harness) == 2
+    assert workers(harness) == ["busy"]
 
 
 async def test_new_pool_starts_without_workers(harness):

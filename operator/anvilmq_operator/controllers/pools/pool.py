@@ -219,11 +219,12 @@ class PoolController:
     async def _give_way(self, state: _State, deployment: Manifest | None) -> int | None:
         """Stop the idle workers while a quota leaves the broker with no pod.
 
-        Return the limit on the pool's size, or None if it has none. Runners are exempt.
+        Return the limit on the pool's size, or None if it has none. Runners are exempt, and so
+        are workers that may have jobs from another broker.
         """
         pool = state.pool
         outage_ms = self._ctx.quota_outages.get(pool.namespace)
-        if outage_ms is None or state.spec.handlers:
+        if outage_ms is None or state.spec.handlers or render.overrides_broker(state.spec):
             return None
         if deployment is None or not _is_owned(deployment, pool):
             return 0
