@@ -39,6 +39,14 @@ def waiting(owner: Owner | None) -> Owner | None:
     return replace(owner, is_waiting=owner.is_restored) if owner else None
 
 
+def is_left_behind(owner: Owner) -> bool:
+    """Return whether anyone may change a definition, because a reinstallation omitted its resource.
+
+    The definition may have moved into code, or to another resource.
+    """
+    return owner.is_waiting and owner.has_outlived_broker
+
+
 def is_owner(stored: Owner | None, owner: Owner) -> bool:
     """Return whether `owner` has the same uid as the stored owner."""
     return stored is not None and stored.uid == owner.uid
@@ -55,8 +63,7 @@ def check_upsert(
         caller: The owner named in the request.
         adopt: Whether the caller can take over a definition that has no owner.
     """
-    if stored is not None and stored.is_waiting and stored.has_outlived_broker:
-        # A reinstallation may have moved the definition into code, or to another resource.
+    if stored is not None and is_left_behind(stored):
         return None
     if caller is None:
         return rejections.owned_by_crd(name, stored, "edit", kind) if stored else None

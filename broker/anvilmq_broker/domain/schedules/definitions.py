@@ -15,7 +15,7 @@ from anvilmq_broker.domain.messages.schedulers import (
     SchedulerSpec,
     UpsertScheduler,
 )
-from anvilmq_broker.domain.ownership import check_upsert, is_stale
+from anvilmq_broker.domain.ownership import check_upsert, is_left_behind, is_stale
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import UpsertOutcome
@@ -71,7 +71,7 @@ def suspend(stored: Scheduler, suspended: bool, now_ms: int) -> Scheduler | Reje
     """Suspend or resume a scheduler, returning `stored` if nothing changes. Resuming restarts it
     from now.
     """
-    if stored.owner is not None:
+    if stored.owner is not None and not is_left_behind(stored.owner):
         return rejections.owned_by_crd(
             stored.name, stored.owner, "suspend" if suspended else "resume"
         )

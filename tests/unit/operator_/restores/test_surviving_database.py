@@ -108,6 +108,25 @@ async def test_application_takes_over_definitions_that_have_moved_into_its_code(
         assert await place.ticks("billing") == ["unfinished"]
 
 
+async def test_retained_scheduler_can_be_suspended_until_its_resource_returns(original, tmp_path):
+    retained = copy.deepcopy(SCHEDULER)
+    retained["spec"]["deletionPolicy"] = "Retain"
+    await original.apply(retained)
+    request = scheduler_service_pb2.SetSchedulerSuspendedRequest(name="billing", suspended=True)
+    async with new_cluster(original, tmp_path) as place:
+        await place.cluster.start()
+        await place.resync()
+        await place.admin.set_scheduler_suspended(request)
+        await place.advance(MINUTE_MS)
+        assert (await place.harness.scheduler("billing")).run_count == 0
+
+        await place.apply(retained)
+        await place.advance(MINUTE_MS)
+        assert (await place.harness.scheduler("billing")).run_count == 1
+        with pytest.raises(errors.OwnedByCrd):
+            await place.admin.set_scheduler_suspended(request)
+
+
 async def test_application_cannot_take_over_a_scheduler_whose_resource_has_returned(
     original, tmp_path
 ):
