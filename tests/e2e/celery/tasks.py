@@ -16,6 +16,7 @@ from celery import Celery, Task, group, shared_task, signals
 from celery.canvas import StampingVisitor
 from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded
 from kombu import Exchange, Queue, serialization
+from kombu.exceptions import OperationalError
 from kombu.utils import json as typed_json
 
 serialization.register(
@@ -185,6 +186,15 @@ def hold_and_replace(self, journal):
 def hold_and_delay(journal):
     hold(journal)
     follow.delay(journal)
+
+
+@shared_task(name="hold_and_try_to_delay")
+def hold_and_try_to_delay(journal):
+    try:
+        hold_and_delay(journal)
+    except OperationalError:
+        return "not sent"
+    return "sent"
 
 
 @shared_task(name="hold_and_crash")

@@ -152,6 +152,17 @@ def test_other_messages_of_a_task_outlast_a_crash(tmp_path):
 
 
 @pytest.mark.thorough
+def test_task_with_a_fallback_returns_within_the_time_limit_of_its_worker(tmp_path, journal):
+    with System("anvilmq", tmp_path) as system:
+        system.start_worker("-c", "1", task_time_limit=45)
+        result = tasks.hold_and_try_to_delay.delay(journal)
+        wait_until(lambda: notes(journal))
+        with system.outage():
+            note(journal, "open")
+            assert get(result) == "not sent"
+
+
+@pytest.mark.thorough
 def test_only_retries_and_successors_outlast_the_timeout_option(tmp_path, journal):
     with System("anvilmq", tmp_path) as system:
         system.start_worker("-c", "9", broker_transport_options={"timeout": "10s"})

@@ -34,12 +34,14 @@ _OUTAGE_REASONS: Final = ("", "DRAINING", "NOT_READY")
 
 
 class _Times(ctypes.Structure):
-    """Monotonic times, which mean the same in every process."""
+    """Monotonic times, which mean the same in every process, and the worker's time limits."""
 
     _fields_ = (
         ("grace_until", ctypes.c_double),
         ("outage_until", ctypes.c_double),
         ("gives_up_at", ctypes.c_double),
+        ("hard_limit_s", ctypes.c_double),
+        ("soft_limit_s", ctypes.c_double),
     )
 
 
@@ -70,6 +72,9 @@ class Outages:
             conf.include = (*conf.include, f"{__package__}._spawned")
         outages = cls(address, path)
         outages.times.gives_up_at = math.inf
+        if is_prefork or consumer.pool.is_green:
+            worker = consumer.controller
+            outages.set_time_limits(worker.time_limit, worker.soft_time_limit)
         signals.task_prerun.connect(outages.enter_task, dispatch_uid=id(outages))
         signals.task_postrun.connect(cls.leave_task)
         return outages
@@ -78,6 +83,11 @@ class Outages:
         if self.path:
             with contextlib.suppress(OSError):
                 Path(self.path).unlink()
+
+    def set_time_limits(self, hard_limit: object, soft_limit: object) -> None:
+        """Store the limits for tasks that have none. Celery gives them only to the pool."""
+        self.times.hard_limit_s = _to_seconds(hard_limit)
+        self.times.soft_limit_s = _to_seconds(soft_limit)
 
     def set_restart_grace(self, until: float) -> None:
         self.times.grace_until = until
@@ -98,7 +108,7 @@ class Outages:
         request = task.request
         # A task that is applied eagerly has no job, and belongs to the task that called it.
         if _messages.LEASE in (getattr(request, "properties", None) or {}):
-            caller = _Task(self, request, _time_limit_s(task))
+            caller = _Task(self, request, _time_limit_s(task, self.times))
             caller.token = restarts.CALLER.set(caller)
 
     @staticmethod
@@ -202,13 +212,18 @@ def publishing(headers: Mapping[str, Any]) -> Iterator[bool]:
         restarts.CALLER.reset(token)
 
 
-def _time_limit_s(task: Any) -> float:
+def _time_limit_s(task: Any, times: _Times) -> float:
     """Return the shorter of a running task's time limits, or infinity if it has none."""
-    hard_s, soft_s = task.request.timelimit or (None, None)
-    limits_s = (hard_s or task.time_limit, soft_s or task.soft_time_limit)
+    hard_limit, soft_limit = task.request.timelimit or (None, None)
+    hard_s = _to_seconds(hard_limit or task.time_limit or times.hard_limit_s)
+    soft_s = _to_seconds(soft_limit or task.soft_time_limit or times.soft_limit_s)
+    return min(hard_s, soft_s)
+
+
+def _to_seconds(limit: object) -> float:
+    """Return a time limit, or infinity if it is not set."""
     # A pool that ignores time limits also accepts values that are not numbers.
-    numbers = [limit_s for limit_s in limits_s if limit_s and isinstance(limit_s, int | float)]
-    return min(numbers, default=math.inf)
+    return limit if limit and isinstance(limit, int | float) else math.inf
 
 
 def _create_file() -> str:

@@ -95,6 +95,33 @@ def test_wait_after_a_crash_ends_before_a_time_limit(task, task_limits, message_
         outages.leave_task(task)
 
 
+@pytest.mark.parametrize(
+    ("worker_limits", "task_limits"),
+    [
+        ((600, None), (None, None)),
+        ((900, 600), (None, None)),
+        ((None, 600), (900, None)),
+        ((60, None), (600, None)),
+        (("5m", 600), (None, None)),
+    ],
+)
+def test_wait_after_a_crash_ends_before_the_workers_time_limit(task, worker_limits, task_limits):
+    task.time_limit, task.soft_time_limit = task_limits
+    outages = Outages("broker:50051")
+    outages.times.gives_up_at = math.inf
+    outages.set_time_limits(*worker_limits)
+    outages.set_outage(math.inf)
+    before = time.monotonic()
+    outages.enter_task(task)
+    after = time.monotonic()
+    caller, error = CALLER.get(), errors.Unavailable()
+    try:
+        assert caller.waits_after(error, before, before + 594)
+        assert not caller.waits_after(error, before, after + 596)
+    finally:
+        outages.leave_task(task)
+
+
 def test_calls_wait_for_a_restart_if_the_limit_is_not_a_number(task):
     """The thread and solo pools ignore time limits, so Celery accepts any value."""
     task.time_limit = timedelta(minutes=5)
