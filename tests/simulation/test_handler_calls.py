@@ -589,6 +589,28 @@ async def test_handler_with_a_fallback_runs_once_if_a_crash_outlasts_its_limits(
     assert shop.jobs()["caller", types.JOB_STATE_COMPLETED, 1] == 1
 
 
+async def test_step_with_a_fallback_returns_if_a_crash_outlasts_its_timeout(shop):
+    fallbacks = []
+
+    async def notify() -> None:
+        try:
+            await shop.idle.add(None)
+        except errors.Unavailable:
+            fallbacks.append("logged")
+
+    step = StepOptions("notify", timeout="90s", max_attempts=1)
+    await shop.start(lambda shop: shop.job.step(step, notify), lease_ms=LONG_LEASE_MS)
+    await shop.site.crash_broker()
+    await shop.site.advance(85)
+    assert fallbacks == []
+    await shop.site.advance(8)
+    assert fallbacks == ["logged"]
+    await shop.site.advance(60)
+    await shop.site.start_broker()
+    await shop.site.advance(10)
+    assert shop.outcomes == ["returned"]
+
+
 async def test_expiring_lease_does_not_shorten_the_timeout_of_a_call(shop):
     await shop.start(CALLS["ForeignJob.add"], lease_ms=42_000)
     await shop.site.crash_broker()

@@ -172,6 +172,30 @@ test("a call stops waiting in time for its processor to return within its timeou
   assert.equal(result, "rejected");
 });
 
+test("a call stops waiting in time for its step to return within its timeout", async (t) => {
+  const skip = controlTimeouts(t);
+  const { other, callInJob, cutOff } = await startJob(t);
+  const gate = new EventEmitter();
+  let added = Promise.resolve("not started");
+  const addLater = async () => {
+    await once(gate, "open");
+    added = outcomeOf(other.add("added", 1));
+    return added;
+  };
+  await callInJob((job) => job.step({ name: "notify", timeout: 600_000 }, addLater));
+  await until(() => gate.listenerCount("open") === 1);
+  const startedAt = performance.now();
+  await cutOff();
+  gate.emit("open");
+  await sleep(100);
+  skip(31_000);
+  assert.equal(await outcomeSoFar(added), "waiting");
+  const stopped = t.mock.method(performance, "now", () => startedAt + 597_000);
+  const result = await Promise.race([added, sleep(30_000, "waiting", { ref: false })]);
+  stopped.mock.restore();
+  assert.equal(result, "rejected");
+});
+
 test("a worker replaces a connection that never completes its handshake", async (t) => {
   const proxy = await startProxy(t);
   proxy.ignoredConnections = 1;

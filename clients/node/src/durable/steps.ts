@@ -1,6 +1,7 @@
 import { createHash } from "node:crypto";
 import { status } from "@grpc/grpc-js";
 import { describeError } from "../attempts/attempt";
+import { callWithin } from "../attempts/job-caller";
 import { AnvilError, UnrecoverableError } from "../common/errors";
 import { decodePayload, encodePayload, type Init } from "../common/payloads";
 import { sleep } from "../common/timers";
@@ -165,7 +166,8 @@ export class Steps {
           );
         };
         if (limitMs <= MAX_TIMER_MS) timer = setTimeout(expire, limitMs);
-        Promise.resolve(currentStep.run({ run: this.run, name }, call)).then(resolve, reject);
+        const start = () => currentStep.run({ run: this.run, name }, call);
+        Promise.resolve(timeout ? callWithin(timeout, start) : start()).then(resolve, reject);
       });
       const value = permanently(() => encodePayload(result, `the result of step "${name}"`));
       if (value.length <= MAX_VALUE_BYTES) return { value };

@@ -1,4 +1,5 @@
 import { Attempt, type Holder, NO_RETRY, RENEW_FRACTION } from "../attempts/attempt";
+import { FALLBACK_MS } from "../attempts/job-caller";
 import { StreamedReports } from "../attempts/reports";
 import { AnvilError } from "../common/errors";
 import type { Init } from "../common/payloads";
@@ -27,11 +28,6 @@ const TICK_MS = 200;
  * time, which must not extend a call's wait again and again.
  */
 const MIN_OUTAGE_MS = 1000;
-/**
- * How long before the lease or the attempt's timeout expires calls stop waiting. They notice within
- * two seconds. A processor that catches the error can then return in time and keep its result.
- */
-const FALLBACK_MS = 5000;
 const MAX_CREDIT = 1000;
 const MISSED_PINGS = 3;
 /** Calls begin to wait before the stream is replaced, by which time they could have timed out. */
