@@ -447,6 +447,8 @@ class Memory:
                 self._telemetry.contained(subject, error)
             case protocol.QueueDeleted(queue):
                 self._telemetry.forget(queue)
+            case protocol.QueueResumed(queue):
+                self.sessions.restart_absence(queue)
             case protocol.Overdue(token, wait_ms):
                 if (lease := self.leases.find(token)) is not None:
                     self.leases.await_stop(lease, self._clock.monotonic_ms() + wait_ms)

@@ -362,6 +362,10 @@ class Sessions:
         seen_at_ms = max(self.pollers.seen_at_ms(queue), self._absences.left_at_ms(queue))
         return max(self._clock.monotonic_ms() - seen_at_ms, 0)
 
+    def restart_absence(self, queue: str) -> None:
+        """Count a queue's time without workers from now."""
+        self._absences.record(queue, self._clock.monotonic_ms())
+
     def worker_counts(self) -> Counter[str]:
         """Count the workers that serve each queue."""
         return Counter(queue for queue, _ in self.by_queue())
@@ -430,7 +434,7 @@ class Sessions:
         for pool in session.pools.values():
             self._by_handle.pop(pool.slot.handle, None)
             for queue in pool.queues:
-                self._absences.record(queue, self._clock.monotonic_ms())
+                self.restart_absence(queue)
             self._dispatcher.close(pool)
             self._worker_limits.close(pool)
             self.setbacks.close(pool)

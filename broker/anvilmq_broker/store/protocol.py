@@ -317,6 +317,12 @@ class QueueDeleted(msgspec.Struct, frozen=True):
     queue: str
 
 
+class QueueResumed(msgspec.Struct, frozen=True):
+    """A queue's pause has ended. Its pool may have scaled to zero, and needs time to return."""
+
+    queue: str
+
+
 class Ticked(msgspec.Struct, frozen=True):
     """Summarizes a FireDue command for metrics. `late_ms` holds the delay of each tick that created
     a run.
@@ -352,6 +358,7 @@ Effect = (
     | Ticked
     | Contained
     | QueueDeleted
+    | QueueResumed
 )
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from anvilmq_broker.domain.messages.attempts import Claim, WorkerIdentity
-from anvilmq_broker.domain.messages.queues import GetQueue
+from anvilmq_broker.domain.messages.queues import GetQueue, UpdateQueue
 from anvilmq_broker.domain.messages.schedulers import GetScheduler, UpsertScheduler
 from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.engine import pollers
@@ -184,3 +184,13 @@ async def test_queue_is_unserved_from_the_end_of_its_last_session_or_claim():
         await rig.workers()
         assert rig.store.unserved_ms(QUEUE) == MINUTE
         assert rig.store.unserved_ms("polled") == 2 * MINUTE
+
+
+@rule("6.6")
+async def test_paused_queue_is_unserved_only_from_its_resumption():
+    async with Rig() as rig:
+        await rig.send(UpdateQueue(QUEUE, paused=True))
+        await rig.engine.advance(2 * MINUTE)
+        await rig.send(UpdateQueue(QUEUE, paused=False))
+        await rig.engine.advance(MINUTE)
+        assert rig.store.unserved_ms(QUEUE) == MINUTE

@@ -108,7 +108,10 @@ def save(tx: Transaction, queue: Queue, after: QueueControls) -> list[Effect]:
         tx.log.add_control(
             events.Kind.QUEUE_PAUSED if after.paused else events.Kind.QUEUE_RESUMED, queue.name
         )
-    return [protocol.Queued(queue.name, 0)]
+    effects: list[Effect] = [protocol.Queued(queue.name, 0)]
+    if before.paused and not after.paused:
+        effects.append(protocol.QueueResumed(queue.name))
+    return effects
 
 
 def _update_existing_jobs(
