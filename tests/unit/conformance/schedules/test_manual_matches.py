@@ -64,7 +64,7 @@ def test_filter_retries_the_replacement_of_a_cancelled_run(schedules, target, en
 
 
 @every_target
-def test_filter_retries_only_the_later_of_two_failures(schedules, target):
+def test_filter_retries_only_the_own_run_after_a_failed_manual_run(schedules, target):
     billing = Billing(schedules)
     billing.edit(**target)
     billing.fail_until(at(2, 9))
@@ -72,7 +72,21 @@ def test_filter_retries_only_the_later_of_two_failures(schedules, target):
     assert billing.retry_by_filter(dry_run=True) == billing.retry_by_filter()
     billing.work()
     assert billing.invoiced == [2]
-    assert billing.store.job(manual).state is State.COMPLETED
+    assert billing.outcomes() == ["completed"]
+    assert billing.store.job(manual).state is State.FAILED
+
+
+def test_manual_run_stands_for_its_tick_if_only_it_has_completed_steps(schedules, store):
+    billing = Billing(schedules)
+    charge = graphs.step("charge")
+    invoice = graphs.step("invoice", "charge", data="$(run.date)")
+    billing.put_template(graphs.template_nodes(charge, invoice))
+    billing.fail_until(at(2, 9))
+    schedules.trigger()
+    store.settle(complete(store.start()))
+    billing.work(fail)
+    billing.retry_by_filter()
+    assert [delivery.name for delivery in store.claim(10)] == ["invoice"]
 
 
 def test_own_run_that_failed_again_stands_for_its_tick(billing):
@@ -170,12 +184,13 @@ def test_redrive_adds_a_removed_job_although_a_later_failure_has_no_letter(with_
     assert with_letter.invoiced == [2]
 
 
-def test_redrive_sends_back_only_the_later_of_two_failures(with_letter, store):
+def test_redrive_sends_back_only_the_own_run_after_a_failed_manual_run(with_letter, store):
     manual = fail_by_hand(with_letter)
     store.send(FILTERS["redrive"])
     with_letter.work()
     assert with_letter.invoiced == [2]
-    assert store.job(manual).state is State.COMPLETED
+    assert with_letter.outcomes() == ["completed"]
+    assert store.job(manual).state is State.FAILED
 
 
 def test_repair_retries_the_own_run_after_a_failed_manual_run(billing):
@@ -297,6 +312,13 @@ def test_rerun_for_another_date_does_not_count_for_the_old_one(billing, change):
     billing.run_template(repeats=first, **change)
     billing.work()
     assert billing.plan().ticks[0].action is Action.RETRY
+
+
+def test_rerun_without_a_time_counts_on_the_date_of_its_tick(billing):
+    billing.run_template(repeats=own_run(billing))
+    billing.work()
+    assert billing.repair().selected == 0
+    assert billing.invoiced == [2]
 
 
 def test_rerun_for_another_date_counts_for_that_date(billing):

@@ -181,7 +181,8 @@ class _Matcher:
         for stored in self._permitted(alike or schedulers):
             record = _find_tick(tx, stored, at_ms, command.time_zone, ahead_ms)
             if record is not None and (alike or self._has_parameters_of(stored, record)):
-                match = _Match(stored, kind, at_ms, record)
+                is_rerun = command.repeats is not None and command.repeats == record.run
+                match = _Match(stored, ManualKind.TEMPLATE if is_rerun else kind, at_ms, record)
                 if match.tick_ms or command.run_time_ms:
                     yield self._linked(match, at_ms if alike else match.tick_ms)
             elif command.run_time_ms:

@@ -140,7 +140,7 @@ def _of_other_failures(
 ) -> Iterator[Finding]:
     """Yield a finding if another unsuccessful run stands for the tick, or did part of its work.
 
-    The latest stored failure stands for it, unless its own failed run has steps to keep.
+    Its own stored failure stands for it, unless only a manual run has steps to keep.
     """
     failed = [run for run in manual_runs if run.outcome == Outcome.FAILED and run.link == Link.SAME]
     numbers = [run.job_id for run in failed]
@@ -155,10 +155,11 @@ def _of_other_failures(
     }
     standing = own_run
     is_replaceable = own_run is not None and own_run.number in stored - with_steps
-    if finish_times and (own_run is None or own_run.number not in with_steps):
-        if own_run is not None and is_replaceable:
-            finish_times[own_run] = record.finished_ms or 0
-        standing = max(finish_times, key=lambda run: (finish_times[run], run.number))
+    candidates = list(finish_times)
+    if own_run is not None and own_run.number in stored:
+        candidates = [run for run in candidates if is_replaceable and run.number in with_steps]
+    if candidates:
+        standing = max(candidates, key=lambda run: (finish_times[run], run.number))
         is_replaceable = True
     if standing is not None and standing.number != retried:
         rivals: tuple[JobRef, ...] = ()
