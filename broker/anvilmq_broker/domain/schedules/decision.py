@@ -272,8 +272,10 @@ def _by_overlap(
         return Decision(Verb.WAIT, AWAITS_REPAIR if is_repair else _AWAITS_RUN, waits=waits)
 
     if blockers and not _may_replace(definition, blockers):
-        if tick.waits is Waits.OUTAGE:
-            return Decision(Verb.WAIT, _AWAITS_RUN, waits=Waits.OUTAGE)
+        # A run that the outage interrupted is late too, although it has no delay.
+        is_interrupted = tick.follows_outage and not any(run.delay_ms for run in blockers)
+        if tick.waits is Waits.OUTAGE or is_interrupted:
+            return Decision(Verb.WAIT, _AWAITS_RUN, waits=tick.waits)
         if spec.latest_waits and tick.is_latest:
             return Decision(Verb.WAIT, _AWAITS_RUN, waits=Waits.DUE)
         return _skip_for(definition, tick, blockers)

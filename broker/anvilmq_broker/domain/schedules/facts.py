@@ -65,6 +65,7 @@ class Tick(NamedTuple):
         is_latest: Whether no later tick is due.
         is_excess: Whether too many ticks are waiting, and this is one of the oldest.
         is_overtaken: Whether a later tick has fired while this one waited.
+        follows_outage: Whether a tick of an outage is waiting ahead of it.
         is_left_out: Whether it was due before downtime ended, and the catch-up policy omits it.
     """
 
@@ -76,6 +77,7 @@ class Tick(NamedTuple):
     is_excess: bool = False
     is_left_out: bool = False
     is_overtaken: bool = False
+    follows_outage: bool = False
 
 
 class Role(Enum):
@@ -112,6 +114,7 @@ class OpenRun(NamedTuple):
         holds_slot: Whether it holds a template's concurrency slot that the tick's run needs, or is
             in line for it behind an abandoned run, and needs the same queue.
         follows_overrun: Whether it is delayed, and replaced a delayed run.
+        is_late_tick: Whether it is delayed because its tick waited, and has not been retried.
     """
 
     role: Role
@@ -128,6 +131,7 @@ class OpenRun(NamedTuple):
     can_clean_up: bool = False
     holds_slot: bool = False
     follows_overrun: bool = False
+    is_late_tick: bool = False
 
 
 def of_own_runs(record: TickRecord) -> list[Finding]:

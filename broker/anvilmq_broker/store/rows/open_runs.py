@@ -175,6 +175,7 @@ class OpenRuns:
             is_abandoned=self._is_abandoned(stored, jobs),
             can_clean_up=any(job.cleans_up and job.queue not in queues for job in jobs),
             follows_overrun=follows_overrun,
+            is_late_tick=first.delay_ms > 0 and first.source == TickSource.SCHEDULE,
         )
 
     def _is_abandoned(self, stored: Stored, jobs: list[_OpenJob]) -> bool:

@@ -282,6 +282,14 @@ def miss_four_hours(hourly, **options):
     hourly.schedules.down(4 * HOUR + 10 * MINUTE)
 
 
+def test_tick_behind_an_outage_waits_for_the_run_that_it_interrupted(hourly, schedules):
+    hourly.define(**ALL)
+    schedules.after(HOUR, HOUR)
+    schedules.down(3 * HOUR + 50 * MINUTE)
+    hourly.work(4, minutes_per_run=20)
+    assert hourly.completed == list(range(1, 9))
+
+
 def test_ticks_of_an_outage_run_in_turn_and_later_ones_follow(hourly, schedules):
     miss_four_hours(hourly)
     hourly.work(1, minutes_per_run=40)
@@ -528,6 +536,20 @@ def test_tick_waits_for_a_retry_only_until_its_deadline(hourly):
     hourly.work(1, minutes_per_run=30)
     assert hourly.completed == [1]
     assert hourly.ticks(Outcome.MISSED) == [2]
+
+
+def test_deadline_applies_again_to_the_retry_of_a_run_that_a_repair_delayed(hourly, schedules):
+    hourly.define(starting_deadline_ms=5 * MINUTE, **FORBID)
+    hourly.fail_hours(1)
+    schedules.after(50 * MINUTE, 50 * MINUTE)
+    hourly.repair()
+    hourly.work(0.5, minutes_per_run=30)
+    hourly.fail_next()
+    schedules.after(30 * MINUTE, 10 * MINUTE)
+    hourly.store.send(RetryJob(schedules.get().last_run))
+    hourly.work(1, minutes_per_run=30)
+    assert hourly.completed == [1, 2]
+    assert hourly.ticks(Outcome.MISSED) == [3]
 
 
 def test_tick_waits_for_the_retry_of_a_trigger(hourly, schedules, store):

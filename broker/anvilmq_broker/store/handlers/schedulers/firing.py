@@ -206,10 +206,8 @@ class Firing:
         root = nodes[0].job
         line.after = scheduler.fired(line.after, tick.at_ms, run)
         delay_ms = waiting.delay_of_regular_run(tick, now_ms) if tick.waits else 0
-        if line.after.repair is not None:
-            if line.after.spec.concurrency_policy == Concurrency.REPLACE:
-                repair_runs.note_cancellation(self._tx, line, line.open_runs, _REPLACED)
-            repair_runs.note_start(self._tx, line, tick)
+        if line.after.spec.concurrency_policy == Concurrency.REPLACE:
+            repair_runs.note_cancellation(self._tx, line, line.open_runs, _REPLACED)
         if line.ticks:
             # The run has replaced any others, so catching up on many ticks takes linear time.
             cleans_up = any(node.step and node.step.cleanup for node in nodes)

@@ -16,10 +16,10 @@ from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.repairs import Action, Repair, RepairState
-from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource
+from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource, Waits
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.decision import EXCLUSIVE, Decision, Verb
-from anvilmq_broker.domain.schedules.facts import OpenRun, Tick
+from anvilmq_broker.domain.schedules.facts import OpenRun
 from anvilmq_broker.domain.schedules.tick_records import TickRecord
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding import new_nodes
@@ -75,10 +75,14 @@ def note_delay(tx: Transaction, line: Line) -> None:
         _save(tx, line, replace(line.after.repair, delays_schedule=True))
 
 
-def note_start(tx: Transaction, line: Line, tick: Tick) -> None:
-    """Record that the schedule has caught up, once a tick starts without waiting for its turn."""
-    if line.after.repair is not None and not tick.waits.is_in_turn:
-        _save(tx, line, replace(line.after.repair, delays_schedule=False))
+def note_catch_up(tx: Transaction, line: Line) -> None:
+    """Record that the schedule has caught up, if a tick finds no late tick or run ahead of it."""
+    repair = line.after.repair
+    if repair is None or not repair.delays_schedule or line.is_held:
+        return
+    has_late_tick = any(Waits(record.waits).is_in_turn for record in line.waiting.values())
+    if not has_late_tick and not any(run.is_late_tick for run in line.open_runs):
+        _save(tx, line, replace(repair, delays_schedule=False))
 
 
 def note_skip(tx: Transaction, line: Line) -> None:

@@ -143,6 +143,8 @@ def _line_up(tx: Transaction, lines: list[Line], open_runs: OpenRuns) -> None:
         line.open_runs = runs.get(line.stored.number, [])
         if line.is_repairs_turn:
             line.open_runs.append(OpenRun(Role.REPAIR))
+        if line.after.repair is not None:
+            repair_runs.note_catch_up(tx, line)
 
 
 def _list_ticks(tx: Transaction, line: Line) -> None:
