@@ -295,7 +295,8 @@ def _by_overlap(
 def _holds_back(definition: Scheduler, now_ms: int, tick_ms: int, run: OpenRun) -> bool:
     """Return whether a tick must wait for a run, before any policy applies."""
     if run.role is Role.ORDINARY:
-        return now_ms < tick_ms + run.delay_ms
+        is_stuck_request = run.is_stranded and not run.is_late_tick
+        return now_ms < tick_ms + run.delay_ms and not is_stuck_request
     if (
         run.role is Role.CANCELLED_REPAIR
         and definition.spec.concurrency_policy == Concurrency.REPLACE

@@ -552,6 +552,18 @@ def test_deadline_applies_again_to_the_retry_of_a_run_that_a_repair_delayed(hour
     assert hourly.ticks(Outcome.MISSED) == [3]
 
 
+def test_tick_does_not_wait_for_a_retry_that_is_stuck_in_an_old_queue(hourly, schedules, store):
+    hourly.define(**FORBID)
+    schedules.after(HOUR, HOUR)
+    run = schedules.get().last_run
+    store.send(CancelJob(run))
+    hourly.define("new", starting_deadline_ms=5 * MINUTE, **FORBID)
+    schedules.after(50 * MINUTE, 50 * MINUTE)
+    store.send(RetryJob(run))
+    hourly.work(0.5)
+    assert hourly.completed == [2]
+
+
 def test_tick_waits_for_the_retry_of_a_trigger(hourly, schedules, store):
     hourly.define(**FORBID)
     schedules.after(50 * MINUTE, 50 * MINUTE)
