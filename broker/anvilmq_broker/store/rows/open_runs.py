@@ -9,16 +9,17 @@ from typing import Final, NamedTuple
 from anvilmq_broker.domain.flows import slots
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.domain.messages.tick_history import TickSource
+from anvilmq_broker.domain.messages.tick_history import Outcome, TickSource
 from anvilmq_broker.domain.schedules import overdue
 from anvilmq_broker.domain.schedules.decision import EXCLUSIVE
 from anvilmq_broker.domain.schedules.facts import OpenRun, Role
 from anvilmq_broker.domain.state import Concurrency, State
 from anvilmq_broker.store.db.protocol import Database, Row
-from anvilmq_broker.store.rows import definition_scopes
+from anvilmq_broker.store.rows import definition_scopes, tick_rows
 from anvilmq_broker.store.rows.scheduler_rows import Stored
 
 _MIN_UNSERVED_MS: Final = 120_000
+"""How long workers may take to return after their own restart or the broker's."""
 _MAX_SLOT_HOLDERS: Final = 20
 _MAX_SLOT_WAITERS: Final = 100
 
@@ -100,6 +101,10 @@ class OpenRuns:
         """Return one run, or nothing if it has no unfinished job."""
         return self._to_runs(stored, self._db.run("open_run", stored.number, root))
 
+    def may_get_worker(self, queue: str) -> bool:
+        """Return whether a queue has a worker, or had one so recently that it may return."""
+        return self._unserved_ms is not None and self._unserved_ms(queue) < _MIN_UNSERVED_MS
+
     def in_slots_of(self, stored: Stored, nodes: Sequence[NewNode]) -> list[OpenRun]:
         """Return the scheduler's runs that keep a new one from a full concurrency slot."""
         limits = [node.step.concurrency for node in nodes if node.step and node.step.concurrency]
@@ -121,6 +126,11 @@ class OpenRuns:
                 runs[jobs[0].root] = self._to_run(stored, jobs)
             if queues := self._deserted_queues.get(stored.number):
                 runs |= self._waiters_for(stored, slot, queues)
+        # A tick would stay completed if its backfill were cancelled, so no repair could redo that.
+        abandoned = [root for root, run in runs.items() if run.is_abandoned]
+        for root, tick in tick_rows.of_jobs(self._db, abandoned).items():
+            if tick.record.outcome == Outcome.COMPLETED:
+                del runs[root]
         return [runs[root]._replace(holds_slot=True) for root in sorted(runs)]
 
     def _waiters_for(self, stored: Stored, slot: str, queues: set[str]) -> dict[int, OpenRun]:
@@ -158,6 +168,10 @@ class OpenRuns:
         queues = {job.queue for job in pending}
         is_running = any(job.state == State.ACTIVE for job in pending)
         has_due_job = any((job.run_at_ms or 0) <= self._now_ms for job in pending)
+        is_stranded = bool(pending) and all(map(_is_stranded, pending))
+        # A repair retries flows in old queues that have workers, and those may be busy.
+        if is_stranded and role is Role.REPAIR and stored.definition.spec.flow is not None:
+            is_stranded = not any(map(self.may_get_worker, queues))
         follows_overrun = False
         if first.delay_ms and stored.definition.spec.concurrency_policy == Concurrency.REPLACE:
             follows_overrun = bool(self._db.run("overrun_before", first.root))
@@ -171,7 +185,7 @@ class OpenRuns:
             has_unstarted_job=not all(starts),
             awaits_worker=has_due_job and not is_running,
             cleans_up=any(job.cleans_up for job in jobs),
-            is_stranded=bool(pending) and all(map(_is_stranded, pending)),
+            is_stranded=is_stranded,
             is_abandoned=self._is_abandoned(stored, jobs),
             can_clean_up=any(job.cleans_up and job.queue not in queues for job in jobs),
             follows_overrun=follows_overrun,
@@ -184,7 +198,13 @@ class OpenRuns:
         if self._unserved_ms is None or spec.flow is None or not pending:
             return False
         # A job that a handler has added may rightly use any queue. Its parent has started.
-        if any(job.recent_starts or (job.is_merged and not job.is_step) for job in jobs):
+        if any(job.is_merged and not job.is_step for job in jobs):
+            return False
+        started = [job for job in jobs if job.recent_starts]
+        if jobs[0].source == TickSource.REPAIR:
+            # Such a run holds the ticks without a limit, so an attempt that has ended is ignored.
+            started = [job for job in started if job.state not in (State.WAITING, State.DELAYED)]
+        if started:
             return False
         queues = {job.queue for job in pending}
         needed_ms = max(overdue.interval_ms(spec), _MIN_UNSERVED_MS)

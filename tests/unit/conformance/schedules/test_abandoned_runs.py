@@ -11,7 +11,7 @@ from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplat
 from anvilmq_broker.domain.messages.tick_history import Outcome
 from anvilmq_broker.domain.state import Concurrency
 from tests.support import graphs
-from tests.support.bundles import complete
+from tests.support.bundles import complete, fail, release
 from tests.support.rules import rule
 from tests.unit.conformance.schedules.hourly import Hourly
 from tests.unit.conformance.scheduling import HOUR, MINUTE
@@ -177,3 +177,48 @@ def test_run_in_a_paused_queue_is_not_cancelled(schedules, store, define):
     store.send(ApplyQueue("old", QueueSettings(), paused=True))
     schedules.after(HOUR, HOUR)
     assert hourly.ticks(Outcome.CANCELLED) == []
+
+
+def repair_in_old_queue(schedules, policy):
+    """Fail a run, move its template to another queue, and retry the run in a repair."""
+    hourly = Hourly(schedules)
+    schedules.store.store.unserved_ms = lambda _queue: 0
+    with_slot(hourly, "old", concurrency_policy=policy)
+    schedules.after(HOUR, HOUR)
+    schedules.store.settle(fail(schedules.store.start("old")))
+    with_slot(hourly, "new", concurrency_policy=policy)
+    hourly.repair()
+    return hourly
+
+
+@pytest.mark.parametrize("policy", [Concurrency.FORBID, Concurrency.REPLACE, Concurrency.ALLOW])
+def test_repair_whose_last_worker_returned_its_job_does_not_stop_the_schedule(
+    schedules, store, policy
+):
+    hourly = repair_in_old_queue(schedules, policy)
+    store.settle(release(store.start("old")))
+    store.store.unserved_ms = lambda _queue: math.inf
+    hourly.work(2.5)
+    assert hourly.ticks(Outcome.CANCELLED) == [1]
+    assert hourly.completed == [2, 3]
+
+
+def test_repair_in_an_old_queue_with_a_busy_worker_is_not_cancelled(schedules, store):
+    hourly = repair_in_old_queue(schedules, Concurrency.FORBID)
+    schedules.after(70 * MINUTE, 10 * MINUTE)
+    store.settle(complete(store.start("old")))
+    hourly.work(0.5)
+    assert hourly.ticks(Outcome.COMPLETED) == [1, 2]
+
+
+def test_backfill_of_a_completed_tick_keeps_its_slot(schedules, store):
+    # The tick would still count as completed, so no repair could recover this work.
+    hourly = Hourly(schedules)
+    store.store.unserved_ms = lambda _queue: math.inf
+    with_slot(hourly, "old")
+    schedules.after(HOUR, HOUR)
+    store.settle(complete(store.start("old")))
+    schedules.send(TriggerScheduler("s", tick_at_ms=store.now_ms))
+    with_slot(hourly, "new")
+    schedules.after(2 * HOUR, HOUR)
+    assert len(store.claim(1, "old")) == 1

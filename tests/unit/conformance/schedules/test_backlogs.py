@@ -1,5 +1,6 @@
 """Regular ticks that wait behind a repair or an outage."""
 
+import math
 import re
 from datetime import datetime
 
@@ -167,6 +168,7 @@ def test_clean_up_in_an_old_queue_does_not_stop_the_schedule(hourly, store, opti
     hourly.work(0.5)
     assert hourly.repair(include=(Inclusion.COMPENSATED,)).selected == 1
     define("new")
+    store.store.unserved_ms = lambda queue: math.inf if queue == "old" else 0
     hourly.work(2)
     assert hourly.ticks(Outcome.COMPLETED) == [2, 3]
 

@@ -6,6 +6,7 @@ import pytest
 
 from anvilmq_broker.domain.messages.flows import RetryFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob
+from anvilmq_broker.domain.messages.queues import UpdateQueue
 from anvilmq_broker.domain.messages.repairs import Action, Inclusion, RepairOptions, RepairScheduler
 from anvilmq_broker.domain.messages.schedulers import (
     DeleteScheduler,
@@ -148,24 +149,34 @@ def test_flow_of_a_retired_queue_does_not_hold_up_later_ticks(billing, store):
     assert store.start("large").tick_at_ms == at(3, 2)
 
 
-def test_old_queue_is_not_retired_by_a_restart_during_the_repair(billing, schedules, store):
+@pytest.mark.parametrize("is_restart", [False, True])
+@pytest.mark.parametrize("returns", [False, True])
+def test_repair_waits_two_minutes_for_the_worker_of_an_old_queue(
+    billing, schedules, store, is_restart, returns
+):
     billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
     store.store.unserved_ms = lambda _queue: 0
     schedules.send(RepairScheduler("s", RepairOptions(0)))
-    store.store.unserved_ms = lambda _queue: math.inf
-    schedules.serving_since_ms = store.now_ms
-    billing.live_until(store.now_ms + 1_000)
-    assert billing.invoiced == [2]
+    left_ms = store.now_ms
+    if is_restart:
+        schedules.serving_since_ms = left_ms
+    store.store.unserved_ms = lambda _queue: math.inf if is_restart else store.now_ms - left_ms
+    billing.live_until(left_ms + 119_000)
+    assert billing.invoiced == []
+    if returns:
+        store.store.unserved_ms = lambda _queue: 0
+    billing.live_until(left_ms + 120_000)
+    assert billing.invoiced == ([2] if returns else [])
+    assert ("has no worker" in schedules.get().health.repair.failure) != returns
 
 
-def test_queue_that_is_retired_before_its_ticks_turn_gets_no_retry(billing, schedules, store):
+def test_flow_of_a_paused_old_queue_is_not_retried(billing, store):
     billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
     store.store.unserved_ms = lambda _queue: 0
-    store.send(RepairScheduler("s", RepairOptions(0, keep_going=True)))
-    store.store.unserved_ms = lambda _queue: 1
-    schedules.fire(schedules.get().uid)
-    assert store.claim(9) == []
-    assert "has no worker" in schedules.get().health.repair.failure
+    store.send(UpdateQueue(QUEUE, paused=True))
+    [planned] = billing.plan().ticks
+    assert planned.action is Action.NONE
+    assert "is paused; resume it" in planned.reason
 
 
 def test_retry_needs_a_worker_in_each_old_queue(schedules, store):
@@ -180,16 +191,17 @@ def test_retry_needs_a_worker_in_each_old_queue(schedules, store):
     assert "queue 'second'" in planned.reason
 
 
-@pytest.mark.parametrize(("custom_id", "action"), [("", Action.START), ("$(run.id)", Action.NONE)])
-def test_unstarted_flow_of_a_retired_queue_starts_again(schedules, store, custom_id, action):
+def test_flow_of_a_retired_queue_starts_again_only_on_request(schedules, store):
+    # Retention can remove the steps that would show that a flow has done some of its work.
     billing = Billing(schedules)
     billing.advance_to(at(2, 9))
     store.send(CancelJob(billing.history().ticks[0].run))
-    step = graphs.step("invoice", job={"queue": "large", "custom_id": custom_id})
-    billing.put_template(graphs.template_nodes(step))
+    billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
     store.store.unserved_ms = lambda _queue: math.inf
-    [planned] = billing.plan(include=(Inclusion.CANCELLED,)).ticks
-    assert planned.action is action
+    [refused] = billing.plan(include=(Inclusion.CANCELLED,)).ticks
+    assert refused.action is Action.NONE
+    [requested] = billing.plan(include=(Inclusion.CANCELLED,), from_start=True).ticks
+    assert requested.action is Action.START
 
 
 def test_removed_job_without_steps_starts_again(single_job, store):

@@ -15,7 +15,7 @@ from anvilmq_broker.domain.messages.schedulers import (
 from anvilmq_broker.domain.messages.templates import RunTemplate
 from anvilmq_broker.domain.messages.tick_history import ListTicks
 from anvilmq_broker.domain.state import ChildFailure, Concurrency, State
-from tests.support.bundles import QUEUE, complete, configure, fail, new_job, policy
+from tests.support.bundles import QUEUE, complete, configure, fail, new_job, policy, ref
 from tests.support.rules import rule
 from tests.support.trees import node
 from tests.unit.conformance import templates
@@ -162,6 +162,10 @@ def test_redrive_keeps_the_time_of_a_deleted_schedulers_job(
     redriven = store.start()
     assert redriven.tick_at_ms == original.tick_at_ms
     assert redriven.tick_date == original.tick_date
+    store.settle(fail(redriven))
+    store.send(DeleteJob(ref(redriven)))
+    store.send(BulkBatch(BulkAction.REDRIVE, JobFilter(queue="dead")))
+    assert store.start().tick_at_ms == original.tick_at_ms
 
 
 @rule("6.16")

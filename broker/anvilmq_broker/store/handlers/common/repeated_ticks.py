@@ -99,7 +99,9 @@ def of_failures(tx: Transaction, jobs: Sequence[Job]) -> dict[int, FailedTick]:
 
 def _has_lost_scheduler(tx: Transaction, job: Job) -> bool:
     stored = scheduler_rows.find(tx.db, job.scheduler)
-    return stored is None or job.created_ms < stored.definition.created_ms
+    # A redriven job can be newer than the scheduler, but its tick is not.
+    origin_ms = job.origin.tick_ms if job.origin else job.created_ms
+    return stored is None or min(job.created_ms, origin_ms) < stored.definition.created_ms
 
 
 def of_redrive(tx: Transaction, tick: FailedTick) -> RepeatedTick:

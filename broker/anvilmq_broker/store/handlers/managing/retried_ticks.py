@@ -50,7 +50,7 @@ _MAY_BE_REPLACED: Final = (
 )
 _MAY_COST_TICK: Final = (
     "Scheduler {name} has the Coalesce policy, so it skips a tick while a retried run has a job that "
-    "has not started. `anvilmq schedule repair` costs no tick."
+    "has not started. `anvilmq schedule repair` avoids that, unless the run needs a concurrency slot."
 )
 
 _BY_ID: Final = Request(Route.DIRECT)

@@ -49,12 +49,6 @@ class CurrentDefinition:
         return None if body.data == self._spec.job.data else "data"
 
     @cached_property
-    def has_custom_ids(self) -> bool:
-        """Whether an earlier run of the template may hold an ID that a new one needs."""
-        nodes = self._template.spec.nodes if self._template else ()
-        return any(node.job.custom_id for node in nodes)
-
-    @cached_property
     def fixed_custom_id(self) -> str | None:
         """A custom ID that the template gives to a job of every run."""
         if self._template is None:

@@ -66,6 +66,7 @@ class TickPlan(NamedTuple):
         notes: Why the action is NONE, or the warnings about another action.
         rejection: The error that prevents a run which the request asks for.
         run: The run to retry.
+        unserved_queue: The old queue whose lack of a worker has caused the rejection.
     """
 
     action: Action
@@ -73,6 +74,7 @@ class TickPlan(NamedTuple):
     plan: Plan | None = None
     rejection: Rejection | None = None
     run: JobRef | None = None
+    unserved_queue: str = ""
 
 
 class Selection(NamedTuple):
@@ -180,10 +182,7 @@ def _to_note(finding: Finding) -> Note:
 
 
 class Planner:
-    """Decides whether a repair runs a tick, and then plans a retry or a new run.
-
-    With `has_just_restarted`, a queue without a worker is expected to get one back.
-    """
+    """Decides whether a repair runs a tick, and then plans a retry or a new run."""
 
     def __init__(
         self,
@@ -191,10 +190,7 @@ class Planner:
         history: History,
         options: RepairOptions,
         allowed: list[str] | None,
-        *,
-        has_just_restarted: bool = False,
     ) -> None:
-        self._unserved_ms = None if has_just_restarted else tx.unserved_ms
         self._tx = tx
         self._history = history
         self._options = options
@@ -288,25 +284,27 @@ class Planner:
         if old_queues and not run.level and not run.durable:
             note = Note(f"a retry would wait in {_describe_old(old_queues[0])}")
             return TickPlan(Action.START, (note, *notes))
-        if retired := [queue for queue in old_queues if self._has_no_worker(queue)]:
-            return self._by_retired_queue(run, retired[0])
+        for queue in old_queues:
+            if refusal := self._by_old_queue(queue):
+                return refusal
         notes += [Note(f"its retry needs a worker in {_describe_old(one)}") for one in old_queues]
         if (changed := self._definition.changed_input(run)) is not None:
             text = f"a retry keeps its old {changed}, but the scheduler now has a different value"
             notes.append(Note(text, from_start=True))
         return TickPlan(Action.RETRY, tuple(notes), plan, run=run.ref)
 
-    def _has_no_worker(self, queue: str) -> bool:
-        return self._unserved_ms is not None and self._unserved_ms(queue) > 0
-
-    def _by_retired_queue(self, run: Job, queue: str) -> TickPlan:
-        """Avoid a retry that would never finish, and would hold up the repair's later ticks."""
-        problem = f"a retry would wait in {_describe_old(queue)} and which has no worker"
-        has_started = self._tx.db.run("run_has_started", run.number, 0)
-        if not has_started and not self._definition.has_custom_ids:
-            return TickPlan(Action.START, (Note(problem),))
-        remedy = "start one there, and repeat the repair"
-        return _refused(Rejection("JOB_STATE", f"{problem}; {remedy}"))
+    def _by_old_queue(self, name: str) -> TickPlan | None:
+        """Refuse a retry that would never finish, and would hold up the repair's later ticks."""
+        tx = self._tx
+        problem = f"a retry would wait in {_describe_old(name)} and which"
+        queue = tx.find_queue(name)
+        if queue is not None and tx.controls(queue).paused:
+            message = f"{problem} is paused; resume it, and repeat the repair"
+            return _refused(Rejection("JOB_STATE", message))
+        if tx.unserved_ms is not None and tx.unserved_ms(name) > 0:
+            message = f"{problem} has no worker; start one there, and repeat the repair"
+            return _refused(Rejection("JOB_STATE", message))._replace(unserved_queue=name)
+        return None
 
 
 def _describe_old(queue: str) -> str:

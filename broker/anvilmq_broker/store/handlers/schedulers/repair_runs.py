@@ -38,8 +38,6 @@ from anvilmq_broker.store.transaction import Transaction
 
 _MAX_EXAMINED: Final = 20
 """The number of ticks that one turn examines if none of them starts a run."""
-_RECONNECTION_MS: Final = 120_000
-"""How long workers may take to return after downtime."""
 _AWAITS_OLD_QUEUE: Final = (
     "a worker in a queue that the scheduler no longer uses (if none is left, cancel the repair)"
 )
@@ -121,7 +119,6 @@ class _Repairer:
         self.awaits_render = False
         self._tx = tx
         self._stored = line.stored
-        self._uptime_ms = tx.now_ms - line.serving_since_ms
         self._is_exclusive = line.stored.definition.spec.concurrency_policy in EXCLUSIVE
 
     def advance(self, open_runs: OpenRuns) -> Repair:
@@ -203,30 +200,27 @@ class _Repairer:
         self.repair = replace(self.repair, message="")
         runs = open_runs.for_repair(self._stored) if rows else []
         for row in rows:
-            is_dealt_with = self._attempt(TickRecord(*row), runs)
+            is_dealt_with = self._attempt(TickRecord(*row), runs, open_runs)
             if not is_dealt_with or not self.repair.is_running:
                 return
         if len(rows) < _MAX_EXAMINED:
             state = RepairState.STOPPED if self.repair.failed else RepairState.COMPLETED
             self.repair = repairs.end(self._tx, self._stored, self.repair, state)
 
-    def _attempt(self, record: TickRecord, runs: Sequence[OpenRun]) -> bool:
+    def _attempt(self, record: TickRecord, runs: Sequence[OpenRun], open_runs: OpenRuns) -> bool:
         """Decide a tick again and run it. Return whether the next one can follow at once."""
         repair = self.repair
         stored = Stored(self._stored.number, replace(self._stored.definition, repair=repair))
         history = History(self._tx.db, stored)
-        planner = Planner(
-            self._tx,
-            history,
-            repair.options,
-            repair.may_retry,
-            has_just_restarted=self._uptime_ms < _RECONNECTION_MS,
-        )
+        planner = Planner(self._tx, history, repair.options, repair.may_retry)
         decided = planner.decide(record, runs)
         if decided.verb in (Verb.WAIT, Verb.CANCEL):
             self._wait(decided)
             return False
         tick_plan = planner.plan(record, decided)
+        if tick_plan.unserved_queue and open_runs.may_get_worker(tick_plan.unserved_queue):
+            self.repair = replace(repair, message=_AWAITS_OLD_QUEUE)
+            return False
         if tick_plan.action is Action.NONE and tick_plan.rejection is None:
             repairs.unmark(self._tx, self._stored.number, record.tick_ms)
             self.repair = replace(repair, passed=repair.passed + 1)
