@@ -67,6 +67,7 @@ e2e-postgres: $(STAMP) ## Test the store on PostgreSQL 18, and migration between
 	@ANVILMQ_TEST_DATABASES=postgres ANVILMQ_MODEL_RUNS=$${ANVILMQ_MODEL_RUNS:-16} \
 		$(PYTEST) tests/e2e/postgres tests/unit/conformance $(RELEASED_DATA_TESTS) \
 		$(if $(filter 1,$(ANVILMQ_TEST_THOROUGH)),tests/e2e/processes/durable/test_message_kills.py,$(POSTGRES_SAMPLE)) \
+		tests/compatibility/test_repair_upgrade.py::test_catch_up_continues_after_the_upgrade \
 		tests/simulation/test_on_call.py::test_histories_pass_on_a_persistent_database \
 		tests/simulation/test_simulation.py::test_random_histories_on_a_persistent_database $(ARGS)
 

@@ -11,11 +11,15 @@ FIRST, SECOND = "88a466e", "b93a2b5"
 PACKAGES = ("broker", "common", "proto", "sdk")
 
 
+def extract(commit, directory):
+    """Extract a release from the Git history, and return the PYTHONPATH that selects it."""
+    git_history.extract(commit, directory)
+    return os.pathsep.join(str(directory / package) for package in PACKAGES)
+
+
 def process(commit, directory):
     """Return the broker of a release from the Git history."""
-    git_history.extract(commit, directory)
-    path = os.pathsep.join(str(directory / package) for package in PACKAGES)
-    return BrokerProcess(directory, settings={"PYTHONPATH": path})
+    return BrokerProcess(directory, settings={"PYTHONPATH": extract(commit, directory)})
 
 
 @pytest.fixture(scope="module", params=[FIRST, SECOND])

@@ -1,13 +1,20 @@
-"""A repair that version 0.8.0 started finishes after the upgrade."""
+"""A repair or a catch-up that version 0.8.0 started finishes after the upgrade."""
 
 import asyncio
+import os
 from datetime import UTC, datetime, timedelta
+
+import pytest
 
 from anvilmq import Anvil, Job
 from tests.compatibility import released_brokers
+from tests.compatibility.broker import HOUR_MS, RECORDED_AT_MS, frozen_clock, running
+from tests.compatibility.released_data import drain
+from tests.compatibility.stored_schedules import OUTAGE_MS
+from tests.support import databases, postgres
 from tests.support.broker_process import BrokerProcess
 from tests.support.rules import rule
-from tests.support.waiting import until
+from tests.support.waiting import until, wait_until
 
 RELEASE = "1c729800"
 
@@ -65,3 +72,46 @@ async def start_repair(app, start):
 
     await until(is_waiting)
     return [*ticks, regular]
+
+
+@pytest.fixture
+def store_settings():
+    if databases.SELECTED != ["postgres"]:
+        yield {}
+        return
+    with postgres.server().schema() as url:
+        yield {"ANVILMQ_STORE": "postgres", "ANVILMQ_POSTGRES_URL": url}
+
+
+# Under Forbid, that version skipped the other missed ticks as soon as the first had started.
+@rule("6.5")
+@pytest.mark.parametrize(
+    ("policy", "expected_ticks", "outcomes"),
+    [
+        ("ALLOW", OUTAGE_MS, ["COMPLETED", "COMPLETED", "COMPLETED"]),
+        ("FORBID", OUTAGE_MS[:1], ["SKIPPED", "SKIPPED", "COMPLETED"]),
+    ],
+)
+def test_catch_up_continues_after_the_upgrade(
+    tmp_path, store_settings, policy, expected_ticks, outcomes
+):
+    paths = [frozen_clock(0)["PYTHONPATH"], released_brokers.extract(RELEASE, tmp_path)]
+    old_settings = store_settings | {"PYTHONPATH": os.pathsep.join(paths)}
+    spec = {
+        "schedule": {"cron": "20,30,40 13 21 9 *"},
+        "catch_up": "CATCH_UP_POLICY_ALL",
+        "concurrency_policy": f"CONCURRENCY_POLICY_{policy}",
+        "job": {"queue": "q", "name": "load"},
+    }
+    with running(tmp_path, RECORDED_AT_MS - HOUR_MS, **old_settings) as client:
+        client.call("Scheduler/UpsertScheduler", scheduler={"name": "s", "spec": spec})
+    with running(tmp_path, RECORDED_AT_MS, **old_settings) as client:
+        assert client.call("System/GetServerInfo")["schema_version"] == 32
+        wait_until(client.jobs)
+
+    with running(tmp_path, RECORDED_AT_MS + HOUR_MS, **store_settings) as client:
+        assert [int(delivery["tick_at_ms"]) for delivery in drain(client, "q")] == expected_ticks
+    with running(tmp_path, RECORDED_AT_MS + 2 * HOUR_MS, **store_settings) as client:
+        ticks = client.call("Scheduler/ListTicks", name="s")["ticks"]
+        assert [tick["outcome"].removeprefix("TICK_OUTCOME_") for tick in ticks] == outcomes
+        assert len(client.jobs()) == len(expected_ticks)
