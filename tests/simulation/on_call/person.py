@@ -1,11 +1,13 @@
 """The commands of the person on call, who sees only what the product shows."""
 
 import json
+import math
 import random
 from collections import Counter
 from zoneinfo import ZoneInfo
 
 from anvilmq import errors
+from anvilmq_broker.domain.state import FinishReason
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest
 from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest
@@ -73,6 +75,15 @@ class Person:
         inclusions = INCLUSIONS[: self._rng.randint(0, len(INCLUSIONS))]
         return await self.repair_since(self._rng.choice(periods[:2]), inclusions, *flags)
 
+    def _is_plain_recovery(self):
+        """Return whether no warning is due. One is if a handler outlived its run's replacement."""
+        is_cut_short = any(
+            run.started < run.endings.get(FinishReason.REPLACED, -math.inf)
+            for run in self._log.runs
+        )
+        may_have_returned = is_cut_short and "uninterruptible" in self._scenario.options
+        return self._scenario.is_plain_outage and not may_have_returned
+
     async def repair_from_start(self):
         return await self.repair("--from-start")
 
@@ -85,7 +96,7 @@ class Person:
         if not actions or "is already" in plan.splitlines()[-1]:
             return False
         warned = {period for period, action in actions.items() if reading.has_caveat(action)}
-        if self._scenario.is_plain_outage and reading.has_any_note(plan, actions):
+        if self._is_plain_recovery() and reading.has_any_note(plan, actions):
             self._effects.report(Fault.FALSE_ALARM, SCHEDULE, plan)
         has_warning = bool(warned or reading.warnings(plan))
         if has_warning and not accepts_warnings:
