@@ -310,16 +310,17 @@ class History:
         return is_crowded and has_repair and FinishReason.DEADLINE_EXCEEDED in last.endings
 
     async def _is_held_by_custom_id(self, period):
-        """Return whether a new run could not start, and the last run cannot be retried either.
+        """Return whether a new run could not start, and a repair cannot retry the last run either.
 
-        That run waited in an old queue, or only its children are still stored.
+        That run waited in an old queue or is a manual one, or only its children are still stored.
         """
         runs = self._runs_of(period)
         if "custom_id" not in self._options or not runs:
             return False
         last = runs[-1]
         stored = {job.job_id for job in await self._site.jobs() if job.flow_id == last.id}
-        if stored and last.id not in stored:
+        is_manual = self.evidence.first_start(last).origin is Origin.TEMPLATE
+        if stored and (is_manual or last.id not in stored):
             return True
         is_retry = self.evidence.first_start(last) is not last
         return is_retry and self.evidence.is_abandoned(last, last.end)
