@@ -71,7 +71,7 @@ def _common(parser: argparse.ArgumentParser) -> None:
         "--runs",
         type=int,
         default=5,
-        help="runs of each case; the table shows the median (default 5)",
+        help="runs of each case; the table shows the median (default %(default)s)",
     )
     parser.add_argument(
         "--payload", type=int, default=1024, help="bytes of a job's payload (default 1024)"

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import mmap
 import os
+import random
 import select
 import subprocess
 import sys
@@ -177,12 +178,19 @@ def temporary_directory(parent: Path | None) -> Iterator[Path]:
 
 
 def turns(title: str, systems: Sequence[str], runs: int) -> Iterator[str]:
-    """Yield each system once per run. Reversing the order cancels out a steady change in the
-    machine's speed.
+    """Yield each system once per run, in a random order that the next run reverses.
+
+    The reversal cancels out a steady change in the machine's speed. With a fixed order, a periodic
+    change could favour one system.
     """
+    order = list(systems)
     for number in range(1, runs + 1):
         print(f"{title}: run {number} of {runs}", file=sys.stderr)
-        yield from systems if number % 2 else reversed(systems)
+        if number % 2:
+            random.shuffle(order)
+        else:
+            order.reverse()
+        yield from order
 
 
 def measure(

@@ -28,7 +28,8 @@ _README_BENCHMARKS: Final = [
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
-    parser.set_defaults(runs=7)
+    # Single runs vary so much that the median of seven pairs can be wrong by a quarter.
+    parser.set_defaults(runs=16)
     parser.add_argument(
         "--checkout", type=Path, required=True, help="the other version, after its `make setup`"
     )
