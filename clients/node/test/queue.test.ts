@@ -157,6 +157,8 @@ test("a trigger that leaves a tick undone emits the broker's warning", async (t)
   const { queue } = setup(t);
   const warn = t.mock.method(process, "emitWarning", () => {});
   await queue.upsertJobScheduler(queue.name, { every: 100, concurrencyPolicy: "forbid" });
+  // Before the first tick, a trigger can only warn about an earlier trigger.
+  await until(async () => (await queue.getJobCounts("waiting")).waiting);
   await until(async () => {
     await queue.triggerJobScheduler(queue.name);
     return warn.mock.callCount() > 0;
