@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from kubernetes import client, config, watch
 
 from anvilmq.pods.handlers import MANAGED_POOL
-from bench import report
+from bench import harness, report
 from tests.e2e.kubernetes import pools, resources
 from tools.cluster import chart, lifecycle, settings
 from tools.cluster.kubectl import Kubectl, Object
@@ -114,9 +114,8 @@ def _compare(
     kubectl.wait("--for=condition=Ready", f"workerpool/{MANAGED_POOL}")
     _time(kubectl, cases["FlowRun"])
     seconds: dict[str, list[float]] = {name: [] for name in cases}
-    for turn in range(runs):
-        for name in reversed(cases) if turn % 2 else cases:
-            seconds[name].append(_time(kubectl, cases[name]))
+    for name in harness.turns(title, list(cases), runs):
+        seconds[name].append(_time(kubectl, cases[name]))
     rows = [
         report.Case(
             name,
