@@ -108,14 +108,13 @@ class Procedures:
         await self._meanwhile()
         hold = self.specs.flip(0.5)
         await world.restore(lambda database: backups.load(database, rows), definitions, hold=hold)
-        # Without a hold, a job that has expired meanwhile is cancelled, and its retention may then
-        # delete it.
-        expired = {
-            number
-            for number, at_ms in expiries.items()
-            if at_ms <= world.clock.wall_ms() and not hold
-        }
-        kept = (job for job in jobs.values() if job.number not in expired)
+        # Without a hold, a job that has expired meanwhile is cancelled, which can fail its
+        # ancestors. Their retention may then delete them.
+        ended = set()
+        for number, at_ms in expiries.items():
+            if at_ms <= world.clock.wall_ms() and not hold:
+                ended.update(_with_ancestors(jobs, number))
+        kept = (job for job in jobs.values() if job.number not in ended)
         unfinished = {
             job.id for job in kept if job.state < State.COMPLETED and job.state != State.ACTIVE
         }
@@ -214,3 +213,9 @@ def _replaced(target, **methods):
     finally:
         for name in methods:
             delattr(target, name)
+
+
+def _with_ancestors(jobs, number):
+    while number in jobs:
+        yield number
+        number = jobs[number].parent
