@@ -372,6 +372,8 @@ class History:
             ).jobs
             for letter in [one for one in letters if run.id in one.headers.values()][:1]:
                 response = await self.world.call("RedriveJob", job_id=letter.job_id)
+                if response.job_id == run.id:
+                    self._note_retry()  # The original job was retained, so it was retried.
                 await self._observe({response.job_id: "retry"})
         elif not run.is_removed:
             _, tick_ms = self.known.runs[run.id]
@@ -487,6 +489,8 @@ class History:
         # Even a suspended scheduler may have been resumed after the backup.
         self._drop(self._ticks(backup_ms, self.now_ms), UNKNOWN)
         self.attempts = {}
+        if self.known.marked is not None:
+            self.known.is_behind = True  # The repair stops, but its run still holds the next tick.
         self.known.marked = None
         if self.known.suspended_ms is not None:
             self.known.suspended_ms = max(self.known.suspended_ms, self.now_ms)
