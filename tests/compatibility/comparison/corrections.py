@@ -96,6 +96,13 @@ def response_about_freed_id(difference):
     return was_found and evidence.has_expired_id(difference.released_steps[-2:])
 
 
+def response_about_reused_id(difference):
+    """The work that the freed ID allowed then held that ID itself, so a later flow is refused."""
+    gained = {one.result for one in difference.gained_responses}
+    is_refused = gained == {"status 6"} and not difference.lost_responses
+    return is_refused and evidence.has_reused_id(difference)
+
+
 # Corrections of version 0.9
 
 
@@ -150,6 +157,20 @@ def tick_after_second_repair(difference, change):
     return _is_tick_that_waits_for(evidence.cancels_repair, difference, change)
 
 
+def tick_after_retry(difference, change):
+    """Under Forbid, a manual retry made the next tick skip."""
+    is_forbid = evidence.has_policy(difference, change, "FORBID")
+    return is_forbid and _is_tick_that_waits_for(evidence.is_retry, difference, change)
+
+
+def turn_after_slow_stop(difference, change):
+    """Under Replace, a repair lost its turn if the run that it had replaced stopped slowly."""
+    has_repair = any(map(evidence.is_repair, difference.actions))
+    was_slow = ("set_pace", "slow") in difference.actions
+    is_replace = evidence.has_policy(difference, change, "REPLACE")
+    return is_replace and has_repair and was_slow and change.before == change.after == 1
+
+
 def scope_of_cancellation(difference):
     """`schedule repair --cancel` failed for a token that had only the admin scope."""
     gained = [(one.token, one.result) for one in difference.gained_responses]
@@ -173,7 +194,7 @@ def _is_tick_that_waits_for(is_cause, difference, change):
 _WORK_UP_TO_0_8 = (tick_of_an_outage, job_in_old_queue, repeated_tick, freed_custom_id)
 OF_WORK = {
     VERSION_0_7: (kept_run, *_WORK_UP_TO_0_8),
-    VERSION_0_8: (*_WORK_UP_TO_0_8, repeated_failure, displaced_tick),
+    VERSION_0_8: (*_WORK_UP_TO_0_8, repeated_failure, displaced_tick, tick_after_retry),
     VERSION_0_9: (
         manual_replacement,
         failure_outside_filter,
@@ -181,10 +202,12 @@ OF_WORK = {
         repeat_for_other_period,
         flow_in_old_queue,
         tick_after_second_repair,
+        tick_after_retry,
+        turn_after_slow_stop,
     ),
 }
 OF_RESPONSES = {
     VERSION_0_7: (response_about_kept_run, queue_of_kept_run, response_about_freed_id),
-    VERSION_0_8: (nothing_left_to_retry, response_about_freed_id),
+    VERSION_0_8: (nothing_left_to_retry, response_about_freed_id, response_about_reused_id),
     VERSION_0_9: (something_to_retry, scope_of_cancellation),
 }

@@ -26,6 +26,11 @@ def is_filter(action):
     return is_request or is_command(action, "job retry --", "job redrive --")
 
 
+def is_retry(action):
+    by_id = is_command(action, "job retry", "flow retry", "job redrive")
+    return by_id or is_filter(action) or action[0] == "retry_flow"
+
+
 def selects_runs(action):
     """Return whether the broker, and not a person, chooses the runs that an action repeats."""
     return is_repair(action) or is_filter(action)
@@ -48,6 +53,12 @@ def latest_spec(actions, name):
     """Return the last definition of a scheduler, which is empty if there is none."""
     schedulers = [fields["scheduler"] for fields in requests(actions, "UpsertScheduler")]
     return {one["name"]: one["spec"] for one in schedulers}.get(name, {})
+
+
+def has_policy(difference, change, policy):
+    """Return whether the work's scheduler has a concurrency policy, such as FORBID."""
+    spec = latest_spec(difference.actions, change.work.scheduler)
+    return spec.get("concurrency_policy") == f"CONCURRENCY_POLICY_{policy}"
 
 
 def exit_codes(difference):
@@ -121,6 +132,16 @@ def has_left_a_queue(actions):
 def has_expired_id(steps):
     """Return whether a step of a flow held its custom ID a day after it had finished."""
     return any(step.facts["held_ids_after"] for step in steps)
+
+
+def has_reused_id(difference):
+    """Return whether the later version freed a custom ID sooner, and new work now holds it."""
+    *earlier, (before, after) = (
+        (released.facts["held_ids_after"], later.facts["held_ids_after"])
+        for released, later in zip(difference.released_steps, difference.later_steps, strict=True)
+    )
+    freed = {name for released, later in earlier for name in released if name not in later}
+    return any(name in freed and name not in before for name in after)
 
 
 def without_custom_ids(actions):

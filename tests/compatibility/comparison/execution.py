@@ -49,6 +49,10 @@ class StridingClock(FakeClock):
             by_ms = STRIDE_MS - self.wall_ms() % STRIDE_MS
         super().advance(by_ms)
 
+    def slow_down(self):
+        """Take short steps again, so that a waiting repair sees the worker that has just polled."""
+        self._short_steps = 0
+
 
 class Site:
     """A broker, a worker that polls it, and the people who manage it."""
@@ -177,6 +181,7 @@ class Site:
 
     async def _advance(self, by_ms):
         """Let time pass, and keep the leases of the running jobs."""
+        self._clock.slow_down()
         while self._running and by_ms > RENEW_EVERY_MS:
             await self._call("RenewLeases", leases=[_lease(job) for job in self._running])
             await self._engine.advance(RENEW_EVERY_MS)

@@ -1,7 +1,7 @@
 """Lists the changes that later releases have shipped, although they can drop a run with some input.
 
-They are not corrections. They stay because the releases that have them must keep working too, so
-the list for the latest release is always empty.
+They are not corrections. They stay because the releases that have them must keep working too. The
+list for the latest release may only exchange one tick for another, as its upgrade steps must say.
 """
 
 from tests.compatibility.comparison import evidence
@@ -46,8 +46,22 @@ def overlap_with_delayed_tick(difference, change):
     )
 
 
+def overrun_after_retry(difference, change):
+    """Since 0.10, a tick waits for a retry. If its run outlasts the interval, the next is skipped.
+
+    Version 0.9 skipped the first of those two ticks instead.
+    """
+    if not overlap_with_delayed_tick(difference, change):
+        return False
+    ends = [run.hour for other in difference.changes if other.is_rescued for run in other.gained]
+    start = max((run.hour for run in difference.earlier_runs if run.hour <= min(ends)), default=0)
+    has_overrun = (max(ends) - start) * HOUR_MS > difference.program.period_ms
+    is_forbid = evidence.has_policy(difference, change, "FORBID")
+    return is_forbid and has_overrun and difference.is_caused_by(evidence.is_retry, change)
+
+
 OF_WORK = {
     VERSION_0_7: (ignored_step_of_kept_run, redriven_tick),
     VERSION_0_8: (overlap_with_delayed_tick,),
-    VERSION_0_9: (),
+    VERSION_0_9: (overrun_after_retry,),
 }
