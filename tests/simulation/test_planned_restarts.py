@@ -255,6 +255,40 @@ async def test_worker_that_exits_before_the_broker_returns_logs_its_unreported_j
     )
 
 
+@pytest.mark.parametrize(
+    ("outage", "period_s", "waits_s"),
+    [("crash_broker", 120, 300), ("stop_broker", 120, 300), ("stop_broker", 900, 900)],
+)
+async def test_stopping_worker_does_not_wait_an_hour_for_a_deleted_broker(
+    outage, period_s, waits_s
+):
+    """A pool's grace period is an hour, and its pods delay the deletion of their namespace."""
+    site = Site()
+    site.period_s = period_s
+    async with site:
+        node = await site.start_worker(shutdown_s=3_600)
+        await site.add(5)
+        await getattr(site, outage)()
+        await node.drain()
+        await site.advance(waits_s - 5)
+        assert not node.has_exited
+        await site.advance(20)
+        assert node.has_exited
+
+
+async def test_stopping_worker_reports_its_result_after_a_crash_that_outlasts_the_lease(site):
+    node = await site.start_worker(shutdown_s=3_600)
+    job_id = await site.add(5)
+    await site.crash_broker()
+    await node.drain()
+    await site.advance(270)
+    await site.start_broker()
+    await site.advance(25)
+    job = await site.job(job_id)
+    assert (job.state, job.starts) == (types.JOB_STATE_COMPLETED, 1)
+    assert node.has_exited
+
+
 async def test_worker_that_reports_every_outcome_logs_no_unreported_jobs(site, caplog):
     node = await site.start_worker()
     await site.add(5)

@@ -46,6 +46,10 @@ CLEANUP_S: Final = 5.0
 CLEANUP_FRACTION: Final = 1 / 5
 """Cancelled handlers get this fraction of the grace period to clean up, capped at CLEANUP_S."""
 SHUTDOWN_REASON: Final = "the worker is shutting down"
+REPORT_WAIT_S: Final = 300.0
+"""How long a stopping worker waits to report its last outcomes. A longer wait for a broker that has
+been deleted would delay the deletion of its namespace.
+"""
 FINAL_ACK_TIMEOUT_S: Final = 4.0
 """Time after the grace period for the broker to acknowledge the last job outcomes."""
 
@@ -68,6 +72,7 @@ class Dispatcher:
         self.finished.set_running_or_notify_cancel()
         self.watchdog: Watchdog
         self.hung: HungHandlers
+        self.report_wait_s = REPORT_WAIT_S
         self._io = io
         self._clock = io.clock
         self._find = find
@@ -216,7 +221,9 @@ class Dispatcher:
                 settlements.release(attempt, "the worker shut down before the handler finished"),
             )
         self._session.schedule_flush()
-        await self._wait_settled(end_at)
+        await self._wait_settled(min(end_at, self._clock.monotonic() + self.report_wait_s))
+        # A restarting broker may have promised to keep the leases for longer.
+        await self._wait_settled(min(end_at, self._session.restart_grace.until))
         await self._wait_acknowledged()
         await self._session.close()
         if unreported := len(self._session.leases):

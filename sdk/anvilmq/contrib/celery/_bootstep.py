@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
+import math
 import os
 import signal
 import threading
@@ -188,6 +189,8 @@ class Feed(bootsteps.StartStopStep):  # type: ignore[misc]
         """Start the SDK's worker on the I/O thread, and arrange for Celery to stop when it does."""
         self._anvil.client.io.run(worker.start).result()
         assert worker.runtime is not None
+        # A warm shutdown waits for the broker until its grace period ends.
+        worker.runtime.dispatcher.report_wait_s = math.inf
         worker.runtime.dispatcher.finished.add_done_callback(self._on_finished)
         self._worker = worker
 
