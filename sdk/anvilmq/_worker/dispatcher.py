@@ -248,6 +248,8 @@ class Dispatcher:
         settled = asyncio.create_task(self._session.wait_settled())
         settled.add_done_callback(lambda _: self._wakeup.set())
         try:
+            # Let the task start. Otherwise, cancelling it under OpenTelemetry logs a warning.
+            await asyncio.sleep(0)
             await self._wait_while(lambda: not settled.done() and not self.finished.done(), until)
         finally:
             settled.cancel()
