@@ -273,7 +273,9 @@ def _by_overlap(
 
     if blockers and not _may_replace(definition, blockers):
         # A run that the outage interrupted is late too, although it has no delay.
-        is_interrupted = tick.follows_outage and not any(run.delay_ms for run in blockers)
+        is_interrupted = all(
+            run.started_ms < tick.outage_end_ms and not run.delay_ms for run in blockers
+        )
         if tick.waits is Waits.OUTAGE or is_interrupted:
             return Decision(Verb.WAIT, _AWAITS_RUN, waits=tick.waits)
         if spec.latest_waits and tick.is_latest:

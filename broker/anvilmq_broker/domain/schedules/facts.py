@@ -65,7 +65,8 @@ class Tick(NamedTuple):
         is_latest: Whether no later tick is due.
         is_excess: Whether too many ticks are waiting, and this is one of the oldest.
         is_overtaken: Whether a later tick has fired while this one waited.
-        follows_outage: Whether a tick of an outage is waiting ahead of it.
+        outage_end_ms: When the last downtime ended, if the tick waits for its turn with All under
+            Forbid. Otherwise, it is 0.
         is_left_out: Whether it was due before downtime ended, and the catch-up policy omits it.
     """
 
@@ -77,7 +78,7 @@ class Tick(NamedTuple):
     is_excess: bool = False
     is_left_out: bool = False
     is_overtaken: bool = False
-    follows_outage: bool = False
+    outage_end_ms: int = 0
 
 
 class Role(Enum):

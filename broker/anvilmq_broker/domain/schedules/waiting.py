@@ -49,7 +49,6 @@ def line_up(
     late = (at_ms for at_ms, (due_ms, _) in entries.items() if due_ms < serving_since_ms)
     last_late_ms = max(late, default=0)
     catches_up = _catches_up_in_turn(definition)
-    follows_outage = False
     ticks = []
     for at_ms, (due_ms, stored_waits) in sorted(entries.items()):
         waits = stored_waits
@@ -67,10 +66,9 @@ def line_up(
             is_latest=at_ms == latest_ms,
             is_left_out=predates_downtime and not _is_caught_up(definition, at_ms, last_late_ms),
             is_overtaken=stored_waits is not Waits.NO and at_ms < (definition.last_tick_ms or 0),
-            follows_outage=follows_outage,
+            outage_end_ms=serving_since_ms if catches_up and waits.is_in_turn else 0,
         )
         ticks.append(tick)
-        follows_outage = follows_outage or waits is Waits.OUTAGE
     return _with_excess(definition, ticks) if len(ticks) > MAX_TICKS else ticks
 
 

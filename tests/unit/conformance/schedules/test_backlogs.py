@@ -292,6 +292,16 @@ def test_tick_behind_an_outage_waits_for_the_run_that_it_interrupted(hourly, sch
     assert hourly.completed == list(range(1, 9))
 
 
+def test_tick_keeps_waiting_after_the_tick_of_the_outage_has_been_missed(hourly, schedules):
+    hourly.define(starting_deadline_ms=80 * MINUTE, **ALL)
+    schedules.after(HOUR, HOUR)
+    schedules.down(HOUR + 10 * MINUTE)
+    schedules.after(90 * MINUTE, 10 * MINUTE)
+    assert hourly.ticks(Outcome.MISSED) == [2]
+    hourly.work(1 / 3)
+    assert hourly.completed == [1, 3]
+
+
 def test_ticks_of_an_outage_run_in_turn_and_later_ones_follow(hourly, schedules):
     miss_four_hours(hourly)
     hourly.work(1, minutes_per_run=40)
