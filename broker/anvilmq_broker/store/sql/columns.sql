@@ -171,8 +171,9 @@ s.id, coalesce(j.flow_id, j.id), j.id, j.created_ms, j.state, DUE_AT,
     (SELECT q.name FROM queues AS q WHERE q.id = j.queue_id), coalesce(s.queue, s.template_queues), j.starts,
     CASE WHEN j.past_starts > 0 AND coalesce(j.last_outcome, 0) <> 5 AND l.source = 4 THEN j.starts - j.past_starts ELSE j.starts END,
     CASE WHEN j.traits & FLAG_COMPENSATES <> 0 OR (j.traits & FLAG_CLEANUP <> 0 AND j.cancel_requested = 0) THEN 1 ELSE 0 END,
-    j.created_ms - coalesce(j.flow_created_ms, j.created_ms), j.traits & FLAG_IN_GRAPH, j.has_other_inputs, l.source, l.started_ms,
+    j.created_ms - coalesce(j.flow_created_ms, j.created_ms)
+        + (SELECT count(*) FROM graph_steps AS g WHERE g.job_id = j.id AND g.graph_id <> g.flow_id),
+    j.traits & FLAG_IN_GRAPH, j.has_other_inputs, l.source, l.started_ms,
     coalesce(l.delay_ms, (
         SELECT m.delay_ms FROM manual_runs AS m WHERE m.scheduler_id = s.id AND m.job_id = coalesce(j.flow_id, j.id)
     ), 0)
-    + (SELECT count(*) FROM graph_steps AS g WHERE g.job_id = j.id AND g.graph_id <> g.flow_id)

@@ -26,6 +26,13 @@ def nested(hourly, queue):
     hourly.define("new", job=None, flow=FlowTarget("outer"), concurrency_policy=Concurrency.FORBID)
 
 
+def nested_first(hourly, queue):
+    """These nested steps are created with their run, unlike those that depend on another step."""
+    graphs.store_template(hourly.store, "inner", graphs.step("load", job={"queue": queue}))
+    graphs.store_template(hourly.store, "outer", graphs.step("n", template="inner"))
+    hourly.define("new", job=None, flow=FlowTarget("outer"), concurrency_policy=Concurrency.FORBID)
+
+
 def with_slot(hourly, queue, limit=1, **fields):
     load = graphs.step("load", job={"queue": queue})
     spec = TemplateSpec(graphs.template_nodes(load), concurrency=RunLimit("outer", limit))
@@ -46,7 +53,7 @@ def correct_queue(schedules, define, unserved_ms):
     return hourly
 
 
-@pytest.mark.parametrize("define", [nested, with_slot])
+@pytest.mark.parametrize("define", [nested, nested_first, with_slot])
 @pytest.mark.parametrize(("unserved_ms", "cancelled"), [(math.inf, [1]), (HOUR - 1, [])])
 def test_run_is_cancelled_after_a_whole_interval_without_a_worker(
     schedules, define, unserved_ms, cancelled
@@ -56,7 +63,7 @@ def test_run_is_cancelled_after_a_whole_interval_without_a_worker(
     assert hourly.ticks(Outcome.CANCELLED) == cancelled
 
 
-@pytest.mark.parametrize("define", [nested, with_slot])
+@pytest.mark.parametrize("define", [nested, nested_first, with_slot])
 def test_interval_counts_only_while_the_broker_is_up(schedules, define):
     hourly = correct_queue(schedules, define, math.inf)
     schedules.serving_since_ms = schedules.store.now_ms
@@ -66,7 +73,16 @@ def test_interval_counts_only_while_the_broker_is_up(schedules, define):
     assert hourly.ticks(Outcome.CANCELLED) == [1]
 
 
-@pytest.mark.parametrize("define", [nested, with_slot])
+def test_run_in_the_new_queue_of_a_nested_template_is_not_cancelled(schedules, store):
+    hourly = Hourly(schedules)
+    nested_first(hourly, "old")
+    graphs.store_template(store, "inner", graphs.step("load", job={"queue": "new"}))
+    schedules.after(2 * HOUR, HOUR)
+    assert hourly.ticks(Outcome.UNFINISHED) == [1]
+    assert hourly.ticks(Outcome.SKIPPED) == [2]
+
+
+@pytest.mark.parametrize("define", [nested, nested_first, with_slot])
 def test_run_in_a_current_queue_is_never_cancelled(schedules, define):
     hourly = correct_queue(schedules, define, math.inf)
     define(hourly, "old")
@@ -171,7 +187,7 @@ def test_job_that_has_only_just_become_due_may_still_get_a_worker(schedules, sto
     assert hourly.ticks(Outcome.CANCELLED) == []
 
 
-@pytest.mark.parametrize("define", [nested, with_slot])
+@pytest.mark.parametrize("define", [nested, nested_first, with_slot])
 def test_run_in_a_paused_queue_is_not_cancelled(schedules, store, define):
     hourly = correct_queue(schedules, define, math.inf)
     store.send(ApplyQueue("old", QueueSettings(), paused=True))
@@ -209,6 +225,16 @@ def test_repair_in_an_old_queue_with_a_busy_worker_is_not_cancelled(schedules, s
     store.settle(complete(store.start("old")))
     hourly.work(0.5)
     assert hourly.ticks(Outcome.COMPLETED) == [1, 2]
+
+
+def test_repair_whose_old_queue_lacks_the_handler_costs_no_tick(schedules, store):
+    hourly = repair_in_old_queue(schedules, Concurrency.FORBID)
+    schedules.after(HOUR, HOUR)
+    while deliveries := store.claim(1, "old"):
+        store.settle(release(deliveries[0], no_handler=True))
+    hourly.work(1.5)
+    assert hourly.ticks(Outcome.FAILED) == [1]
+    assert hourly.completed == [2, 3]
 
 
 def test_backfill_of_a_completed_tick_keeps_its_slot(schedules, store):
