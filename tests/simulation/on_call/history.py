@@ -116,9 +116,14 @@ class History:
         await self._wait_for_old_queues()
         await self._audit()
         in_progress = self.evidence.log.unfinished()
+        has_waiting_ticks = await self._has_waiting_ticks()
         await self._repair()
-        if any(run.endings for run in in_progress):
-            await self._repair()  # A repair leaves out the runs that fail after its plan.
+        if has_waiting_ticks and not self._scenario.is_plain_outage:
+            await self._wait_for_waiting_ticks()
+            await self._audit()
+            await self._repair()  # A repair leaves out the ticks that are dropped after its plan.
+        elif any(run.endings for run in in_progress):
+            await self._repair()  # It also leaves out the runs that fail after its plan.
         if not self._scenario.is_plain_outage:
             await self._repair_despite_warnings("--from-start")
         if "custom_id" in self._options and not self._scenario.is_plain_outage:
@@ -262,6 +267,16 @@ class History:
             await self.wait_until(self._site.now() + 0.5)
         self.effects.report(Fault.STOPPED, SCHEDULE, "its repair never ended")
 
+    async def _has_waiting_ticks(self):
+        history = await self.person.read_history()
+        return any(reading.is_waiting(row) for rows in history.values() for row in rows)
+
+    async def _wait_for_waiting_ticks(self):
+        for _ in range(2 * _MAX_REPAIR_PERIODS):
+            if not await self._has_waiting_ticks():
+                return
+            await self.wait_until(self._site.now() + 0.5)
+
     async def _audit(self):
         """Compare the schedule's history with the effects, and keep its rows for the judge."""
         for period, rows in (await self.person.read_history()).items():
@@ -323,7 +338,8 @@ class History:
         if stored and (is_manual or last.id not in stored):
             return True
         is_retry = self.evidence.first_start(last) is not last
-        return is_retry and self.evidence.is_abandoned(last, last.end)
+        is_stored_backfill = bool(stored) and last.origin is Origin.BACKFILL
+        return (is_retry or is_stored_backfill) and self.evidence.is_abandoned(last, last.end)
 
     @staticmethod
     def _describe(run):

@@ -37,7 +37,9 @@ def warnings(output):
 def unannounced(dry_run, output):
     """Return the warnings of a command that its dry run did not print."""
     sentences = re.findall(r"^warning: (?:(?:job|flow) \S+: )?(.*)", output, re.MULTILINE)
-    return [sentence for sentence in sentences if sentence not in dry_run]
+    # By the time a filter reaches a moved tick, it has retried the run at the tick's other time.
+    announced = dry_run + dry_run.replace("has a run to retry at", "is in progress at")
+    return [sentence for sentence in sentences if sentence not in announced]
 
 
 def history(scenario, output):
