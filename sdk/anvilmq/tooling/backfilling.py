@@ -120,14 +120,32 @@ async def with_outcomes(
                         annotated[index] = replace(annotated[index], earlier_outcome=outcome)
                     if tick.warning:
                         annotated[index] = replace(annotated[index], warning=tick.warning)
-            moves = {tick.at_ms: tick.moved_at_ms for tick in page.ticks}
             for run in page.manual_runs:
+                if run.outcome not in _WORKING:
+                    continue
                 tick_ms = run.tick_at_ms or run.possible_tick_at_ms
-                at_ms = moves.get(tick_ms) or tick_ms
-                if run.outcome in _WORKING and at_ms in times:
+                at_ms = await _current_time(list_ticks, name, page.ticks, tick_ms)
+                if at_ms in times:
                     index = times.index(at_ms)
                     annotated[index] = replace(annotated[index], manual_run_id=run.run_id)
     return annotated
+
+
+async def _current_time(
+    list_ticks: tick_history.ListTicks, name: str, records: Sequence[pb.Tick], tick_ms: int
+) -> int:
+    """Return the time to which an edit has moved a tick, or else the tick's own time."""
+    record = next((one for one in records if one.at_ms <= tick_ms <= one.last_at_ms), None)
+    if record is None or not record.moved_at_ms:
+        return tick_ms
+    if record.at_ms == tick_ms:
+        return record.moved_at_ms
+    # A range has the new times of only its first and last ticks, so read this one alone.
+    request = pb.ListTicksRequest(
+        name=name, include_moves=True, from_at_ms=tick_ms, to_at_ms=tick_ms + 1
+    )
+    page = await list_ticks(request)
+    return next((one.moved_at_ms for one in page.ticks if one.moved_at_ms), tick_ms)
 
 
 async def _pages_around(

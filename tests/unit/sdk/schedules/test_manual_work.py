@@ -49,6 +49,28 @@ async def test_backfill_preview_has_the_outcomes_from_before_a_move(hour: int) -
         assert [run.earlier_outcome for run in preview] == ["failed", "completed"]
 
 
+@pytest.mark.parametrize("day", [1, 2, 3])
+@pytest.mark.parametrize("edit", [{}, {"cron": "0 4 * * *"}, {"time_zone": "America/New_York"}])
+@pytest.mark.parametrize("is_resumed", [False, True])
+async def test_backfill_preview_names_a_manual_run_in_a_suspension_before_a_move(
+    day: int, edit: dict[str, str], is_resumed: bool
+) -> None:
+    async with testing.env(app, start=START) as env:
+        await app.schedule("nightly", report.spec(), cron="0 2 * * *", suspended=True)
+        await env.advance(f"{24 * day - 21}h")
+        manual = await app.trigger("nightly")
+        await env.advance(f"{81 - 24 * day}h")
+        timing = {"cron": "0 2 * * *"} | edit
+        await app.schedule("nightly", report.spec(), **timing, suspended=not is_resumed)
+        expected = [manual.id if one == day else "" for one in (1, 2, 3)]
+        preview = await app.backfill("nightly", FIRST, dry_run=True)
+        assert [run.manual_run_id for run in preview] == expected
+        [run] = await app.backfill(
+            "nightly", date(2027, 3, day), date(2027, 3, day + 1), dry_run=True
+        )
+        assert run.manual_run_id == manual.id
+
+
 async def test_warnings_of_a_trigger_and_an_edit_are_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
