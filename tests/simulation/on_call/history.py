@@ -6,7 +6,7 @@ import math
 from collections import Counter
 
 from anvilmq_broker.domain.state import FinishReason
-from tests.simulation.on_call import judge, reading
+from tests.simulation.on_call import judge, overlaps, reading
 from tests.simulation.on_call.application import Application
 from tests.simulation.on_call.definitions import Definitions
 from tests.simulation.on_call.deployment import (
@@ -305,6 +305,8 @@ class History:
             event = self.effects.inject("a stored run holds the custom ID", Cause.POLICY)
         elif self._is_crowded_out(period):
             event = self.effects.inject("two runs shared one worker until a timeout", Cause.POLICY)
+        elif self._is_coalesced_behind_last_repair(period):
+            event = self.effects.inject("a run waited behind a repair in its group", Cause.POLICY)
         else:
             return
         for key in keys:
@@ -323,6 +325,19 @@ class History:
         is_crowded = len(overlapping) > 1 and self._options.get("max_active") == 1
         has_repair = any(run.origin is Origin.REPAIR for run in overlapping)
         return is_crowded and has_repair and FinishReason.DEADLINE_EXCEEDED in last.endings
+
+    def _is_coalesced_behind_last_repair(self, period):
+        """Return whether a tick gave way to a run that shared its group with the last repair."""
+        evidence = self.evidence
+        if evidence.policy != "Coalesce" or "group" not in self._options or self._runs_of(period):
+            return False
+        repair = evidence.log.repair
+        return any(
+            other.request is repair and other.origin is Origin.REPAIR
+            for tick in evidence.ticks(period, period + 1)
+            for run in overlaps.blockers(evidence, tick)
+            for other in evidence.scheduled_runs(run.start, tick.at)
+        )
 
     async def _is_held_by_custom_id(self, period):
         """Return whether a new run could not start, and a repair cannot retry the last run either.

@@ -53,9 +53,12 @@ def is_superseded(evidence, tick):
     if not later:
         return False
     downtime = evidence.downtime_at(later[0].at)
-    moment = later[0].at if downtime is None else downtime.end + INSTANT
-    runs = evidence.scheduled_runs(moment, moment)
-    return any(run.origin is not Origin.REPAIR and run.start <= moment for run in runs)
+    if downtime is None:
+        runs = evidence.scheduled_runs(later[0].at, later[0].at)
+    else:
+        # A run of the same catch-up can begin, be replaced and clean up in one instant.
+        runs = evidence.scheduled_runs(downtime.end - INSTANT, downtime.end + INSTANT)
+    return any(run.origin is not Origin.REPAIR for run in runs)
 
 
 def has_overrun_twice(evidence, tick):
@@ -78,7 +81,9 @@ def _blocks(evidence, run, tick, moment):
         moments = (moment - INSTANT, moment + evidence.jitter)
         has_unstarted_job = any(not job.has_started for at in moments for job in run.jobs_at(at))
         # A run of the same catch-up is in the current queue, even if an edit follows at once.
-        is_abandoned = run.start < moment - INSTANT and evidence.is_abandoned(run, moment)
+        is_abandoned = run.start < moment - INSTANT and _is_known_as_abandoned(
+            evidence, run, moment
+        )
         is_unstarted = has_unstarted_job or run.started >= moment - INSTANT
         return is_open and is_unstarted and not is_abandoned
     if evidence.policy != "Forbid":
@@ -95,7 +100,15 @@ def _blocks(evidence, run, tick, moment):
         decided = max(decided, evidence.ticks(tick.at, tick.at + 3)[0].at)
     is_open = run.spans(decided - evidence.jitter, decided + evidence.jitter)
     has_met_tick = run.start <= evidence.waits_until(tick)
-    return is_open and has_met_tick and not evidence.is_abandoned(run, decided)
+    return is_open and has_met_tick and not _is_known_as_abandoned(evidence, run, decided)
+
+
+def _is_known_as_abandoned(evidence, run, moment):
+    """Return whether a run is abandoned. A nested step counts only after a period of uptime."""
+    is_recently_up = any(moment - 1 < one.end <= moment for one in evidence.outages["broker"])
+    if is_recently_up and "nested" in evidence.options and run.started <= moment:
+        return False
+    return evidence.is_abandoned(run, moment)
 
 
 def first_without_a_pause(evidence, run):
