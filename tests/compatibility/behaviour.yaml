@@ -139,6 +139,13 @@ differences:
       - test_near_the_end_of_the_grace_handlers_are_cancelled_and_their_jobs_handed_back[25s-20]
       - test_a_handler_that_does_not_end_is_left_behind_and_its_job_handed_back
 
+  - reason: >-
+      Since 0.10, a stopping worker uses its grace period to report its results. The test passes, but its scripted broker never
+      confirms them, and its teardown times out because it advances the clock by only 10 of those 25 seconds.
+    releases: [0c682d2]
+    can pass: true
+    tests: [test_a_job_delivered_after_the_drain_began_is_handed_back]
+
   - reason: The test calls the internal checks and volumes of local runs, whose arguments have changed.
     releases: [3b696691]
     tests:
