@@ -75,6 +75,7 @@ class History:
         self._wrong_queues = Counter()
         self._has_edits = True
         self._deletion = ""
+        self._last_plan_at = math.inf
 
     def violations(self):
         return self.effects.judge()[0]
@@ -255,6 +256,7 @@ class History:
 
     async def _repair_despite_warnings(self, *flags):
         await self._audit()
+        self._last_plan_at = self._site.now()
         await self.person.repair_since(0, INCLUSIONS, "--keep-going", *flags, accepts_warnings=True)
         await self._wait_for_repair()
 
@@ -307,6 +309,8 @@ class History:
             event = self.effects.inject("two runs shared one worker until a timeout", Cause.POLICY)
         elif self._is_coalesced_behind_last_repair(period):
             event = self.effects.inject("a run waited behind a repair in its group", Cause.POLICY)
+        elif self._is_replaced_behind_backfill(period):
+            event = self.effects.inject("a backfill delayed a run until its end", Cause.POLICY)
         else:
             return
         for key in keys:
@@ -338,6 +342,17 @@ class History:
             for run in overlaps.blockers(evidence, tick)
             for other in evidence.scheduled_runs(run.start, tick.at)
         )
+
+    def _is_replaced_behind_backfill(self, period):
+        """Return whether a backfill used a run's worker, and no repair followed its replacement."""
+        runs = self._runs_of(period)
+        if not runs or self._options.get("max_active") != 1:
+            return False
+        last = runs[-1]
+        if last.endings.get(FinishReason.REPLACED, -math.inf) <= self._last_plan_at:
+            return False
+        overlapping = self.evidence.scheduled_runs(last.start, last.started)
+        return any(run.origin is Origin.BACKFILL for run in overlapping)
 
     async def _is_held_by_custom_id(self, period):
         """Return whether a new run could not start, and a repair cannot retry the last run either.

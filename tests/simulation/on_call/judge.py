@@ -12,9 +12,9 @@ import math
 from anvilmq_broker.domain.state import FinishReason
 from tests.simulation.on_call import overlaps, reading
 from tests.simulation.on_call.deployment import QUEUE
-from tests.simulation.on_call.evidence import Tick
+from tests.simulation.on_call.evidence import INSTANT, Tick
 from tests.simulation.on_call.runs import Ending, Origin
-from tests.simulation.on_call.scenario import DAY
+from tests.simulation.on_call.scenario import DAY, HOUR
 from tests.support.effects import Cause, Event, Fault
 
 MAX_START_DELAY = 0.5
@@ -224,6 +224,8 @@ def _excuse_for_cancellation(evidence, run, at):
         return Excuse.CANCELLATION
     if run.start + evidence.options.get("timeout", math.inf) <= at + evidence.jitter:
         return Excuse.DEADLINE  # If its clean-up fails, the flow ends with that reason instead.
+    if _has_cleanup_timed_out(evidence, run, at):
+        return Excuse.DEADLINE
     if run.tick is None:
         return None
     # A durable handler compensates before it ends, so its cancellation began earlier.
@@ -236,6 +238,16 @@ def _excuse_for_cancellation(evidence, run, at):
     if is_unstarted and any(run.start <= one <= at for one in evidence.repair_cancellations):
         return Excuse.CANCELLATION
     return None
+
+
+def _has_cleanup_timed_out(evidence, run, at):
+    """Return whether a clean-up waited behind another run for the default limit of one hour."""
+    if FinishReason.CLEANUP_FAILED not in run.endings or evidence.options.get("max_active") != 1:
+        return False
+    steps = [work.at for work in evidence.work if work.run is run]
+    since = at - HOUR / evidence.scenario.period_s
+    others = [one for one in evidence.runs if one is not run and one.spans(since, at)]
+    return bool(steps and others) and max(steps) <= since + INSTANT
 
 
 def _excuse_repeats(evidence, effects):
@@ -280,7 +292,10 @@ def _consents_of_backfills(evidence, work, earlier):
 def _consents_of_edits(evidence, work, earlier):
     period, _ = work.key
     # A new schedule knows nothing of the runs of the one that the person deleted.
-    for run in _first_starts(evidence, (*earlier, work), Origin.TRIGGER, Origin.SCHEDULE):
+    origins = [Origin.TRIGGER, Origin.SCHEDULE]
+    if len(evidence.ticks(period, period + 1)) > 1:
+        origins.append(Origin.REPAIR)  # It repairs the new schedule's own tick.
+    for run in _first_starts(evidence, (*earlier, work), *origins):
         for other in _first_starts(evidence, (*earlier, work), *Origin):
             if other.start < run.start:
                 yield run, _deletion(evidence, other.start, run.start)

@@ -4,6 +4,7 @@ A run that a person or an outage has delayed must not cost a tick. It counts as 
 it has had as much time as a punctual run.
 """
 
+from anvilmq_broker.domain.state import State
 from tests.simulation.on_call.evidence import INSTANT
 from tests.simulation.on_call.runs import Origin
 
@@ -105,6 +106,9 @@ def _blocks(evidence, run, tick, moment):
 
 def _is_known_as_abandoned(evidence, run, moment):
     """Return whether a run is abandoned. A nested step counts only after a period of uptime."""
+    is_blocked = all(job.state == State.WAITING_CHILDREN for job in run.jobs_at(moment))
+    if is_blocked and evidence.options.get("on_failure") == "BlockParent":
+        return False  # It waits for a person, whatever its queue.
     is_recently_up = any(moment - 1 < one.end <= moment for one in evidence.outages["broker"])
     if is_recently_up and "nested" in evidence.options and run.started <= moment:
         return False
