@@ -12,7 +12,6 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
 import psycopg
 
@@ -77,11 +76,13 @@ class Server:
         self._directory = Path(tempfile.mkdtemp(prefix="anvilmq-pg-"))
         self._schemas = itertools.count()
         self._recycled: list[str] = []
-        self._process_options: dict[str, Any] = {"cwd": self._directory}
+        self._launcher: list[str] = []
         if os.getuid() == 0:
             user = pwd.getpwnam("nobody")
             os.chown(self._directory, user.pw_uid, user.pw_gid)
-            self._process_options |= {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
+            # With `user`, subprocess would call fork(), and gRPC's handler can abort the child.
+            identity = [f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--clear-groups"]
+            self._launcher = ["setpriv", *identity]
         (self.port,) = free_ports(1)
         atexit.register(self._remove)
         if primary is None:
@@ -189,10 +190,10 @@ class Server:
 
     def _run(self, program: str, *args: str) -> None:
         subprocess.run(
-            [self._binaries / program, "-D", "data", *args],
+            [*self._launcher, self._binaries / program, "-D", "data", *args],
             check=True,
             stdout=subprocess.DEVNULL,
-            **self._process_options,
+            cwd=self._directory,
         )
 
     def _remove(self) -> None:
