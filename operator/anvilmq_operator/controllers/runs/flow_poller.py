@@ -107,8 +107,11 @@ class FlowPoller:
 
     def _followed(self) -> list[Entry]:
         entries = self._ctx.registry.entries
+        # A recreated FlowRun can take over a lost flow, and is open until a poll says so.
         self._lost_flows = {
-            key: flow_id for key, flow_id in self._lost_flows.items() if key in entries
+            key: flow_id
+            for key, flow_id in self._lost_flows.items()
+            if key in entries and not entries[key].is_open
         }
         return [
             entry

@@ -101,6 +101,20 @@ async def test_kept_outcome_outlives_the_run_and_its_flow(place, tool):
         assert await place.flows() == []
 
 
+async def test_lost_flow_is_reported_again_if_the_run_is_recreated_between_two_polls(place):
+    await place.apply(flow_run("KeepOutcome"))
+    await place.serve()
+    for _ in range(2):
+        await place.resync()
+        await runs.poll(place.harness)
+    assert succeeded(place)["reason"] == "FlowNotFound"
+    await place.harness.delete(*RUN)
+    await runs.apply(place.harness, "FlowRun", flow_run("KeepOutcome"))
+    await runs.poll(place.harness)
+    assert succeeded(place)["reason"] == "FlowNotFound"
+    assert await place.flows() == []
+
+
 @pytest.mark.parametrize("tool", ["kubectl", "Argo CD"])
 @pytest.mark.parametrize("policy", ["RunAgain", None])
 async def test_new_resources_policy_decides_and_only_its_run_is_remembered(place, tool, policy):
