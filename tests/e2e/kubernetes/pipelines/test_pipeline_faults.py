@@ -14,6 +14,7 @@ from tests.e2e.kubernetes.waiting import wait_until
 pytestmark = [pytest.mark.deployed, pytest.mark.thorough]
 FILES, TOTAL, WAIT = 30, {"rows": 465}, "700s"
 READERS = "anvilmq.io/step=count"
+ACTIVE_JOBS = "job list --state active -o name"
 POOL, RUNNER = "workerpool/anvilmq-runner", "deployment/anvilmq-pool-anvilmq-runner"
 MESSAGE_LIMITS = {1: 4096, 2: 4096, 3: 4096, 4: 3072, 5: 2457, 6: 2048}
 
@@ -56,6 +57,8 @@ def cancel_and_retry(kubectl, flow):
     wait_until(
         lambda: not pools.unfinished_pods(kubectl, READERS), "the cancelled pods have stopped", 240
     )
+    # The runner reports each of those jobs shortly after its pod has stopped.
+    wait_until(lambda: not anvilmq(kubectl, ACTIVE_JOBS), "no job is active", 240)
     anvilmq(kubectl, f"flow retry {flow.id}")
 
 
