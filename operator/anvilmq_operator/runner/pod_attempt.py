@@ -452,6 +452,9 @@ class PodAttempt:
             replaces_own_pods = "podFailurePolicy" in live["spec"]
             if not disruption and not replaces_own_pods:
                 disruption = attempts.disruption(live, job_pods)
+                if not disruption and not job_pods and attempts.is_complete(live):
+                    # Kubernetes can count an interrupted pod that exits with 0 as a success.
+                    disruption = view.disruption
                 if disruption and attempts.finished_condition(live) is None:
                     # A new Job will replace this one, so keep this one from starting another pod.
                     # It could otherwise do so when it is resumed after a suspension, for example.

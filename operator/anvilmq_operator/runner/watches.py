@@ -19,7 +19,8 @@ from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_common.tasks import essential
 from anvilmq_operator import model
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan.pods import Live
+from anvilmq_operator.plan.pods import Live, is_deleting
+from anvilmq_operator.plan.pools import attempts
 from anvilmq_operator.runner import cluster
 from anvilmq_operator.runner.cluster import Cluster
 from anvilmq_operator.runner.failures import Failures
@@ -45,6 +46,7 @@ class JobView:
         self.is_doubtful = False
         self.updates = {"Job": 0, "Pod": 0}
         self._objects: dict[str, dict[str, Live]] = {"Job": {}, "Pod": {}}
+        self._interrupted_pod: Live | None = None
 
     @property
     def job(self) -> Live | None:
@@ -57,6 +59,19 @@ class JobView:
         return sorted(
             self._objects["Pod"].values(), key=lambda pod: pod["metadata"]["creationTimestamp"]
         )
+
+    @property
+    def disruption(self) -> str:
+        """How the last pod that the watch saw being stopped was disrupted, or "" if it was not."""
+        pod = self._interrupted_pod
+        return attempts.disruption(job={}, job_pods=[pod]) if pod else ""
+
+    def note_pod(self, pod: Live) -> None:
+        """Keep the last state of a pod that was deleted while it ran. A read can miss such a pod."""
+        kept = self._interrupted_pod
+        is_kept = kept is not None and kept["metadata"]["name"] == pod["metadata"]["name"]
+        if is_kept or (is_deleting(pod) and not pod_status.is_finished(pod)):
+            self._interrupted_pod = pod
 
     def start(self, created: Live | None) -> None:
         """Record the response to the Job's creation. None means that it existed, so the view has
@@ -184,6 +199,8 @@ class Watches:
             self._failures.note(event["object"])
             self._index(event["object"], is_gone=event["type"] == "DELETED")
         for view in self._views.get(_job_name(event["object"]), ()):
+            if kind == "Pod":
+                view.note_pod(event["object"])
             if event["type"] == "DELETED":
                 view.invalidate()
             else:
