@@ -67,7 +67,7 @@ class JobView:
         return attempts.disruption(job={}, job_pods=[pod]) if pod else ""
 
     def note_pod(self, pod: Live) -> None:
-        """Keep the last state of a pod that was deleted while it ran. A read can miss such a pod."""
+        """Keep the last state of a pod that was deleted while it ran, which a read can miss."""
         kept = self._interrupted_pod
         is_kept = kept is not None and kept["metadata"]["name"] == pod["metadata"]["name"]
         if is_kept or (is_deleting(pod) and not pod_status.is_finished(pod)):
