@@ -52,6 +52,14 @@ def is_deleting(live: Live) -> bool:
     return "deletionTimestamp" in live["metadata"]
 
 
+def deletion_start_ms(pod: Live) -> int | None:
+    """Return the time one grace period before `deletionTimestamp`, or None if that is not set."""
+    metadata = pod["metadata"]
+    deadline_ms = conditions.parse_ms(metadata.get("deletionTimestamp"))
+    grace_s: int = metadata.get("deletionGracePeriodSeconds", 0)
+    return None if deadline_ms is None else deadline_ms - grace_s * 1_000
+
+
 def addresses(pods: Iterable[Live], port: int) -> list[str]:
     """Return host:port for each pod that has an IP address."""
     ips = [ip for pod in pods if (ip := (pod.get("status") or {}).get("podIP"))]

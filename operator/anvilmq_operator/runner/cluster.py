@@ -21,6 +21,7 @@ from anvilmq_operator.clock import Clock
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.plan.pools import attempts
+from anvilmq_operator.runner.deletions import Deletions
 from anvilmq_operator.runner.shared_reads import SharedReads
 from anvilmq_operator.runner.time_limits import time_limit
 from anvilmq_operator.settings import Access
@@ -61,6 +62,7 @@ class Cluster:
         cleanup_turns: Limits clean-up to as many pending requests as one queue has, so that neither
             starves the other.
         clock: The runner's only source of time.
+        deletions: Corrects every pod that a list or a watch returns.
         handlers: The managed pool's handlers as of the last `read_pool`, by queue and job name.
         followed_jobs: The Jobs that this runner's handlers are following, which a sweep does not
             clean up.
@@ -83,6 +85,7 @@ class Cluster:
             lambda: asyncio.Semaphore(BULK_LANE)
         )
         self.cleanup_turns = asyncio.Semaphore(BULK_LANE)
+        self.deletions = Deletions()
         self.followed_jobs: list[str] = []
         self.shared = SharedReads(clock)
         self._uids_with_warnings: set[str] = set()
@@ -228,17 +231,23 @@ class Cluster:
 
     async def pods(self, selector: str) -> list[dict[str, Any]]:
         """Return the pods that match a label selector, oldest first. Raises KubeError."""
-        listing = self.kube.list("Pod", self.pool.namespace, label_selector=selector)
+        listing = self._list_pods(selector)
         return sorted(
             [pod async for pod in listing], key=lambda pod: pod["metadata"]["creationTimestamp"]
         )
 
     def failed_pods(self) -> AsyncIterator[dict[str, Any]]:
         """Yield the pool's pods that have failed. Raises KubeError."""
-        namespace = self.pool.namespace
-        return self.kube.list(
-            "Pod", namespace, label_selector=self.own_selector, field_selector="status.phase=Failed"
-        )
+        return self._list_pods(self.own_selector, fields="status.phase=Failed")
+
+    async def _list_pods(
+        self, selector: str, fields: str | None = None
+    ) -> AsyncIterator[dict[str, Any]]:
+        async for pod in self.kube.list(
+            "Pod", self.pool.namespace, label_selector=selector, field_selector=fields
+        ):
+            self.deletions.correct(pod)
+            yield pod
 
     async def last_warning(self, subject: Live, since: float) -> str:
         """Return the message of the object's latest Event if that is a warning, or else an empty

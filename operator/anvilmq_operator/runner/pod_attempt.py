@@ -452,12 +452,14 @@ class PodAttempt:
             replaces_own_pods = "podFailurePolicy" in live["spec"]
             if not disruption and not replaces_own_pods:
                 disruption = attempts.disruption(live, job_pods)
-                if not disruption and not job_pods and attempts.is_complete(live):
+                is_complete = attempts.is_complete(live)
+                if not disruption and not job_pods and is_complete:
                     # Kubernetes can count an interrupted pod that exits with 0 as a success.
                     disruption = view.disruption
-                if disruption and attempts.finished_condition(live) is None:
+                if disruption and (is_complete or attempts.finished_condition(live) is None):
                     # A new Job will replace this one, so keep this one from starting another pod.
                     # It could otherwise do so when it is resumed after a suspension, for example.
+                    # The annotation keeps the next runner from accepting a complete Job.
                     await self._stopping.halt(name, {render.DISRUPTION: disruption})
             disrupted_pods.update(pod["metadata"]["name"] for pod in job_pods if _is_disrupted(pod))
             # Kubernetes may already have replaced a disrupted pod, and then the new pod's success

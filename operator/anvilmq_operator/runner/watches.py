@@ -19,7 +19,7 @@ from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_common.tasks import essential
 from anvilmq_operator import model
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan.pods import Live, is_deleting
+from anvilmq_operator.plan.pods import Live, is_deleting, phase
 from anvilmq_operator.plan.pools import attempts
 from anvilmq_operator.runner import cluster
 from anvilmq_operator.runner.cluster import Cluster
@@ -46,7 +46,8 @@ class JobView:
         self.is_doubtful = False
         self.updates = {"Job": 0, "Pod": 0}
         self._objects: dict[str, dict[str, Live]] = {"Job": {}, "Pod": {}}
-        self._interrupted_pod: Live | None = None
+        self._seen_disruption = ""
+        self._has_seen_success = False
 
     @property
     def job(self) -> Live | None:
@@ -62,16 +63,19 @@ class JobView:
 
     @property
     def disruption(self) -> str:
-        """How the last pod that the watch saw being stopped was disrupted, or "" if it was not."""
-        pod = self._interrupted_pod
-        return attempts.disruption(job={}, job_pods=[pod]) if pod else ""
+        """Describes an interruption that the watch saw, or is "" if it also saw a pod succeed."""
+        return "" if self._has_seen_success else self._seen_disruption
 
     def note_pod(self, pod: Live) -> None:
-        """Keep the last state of a pod that was deleted while it ran, which a read can miss."""
-        kept = self._interrupted_pod
-        is_kept = kept is not None and kept["metadata"]["name"] == pod["metadata"]["name"]
-        if is_kept or (is_deleting(pod) and not pod_status.is_finished(pod)):
-            self._interrupted_pod = pod
+        """Remember how a pod ended, because it can be gone before the next read."""
+        disruption = attempts.disruption(job={}, job_pods=[pod])
+        # Such a state alone proves nothing: the pod may have finished in the same second, just
+        # before its deletion.
+        is_finished_and_deleted = pod_status.is_finished(pod) and is_deleting(pod)
+        if disruption and not is_finished_and_deleted:
+            self._seen_disruption = disruption
+        elif not disruption and phase(pod) == "Succeeded":
+            self._has_seen_success = True
 
     def start(self, created: Live | None) -> None:
         """Record the response to the Job's creation. None means that it existed, so the view has
@@ -196,6 +200,7 @@ class Watches:
         # This is large and never used.
         event["object"].get("metadata", {}).pop("managedFields", None)
         if kind == "Pod" and event["type"] != "ERROR":
+            self._cluster.deletions.correct(event["object"])
             self._failures.note(event["object"])
             self._index(event["object"], is_gone=event["type"] == "DELETED")
         for view in self._views.get(_job_name(event["object"]), ()):

@@ -308,17 +308,13 @@ def _disruption_target(pod: Live) -> Live | None:
 def _finished_before_disruption(pod: Live, disruption_target: Live | None) -> bool:
     """Return whether all of a pod's main containers exited before its eviction or deletion began.
 
-    An eviction begins when the pod gets its DisruptionTarget condition. A deletion begins one
-    grace period before `deletionTimestamp`.
+    An eviction begins when the pod gets its DisruptionTarget condition.
     """
-    metadata = pod["metadata"]
     began_ms = None
     if disruption_target:
         began_ms = conditions.parse_ms(disruption_target.get("lastTransitionTime"))
     if began_ms is None:
-        deadline_ms = conditions.parse_ms(metadata.get("deletionTimestamp"))
-        if deadline_ms is not None:
-            began_ms = deadline_ms - metadata.get("deletionGracePeriodSeconds", 0) * 1_000
+        began_ms = pods.deletion_start_ms(pod)
     # A container that has not exited has None here.
     exit_times = [
         container_state(pod, name).get("terminated", {}).get("finishedAt")

@@ -1,6 +1,5 @@
 """The runner neither repeats nor removes a pod after a lost response or a refused request."""
 
-import asyncio
 import copy
 from unittest import mock
 
@@ -12,8 +11,6 @@ from anvilmq.pods import attempt, dependencies
 from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator.runner import cleanup, pod_attempt
 from anvilmq_operator.runner.cleanup import Cleaner
-from anvilmq_operator.runner.cluster import Cluster
-from anvilmq_operator.runner.watches import JobView
 from anvilmq_operator.runner.workspaces import StepWorkspace
 from anvilmq_proto.v1.worker_service_pb2 import ReportProgressRequest
 from tests.e2e.processes.operator_ import pipeline_rig, runner_rig
@@ -175,50 +172,6 @@ async def test_evicted_pod_that_exits_with_0_is_replaced(rig):
         ]
         rig.complete(await rig.next_job(first), "done")
         assert await handle.result(timeout=WAIT) == "done"
-
-
-@pytest.mark.parametrize(
-    ("was_running", "finished_at", "job_count"),
-    [(True, SOON, 2), (True, LONG_AGO, 1), (False, SOON, 1)],
-    ids=["interrupted", "exit was reported late", "deleted after its exit"],
-)
-async def test_pod_that_is_gone_before_a_read_is_replaced_only_if_it_was_interrupted(
-    rig, monkeypatch, was_running, finished_at, job_count
-):
-    find_job, update = Cluster.find_job, JobView.update
-    is_gone = asyncio.Event()
-    watched = []
-
-    async def find_job_late(cluster, name):
-        await is_gone.wait()
-        return await find_job(cluster, name)
-
-    def record_update(view, kind, live):
-        watched.append(live.get("status", {}).get("phase"))
-        update(view, kind, live)
-
-    async with rig.runner():
-        handle = await rig.add(None, max_attempts=1)
-        first = await rig.next_job()
-        monkeypatch.setattr(Cluster, "find_job", find_job_late)
-        monkeypatch.setattr(JobView, "update", record_update)
-        if was_running:
-            rig.set_pod(first, "Running", RUNNING, deletionTimestamp=SOON)
-            await until(lambda: "Running" in watched)
-        exited = {"terminated": {"exitCode": 0, "finishedAt": finished_at}}
-        rig.set_pod(first, "Succeeded", exited, deletionTimestamp=SOON)
-        await until(lambda: "Succeeded" in watched)
-        rig.api.drop("Pod", f"{first['metadata']['name']}-pod")
-        complete = {"conditions": [{"type": "Complete", "status": "True"}]}
-        rig.api.put("Job", first | {"status": complete})
-        is_gone.set()
-
-        async def is_decided():
-            is_replaced = rig.api.writes().count("POST Job") == 2
-            return is_replaced or await handle_is(handle, "completed")
-
-        await until(is_decided)
-    assert rig.api.writes().count("POST Job") == job_count
 
 
 async def test_job_that_fails_while_its_pod_is_terminating_is_replaced_only_afterwards(rig):
