@@ -110,6 +110,22 @@ async def test_outage_that_the_operator_has_missed_starts_at_the_last_status_of_
     assert workers(fixed) == ["busy"]
 
 
+async def test_outage_starts_with_a_suspension_even_if_its_end_is_noticed_late(fixed):
+    async def set_suspended(suspend):
+        broker = fixed.api.get("Broker", "default")
+        fixed.api.put("Broker", broker | {"spec": {"suspend": suspend}})
+        await fixed.converge("Broker", "default")
+
+    add_worker(fixed, "busy", running_s=600)
+    await set_suspended(True)  # The StatefulSet still reports a ready pod.
+    fixed.clock.advance(10_000)
+    add_worker(fixed, "new", running_s=5)
+    fixed.pod_ready(ready=False)
+    await set_suspended(False)
+    await refuse_broker(fixed)
+    assert workers(fixed) == ["busy"]
+
+
 async def test_pool_keeps_its_size_during_a_rollout_that_may_have_a_busy_worker(fixed):
     add_worker(fixed, "busy", running_s=600)
     add_worker(fixed, "new", running_s=0)

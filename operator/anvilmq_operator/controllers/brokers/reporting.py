@@ -57,8 +57,11 @@ async def report(
     state.ctx.upgrades.note_workload(observed)
     checks.detect_stall(state, observed)
     await actions.retry_pod_creation(state, observed)
-    # The version is empty if no pod is ready, or if the broker does not respond.
-    version = await state.fetch_version() if observed.serves else ""
+    # A suspended broker can look ready for some seconds. Calling it would delay the Reachable
+    # condition, whose time tells the pools which workers may have a job.
+    should_respond = observed.serves and not broker_status.is_suspended(observed, state.broker)
+    # The version is empty if the broker is not called, or does not respond.
+    version = await state.fetch_version() if should_respond else ""
     checks.check_dashboard_options(state, version)
     # Say in the status what a pending change is waiting for: an upgrade of the broker, or the
     # backup that precedes an upgrade.

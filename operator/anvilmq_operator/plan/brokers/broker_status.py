@@ -114,7 +114,7 @@ def _with_updated_conditions(
     """Return the Broker's previous status with up-to-date conditions."""
     ready = _ready(observed, broker, outcome, now_ms)
     desired = [ready, *_progress(observed, broker, outcome, ready, now_ms)]
-    suspension_reason = Reason.SPEC_SUSPENDED if _is_suspended(observed, broker) else Reason.ACTIVE
+    suspension_reason = Reason.SPEC_SUSPENDED if is_suspended(observed, broker) else Reason.ACTIVE
     desired.append(conditions.suspended(suspension_reason))
     desired.append(_reachable(outcome))
     desired.append(data_loss.condition(outcome.served_database, observed))
@@ -249,7 +249,7 @@ def with_reason(status: dict[str, Any]) -> dict[str, Any]:
     return status | {"reason": str(next(iter(reasons), Reason.AVAILABLE))}
 
 
-def _is_suspended(observed: plan.Observed, broker: EffectiveBroker) -> bool:
+def is_suspended(observed: plan.Observed, broker: EffectiveBroker) -> bool:
     """Return whether `spec.suspend` has reached the workload. A denied write can leave the broker
     running.
     """
@@ -271,7 +271,7 @@ def _reachable(outcome: Outcome) -> DesiredCondition:
 def _ready(
     observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome, now_ms: int
 ) -> DesiredCondition:
-    if _is_suspended(observed, broker):
+    if is_suspended(observed, broker):
         return DesiredCondition(
             Condition.READY,
             Status.FALSE,
