@@ -448,6 +448,8 @@ class PodAttempt:
             # If the pod has failed, this also records the failure in an annotation of `live`.
             live = await self._check_job(name, live, job_pods)
             self._quota.observe(live, job_pods)
+            if view.early_success or attempts.recorded_success(live):
+                return await self._succeed_despite_deletion(live, job_pods, view.early_success)
             # A Job from AnvilMQ 0.2 has a podFailurePolicy, and replaces a disrupted pod itself.
             replaces_own_pods = "podFailurePolicy" in live["spec"]
             if not disruption and not replaces_own_pods:
@@ -631,12 +633,37 @@ class PodAttempt:
         `candidates` is the subset of `job_pods` that may supply the result. The caller can leave
         out disrupted pods, which may exit with 0 without having finished their work.
         """
-        self._notes.clear_blocked()
         self.succeeded_job = live["metadata"]["name"]
         if live["spec"].get("suspend") and not attempts.is_complete(live):
             # Kubernetes can overlook a success just as it suspends a Job. It would then run the pod
             # again when the Job is resumed.
             await self._stopping.halt(self.succeeded_job, {})
+        succeeded = next((pod for pod in candidates if pods.phase(pod) == "Succeeded"), None)
+        return await self._collect_result(live, job_pods, succeeded)
+
+    async def _succeed_despite_deletion(
+        self, live: Live, job_pods: Sequence[Live], succeeded: Live | None
+    ) -> object:
+        """Return the result of a pod that was deleted just after its success.
+
+        `succeeded` is None if only an earlier runner saw that pod succeed.
+        """
+        if succeeded is None:
+            name = attempts.recorded_success(live)
+            succeeded = next((pod for pod in job_pods if pod["metadata"]["name"] == name), None)
+        else:
+            # The pod can take its whole grace period to stop, and this runner may not last as long.
+            record = {render.SUCCESS: succeeded["metadata"]["name"]}
+            await self._stopping.halt(live["metadata"]["name"], record)
+        return await self._collect_result(live, job_pods, succeeded)
+
+    async def _collect_result(
+        self, live: Live, job_pods: Sequence[Live], succeeded: Live | None
+    ) -> object:
+        """Return the result of the pod that has succeeded, which is None if it is gone, and finish
+        copying its log.
+        """
+        self._notes.clear_blocked()
         if all(map(pod_status.is_finished, job_pods)):
             self._unstopped_job = None  # No pod is left to wait for.
         # Read the result first, because the pod could be deleted while the rest of its log is
@@ -646,7 +673,7 @@ class PodAttempt:
             self._job,
             self._notes,
             live,
-            candidates,
+            succeeded,
             self._log,
             max_wait_s=self._log_max_wait_s(),
         )

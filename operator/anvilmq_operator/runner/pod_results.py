@@ -4,7 +4,7 @@ unavailable.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final
 
 import aiohttp
@@ -15,7 +15,6 @@ from anvilmq.pods.attempt import RESULT_FROM
 from anvilmq.pods.notes import Notes
 from anvilmq.runner import output
 from anvilmq_common.jobs import MAX_RESULT_BYTES
-from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner import cluster
 from anvilmq_operator.runner.cluster import Cluster
@@ -33,7 +32,7 @@ async def read(
     job: Job,
     notes: Notes,
     live: Live,
-    job_pods: Sequence[Live],
+    pod: Live | None,
     log: PodLog | None,
     *,
     max_wait_s: float,
@@ -41,15 +40,14 @@ async def read(
     """Return the result of a Job that has succeeded, from its pod's termination message or the last
     line of its log.
 
-    A result that cannot be read is returned as a marker of an unavailable result. `max_wait_s`
-    limits the wait for an outage of the log API.
+    `pod` is None if it is gone. A result that cannot be read is returned as a marker of an
+    unavailable result. `max_wait_s` limits the wait for an outage of the log API.
     """
     # The result comes from the first container. Take its name from the Job's template, because an
     # admission webhook may have inserted another container first in the pod.
     container = pod_status.main_containers(live["spec"]["template"])[0]
     source = live["metadata"]["labels"].get(RESULT_FROM)
     try:
-        pod = next((pod for pod in job_pods if pods.phase(pod) == "Succeeded"), None)
         if pod is None:
             raise results.Unusable(
                 f"the pod of Job {live['metadata']['name']} was deleted before it was read; {_RUN_AGAIN}"

@@ -37,12 +37,14 @@ class JobView:
 
     Attributes:
         changed: Set when the state changes or comes into doubt.
+        early_success: A pod that was seen being deleted just after its success, if any.
         is_doubtful: Whether the state may be incomplete, so that only a fresh read will do.
         updates: How many changes of each kind a watch has reported.
     """
 
     def __init__(self) -> None:
         self.changed = asyncio.Event()
+        self.early_success: Live | None = None
         self.is_doubtful = False
         self.updates = {"Job": 0, "Pod": 0}
         self._objects: dict[str, dict[str, Live]] = {"Job": {}, "Pod": {}}
@@ -68,6 +70,7 @@ class JobView:
 
     def note_pod(self, pod: Live) -> None:
         """Remember how a pod ended, because it can be gone before the next read."""
+        self._note_early_success(pod)
         disruption = attempts.disruption(job={}, job_pods=[pod])
         # Such a state alone proves nothing: the pod may have finished in the same second, just
         # before its deletion.
@@ -76,6 +79,10 @@ class JobView:
             self._seen_disruption = disruption
         elif not disruption and phase(pod) == "Succeeded":
             self._has_seen_success = True
+
+    def _note_early_success(self, pod: Live) -> None:
+        if attempts.succeeded_before_deletion(pod):
+            self.early_success = pod
 
     def start(self, created: Live | None) -> None:
         """Record the response to the Job's creation. None means that it existed, so the view has
@@ -93,6 +100,8 @@ class JobView:
         """
         self._objects["Job"] = {job["metadata"]["name"]: job} if job else {}
         self._objects["Pod"] = {pod["metadata"]["name"]: pod for pod in pods}
+        for pod in pods:
+            self._note_early_success(pod)
         # If a watch event arrived during the read, the lines above may have overwritten newer
         # state. Another read is then needed.
         self.is_doubtful = self.changed.is_set()

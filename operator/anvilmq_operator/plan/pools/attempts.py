@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import msgspec
 
 from anvilmq.outcomes import HandlerFailed
-from anvilmq.pods.attempt import DISRUPTION, FAILURE, VERDICT, AttemptId
+from anvilmq.pods.attempt import DISRUPTION, FAILURE, SUCCESS, VERDICT, AttemptId
 from anvilmq.pods.pod_status import (
     Failure,
     container_state,
@@ -68,7 +68,7 @@ def is_under_way(job: Live, job_pods: Sequence[Live]) -> bool:
         pods.is_deleting(job) or finished_condition(job) is not None or exceeded_deadline(job)
     )
     # A runner adds one of these annotations when it stops the Job's pods.
-    is_halted = bool(_annotation(job, VERDICT) or _annotation(job, DISRUPTION))
+    is_halted = any(_annotation(job, name) for name in (VERDICT, DISRUPTION, SUCCESS))
     if is_ending or is_halted:
         return False
     return not any(pods.is_deleting(pod) or is_finished(pod) for pod in job_pods)
@@ -207,6 +207,25 @@ def has_succeeded(job: Live, pod: Live, now_ms: int) -> bool:
     return pods.phase(pod) == "Succeeded" and not (pods.is_deleting(pod) or any(marks) or is_late)
 
 
+def succeeded_before_deletion(pod: Live) -> bool:
+    """Return whether a pod was deleted between its success and its final phase, for example while a
+    sidecar was stopping. Kubernetes marks its Job as failed.
+
+    The times of the exit and the deletion come from two clocks, so they alone are no proof. The
+    phase confirms them, because the kubelet reports an interrupted container's exit only together
+    with the final phase.
+    """
+    if not pods.is_deleting(pod) or is_finished(pod) or _pod_disruption(pod):
+        return False
+    exits = (container_state(pod, name)["terminated"] for name in main_containers(pod))
+    return all(ended["exitCode"] == 0 for ended in exits)
+
+
+def recorded_success(job: Live) -> str:
+    """Return the name of the pod whose success a runner saved on the Job, or an empty string."""
+    return _annotation(job, SUCCESS)
+
+
 def failure_record(pod: Live) -> str:
     """Return the value of the FAILURE annotation for a pod that failed by itself, or an empty
     string.
@@ -273,11 +292,14 @@ def disruption(job: Live, job_pods: Sequence[Live]) -> str:
         return ""  # The pod had already failed by itself.
     if recorded := _annotation(job, DISRUPTION):
         return recorded
-    if not job_pods:
-        # A failed Job would normally keep its pod, so something else has deleted it.
-        is_job_failed = (finished_condition(job) or {}).get("type") == "Failed"
-        return "the pod was deleted" if is_job_failed else ""
-    return _pod_disruption(job_pods[-1])
+    if job_pods and (described := _pod_disruption(job_pods[-1])):
+        return described
+    # A Job that has failed normally keeps a failed pod. Otherwise, something has deleted its pod.
+    is_job_failed = (finished_condition(job) or {}).get("type") == "Failed"
+    is_unexplained = all(
+        pods.is_deleting(pod) and pods.phase(pod) == "Succeeded" for pod in job_pods
+    )
+    return "the pod was deleted" if is_job_failed and is_unexplained else ""
 
 
 def _pod_disruption(pod: Live) -> str:

@@ -53,6 +53,11 @@ DISRUPTION: Final = f"{GROUP}/disruption"
 
 The runner keeps such a Job from starting another pod.
 """
+SUCCESS: Final = f"{GROUP}/success"
+"""Annotation of a Job with the name of a pod that was deleted just after it had succeeded.
+
+Kubernetes marks such a Job as failed.
+"""
 QUOTA: Final = f"{GROUP}/quota"
 """Annotation with a quota's refusal, on a Job that a runner has suspended until its turn."""
 NOT_BACKED_UP: Final = {"velero.io/exclude-from-backup": "true"}

@@ -29,6 +29,8 @@ class State:
     grace_s: int = 30
     evicted_at: int | None = None
     name: str = "first"
+    is_stopping: bool = False
+    """Whether the phase is still Running after the exit, as it is while a sidecar stops."""
 
     def pod(self, job):
         job_name = job["metadata"]["name"]
@@ -41,8 +43,10 @@ class State:
             metadata["deletionGracePeriodSeconds"] = self.grace_s
         phase, state = "Running", RUNNING
         if self.exited_at is not None:
-            phase = "Failed" if self.code else "Succeeded"
-            state = {"terminated": {"exitCode": self.code, "finishedAt": timestamp(self.exited_at)}}
+            if not self.is_stopping:
+                phase = "Failed" if self.code else "Succeeded"
+            ended = {"exitCode": self.code, "finishedAt": timestamp(self.exited_at), "message": "7"}
+            state = {"terminated": ended}
         status = {"phase": phase, "containerStatuses": [{"name": "main", "state": state}]}
         if self.evicted_at is not None:
             since = timestamp(self.evicted_at)
@@ -62,6 +66,16 @@ def deletion(code):
         State(deleted_at=0),
         State(deleted_at=0, exited_at=1, code=code),
         State(deleted_at=2, grace_s=0, exited_at=1, code=code),
+    ]
+
+
+def deletion_after_exit(code, **fields):
+    """Kubernetes fails the Job of a pod that is deleted between its exit and its final phase."""
+    return [
+        State(exited_at=0, code=code, is_stopping=True),
+        State(exited_at=0, code=code, is_stopping=True, deleted_at=3, **fields),
+        State(exited_at=0, code=code, deleted_at=3, **fields),
+        State(exited_at=0, code=code, deleted_at=9, grace_s=0, **fields),
     ]
 
 
@@ -160,6 +174,28 @@ CASES = {
         "Failed",
         "failed",
     ),
+    "deleted as it stops after a success": (deletion_after_exit(0), "Failed", "completed"),
+    "evicted as it stops after a success": (
+        deletion_after_exit(0, evicted_at=3),
+        "Failed",
+        "completed",
+    ),
+    "deleted by force as it stops after a success": (
+        [State(exited_at=0, is_stopping=True, deleted_at=3, grace_s=0)],
+        "Failed",
+        "completed",
+    ),
+    "deleted as it stops after a failure": (deletion_after_exit(1), "Failed", "failed"),
+    "deleted, and its exit is reported before its sidecar's": (
+        [State(deleted_at=0), State(deleted_at=0, exited_at=0, is_stopping=True)],
+        "Failed",
+        "replaced",
+    ),
+    "deleted on a node whose clock is slow": (
+        [State(deleted_at=9), State(deleted_at=9, exited_at=0)],
+        "Failed",
+        "replaced",
+    ),
     "second pod succeeds": (
         [*deletion(143)[:2], State(name="second", exited_at=9)],
         "Complete",
@@ -201,3 +237,42 @@ async def test_next_runner_replaces_an_interrupted_pod_whose_job_is_complete(rig
     rig.api.stop_failing()
     async with rig.runner():
         assert await replay.decision(handle, job) == "replaced"
+
+
+async def test_pod_that_is_first_read_after_an_interruption_does_not_use_an_attempt(rig, replay):
+    async with rig.runner():
+        handle = await rig.add(None, max_attempts=1)
+        job = await rig.next_job()
+        await replay.play(job, deletion(0)[2:], "Failed", is_pod_gone=False)
+        assert await replay.decision(handle, job) == "replaced"
+
+
+async def test_pod_that_succeeded_before_its_deletion_keeps_its_result(rig, replay):
+    async with rig.runner():
+        handle = await rig.add(None, max_attempts=1)
+        job = await rig.next_job()
+        await replay.play(job, deletion_after_exit(0), "Failed")
+        assert await replay.decision(handle, job) == "completed"
+        assert await handle.result() == 7
+
+
+@pytest.mark.parametrize("is_pod_gone", [False, True])
+async def test_next_runner_does_not_repeat_a_pod_that_succeeded_before_its_deletion(
+    rig, is_pod_gone
+):
+    async with rig.runner():
+        handle = await rig.add(None, max_attempts=1)
+        job = await rig.next_job()
+        name = job["metadata"]["name"]
+        stopping = State(exited_at=0, is_stopping=True, deleted_at=3).pod(job)
+        rig.api.put("Pod", stopping)
+        await until(lambda: rig.api.get("Job", name)["spec"].get("parallelism") == 0)
+        assert await handle_is(handle, "active")  # The sidecar has not stopped.
+    rig.api.put("Pod", State(exited_at=0, deleted_at=9, grace_s=0).pod(job))
+    if is_pod_gone:
+        rig.api.drop("Pod", stopping["metadata"]["name"])
+    failed = {"conditions": [{"type": "Failed", "status": "True"}]}
+    rig.api.put("Job", rig.api.get("Job", name) | {"status": failed})
+    async with rig.runner():
+        await until(lambda: handle_is(handle, "completed"))
+    assert rig.api.writes().count("POST Job") == 1
