@@ -220,9 +220,12 @@ test("a slow handshake can finish while another connection is tried", async (t) 
 /** Starts one job for each lease. Each adds a job to one shared queue, and ignores a rejection. */
 async function startAdders(t: TestContext, leasesMs: number[]) {
   const workers: Worker[] = [];
+  const gate = new EventEmitter();
   // This must run before the proxy closes, or the workers would wait to report their jobs.
   t.after(async () => {
     proxy.reset();
+    // After a failed assertion, a processor that is still waiting would keep its worker open.
+    gate.emit("open");
     await Promise.all(workers.map((worker) => worker.close()));
   });
   const proxy = await startProxy(t);
@@ -230,7 +233,6 @@ async function startAdders(t: TestContext, leasesMs: number[]) {
   const other = closeAfter(t, new Queue(randomUUID(), { connection: proxy.url }));
   const direct = closeAfter(t, new Queue(other.name));
   await other.add("first", 1);
-  const gate = new EventEmitter();
   const outcomes: Record<string, string> = {};
   const interrupted: string[] = [];
   const processor = async (

@@ -263,6 +263,7 @@ class FakeWire:
         self._responses: asyncio.Queue[Any] = asyncio.Queue()
         self.broken = False
         self.slow: asyncio.Event | None = None
+        self.being_written: Any = None
         self.sizes: list[int] = []
 
     def send(self, message: Message | bytes) -> None:
@@ -286,6 +287,7 @@ class FakeWire:
 
     async def write(self, message: bytes) -> None:
         if self.slow is not None:
+            self.being_written = self._response.FromString(message)
             await self.slow.wait()
         if self.broken:
             raise Broken

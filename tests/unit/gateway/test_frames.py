@@ -29,7 +29,7 @@ def buffer(max_bytes: int = 4 * MIB) -> FrameBuffer:
 def all_frames(box: FrameBuffer) -> list[pb.WorkResponse]:
     result = []
     while box:
-        result.append(pb.WorkResponse.FromString(box.next_frame()[0]))
+        result.append(pb.WorkResponse.FromString(box.next_frame()))
     return result
 
 
@@ -111,7 +111,7 @@ def test_size_estimate_is_an_upper_bound() -> None:
     ):
         box = buffer()
         box.deliveries([one])
-        assert len(box.next_frame()[0]) <= max_encoded_size(one)
+        assert len(box.next_frame()) <= max_encoded_size(one)
 
 
 def test_oversized_delivery_gets_its_own_frame() -> None:

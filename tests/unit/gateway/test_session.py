@@ -322,25 +322,61 @@ async def test_frame_limit_always_fits_one_job(start) -> None:
         assert all(size <= 2 * MIB for size in work.wire.sizes)
 
 
-@rule("1.4")
-async def test_write_failure_requeues_deliveries(harness) -> None:
+def fail_the_write(work):
+    work.wire.broken = True
+    work.wire.slow.set()
+
+
+def cancel_the_call(work):
+    work.task.cancel()
+
+
+ENDINGS = pytest.mark.parametrize("end", [fail_the_write, cancel_the_call])
+
+
+async def end_during_a_write(harness, end):
+    """End a session while one job is being written and another waits behind it. Return the lease
+    of the first, and the IDs of both.
+    """
     async with Work(harness) as work:
         work.wire.slow = asyncio.Event()
         job_ids = await work.dispatch() + await work.dispatch()
-        work.wire.broken = True
-        work.wire.slow.set()
+        (delivery,) = work.wire.being_written.deliveries
+        end(work)
         await asyncio.wait({work.task})
-        await assert_requeued_and_closed(harness, job_ids)
+    return types_pb2.Lease(job_id=delivery.job_id, lease_token=delivery.lease_token), job_ids
 
 
-@rule("1.4")
-async def test_cancelled_stream_requeues_unsent_deliveries(harness) -> None:
+@rule("1.7")
+@ENDINGS
+async def test_only_jobs_whose_write_never_began_are_requeued(harness, end) -> None:
+    _, (written, buffered) = await end_during_a_write(harness, end)
+    await assert_requeued_and_closed(harness, [buffered])
+    assert await harness.states([written]) == [State.ACTIVE]
+
+
+@rule("1.7")
+@ENDINGS
+async def test_worker_finishes_a_job_whose_write_seemed_to_fail(harness, end) -> None:
+    lease, (written, _) = await end_during_a_write(harness, end)
+    async with Work(harness, opening(resume=[lease])) as work:
+        assert not work.opened.interrupts
+        completion = pb.Settlement(
+            job_id=written, lease_token=lease.lease_token, outcome=pb.SETTLE_OUTCOME_COMPLETE
+        )
+        work.wire.send(Frame(settle=pb.SettleJobsRequest(seq=1, settlements=[completion])))
+        await work.wire.receive()
+    assert await harness.states([written]) == [State.COMPLETED]
+
+
+@rule("1.7")
+@ENDINGS
+async def test_job_that_was_lost_in_a_failed_write_uses_no_attempt(harness, end) -> None:
+    _, job_ids = await end_during_a_write(harness, end)
     async with Work(harness) as work:
-        work.wire.slow = asyncio.Event()
-        job_ids = await work.dispatch()
-        work.task.cancel()
-        await asyncio.wait({work.task})
-        await assert_requeued_and_closed(harness, job_ids)
+        work.wire.send(Frame(credits=[pb.Credit(pool=1, jobs=2)]))
+        deliveries = (await work.wire.receive()).deliveries
+    assert {one.job_id: one.attempt for one in deliveries} == dict.fromkeys(job_ids, 1)
 
 
 async def test_half_closed_session_gets_pending_responses_but_no_jobs(harness) -> None:

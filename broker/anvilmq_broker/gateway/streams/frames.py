@@ -118,18 +118,18 @@ class FrameBuffer:
         self.backlog_bytes = 0
         return leases
 
-    def next_frame(self) -> tuple[bytes, list[Delivery]]:
-        """Return the next encoded frame and the deliveries in it. The buffer must not be empty."""
+    def next_frame(self) -> bytes:
+        """Return the next encoded frame. The buffer must not be empty."""
         frame = pb.WorkResponse()
         if self._opened is not None:
             frame.opened.CopyFrom(self._opened)
             self._opened = None
-            return frame.SerializeToString(), []
+            return frame.SerializeToString()
         # Each call moves one kind of message into the frame.
         bytes_left = self._take_settled(frame, self.max_bytes)
         bytes_left = self._take_saved(frame, bytes_left)
         bytes_left = self._take_reported(frame, bytes_left)
-        sent = self._take_deliveries(bytes_left, frame)
+        self._take_deliveries(bytes_left, frame)
         if self._renewed:
             frame.renewed.CopyFrom(self._renewed.popleft())
         if not self._deliveries and not self._settled:
@@ -149,7 +149,7 @@ class FrameBuffer:
                     frame.failures.append(job)
                 else:
                     frame.stalls.append(job)
-        return frame.SerializeToString(), sent
+        return frame.SerializeToString()
 
     def _take_settled(self, frame: pb.WorkResponse, remaining: int) -> int:
         while self._settled and remaining > 0:
@@ -171,7 +171,7 @@ class FrameBuffer:
             frame.reported.append(self._reported.popleft())
         return remaining
 
-    def _take_deliveries(self, remaining: int, frame: pb.WorkResponse) -> list[Delivery]:
+    def _take_deliveries(self, remaining: int, frame: pb.WorkResponse) -> None:
         waiting = self._deliveries
         sent: list[Delivery] = []
         while waiting and len(sent) < limits.MAX_FRAME_DELIVERIES:
@@ -183,7 +183,6 @@ class FrameBuffer:
             sent.append(waiting.popleft())
         self.backlog_bytes -= _backlog_size(sent)
         append_deliveries(frame.deliveries, sent)
-        return sent
 
     def _take_control_messages(self, frame: pb.WorkResponse) -> None:
         if self._drained is not None:

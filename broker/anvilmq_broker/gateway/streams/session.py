@@ -8,7 +8,7 @@ it, or when the worker sends nothing for three ping intervals.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -20,7 +20,6 @@ from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.commands import Command, Notice, Outcome
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.attempts import (
-    Delivery,
     Interrupt,
     Renewed,
     Report,
@@ -48,7 +47,7 @@ from anvilmq_broker.domain.messages.workers import (
 )
 from anvilmq_broker.gateway import features, limits, validate
 from anvilmq_broker.gateway.context import Call, Context, Handle, unwrap
-from anvilmq_broker.gateway.convert.deliveries import append_interrupts, lease_of
+from anvilmq_broker.gateway.convert.deliveries import append_interrupts
 from anvilmq_broker.gateway.convert.jobs import job_message
 from anvilmq_broker.gateway.convert.reports import parse_log_lines, parse_progress
 from anvilmq_broker.gateway.convert.workers import parse_pool, parse_worker
@@ -408,14 +407,9 @@ class Session:
             await asyncio.sleep(0)
             self._wake_writer.clear()
             while self._buffer:
-                frame, sent = self._buffer.next_frame()
-                try:
-                    await self._wire.write(frame)
-                except BaseException:
-                    # This includes cancellation. If the frame was sent after all, its lease tokens
-                    # are now invalid, so the worker cannot settle those jobs.
-                    self._requeue_unsent(sent)
-                    raise
+                # A write that fails or is cancelled may still have reached the worker, so the
+                # frame's jobs stay leased. The worker's next session shows whether it has them.
+                await self._wire.write(self._buffer.next_frame())
                 if self._behind:
                     self._watch_backlog(self._max_backlog_bytes // 2)
             if self._closing and not self._in_flight:
@@ -464,9 +458,9 @@ class Session:
         self._buffer.interrupts([interrupt])
         self._wake_writer.set()
 
-    def _requeue_unsent(self, sent: Iterable[Delivery] = ()) -> None:
+    def _requeue_unsent(self) -> None:
         """Return unsent jobs to their queues without using up an attempt."""
-        leases = [*map(lease_of, sent), *self._buffer.undelivered()]
+        leases = self._buffer.undelivered()
         if leases and self._broker is not None:
             self._attach(Undeliver(self._number, leases))
 

@@ -19,5 +19,5 @@ class Wire(Protocol):
 
     async def write(self, message: bytes) -> None:
         """Send a message, waiting if the client is slow. Raises Broken if the client has
-        disconnected.
+        disconnected, in which case it may or may not have received the message.
         """
