@@ -64,16 +64,8 @@ def install_from_conda(prefix: Path, *packages: str) -> None:
         progress(f"Installing {wanted}")
         shutil.rmtree(prefix, ignore_errors=True)
         channel = ("--override-channels", "--channel=conda-forge")
-        run(
-            conda() or "micromamba",
-            "create",
-            "--yes",
-            "--quiet",
-            "--prefix",
-            prefix,
-            *channel,
-            *packages,
-        )
+        # With --quiet, micromamba would also hide its errors.
+        run(conda() or "micromamba", "create", "--yes", "--prefix", prefix, *channel, *packages)
         stamp.write_text(wanted)
 
 
