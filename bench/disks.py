@@ -48,7 +48,7 @@ _ROWS = (
 HEADLINES = ("bulk", "single", "flows", "sequential")
 _README_INTRODUCTION = (
     "AnvilMQ flushes every commit to disk. These figures are for version {anvilmq} with the container image's database library on a local disk, with\n"
-    "servers and clients sharing {cores} cores. The ratios are to BullMQ, with each of two settings for Redis."
+    "servers and clients sharing {cores} cores ({processor}). The ratios are to BullMQ, with each of two settings for Redis."
 )
 _Results = dict[tuple[str, bool], report.Result]
 """The results by workload, and by whether the disk was slow."""
