@@ -12,7 +12,7 @@ from pytest import ExitCode  # noqa: PT013
 
 from tests.e2e.kubernetes import release
 from tests.e2e.kubernetes.argocd import servers
-from tests.support import thorough
+from tests.support import postgres, thorough
 from tools.cluster import chart, images, laptop, lifecycle
 from tools.cluster.commands import CommandError, progress
 
@@ -52,6 +52,7 @@ def main(args):
         laptop.install_busybox()
         if thorough.IS_ENABLED:
             images.build_postgres(engine)
+            postgres.find_binaries()
     with lifecycle.running():
         for markers, flags in STAGES.items():
             codes[markers] = run_stage(markers, [*flags, *args])
