@@ -5,6 +5,7 @@ import json
 import re
 import shutil
 import threading
+import time
 from pathlib import Path
 from string import Template
 
@@ -108,6 +109,12 @@ def query(broker, manifests, tmp_path):
         tmp_path, broker.http_address, labels, write_rules(tmp_path, manifests)
     ) as run_query:
         yield run_query
+
+
+def wait_for_new_samples(query, metric):
+    """Wait until each series of a metric has a sample that is newer than this call."""
+    expression = f"min(timestamp({metric})) > {time.time()}"
+    wait_until(lambda: query(expression), f"{metric} has new samples")
 
 
 def test_monitoring_is_off_by_default(manifests):
@@ -218,6 +225,9 @@ async def test_alerts_fire_in_exactly_the_unhealthy_situations(broker, query):
     for situation in SITUATIONS:
         await situation.arrange(shop, situation.name)
     await channel.close()
+    # An earlier scrape can show a job that was about to be claimed or cancelled.
+    wait_for_new_samples(query, "up")
+    wait_for_new_samples(query, "ALERTS")
     expected = {(situation.name, alert) for situation in SITUATIONS for alert in situation.alerts}
     wait_until(lambda: expected <= alerts(), "the alerts are raised")
     assert {(name, alert) for name, alert in alerts() if name} == expected
