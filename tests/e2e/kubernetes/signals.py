@@ -21,6 +21,8 @@ def kill_container(kubectl, pod=POD):
     """Kill the container from the kind node, because PID 1 ignores a SIGKILL from its own
     namespace.
     """
+    # A process can start its work before the kubelet reports its container.
+    kubectl.wait("--for=jsonpath={.status.containerStatuses[0].state.running.startedAt}", pod)
     (status,) = kubectl.get(pod)["status"]["containerStatuses"]
     kill = (
         "ctr",
