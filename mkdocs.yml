@@ -91,13 +91,20 @@ nav:
       - reference/metrics.md
       - reference/errors.md
       - reference/limits.md
-      - reference/semantics.md
       - reference/pods.md
       - reference/durable-handlers.md
       - reference/node.md
       - reference/local.md
       - reference/platforms.md
       - reference/glossary.md
+  - Rules:
+      - reference/semantics.md
+      - reference/rules/jobs.md
+      - reference/rules/queues.md
+      - reference/rules/flows.md
+      - reference/rules/schedules.md
+      - reference/rules/durability.md
+      - reference/rules/durable-handlers.md
   - Compatibility:
       - reference/cronjobs.md
       - reference/celery.md

@@ -1,4 +1,4 @@
-"""Links tests to the numbered rules in docs/reference/semantics.md."""
+"""Links tests to the numbered rules in docs/reference/rules."""
 
 from typing import Final
 
