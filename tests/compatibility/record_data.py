@@ -2,7 +2,7 @@
 serves from each.
 
 Run this once per released schema, in a checkout of the release: python -m
-tests.compatibility.record_data schema-38
+tests.compatibility.record_data schema-41
 """
 
 import asyncio

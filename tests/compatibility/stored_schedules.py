@@ -1,4 +1,4 @@
-"""Writes the state of schedules, retries and FlowRuns that schema 38 stores.
+"""Writes the state of schedules, retries and FlowRuns that schemas 38 and 41 store.
 
 Each scheduler has a queue of the same name, and no further tick for months.
 """
@@ -13,14 +13,36 @@ SEPTEMBER_MS = [1_789_826_400_000 + day * DAY_MS for day in range(3)]
 """14:00 on 19 to 21 September 2026. The last one falls in the recorded outage."""
 OUTAGE_MS = [1_789_996_800_000 + index * 600_000 for index in range(3)]
 """13:20, 13:30 and 13:40 on 21 September 2026, which all fall in the recorded outage."""
-SCHEDULERS = ("catch-up", "displaced", "restarted", "by-hand", "moved")
+SCHEDULERS = (
+    "catch-up",
+    "displaced",
+    "restarted",
+    "by-hand",
+    "moved",
+    "calendar",
+    "inputs",
+    "skipping",
+)
+CALENDAR = {
+    "cron": "0 6 1 1 *",
+    "extra_crons": ["0 6 25 12 *"],
+    "exclude_dates": ["01-01", "2026-12-24/2026-12-28"],
+    "business_day": 1,
+    "time_zone": "Pacific/Auckland",
+}
+CALENDAR_TICKS_MS = [1_767_286_800_000, 1_798_477_200_000]
+"""06:00 in Auckland on 2 January and 29 December 2026."""
 FORBID = "CONCURRENCY_POLICY_FORBID"
 OWNER = {"kind": "JobScheduler", "namespace": "shop", "generation": 1, "manager": "system/anvilmq"}
 OWNERS = {name: OWNER | {"name": name, "uid": name} for name in ("awaited", "returned")}
 
 
 def write_on_previous_day(client):
-    """Complete a step with a custom ID, which its scheduler keeps past the step's retention."""
+    """Complete a step with a custom ID, which its scheduler keeps past the step's retention.
+
+    Also create a scheduler whose first run, which nothing claims, makes it skip its second tick.
+    """
+    _schedule(client, "skipping", "13 13,14 21 9 *", concurrency_policy=FORBID)
     _schedule_flow(client, "kept", "0 0 1 1 *", custom_id="invoice-7")
     client.call("Scheduler/TriggerScheduler", name="kept")
     client.settle(client.claim("kept")[0])
@@ -47,6 +69,11 @@ def write_after_outage(client):
     _write_moved_tick(client)
     _write_retried_dead_letter(client)
     _write_run_records(client)
+    _write_kept_run_records(client)
+    _write_calendar(client)
+    _write_other_inputs(client)
+    _wait_for_skipped_tick(client)
+    client.call("System/ClaimDatabase", broker_uid="first-broker")
     assert not client.call("Job/AddJob", job=_job("kept", custom_id="invoice-7"))["existing"]
     client.call("Job/AddJob", job=_job("long-lease"))
     worker = {"worker_id": "w2"}
@@ -66,7 +93,8 @@ def write_after_restore(client):
 def reads():
     for name in SCHEDULERS:
         yield "Scheduler/ListTicks", {"name": name, "include_moves": True}
-    yield "System/ListRunRecords", {"namespace": "shop"}
+    for namespace in ("shop", "archive"):
+        yield "System/ListRunRecords", {"namespace": namespace}
 
 
 def _job(queue, **fields):
@@ -184,3 +212,34 @@ def _write_run_records(client):
         run = {"template": "recorded", "run_key": name, "reported_by_caller": True}
         client.call("FlowTemplate/RunFlowTemplate", **run)
     client.settle(client.claim("recorded")[0])
+
+
+def _write_kept_run_records(client):
+    """Keep the record of a FlowRun that failed without a flow, and let another take it over."""
+    record = {"namespace": "archive", "name": "kept", "template": "absent", "spec_hash": "h1"}
+    failure = {"state": "JOB_STATE_FAILED", "failure_reason": "TemplateNotFound", "kept": True}
+    for uid in ("first", "second"):
+        client.call("System/UpdateRunRecords", store=[record | failure | {"uid": uid}])
+
+
+def _write_calendar(client):
+    """Backfill a tick that its calendar has moved, and edit a schedule of every second week."""
+    spec = {"schedule": CALENDAR, "job": _job("calendar")}
+    client.call("Scheduler/UpsertScheduler", scheduler={"name": "calendar", "spec": spec})
+    client.call("Scheduler/TriggerScheduler", name="calendar", tick_at_ms=CALENDAR_TICKS_MS[0])
+    for cron in ("0 0 * 3 MON", "0 4 * 3 MON"):
+        schedule = {"cron": cron, "every_weeks": 2, "start_at_ms": JANUARY_MS[0]}
+        spec = {"schedule": schedule, "job": _job("fortnightly")}
+        client.call("Scheduler/UpsertScheduler", scheduler={"name": "fortnightly", "spec": spec})
+
+
+def _write_other_inputs(client):
+    """Leave a tick failed, and a manual run with other data waiting."""
+    _schedule(client, "inputs", "0 0 1 1 *")
+    _fail_ticks(client, "inputs", JANUARY_MS[:1])
+    client.call("Scheduler/TriggerScheduler", name="inputs", data_json='{"region":"us"}')
+
+
+def _wait_for_skipped_tick(client):
+    request = {"name": "skipping", "outcomes": ["TICK_OUTCOME_SKIPPED"]}
+    wait_until(lambda: len(client.call("Scheduler/ListTicks", **request)["ticks"]), 1)

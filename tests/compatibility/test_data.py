@@ -18,14 +18,21 @@ from tests.compatibility.broker import BASELINE, HOUR_MS, RECORDED_AT_MS, encode
 from tests.compatibility.record_data import NEW_YEAR_MS, POLICY, VERSIONED
 from tests.compatibility.record_data import job as job_spec
 from tests.compatibility.released_data import drain
-from tests.compatibility.stored_schedules import DAY_MS, JANUARY_MS, OUTAGE_MS, SEPTEMBER_MS
+from tests.compatibility.stored_schedules import (
+    CALENDAR_TICKS_MS,
+    DAY_MS,
+    JANUARY_MS,
+    OUTAGE_MS,
+    SEPTEMBER_MS,
+)
 from tests.support.databases import SELECTED
 from tests.support.waiting import wait_until
 
 stored = released_data.stored
 
 SUFFIX = "-postgres" if SELECTED == ["postgres"] else ""
-SINCE_SCHEMA_38 = [f"schema-38{SUFFIX}"]
+SINCE_SCHEMA_41 = [f"schema-41{SUFFIX}"]
+SINCE_SCHEMA_38 = [f"schema-38{SUFFIX}", *SINCE_SCHEMA_41]
 SINCE_SCHEMA_32 = [f"schema-32{SUFFIX}", *SINCE_SCHEMA_38]
 SINCE_SCHEMA_29 = [f"schema-29{SUFFIX}", *SINCE_SCHEMA_32]
 SINCE_SCHEMA_27 = [f"schema-27{SUFFIX}", *SINCE_SCHEMA_29]
@@ -35,7 +42,7 @@ SINCE_SCHEMA_20 = [f"schema-20{SUFFIX}", *SINCE_SCHEMA_22]
 SINCE_SCHEMA_15 = [f"schema-15{SUFFIX}", *SINCE_SCHEMA_20]
 SINCE_SCHEMA_7 = [f"schema-7{SUFFIX}", *SINCE_SCHEMA_15]
 STORES = SINCE_SCHEMA_7 if SUFFIX else ["schema-1", *SINCE_SCHEMA_7]
-BACKUPS = [f"schema-{version}-backup" for version in (7, 15, 20, 22, 23, 27, 29, 32, 38)]
+BACKUPS = [f"schema-{version}-backup" for version in (7, 15, 20, 22, 23, 27, 29, 32, 38, 41)]
 
 
 @pytest.mark.parametrize("stored", [*STORES, *BACKUPS], indirect=True)
@@ -377,7 +384,28 @@ def test_record_of_a_flow_run_follows_its_flow(stored):
     }
 
 
-@pytest.mark.parametrize("stored", [f"schema-38-held{SUFFIX}"], indirect=True)
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_41, indirect=True)
+def test_calendar_keeps_its_dates_and_other_inputs_do_not_complete_a_tick(stored):
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+        assert [delivery["tick_date"] for delivery in drain(client, "calendar")] == ["2026-01-02"]
+        scheduler = client.call("Scheduler/GetScheduler", name="calendar")["scheduler"]
+        assert int(scheduler["next_tick_at_ms"]) == CALENDAR_TICKS_MS[1]
+
+        [manual] = drain(client, "inputs")
+        assert json.loads(base64.b64decode(manual["data"])) == {"region": "us"}
+        [tick] = client.call("Scheduler/ListTicks", name="inputs")["ticks"]
+        assert tick["outcome"] == "TICK_OUTCOME_FAILED"
+
+
+@pytest.mark.parametrize("stored", SINCE_SCHEMA_41, indirect=True)
+def test_database_remembers_its_broker(stored):
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+        assert client.call("System/ClaimDatabase", broker_uid="second-broker")["changed"]
+
+
+@pytest.mark.parametrize(
+    "stored", [f"schema-{version}-held{SUFFIX}" for version in (38, 41)], indirect=True
+)
 def test_restored_scheduler_keeps_waiting_for_its_resource(stored):
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
         schedulers = client.call("Scheduler/ListSchedulers")["schedulers"]
@@ -386,7 +414,9 @@ def test_restored_scheduler_keeps_waiting_for_its_resource(stored):
 
 
 @pytest.mark.parametrize(
-    "stored", [f"schema-{version}-held{SUFFIX}" for version in (23, 27, 29, 32, 38)], indirect=True
+    "stored",
+    [f"schema-{version}-held{SUFFIX}" for version in (23, 27, 29, 32, 38, 41)],
+    indirect=True,
 )
 def test_restore_hold_lasts_until_the_broker_is_resumed(stored):
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
