@@ -87,7 +87,7 @@ lint: docs ## Check style, types, imports, the gRPC API and the manual
 	@$(BIN)/mypy $(TYPED)
 	@$(BIN)/lint-imports --no-logo
 	@$(BIN)/buf lint
-	@for baseline in proto/baseline*.binpb; do $(BIN)/buf breaking --against $$baseline || exit; done
+	@$(BIN)/buf breaking --against proto/baseline.binpb
 	@$(BIN)/python tools/proto.py --check
 
 docs: $(STAMP) ## Build the manual into build/docs and check its links

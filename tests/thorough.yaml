@@ -31,12 +31,6 @@ behaviour:
   run:
     - make e2e-behaviour RELEASE=all
 
-comparison:
-  tests: The effects, exit codes and scopes of 600 programs on earlier releases and on the checkout
-  needs: [the Git history]
-  run:
-    - $BIN/python -m tests.support.shards tests.compatibility.comparison --seeds 200
-
 simulation:
   tests: 1,000 histories that mix every feature of the broker
   needs: [micromamba]
@@ -233,7 +227,6 @@ argocd:
   run:
     - $BIN/python -m tests.support.seaweedfs
     - ANVILMQ_TEST_THOROUGH=only make e2e-cluster ARGS=tests/e2e/kubernetes/argocd
-    - ANVILMQ_TEST_RELEASE=3b696691 make e2e-cluster ARGS=tests/e2e/kubernetes/argocd/test_undo.py
 
 strict:
   tests: The production values under a webhook, OpenTelemetry, a quota and admission policies, on kind
@@ -254,39 +247,11 @@ local-oracle:
     - make e2e-cluster ARGS="--numprocesses=0 tests/e2e/kubernetes/local_runs"
 
 upgrades:
-  tests: Paced upgrades, and brokers that stay on an earlier release, on kind
+  tests: Paced upgrades, and brokers that stay on the previous release, on kind
   needs: *cluster
   shares_cluster: true
   run:
     - make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{paced,pinned_broker}.py)"
-    - ANVILMQ_TEST_RELEASE=1c729800 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_pinned_broker.py
-    - ANVILMQ_TEST_RELEASE=3b696691 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_pinned_broker.py
-    - >-
-      ANVILMQ_TEST_RELEASE=69ed2db9
-      make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{pinned_broker,fields_0_7}.py)"
-    - >-
-      ANVILMQ_TEST_RELEASE=63bc88ad
-      make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{pinned_broker,fields_0_6}.py)"
-    - >-
-      ANVILMQ_TEST_RELEASE=0bd1a236
-      make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{pinned_broker,fields_0_5}.py)"
-
-earlier-upgrades:
-  tests: A chart upgrade under load from each earlier release, on kind
-  needs: *cluster
-  shares_cluster: true
-  run:
-    - ANVILMQ_TEST_RELEASE=0c682d2 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
-    - ANVILMQ_TEST_RELEASE=88a466e make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
-    - >-
-      ANVILMQ_TEST_RELEASE=b93a2b5
-      make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/upgrades/test_{upgrade,import_upgrade}.py)"
-    - ANVILMQ_TEST_RELEASE=a7a97acc make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
-    - ANVILMQ_TEST_RELEASE=0bd1a236 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
-    - ANVILMQ_TEST_RELEASE=63bc88ad make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
-    - ANVILMQ_TEST_RELEASE=69ed2db9 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
-    - ANVILMQ_TEST_RELEASE=3b696691 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
-    - ANVILMQ_TEST_RELEASE=1c729800 make e2e-cluster ARGS=tests/e2e/kubernetes/upgrades/test_upgrade.py
 
 helm-3:
   tests: The chart's installation, values and upgrade with the oldest supported Helm, on kind

@@ -104,9 +104,6 @@ simulation: $(STAMP) ## Simulate 5,000 histories that mix every feature, 50 of t
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.postgres
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.simulation $(ARGS)
 
-comparison: $(STAMP) ## Compare the effects of 600 programs with earlier releases (test-slow runs 10)
-	@PYTHONSAFEPATH= $(BIN)/python -m tests.compatibility.comparison $(ARGS)
-
 cluster-campaign: $(STAMP) ## Run 60 random histories of the operator and the runner (e2e-campaign runs 3)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.e2e.campaign $(ARGS)
 

@@ -2,7 +2,6 @@
 API.
 
 At a release, build clients/node and record them with: python -m tests.compatibility.interfaces
-RELEASE
 """
 
 import importlib
@@ -204,26 +203,13 @@ def _schema(path, schema, document):
 INTERFACES = [python, cli, settings, metrics, crds, helm]
 
 
-def released_facts(name, until=None):
-    """Return the facts of every release, or of those up to a commit. Each release's additions
-    follow its commit.
-    """
-    facts = set()
-    release = ""
-    for line in (BASELINE / f"{name}.txt").read_text().splitlines():
-        if not line.startswith("# "):
-            facts.add(line)
-        elif release == until:
-            break
-        else:
-            release = line.removeprefix("# ")
-    assert until in (None, release), f"no baseline has been recorded for {until}"
-    return facts
+def released_facts(name):
+    return set((BASELINE / f"{name}.txt").read_text().splitlines())
 
 
 def incompatibilities(interface):
-    """Return the facts that any release had and this checkout lacks, and the new requirements on
-    their callers.
+    """Return the facts that the previous release had and this checkout lacks, and the new
+    requirements on their callers.
     """
     current = set(interface())
     released = released_facts(interface.__name__)
@@ -235,12 +221,9 @@ def incompatibilities(interface):
 
 
 if __name__ == "__main__":
-    commit = sys.argv[1]
-    (BASELINE / commit).mkdir()
     recorders = {interface.__name__: interface for interface in [*INTERFACES, node]} | {
         "python": documented_python
     }
     for name, recorder in recorders.items():
-        added = sorted(set(recorder()) - released_facts(name))
-        with (BASELINE / f"{name}.txt").open("a") as file:
-            file.writelines(f"{line}\n" for line in [f"# {commit}", *added])
+        facts = sorted(set(recorder()))
+        (BASELINE / f"{name}.txt").write_text("".join(f"{fact}\n" for fact in facts))

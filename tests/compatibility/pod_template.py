@@ -1,11 +1,10 @@
 """A FlowTemplate with pods, and the Kubernetes objects that a release's operator keeps for it.
 
-Record them once per release: python -m tests.compatibility.pod_template RELEASE
+Record them once per release: python -m tests.compatibility.pod_template
 """
 
 import asyncio
 import json
-import sys
 import tempfile
 from pathlib import Path
 
@@ -28,9 +27,7 @@ def pod(image, *arguments, **variables):
 
 
 def manifest(image):
-    """`DAY` refers to the step's data. `RAW` refers to a parameter, which version 0.4 passes to the
-    pod as text.
-    """
+    """`DAY` refers to the step's data, and `RAW` refers to a parameter."""
     spec = {
         "updatePolicy": "NewRuns",
         "params": [{"name": "day", "default": "monday"}],
@@ -60,9 +57,7 @@ def manifest(image):
 
 
 def manifest_with_workspace(image):
-    """Use the fields of version 0.5. Each pod inherits an init container, and `VERSION` is
-    replaced.
-    """
+    """Each pod inherits an init container, and `VERSION` is replaced."""
     defaults = pod(image, VERSION="$(params.version)")
     defaults["spec"]["initContainers"] = [{"name": "clone", "image": image}]
     step_pod = {"spec": {"containers": [{"name": "main", "args": ["run"]}]}}
@@ -95,7 +90,7 @@ async def record(path, template):
             operator.api.put("FlowTemplate", template)
             await operator.converge("FlowTemplate", "import")
             objects = [body for (kind, _, _), body in operator.api.objects.items() if kind in KINDS]
-    with path.open("x") as file:
+    with path.open("w") as file:
         print(json.dumps(objects, indent=1), file=file)
 
 
@@ -104,4 +99,4 @@ if __name__ == "__main__":
         "pod-template": manifest,
         "pod-template-workspace": manifest_with_workspace,
     }.items():
-        asyncio.run(record(BASELINE / sys.argv[1] / f"{name}.json", build("shop/importer:1")))
+        asyncio.run(record(BASELINE / f"{name}.json", build("shop/importer:1")))

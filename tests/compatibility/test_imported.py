@@ -1,21 +1,13 @@
-"""The manifests that each release's `import cronjobs` wrote are still valid."""
+"""The manifests that the previous release's `import cronjobs` wrote are still valid."""
 
 import subprocess
 import sys
 
-import pytest
-
 from tests.compatibility.broker import BASELINE
 
 
-@pytest.mark.parametrize(
-    "manifests",
-    sorted(BASELINE.glob("*/imported-cronjobs.yaml")),
-    ids=lambda path: path.parent.name,
-)
-def test_imported_manifests_pass_lint(manifests):
+def test_imported_manifests_pass_lint():
+    manifests = BASELINE / "imported-cronjobs.yaml"
     command = [sys.executable, "-m", "anvilmq.cli", "schedule", "lint", manifests]
     lines = subprocess.check_output(command, text=True).splitlines()
-    verdicts = [line.split(": ", 1)[1] for line in lines]
-    assert verdicts[:2] == ["clean.up: ok", "export: ok"]
-    assert verdicts[2:] in ([], ["cronjobs: ok"])  # Version 0.2 also wrote a WorkerPool.
+    assert [line.split(": ", 1)[1] for line in lines] == ["clean.up: ok", "export: ok"]

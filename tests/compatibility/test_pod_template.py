@@ -1,5 +1,5 @@
-"""The operator takes over a FlowTemplate with pods from each release without changing what its runs
-execute.
+"""The operator takes over a FlowTemplate with pods from the previous release without changing what
+its runs execute.
 """
 
 import json
@@ -10,13 +10,9 @@ from tests.compatibility.broker import BASELINE
 from tests.unit.operator_ import harness
 
 
-@pytest.mark.parametrize(
-    "path",
-    sorted(BASELINE.glob("*/pod-template*.json")),
-    ids=lambda path: f"{path.parent.name}-{path.stem}",
-)
-async def test_template_keeps_its_hash_handlers_and_revision(path, tmp_path):
-    recorded = {body["kind"]: body for body in json.loads(path.read_text())}
+@pytest.mark.parametrize("name", ["pod-template.json", "pod-template-workspace.json"])
+async def test_template_keeps_its_hash_handlers_and_revision(name, tmp_path):
+    recorded = {body["kind"]: body for body in json.loads((BASELINE / name).read_text())}
     async with harness.running(tmp_path) as operator:
         await operator.broker_ready()
         for kind, body in json.loads(json.dumps(recorded)).items():

@@ -4,6 +4,8 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+PREVIOUS_RELEASE = "bb9142bb"
+PREVIOUS_VERSION = "0.10.0"
 
 
 def git(*arguments):

@@ -24,8 +24,7 @@ def test_chart_has_the_version():
 def test_chart_refuses_the_operator_image_of_each_earlier_release():
     helpers = (ROOT / "charts/anvilmq/templates/_helpers.tpl").read_text()
     (pattern,) = re.findall(r"regexMatch `(.*?)` \(toString \.Values\.image\.tag\)", helpers)
-    earlier = [path.stem for path in (ROOT / "changelog").glob("*.md")]
-    assert "0.8.0" in earlier
+    earlier = [f"0.{minor}.0" for minor in range(1, int(VERSION.split(".")[1]))]
     assert [tag for tag in earlier if not re.search(pattern, tag)] == []
     assert not re.search(pattern, VERSION)
 

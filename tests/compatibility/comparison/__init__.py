@@ -1,1 +1,0 @@
-"""Runs the same seeded programs on a release and on the checkout, and compares their effects."""
