@@ -59,6 +59,7 @@ nav:
       - explanation/operator.md
   - Operations:
       - howto/production.md
+      - howto/upgrade.md
       - howto/run-the-broker.md
       - howto/secure-the-broker.md
       - howto/choose-a-store.md

@@ -48,8 +48,7 @@ and allows one gateway per {resources.GATEWAY_BYTES >> 20} MiB of the remainder.
 equally between the gateways, which together get at most three quarters of the limit. Kubernetes resource requests
 affect neither default.
 
-The operator gives a Broker one gateway while it has the default resources, so that it fits its memory request. Brokers that were created
-before 0.8.0 keep the automatic number. To get more gateways, set `spec.resources`, or set `ANVILMQ_GATEWAYS` in `spec.env`. Each needs about
+The operator gives a Broker one gateway while it has the default resources, so that it fits its memory request. To get more gateways, set `spec.resources`, or set `ANVILMQ_GATEWAYS` in `spec.env`. Each needs about
 30 MiB when idle. `anvilmq doctor` warns if the gateway that it reaches has used 80% of a core for a minute of the last hour.
 """
 OPERATOR_SETTINGS: Final = """

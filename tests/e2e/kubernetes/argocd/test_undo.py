@@ -6,7 +6,7 @@ import pytest
 
 from tests.e2e.docs import snippets
 from tests.e2e.kubernetes import release, resources
-from tests.e2e.kubernetes.backups import GUIDE, follow, job_ids, restore
+from tests.e2e.kubernetes.backups import follow, job_ids, restore
 from tests.e2e.kubernetes.conftest import temporary_namespace
 from tests.e2e.kubernetes.resources import BROKER, POD
 from tests.e2e.kubernetes.upgrades import procedure
@@ -44,7 +44,7 @@ def check_upgrade(kubectl, neighbour):
 
 def check_undo(site):
     kubectl = site.kubectl
-    lookup, undo = snippets.read(GUIDE, "### Undo an upgrade", "### Restore from another location")
+    lookup, undo = snippets.read("docs/howto/upgrade.md", "## Undo an upgrade", "## What old data")
     (change,) = json.loads(follow(kubectl, lookup.text))
     assert change["backup"].endswith("-before-upgrade.db")
     assert undo.text.strip() == "kubectl anvilmq restore NAME.db"
