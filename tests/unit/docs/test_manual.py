@@ -9,7 +9,6 @@ from tests.support.rules import RULES
 
 ROOT = Path(__file__).resolve().parents[3]
 DOCS = ROOT / "docs"
-EARLIER_RELEASES = sorted((ROOT / "changelog").glob("*.md"))
 
 
 def linked_files(page):
@@ -17,26 +16,21 @@ def linked_files(page):
     return {(page.parent / target).resolve() for target in targets}
 
 
-def test_each_release_has_its_upgrade_steps_before_its_features():
-    _, current, _ = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8").split("\n## ")
-    for release in [current, *(path.read_text(encoding="utf-8") for path in EARLIER_RELEASES)]:
-        faults = r"(#+ Faults to check for\n\n(?:[^#\n].*\n|\n)+)?"
-        highlights = r"(#+ Highlights\n\n(- .+\n){1,5}\n)?"
-        start = rf".+\n\n{faults}{highlights}#+ Upgrade steps\n\n\w"
-        assert re.match(start, release), release.splitlines()[0]
+def test_changelog_describes_one_release_and_starts_with_its_upgrade_steps():
+    changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    _, current, earlier = changelog.split("\n## ")
+    headings = re.findall(r"^### (.+)", current, re.MULTILINE)
+    assert headings[:2] == ["Upgrade steps", "Changed defaults"]
+    assert earlier.startswith("Earlier releases\n")
 
 
 def test_index_links_to_every_page():
     assert set(DOCS.rglob("*.md")) - linked_files(DOCS / "index.md") == {DOCS / "index.md"}
 
 
-def test_changelog_links_to_every_earlier_release():
-    assert set(EARLIER_RELEASES) <= linked_files(ROOT / "CHANGELOG.md")
-
-
 @pytest.mark.parametrize(
     "page",
-    [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "examples/README.md", *EARLIER_RELEASES],
+    [ROOT / "README.md", ROOT / "CHANGELOG.md", ROOT / "examples/README.md", ROOT / "SECURITY.md"],
     ids=lambda page: page.name,
 )
 def test_linked_files_exist(page):
