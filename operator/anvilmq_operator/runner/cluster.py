@@ -284,6 +284,12 @@ class Cluster:
             return await observe.last_warning(self.kube, subject)
         return ""
 
+    async def evictions(self, pod: Live) -> list[Live]:
+        """Return the Events in which the kubelet reports that it has evicted a pod."""
+        selector = f"involvedObject.uid={pod['metadata']['uid']},reason=Evicted"
+        listing = self.kube.list("Event", self.pool.namespace, field_selector=selector)
+        return [event async for event in listing]
+
     async def read_pool(self) -> None:
         """Bring `handlers` up to date. Raises KubeError."""
 

@@ -633,13 +633,26 @@ class PodAttempt:
         `candidates` is the subset of `job_pods` that may supply the result. The caller can leave
         out disrupted pods, which may exit with 0 without having finished their work.
         """
+        succeeded = next((pod for pod in candidates if pods.phase(pod) == "Succeeded"), None)
+        if succeeded is not None and attempts.has_storage_limit(succeeded):
+            await self._check_storage_eviction(succeeded)
         self.succeeded_job = live["metadata"]["name"]
         if live["spec"].get("suspend") and not attempts.is_complete(live):
             # Kubernetes can overlook a success just as it suspends a Job. It would then run the pod
             # again when the Job is resumed.
             await self._stopping.halt(self.succeeded_job, {})
-        succeeded = next((pod for pod in candidates if pods.phase(pod) == "Succeeded"), None)
         return await self._collect_result(live, job_pods, succeeded)
+
+    async def _check_storage_eviction(self, pod: Live) -> None:
+        """Raise HandlerFailed if a pod that has succeeded was evicted for its storage limit.
+
+        If such a pod exits with 0 on SIGTERM, only an Event shows the eviction.
+        """
+        evictions = await self._waiter.request(partial(self._cluster.evictions, pod))
+        if evictions:
+            await self._drain_log(_LOG_DRAIN_S)
+            summary = f"pod {pod['metadata']['name']} failed: Evicted"
+            raise HandlerFailed(with_detail(summary, evictions[0].get("message", "")))
 
     async def _succeed_despite_deletion(
         self, live: Live, job_pods: Sequence[Live], succeeded: Live | None

@@ -18,6 +18,7 @@ from anvilmq.pods.pod_status import (
     is_finished,
     main_containers,
 )
+from anvilmq.runner.output import with_detail
 from anvilmq_operator import conditions
 from anvilmq_operator.plan import pods
 from anvilmq_operator.plan.pods import Live
@@ -207,6 +208,15 @@ def has_succeeded(job: Live, pod: Live, now_ms: int) -> bool:
     return pods.phase(pod) == "Succeeded" and not (pods.is_deleting(pod) or any(marks) or is_late)
 
 
+def has_storage_limit(pod: Live) -> bool:
+    """Return whether the kubelet can evict the pod for its own use of local storage."""
+    spec = pod["spec"]
+    for container in (*spec["containers"], *spec.get("initContainers", ())):
+        if "ephemeral-storage" in container.get("resources", {}).get("limits", {}):
+            return True
+    return any("sizeLimit" in volume.get("emptyDir", {}) for volume in spec.get("volumes", ()))
+
+
 def succeeded_before_deletion(pod: Live) -> bool:
     """Return whether a pod was deleted between its success and its final phase, for example while a
     sidecar was stopping. Kubernetes marks its Job as failed.
@@ -283,7 +293,7 @@ def _annotation(job: Live, name: str) -> str:
 
 
 def disruption(job: Live, job_pods: Sequence[Live]) -> str:
-    """Describe how the Job's newest pod was evicted, preempted or deleted before it finished.
+    """Describe how the Job's newest pod was rejected, evicted or deleted before it finished.
 
     Return "" if it was not. `job_pods` are ordered from oldest to newest. Pass an empty `job` to
     judge a pod by its own status alone.
@@ -303,8 +313,10 @@ def disruption(job: Live, job_pods: Sequence[Live]) -> str:
 
 
 def _pod_disruption(pod: Live) -> str:
-    """Describe how a pod was evicted or deleted before it finished, or return "" if it was not."""
+    """Describe how a pod was rejected, evicted or deleted before it finished, or return ""."""
     metadata = pod["metadata"]
+    if rejection := _rejection(pod):
+        return f"pod {metadata['name']} was rejected by its node ({rejection})"
     eviction = _disruption_target(pod)
     # Kubernetes can add the DisruptionTarget condition and then decide not to evict the pod.
     was_evicted = eviction is not None and is_finished(pod)
@@ -316,6 +328,18 @@ def _pod_disruption(pod: Live) -> str:
     if eviction:
         return f"pod {metadata['name']} was evicted ({eviction.get('reason', 'no reason given')})"
     return f"pod {metadata['name']} was deleted"
+
+
+def _rejection(pod: Live) -> str:
+    """Return why the kubelet refused to admit a pod, or "" if it did not.
+
+    A rejected pod has failed with a reason, but has no conditions and no container statuses.
+    """
+    status = pod.get("status") or {}
+    was_admitted = bool(status.get("conditions") or status.get("containerStatuses"))
+    if pods.phase(pod) != "Failed" or was_admitted:
+        return ""
+    return with_detail(status.get("reason", ""), status.get("message", ""))
 
 
 def _disruption_target(pod: Live) -> Live | None:
@@ -330,10 +354,14 @@ def _disruption_target(pod: Live) -> Live | None:
 def _finished_before_disruption(pod: Live, disruption_target: Live | None) -> bool:
     """Return whether all of a pod's main containers exited before its eviction or deletion began.
 
-    An eviction begins when the pod gets its DisruptionTarget condition.
+    An eviction by the control plane begins when the pod gets its DisruptionTarget condition. The
+    kubelet adds that condition only after it has stopped the containers, so the time of its own
+    evictions is unknown.
     """
     began_ms = None
     if disruption_target:
+        if disruption_target.get("reason") == "TerminationByKubelet":
+            return False
         began_ms = conditions.parse_ms(disruption_target.get("lastTransitionTime"))
     if began_ms is None:
         began_ms = pods.deletion_start_ms(pod)

@@ -18,6 +18,8 @@ from tests.support.waiting import until
 
 broker, rig = runner_rig.broker, runner_rig.rig
 
+KUBELET = "TerminationByKubelet"
+
 
 @dataclass(frozen=True)
 class State:
@@ -28,6 +30,7 @@ class State:
     deleted_at: int | None = None
     grace_s: int = 30
     evicted_at: int | None = None
+    evicted_by: str = "EvictionByEvictionAPI"
     name: str = "first"
     is_stopping: bool = False
     """Whether the phase is still Running after the exit, as it is while a sidecar stops."""
@@ -50,9 +53,8 @@ class State:
         status = {"phase": phase, "containerStatuses": [{"name": "main", "state": state}]}
         if self.evicted_at is not None:
             since = timestamp(self.evicted_at)
-            status["conditions"] = [
-                {"type": "DisruptionTarget", "status": "True", "lastTransitionTime": since}
-            ]
+            condition = {"type": "DisruptionTarget", "status": "True", "reason": self.evicted_by}
+            status["conditions"] = [condition | {"lastTransitionTime": since}]
         return {"metadata": metadata, "spec": TEMPLATE["spec"], "status": status}
 
 
@@ -143,8 +145,8 @@ CASES = {
     "deleted, and exits with 143": (deletion(143), "Failed", "replaced"),
     "stopped by its node": (
         [
-            State(evicted_at=0, exited_at=1),
-            State(evicted_at=0, exited_at=1, deleted_at=9, grace_s=0),
+            State(exited_at=0, evicted_at=1, evicted_by=KUBELET),
+            State(exited_at=0, evicted_at=1, evicted_by=KUBELET, deleted_at=9, grace_s=0),
         ],
         "Complete",
         "replaced",
