@@ -19,6 +19,7 @@ plugins:
   - search
 nav:
   - index.md
+  - explanation/concepts.md
   - Tutorials:
       - tutorial/kubernetes.md
       - tutorial/pipeline.md
@@ -79,7 +80,7 @@ nav:
       - howto/migrate-from-celery.md
       - howto/migrate-from-bullmq.md
       - howto/migrate-from-groupmq.md
-  - Concepts:
+  - Explanation:
       - explanation/guarantees.md
       - explanation/overload.md
       - explanation/performance.md
