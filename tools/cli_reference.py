@@ -13,6 +13,7 @@ from anvilmq_cli.main import build_app
 from anvilmq_cli.registration import shared_options
 
 TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "reference" / "cli.md"
+PAGING: Final = {"limit", "all", "page_token"}
 HEAD: Final = """\
 # CLI reference
 
@@ -75,6 +76,8 @@ def reference() -> str:
         parameter for parameter in by_name["job errors"].params if parameter.name not in shared
     ]
     parts += ["\n## Job filters\n", "A job must match every filter that you set.\n", table(filters)]
+    paging = [parameter for parameter in by_name["queue list"].params if parameter.name in PAGING]
+    parts += ["\n## Paging options\n", table(paging)]
     for words, command in by_name.items():
         parts.append(f"\n## anvilmq {words}\n")
         parts.append(section(words, command, shared, {parameter.name for parameter in filters}))
@@ -106,6 +109,9 @@ def section(words: str, command: Any, shared: set[str], filters: set[str]) -> st
     if filters <= {parameter.name for parameter in own}:
         own = [parameter for parameter in own if parameter.name not in filters]
         parts += ["", "The command accepts the [job filters](#job-filters)."]
+    if {parameter.name for parameter in own} >= PAGING:
+        own = [parameter for parameter in own if parameter.name not in PAGING]
+        parts += ["", "The command accepts the [paging options](#paging-options)."]
     if own:
         parts += ["", table(own)]
     return "\n".join(parts)

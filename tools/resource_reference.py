@@ -109,7 +109,9 @@ def _rows(kind: str, schema: dict[str, Any], listed: dict[str, str]) -> Iterator
 
 def _row(field: Field, note: str = "") -> str:
     name = f"**`{field.path}`**" if field.required else f"`{field.path}`"
-    text = " ".join(filter(None, (field.schema["description"], note, _bounds(field.schema))))
+    # Only the operator writes the status, so its bounds do not concern the reader.
+    bounds = "" if field.path.startswith("status") else _bounds(field.schema)
+    text = " ".join(filter(None, (field.schema["description"], note, bounds)))
     cells = [each.replace("|", "\\|") for each in (name, _type(field.schema), text)]
     return f"| {' | '.join(cells)} |"
 

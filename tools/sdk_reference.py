@@ -80,7 +80,9 @@ def describe(
 ) -> Iterator[str]:
     """Yield the paragraphs for a definition and its public members."""
     yield f"{heading} `{title}`"
-    if not isinstance(node, ast.Module):
+    if messages := rpc_messages(node):
+        yield messages
+    elif not isinstance(node, ast.Module):
         yield f"```python\n{declaration(node, with_bases=not inherited)}\n```"
     yield prose(ast.get_docstring(node) or "")
     if isinstance(node, Function):
@@ -93,6 +95,17 @@ def describe(
         yield from describe(prefix + name, module, member, f"{heading}#")
         if f"{name}_sync" in members:
             yield f"The blocking version is `{name}_sync`."
+
+
+def rpc_messages(node: Definition) -> str | None:
+    """Name the messages of a unary RPC's method, whose signature is otherwise always the same."""
+    if not isinstance(node, ast.AsyncFunctionDef) or node.returns is None:
+        return None
+    signature = ", ".join(parameters(node.args))
+    request = re.fullmatch(r"request: (\S+), \*, timeout_s: float \| None = None", signature)
+    if request is None:
+        return None
+    return f"Takes `{request[1]}`, and returns `{ast.unparse(node.returns)}`."
 
 
 def public_members(
