@@ -10,6 +10,7 @@ from typing import Any, Final, Generic, TypeVar
 import msgspec
 
 from anvilmq.manifests import field_paths, parsing, validation, yaml_loader
+from anvilmq.manifests.resources import GROUP
 from anvilmq.manifests.specs import ManifestError
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import files
@@ -111,20 +112,23 @@ def reject_duplicates(
 
 
 def skip_other_resources(entries: list[Entry[T]], kind: str, terminal: Terminal) -> list[Entry[T]]:
-    """Return the entries without Secrets, ConfigMaps and AnvilMQ resources other than `kind`
-    and WorkerPool, noting each one.
+    """Return the entries without the resources that the linter of `kind` does not check.
 
-    If that would leave nothing, return all the entries, so that the caller reports them as errors.
+    Each skipped resource gets a note. If the files appear to be meant for another command, all the
+    entries are returned, so that the caller reports them as errors.
     """
-    others = {}
+    foreign = {}
+    ours = {}
     for index, entry in enumerate(entries):
-        # The kind is empty for any other document, such as a bare spec, which is kept.
-        other = entry.kind or _data_kind(entry.document)
-        if other not in ("", kind, "WorkerPool"):
-            others[index] = other
-    if len(others) == len(entries):
+        if foreign_kind := _foreign_kind(entry.document):
+            foreign[index] = foreign_kind
+        elif entry.kind not in ("", kind, "WorkerPool"):
+            ours[index] = entry.kind
+    # A rendered application has both sorts of resources, and may have none of this kind.
+    if len(entries) in (len(foreign), len(ours)):
         return entries
-    for index, other in others.items():
+    others = foreign | ours
+    for index, other in sorted(others.items()):
         command = _CHECKING_COMMANDS.get(other, "kubectl apply --dry-run=server")
         terminal.note(f"{entries[index].where}: the {other} was not checked; use `{command}`")
     return [entry for index, entry in enumerate(entries) if index not in others]
@@ -137,11 +141,14 @@ def _kind(document: Any) -> str:
     return ""
 
 
-def _data_kind(document: Any) -> str:
-    """Return "Secret" or "ConfigMap" if the document is one, or else an empty string."""
+def _foreign_kind(document: Any) -> str:
+    """Return the kind of a resource from another API group, or else an empty string."""
     match document:
-        case {"apiVersion": "v1", "kind": "Secret" | "ConfigMap" as kind}:
-            return str(kind)
+        # A JobScheduler or FlowTemplate in another group is ours, with a misspelled group.
+        case {"apiVersion": str(version), "kind": str(kind)} if kind not in _CHECKING_COMMANDS:
+            group, _, _ = version.partition("/")
+            if group != GROUP:
+                return kind
     return ""
 
 
