@@ -43,7 +43,9 @@ def stored(request, tmp_path):
 
     def opened_with(**settings):
         return SimpleNamespace(
-            transcript=transcript, running=functools.partial(running, tmp_path, **settings)
+            transcript=transcript,
+            location=settings.get("ANVILMQ_POSTGRES_URL", tmp_path / "data"),
+            running=functools.partial(running, tmp_path, **settings),
         )
 
     if name.endswith("-postgres"):
@@ -99,6 +101,8 @@ def with_known_workers(recorded, served_queues):
 def with_doubtful_repetitions(recorded):
     """Apply rule 6.18 to a history. Before 0.10, Run again for another time matched its tick."""
     for run in recorded.get("manual_runs", ()):
+        if "possible_tick_at_ms" in run:
+            continue
         if run["kind"] == "MANUAL_RUN_KIND_RERUN" and run["at_ms"] != run["tick_at_ms"]:
             run.update(tick_at_ms="0", possible_tick_at_ms=run["tick_at_ms"])
     return recorded
@@ -126,6 +130,14 @@ def check_responses(client, transcript):
             response = with_unknown_ticks_merged(response)
         actual = without_new_fields(response, expected)
         assert actual == expected, (method, request)
+
+
+def check_redrive(client):
+    """Check that the two stored dead letters retry the jobs that they report."""
+    failed = [job["job_id"] for job in client.jobs() if job["queue"] == "charges"]
+    assert len(failed) == 2
+    client.call("Job/RedriveJobs", filter={"queue": "dead"})
+    assert [delivery["job_id"] for delivery in drain(client, "charges")] == failed
 
 
 def finish_and_check_work(stored):

@@ -3,6 +3,8 @@
 import base64
 import json
 import os
+import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -12,8 +14,15 @@ import pytest
 
 from anvilmq import errors
 from anvilmq.manifests import pod_references
+from anvilmq_broker.backup.salvage import salvage
 from anvilmq_proto.v1.types_pb2 import JobState
-from tests.compatibility import pod_template, released_data, stored_app, stored_results
+from tests.compatibility import (
+    killed_upgrade,
+    pod_template,
+    released_data,
+    stored_app,
+    stored_results,
+)
 from tests.compatibility.broker import BASELINE, HOUR_MS, RECORDED_AT_MS, encode
 from tests.compatibility.record_data import NEW_YEAR_MS, POLICY, VERSIONED
 from tests.compatibility.record_data import job as job_spec
@@ -26,6 +35,7 @@ from tests.compatibility.stored_schedules import (
     SEPTEMBER_MS,
 )
 from tests.support.databases import SELECTED
+from tests.support.rng import SeededRandom
 from tests.support.waiting import wait_until
 
 stored = released_data.stored
@@ -51,6 +61,31 @@ def test_reads_and_repeated_writes_return_the_recorded_responses(stored):
         # A restore ends leases.
         assert len({job["state"] for job in client.jobs()} | {"JOB_STATE_ACTIVE"}) == 7
         released_data.check_responses(client, stored.transcript)
+
+
+@pytest.mark.parametrize("stored", [f"schema-15{SUFFIX}"], indirect=True)
+def test_upgrade_that_is_killed_halfway_completes_and_returns_the_recorded_responses(stored):
+    command = [sys.executable, killed_upgrade.__file__, stored.location]
+    assert subprocess.run(command, check=False).returncode == -signal.SIGKILL
+    with stored.running(RECORDED_AT_MS) as client:
+        released_data.check_responses(client, stored.transcript)
+        released_data.check_redrive(client)
+
+
+@pytest.mark.parametrize("stored", [*SINCE_SCHEMA_15, "schema-15-backup"], indirect=True)
+def test_dead_letters_send_their_jobs_back(stored):
+    with stored.running(RECORDED_AT_MS) as client:
+        released_data.check_redrive(client)
+
+
+@pytest.mark.parametrize("stored", ["schema-15"], indirect=True)
+def test_salvage_converts_old_rows(stored, tmp_path):
+    saved = salvage(
+        stored.location, str(tmp_path / "saved"), now_ms=RECORDED_AT_MS, rng=SeededRandom()
+    )
+    shutil.rmtree(stored.location)
+    with stored.running(RECORDED_AT_MS, ANVILMQ_RESTORE_FROM=saved.source) as client:
+        released_data.check_redrive(client)
 
 
 @pytest.mark.parametrize("stored", STORES, indirect=True)

@@ -2,30 +2,21 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-from typing import Final
-
-import msgspec
-
-from anvilmq_broker.domain.errors import StartupError, StoreError
+from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import TERMINAL, State
 from anvilmq_broker.store import backlog_upgrade, invariants, protocol, retention_timers, schema
 from anvilmq_broker.store.cache import Cache, Queue, Running
 from anvilmq_broker.store.db.protocol import Database, Row
-from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.ready_queue import NEVER, find_next_ready_at
 from anvilmq_broker.store.rows import (
     bookkeeping,
-    letter_rows,
     queue_rows,
     scheduler_rows,
     transfer_marker,
 )
 from anvilmq_broker.store.schema import counter_of
-
-_LETTERS_PER_COMMIT: Final = 200
 
 
 def recover(
@@ -46,11 +37,8 @@ def recover(
             entry.next_front,
             entry.next_event,
         )
-    epoch = engine_row[0]
-    # Releases before 0.5 could leave wrong counters, so recompute them if such a broker ran last.
-    if recount or db.scalar("recount_get_epoch") != str(epoch - 1):
+    if db.run("recount_take_request") or recount:
         invariants.recount(db)
-    db.run("recount_set_epoch", str(epoch))
     backlog_upgrade.convert(db, now_ms=engine_row[2])
     db.commit()
     if check and (violations := invariants.violations(db, structural_only=True)):
@@ -58,7 +46,6 @@ def recover(
             "invariant_broken",
             f"the database is inconsistent ({'; '.join(violations)}): restore a backup and report this as a bug",
         )
-    _link_older_letters(db)
     cache = _load_cache(db, engine_row)
     restart_graces_ms: dict[str, int] = dict(db.run("all_restart_graces"))
     cache.longest_restart_grace_ms = max(restart_graces_ms.values(), default=0)
@@ -78,30 +65,6 @@ def recover(
     )
 
 
-def _link_older_letters(db: Database) -> None:
-    """Link the dead letters of earlier releases to their jobs. A migration cannot decode them."""
-    while rows := db.run("unlinked_follow_ups", _LETTERS_PER_COMMIT):
-        links = [(number, _failed_number(db, number)) for (number,) in rows]
-        try:
-            db.begin()
-            letter_rows.infer_retries(db, links)
-            db.commit()
-        except StoreError:
-            # A full disk must not prevent a start. A redrive warns about an unlinked letter.
-            with suppress(StoreError):
-                db.rollback()
-            return
-
-
-def _failed_number(db: Database, letter_number: int) -> int:
-    """Return the number of the job that a letter reports, or 0 if it cannot be read."""
-    try:
-        ref = records.failed_refs(db, [letter_number])[letter_number]
-    except msgspec.DecodeError:
-        return 0
-    return ref.number if ref else 0
-
-
 def _timer(due_ms: int | None, definition: Scheduler) -> protocol.Ticks:
     """Return a scheduler's timer. A repair, or a tick that new time zone data has moved, makes it
     due.
@@ -118,8 +81,7 @@ def _timer(due_ms: int | None, definition: Scheduler) -> protocol.Ticks:
 def _load_cache(db: Database, engine_row: Row) -> Cache:
     """Build the store's in-memory cache from the database and the counters in the engine's row."""
     cache = Cache(*engine_row)
-    # A database from an earlier release can have counters that are too low, because they were saved
-    # before each batch added its rows. Raise them, so that no number is used twice.
+    # No number may be used twice, even if the stored counters are too low.
     cache.next_number = max(cache.next_number, db.scalar("highest_job_id") + 1)
     after_last_event = db.scalar("highest_event") or 1  # An empty event log starts at 1.
     cache.next_event = max(cache.next_event, after_last_event)

@@ -217,6 +217,15 @@ def test_released_data_returns_the_recorded_responses_and_finishes_after_moving_
     released.finish_and_check_work(stored)
 
 
+@pytest.mark.parametrize("stored", ["schema-15"], indirect=True)
+def test_old_rows_are_converted_before_they_move(stores, stored, tmp_path):
+    stores.migrate("postgres")
+    with running(
+        tmp_path, RECORDED_AT_MS, ANVILMQ_STORE="postgres", ANVILMQ_POSTGRES_URL=stores.url
+    ) as client:
+        released.check_redrive(client)
+
+
 @pytest.mark.parametrize("phase", ["copy", "verify", "check", "retire", "activate"])
 def test_at_most_one_store_serves_after_sigkill_and_a_rerun_finishes(stores, phase):
     stores.fill("libsql")

@@ -1,5 +1,6 @@
 """Schema migrations."""
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -7,14 +8,17 @@ import pytest
 
 from anvilmq_broker.domain.errors import Constraint, StartupError
 from anvilmq_broker.store.db import migrations
+from anvilmq_broker.store.db.conversions import paging
 from anvilmq_broker.store.db.libsql import drivers
 from anvilmq_broker.store.db.migrations import Step
+from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.database import SqliteDatabase
 from tests.support.store_driver import StoreDriver
 from tests.unit.store.conftest import OpenStore
 
 SCHEMA = "SELECT type, name, sql FROM sqlite_schema ORDER BY type, name"
+ALLOWED_IN_STEPS = {"anvilmq_broker.store.db.conversions", "anvilmq_broker.store.db.protocol"}
 FIRST = Step(1, "first", ("CREATE TABLE a (x INTEGER) STRICT", "INSERT INTO a VALUES (1)"))
 SECOND = Step(2, "second", ("ALTER TABLE a ADD COLUMN y INTEGER", "UPDATE a SET y = x + 1"))
 FAILING = Step(
@@ -34,7 +38,7 @@ def connection(tmp_path: Path) -> Iterator[Connection]:
 def test_migrations_are_numbered_consecutively() -> None:
     steps = migrations.load("sqlite")
     assert [step.version for step in steps] == list(range(1, len(steps) + 1))
-    assert all(step.statements and all(step.statements) for step in steps)
+    assert all(step.statements or step.convert for step in steps)
 
 
 def test_incremental_migration_matches_a_new_database(
@@ -108,3 +112,26 @@ def set_version(data_dir: Path, version: int) -> None:
     connection = drivers.connect(data_dir / "db" / "anvilmq.db")
     connection.execute(f"PRAGMA user_version = {version}")
     connection.close()
+
+
+def test_python_step_runs_after_the_sql_and_sees_every_row_once(connection: Connection) -> None:
+    def double(db: Database) -> None:
+        select = "SELECT id, x FROM a WHERE id > ? ORDER BY id LIMIT ?"
+        for number, x in paging.rows(db, select, page=2):
+            db.execute("UPDATE a SET x = ? WHERE id = ?", 2 * x, number)
+
+    create = "CREATE TABLE a (id INTEGER PRIMARY KEY, x INTEGER) STRICT"
+    fill = "INSERT INTO a (x) VALUES (1), (2), (3), (4), (5)"
+    migrations.migrate(SqliteDatabase(connection), [Step(1, "first", (create, fill), double)])
+    assert connection.execute("SELECT x FROM a") == [(2,), (4,), (6,), (8,), (10,)]
+
+
+def test_python_steps_have_migrations_and_use_no_current_layout() -> None:
+    files = sorted(Path(paging.__file__).parent.glob("m*.py"))
+    converting = [step.name for step in migrations.load("sqlite") if step.convert]
+    assert [f"{file.stem.removeprefix('m')}.sql" for file in files] == converting
+    for file in files:
+        source = file.read_text()
+        imported = set(re.findall(r"(?m)^\s*(?:from|import) (anvilmq_broker\S*)", source))
+        assert imported <= ALLOWED_IN_STEPS, file.name
+        assert not re.search(r"\bdb\.(run|scalar|insert)", source), file.name

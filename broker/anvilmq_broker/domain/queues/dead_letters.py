@@ -59,16 +59,10 @@ class FailedJob(Value, frozen=True):
 
 
 Chain = tuple[FailedJob, ...]
-"""The failures that led to a follow-up job, oldest first. It is empty for one that an earlier
-release stored.
-"""
+"""The failures that led to a follow-up job, oldest first. There is at least one."""
 
 encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(Chain).decode
-
-
-def decode(stored: bytes) -> Chain:
-    return _decode(stored) if stored else ()
+decode: Final = msgspec.msgpack.Decoder(Chain).decode
 
 
 def applies(job: Job, settings: QueueSettings) -> bool:
@@ -133,7 +127,7 @@ def follow_up(
     target, headers = settings.dead_letter_queue or failed.queue, body.headers or {}
     if chain is not None:
         visited = {failed.queue, *(earlier.options.queue for earlier in chain)}
-        if not 0 < len(chain) < MAX_CHAIN or target in visited:
+        if len(chain) >= MAX_CHAIN or target in visited:
             return None
     failure = {
         "id": ids.encode(failed.created_ms, failed.number),
@@ -162,14 +156,6 @@ def follow_up(
     )
     cause = FailedJob(failed.ref, options, failed.flow is not None, tick, bool(failed.durable))
     return job, (*(chain or ()), cause)
-
-
-def failed_ref(letter: Body, chain: Chain) -> JobRef | None:
-    """Return the job that caused a follow-up job."""
-    if chain:
-        return chain[-1].ref
-    decoded = ids.decode((letter.headers or {}).get(f"{_HEADER_PREFIX}id", ""))
-    return JobRef(decoded[1], decoded[0]) if decoded else None
 
 
 def restore(letter: Body, failed: FailedJob) -> NewJob:

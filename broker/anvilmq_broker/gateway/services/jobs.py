@@ -283,7 +283,6 @@ async def list_jobs(
             "filter.states",
             "must list only completed, failed and cancelled when by_finish_time is set",
         )
-    # The other orders keep the token format of earlier releases.
     has_time = request.by_finish_time or request.group_errors
     position = context.pages.position(request, tuple[int, int] if has_time else int)
     after, after_finished_ms = position if has_time and position else (position, 0)

@@ -1,11 +1,15 @@
-"""Applies numbered, forward-only migrations, each in its own transaction."""
+"""Applies numbered, forward-only migrations, each in its own transaction.
+
+A migration is one SQL file for each dialect. It can also have a Python step in `conversions`, which
+runs after the SQL on both databases.
+"""
 
 from __future__ import annotations
 
 import functools
 import re
-from collections.abc import Sequence
-from importlib import resources
+from collections.abc import Callable, Sequence
+from importlib import import_module, resources
 from typing import Final
 
 import msgspec
@@ -16,6 +20,8 @@ from anvilmq_broker.store.db.protocol import Database
 _FILE_NAME: Final = re.compile(r"(\d{4})_[a-z0-9_]+\.sql")
 _CREATE_TABLE: Final = re.compile(r"(?m)^CREATE TABLE (\w+)")
 _SEPARATOR: Final = re.compile(r"(?m)^-- next$")
+_COMMENT: Final = re.compile(r"(?m)^--.*")
+_CONVERSIONS: Final = "anvilmq_broker.store.db.conversions"
 _EXTRA_STATEMENTS: Final = {
     # Schema 1 did not record whether a job chose the default limits, and never applied a handler's.
     # Mark the stored ones as the job's own with ATTEMPTS_SOURCE and TIMEOUT_SOURCE (rule 1.15).
@@ -30,11 +36,12 @@ _EXTRA_STATEMENTS: Final = {
 
 
 class Step(msgspec.Struct, frozen=True):
-    """One migration file."""
+    """One migration. `convert` is its Python step, if it has one."""
 
     version: int
     name: str
     statements: tuple[str, ...]
+    convert: Callable[[Database], None] | None = None
 
 
 @functools.cache
@@ -42,7 +49,12 @@ def load(dialect: str) -> tuple[Step, ...]:
     """Return the migrations for "sqlite" or "postgres" in order."""
     directory = resources.files("anvilmq_broker.store.db") / dialect / "migrations"
     steps = [
-        Step(int(match[1]), file.name, _statements(int(match[1]), file.read_text("utf-8")))
+        Step(
+            int(match[1]),
+            file.name,
+            _statements(int(match[1]), file.read_text("utf-8")),
+            _conversion(file.name),
+        )
         for file in directory.iterdir()
         if (match := _FILE_NAME.fullmatch(file.name))
     ]
@@ -53,7 +65,17 @@ def load(dialect: str) -> tuple[Step, ...]:
 
 
 def _statements(version: int, text: str) -> tuple[str, ...]:
-    return *(part.strip() for part in _SEPARATOR.split(text)), *_EXTRA_STATEMENTS.get(version, ())
+    parts = [part.strip() for part in _SEPARATOR.split(text) if _COMMENT.sub("", part).strip()]
+    return *parts, *_EXTRA_STATEMENTS.get(version, ())
+
+
+def _conversion(file_name: str) -> Callable[[Database], None] | None:
+    """Return the Python step of a migration. That of `0042_name.sql` is in `m0042_name.py`."""
+    module = f"m{file_name.removesuffix('.sql')}"
+    if not (resources.files(_CONVERSIONS) / f"{module}.py").is_file():
+        return None
+    convert: Callable[[Database], None] = import_module(f"{_CONVERSIONS}.{module}").convert
+    return convert
 
 
 def check_version(current: int, latest: int) -> None:
@@ -85,6 +107,8 @@ def migrate(db: Database, steps: Sequence[Step]) -> int:
         try:
             for statement in step.statements:
                 db.execute(statement)
+            if step.convert is not None:
+                step.convert(db)
             db.set_schema_version(step.version)
             db.commit()
         except BaseException:

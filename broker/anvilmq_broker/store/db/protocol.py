@@ -91,8 +91,11 @@ class Database(ABC):
         """
 
     @abstractmethod
-    def execute(self, sql: str) -> list[Row]:
-        """Run literal SQL. This is for migrations and transaction control, not for handlers."""
+    def execute(self, sql: str, *args: Scalar) -> list[Row]:
+        """Run literal SQL, with a `?` for each argument.
+
+        This is for migrations and transaction control, not for handlers.
+        """
 
     @property
     @abstractmethod

@@ -46,19 +46,6 @@ def chains_of(db: Database, numbers: list[int]) -> dict[int, dead_letters.Chain]
     }
 
 
-def failed_refs(db: Database, numbers: list[int]) -> dict[int, JobRef | None]:
-    """Map each dead letter's job number to the failed job that it reports, or None if unknown."""
-    refs: dict[int, JobRef | None] = {}
-    # A chain lists the failures that led to a letter, with the latest last.
-    for number, chain in chains_of(db, numbers).items():
-        if chain:
-            refs[number] = chain[-1].ref
-        else:
-            # Without a chain, only the letter's headers can identify the failed job.
-            refs[number] = dead_letters.failed_ref(bodies_of(db, [number])[number], chain)
-    return refs
-
-
 def _to_body(row: Row) -> view.Body:
     _, content_type, headers, labels, progress, data, result_type, result = row
     return view.Body(

@@ -12,19 +12,13 @@ UPDATE jobs SET run_at = :now_ms WHERE queue_id = :queue_id AND state = WAITING 
 
 -- name: rewind_delays
 -- After the clock is set back, shift delays that began at a time that is now in the future. Without `delayed_at`, the
--- delay began when the job was added, or it was set by an earlier release when an attempt or a child ended.
+-- due time has not changed since the job was added, so a job that has started was already due.
 -- params: queue_id small, state small, back_ms int, now_ms int
 UPDATE jobs SET run_at = run_at - :back_ms, ready_at = ready_at - :back_ms, delayed_at = delayed_at - :back_ms
 WHERE queue_id = :queue_id AND state = :state AND run_at > :now_ms AND run_at <> NO_DEADLINE AND CASE
     WHEN delayed_at IS NOT NULL THEN delayed_at > :now_ms
-    WHEN starts = 0 AND traits & (FLAG_DATED | FLAG_RELATIVE_DELAY) = FLAG_DATED THEN false
-    WHEN starts = 0 AND created_ms > :now_ms THEN true
-    ELSE (
-        SELECT ended_at FROM attempts WHERE attempts.job_id = jobs.id AND attempts.start = jobs.starts
-    ) > :now_ms OR EXISTS (
-        SELECT 1 FROM edges AS e CROSS JOIN jobs AS c ON c.id = e.child_id
-        WHERE e.parent_id = jobs.id AND c.finished_at > :now_ms
-    )
+    WHEN starts > 0 THEN true
+    ELSE traits & (FLAG_DATED | FLAG_RELATIVE_DELAY) <> FLAG_DATED AND created_ms > :now_ms
 END;
 
 -- name: rewind_expiries

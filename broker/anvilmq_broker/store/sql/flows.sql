@@ -171,10 +171,8 @@ WHERE f.template = :template AND f.template IS NOT NULL AND f.root_id < :before 
 SELECT run_time_ms FROM flows WHERE root_id = :root_id;
 
 -- name: flow_source
--- Get the inputs that a flow was started with. Earlier releases recorded no time, and no scheduler's time zone.
+-- Get the inputs that a flow was started with. The time zone is empty if it is unknown.
 -- params: root_id int
 SELECT f.template, coalesce(f.parameters, ''), coalesce(f.defaults, ''), coalesce(f.template_version, ''),
-    coalesce(f.run_time_ms, j.tick_ms, j.created_ms),
-    coalesce(f.time_zone, CASE WHEN j.tick_ms IS NULL THEN 'Etc/UTC' ELSE '' END)
-FROM flows AS f CROSS JOIN jobs AS j ON j.id = f.root_id
-WHERE f.root_id = :root_id AND coalesce(f.template, '') <> '';
+    f.run_time_ms, coalesce(f.time_zone, '')
+FROM flows AS f WHERE f.root_id = :root_id AND coalesce(f.template, '') <> '';

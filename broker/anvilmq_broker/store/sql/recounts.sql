@@ -1,11 +1,6 @@
--- name: recount_get_epoch
--- Get the epoch of the last broker that kept the counters correct. Releases before 0.5 do not record it.
-SELECT value FROM meta WHERE key = 'counted_epoch';
-
--- name: recount_set_epoch
--- Record that the counters are correct when this epoch begins.
--- params: epoch text
-INSERT INTO meta (key, value) VALUES ('counted_epoch', :epoch) ON CONFLICT (key) DO UPDATE SET value = excluded.value;
+-- name: recount_take_request
+-- Return a row if a migration has asked for the counters to be recomputed.
+DELETE FROM meta WHERE key = 'recount_requested' RETURNING key;
 
 -- name: recount_pins
 -- Clear the retention exemption of the jobs that no parent or group needs. Pruning pins a graph's jobs again.

@@ -17,6 +17,7 @@ from anvilmq_broker.domain.state import State, WaitReason
 from anvilmq_broker.store.handlers.common import pins
 from tests.support.bundles import QUEUE, fail, new_job, policy
 from tests.support.rules import rule
+from tests.support.upgrades import convert_old_rows
 from tests.unit.conformance.grouping import HALT, configure, group, member, members, names, run_all
 
 pytestmark = pytest.mark.usefixtures("consistent_store")
@@ -100,12 +101,11 @@ def test_counters_that_an_earlier_release_left_wrong_are_recomputed_at_startup(
         store.send(ResumeGroup(QUEUE, "a"))
     store.add(new_job("other"))
     assert store.store.violations() != []
-    database = store.store.database
-    database.begin()
-    database.execute("UPDATE groups SET members = members + 2")
-    database.execute("UPDATE group_counts SET total = total + 2")
-    database.run("take_epoch")  # This is all that an earlier release records when it starts.
-    database.commit()
+    convert_old_rows(
+        store.store.database,
+        "UPDATE groups SET members = members + 2",
+        "UPDATE group_counts SET total = total + 2",
+    )
     counts = store.reopen().counts
     assert store.store.violations() == []
     assert {key: count for key, count in counts.items() if count} == {

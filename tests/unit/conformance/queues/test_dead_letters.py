@@ -22,6 +22,7 @@ from anvilmq_broker.domain.state import ChildFailure, State
 from tests.support.bulk_actions import run_bulk
 from tests.support.bundles import NO_BACKOFF, QUEUE, complete, fail, new_job, policy, release
 from tests.support.rules import rule
+from tests.support.upgrades import convert_old_rows
 
 
 def configure(store, queue=QUEUE, **settings):
@@ -326,10 +327,8 @@ def test_dry_run_of_a_redrive_changes_nothing(store, consistent_store, failed, r
 
 def upgrade(store):
     """Reopen the store with its dead letters as an earlier release left them."""
-    database = store.store.database
-    database.begin()
-    database.execute("UPDATE job_bodies SET failed_id = NULL, was_retried = NULL")
-    database.commit()
+    unlink = "UPDATE job_bodies SET failed_id = NULL, was_retried = NULL"
+    convert_old_rows(store.store.database, unlink)
     store.reopen()
 
 
@@ -363,11 +362,18 @@ def test_repeated_redrive_of_one_letter_runs_its_job_once(store, failed):
     assert store.claim(5) == []
 
 
+HEADERS_ONLY = "UPDATE job_bodies SET failed_job = substr(failed_job, 1, 0), failed_id = NULL"
+
+
+@rule("1.22")
+def test_removed_job_that_only_a_header_names_is_not_added_without_its_options(store, failed):
+    convert_old_rows(store.store.database, HEADERS_ONLY)
+    store.send(DeleteJob(failed))
+    assert "cannot be restored" in store.send(RedriveJob(*letters(store))).message
+
+
 @rule("1.22")
 def test_dead_letter_that_names_its_job_only_in_a_header_retries_it(store, failed):
-    database = store.store.database
-    database.begin()
-    database.execute("UPDATE job_bodies SET failed_job = substr(failed_job, 1, 0)")
-    database.commit()
+    convert_old_rows(store.store.database, HEADERS_ONLY)
     assert store.send(RedriveJob(*letters(store))).ref == failed
     assert len(store.claim(5)) == 1

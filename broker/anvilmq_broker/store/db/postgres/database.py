@@ -191,7 +191,10 @@ class PostgresDatabase(Database):
             self._prepared[name] = _formats(statement), False
         self._run(name, "rows" if each else "", tuple(shared.values()), list(each.values()))
 
-    def execute(self, sql: str) -> list[Row]:
+    def execute(self, sql: str, *args: Scalar) -> list[Row]:
+        if args:
+            template = sql.replace("%", "%%").replace("?", "%s")
+            sql = psycopg.ClientCursor(self.connection).mogrify(template, args)
         return self._rows(self.pipeline.execute(sql))
 
     @property

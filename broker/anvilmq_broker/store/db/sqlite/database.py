@@ -86,8 +86,8 @@ class SqliteDatabase(Database):
         sql = dialect.render_insert(table, tuple(shared), like_key, others)
         self.connection.execute(sql, (*args, binding.to_json(rows)))
 
-    def execute(self, sql: str) -> list[Row]:
-        return self.connection.execute(sql)
+    def execute(self, sql: str, *args: Scalar) -> list[Row]:
+        return self.connection.execute(sql, args)
 
     @property
     def in_transaction(self) -> bool:

@@ -80,7 +80,7 @@ class AddJobsWriter(JobWriter):
         uncached = [name for name in producer_ids if self._tx.cached_response(name) is None]
         if uncached:
             # The gateway appends an identity tag to each producer ID. Also look up the ID without
-            # it, to find responses stored by an older release or before authentication was enabled.
+            # it, to find responses stored before authentication was enabled.
             names = sorted({*uncached, *map(unscoped, uncached)})
             for producer, seq, response in db.run_each("get_producers", names):
                 self._responses[producer] = (seq, _unpack_response(response))
