@@ -68,7 +68,7 @@ on-call:
 sequences:
   tests: Every sequence of up to three actions on four schedules, judged by its effects
   run:
-    - $BIN/python -m tests.support.shards tests.simulation.on_call --sequences --seeds 4116
+    - $BIN/python -m tests.support.shards tests.simulation.on_call --sequences --seeds 2140
 
 soak:
   tests: Exact delivery and resource use over 20 minutes

@@ -53,14 +53,6 @@ def test_missing_work_needs_an_excuse():
     assert effects.check() == {Cause.POLICY: 1}
 
 
-def test_compensated_work_is_undone_and_may_run_again():
-    effects = charged_at(1)
-    effects.undo("charge")
-    assert faults(effects) == [Fault.MISSING]
-    effects.record("charge")
-    assert faults(effects) == []
-
-
 def test_work_must_be_done_before_it_is_shown_as_done():
     effects = charged_at()
     effects.shown_as_done("charge", "the history")

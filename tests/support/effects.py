@@ -39,7 +39,6 @@ class Fault(enum.Enum):
     UNRECORDED = "due work has no record"
     STOPPED = "work did not continue"
     FALSE_ALARM = "a plain recovery got a warning"
-    LATE_WARNING = "a warning came only after the action"
 
 
 @dataclass(frozen=True)
@@ -114,12 +113,6 @@ class Effects:
             moment = self._now() if at is None else at
             self._repeats[key].append(_Repeat(moment, f"by {by}, after {authors[-1]}"))
         authors.append(by)
-
-    def undo(self, key: Hashable) -> None:
-        """Remove the latest effect, as a compensation does. Doing the work again is no repeat."""
-        self.note(f"undo {key}")
-        if self._authors[key]:
-            self._authors[key].pop()
 
     def is_done(self, key: Hashable) -> bool:
         return bool(self._authors.get(key))

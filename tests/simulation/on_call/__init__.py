@@ -1,9 +1,5 @@
-"""Random histories of one schedule, with outages, edits and a person on call.
+"""Histories of one schedule, with outages, edits and a person on call who uses the real CLI.
 
-The person reads the real CLI's output, tries every way to get work done, and backs off at a warning
-about that work.
-
-- `scenario` generates a history, and `history` plays it with `person` and `application`.
-- `evidence` and `runs` record what the test did and saw.
-- `judge` and `overlaps` read only that record, and give `tests.support.effects` its excuses.
+`scenario` generates a history, and `sequences` numbers the short ones. `history` plays it with
+`person` and `application`. `ledger` has the statements that must then hold.
 """

@@ -1,4 +1,4 @@
-"""Runs many histories of a schedule, and prints those that repeat or drop work without a cause."""
+"""Runs many histories of a schedule, and prints those that break a statement of the ledger."""
 
 import argparse
 import asyncio
@@ -8,7 +8,6 @@ import sys
 import time
 import traceback
 from collections import Counter
-from functools import partial
 
 import structlog
 
@@ -45,32 +44,23 @@ def _parse_arguments():
     return parser.parse_args()
 
 
-def _has_violation(fault, played):
-    return any(violation.fault is fault for violation in played.violations())
-
-
 async def _run_seed(seed, options, counts):
-    """Add a history's commands and excuses to `counts`, and return whether it passed."""
+    """Add a history's commands to `counts`, and return whether it passed."""
     scenario = sequences.numbered(seed) if options.sequences else generate(seed)
     for name in options.without:
         scenario = scenario.without(name)
     uses_postgres = options.postgres_every and (seed + 1) % options.postgres_every == 0
     database = "postgres" if uses_postgres else "memory"
     played = await history.run(scenario, database, real_timers=options.real_timers)
-    violations = played.violations()
     counts.update(played.person.counts)
-    excused = played.effects.judge()[1]
-    counts.update({f"excused because {cause.value}": count for cause, count in excused.items()})
-    if violations and options.explain:
-        smaller = await history.shrink(scenario, partial(_has_violation, violations[0].fault))
-        played = await history.run(smaller, database)
-        violations = played.violations() or violations
-    if options.trace or (violations and options.explain):
-        print(*played.effects.trace, sep="\n")
-    first_of_each_kind = {violation.fault: violation for violation in reversed(violations)}
-    for violation in first_of_each_kind.values():
-        print(f"seed {seed} ({scenario.kind}, {database}): {violation}", flush=True)
-    return not violations
+    broken = played.ledger.broken
+    if broken and options.explain:
+        played = await history.run(await history.shrink(scenario, next(iter(broken))), database)
+    if options.trace or (broken and options.explain):
+        print(*played.ledger.trace, sep="\n")
+    for statement, detail in broken.items():
+        print(f"seed {seed} ({scenario.kind}, {database}): {statement.value}: {detail}", flush=True)
+    return not broken
 
 
 def main():

@@ -2,17 +2,11 @@
 
 import json
 import re
-from datetime import timedelta
-from zoneinfo import ZoneInfo
 
-from tests.simulation.on_call.application import ITEMS
 from tests.simulation.on_call.deployment import QUEUE, SCHEDULE, TEMPLATE
-from tests.simulation.on_call.scenario import DAY, HOLIDAY, HOUR, START, WEEK
+from tests.simulation.on_call.scenario import DAY, HOUR, ITEMS, WEEK
 
 _PARAMETERS = [{"name": "at"}, {"name": "version", "default": "0"}]
-_DAYS_BY_HOUR = {1: 0, 3: 1, 16: 4}
-"""How far holidays move a Thursday's tick in place of each `hour`: to Friday, or to Monday."""
-_LISTED_PERIODS = 150
 
 
 def _without_unset(fields):
@@ -24,9 +18,6 @@ class Definitions:
 
     Attributes:
         hour: The time of a tick, in 24ths of its period.
-        has_holiday: Whether a daily calendar excludes the day `HOLIDAY`.
-        old_holidays: The number of excluded dates from before the history.
-        nested_queue: The queue of the nested template, if there is one.
     """
 
     def __init__(self, scenario):
@@ -34,37 +25,13 @@ class Definitions:
         self.hour = 3
         self.time_zone = "UTC"
         self.queue = QUEUE
-        self.nested_queue = QUEUE
         self.has_extra_step = False
         self.is_suspended = False
-        self.has_holiday = "holiday" in scenario.options
-        self.old_holidays = 1
         self._scenario = scenario
         self._options = scenario.options
         self._run_time = "$(run.date)" if scenario.period_s == DAY else "$(run.time)"
         self._applied_templates = []
         self._was_suspended = False
-
-    @property
-    def offset(self):
-        """The time of a tick within its period, in periods."""
-        if "calendar" in self._options and self._scenario.period_s >= WEEK:
-            return (_DAYS_BY_HOUR[self.hour] * DAY + 9 * HOUR) / self._scenario.period_s
-        noon = START.replace(hour=12)
-        behind_s = -noon.astimezone(ZoneInfo(self.time_zone)).utcoffset().total_seconds()
-        return self.hour / 24 + behind_s / self._scenario.period_s
-
-    @property
-    def holidays(self):
-        """The periods that have no tick."""
-        is_daily_calendar = "calendar" in self._options and self._scenario.period_s == DAY
-        return frozenset({HOLIDAY} if is_daily_calendar and self.has_holiday else ())
-
-    @property
-    def queues(self):
-        if "nested" in self._options:
-            return frozenset({self.queue, self.nested_queue})
-        return frozenset({self.queue})
 
     async def apply(self, site):
         """Store the definitions, and return what the commands printed about the schedule."""
@@ -92,12 +59,10 @@ class Definitions:
             "suspend": self.is_suspended,
             "concurrencyPolicy": self._options.get("policy"),
             "catchUpPolicy": self._options.get("catch_up"),
-            "jitterSeconds": self._options.get("jitter"),
+            "jitterSeconds": self._seconds("jitter"),
             "startingDeadlineSeconds": self._seconds("deadline"),
             "waitingRuns": self._options.get("waiting_runs"),
         }
-        if kept := self._options.get("history"):
-            schedule["history"] = {"completed": kept, "failed": kept}
         if "calendar" in self._options:
             schedule |= self._calendar()
         elif period_s == DAY:
@@ -112,24 +77,14 @@ class Definitions:
         return schedule
 
     def _calendar(self):
-        period_s = self._scenario.period_s
-        days = [-30 - index for index in range(self.old_holidays)]
-        if period_s == HOUR:
+        """Express the same times as overlapping expressions, with an excluded date in the past."""
+        if self._scenario.period_s == HOUR:
             minute, second = divmod(HOUR * self.hour // 24, 60)
             times = [f"{second} {minute} {hours} * * *" for hours in ("0-12", "*/2", "13-23")]
-            fields = {"schedules": times}
-        elif period_s == DAY:
-            days += self.holidays
-            times = [f"0 {self.hour} * * {weekdays}" for weekdays in ("MON-FRI", "FRI-SUN")]
-            fields = {"schedules": times, "timeZone": self.time_zone}
         else:
-            for period in range(_LISTED_PERIODS):
-                thursday = period * period_s // DAY
-                days += range(thursday, thursday + _DAYS_BY_HOUR[self.hour])
-            fields = {"schedule": "0 9 * * THU", "businessDay": 1}
-            if period_s > WEEK:
-                fields |= {"everyWeeks": period_s // WEEK, "startTime": START.isoformat()}
-        return fields | {"excludeDates": [str(START.date() + timedelta(day)) for day in days]}
+            times = [f"0 {self.hour} * * {weekdays}" for weekdays in ("MON-FRI", "FRI-SUN")]
+        holiday = f"2020-01-{self.version:02d}"
+        return {"schedules": times, "timeZone": self.time_zone, "excludeDates": [holiday]}
 
     def _templates(self):
         if self._scenario.kind == "tree":
@@ -141,9 +96,7 @@ class Definitions:
         inner = {
             "name": "inner",
             "params": _PARAMETERS,
-            "steps": [
-                {"name": "nested", "job": self._job("nested") | {"queue": self.nested_queue}}
-            ],
+            "steps": [{"name": "nested", "job": self._job("nested") | {"queue": QUEUE}}],
             "result": {"period": "$(steps.nested.result)"},
         }
         return [inner, self._graph()]
@@ -152,7 +105,7 @@ class Definitions:
         children = ["first", *(f"loop-{item}" for item in ITEMS)]
         if self.has_extra_step:
             children.append("extra")
-        edge = {"parent": "last", "onFailure": self._options.get("on_failure", "FailParent")}
+        edge = {"parent": "last", "onFailure": "FailParent"}
         nodes = [{"name": "last", "job": self._job("last")}]
         nodes += [{"name": name, "job": self._job(name), **edge} for name in children]
         return {"name": TEMPLATE, "params": _PARAMETERS, "nodes": nodes}
@@ -163,7 +116,6 @@ class Definitions:
         choices = {
             "loop": {"forEach": ITEMS, "parallelism": 1, "job": item_job},
             "nested": {"template": {"name": "inner", "params": {"at": "$(params.at)"}}},
-            "approval": {"signal": {"timeoutSeconds": self._scenario.period_s}},
             "optional": {"optional": True, "job": self._job("optional")},
             "when": {"when": {"value": first_result, "greaterThan": -9}, "job": self._job("when")},
             "durable_step": {"job": self._job("durable_step")},
@@ -186,7 +138,6 @@ class Definitions:
                 *({"name": name, "dependsOn": ["first"], **step} for name, step in middle.items()),
                 {"name": "last", "dependsOn": ["first", *middle], "job": last_job},
             ],
-            "timeoutSeconds": self._seconds("timeout"),
             "updatePolicy": self._options.get("update_policy"),
         }
         if "slots" in self._options:
@@ -204,15 +155,12 @@ class Definitions:
             "data": {"step": step, "version": self.version, **data},
             "maxAttempts": self._options.get("attempts", 1),
             "leaseSeconds": HOUR,
-            "attemptTimeoutSeconds": DAY,
-            "expiresAfterSeconds": self._seconds("expiry"),
-            "ttlSecondsAfterFinished": self._options.get("retention"),
+            "attemptTimeoutSeconds": 2 * DAY,
+            "ttlSecondsAfterFinished": 20 * WEEK,
             "delaySeconds": self._options.get("delay"),
         }
         if "group" in self._options:
             job["groupId"] = step.partition("-")[0]
-        if "custom_id" in self._options:
-            job["customId"] = f"{step}-$(run.time)"
         return _without_unset(job)
 
     def _seconds(self, option):

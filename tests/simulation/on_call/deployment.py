@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import io
-import sys
 from unittest import mock
 
 from anvilmq._producer.client import Client
@@ -18,9 +17,10 @@ from anvilmq.admin import Admin
 from anvilmq.app import Anvil
 from anvilmq.worker import Worker
 from anvilmq_broker.app.inproc import Inproc
-from anvilmq_broker.domain.messages.events import Position, ReadEvents
+from anvilmq_broker.domain.schedules import waiting
 from anvilmq_broker.engine import loop, pruner, scheduler
 from anvilmq_broker.engine.inproc import InprocEngine
+from anvilmq_broker.store.handlers.schedulers import repairs
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_cli import exits, main, registration
 from anvilmq_cli.context import Environment
@@ -47,18 +47,9 @@ def slow_timers(period_s):
         (loop, "IDLE_MS", WEEK * 1_000),
         (pruner, "RECHECK_MS", HOUR * 1_000),
         (scheduler, "PAUSE_MS", 100 * WEEK * 1_000),  # A slower poll must not count as downtime.
+        (repairs, "POLL_MS", poll_ms),
+        (waiting, "poll_ms", lambda _definition: poll_ms),
     ]
-    # The histories also run on earlier releases, which keep their timers in other modules.
-    for module_name, name, value in [
-        ("store.handlers.schedulers.repairs", "POLL_MS", poll_ms),
-        ("store.handlers.schedulers.repair_runs", "POLL_MS", poll_ms),
-        ("store.handlers.schedulers.ticks", "_DEFERRED_RETRY_MS", poll_ms),
-        ("domain.schedules.waiting", "poll_ms", lambda _definition: poll_ms),
-        ("domain.schedules.backlogs", "poll_ms", lambda _definition: poll_ms),
-    ]:
-        module = sys.modules.get(f"anvilmq_broker.{module_name}")
-        if hasattr(module, name):
-            timers.append((module, name, value))
     with contextlib.ExitStack() as stack:
         for module, name, value in timers:
             stack.enter_context(mock.patch.object(module, name, value))
@@ -90,17 +81,14 @@ class _Link(Loopback):
 
 
 class Site:
-    """The broker and its worker. `observe` gets the time and the events of each change."""
+    """The broker and its worker."""
 
-    def __init__(self, scenario, create_database, observe=lambda now, events: None):
+    def __init__(self, scenario, create_database):
         self.clock = ManualClock(start_ms=round(START.timestamp() * 1_000))
         self._period_s = scenario.period_s
         self._create_database = create_database
         self._rng = SeededRandom(scenario.seed)
         self._link = _Link()
-        self._observe = observe
-        self._position = Position(0, 0)
-        self._store = None
         self._engine = None
         self._broker = None
         self._worker = None
@@ -141,30 +129,16 @@ class Site:
         if broker and worker and not self._worker:
             self._worker = Worker(self.app, queues=[QUEUE], concurrency=64, prefetch=0)
             await self._worker.start()
-        await self.settle()
-
-    async def settle(self):
-        """Wait until the site is idle, and report what has happened."""
         await settle()
-        events = []
-        while self.is_up:
-            page = self._store.query(ReadEvents(self._position), self.clock.now_ms())
-            assert not page.gap, "events were removed before they were observed"
-            if not page.events:
-                break
-            events += page.events
-            self._position = page.position
-        if events:
-            self._observe(self.now(), events)
 
     async def close(self):
         await self.set_running(broker=False, worker=False)
         await self._client.close()
 
-    async def jobs(self, *states, queue=""):
-        job_filter = JobFilter(queue=queue, states=[f"JOB_STATE_{one.upper()}" for one in states])
-        response = await self.admin.list_jobs(ListJobsRequest(filter=job_filter, page_size=500))
-        return list(response.jobs)
+    async def unfinished_jobs(self, queue=QUEUE):
+        states = ["JOB_STATE_WAITING", "JOB_STATE_DELAYED", "JOB_STATE_ACTIVE"]
+        request = ListJobsRequest(filter=JobFilter(queue=queue, states=states), page_size=500)
+        return list((await self.admin.list_jobs(request)).jobs)
 
     async def cli(self, *words, stdin=""):
         """Return everything that a command prints."""
@@ -181,7 +155,7 @@ class Site:
         await settle()
         with mock.patch.object(registration, "_run", run_on_this_loop):
             code = await asyncio.to_thread(main.run, words, environment)
-        await self.settle()
+        await settle()
         assert code != exits.USAGE or "--help" not in output.getvalue(), output.getvalue()
         return output.getvalue()
 
@@ -189,18 +163,18 @@ class Site:
         """Run a command, and press Ctrl-C if it begins to wait for a job."""
         self._link.waits_for_job.clear()
         command = asyncio.create_task(coroutine)
-        waiting = asyncio.create_task(self._link.waits_for_job.wait())
-        await asyncio.wait([command, waiting], return_when=asyncio.FIRST_COMPLETED)
+        watcher = asyncio.create_task(self._link.waits_for_job.wait())
+        await asyncio.wait([command, watcher], return_when=asyncio.FIRST_COMPLETED)
         command.cancel()
-        waiting.cancel()
-        await asyncio.wait([command, waiting])
+        watcher.cancel()
+        await asyncio.wait([command, watcher])
         return exits.INTERRUPTED if command.cancelled() else command.result()
 
     async def _start_broker(self):
         clock = EngineClock(self.clock)
-        self._store = SqlStore(self._create_database(), rng=self._rng)
-        self._engine = InprocEngine(self._store, clock, held=True)
-        self._engine.settle = self.settle
+        store = SqlStore(self._create_database(), rng=self._rng)
+        self._engine = InprocEngine(store, clock, held=True)
+        self._engine.settle = settle
         self._broker = Inproc(
             self._engine, clock=clock, timers=self.clock, ping_every_ms=WEEK * 1_000
         )

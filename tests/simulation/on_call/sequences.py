@@ -22,15 +22,13 @@ ACTIONS = {
     "retry_by_id": 0,
     "retry_by_filter": 0,
     "backfill": 0,
-    "trigger": 0,
+    "run_now": 0,
     "broker": 1.6,
     "suspension": 0.01,
-    "move_later": 0,
-    "move_earlier": 0,
 }
 """Each action with its duration."""
 
-_FAILURES = Incident(1, "dependency", length=1.8, place="last")
+_FAILURES = Incident(1, "dependency", length=1.8, value="last")
 _FIRST_ACTION = 2.9
 _PAUSE = 0.14
 
@@ -67,4 +65,4 @@ def numbered(number):
         if name != "wait":
             incidents.append(Incident(round(at, 3), name, ACTIONS[name], seed=position))
         at += ACTIONS[name] + _PAUSE
-    return Scenario(0, DAY, 3, kind, options | {"run_length": 0.64}, tuple(incidents))
+    return Scenario(0, DAY, kind, options | {"run_length": 0.64}, tuple(incidents))
