@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from anvilmq._transport import features
 from anvilmq.manifests import convert, definitions, specs
 from anvilmq.manifests.definitions import compact_json, spec_hash
+from anvilmq.tooling.connection import versions
 from anvilmq_operator import model
 from anvilmq_proto.v1 import (
     flow_service_pb2,
@@ -72,17 +72,15 @@ def queue_request(resource: model.Resource, manager: str) -> queue_service_pb2.A
     return request
 
 
-def needed_features(resource: model.Resource) -> list[str]:
-    """Return the broker features that the fields of a definition need, or none if it is
-    malformed.
-    """
+def new_fields(resource: model.Resource) -> set[str]:
+    """Return a definition's fields that are new in this release, or none if it is malformed."""
     builders = {model.JOB_SCHEDULER: scheduler_request, model.FLOW_TEMPLATE: template_request}
     try:
         build_request = builders.get(resource.key.kind, queue_request)
         request = build_request(resource, "")
-        return list(features.of_message(request).values())
+        return versions.new_fields_of(request)
     except model.Malformed:
-        return []
+        return set()
 
 
 def stored_name(resource: model.Resource) -> str:

@@ -1,6 +1,6 @@
 """Replaces the database in a stopped broker's data directory, and keeps the previous one.
 
-The restore pod runs this file's text with the broker's own image, which may be an earlier release.
+The restore pod runs this file's text with the broker's own image, which may be one release older.
 It can therefore use only the standard library and that image's commands.
 
 The new data directory is prepared beside the current data. Creating the directory for the previous
@@ -25,7 +25,6 @@ EXIT_REFUSED: Final = 3
 """The data is unchanged, and trying again would not help. The last line of output says why."""
 REPLACED: Final = "replaced"
 _EXIT_FAILED: Final = 1
-_EXIT_USAGE: Final = 2
 _EXIT_STARTUP_ERROR: Final = 78
 _S3_RETRY_DELAYS_S: Final = (5, 15, 30, 60)
 _STAGING: Final = "restore.staged"
@@ -88,13 +87,9 @@ def _prepare_replaced(directory: Path, *, hold: bool) -> None:
     command = ["anvilmq-broker", "finish-restore", f"--data-dir={directory}", *flags]
     result = subprocess.run(command, stderr=subprocess.PIPE, text=True, check=False)
     last_line = result.stderr.strip().rpartition("\n")[2]
-    if result.returncode == _EXIT_USAGE:
-        # An image before 0.8 lacks the flag, and can only serve the database as it is.
-        if hold:
-            raise Refused("the broker's image is too old to hold a replaced database; omit --hold")
-    elif result.returncode == _EXIT_STARTUP_ERROR:
+    if result.returncode == _EXIT_STARTUP_ERROR:
         raise Refused(json.loads(last_line)["message"])
-    elif result.returncode:
+    if result.returncode:
         raise RuntimeError(f"`anvilmq-broker` exited with {result.returncode}: {last_line}")
 
 

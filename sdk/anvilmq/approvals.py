@@ -17,8 +17,6 @@ from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_COMPLETED
 
-_NEEDED = {"listing or deciding approvals": "approvals"}
-
 
 class Decision(msgspec.Struct, frozen=True):
     """The record of an approval or a rejection.
@@ -126,7 +124,6 @@ async def decide(
 ) -> Decision:
     """Send a decision, retrying on connection errors."""
     request.job_id, request.step = job_id, step
-    await client.require(_NEEDED, CALL_S)
     return read_decision((await client.send(pb.DecideApprovalResponse, request, CALL_S)).decision)
 
 
@@ -134,7 +131,6 @@ async def fetch(client: Client, app: App, queue: str, flow_id: str, limit: int) 
     """Return up to `limit` waiting approvals."""
     if limit < 1:
         raise ValueError(f"limit: must be at least 1, got {limit}")
-    await client.require(_NEEDED, CALL_S)
     request, approvals = (
         pb.ListApprovalsRequest(queue=queue, job_id=flow_id, include_data=True),
         list[Approval](),

@@ -259,7 +259,6 @@ class Job(DurableCalls):
 
         `anvilmq job why`, `anvilmq doctor`, the dashboard and the job's scheduler show the report
         until `clear_blocked` is called or the attempt ends. It does not affect how the job runs.
-        Brokers before version 0.3 ignore it.
 
         Args:
             reason: A short code, such as "LockHeld", which is truncated to 64 bytes.

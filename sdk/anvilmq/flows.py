@@ -273,7 +273,6 @@ class FlowHandle(Generic[R]):
         """Return the steps that `retry` would run with these arguments, and change nothing.
 
         Raises:
-            Unimplemented: The broker is older than version 0.7.
             OutOfRange: The retry resets more than 10,000 jobs, which is the most that a plan lists.
             CallError: The error that the retry would raise.
         """

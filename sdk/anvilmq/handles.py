@@ -423,8 +423,6 @@ def send_signal(
     request.value, request.content_type = encoder.encode(value, app.codec)
 
     async def send(client: Client) -> SentSignal:
-        if request.message_id:
-            await client.require({"sending a message": "durable_outcomes"}, CALL_S)
         response = await client.send(job_service_pb2.SignalJobResponse, request, CALL_S)
         return SentSignal(response.job_id, response.existing, response.late)
 

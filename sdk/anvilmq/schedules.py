@@ -17,8 +17,7 @@ from anvilmq._codec import option_values
 from anvilmq._jobs import flow_templates, scheduled_flows
 from anvilmq._jobs.specs import Spec, not_a_spec_error
 from anvilmq._producer.client import Client
-from anvilmq._transport import features
-from anvilmq.admin import BULK_S, CALL_S
+from anvilmq.admin import BULK_S
 from anvilmq.durations import Duration
 from anvilmq.handles import get_job
 from anvilmq.options import check_run_key
@@ -413,10 +412,6 @@ async def backfill(
     if options.get("dry_run"):
         list_ticks = partial(client.call, pb.ListTicksResponse)
         return await backfilling.with_outcomes(list_ticks, name, planned)
-    # Fail before the first run if the broker is too old to trigger a run for a chosen tick.
-    await features.check(
-        client.transport(), pb.TriggerSchedulerRequest(tick_at_ms=client.clock.now_ms()), CALL_S
-    )
     start_run = partial(client.send, pb.TriggerSchedulerResponse, timeout_s=_OUTAGE_S)
     wait_for_run = partial(_wait, client)
     on_finish = options.get("on_finish") or (lambda _: None)

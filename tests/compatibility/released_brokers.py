@@ -1,28 +1,38 @@
-"""Runs the brokers of earlier releases."""
+"""Runs the code of earlier releases from the Git history."""
 
 import os
+import tomllib
 
-import pytest
-
+from anvilmq import __version__
 from tests.support import git_history
 from tests.support.broker_process import BrokerProcess
 
-FIRST, SECOND = "88a466e", "b93a2b5"
-PACKAGES = ("broker", "common", "proto", "sdk")
+PACKAGES = ("broker", "cli", "common", "dashboard", "proto", "sdk")
+UNSUPPORTED_RELEASE = "a6e2566c"
+"""Version 0.9.0."""
 
 
 def extract(commit, directory):
-    """Extract a release from the Git history, and return the PYTHONPATH that selects it."""
+    """Extract a release, and return the PYTHONPATH that selects it and its version."""
     git_history.extract(commit, directory)
+    project = tomllib.loads((directory / "pyproject.toml").read_text())["project"]
+    metadata = directory / f"sdk/anvilmq-{project['version']}.dist-info"
+    metadata.mkdir(exist_ok=True)
+    (metadata / "METADATA").write_text(f"Name: anvilmq\nVersion: {project['version']}\n")
     return os.pathsep.join(str(directory / package) for package in PACKAGES)
 
 
 def process(commit, directory):
-    """Return the broker of a release from the Git history."""
+    """Return the broker of a release."""
     return BrokerProcess(directory, settings={"PYTHONPATH": extract(commit, directory)})
 
 
-@pytest.fixture(scope="module", params=[FIRST, SECOND])
-def release(request, tmp_path_factory):
-    with process(request.param, tmp_path_factory.mktemp(request.param)) as broker:
-        yield request.param, broker.url
+def data_writer(commit, directory):
+    """Return the broker of an unsupported release, for a test of the data that it stores.
+
+    It reports the current version, so that the current SDK can create that data.
+    """
+    broker = process(commit, directory)
+    [metadata] = directory.glob("sdk/*.dist-info/METADATA")
+    metadata.write_text(f"Name: anvilmq\nVersion: {__version__}\n")
+    return broker

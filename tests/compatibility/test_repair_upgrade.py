@@ -22,7 +22,7 @@ RELEASE = "1c729800"
 @rule("6.17")
 async def test_repair_and_its_waiting_tick_continue_after_the_upgrade(tmp_path):
     start = datetime.now(UTC) - timedelta(hours=1)
-    with released_brokers.process(RELEASE, tmp_path) as broker:
+    with released_brokers.data_writer(RELEASE, tmp_path) as broker:
         async with Anvil(broker.url) as app:
             waiting = await start_repair(app, start)
 

@@ -34,14 +34,15 @@ def check_out(release, directory):
     ("release", "first_broker"),
     [
         ("b93a2b5", "released"),
-        ("b93a2b5", "current"),
+        (git_history.PREVIOUS_RELEASE, "current"),
         pytest.param("a7a97acc", "released", marks=pytest.mark.thorough),
         pytest.param("0bd1a236", "released", marks=pytest.mark.thorough),
         pytest.param("63bc88ad", "released", marks=pytest.mark.thorough),
         pytest.param("69ed2db9", "released", marks=pytest.mark.thorough),
         pytest.param("3b696691", "released", marks=pytest.mark.thorough),
         pytest.param("1c729800", "released", marks=pytest.mark.thorough),
-        ("a6e2566c", "released"),
+        pytest.param("a6e2566c", "released", marks=pytest.mark.thorough),
+        (git_history.PREVIOUS_RELEASE, "released"),
     ],
 )
 async def test_jobs_resume_without_repeating_a_step(tmp_path, release, first_broker):
@@ -158,7 +159,7 @@ async def test_generated_handlers_survive_a_rolling_update_from_released_workers
 ):
     orders, environment = (
         [Order(tmp_path, seed) for seed in range(24)],
-        os.environ | check_out("a7a97acc", tmp_path),
+        os.environ | check_out(git_history.PREVIOUS_RELEASE, tmp_path),
     )
     # The broker chooses between two workers, so only `after_update` is certain to reach its patch
     # in the new code.

@@ -1,4 +1,7 @@
-"""The optional features of the API that this broker implements."""
+"""The frozen list of features that the clients of version 0.10 read.
+
+Add nothing to it. Later clients compare the broker's version instead.
+"""
 
 from __future__ import annotations
 

@@ -29,16 +29,14 @@ async def check_backups(
         yield Finding("backup", "failed", storage.last_backup_error, remedy)
     elif storage.database_bytes and not storage.last_backup_path:
         yield await _check_first_backup(admin, info, storage)
-    elif storage.last_backup_path and (finding := await _check_location(admin, info)):
+    elif storage.last_backup_path and (finding := await _check_location(admin)):
         yield finding
     if storage.replaced_databases:
         yield _describe_replaced(info, storage)
 
 
-async def _check_location(admin: Admin, info: system.GetServerInfoResponse) -> Finding | None:
+async def _check_location(admin: Admin) -> Finding | None:
     """Return a warning if the backup location cannot be listed, or has a second writer."""
-    if "restore_checks" not in info.features:
-        return None
     try:
         listing = await admin.list_backups(system.ListBackupsRequest(), timeout_s=_LIST_TIMEOUT_S)
     except errors.PermissionDenied:
@@ -63,7 +61,7 @@ def _describe_replaced(
     """List the replaced databases, with the command that deletes the oldest one."""
     entries = []
     for path in storage.replaced_databases:
-        size_bytes = storage.replaced_database_bytes.get(path)  # An older broker reports none.
+        size_bytes = storage.replaced_database_bytes.get(path)
         entries.append(f"{path} ({size_bytes / 2**20:,.1f} MiB)" if size_bytes else path)
     oldest = shlex.quote(storage.replaced_databases[0])
     if info.namespace:
@@ -90,22 +88,21 @@ async def _check_first_backup(
     admin: Admin, info: system.GetServerInfoResponse, storage: system.GetStorageInfoResponse
 ) -> Finding:
     """Explain a database without a backup, which may have taken the place of a lost one."""
-    if "restore_checks" in info.features:
-        request = system.ListBackupsRequest()
-        try:
-            listing = await admin.list_backups(request, timeout_s=_LIST_TIMEOUT_S)
-        except errors.PermissionDenied:
-            pass  # Only an administrator can list the backups.
-        except errors.CallError as error:
-            return Finding("backup", "warning", describe_error(error), "Check the backup location.")
-        else:
-            if listing.unrestored_backup:
-                detail = (
-                    f"this database has no backup in {listing.location} yet, which has "
-                    f"{listing.unrestored_backup} from another database"
-                )
-                remedy = "Restore it if you need its jobs. Otherwise run `anvilmq admin backup`."
-                return Finding("backup", "warning", detail, remedy)
+    request = system.ListBackupsRequest()
+    try:
+        listing = await admin.list_backups(request, timeout_s=_LIST_TIMEOUT_S)
+    except errors.PermissionDenied:
+        pass  # Only an administrator can list the backups.
+    except errors.CallError as error:
+        return Finding("backup", "warning", describe_error(error), "Check the backup location.")
+    else:
+        if listing.unrestored_backup:
+            detail = (
+                f"this database has no backup in {listing.location} yet, which has "
+                f"{listing.unrestored_backup} from another database"
+            )
+            remedy = "Restore it if you need its jobs. Otherwise run `anvilmq admin backup`."
+            return Finding("backup", "warning", detail, remedy)
     if storage.operation == "backup":
         return Finding("backup", "ok", "the first backup is running")
     if storage.next_backup_at_ms:

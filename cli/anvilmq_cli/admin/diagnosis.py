@@ -13,7 +13,7 @@ from anvilmq import errors
 from anvilmq._transport.channel import is_local
 from anvilmq.admin import Admin
 from anvilmq.tooling import health, job_reasons, old_approvals, time_text, undone_ticks
-from anvilmq.tooling.connection import Settings, proxy_variable
+from anvilmq.tooling.connection import Settings, proxy_variable, versions
 from anvilmq_cli import exits
 from anvilmq_cli.admin import gateway_checks
 from anvilmq_cli.admin.backup_checks import check_backups
@@ -222,25 +222,14 @@ async def _check_broker(cli: Cli, admin: Admin) -> AsyncIterator[Finding]:
 
 
 def _check_configuration(info: system.GetServerInfoResponse) -> Iterator[Finding]:
-    """Yield findings about the broker's version, features, limits, leader, durability and holds."""
+    """Yield findings about the broker's version, limits, leader, durability and holds."""
     if (version := metadata.version("anvilmq")) == info.version:
         yield Finding("version", "ok", version)
+    elif problem := versions.problem(info.version):
+        yield Finding("version", "failed", problem, "Back up the broker, and then upgrade it.")
     else:
         remedy = "Upgrade the older one to use all features."
         yield Finding("version", "warning", f"client {version}, broker {info.version}", remedy)
-    # A broker before 0.7 silently lacks everything that `missing` lists. Test for the run_times
-    # feature to detect such a broker, because 0.7 added that feature too.
-    if "run_times" not in info.features:
-        missing = (
-            "notices of failed backfills, metrics by job name, run IDs in the audit log, and reports of a run's time, "
-            "of runs outside a limit and of runs that wait for a slot"
-        )
-        yield Finding(
-            "features",
-            "warning",
-            f"{missing} need a newer broker",
-            "Upgrade the broker to 0.7 or later.",
-        )
     limits = info.limits
     yield Finding(
         "limits",

@@ -39,13 +39,7 @@ async def check_restore(info: system.GetServerInfoResponse, admin: Admin) -> Asy
             async for finding in check(info, admin):
                 yield finding
         yield _describe_unknown_period(info)
-        if "waiting_definitions" not in info.features:
-            detail = (
-                "this broker is too old to keep restored schedulers, templates and queues, so "
-                "resuming deletes those that have no resource"
-            )
-            yield Finding("waiting", "warning", detail, "Apply all resources before you resume.")
-    async for finding in _check_waiting(info, admin):
+    async for finding in _check_waiting(admin):
         yield finding
 
 
@@ -53,7 +47,7 @@ async def unexamined_definitions(info: system.GetServerInfoResponse, admin: Admi
     """Return the restored schedulers that the operator has neither applied nor stopped yet."""
     return [
         definition.name
-        for definition in await _restored_definitions(info, admin)
+        for definition in await _restored_definitions(admin)
         if definition.type == system.DEFINITION_TYPE_SCHEDULER
         and definition.owner.namespace == info.namespace
         and not definition.owner.waiting
@@ -125,7 +119,7 @@ def _describe_outcome(record: system.RunRecord) -> str:
 
 
 async def _run_records(info: system.GetServerInfoResponse, admin: Admin) -> list[system.RunRecord]:
-    if "run_records" not in info.features or not info.namespace:
+    if not info.namespace:
         return []
     request = system.ListRunRecordsRequest(namespace=info.namespace)
     listing = pages(admin.list_run_records, request, lambda page: page.records, None)
@@ -139,8 +133,6 @@ async def _check_suspensions(
     info: system.GetServerInfoResponse, admin: Admin
 ) -> AsyncIterator[Finding]:
     """Report the suspensions that a rebuild has ended, because they were never in Git."""
-    if "waiting_definitions" not in info.features:
-        return  # An older broker does not record a suspension at a restore.
     request = schedulers.ListSchedulersRequest()
     listing = pages(admin.list_schedulers, request, lambda page: page.schedulers, _MAX_LISTED)
     active = [
@@ -182,10 +174,8 @@ def _describe_unknown_period(info: system.GetServerInfoResponse) -> Finding:
     )
 
 
-async def _check_waiting(
-    info: system.GetServerInfoResponse, admin: Admin
-) -> AsyncIterator[Finding]:
-    for definition in await _restored_definitions(info, admin):
+async def _check_waiting(admin: Admin) -> AsyncIterator[Finding]:
+    for definition in await _restored_definitions(admin):
         owner = definition.owner
         if not owner.waiting:
             continue
@@ -197,11 +187,7 @@ async def _check_waiting(
         yield Finding("waiting", "warning", detail, remedy)
 
 
-async def _restored_definitions(
-    info: system.GetServerInfoResponse, admin: Admin
-) -> list[system.Definition]:
-    if "waiting_definitions" not in info.features:
-        return []
+async def _restored_definitions(admin: Admin) -> list[system.Definition]:
     request = system.ListDefinitionsRequest()
     listing = pages(admin.list_definitions, request, lambda page: page.definitions, None)
     try:

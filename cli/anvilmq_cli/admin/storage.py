@@ -171,16 +171,11 @@ async def resume(
     Jobs start and overdue timeouts pass at once, so first repeat the signals and cancellations that
     the restore lost. In a terminal, it asks first if FlowRuns may run a second time.
     """
-    from anvilmq import errors
     from anvilmq_cli.admin import resuming
     from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, ResumeBrokerRequest
 
     async with cli.admin() as admin:
         info = await admin.get_server_info(GetServerInfoRequest())
-        if "restore_hold" not in info.features:
-            raise errors.Unimplemented(
-                f"a restore's hold needs a newer broker than {info.version}. Upgrade the broker."
-            )
         if info.restore_held_at_ms:
             await resuming.preview(cli, admin, info, ask=not (yes or dry_run))
         if dry_run:

@@ -72,7 +72,6 @@ def _server_lines(info: GetServerInfoResponse) -> list[str]:
         "namespace": info.namespace,
         "replica": info.replica,
         "leader": f"{info.leader} (epoch {info.epoch})" if info.leader else "",
-        "features": ", ".join(info.features),
         "up": time_text.short(info.now_at_ms - info.started_at_ms),
         "maintenance": (info.maintenance_reason or "on") if info.maintenance else "",
         "restore": "on hold until `anvilmq admin resume`" if info.restore_held_at_ms else "",

@@ -94,7 +94,7 @@ async def retry(
 
 async def _send(admin: Admin, flow_id: str, options: _Options) -> _Response:
     """Retry one flow, or fetch its plan in a dry run."""
-    from anvilmq.tooling import lost_files, retry_plans
+    from anvilmq.tooling import retry_plans
     from anvilmq_cli.input import step_lookup
     from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
     from anvilmq_proto.v1.job_service_pb2 import RetryJobRequest
@@ -108,7 +108,6 @@ async def _send(admin: Admin, flow_id: str, options: _Options) -> _Response:
         root = (await step_lookup.fetch(admin, flow_id)).root
         request = RetryJobRequest(job_id=step_lookup.to_retry(root, options.first_step))
     request.reset_attempts = options.reset_attempts
-    await lost_files.check(admin, request, retry_from="use --from")
     if options.dry_run:
         return await retry_plans.fetch(admin, request)
     if isinstance(request, RetryJobRequest):

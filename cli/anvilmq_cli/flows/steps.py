@@ -81,18 +81,13 @@ async def list_approvals(
     With an ID, it also shows the results of the steps before each approval, and the payloads of the
     steps after it.
     """
-    from anvilmq.tooling.connection import features
     from anvilmq_cli.flows import approval_views
     from anvilmq_proto.v1.flow_service_pb2 import ListApprovalsRequest
-    from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 
     request = ListApprovalsRequest(
         queue=queue or "", job_id=flow_id or "", include_data=bool(flow_id)
     )
     async with cli.admin() as admin:
-        features.require(
-            {"listing approvals": "approvals"}, await admin.get_server_info(GetServerInfoRequest())
-        )
         view = approval_views.view(cli.now_ms())
         listing = cli.printer.listing(view, detailed=bool(flow_id))
         await paging.print_pages(
@@ -123,28 +118,11 @@ async def approve(
     anvilmq flow approve "$FLOW_ID"
     anvilmq flow approve "$FLOW_ID" approve --data '{"by": "ops"}'
     """
-    from anvilmq_cli.input import step_lookup
     from anvilmq_proto.v1.flow_service_pb2 import DecideApprovalRequest
-    from anvilmq_proto.v1.job_service_pb2 import SignalJobRequest
 
-    # The broker treats an empty value as `true`.
-    value = b"" if data is None else values.json_text("--data", data, cli.terminal)
-    if if_started_at is not None:
-        # Only the DecideApproval call can check --if-started-at. Without that option, the code
-        # below approves by sending a signal, because older brokers lack DecideApproval.
-        return await _decide(
-            cli, flow_id, step, if_started_at, DecideApprovalRequest(approve_json=value.decode())
-        )
-    async with cli.admin() as admin:
-        root = (await step_lookup.fetch(admin, flow_id)).root
-        name = step or step_lookup.awaiting_signal(root)
-        job_id, signal = step_lookup.signal_target(root, name)
-        response = await admin.signal_job(SignalJobRequest(job_id=job_id, name=signal, value=value))
-    if cli.printer.format.is_table:
-        cli.terminal.out(f"{name} {'was already ' if response.existing else ''}approved")
-    else:
-        cli.printer.value(cli.printer.as_json(response))
-    return exits.SUCCESS
+    value = b"true" if data is None else values.json_text("--data", data, cli.terminal)
+    request = DecideApprovalRequest(approve_json=value.decode())
+    return await _decide(cli, flow_id, step, if_started_at, request)
 
 
 async def reject(
@@ -163,35 +141,14 @@ async def reject(
     \b
     anvilmq flow reject "$FLOW_ID" --reason "the totals are wrong"
     """
-    from anvilmq_cli.input import step_lookup
     from anvilmq_proto.v1.flow_service_pb2 import DecideApprovalRequest
-    from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest
 
-    if if_started_at is not None:
-        # Only the DecideApproval call can check --if-started-at. Without that option, the code
-        # below rejects by cancelling the job, because older brokers lack DecideApproval.
-        return await _decide(
-            cli, flow_id, step, if_started_at, DecideApprovalRequest(reject_reason=reason)
-        )
-    async with cli.admin() as admin:
-        root = (await step_lookup.fetch(admin, flow_id)).root
-        name = step or step_lookup.awaiting_signal(root)
-        response = await admin.cancel_job(
-            CancelJobRequest(job_id=step_lookup.undecided(root, name), reason=reason)
-        )
-    if response.ended_before:
-        raise exits.CommandExit(
-            exits.CONFLICT, f"error: the step {name!r} ended before it could be rejected"
-        )
-    if cli.printer.format.is_table:
-        cli.terminal.out(f"{name} rejected")
-    else:
-        cli.printer.value(cli.printer.as_json(response))
-    return exits.SUCCESS
+    request = DecideApprovalRequest(reject_reason=reason)
+    return await _decide(cli, flow_id, step, if_started_at, request)
 
 
 async def _decide(
-    cli: Cli, flow_id: str, step: str | None, started_at: str, request: DecideApprovalRequest
+    cli: Cli, flow_id: str, step: str | None, started_at: str | None, request: DecideApprovalRequest
 ) -> int:
     """Send the approval or rejection in `request`, and print the outcome.
 
@@ -200,7 +157,8 @@ async def _decide(
     """
     from anvilmq_cli.input import step_lookup
 
-    request.if_started_at_ms = _start_time_ms(started_at)
+    if started_at is not None:
+        request.if_started_at_ms = _start_time_ms(started_at)
     async with cli.admin() as admin:
         root = (await step_lookup.fetch(admin, flow_id)).root
         request.job_id = root.job.job_id

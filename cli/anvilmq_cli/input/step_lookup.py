@@ -9,7 +9,7 @@ from anvilmq import errors
 from anvilmq.tooling import flow_steps, job_reasons, proto_values
 from anvilmq_cli import exits
 from anvilmq_proto.v1 import types_pb2
-from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_SIGNAL, FlowTree, GetFlowResponse
+from anvilmq_proto.v1.flow_service_pb2 import FlowTree, GetFlowResponse
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
@@ -61,23 +61,6 @@ def to_retry(root: FlowTree, path: str) -> str:
         innermost = max(around, key=lambda step: len(step.parents))
         advice = f"; if it has been removed, use --from {innermost.path} to run it again"
     return _find(root, path, advice).job.job_id
-
-
-def signal_target(root: FlowTree, path: str) -> tuple[str, str]:
-    """Return the job ID and the signal name that reach a step."""
-    return (named(root, path), path.rpartition(".")[2]) if "." in path else (root.job.job_id, path)
-
-
-def undecided(root: FlowTree, name: str) -> str:
-    """Return the job ID of a signal step that has not finished."""
-    step = _find(root, name)
-    if step.node.step.kind != STEP_KIND_SIGNAL:
-        raise exits.UsageError(
-            "STEP", f"{name!r} is not a signal step; use `anvilmq job cancel {step.job.job_id}`"
-        )
-    if step.job.finished_at_ms:
-        raise exits.CommandExit(exits.CONFLICT, f"error: the step {name!r} is already {step.phase}")
-    return step.job.job_id
 
 
 def _find(root: FlowTree, name: str, advice: str = "") -> flow_steps.FlowStep:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import job_reasons, lost_files, retry_plans
+from anvilmq.tooling import job_reasons, retry_plans
 from anvilmq.tooling.action_pages import ActionResult, FilterRequest
 from anvilmq.tooling.flow_steps import RUNNING_STATES
 from anvilmq_cli import exits
@@ -96,10 +96,7 @@ def cancel(reason: str, *, force: bool = False) -> Action:
         )
         if response.signalled:
             return "signalled", 1  # The job is running, and its worker has been asked to stop.
-        # Older brokers do not set `ended_before`, so check the state too. A job that is not
-        # cancelled now must have completed or failed before the request.
-        was_already_finished = response.ended_before or response.state != types.JOB_STATE_CANCELLED
-        return "ended" if was_already_finished else "cancelled", 1
+        return "ended" if response.ended_before else "cancelled", 1
 
     outcomes = {
         "cancelled": "cancelled",
@@ -125,11 +122,9 @@ def retry(
     """Return the action that retries jobs. Children go first so that their parents wait for them
     again.
     """
-    advice = "use `anvilmq flow retry --from` with the step"
 
     async def plan(admin: Admin, job_id: str) -> str:
         request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
-        await lost_files.check(admin, request, retry_from=advice)
         response = await retry_plans.fetch(admin, request)
         if response.pinned_templates:
             repinned = job_reasons.repinned(response.pinned_templates, is_applied=False)
@@ -142,7 +137,6 @@ def retry(
         affected.
         """
         request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
-        await lost_files.check(admin, request, retry_from=advice)
         response = await admin.retry_job(request)
         if response.pinned_templates:
             warn(f"job {job_id}: {job_reasons.repinned(response.pinned_templates)}")
@@ -299,8 +293,8 @@ class ActionRunner:
         for job_id in job_ids:
             try:
                 description = await self._action.plan(self._admin, job_id)
-            except (errors.Unimplemented, errors.PermissionDenied):
-                break  # The broker is too old for a plan, or the token is not allowed one.
+            except errors.PermissionDenied:
+                break  # The token is not allowed a plan.
             except (errors.NotFound, *_REFUSALS) as error:
                 self._cli.terminal.error(f"warning: skipping job {job_id}: {describe_error(error)}")
                 count -= 1
@@ -352,11 +346,7 @@ class ActionRunner:
             return None
         try:
             result = await preview(self._cli, self._admin, request)
-        except (errors.Unimplemented, errors.PermissionDenied) as error:
-            if isinstance(error, errors.Unimplemented) and request.skip_compensated:
-                self._cli.terminal.error(
-                    "warning: this broker is too old to skip the jobs that were compensated"
-                )
+        except errors.PermissionDenied:
             request.skip_compensated = False
             return None
         if result.compensated:
@@ -413,7 +403,7 @@ class ActionRunner:
             return None
         try:
             return await count_matches(self._cli, self._admin, request)
-        except (errors.Unimplemented, errors.PermissionDenied):
+        except errors.PermissionDenied:
             return None
 
     async def _one_by_one(self, by_filter: FilterRequest, *, ask: bool, dry_run: bool) -> int:

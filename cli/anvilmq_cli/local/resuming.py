@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq.local import patterns, stubs
-from anvilmq.tooling import flow_steps, lost_files, retry_plans
+from anvilmq.tooling import flow_steps, retry_plans
 from anvilmq.tooling.paging import all_pages
 from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
@@ -151,7 +151,6 @@ async def _retry_jobs(admin: Admin, jobs: Iterable[types_pb2.Job]) -> list[str]:
         is_skipped = job.finish_reason in flow_steps.SKIP_REASONS
         if current.finished_at_ms == job.finished_at_ms and not is_skipped:
             request = RetryJobRequest(job_id=job.job_id, reset_attempts=True)
-            await lost_files.check(admin, request, retry_from="use --from")
             warnings += (await admin.retry_job(request)).warnings
     return warnings
 

@@ -130,9 +130,6 @@ async def _check(cli: Cli, backup: str) -> bool:
     from anvilmq_proto.v1 import system_service_pb2 as pb
 
     async with cli.admin() as admin:
-        info = await admin.get_server_info(pb.GetServerInfoRequest())
-        if "restore_checks" not in info.features:
-            return False
         if not backup.startswith(REPLACED_PREFIX):
             await admin.verify_backup(pb.VerifyBackupRequest(path=backup))
             return True

@@ -181,7 +181,6 @@ def _until(at_ms: int, now_ms: int) -> str:
 
 
 def _undone_count(scheduler: pb.Scheduler) -> str:
-    # An older broker reports no undone ticks, so a zero could be wrong.
     return str(sum(undone_ticks.counts(scheduler).values()) or "")
 
 

@@ -1,7 +1,6 @@
 import { randomUUID } from "node:crypto";
 import { EventEmitter } from "node:events";
 import { status } from "@grpc/grpc-js";
-import { defineAliases } from "./common/aliases";
 import { AnvilError, ignoreNotFound } from "./common/errors";
 import * as internal from "./common/internal";
 import { toBrokerName } from "./common/names";
@@ -44,7 +43,6 @@ import {
 } from "./producer/schedulers";
 import { type FlowQuery, readFlow } from "./queries/flows";
 import { Connection } from "./transport/connection";
-import { graphFeatures, scheduleFeatures } from "./transport/features";
 import { type BaseOptions, readSettings } from "./transport/settings";
 
 export interface JobNode {
@@ -77,8 +75,6 @@ const checkOptions = shape({
 export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   /** @internal The producer's jobs share this connection. */
   readonly [internal.connection]: Connection;
-  /** @deprecated */
-  declare connection: Untyped;
   readonly #options: FlowProducerOptions;
   readonly #writer: FlowWriter;
 
@@ -157,9 +153,6 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     if (!(graph instanceof Graph)) throw new TypeError("graph: must be a Graph");
     const message = graph.toMessage(this.#options.prefix);
     const template = toTemplate(name, message, options);
-    await this[internal.connection].require(...graphFeatures(message));
-    if (template.updatePolicy) await this[internal.connection].require("pinned_runs");
-    if (template.concurrency) await this[internal.connection].require("run_limits");
     const { outcome } = await this[internal.connection].call("UpsertFlowTemplate", { template });
     return outcome !== api.UpsertOutcome.UNCHANGED;
   }
@@ -183,7 +176,6 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     anyObject(params, "params");
     shape({ runKey: text, headers: textMap, at: date, timeZone: text })(options, "options");
     const time = { runTimeMs: toTimestamp(options.at), timeZone: options.timeZone };
-    if (time.runTimeMs || time.timeZone) await this[internal.connection].require("run_times");
     const runKey = options.runKey ?? `anvilmq:${randomUUID()}`;
     const request = {
       template: name,
@@ -216,7 +208,6 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
       flow,
       concurrencyPolicy: repeat.concurrencyPolicy && POLICIES[repeat.concurrencyPolicy],
     };
-    await this[internal.connection].require(...scheduleFeatures(spec.schedule));
     if ((await this.#findScheduler(id))?.spec?.job) {
       const message = `scheduler '${id}' belongs to a queue. Use an ID that is unique across queues and flows`;
       throw new AnvilError({ code: status.ALREADY_EXISTS, reason: "NAME_CONFLICT", message });
@@ -295,5 +286,3 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
       : { job };
   }
 }
-
-defineAliases(FlowProducer.prototype, ["connection"]);

@@ -238,7 +238,6 @@ export class Queue<
   ): Promise<{ redriven: number; skipped: number; compensated?: string[] }> {
     shape({ failedIn: text, name: text, skipCompensated: boolean })(options, "options");
     const { name, skipCompensated = false } = options;
-    await this[internal.connection].require(skipCompensated ? "compensated_retries" : "redrive");
     const failedIn = options.failedIn && toBrokerName(options.failedIn, this.opts.prefix);
     const request = {
       filter: { queue: this.brokerName, name },

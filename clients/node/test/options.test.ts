@@ -9,7 +9,6 @@ import { test } from "node:test";
 import { inspect } from "node:util";
 import { FlowProducer, Queue, QueueEvents, Worker } from "@anvilmq/client";
 import * as bullmq from "@anvilmq/client/bullmq";
-import { Server, ServerCredentials } from "@grpc/grpc-js";
 import { closeAfter, numberedJobs, setup, until } from "./support";
 
 const HOUR = 3_600_000;
@@ -213,37 +212,6 @@ test("the BullMQ layer rejects what it cannot honour, and names the alternative"
     queue.addBulk([{ name: "job", data: {}, opts: { priority: 0.5 } }]),
     /jobs\[0\].opts.priority/,
   );
-});
-
-test("options that an older broker would ignore are rejected", async (t) => {
-  // This server reports no features, and implements nothing else.
-  const server = new Server();
-  const empty = () => Buffer.alloc(0);
-  server.register(
-    "/anvilmq.v1.SystemService/GetServerInfo",
-    (_call: unknown, done: (error: null, value: object) => void) => done(null, {}),
-    empty,
-    empty,
-    "unary",
-  );
-  const port = await new Promise((resolve) =>
-    server.bindAsync("127.0.0.1:0", ServerCredentials.createInsecure(), (_error, bound) =>
-      resolve(bound),
-    ),
-  );
-  t.after(() => server.forceShutdown());
-  const queue = closeAfter(t, new Queue("q", { connection: `127.0.0.1:${port}` }));
-  for (const call of [
-    () => queue.add("job", null, { jobId: "a" }),
-    () => queue.addBulk([{ name: "job", data: null, opts: { removeOnFail: false } }]),
-    () => queue.add("job", null, { parent: { id: "a", queue: "q" } }),
-    () => queue.setGlobalRateLimit(1, 1000, { strict: true }),
-    () => queue.drain(false, { includeStarted: true }),
-    () => queue.obliterate({ removeSchedulers: true }),
-    () => queue.configure({ deadLetterQueue: "dead" }),
-  ]) {
-    await assert.rejects(call, /Upgrade the broker/);
-  }
 });
 
 test("the BullMQ layer generates long IDs, enforces timeout and warns about unknown options", async (t) => {

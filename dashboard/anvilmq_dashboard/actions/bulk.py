@@ -98,8 +98,7 @@ def _job_pages(context: Context, *, dry_run: bool) -> ActionPages:
     )
     if isinstance(request, job_api.CancelJobsRequest):
         request.reason = single.audit_reason(context, "Cancelled")
-    can_skip = "compensated_retries" in context.info.features
-    if can_skip and isinstance(request, job_api.RetryJobsRequest | job_api.RedriveJobsRequest):
+    if isinstance(request, job_api.RetryJobsRequest | job_api.RedriveJobsRequest):
         request.skip_compensated = not context.param("include_compensated")
     return ActionPages(request, dry_run=dry_run)
 

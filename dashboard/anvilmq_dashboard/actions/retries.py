@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from anvilmq import errors
-from anvilmq.tooling import lost_files, retry_plans
+from anvilmq.tooling import retry_plans
 from anvilmq_dashboard.presentation import formats, remedies
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
@@ -17,7 +17,6 @@ from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import types_pb2 as types
 
 _MAX_CHOICES: Final = 200
-_RETRY_FROM: Final = "retry from"
 _REJECTIONS: Final = (
     errors.AlreadyExists,
     errors.FailedPrecondition,
@@ -27,26 +26,6 @@ _REJECTIONS: Final = (
     errors.ResourceExhausted,
 )
 """The errors of a preview that the action itself will report."""
-
-
-async def send_job_retry(
-    context: Context, request: job_api.RetryJobRequest
-) -> job_api.RetryJobResponse:
-    """Retry a job. Raises FailedPrecondition instead if the retry would need files from a deleted
-    workspace.
-    """
-    await lost_files.check(context.admin, request, retry_from=_RETRY_FROM)
-    return await context.admin.retry_job(request)
-
-
-async def _send_flow_retry(
-    context: Context, request: flow_api.RetryFlowRequest
-) -> flow_api.RetryFlowResponse:
-    """Retry a flow. Raises FailedPrecondition instead if the retry would need files from a deleted
-    workspace.
-    """
-    await lost_files.check(context.admin, request, retry_from=_RETRY_FROM)
-    return await context.admin.retry_flow(request)
 
 
 def warnings(later_steps: Sequence[str], others: Sequence[str]) -> str:
@@ -64,7 +43,7 @@ def warnings(later_steps: Sequence[str], others: Sequence[str]) -> str:
 
 async def retry_job(context: Context, job_id: str) -> str:
     """Retry a job, and return the confirmation with any warnings from the broker."""
-    response = await send_job_retry(context, job_api.RetryJobRequest(job_id=job_id))
+    response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
     return f"The job will run again.{warnings(response.later_steps, response.warnings)}"
 
 
@@ -72,8 +51,8 @@ async def restart_job(context: Context, job_id: str) -> str:
     """Retry a job without its saved steps and with its attempts reset. Return the confirmation with
     any warnings.
     """
-    response = await send_job_retry(
-        context, job_api.RetryJobRequest(job_id=job_id, reset_attempts=True, restart=True)
+    response = await context.admin.retry_job(
+        job_api.RetryJobRequest(job_id=job_id, reset_attempts=True, restart=True)
     )
     return f"The job will run again from its first step.{warnings(response.later_steps, response.warnings)}"
 
@@ -94,13 +73,13 @@ async def retry_flow(context: Context, flow_id: str) -> str:
     """Retry a flow's failed and cancelled jobs, and return the confirmation with any warnings from
     the broker.
     """
-    response = await _send_flow_retry(context, flow_api.RetryFlowRequest(flow_id=flow_id))
+    response = await context.admin.retry_flow(flow_api.RetryFlowRequest(flow_id=flow_id))
     return f"Retried {formats.plural(response.retried_count, 'job')}.{warnings(response.later_steps, response.warnings)}"
 
 
 async def retry_step(context: Context, job_id: str) -> str:
     """Retry a step and the steps after it, and return the confirmation."""
-    response = await send_job_retry(context, job_api.RetryJobRequest(job_id=job_id))
+    response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
     if response.state in (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED):
         return "The step was reset, but its conditions or inputs still keep it from running."
     return f"The step and the steps after it will run again.{warnings(response.later_steps, response.warnings)}"
@@ -115,7 +94,7 @@ async def mark_done(
     """
     request = flow_api.RetryFlowRequest(flow_id=flow_id)
     retry_plans.set_done(request, steps, results)
-    response = await _send_flow_retry(context, request)
+    response = await context.admin.retry_flow(request)
     newly_done_count = len(set(steps)) - len(response.already_done_steps)
     if not newly_done_count:
         return "This was already done, so nothing was retried."
@@ -158,22 +137,20 @@ async def preview_job(context: Context, verb: str, job_id: str) -> str:
     """Return the warnings that a "retry" or a "redrive" of one job would have."""
     if verb == "retry":
         return await _preview_warnings(context, job_api.RetryJobRequest(job_id=job_id))
-    if "redrive_plans" in context.info.features:
-        with suppress(*_REJECTIONS):
-            request = job_api.RedriveJobRequest(job_id=job_id, dry_run=True)
-            plan = await context.admin.redrive_job(request)
-            return warnings(plan.later_steps, plan.warnings)
+    with suppress(*_REJECTIONS):
+        request = job_api.RedriveJobRequest(job_id=job_id, dry_run=True)
+        plan = await context.admin.redrive_job(request)
+        return warnings(plan.later_steps, plan.warnings)
     return ""
 
 
 async def _preview_warnings(
     context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest
 ) -> str:
-    """Return a retry's warnings, if the broker can plan it."""
-    if retry_plans.FEATURE in context.info.features:
-        with suppress(*_REJECTIONS):
-            plan = await fetch_plan(context, request)
-            return warnings(plan.later_steps, plan.warnings)
+    """Return a retry's warnings, unless the broker would refuse it."""
+    with suppress(*_REJECTIONS):
+        plan = await retry_plans.fetch(context.admin, request)
+        return warnings(plan.later_steps, plan.warnings)
     return ""
 
 
@@ -188,23 +165,12 @@ async def _preview_retry(
 ) -> str:
     """Return sentences that name the steps that a retry would run, or say why it would be refused.
 
-    The text starts with a space, so that it can be appended to another sentence. It is empty if the
-    broker is too old to preview a retry.
+    The text starts with a space, so that it can be appended to another sentence.
     """
-    if retry_plans.FEATURE not in context.info.features:
-        return ""
     try:
-        return describe_plan(await fetch_plan(context, request))
+        return describe_plan(await retry_plans.fetch(context.admin, request))
     except errors.FailedPrecondition as error:
         return f" At the moment, the retry would be refused: {error.message}."
-
-
-async def fetch_plan(
-    context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest
-) -> flow_api.PlanRetryResponse:
-    """Return what a retry would do, or raise the error that it would raise."""
-    await lost_files.check(context.admin, request, retry_from=_RETRY_FROM)
-    return await retry_plans.fetch(context.admin, request)
 
 
 def describe_plan(plan: flow_api.PlanRetryResponse) -> str:
@@ -235,11 +201,8 @@ async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_a
 
     Returns:
         A pair: sentences that name the steps that would run, and a list of the other failed steps
-        that can be marked as done too. Both are empty if the broker is too old for a preview or
-        would refuse the request.
+        that can be marked as done too. Both are empty if the broker would refuse the request.
     """
-    if retry_plans.FEATURE not in context.info.features:
-        return "", []
     # Always send a dummy result, because the broker requires one for a step whose own result was
     # lost. The value does not affect the preview.
     request = flow_api.RetryFlowRequest(

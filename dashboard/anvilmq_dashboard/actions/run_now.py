@@ -33,7 +33,7 @@ class Finish(NamedTuple):
 async def perform(context: Context) -> Response:
     """Start a run, but ask first if the broker has a warning about it."""
     name = context.param("id")
-    if not context.param("confirmed") and "done_ticks" in context.info.features:
+    if not context.param("confirmed"):
         preview = scheduler_api.TriggerSchedulerRequest(name=name, dry_run=True)
         if warnings := list((await context.admin.trigger_scheduler(preview)).warnings):
             return await _ask(context, name, warnings)

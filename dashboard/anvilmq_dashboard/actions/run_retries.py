@@ -85,12 +85,10 @@ async def _apply(
 
 
 async def _describe(context: Context, job: types.Job) -> str:
-    if retry_plans.FEATURE not in context.info.features:
-        return "This broker is too old to show which steps will run."
     if job.flow_id:
         request = flow_api.RetryFlowRequest(flow_id=job.job_id)
-        return retries.describe_plan(await retries.fetch_plan(context, request))
-    plan = await retries.fetch_plan(context, job_api.RetryJobRequest(job_id=job.job_id))
+        return retries.describe_plan(await retry_plans.fetch(context.admin, request))
+    plan = await retry_plans.fetch(context.admin, job_api.RetryJobRequest(job_id=job.job_id))
     return f"The job will run again.{retries.warnings(plan.later_steps, plan.warnings)}"
 
 

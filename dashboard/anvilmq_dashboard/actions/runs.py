@@ -124,7 +124,6 @@ def _render(
         problems=problems or {},
         notice=notice,
         time_notice=time_notice,
-        has_run_times="run_times" in context.info.features,
     )
 
 
@@ -221,7 +220,7 @@ async def start(context: Context) -> Response:
             run_time_ms=run_time_ms,
             time_zone=time_zone,
         )
-        if earlier is not None and "tick_history" in context.info.features:
+        if earlier is not None:
             request.repeats_flow_id = earlier.flow.root.job.job_id
         try:
             notice = await _check_ticks(context, request, form)
@@ -246,7 +245,7 @@ async def _check_ticks(
 
     `form` records the warnings, so that submitting it again starts the run.
     """
-    if not request.run_time_ms or "done_ticks" not in context.info.features:
+    if not request.run_time_ms:
         return ""
     preview = template_api.RunFlowTemplateRequest(dry_run=True)
     preview.MergeFrom(request)

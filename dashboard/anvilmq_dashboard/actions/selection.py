@@ -78,7 +78,7 @@ async def _apply(context: Context, verb: str, job_id: str) -> str:
     in `single.ACTIONS` return a whole confirmation and not the warnings alone.
     """
     if verb == "retry":
-        retried = await retries.send_job_retry(context, job_api.RetryJobRequest(job_id=job_id))
+        retried = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
         return retries.warnings(retried.later_steps, retried.warnings)
     if verb == "redrive":
         redriven = await context.admin.redrive_job(job_api.RedriveJobRequest(job_id=job_id))

@@ -58,7 +58,7 @@ async def find_job(context: Context, job_id: str) -> types.Job | None:
 
 async def find_by_custom_id(context: Context, job_filter: job_api.JobFilter) -> types.Job | None:
     """Return the job whose custom ID is the search text, unless several queues have one."""
-    if job_filter.search and "custom_ids" in context.info.features:
+    if job_filter.search:
         exact = job_api.JobFilter(queue=job_filter.queue, custom_id=job_filter.search)
         with suppress(errors.PermissionDenied, errors.InvalidArgument):
             request = job_api.ListJobsRequest(filter=exact, page_size=2)

@@ -78,7 +78,5 @@ def _worst_problem(scheduler: scheduler_api.Scheduler) -> str:
 
 
 async def _list_approvals(context: Context) -> flow_api.ListApprovalsResponse:
-    if "approvals" not in context.info.features:
-        return flow_api.ListApprovalsResponse()
     request = flow_api.ListApprovalsRequest(page_size=_CHECKED_APPROVALS)
     return await context.admin.list_approvals(request)

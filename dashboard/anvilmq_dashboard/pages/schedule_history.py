@@ -22,7 +22,6 @@ from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
 from anvilmq_proto.v1 import types_pb2 as types
 
-FEATURE: Final = "tick_history"
 _CHARTED_TICKS: Final = 60
 _PAGE_SIZE: Final = 15
 _OUTCOME_FILTERS: Final = {
@@ -63,10 +62,8 @@ class History(NamedTuple):
     page_size: int = _PAGE_SIZE
 
 
-async def load(context: Context, name: str, recent_runs: Sequence[types.Job]) -> History | None:
-    """Return a scheduler's history, or None if the broker is too old to keep one."""
-    if FEATURE not in context.info.features:
-        return None
+async def load(context: Context, name: str, recent_runs: Sequence[types.Job]) -> History:
+    """Return a scheduler's history."""
     selected = filters.day(context)
     request = scheduler_api.ListTicksRequest(
         name=name, page_size=_CHARTED_TICKS, day_count=tick_calendar.DAY_COUNT

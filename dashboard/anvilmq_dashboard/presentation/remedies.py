@@ -51,9 +51,6 @@ def without_undone_tick(warnings: Iterable[str]) -> list[str]:
 
 def notes_of(planned: scheduler_api.PlannedTick) -> list[str]:
     """Return the reasons and warnings of a tick's plan, each with its remedy."""
-    if not planned.notes:
-        # A broker of version 0.8 sends only the text.
-        return [with_buttons(planned.reason)] if planned.reason else []
     return [describe_note(note) for note in planned.notes]
 
 

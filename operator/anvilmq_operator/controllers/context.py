@@ -47,13 +47,6 @@ metric labels.
 """
 
 BROKER_LOOKUP_INTERVAL_MS: Final = 5_000
-_NOTICE_FEATURES: Final = {
-    model.FLOW_TEMPLATE: "template_failures",
-    model.JOB_SCHEDULER: "run_times",
-}
-"""The feature of a broker that counts each kind's failed runs. A scheduler's counts arrived
-together with run_times.
-"""
 
 
 class Context:
@@ -128,14 +121,6 @@ class Context:
     def _queue_broker_dependents(self, namespace: str, before: BrokerView | None) -> None:
         """Queue the resources affected by the change from `before` to the cached Broker."""
         after = self.registry.brokers[namespace]
-        # Templates and schedulers show a warning while the broker is too old to count their failed
-        # runs for notices. Queue them when that warning must be added or removed.
-        for kind in _NOTICE_FEATURES:
-            had_warning = before is not None and self.misses_failed_runs(kind, before)
-            needs_warning = self.misses_failed_runs(kind, after)
-            if needs_warning != had_warning:
-                for entry in self.registry.of(namespace, kind):
-                    self.queue.add(entry.key)
         previous_state = before.state if before else BrokerState.MISSING
         previous_database = before.database_id if before else ""
         has_new_database = bool(previous_database) and after.database_id != previous_database
@@ -156,18 +141,6 @@ class Context:
             self.quota_outages[namespace] = start_ms
         for entry in self.registry.of(namespace, model.WORKER_POOL):
             self.queue.add(entry.key)
-
-    def misses_failed_runs(self, kind: str, broker: BrokerView) -> bool:
-        """Return whether notices will miss failed runs of this kind, because the broker is too old
-        to count them.
-
-        This is False if notices are off, or if the broker is about to be upgraded.
-        """
-        return (
-            self.notices.is_enabled
-            and broker.lacks(_NOTICE_FEATURES[kind])
-            and not broker.awaits_upgrade
-        )
 
     def queue_dependents(self, template: model.Key) -> None:
         """Queue the resources that depend on a changed template.

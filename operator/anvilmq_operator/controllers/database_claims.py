@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 from typing import Final
 
 import structlog
 
-from anvilmq import errors
 from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.controllers.registry import Registry
 from anvilmq_proto.v1.system_service_pb2 import ClaimDatabaseRequest
 
-_FEATURE: Final = "database_claims"
 _log: Final = structlog.get_logger("anvilmq.operator")
 
 
@@ -23,15 +20,14 @@ async def claim(brokers: Brokers, registry: Registry, namespace: str) -> None:
     the definitions of an earlier Broker are not marked as restored.
     """
     broker = registry.brokers.get(namespace)
-    if broker is None or not broker.uid or broker.lacks(_FEATURE):
+    if broker is None or not broker.uid:
         return
     if registry.claims.get(namespace) == broker.uid:
         return
     request = ClaimDatabaseRequest(broker_uid=broker.uid)
-    with contextlib.suppress(errors.Unimplemented):
-        response = await brokers.call(
-            namespace, "ClaimDatabase", lambda admin: admin.claim_database(request)
-        )
-        if response.changed:
-            _log.info("database_outlived_broker", namespace=namespace)
+    response = await brokers.call(
+        namespace, "ClaimDatabase", lambda admin: admin.claim_database(request)
+    )
+    if response.changed:
+        _log.info("database_outlived_broker", namespace=namespace)
     registry.claims[namespace] = broker.uid

@@ -143,7 +143,6 @@ class Registry:
     def __init__(self) -> None:
         self.entries: dict[model.Key, Entry] = {}
         self.brokers: dict[str, BrokerView] = {}
-        self.features: dict[str, frozenset[str]] = {}
         self.templates: dict[tuple[str, str], TemplateView] = {}
         self.outlines: defaultdict[str, dict[str, workspaces.Outline]] = defaultdict(dict)
         """The workspace and the nested templates of each FlowTemplate, by namespace and name."""
@@ -264,7 +263,6 @@ class Registry:
         self.brokers[namespace] = BrokerView(
             BrokerState.MISSING, missing_cause=before.missing_cause if before else ""
         )
-        self.features.pop(namespace, None)
         self.active_cronjobs.pop(namespace, None)
         self.new_databases.pop(namespace, None)
         self._forget_stored(namespace)
@@ -490,9 +488,7 @@ class Registry:
     def _remember_broker(self, broker: model.Resource) -> bool:
         namespace = broker.key.namespace
         before = self.brokers.get(namespace)
-        if before is not None and before.uid != broker.uid:
-            self.features.pop(namespace, None)
-        after = view.broker_view(broker, self.features.get(namespace))
+        after = view.broker_view(broker)
         self.brokers[namespace] = after
         if after.state is not BrokerState.READY:
             # It may come back with the data of a backup.

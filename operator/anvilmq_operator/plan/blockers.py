@@ -109,5 +109,5 @@ def no_template(name: str) -> Verdict:
 
 
 def _lacked_handler(error: types.JobError) -> bool:
-    # A broker before 0.3.0 stores only the reason that the SDKs give.
+    # An error that was stored before version 0.3 has only the reason that the SDKs give.
     return error.type == "NoHandler" or error.message.startswith("the worker has no handler")

@@ -27,13 +27,6 @@ PERMANENT_FAILURES: Final[Mapping[str, Reason]] = {
     "DowngradeRefused": Reason.DOWNGRADE_REFUSED,
 }
 """Maps the broker's permanent startup failures to condition reasons."""
-RESTORE_HOLD_UNSUPPORTED: Final = (
-    "spec.backup.restoreHold needs a newer broker; set a newer spec.image, or remove the field"
-)
-AUTO_UNSUPPORTED: Final = (
-    "restoreFrom: auto needs a broker of version 0.8 or later; this one treats it as latest, so it "
-    "cannot start on an empty volume while there is no backup"
-)
 _KILL_MARGIN_MS: Final = 60_000
 _MAX_OUTPUT: Final = 600
 
@@ -172,8 +165,6 @@ def termination_reason(pod: Live | None) -> tuple[Reason | None, str]:
             report = last_record(text, "reason")
             if report is not None:
                 reason, message = str(report.get("reason", "")), str(report.get("message", ""))
-                if "ANVILMQ_RESTORE_HOLD is not a known setting" in message:
-                    return Reason.BROKER_TOO_OLD, RESTORE_HOLD_UNSUPPORTED
                 mapped = PERMANENT_FAILURES.get(reason)
                 return mapped, with_spec_fields(
                     message if mapped == reason else f"{reason}: {message}"

@@ -4,11 +4,13 @@ helpers.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from enum import StrEnum
 from typing import Any
 
 import msgspec
 
+from anvilmq.tooling.connection import versions
 from anvilmq.tooling.restore_requests import Phase
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
@@ -26,12 +28,11 @@ class BrokerState(StrEnum):
 
 
 class BrokerView(msgspec.Struct, frozen=True):
-    """Summary of a Broker. `features` is None until the broker has reported them."""
+    """Summary of a Broker."""
 
     state: BrokerState
     uid: str = ""
     version: str = ""
-    features: frozenset[str] | None = None
     missing_cause: str = ""
     """Why a missing Broker cannot be created automatically, if that is known."""
     lost_node: str = ""
@@ -46,10 +47,6 @@ class BrokerView(msgspec.Struct, frozen=True):
     """Whether a restore has put it on hold, so that no scheduler fires."""
     is_restoring: bool = False
     """Whether a requested restore is waiting for it to start, or to get the definitions."""
-
-    def lacks(self, feature: str) -> bool:
-        """Return whether the broker is known not to support the feature."""
-        return self.features is not None and feature not in self.features
 
 
 class TemplateView(msgspec.Struct, frozen=True):
@@ -86,7 +83,7 @@ class TemplateView(msgspec.Struct, frozen=True):
         return "needs a newer broker" if self.needs_newer_broker else "is not ready"
 
 
-def broker_view(broker: model.Resource, features: frozenset[str] | None) -> BrokerView:
+def broker_view(broker: model.Resource) -> BrokerView:
     """Summarize a Broker from its spec and status."""
     version = str(broker.status.get("version", ""))
     if broker.deleting:
@@ -105,7 +102,6 @@ def broker_view(broker: model.Resource, features: frozenset[str] | None) -> Brok
         state,
         broker.uid,
         version,
-        features,
         lost_node=lost_node,
         data_problem=data_problem,
         database_id=broker.status.get("database", {}).get("id", ""),
@@ -206,6 +202,15 @@ def broker_obstacle(view: BrokerView) -> tuple[Reason, str] | None:
                 "the Broker is not ready; see `kubectl describe brokers.anvilmq.io default`",
             )
     return None
+
+
+def too_old(broker: BrokerView, new_fields: Collection[str] = ()) -> Verdict | None:
+    """Return why the broker is too old for a request with these new fields, or None."""
+    problem = versions.problem(broker.version, new_fields)
+    if not problem:
+        return None
+    verdict = Verdict(Reason.BROKER_TOO_OLD, f"{problem}; set a newer spec.image on the Broker")
+    return unless_upgrading(verdict, broker)
 
 
 def unless_upgrading(verdict: Verdict, broker: BrokerView) -> Verdict:

@@ -55,11 +55,8 @@ def settings(backup: Backup | None) -> dict[str, str]:
         # Given only a directory, the broker restores the newest backup in it.
         file_name = "" if backup.restore_from in ("latest", "auto") else backup.restore_from
         values[RESTORE_FROM] = f"{source}/{file_name}"
-        # A hold keeps the restored jobs from running until a user resumes the broker. Set it even
-        # for a broker that is too old to support it. Such a broker rejects the setting, which is
-        # safer than running the jobs at once.
+        # A hold keeps the restored jobs from running until a user resumes the broker.
         values["ANVILMQ_RESTORE_HOLD"] = "1" if backup.holds else ""
-        # An older broker ignores this, and treats "auto" as "latest".
         values[ALLOW_EMPTY] = "1" if backup.is_auto else ""
     if backup.s3:
         values |= {ENDPOINT: backup.s3.endpoint, "AWS_DEFAULT_REGION": backup.s3.region}

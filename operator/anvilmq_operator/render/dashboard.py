@@ -60,8 +60,6 @@ def _template(names: n.Names, broker: EffectiveBroker, ca: str | None) -> dict[s
     metadata = pod.metadata(broker, _COMPONENT)
     settings = {"ANVILMQ_URL": names.uri(tls=broker.spec.tls.enabled)}
     if options.api:
-        # Use an environment variable rather than a flag. An older image ignores an unknown
-        # variable, but exits on an unknown flag.
         settings["ANVILMQ_DASHBOARD_API"] = "1"
     if options.log_url:
         # Escape each $ as $$, so that Kubernetes does not expand $(NAME) in the URL.

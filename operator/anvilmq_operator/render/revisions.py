@@ -9,7 +9,7 @@ from anvilmq_operator.render import backup, pod
 from anvilmq_operator.render import names as n
 
 RESTART_GRACE_VARIABLE: Final = "OPTIONAL_ANVILMQ_RESTART_GRACE"
-"""The prefix keeps an older broker from rejecting the variable as unknown."""
+"""The name is part of the pod template, so changing it would restart every broker."""
 
 
 class Revision(enum.IntEnum):

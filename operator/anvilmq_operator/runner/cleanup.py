@@ -156,8 +156,8 @@ class Cleaner:
         """
         name = metadata["name"]
         if name in self._cluster.followed_jobs:
-            # STORE_ID identifies the broker's database. Add it to a Job that started while the
-            # broker was older than version 0.4, which reported no such ID.
+            # STORE_ID identifies the broker's database. A broker that could not store an ID
+            # reports none, so add it later.
             if render.STORE_ID not in metadata["labels"] and (labels := await self.store_labels()):
                 await self._cluster.patch_job(name, labels)
         elif job := await self._read_if_needs_cleanup(metadata):
@@ -270,9 +270,7 @@ class Cleaner:
         return await self._app.client.call(system_service_pb2.GetServerInfoResponse, request)
 
     async def store_labels(self) -> dict[str, str]:
-        """Return the label that identifies the broker's data. A broker before 0.4 has none. Raises
-        AnvilError.
-        """
+        """Return the label that identifies the broker's data. Raises AnvilError."""
         info = await self.server_info()
         return {render.STORE_ID: info.store_id} if info.store_id else {}
 

@@ -171,7 +171,7 @@ class PodAttempt:
         if progress.installation:
             is_from_before = progress.installation != self._installation()
         else:
-            # A runner older than 0.9 recorded the Job.
+            # Progress that was stored before version 0.9 has no installation.
             info = await self._waiter.shared_read("info", self._cleaner.server_info)
             is_from_before = stored.created_at_ms < info.restore_origin.restored_at_ms
         attempt = self._attempt_id(stored)

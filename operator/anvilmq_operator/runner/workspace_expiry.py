@@ -74,7 +74,7 @@ async def _has_expired(
     try:
         run = await cleaner.fetch(scope_id)
     except (errors.NotFound, errors.InvalidArgument):
-        # A store ID identifies the broker's database. A broker before 0.4 has none.
+        # A store ID identifies the broker's database.
         original_store_id = labels.get(attempt.STORE_ID)
         current_store_id = (await cleaner.store_labels()).get(attempt.STORE_ID)
         if original_store_id is None or original_store_id == current_store_id:

@@ -187,7 +187,6 @@ class ScheduleCalls(AppConnection):
 
         Raises:
             SchedulerNotFound: The scheduler does not exist.
-            Unimplemented: The broker is too old to backfill.
             ValueError: An option is invalid, or the range has more than 10,000 runs.
         """
         return await self.client.run(schedules.backfill, name, start, end, options)
@@ -223,7 +222,6 @@ class ScheduleCalls(AppConnection):
 
         Raises:
             SchedulerNotFound: The scheduler does not exist.
-            Unimplemented: The broker is too old to keep a history.
             ValueError: The range or an option is invalid.
         """
         return await self.client.run(schedules.ticks, name, start, end, options)
@@ -261,7 +259,6 @@ class ScheduleCalls(AppConnection):
         Raises:
             SchedulerNotFound: The scheduler does not exist.
             RepairRunning: A different repair is running.
-            Unimplemented: The broker is too old to repair.
             ValueError: The range or an option is invalid, or the range has more than 10,000 ticks
                 to repair.
         """
@@ -316,7 +313,6 @@ class ScheduleCalls(AppConnection):
 
         Raises:
             SchedulerNotFound: The scheduler does not exist.
-            Unimplemented: The broker is too old to mark ticks.
             ValueError: The range is invalid, or has more than 20,000 records.
         """
         return await self.client.run(schedules.mark_ticks_done, name, start, end, options)

@@ -16,8 +16,6 @@ def patched(run: Run, name: str, *, deprecated: bool = False) -> Routine[bool]:
     run.check_name(name)
     run.forbid_in_step(name, "be a patch")
     replay = run.replay
-    if "patches" not in run.attempt.reports.features:
-        replay.hold("job.patched() needs a newer broker. Upgrade the broker.")
     replay.history.patches.discard(name)
     stored = replay.find(types.CHECKPOINT_KIND_PATCH, name)
     is_saved = name in run.saved_patches or (stored is not None and not stored.abandoned)

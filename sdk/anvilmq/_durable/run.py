@@ -43,8 +43,7 @@ class Run:
 
     Attributes:
         check: Raises Interrupted if the handler should stop.
-        saves_outcomes: Whether the broker can save failures, turns and messages. Brokers of version
-            0.2 cannot.
+        saves_outcomes: Whether failures, turns and messages are saved. A stub saves none.
         received: The sequence numbers of the signals and messages that waits have returned or set
             aside.
         rounds: How often each step has failed under the same name, which the handler can use again
@@ -61,9 +60,7 @@ class Run:
         self.check: Callable[[], None] = job.check
         checkpoints = attempt.delivery.checkpoints
         self.replay = attempt.replay = attempt.replay or Replay(attempt, checkpoints, self.warn)
-        self.saves_outcomes = (
-            "durable_outcomes" in attempt.reports.features and not self.replay.is_stub
-        )
+        self.saves_outcomes = not self.replay.is_stub
         self.received = {wait.sequence for wait in checkpoints if wait.turn and wait.sequence}
         self.rounds: dict[str, int] = {}
         self.calls: Any = None
@@ -150,12 +147,6 @@ class Run:
             self.permanent(error)
             raise
 
-    def require(self, subject: str, feature: str = "durable_outcomes") -> None:
-        """End the run, before any side effect, if the broker is too old."""
-        if feature not in self.attempt.reports.features:
-            error = errors.Unimplemented(f"{subject} needs a newer broker. Upgrade the broker.")
-            self.replay.abort(error, permanent=False)
-
     def check_name(self, name: object, field: str = "name") -> None:
         if not (
             isinstance(name, str)
@@ -171,7 +162,6 @@ class Run:
         """Record that the run uses this name, and return the latest turn that the handler has
         seen.
         """
-        self.require(f"job.{method}", "durable_handlers")
         self.check_name(name)
         with self.lock:
             is_new = name not in self._names
@@ -230,7 +220,7 @@ class Run:
             if self.replay.find(kind, name) is None:
                 if not is_first:
                     return self.decode_again(subject, data, content_type, value_type)
-                if self.saves_outcomes and "patches" in self.attempt.reports.features:
+                if self.saves_outcomes:
                     with self.replay.paused():
                         yield from self.save(wire.StepResult(kind=kind, name=name, value=b"false"))
             raise
@@ -334,7 +324,7 @@ class Run:
         definition, began_ms = self.attempt.definition, compensation.created_at_ms
         limit_ms = min(_MAX_CALLS_STOP_MS, (compensation.due_at_ms - began_ms) // 2)
         left_ms = began_ms + limit_ms - definition.app.client.clock.now_ms()
-        if definition.strict and left_ms > 0 and "patches" in self.attempt.reports.features:
+        if definition.strict and left_ms > 0:
             self.replay.waits = [
                 wire.Wait(kind=types.CHECKPOINT_KIND_CALL, name=name) for name in names
             ]

@@ -26,7 +26,7 @@ _MAX_ATTRIBUTES_BYTES: Final = 16 << 10
 
 
 class _Saved(msgspec.Struct, omit_defaults=True):
-    """The stored form of an exception. Workers of version 0.3 read only the first four fields.
+    """The stored form of an exception.
 
     Attributes:
         classes: The module and name of the class and of its bases. It is empty if StepFailed is

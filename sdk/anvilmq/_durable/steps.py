@@ -145,7 +145,6 @@ class Step:
         """Validate the step's options, and fill in its number of tries."""
         step, spec = self._options, types.JobSpec()
         if step != StepOptions(step.name):
-            self._run.require("StepOptions")
             options.apply(spec, {"max_attempts": step.max_attempts, "backoff": step.backoff})
             if step.max_attempts is not None and step.max_attempts < 1:
                 raise ValueError(

@@ -38,7 +38,7 @@ def sleep(run: Run, name: str, duration: Duration | datetime) -> Routine[None]:
     after_turn, kind = run.reserve("sleep", name), types.CHECKPOINT_KIND_SLEEP
     stored = run.replay.find(kind, name)
     if stored is None:
-        yield from run.park(run.checked(_new_sleep, run, name, duration))
+        yield from run.park(run.checked(_new_sleep, name, duration))
     elif stored.turn:
         yield from run.replay.receive_turn(stored.turn)
     elif stored.status == types.CHECKPOINT_STATUS_PENDING:
@@ -48,7 +48,7 @@ def sleep(run: Run, name: str, duration: Duration | datetime) -> Routine[None]:
         yield from run.record(wire.StepResult(kind=kind, name=name, after_turn=after_turn))
 
 
-def _new_sleep(run: Run, name: str, duration: Duration | datetime) -> wire.Wait:
+def _new_sleep(name: str, duration: Duration | datetime) -> wire.Wait:
     wait = wire.Wait(kind=types.CHECKPOINT_KIND_SLEEP, name=name)
     if not isinstance(duration, datetime):
         wait.duration_ms = _parse_remaining_ms(duration)
@@ -57,7 +57,6 @@ def _new_sleep(run: Run, name: str, duration: Duration | datetime) -> wire.Wait:
             f"sleep {name!r} needs a datetime with a time zone, such as datetime.now(UTC)"
         )
     else:
-        run.require("a sleep until a datetime")
         wait.until_at_ms = max(1, round(duration.timestamp() * 1_000))
     return wait
 
@@ -70,7 +69,6 @@ def _parse_remaining_ms(duration: Duration) -> int:
 
 
 def compensate_on_cancel(run: Run, timeout: Duration) -> Routine[None]:
-    run.require("job.compensate_on_cancel")
     if (
         run.saves_outcomes
         and run.replay.find(types.CHECKPOINT_KIND_COMPENSATION, COMPENSATION) is None
@@ -99,8 +97,6 @@ def receive(
     """
     run.forbid_in_step(name)
     replay, after_turn = run.replay, run.reserve(_METHODS[kind], name)
-    if kind != types.CHECKPOINT_KIND_SIGNAL_WAIT:
-        run.require(f"job.{_METHODS[kind]}")
     stored = replay.find(kind, name)
     if stored is not None and stored.turn:
         yield from replay.receive_turn(stored.turn)
@@ -161,8 +157,7 @@ def _first_available(
     wait.
     """
     if kind == types.CHECKPOINT_KIND_SIGNAL_WAIT:
-        # The broker decides whether a signal was in time, because workers of version 0.2 rely on
-        # that.
+        # The broker decides whether a signal was in time.
         if (
             stored is not None
             and stored.status == types.CHECKPOINT_STATUS_TIMED_OUT

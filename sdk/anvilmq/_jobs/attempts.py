@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import enum
 import math
-from collections.abc import Callable, Collection, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
@@ -45,10 +45,6 @@ class Reports(Protocol):
     """Receives progress updates, log lines and step results. Methods are thread-safe and never
     block.
     """
-
-    @property
-    def features(self) -> Collection[str]:
-        """The optional features of the broker."""
 
     def report_progress(self, attempt: Attempt, progress_json: str) -> None: ...
 

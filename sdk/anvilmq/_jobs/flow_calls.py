@@ -11,12 +11,11 @@ from typing import Any, Final, NamedTuple, Protocol, cast, runtime_checkable
 
 import msgspec
 from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
-from google.protobuf.message import Message
 
 from anvilmq import _codec, errors
 from anvilmq._jobs.specs import JobRef, Spec
 from anvilmq._producer.client import Client
-from anvilmq._transport import features, restarts
+from anvilmq._transport import restarts
 from anvilmq.admin import Admin
 from anvilmq.handles import get_job
 from anvilmq.options import check_run_key
@@ -50,7 +49,6 @@ class AddedFlow(NamedTuple):
 
 async def add(client: Client, request: pb.AddFlowRequest, timeout_s: float) -> AddedFlow:
     """Add a flow, retrying on connection errors."""
-    await _check_features(client, request, timeout_s)
     key_generated = _ensure_key(request.root)
     try:
         response = await client.send(pb.AddFlowResponse, request, timeout_s)
@@ -68,7 +66,6 @@ async def add_bulk(
     client: Client, request: pb.AddFlowBulkRequest, timeout_s: float
 ) -> list[AddedFlow]:
     """Add several flows atomically, retrying on connection errors."""
-    await _check_features(client, request, timeout_s)
     keys_generated = [_ensure_key(root) for root in request.roots]
     try:
         response = await client.send(pb.AddFlowBulkResponse, request, timeout_s)
@@ -90,22 +87,7 @@ async def merge(
     client: Client, request: pb.AddFlowMergeRequest, timeout_s: float = FLOW_TIMEOUT_S
 ) -> pb.AddFlowMergeResponse:
     """Add children to a job. The child keys make the request idempotent."""
-    await _check_features(client, request, timeout_s)
     return await client.send(pb.AddFlowMergeResponse, request, timeout_s)
-
-
-async def _check_features(client: Client, request: Message, timeout_s: float) -> None:
-    roots = (
-        [request.root] if isinstance(request, pb.AddFlowRequest) else getattr(request, "roots", ())
-    )
-    if any(not child.HasField("job") for child in getattr(request, "children", ())):
-        needed = features.of_message(request) | {"calling a graph": "graph_composition"}
-    elif any(root.HasField("graph") for root in roots):
-        needed = features.of_message(request)
-    else:
-        needed = features.of_encoded(request.SerializeToString(), type(request))
-    if needed:
-        await client.require(needed, timeout_s)
 
 
 async def run_template(
@@ -131,8 +113,6 @@ async def run_template(
         run_time_ms=run_times.to_request_ms(at, time_zone),
         time_zone=time_zone,
     )
-    if broker_features := features.of_message(request):
-        await client.require(broker_features, FLOW_TIMEOUT_S)
     response = await client.call(
         templates.RunFlowTemplateResponse, request, timeout_s=FLOW_TIMEOUT_S
     )

@@ -30,8 +30,6 @@ class Reports:
         steps: The results that `Job.step` saved, by name.
     """
 
-    features = ("durable_handlers", "durable_outcomes", "patches")
-
     def __init__(self) -> None:
         self.progress: list[Any] = []
         self.blocked: tuple[str, str] | None = None
@@ -133,9 +131,6 @@ class _StubApp:
 
     async def send(self, response_type: object, request: Any, timeout_s: float) -> Any:
         return await self.call(response_type, request, timeout_s=timeout_s)
-
-    async def require(self, needed: Mapping[str, str], timeout_s: float) -> None:
-        """Accept every feature."""
 
 
 class _InlineReply:

@@ -1,24 +1,27 @@
-"""Authentication and keepalive settings that both network transports share."""
+"""The authentication, version check and keepalive settings of both network transports."""
 
 from __future__ import annotations
 
 import abc
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextvars import ContextVar
 from typing import Final, Literal
 from urllib.parse import quote
 
 from anvilmq import errors
-from anvilmq._transport import Method, Req, Resp
+from anvilmq._transport import Method, Req, Resp, method_returning, versions
 from anvilmq._transport.settings import Settings
 from anvilmq._version import __version__
+from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
 
 # Without keepalive pings, it takes TCP many minutes to detect a lost node.
 PING_INTERVAL_S: Final = 10.0
 PING_TIMEOUT_S: Final = 5.0
 
+_VERSION_TIMEOUT_S: Final = 30.0
+_GET_SERVER_INFO: Final = method_returning(GetServerInfoResponse)
 _CLIENT_HEADER: Final = ("anvilmq-client", f"python/{__version__}")
 _identity: Final = ContextVar("identity", default=("", ""))
 
@@ -41,7 +44,10 @@ def acting_as(*, token: str = "", user: str = "") -> Iterator[None]:
 
 class BaseChannel(abc.ABC):
     """Sends the bearer token with each call, and reloads the token file when the broker rejects the
-    token.
+    token. It asks for the broker's version before the first call.
+
+    Attributes:
+        has_current_broker: Whether the broker is known to accept every field of this release.
     """
 
     crosses_network: Literal[True] = True
@@ -51,8 +57,37 @@ class BaseChannel(abc.ABC):
         self._token = settings.token or _read_token(settings)
         self._closed = False
         self._has_reached_broker = False
+        self._broker_version: str | None = None
+        self.has_current_broker = False
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
+        if not self.has_current_broker and method.path not in versions.UPGRADE_CALLS:
+            deadline = time.monotonic() + timeout_s
+            await self._check_version(versions.new_fields_of(request), timeout_s)
+            timeout_s = max(0.001, deadline - time.monotonic())
+        response = await self._unary_with_token(method, request, timeout_s)
+        if isinstance(response, GetServerInfoResponse):
+            self._broker_version = response.version
+            self.has_current_broker = versions.is_current(response.version)
+        return response
+
+    async def _check_version(
+        self, new_fields: Collection[str] = (), timeout_s: float = _VERSION_TIMEOUT_S
+    ) -> None:
+        """Raise Unimplemented if the broker is too old. Ask again first, in case of an upgrade."""
+        known = self._broker_version
+        if known is not None and not versions.problem(known, new_fields):
+            return
+        try:
+            info = await self.unary(_GET_SERVER_INFO, GetServerInfoRequest(), timeout_s=timeout_s)
+        except errors.Unavailable as error:
+            error.outcome = "not_sent"
+            raise
+        versions.require(info.version, new_fields)
+
+    async def _unary_with_token(
+        self, method: Method[Req, Resp], request: Req, timeout_s: float
+    ) -> Resp:
         token, deadline = self._token, time.monotonic() + timeout_s
         try:
             return await self._unary_once(method, request, timeout_s)

@@ -103,6 +103,7 @@ class Channel(base.BaseChannel):
     async def stream(
         self, method: Method[Req, Resp], requests: AsyncIterator[Req]
     ) -> AsyncGenerator[Resp, None]:
+        await self._check_version()
         await self._rebuild_if_failing()
         call = await self._start(method, requests)
         _track(call)

@@ -55,6 +55,7 @@ class FallbackChannel(base.BaseChannel):
     async def stream(
         self, method: Method[Req, Resp], requests: AsyncIterator[Req]
     ) -> AsyncGenerator[Resp, None]:
+        await self._check_version()
         responses: asyncio.Queue[Resp | None] = asyncio.Queue()
         call = self._spawn(self._run_stream(method, requests, responses))
         call.add_done_callback(lambda _: responses.put_nowait(None))

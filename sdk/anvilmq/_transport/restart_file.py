@@ -81,7 +81,7 @@ class Reader:
         os.register_at_fork(after_in_child=self._reset)
 
     def times(self) -> Times:
-        # An older worker writes only the first time.
+        # The file is empty until a worker first writes to it.
         content = self._read().ljust(_TIMES.size, b"\0")
         return Times(*_TIMES.unpack_from(content))
 

@@ -113,7 +113,7 @@ async def replace_payload(job: Job, payload: object) -> None:
     long as the job runs.
     """
     attempt, data = _attempt(job), msgspec.json.encode(payload)
-    if "streamed_payloads" in attempt.reports.features and len(data) <= _MAX_STREAMED_BYTES:
+    if len(data) <= _MAX_STREAMED_BYTES:
         step = StepResult(
             job_id=job.id, lease_token=attempt.token, value=data, replaces_payload=True
         )

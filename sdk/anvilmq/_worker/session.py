@@ -147,7 +147,6 @@ class Session:
         self._flush_scheduled = False
         self._batching = False
         self._has_urgent_outcome = False
-        self.features = frozenset[str]()
         self._to_renew: list[Lease[Attempt]] = []
         self._timed_out_leases: dict[str, Lease[Attempt]] = {}
         """The leases of steps that have timed out, until the broker knows that their handlers have
@@ -456,7 +455,6 @@ class Session:
         stream.ping_every_s = opened.ping_every_ms / 1000 or PING_EVERY_S
         stream.ping_at = now + stream.ping_every_s
         self._buffer.frame_bytes = opened.max_frame_bytes or MAX_FRAME_BYTES
-        self.features = frozenset(opened.features)
         self.restart_grace.end(stream.open_sent_at, now)
         self.outage.end(now)
         self.leases.connected(now)
@@ -563,10 +561,10 @@ class Session:
             if cause is Cause.LEASE_LOST:
                 self._record_lost(lease)
         is_flow_step = bool(lease.owner.delivery.flow_id)
-        if cause is Cause.ATTEMPT_TIMEOUT and is_flow_step and "stopped_handlers" in self.features:
-            # The handler may keep running after its timeout. A broker with this feature counts the
-            # flow against its concurrency limit until `_report_stopped` says that the handler has
-            # ended, and that report needs the lease.
+        if cause is Cause.ATTEMPT_TIMEOUT and is_flow_step:
+            # The handler may keep running after its timeout. The broker counts the flow against its
+            # concurrency limit until `_report_stopped` says that the handler has ended, and that
+            # report needs the lease.
             self._timed_out_leases[lease.token] = lease
         self._listener.on_interrupt(lease.owner, cause, text)
 
@@ -642,7 +640,7 @@ class Session:
             self._buffer.report_progress(attempt.job_id, attempt.token, progress_json)
 
     def _put_blocked(self, attempt: Attempt, blocked: types.Blocked) -> None:
-        if "blocked_jobs" in self.features and self._is_running(attempt):
+        if self._is_running(attempt):
             self._buffer.report_blocked(attempt.job_id, attempt.token, blocked)
 
     def _put_log(self, attempt: Attempt, line: types.JobLogLine) -> None:

@@ -260,9 +260,6 @@ def replace_rejected(
     # The broker's messages refer to the gRPC API, so give the remedy in Python instead.
     if error.reason == errors.ChildrenPending.reason:
         cause = errors.ChildrenPending()
-    elif error.field == "outcome":
-        # SUSPEND is the only outcome that an older broker does not recognize.
-        cause = errors.Unimplemented("suspending a job needs a newer broker. Upgrade the broker.")
     attempt = rejected.lease.owner
     ending = fail(attempt, cause, non_retryable=True)
     settlement = cast("wire.Settlement", ending.settlement)

@@ -46,7 +46,6 @@ async def fetch(
     with contextlib.suppress(errors.PermissionDenied, errors.NotFound):
         while job_id:
             is_root = job_id == flow_id
-            # An older broker ignores node_only, so the depth also limits the response.
             request = GetFlowRequest(job_id=job_id, depth=1, include_source=is_root, node_only=True)
             call = partial(app.client.call, GetFlowResponse, request)
             # The root is slow to read, because it includes the flow's template and parameters. When

@@ -2,7 +2,7 @@
 an `Anvil` app.
 """
 
-from anvilmq._transport import Transport, features, retry, tls
+from anvilmq._transport import Transport, retry, tls, versions
 from anvilmq._transport.base import acting_as
 from anvilmq._transport.clock import Clock, SystemClock
 from anvilmq._transport.restarts import for_running_job
@@ -17,10 +17,10 @@ __all__ = [
     "Transport",
     "acting_as",
     "create_transport",
-    "features",
     "for_running_job",
     "proxy_variable",
     "read_settings",
     "retry",
     "tls",
+    "versions",
 ]

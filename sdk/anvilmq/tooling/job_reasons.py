@@ -44,7 +44,6 @@ async def fetch_worker_absence(admin: Admin, job: types.Job, now_ms: int) -> str
         return ""
     worker = workers.get(job.worker_id)
     if worker is None:
-        # A broker before 0.10 does not list a polling worker that has been busy for a minute.
         return "that worker has no session, so it is frozen, has died or is cut off, unless it polls for jobs"
     silent_ms = now_ms - worker.last_seen_at_ms
     if not worker.session and silent_ms > _SILENT_WORKER_MS:

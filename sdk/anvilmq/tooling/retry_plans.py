@@ -17,14 +17,13 @@ from anvilmq_proto.v1.job_service_pb2 import RetryJobRequest
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
 
-FEATURE: Final = "retry_plans"
 _MAX_NAMES: Final = 20
 
 
 async def fetch(admin: Admin, request: RetryFlowRequest | RetryJobRequest) -> PlanRetryResponse:
     """Return what a retry would do, without doing it.
 
-    Raise the error that the retry would raise, or Unimplemented if the broker has no dry run.
+    Raise the error that the retry would raise.
     """
     if isinstance(request, RetryFlowRequest):
         return await admin.plan_retry(PlanRetryRequest(flow=request))
@@ -36,22 +35,11 @@ def set_done(
 ) -> None:
     """Set the steps that a retry marks as done instead of running them.
 
-    A single step and its result go into `done_step` and `done_result_json`, because older brokers
-    do not know the fields for several.
-
     Args:
         results: The result of any of the steps as JSON, by its name.
     """
-    distinct = list(dict.fromkeys(steps))
-    results = results or {}
-    # Send an empty name in `done_steps`, because the broker would read an empty `done_step` as
-    # unset and ignore it.
-    if len(distinct) == 1 and distinct[0]:
-        request.done_step = distinct[0]
-        request.done_result_json = results.get(distinct[0], "")
-    else:
-        request.done_steps.extend(distinct)
-        request.done_results_json.update(results)
+    request.done_steps.extend(dict.fromkeys(steps))
+    request.done_results_json.update(results or {})
 
 
 def steps_to_run(plan: PlanRetryResponse) -> list[PlannedStep]:

@@ -27,13 +27,7 @@ def describe(scheduler: Scheduler) -> str:
 
 def need_attention(scheduler: Scheduler) -> bool:
     """Return whether the undone ticks call for a warning (rule 6.10)."""
-    undone = scheduler.health.undone
-    if undone.HasField("needs_attention"):
-        return undone.needs_attention
-    # An older broker does not know the causes, so only the outcomes can decide.
-    if not are_routine(scheduler):
-        return True
-    return undone.skipped > 0 and scheduler.health.repair.skipped_count > 0
+    return scheduler.health.undone.needs_attention
 
 
 def are_routine(scheduler: Scheduler) -> bool:

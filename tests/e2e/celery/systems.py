@@ -16,6 +16,7 @@ from celery.backends.database.session import SessionManager
 
 from anvilmq import Anvil
 from anvilmq_proto.v1.worker_service_pb2 import ListWorkersRequest, ListWorkersResponse
+from tests.compatibility import released_brokers
 from tests.e2e.celery import tasks
 from tests.support import git_history, redis_server
 from tests.support.broker_process import BrokerProcess
@@ -24,16 +25,6 @@ from tests.support.waiting import wait_until
 ROOT = Path(__file__).parents[3]
 BIN = Path(sys.executable).parent
 APP = "tests.e2e.celery.tasks"
-RELEASES = {
-    "0.3.0": "a7a97acc",
-    "0.4.0": "0bd1a236",
-    "0.5.0": "63bc88ad",
-    "0.6.0": "69ed2db9",
-    "0.7.0": "3b696691",
-    "0.8.0": "1c729800",
-    "0.9.0": "a6e2566c",
-}
-PACKAGES = ("broker", "common", "proto", "sdk")
 WAIT_S = 120
 
 
@@ -53,14 +44,11 @@ def fetch(url, data=None):
         return None
 
 
-def released_path(directory, version="0.3.0"):
-    """Extract a release from the Git history, and return its import path."""
-    if not (source := directory / f"released-{version}").exists():
-        source.mkdir()
-        git_history.extract(RELEASES[version], source, *PACKAGES)
-        (metadata := source / f"sdk/anvilmq-{version}.dist-info").mkdir()
-        (metadata / "METADATA").write_text(f"Name: anvilmq\nVersion: {version}\n")
-    return os.pathsep.join(str(source / name) for name in PACKAGES)
+def released_path(directory):
+    """Extract the previous release from the Git history, and return its import path."""
+    source = directory / "released"
+    source.mkdir(exist_ok=True)
+    return released_brokers.extract(git_history.PREVIOUS_RELEASE, source)
 
 
 class System(contextlib.ExitStack):

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.xdist_group("bridge")
 
 @pytest.mark.parametrize("broker", ["current", "released"])
 def test_a_list_of_tasks_is_revoked_in_a_few_requests_if_the_broker_allows_it(tmp_path, broker):
-    settings = {"PYTHONPATH": released_path(tmp_path, "0.4.0")} if broker == "released" else None
+    settings = {"PYTHONPATH": released_path(tmp_path)} if broker == "released" else None
     with System("anvilmq", tmp_path, settings, result_backend="cache+memory://") as system:
         kept = tasks.add.delay(1, 1)
         results = [

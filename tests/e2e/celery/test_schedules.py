@@ -1,7 +1,6 @@
 """`beat_schedule` becomes schedulers that fire when Celery's own schedules would."""
 
 import json
-import os
 import random
 import time
 from datetime import UTC, datetime, timedelta
@@ -198,7 +197,7 @@ def test_a_worker_of_the_previous_release_runs_the_stored_jobs(tmp_path, journal
         assert "call" in payloads(system, "shop")["often"]
         # It keeps this payload when the worker stores its own.
         job = system.anvil.trigger_sync("celery.shop:often")
-        system.environment["PYTHONPATH"] = released_path(tmp_path, "0.4.0")
+        system.environment["PYTHONPATH"] = released_path(tmp_path)
         system.start_worker("-P", "solo", beat_schedule=schedule)
         assert job.result_sync(timeout="2m") == "7"
 
@@ -387,8 +386,7 @@ def test_a_released_deployment_without_beat_upgrades_with_no_missed_or_repeated_
         count = len(notes(journal))
         wait_until(lambda: len(notes(journal)) >= count + 2)
 
-    version = os.environ.get("ANVILMQ_TEST_UPGRADE_FROM", "0.9.0")
-    released = {"PYTHONPATH": released_path(tmp_path, version)}
+    released = {"PYTHONPATH": released_path(tmp_path)}
     schedule = {
         f"every-{n}": {"task": "record", "schedule": n, "args": [journal, n]} for n in (1, 5)
     }
@@ -398,7 +396,7 @@ def test_a_released_deployment_without_beat_upgrades_with_no_missed_or_repeated_
         wait_until(lambda: ticks(5))
         # Only since 0.6.0 does the payload name the worker that stored it.
         marker = payloads(system, "shop")["every-1"]["in_workers"]
-        assert isinstance(marker, bool if version == "0.5.0" else str)
+        assert isinstance(marker, str)
         stopped_at = time.time()
         system.broker.stop()
         del system.broker.settings["PYTHONPATH"]

@@ -14,7 +14,7 @@ from anvilmq import Anvil
 from anvilmq_proto.v1.worker_service_pb2 import ListWorkersRequest, ListWorkersResponse
 from tests.compatibility import released_brokers
 from tests.e2e.node.commands import CLIENT, environment
-from tests.support import long_jobs
+from tests.support import git_history, long_jobs
 from tests.support.broker_process import BrokerProcess
 from tests.support.long_jobs.journal import serving
 from tests.support.rules import rule
@@ -38,7 +38,6 @@ COMMANDS = {
     "node-drained": ["node", Path(__file__).with_name("drained_worker.cjs")],
 }
 LEASE_S = 6
-VERSION_0_8 = "1c729800"
 
 
 def current_broker(directory):
@@ -104,7 +103,9 @@ def stop_broker_first(app, broker, processes):
     [(stop_workers_first, "worker"), (stop_workers_first, "broker"), (stop_broker_first, None)],
 )
 def test_jobs_start_once(tmp_path_factory, stop, released_part):
-    released = released_brokers.process(VERSION_0_8, tmp_path_factory.mktemp("released"))
+    released = released_brokers.process(
+        git_history.PREVIOUS_RELEASE, tmp_path_factory.mktemp("released")
+    )
     released.settings["ANVILMQ_RESTART_GRACE"] = "5m"
     sdk_path = released.settings["PYTHONPATH"] if released_part == "worker" else None
     broker = (

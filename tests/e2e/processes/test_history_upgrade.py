@@ -1,16 +1,13 @@
-"""The history of schedules with the broker of version 0.7.0, and after its upgrade."""
+"""The ticks that version 0.7.0 stored have a history after an upgrade."""
 
-import asyncio
 from datetime import date, timedelta
 
 import pytest
 
-from anvilmq import Anvil, errors
+from anvilmq import Anvil
 from anvilmq_proto.v1.job_service_pb2 import DeleteJobRequest, DeleteJobResponse
 from anvilmq_proto.v1.scheduler_service_pb2 import ListTicksRequest, ListTicksResponse
 from tests.compatibility import released_brokers
-from tests.e2e.cli.commands import Commands
-from tests.e2e.processes.pinned_broker import TOO_OLD
 from tests.support.broker_process import BrokerProcess
 from tests.support.rules import rule
 from tests.support.waiting import until
@@ -35,31 +32,10 @@ async def outcomes(app):
     return [tick.outcome for tick in reversed(await app.ticks("often"))]
 
 
-async def test_history_and_repair_need_a_newer_broker(tmp_path):
-    with released_brokers.process(RELEASE, tmp_path) as broker:
-        app, report = reporting_app(broker.url, [])
-        async with app:
-            await app.schedule("yearly", report.spec(), cron="@yearly", suspended=True)
-            for call in (lambda: app.ticks("yearly"), lambda: app.repair("yearly", SINCE)):
-                with pytest.raises(errors.Unimplemented, match=TOO_OLD):
-                    await call()
-            preview = await app.backfill("yearly", SINCE, date(2021, 1, 1), dry_run=True)
-        assert len(preview) == 1
-        commands = Commands(broker.url, tmp_path)
-        for line in (
-            "history yearly",
-            f"repair yearly --from {SINCE} --yes",
-            "repair yearly --cancel",
-        ):
-            result = await asyncio.to_thread(commands.run, "schedule", *line.split())
-            assert result.code == 4
-            assert TOO_OLD in result.err
-
-
 @pytest.mark.thorough
 @rule("6.15")
 async def test_earlier_ticks_take_the_outcome_of_their_stored_run_and_can_be_repaired(tmp_path):
-    with released_brokers.process(RELEASE, tmp_path) as broker:
+    with released_brokers.data_writer(RELEASE, tmp_path) as broker:
         fails = [False, True, True]
         app, report = reporting_app(broker.url, fails)
         async with app:
@@ -79,7 +55,7 @@ async def test_earlier_ticks_take_the_outcome_of_their_stored_run_and_can_be_rep
 @pytest.mark.thorough
 @rule("6.15")
 async def test_earlier_backfills_count_for_their_ticks(tmp_path):
-    with released_brokers.process(RELEASE, tmp_path) as broker:
+    with released_brokers.data_writer(RELEASE, tmp_path) as broker:
         fails = [True, True, False, True]
         app, report = reporting_app(broker.url, fails)
         async with app:

@@ -18,7 +18,6 @@ from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec, UpsertScheduler
 from anvilmq_broker.domain.messages.templates import RunTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.engine.leases import Leases
-from anvilmq_broker.gateway import features
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_cli.admin import gateway_checks
@@ -117,13 +116,6 @@ def test_restores_hold_is_shown_until_the_remedy_is_applied(monkeypatch):
         assert shell.run("admin resume").err == "the broker was not on hold\n"
         broker.claim()
         assert problems(shell) == {}
-
-
-def test_resume_says_that_an_earlier_broker_has_no_hold(shell, monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"restore_hold"}))
-    result = shell.run("admin resume")
-    assert result.code == 4
-    assert "a restore's hold needs a newer broker" in result.err
 
 
 @pytest.mark.parametrize(
@@ -360,12 +352,6 @@ def test_only_a_terminal_is_asked_before_a_run_without_a_record(held):
     assert is_held(held)
     assert Shell(held).run("admin resume").code == 0
     assert not is_held(held)
-
-
-def test_hold_says_that_an_earlier_broker_keeps_no_definitions(held, monkeypatch):
-    newer = {"run_records", "waiting_definitions"}
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - newer))
-    assert "deletes those that have no resource" in Shell(held).run("admin resume --dry-run").err
 
 
 @rule("8.9")

@@ -4,7 +4,6 @@ import re
 
 import pytest
 
-from anvilmq_broker.gateway import features
 from tests.support import durable
 from tests.support.rules import rule
 
@@ -250,14 +249,6 @@ def test_history_warns_until_a_failed_trees_children_finish(shell, broker):
 def test_plan_of_a_retry_by_id_names_the_completed_steps(shell, broker):
     plan = shell.run(f"job retry {optional_step(shell, broker)} --dry-run").out
     assert "first, last would run, although last already completed" in plan
-
-
-def test_dry_run_of_a_redrive_is_not_sent_to_an_older_broker(shell, broker, monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"redrive_plans"}))
-    removed_durable_job(shell, broker)
-    letter = shell.run("job list --queue dead -o name").out.strip()
-    result = shell.run(f"job redrive {letter} --dry-run")
-    assert result == (0, "", "up to 1 job would be redriven\n")
 
 
 def test_warning_precedes_the_confirmation(shell, broker):

@@ -2,7 +2,6 @@
 
 import pytest
 
-from anvilmq_broker.gateway import features
 from tests.support import durable
 
 
@@ -119,19 +118,6 @@ def test_filter_skips_a_handled_failure_in_every_output_format_and_in_a_dry_run(
     assert "its workflow has continued without it" in result.err
     assert "1 job would be " in preview
     assert "skipping 1 job whose failure was handled" in preview
-
-
-def test_retry_by_filter_still_works_on_a_broker_that_cannot_skip_compensated_jobs(
-    shell, broker, monkeypatch
-):
-    monkeypatch.setattr(
-        features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"compensated_retries"})
-    )
-    broker.add()
-    broker.settle(broker.claim(), "FAIL", non_retryable=True)
-    result = shell.run("job retry --queue mail --yes")
-    assert (result.code, result.out.strip()) == (0, "1 retried")
-    assert "too old to skip" in result.err
 
 
 @pytest.mark.parametrize("output", ["", "-o name"])

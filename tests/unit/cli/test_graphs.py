@@ -74,9 +74,11 @@ def test_steps_are_drawn_in_running_order_and_can_be_approved(shell, broker, flo
 
 def test_rejected_step_skips_its_dependents_and_fails_the_flow(shell, broker, flow_id):
     broker.complete(broker.claim("etl"), b"true")
-    assert "'publish' is not a signal step" in shell.run("flow reject", flow_id, "publish").err
+    assert (
+        "does not wait for a signal 'publish'" in shell.run("flow reject", flow_id, "publish").err
+    )
     assert shell.run("flow reject --reason wrong", flow_id).out == "approve rejected\n"
-    assert "is already cancelled" in shell.run("flow reject", flow_id, "approve").err
+    assert shell.run("flow reject", flow_id, "approve").out == "approve was already rejected\n"
     broker.complete(broker.claim("mail"))
     watched = shell.run("flow watch", flow_id)
     assert watched.code == 1

@@ -11,9 +11,9 @@ FLOW = {"job": JOB, "children": [{"job": JOB, "children": [{"job": JOB}]}, {"job
 
 
 @pytest.fixture
-def older_broker(broker):
+def without_bulk_cancel(broker):
     """Make the broker reject CancelJobs, so that the CLI cancels jobs one by one."""
-    broker.inject("CancelJobs", *[errors.Unimplemented("not implemented")] * 2)
+    broker.inject("CancelJobs", *[errors.PermissionDenied("denied")] * 2)
 
 
 @rule("1.9")
@@ -71,7 +71,7 @@ def test_dry_run_with_ids_changes_nothing(shell, broker, verb):
     assert broker.jobs() == before
 
 
-@pytest.mark.usefixtures("older_broker")
+@pytest.mark.usefixtures("without_bulk_cancel")
 def test_large_selection_is_counted_approximately_and_processed_completely(shell, broker):
     shell.run("load mail - --name send", stdin="1\n" * 1_002)
     broker.inject("ListJobs", lambda page: setattr(page, "total_is_capped", True))
@@ -83,7 +83,7 @@ def test_large_selection_is_counted_approximately_and_processed_completely(shell
     assert shell.run("job cancel --queue mail --yes").out == "1002 cancelled\n"
 
 
-@pytest.mark.usefixtures("older_broker")
+@pytest.mark.usefixtures("without_bulk_cancel")
 def test_matches_that_finish_or_disappear_meanwhile_are_not_errors(shell, broker):
     first, second = broker.add(), broker.add()
     broker.before(
@@ -97,7 +97,7 @@ def test_matches_that_finish_or_disappear_meanwhile_are_not_errors(shell, broker
     )
 
 
-@pytest.mark.usefixtures("older_broker")
+@pytest.mark.usefixtures("without_bulk_cancel")
 def test_failure_reports_progress_and_how_to_continue(shell, broker):
     broker.add()
     broker.add()

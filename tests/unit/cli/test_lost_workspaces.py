@@ -4,9 +4,6 @@ import json
 
 import pytest
 
-from anvilmq_broker.gateway import features
-from anvilmq_broker.store.handlers.managing import lost_workspaces
-
 TEMPLATES = """
 name: site
 steps:
@@ -24,20 +21,6 @@ steps:
 - {name: right, job: {queue: mail, name: right}}
 - {name: join, dependsOn: [left, right], job: {queue: mail, name: join}}
 """
-
-
-@pytest.fixture(autouse=True, params=["broker", "client"])
-def checked_by(request, monkeypatch):
-    """Run each test with the broker's own check, and with the client's check for a broker that has
-    none.
-    """
-    if request.param == "client":
-        monkeypatch.setattr(
-            features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"safe_retries"})
-        )
-        monkeypatch.setattr(
-            lost_workspaces, "check", lambda _graph, _changes: lost_workspaces.Outlook([], [])
-        )
 
 
 def error_of(result):
@@ -97,14 +80,4 @@ def test_retry_of_the_step_by_its_id_is_refused_too(shell, broker):
     assert (
         "needs files from a workspace that was deleted"
         in shell.run("job retry", publish.job_id).err
-    )
-
-
-def test_plan_is_guessed_for_an_older_broker(shell, broker, monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"retry_plans"}))
-    flow_id = run(shell, broker, "site", 3)
-    assert (
-        error_of(shell.run(f"flow retry {flow_id} --from publish"))
-        .removesuffix(")")
-        .endswith("use --from build")
     )

@@ -5,8 +5,6 @@ import re
 
 import pytest
 
-from anvilmq_broker.gateway import features
-
 PAYROLL = """
 name: payroll
 steps:
@@ -49,12 +47,6 @@ def test_each_done_step_gets_its_own_result(shell, broker, flow_id):
     )
     (loop,) = [job for job in broker.jobs() if job.node_key == "pay"]
     assert broker.job(loop.job_id).result == b'[{"ok":true},5,6]'
-
-
-def test_results_for_several_steps_need_a_newer_broker(shell, flow_id, monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"safe_retries"}))
-    result = shell.run(f"flow retry {flow_id} --done pay.1 --result 5 --done pay.2 --result 6")
-    assert "giving results to several steps needs a newer broker" in result.err
 
 
 def test_several_flows_are_retried_although_one_is_refused(shell, broker, flow_id):
@@ -158,17 +150,6 @@ def test_options_that_would_lose_a_value_are_refused(shell, flow_id, options, me
     result = shell.run(f"flow retry {flow_id} {options}")
     assert result.code == 2
     assert message in result.err
-
-
-@pytest.mark.parametrize("options", ["--dry-run", "--done pay.1 --done pay.2"])
-def test_older_broker_gets_no_request_that_it_would_misread(
-    shell, broker, flow_id, monkeypatch, options
-):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"retry_plans"}))
-    before = broker.jobs()
-    assert "needs a newer broker" in shell.run(f"flow retry {flow_id} {options}").err
-    assert broker.jobs() == before
-    assert shell.run(f"flow retry {flow_id} --done pay.1").code == 0
 
 
 @pytest.mark.parametrize(("verb", "verdict"), [("approve", "approved"), ("reject", "rejected")])

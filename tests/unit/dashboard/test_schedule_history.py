@@ -10,7 +10,6 @@ import pytest
 
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.gateway import features
 from anvilmq_dashboard.presentation import remedies, ticks
 from anvilmq_dashboard.presentation.tick_calendar import Calendar
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
@@ -328,18 +327,6 @@ async def test_second_repair_is_refused_with_the_name_of_a_button(site):
     assert "cancel it with “Cancel repair”" in text_of(await plan(site, missed="1"))
 
 
-def test_plan_of_an_older_broker_also_names_buttons():
-    reasons = [
-        "add --include missed",
-        "its run has been removed; --from-start would start a new run",
-    ]
-    response = scheduler_api.RepairSchedulerResponse(ticks=[{"reason": one} for one in reasons])
-    assert remedies.options_of(response) == {
-        "missed": "Include missed",
-        "from_start": "Start new runs",
-    }
-
-
 def test_advice_to_retry_from_a_step_names_a_button():
     advice = remedies.with_buttons(rejections.advise_retry_from("load"))
     assert advice == "retry from step 'load' with “Retry from here”"
@@ -353,15 +340,6 @@ async def test_scheduler_that_has_reached_its_limit_has_ended(site):
     await site.engine.advance(1_000)
     await site.work("mail")
     assert "once Ended" in await site.read("/scheduler?name=once")
-
-
-async def test_older_broker_keeps_its_pages(site, monkeypatch):
-    older = [name for name in features.SUPPORTED if name not in ("tick_history", "repairs")]
-    monkeypatch.setattr(features, "SUPPORTED", older)
-    text = await site.read(PAGE)
-    assert "The calendar and repairs need a broker of version 0.8 or newer" in text
-    assert "Repair…" not in text
-    assert 'class="squares runs"' in (await site.http.get("/schedulers")).text
 
 
 async def test_day_whose_records_have_expired_is_named_in_the_plan(monkeypatch):

@@ -1,7 +1,5 @@
 """A Broker's backup settings and status."""
 
-import json
-
 import pytest
 
 from anvilmq import errors
@@ -156,9 +154,7 @@ def test_hold_reaches_the_broker_only_when_it_is_set():
 
 
 async def test_broker_on_hold_is_ready_and_says_so_until_it_resumes(harness):
-    info = GetServerInfoResponse(
-        version="0.5.0", features=["restore_hold"], restore_held_at_ms=86_400_000
-    )
+    info = GetServerInfoResponse(version="0.10.0", restore_held_at_ms=86_400_000)
     harness.link.responses["GetServerInfo"] = info
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"backup": HOLD}})
     await harness.broker_ready()
@@ -176,32 +172,3 @@ async def test_broker_on_hold_is_ready_and_says_so_until_it_resumes(harness):
     status = harness.status("Broker", "default")
     assert status["reason"] == "Available"
     assert "restoreHoldTime" not in status
-
-
-async def test_hold_on_an_older_running_broker_is_reported_without_restarting_it(harness):
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.4.0")
-    await harness.broker_ready()
-    template = harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]
-    await harness.set_broker(backup=HOLD)
-    stalled = conditions.find(harness.status("Broker", "default"), "Stalled")
-    assert stalled["reason"] == "BrokerTooOld"
-    assert "needs a newer broker" in stalled["message"]
-    assert harness.api.get("StatefulSet", "anvilmq")["spec"]["template"] == template
-
-
-async def test_older_image_that_rejects_the_hold_is_reported_as_too_old(harness):
-    await harness.broker_ready()
-    harness.pod_ready(ready=False)
-    # Version 0.4.0 exits with this report.
-    message = "ANVILMQ_RESTORE_HOLD is not a known setting; did you mean ANVILMQ_RESTORE_FROM?"
-    ended = {
-        "terminated": {"message": json.dumps({"reason": "SettingsInvalid", "message": message})}
-    }
-    metadata = {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}
-    harness.api.put(
-        "Pod", {"metadata": metadata, "status": {"containerStatuses": [{"lastState": ended}]}}
-    )
-    await harness.converge("StatefulSet", "anvilmq")
-    stalled = conditions.find(harness.status("Broker", "default"), "Stalled")
-    assert stalled["reason"] == "BrokerTooOld"
-    assert "needs a newer broker" in stalled["message"]

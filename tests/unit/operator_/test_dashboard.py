@@ -1,11 +1,8 @@
 """The objects that `spec.dashboard` creates."""
 
-import pytest
-
 from anvilmq_operator import conditions
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render.tokens import encoded
-from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from tests.unit.operator_.builders import KEDA
 from tests.unit.operator_.replicas import environment, roll_out, template
 
@@ -44,20 +41,12 @@ async def test_pod_gets_no_token_and_is_replaced_when_the_ca_changes(harness):
     assert [item["key"] for item in volume["secret"]["items"]] == ["ca.crt"]
 
 
-@pytest.mark.parametrize(
-    ("features", "reason"), [(["http_api"], "Available"), ([], "BrokerTooOld")]
-)
-async def test_api_reaches_the_pod_as_a_variable_and_an_older_image_is_reported(
-    harness, features, reason
-):
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(
-        version="0.5.0", features=features
-    )
+async def test_api_reaches_the_pod_as_a_variable(harness):
     await harness.broker_ready()
     await harness.set_broker(dashboard=ENABLED | {"api": True})
     roll_out(harness, n.DASHBOARD)
     status = await harness.broker_status()
-    assert (status["reason"], conditions.is_true(status, "Ready")) == (reason, True)
+    assert (status["reason"], conditions.is_true(status, "Ready")) == ("Available", True)
     assert environment(harness, n.DASHBOARD)["ANVILMQ_DASHBOARD_API"] == "1"
 
 

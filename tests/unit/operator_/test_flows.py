@@ -52,9 +52,7 @@ async def flows(harness: OperatorHarness) -> OperatorHarness:
 
 async def with_flows(harness: OperatorHarness) -> None:
     harness.link.responses |= {
-        "GetServerInfo": system_service_pb2.GetServerInfoResponse(
-            version="1.0", features=["schedulers", "flows", "templates"]
-        ),
+        "GetServerInfo": system_service_pb2.GetServerInfoResponse(version="1.0"),
         "UpsertFlowTemplate": lambda request: flow_template_service_pb2.UpsertFlowTemplateResponse(
             template=request.template, outcome=types_pb2.UPSERT_OUTCOME_CREATED
         ),
@@ -102,7 +100,7 @@ async def test_applied_template_reports_its_size_depth_and_queues(harness: Opera
 
 async def test_a_broker_without_templates_is_too_old(harness: OperatorHarness) -> None:
     harness.link.responses["GetServerInfo"] = system_service_pb2.GetServerInfoResponse(
-        version="0.1", features=["schedulers"]
+        version="0.1"
     )
     await harness.broker_ready()
     harness.api.put("FlowTemplate", make_template())
@@ -117,7 +115,7 @@ async def test_a_broker_without_templates_is_too_old(harness: OperatorHarness) -
 
 async def test_template_is_applied_after_a_broker_upgrade(harness: OperatorHarness) -> None:
     harness.link.responses["GetServerInfo"] = system_service_pb2.GetServerInfoResponse(
-        version="0.1", features=["schedulers"]
+        version="0.1"
     )
     await harness.broker_ready()
     harness.api.put("FlowTemplate", make_template())

@@ -2,11 +2,9 @@
 
 import pytest
 
-from anvilmq._transport.features import FEATURE_OF_FIELD
+from anvilmq._transport import versions
 from anvilmq.admin import Admin
 from anvilmq.manifests import workspaces
-from anvilmq_broker.domain.flows import conditions as broker_conditions
-from anvilmq_broker.gateway.features import SUPPORTED
 from anvilmq_operator import conditions, model
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from tests.unit.operator_.builders import make_run, pod
@@ -40,35 +38,18 @@ async def test_an_error_in_a_clean_up_step_names_its_field(harness):
     )
 
 
-@pytest.mark.parametrize(
-    ("feature", "step", "spec"),
-    [
-        ("graph_results", {}, {"result": 0}),
-        ("graph_results", {"job": {"pod": pod("v1"), "resultFrom": "LastLine"}}, {}),
-        ("compound_conditions", {"when": {"value": "$(params.n)", "lessThan": 1}}, {}),
-        ("compound_conditions", {"when": {"all": [{"value": "$(params.n)", "in": [1]}]}}, {}),
-        ("any_conditions", {"when": {"any": [{"value": "$(params.n)", "in": [1]}]}}, {}),
-    ],
-)
-async def test_a_field_that_needs_a_newer_broker_is_reported(harness, feature, step, spec):
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(
-        version="0.4", features={*SUPPORTED} - {feature}
-    )
+async def test_new_field_is_not_sent_to_a_broker_of_the_previous_release(harness, monkeypatch):
+    monkeypatch.setitem(versions.NEW_FIELDS, "Step.optional", "optional")
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.10.0")
     await harness.broker_ready()
-    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB, **step}], **spec))
-    ready = conditions.find(harness.status(*TEMPLATE), "Ready")
-    assert ready["reason"] == "BrokerTooOld"
-    assert feature in ready["message"]
-
-
-async def test_a_new_entry_in_the_table_of_features_needs_no_change_in_the_operator(
-    harness, monkeypatch
-):
-    monkeypatch.setitem(FEATURE_OF_FIELD, "anvilmq.v1.Step.optional", "future_feature")
     await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB, "optional": True}]))
     ready = conditions.find(harness.status(*TEMPLATE), "Ready")
     assert ready["reason"] == "BrokerTooOld"
-    assert "does not support future_feature" in ready["message"]
+    assert "optional needs a broker of version 0.11 or newer" in ready["message"]
+    assert "UpsertFlowTemplate" not in harness.link.calls
+
+    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB}]))
+    assert harness.reason(*TEMPLATE) == "Applied"
 
 
 async def test_a_scheduler_sends_the_history_of_its_flow(harness):
@@ -101,25 +82,6 @@ async def test_a_template_waits_for_the_template_that_it_runs(harness, admin):
     await work(admin, COMPLETE)
     assert (await poll(harness))["status"] == "True"
     assert harness.status(*RUN)["steps"][0]["state"] == "Succeeded"
-
-
-async def test_the_status_warns_of_a_condition_that_an_earlier_release_accepted(
-    harness, monkeypatch
-):
-    steps = [{"name": "a", "job": JOB, "when": {"value": "$(params.n)", "in": [True]}}]
-    with monkeypatch.context() as earlier:
-        earlier.setattr(broker_conditions, "impossible", lambda _: iter(()))
-        earlier.setattr(
-            "anvilmq_operator.plan.definitions.definition._has_conditions", lambda _: False
-        )
-        await apply(harness, "FlowTemplate", graph(steps))
-    assert "warnings" not in harness.status(*TEMPLATE)
-    await harness.converge(*TEMPLATE)
-    (warning,) = harness.status(*TEMPLATE)["warnings"]
-    assert warning.startswith("spec.steps[0].when.in: in step 'a', the comparison can never match")
-    assert harness.reason(*TEMPLATE) == "Applied"
-    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB}], params=[]))
-    assert "warnings" not in harness.status(*TEMPLATE)
 
 
 @pytest.mark.parametrize("field", ["steps[0].when", "steps[0].job"])

@@ -6,7 +6,6 @@ import pytest
 
 from anvilmq import errors
 from anvilmq.admin import Admin
-from anvilmq_broker.gateway import features
 from anvilmq_operator import definitions, model
 from anvilmq_operator.plan.definitions.definition import Stored, times_of
 from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2
@@ -487,28 +486,12 @@ async def test_scheduler_is_stalled_while_the_broker_reports_a_problem(
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_unsupported_feature_is_reported_without_an_upsert(harness: OperatorHarness) -> None:
-    harness.ctx.registry.features["shop"] = frozenset()
+async def test_unsupported_broker_is_reported_without_an_upsert(harness: OperatorHarness) -> None:
     harness.link.responses["GetServerInfo"] = system_service_pb2.GetServerInfoResponse(
         version="0.0.1"
     )
     await harness.broker_ready()
     harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
-    assert harness.reason("JobScheduler", "nightly", "Stalled") == "BrokerTooOld"
-    assert "UpsertScheduler" not in harness.link.calls
-
-
-async def test_calendar_is_not_sent_to_a_broker_that_would_ignore_it(
-    harness: OperatorHarness,
-) -> None:
-    older = set(features.SUPPORTED) - {"calendars"}
-    harness.ctx.registry.features["shop"] = frozenset(older)
-    harness.link.responses["GetServerInfo"] = system_service_pb2.GetServerInfoResponse(
-        version="0.9.0", features=older
-    )
-    await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler(excludeDates=["12-24"]))
     await harness.converge("JobScheduler", "nightly")
     assert harness.reason("JobScheduler", "nightly", "Stalled") == "BrokerTooOld"
     assert "UpsertScheduler" not in harness.link.calls

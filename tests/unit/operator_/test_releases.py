@@ -11,7 +11,6 @@ import yaml
 from msgspec.structs import replace
 
 from anvilmq.admin import Admin
-from anvilmq_broker.gateway import features
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.runs.flow_events import FlowEvents
 from anvilmq_operator.plan.runs import run as plan
@@ -145,19 +144,6 @@ async def test_outage_of_the_operator_does_not_fail_a_run_whose_version_is_about
     await harness.deliver(*RUN)
     await harness.converge("FlowTemplate", "import")
     assert outcome(harness)[0] == "Running"
-
-
-async def test_version_needs_a_broker_that_enforces_it(harness, monkeypatch):
-    monkeypatch.setattr(
-        features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"template_versions"})
-    )
-    await harness.broker_ready()
-    await put_template(harness, version="1")
-    assert harness.reason("FlowTemplate", "import") == "BrokerTooOld"
-    await put_run(harness, "1")
-    assert outcome(harness)[1].endswith(
-        "FlowTemplate import, which has version 1 and needs a newer broker"
-    )
 
 
 @pytest.mark.parametrize(
@@ -562,13 +548,6 @@ async def test_waiting_run_gives_its_place_in_line_until_it_starts(harness, admi
     assert "startTime" not in harness.status(*RUN)
     await admin.cancel_flow(flow_service_pb2.CancelFlowRequest(flow_id=holder.flow_id))
     assert "slot" not in (await poll(harness))["message"]
-
-
-async def test_concurrency_needs_a_broker_that_enforces_it(harness, monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"run_limits"}))
-    await harness.broker_ready()
-    await put_template(harness, concurrency={})
-    assert harness.reason("FlowTemplate", "import") == "BrokerTooOld"
 
 
 async def test_successful_run_is_not_polled(harness, admin):

@@ -9,6 +9,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from anvilmq import Anvil, QueueFull
 from anvilmq import outbox as relaying
+from anvilmq._transport import versions
 from anvilmq._worker.metrics import RelayMetrics
 from anvilmq.contrib.sqlalchemy import add_on_commit
 from anvilmq.errors import Unimplemented
@@ -140,8 +141,8 @@ def test_rows_are_changed_one_key_at_a_time_for_mysql(engine, relay, monkeypatch
 
 
 def test_row_that_fails_a_whole_request_is_singled_out(engine, relay, monkeypatch):
-    async def require(features, timeout_s):
-        if features:
+    async def require(new_fields, timeout_s):
+        if new_fields:
             raise Unimplemented("the broker is too old")
 
     commit(
@@ -151,6 +152,7 @@ def test_row_that_fails_a_whole_request_is_singled_out(engine, relay, monkeypatc
         outbox.insert(ship, 3),
     )
     with monkeypatch.context() as patch:
+        patch.setitem(versions.NEW_FIELDS, "JobSpec.custom_id", "custom_id")
         patch.setattr(app.client, "require", require)
         assert relay.flush() == 2
     assert payloads(ship) == [1, 3]

@@ -1,6 +1,5 @@
 import { randomUUID } from "node:crypto";
 import { EventEmitter } from "node:events";
-import { defineAliases } from "../common/aliases";
 import * as internal from "../common/internal";
 import type { Untyped } from "../common/payloads";
 import { countAdded, type ProducerTelemetry, type Propagate, traceAdd } from "../common/telemetry";
@@ -79,8 +78,6 @@ function isOrdinaryJob({ children, parent }: FlowNode): boolean {
 export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   /** @internal */
   readonly [internal.connection]: Connection;
-  /** @deprecated */
-  declare connection: Untyped;
   closing: Promise<void> | undefined;
   readonly #options: FlowProducerOptions;
   readonly #writer: FlowWriter;
@@ -230,5 +227,4 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
   }
 }
 
-defineAliases(FlowProducer.prototype, ["connection"]);
 defineRedisMembers(FlowProducer.prototype);

@@ -72,7 +72,6 @@ export async function readRange(
   const filter = toFilter(type);
   if (!filter) return [];
   const isWaiting = filter.prioritized !== undefined;
-  if (isWaiting) await connection.require("priority_filters");
   const byFinishTime = type === "completed" || type === "failed";
   const query = { filter: { ...filter, queue: list.queue }, byFinishTime, view };
   const needsSorting = isWaiting || type === "delayed";

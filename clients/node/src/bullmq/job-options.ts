@@ -14,9 +14,11 @@ import { jobDigest } from "../producer/call-digests";
 import { type FlowNode, MAX_KEY_BYTES, withParent } from "../producer/flow-nodes";
 import * as client from "../producer/job-options";
 import type * as schedulers from "../producer/schedulers";
-import { EXPENDABLE_HEADER } from "../transport/features";
 import { escapeName, MAX_NAME_LENGTH, QueueName } from "./client";
 import { openShape, toCount, toFlag, toNumber } from "./input";
+
+/** The header that lets retention remove a failed child although it blocks its parent. */
+const EXPENDABLE_HEADER = "anvilmq-expendable";
 
 export interface RepeatOptions extends Omit<schedulers.RepeatOptions, schedulers.CalendarOption> {
   /**

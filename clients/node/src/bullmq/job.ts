@@ -1,6 +1,5 @@
 import { status } from "@grpc/grpc-js";
 import { type Attempt, claimedAttempts } from "../attempts/attempt";
-import { defineAliases } from "../common/aliases";
 import { AnvilError, describeFailure, hasReason, ignoreNotFound } from "../common/errors";
 import * as internal from "../common/internal";
 import { decodeLeniently, type Untyped } from "../common/payloads";
@@ -136,10 +135,6 @@ export class Job<
   repeatJobKey: string | undefined;
   /** The name of the worker that started the job most recently. */
   processedBy: string | undefined;
-  /** @deprecated */
-  declare isDiscarded: Untyped;
-  /** @deprecated */
-  declare static load: Untyped;
   readonly #queue: QueueName;
   #isDiscarded = false;
 
@@ -336,10 +331,7 @@ export class Job<
   /** Deletes the job's log, except for its last `keepLogs` lines. */
   async clearLogs(keepLogs = 0): Promise<void> {
     integer(0)(keepLogs, "keepLogs");
-    await Promise.all([
-      this[internal.connection].require("job_controls"),
-      this[internal.reporter].pending,
-    ]);
+    await this[internal.reporter].pending;
     const keepLines = Math.min(keepLogs, MAX_STORED_LINES);
     await this[internal.connection].call("AppendJobLogs", {
       jobId: this[internal.brokerId],
@@ -636,6 +628,3 @@ export class Job<
     this.stacktrace.splice(0, this.stacktrace.length - (this.opts.stackTraceLimit ?? Infinity));
   }
 }
-
-defineAliases(Job.prototype, ["isDiscarded"]);
-defineAliases(Job, ["load"]);

@@ -1,7 +1,5 @@
-import { defineAliases, LAYER_QUEUE_ALIASES, type LayerQueueAliases } from "../common/aliases";
 import { ignoreNotFound } from "../common/errors";
 import * as internal from "../common/internal";
-import type { Init } from "../common/payloads";
 import { decodeLeniently, type Untyped } from "../common/payloads";
 import {
   countAdded,
@@ -20,7 +18,6 @@ import { countJobs } from "../queries/listing";
 import { QueueBase, type RetryJobsOptions } from "../queues/base";
 import { resolveRange } from "../queues/ranges";
 import type { SchedulerList } from "../queues/schedulers";
-import { missingFeature } from "../transport/features";
 import {
   BASE_FIELDS,
   checkSettings,
@@ -96,7 +93,6 @@ function toPosition(position: number | undefined): number | undefined {
   return toCount(position ?? undefined, -(2 ** 31));
 }
 
-// biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
 export class Queue<
   DataOrJob = Untyped,
   DefaultResult = Untyped,
@@ -301,9 +297,8 @@ export class Queue<
     if (timestamp === undefined) return super.getDelayedCount();
     const dueBeforeAtMs = Math.max(1, Math.min(Math.floor(timestamp) + 1, LATEST_TIME_MS));
     const filter = { queue: this.brokerName, states: [STATES.delayed], dueBeforeAtMs };
-    const isDue = ({ dueAtMs }: { dueAtMs: number }) => dueAtMs <= timestamp;
     const [jobs, nextRuns] = await Promise.all([
-      countJobs(this[internal.connection], filter, isDue),
+      countJobs(this[internal.connection], filter),
       this.#nextRuns(dueBeforeAtMs).count(),
     ]);
     return jobs + nextRuns;
@@ -319,12 +314,7 @@ export class Queue<
     for (const priority of new Set(priorities)) {
       const filter = { queue: this.brokerName, states: [STATES.waiting], priority };
       if (!priority || !prioritized) counts[priority] = priority ? 0 : waiting;
-      else
-        counts[priority] = await countJobs(
-          this[internal.connection],
-          filter,
-          (job) => job.priority === priority,
-        );
+      else counts[priority] = await countJobs(this[internal.connection], filter);
     }
     return counts;
   }
@@ -464,8 +454,6 @@ export class Queue<
   ): Promise<string[]> {
     // BullMQ does not remove the active jobs that a worker holds.
     const filter = type === "active" ? undefined : toFilter(type);
-    await this[internal.connection].require("job_controls", "priority_filters");
-    if (filter) await this.#checkChildRemoval(filter);
     const selection = { ...filter, includeIds: true, removeParents: true, keepForParent: true };
     const [olderThanMs = grace, count = limit] = [
       toCount(grace, 0, Date.now()),
@@ -480,7 +468,6 @@ export class Queue<
   /** Removes the queue's jobs, settings and schedulers. Removing active jobs requires `force`. */
   async obliterate(options: { force?: boolean; count?: number } = {}): Promise<void> {
     checkObliterate(options, "options");
-    await this.#checkChildRemoval({ states: [STATES.completed] });
     await this[internal.removeEverything](options.force, true);
   }
 
@@ -615,21 +602,6 @@ export class Queue<
     );
   }
 
-  /**
-   * An older broker would let parents run without their children, so it may remove only jobs that
-   * have no parent.
-   */
-  async #checkChildRemoval(filter: Init<api.JobFilter>): Promise<void> {
-    if (await this[internal.connection].supports("child_removal")) return;
-    const isChild = ({ parentIds }: api.Job) => parentIds.length > 0;
-    const children = await countJobs(
-      this[internal.connection],
-      { ...filter, queue: this.brokerName },
-      isChild,
-    );
-    if (children) throw missingFeature("child_removal");
-  }
-
   #withDefaults(options: JobsOptions | undefined): JobsOptions {
     const { jobId: _jobId, repeat: _repeat, ...defaults } = this.jobsOpts;
     return { ...defaults, ...options };
@@ -682,15 +654,4 @@ export class Queue<
   }
 }
 
-// biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
-export interface Queue<
-  DataOrJob,
-  DefaultResult,
-  DefaultName extends string,
-  Data,
-  Result,
-  Name extends string,
-> extends LayerQueueAliases {}
-// biome-ignore-end lint/correctness/noUnusedVariables: See above.
-defineAliases(Queue.prototype, LAYER_QUEUE_ALIASES);
 defineRedisMembers(Queue.prototype);

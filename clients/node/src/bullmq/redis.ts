@@ -1,7 +1,6 @@
 // Libraries that own their Redis connection pass a client to BullMQ, and some of them read BullMQ's
 // keys with it.
 import { EventEmitter } from "node:events";
-import { defineReplaceable } from "../common/aliases";
 import type { Untyped } from "../common/payloads";
 import { warnOnce } from "./input";
 
@@ -56,4 +55,28 @@ function unsupported(member: string): TypeError {
   return new TypeError(
     `${member}: unsupported member, because AnvilMQ does not use Redis. ${SEE_GUIDE}`,
   );
+}
+
+/**
+ * Defines a computed member that a subclass can replace with a method, a field or an assignment.
+ */
+function defineReplaceable(
+  target: object,
+  name: string,
+  read: (instance: Untyped) => unknown,
+): void {
+  Object.defineProperty(target, name, {
+    configurable: true,
+    get() {
+      return read(this);
+    },
+    set(value) {
+      Object.defineProperty(this, name, {
+        value,
+        configurable: true,
+        enumerable: true,
+        writable: true,
+      });
+    },
+  });
 }

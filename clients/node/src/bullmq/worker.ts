@@ -1,5 +1,4 @@
 import type { Attempt } from "../attempts/attempt";
-import { defineAliases } from "../common/aliases";
 import type { AnvilError } from "../common/errors";
 import * as internal from "../common/internal";
 import type { Untyped } from "../common/payloads";
@@ -199,8 +198,6 @@ export class Worker<
   readonly qualifiedName: string;
   /** @internal */
   readonly [internal.queueName]: QueueName;
-  /** @deprecated */
-  declare queueName: Untyped;
   closing: Promise<void> | undefined;
   readonly #options: WorkerOptions;
   readonly #sandbox: Sandbox | undefined;
@@ -340,5 +337,4 @@ export class Worker<
   }
 }
 
-defineAliases(Worker.prototype, ["queueName"]);
 defineRedisMembers(Worker.prototype);

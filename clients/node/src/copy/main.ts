@@ -1,7 +1,8 @@
 #!/usr/bin/env node
-// The anvilmq-copy-bullmq command.
 import { parseArgs } from "node:util";
 import { QueueName } from "../bullmq/client";
+// The anvilmq-copy-bullmq command.
+import type { Limits } from "../generated/api";
 import { Connection } from "../transport/connection";
 import { readSettings } from "../transport/settings";
 import { type Copy, copyJobs } from "./jobs";
@@ -60,9 +61,7 @@ function readArguments() {
 
 async function copyQueues(args: Arguments, connection: Connection): Promise<Exit> {
   const bullmq = loadPackage(args.package);
-  const { features, limits } = await connection.call("GetServerInfo", {});
-  if (!limits || !features.includes("job_history"))
-    throw new Error("the broker cannot store copied jobs. Upgrade it.");
+  const limits = (await connection.call("GetServerInfo", {})).limits as Limits;
   let exit = Exit.SUCCESS;
   for (const target of args.queues) {
     const source = await Source.open(bullmq, args.redis, target.name, target.prefix);

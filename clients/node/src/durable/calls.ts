@@ -6,7 +6,6 @@ import { Batcher } from "../producer/batcher";
 import { checkTemplateCall, type FlowJob, type TemplateCall, toNode } from "../producer/flow-nodes";
 import { readChildren } from "../queries/lookup";
 import { MAX_BATCH_ITEMS } from "../transport/batches";
-import { specFeatures } from "../transport/features";
 import { isPermanent, permanently, type Run } from "./run";
 
 const { CALL } = api.CheckpointKind;
@@ -120,8 +119,6 @@ export class Calls {
 
   async #merge(children: CallNode[]): Promise<void> {
     const { connection, attempt } = this.run;
-    await connection.require(...specFeatures(children.flatMap(specsOf)));
-    if (children.some(({ job }) => !job)) await connection.require("graph_composition");
     const lease = { jobId: attempt.jobId, leaseToken: attempt.leaseToken };
     await connection.call("AddFlowMerge", { lease, children, call: true });
   }

@@ -24,9 +24,6 @@ async function decide(run: Run, name: string, isDeprecated: boolean): Promise<bo
   const stored = run.find(PATCH, name);
   let value = stored && Buffer.from(stored.value);
   if (!value) {
-    if (!(await run.read(() => run.connection.supports("patches")))) {
-      return run.hold("job.patched() needs a newer broker. Upgrade the broker.");
-    }
     await replay.catchUp();
     await run.checkCanContinue();
     value = Buffer.from(

@@ -17,7 +17,6 @@ import { check } from "../common/validation";
 import * as api from "../generated/api";
 import { Batcher, type Entry } from "../producer/batcher";
 import type { Connection } from "../transport/connection";
-import type { Feature } from "../transport/features";
 import { Replay } from "./replay";
 import { Failures } from "./saved-failures";
 
@@ -65,7 +64,6 @@ export class Run implements DurableHooks {
    * Whether the broker can save failures, turns and messages. It is known once `reserve` has
    * returned.
    */
-  savesOutcomes = false;
   /** The decision of each patch that the run has reached. */
   readonly decisions = new Map<string, Promise<boolean>>();
   readonly #warnings = new Set<string>();
@@ -78,7 +76,6 @@ export class Run implements DurableHooks {
     message: "the job was cancelled",
   });
   #abortReactionUntil = 0;
-  #ready: Promise<void> | undefined;
   #outcome: Outcome | undefined;
   #isAborted = false;
 
@@ -123,7 +120,7 @@ export class Run implements DurableHooks {
   /**
    * Records that this run uses the name, and returns the latest turn that the processor has seen.
    */
-  async reserve(name: string, feature: Feature = "durable_handlers"): Promise<number> {
+  async reserve(name: string): Promise<number> {
     permanently(() => checkCheckpointName(name, "name"));
     if (this.replay.ended) return this.reportLateBranch(name);
     if (this.#names.has(name)) {
@@ -136,14 +133,13 @@ export class Run implements DurableHooks {
     const { seen } = this.replay;
     this.failures.actedOn = Math.max(this.failures.actedOn, seen);
     if (this.replay.history.isStrict) this.#required.set(name, seen);
-    await this.require(feature);
     return seen;
   }
 
   /** Like `reserve`, for something that can suspend the job. */
-  reserveWait(name: string, feature?: Feature): Promise<number> {
+  reserveWait(name: string): Promise<number> {
     this.forbidInStep(name, "suspend the job");
-    return this.reserve(name, feature);
+    return this.reserve(name);
   }
 
   forbidInStep(name: string, action: string): void {
@@ -169,15 +165,6 @@ export class Run implements DurableHooks {
    */
   leaveHistory(): void {
     this.replay.history.isStrict = false;
-  }
-
-  /** Ends the run, before any side effect, if the broker is too old. */
-  async require(feature: Feature): Promise<void> {
-    this.#ready ??= this.read(async () => {
-      this.savesOutcomes = await this.connection.supports("durable_outcomes");
-    });
-    await this.#ready;
-    if (!this.savesOutcomes) await this.read(() => this.connection.require(feature));
   }
 
   /** Reads from the broker. A failure ends the run. */
@@ -250,7 +237,7 @@ export class Run implements DurableHooks {
 
   /** Saves how a wait ended, and waits for its turn. */
   async record(outcome: Init<api.StepResult>, turn = this.replay.newTurn()): Promise<void> {
-    if (this.savesOutcomes) await this.save({ ...outcome, turn });
+    await this.save({ ...outcome, turn });
     await this.replay.receiveTurn(turn);
   }
 
@@ -291,7 +278,6 @@ export class Run implements DurableHooks {
   }
 
   amendFailure(thrown: unknown, nonRetryable: boolean): Init<api.Settlement> {
-    if (!this.savesOutcomes) return {};
     const { attempt, maxAttempts } = this.attempt.delivery;
     const first = this.failures.firstBehind(thrown);
     const isSaved = Number.isFinite(first);
@@ -307,14 +293,13 @@ export class Run implements DurableHooks {
   }
 
   unusedFailures(): string[] {
-    return this.savesOutcomes ? this.failures.toDiscard(Number.POSITIVE_INFINITY) : [];
+    return this.failures.toDiscard(Number.POSITIVE_INFINITY);
   }
 
   reportLateBranch(reached: string): Promise<never> {
     const name = performance.now() < this.#abortReactionUntil ? ABORTED : reached;
     // If the lease has moved on, the run that now holds it reports the same branch.
-    if (this.attempt.isSuspended && this.savesOutcomes)
-      this.#submit({ kind: LATE_BRANCH, name }).catch(() => {});
+    if (this.attempt.isSuspended) this.#submit({ kind: LATE_BRANCH, name }).catch(() => {});
     return never();
   }
 
@@ -341,11 +326,7 @@ export class Run implements DurableHooks {
     const delayMs = Math.floor(
       createdAtMs + Math.min(MAX_CALLS_STOP_MS, (dueAtMs - createdAtMs) / 2) - Date.now(),
     );
-    if (
-      this.attempt.isStrict &&
-      delayMs > 0 &&
-      (await this.read(() => this.connection.supports("patches")))
-    ) {
+    if (this.attempt.isStrict && delayMs > 0) {
       return this.#stop({
         suspension: {
           waits: names.map((name) => ({ kind: CALL, name })),

@@ -71,7 +71,7 @@ export class Steps {
     permanently(() => callable(fn, `the second argument of step "${name}"`));
     // An error in a nested step belongs to the outer one, which retries them both.
     const isNested = currentStep.getStore()?.run === run;
-    const afterTurn = await run.reserve(name, hasOptions ? "durable_outcomes" : "durable_handlers");
+    const afterTurn = await run.reserve(name);
     const failureName = nameOfFailure(name, this.#rounds.get(name) ?? 0);
     run.reach(failureName);
     const failure = run.find(STEP_FAILURE, failureName);
@@ -93,7 +93,7 @@ export class Steps {
     for (let tries = (failure?.tries ?? 0) + 1; ; tries++) {
       const startedAt = performance.now();
       const outcome = await run.replay.running(() => this.#try(options, () => fn(...args)));
-      const ownsFailures = run.savesOutcomes && !isNested;
+      const ownsFailures = !isNested;
       const timing = ownsFailures && {
         afterTurn,
         durationMs: Math.round(performance.now() - startedAt),

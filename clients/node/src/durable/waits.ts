@@ -61,7 +61,7 @@ export class Waits {
   async sleep(name: string, duration: number | Date): Promise<void> {
     const { run } = this;
     const isDate = duration instanceof Date;
-    const afterTurn = await run.reserveWait(name, isDate ? "durable_outcomes" : undefined);
+    const afterTurn = await run.reserveWait(name);
     const stored = run.find(SLEEP, name);
     if (!stored) {
       permanently(() => (isDate ? date : delayMs)(duration, "duration"));
@@ -78,7 +78,6 @@ export class Waits {
 
   async compensateOnCancel(timeout: number): Promise<void> {
     const { run } = this;
-    await run.require("durable_outcomes");
     if (run.find(COMPENSATION, "compensation")) return;
     permanently(() => delayMs(timeout, "timeout"));
     await run.checkCanContinue();
@@ -103,10 +102,7 @@ export class Waits {
         checkCheckpointName(signal, kind === MESSAGE_WAIT ? "message" : "signal");
       if (kind !== SIGNAL_WAIT) checkReceiveOptions(options, "options");
     });
-    const afterTurn = await run.reserveWait(
-      name,
-      kind === SIGNAL_WAIT ? undefined : "durable_outcomes",
-    );
+    const afterTurn = await run.reserveWait(name);
     const stored = run.find(kind, name);
     if (stored?.turn) {
       await run.replay.receiveTurn(stored.turn);
@@ -136,8 +132,7 @@ export class Waits {
         received = decode(sent, options);
       } catch (error) {
         const problem = `the value of "${sent.signal || sent.name}": ${describeError(error).message}`;
-        if (wasReceived || !run.savesOutcomes)
-          throw new UnrecoverableError(problem, { cause: error });
+        if (wasReceived) throw new UnrecoverableError(problem, { cause: error });
         this.#inbox.delete(sequence);
         await run.save({ kind: sent.kind, name: sent.name, sequence, error: describeError(error) });
         run.warn(
@@ -181,7 +176,7 @@ export class Waits {
     names: string[],
     wait: api.Checkpoint | undefined,
   ): [number, api.Checkpoint] | undefined {
-    // The broker decides whether a signal was in time, because workers of version 0.2 rely on that.
+    // The broker decides whether a signal was in time.
     if (kind === SIGNAL_WAIT && wait?.status === TIMED_OUT) return undefined;
     const deadline = (kind !== SIGNAL_WAIT && wait?.dueAtMs) || Number.POSITIVE_INFINITY;
     return [...this.#inbox].find(([sequence, sent]) => {

@@ -78,7 +78,6 @@ export async function decide(
   request: Request<"DecideApproval">,
 ): Promise<Decision> {
   string(request.approveJson ?? request.rejectReason, "reason");
-  await connection.require("approvals");
   const { decision } = await connection.call("DecideApproval", request);
   const { approved, tokenName, decidedAtMs } = decision as api.Decision;
   return { approved, tokenName, decidedAt: decidedAtMs };
@@ -90,7 +89,6 @@ export async function listApprovals(
   filter: Request<"ListApprovals">,
   limit: number,
 ): Promise<Approval[]> {
-  await connection.require("approvals");
   const messages: api.Approval[] = [];
   const request = { ...filter, includeData: true, pageSize: Math.min(limit, 100) };
   for await (const page of connection.pages("ListApprovals", request)) {

@@ -23,36 +23,18 @@ export interface PlannedStep {
   hasCompleted: boolean;
 }
 
-/** Validates the options of a retry, and checks that the broker supports them. */
-export async function retryRequest(
-  connection: Connection,
+/** Validates the options of a retry. */
+export function retryRequest(
   flowId: string,
   options: GraphRetryOptions,
-): Promise<Init<api.RetryFlowRequest>> {
+): Init<api.RetryFlowRequest> {
   shape({ done: stepNames, result: anything, results: anyObject })(options, "options");
   const results = Object.entries(options.results ?? {});
   const steps = [...new Set([...[options.done ?? []].flat(), ...results.map(([path]) => path)])];
   const doneResultJson =
     options.result === undefined ? "" : toJson(options.result, "options.result");
-  if (results.length) {
-    await connection.require("safe_retries");
-    const encoded = results.map(([path, value]) => [
-      path,
-      toJson(value, `options.results.${path}`),
-    ]);
-    return {
-      flowId,
-      doneSteps: steps,
-      doneResultJson,
-      doneResultsJson: Object.fromEntries(encoded),
-    };
-  }
-  if (steps.length > 1) {
-    await connection.require("retry_plans");
-    return { flowId, doneSteps: steps, doneResultJson };
-  }
-  if (steps.length || doneResultJson) await connection.require("done_steps");
-  return { flowId, doneStep: steps[0] ?? "", doneResultJson };
+  const encoded = results.map(([path, value]) => [path, toJson(value, `options.results.${path}`)]);
+  return { flowId, doneSteps: steps, doneResultJson, doneResultsJson: Object.fromEntries(encoded) };
 }
 
 function stepNames(value: unknown, path: string): void {
@@ -67,7 +49,6 @@ export async function planRetry(
   connection: Connection,
   flow: Init<api.RetryFlowRequest>,
 ): Promise<PlannedStep[]> {
-  await connection.require("retry_plans");
   const { steps, truncated } = await connection.call("PlanRetry", { flow });
   if (truncated) {
     const problem = `the retry resets more than ${steps.length} jobs, which is the most that a plan lists`;

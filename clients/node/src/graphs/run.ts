@@ -56,7 +56,7 @@ export class GraphRun<Result = Untyped> {
    */
   async approve(step: string, value: unknown = true): Promise<void> {
     text(step, "step");
-    if (step.includes(".") && (await this.#connection.supports("approvals")))
+    if (step.includes("."))
       await decide(this.#connection, { jobId: this.id, step, approveJson: toJson(value, "value") });
     else
       await this.#connection.call("SignalJob", {
@@ -83,7 +83,7 @@ export class GraphRun<Result = Untyped> {
    * gives one to each of several steps. Without one, a step that refers to its result fails.
    */
   async retry(options: GraphRetryOptions = {}): Promise<void> {
-    const request = await retryRequest(this.#connection, this.id, options);
+    const request = retryRequest(this.id, options);
     const { laterSteps, warnings } = await this.#connection.callOnce("RetryFlow", request);
     if (laterSteps.length) {
       process.emitWarning(
@@ -99,7 +99,7 @@ export class GraphRun<Result = Untyped> {
    * 10,000 jobs.
    */
   async planRetry(options: GraphRetryOptions = {}): Promise<PlannedStep[]> {
-    return planRetry(this.#connection, await retryRequest(this.#connection, this.id, options));
+    return planRetry(this.#connection, retryRequest(this.id, options));
   }
 
   /**

@@ -1,7 +1,6 @@
 import { randomUUID } from "node:crypto";
 import { status } from "@grpc/grpc-js";
 import { type Attempt, claimedAttempts } from "../attempts/attempt";
-import { defineAliases, JOB_ALIASES, type JobAliases } from "../common/aliases";
 import { type Emitter, notify } from "../common/async";
 import { AnvilError, describeFailure, describeReason, ignoreNotFound } from "../common/errors";
 import * as internal from "../common/internal";
@@ -63,7 +62,6 @@ const checkRemoval = shape({
 });
 
 /** The fields and methods that the client's `Job` shares with the one in the BullMQ layer. */
-// biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
 export abstract class JobBase<
   Data = Untyped,
   Result = Untyped,
@@ -375,7 +373,6 @@ export abstract class JobBase<
   async sendSignal(name: string, value: unknown = true): Promise<{ late: boolean }> {
     checkCheckpointName(name, "name");
     const request = { jobId: this[internal.brokerId], name, value: encodePayload(value, "value") };
-    await this[internal.connection].require("durable_handlers");
     return { late: (await this[internal.connection].call("SignalJob", request)).late };
   }
 
@@ -393,7 +390,6 @@ export abstract class JobBase<
       value: encodePayload(value, "value"),
       messageId,
     };
-    await this[internal.connection].require("durable_outcomes");
     await this[internal.connection].call("SignalJob", request);
   }
 
@@ -621,8 +617,6 @@ export abstract class JobBase<
 
   /** Runs a finished job again. The request is not resent, because that could run the job twice. */
   protected async [internal.requeue](request: Init<api.RetryJobRequest>): Promise<void> {
-    if (request.ifState) await this[internal.connection].require("job_controls");
-    if (request.restart) await this[internal.connection].require("durable_handlers");
     const response = await this[internal.connection].callOnce("RetryJob", {
       ...request,
       jobId: this[internal.brokerId],
@@ -674,8 +668,3 @@ export abstract class JobBase<
     );
   }
 }
-
-// biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
-export interface JobBase<Data, Result, Name extends string, Progress> extends JobAliases {}
-// biome-ignore-end lint/correctness/noUnusedVariables: See above.
-defineAliases(JobBase.prototype, JOB_ALIASES);

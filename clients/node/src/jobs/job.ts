@@ -124,7 +124,6 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
    * will run.
    */
   async redrive(): Promise<{ id: string; queueName: string }> {
-    await this[internal.connection].require("redrive");
     const response = await this[internal.connection].callOnce("RedriveJob", {
       jobId: this[internal.brokerId],
     });

@@ -126,8 +126,6 @@ export class Reporter {
     // An interrupted attempt keeps using its token, so that it cannot overwrite the progress of its
     // successor.
     const hasLease = attempt && (!attempt.settlement || attempt.interruption);
-    if (!hasLease || keepLines !== undefined)
-      await this.#persist(() => connection.require("job_controls"));
     const target = hasLease
       ? { jobId, leaseToken: attempt.leaseToken }
       : { jobId, withoutLease: true };

@@ -13,7 +13,6 @@ import {
 import { MAX_BATCH_ITEMS, takeBatch, totalSize } from "../transport/batches";
 import type { Request } from "../transport/codec";
 import type { Connection, Stream } from "../transport/connection";
-import { missingFeature, specFeatures } from "../transport/features";
 import { SilenceWatch } from "../transport/silence";
 import { Batcher, type Entry } from "./batcher";
 import { estimateSize, type Spec } from "./job-options";
@@ -76,7 +75,12 @@ export class JobProducer {
     const unsent = specs.map((spec) => ({ spec, size: estimateSize(spec) }));
     const ids: string[] = [];
     try {
-      await this.connection.require(...specFeatures(specs));
+      const newFields = specs.flatMap((spec) => this.connection.unconfirmed("JobSpec", spec));
+      if (newFields.length) {
+        // Refuse the whole call before its first request stores anything.
+        const check = (until: number) => this.connection.checkVersion(newFields, until);
+        await this.connection.retry(this.connection.deadline(), check, "read");
+      }
       while (unsent.length) {
         const jobs = takeBatch(unsent, MAX_BATCH_ITEMS, MAX_BULK_BYTES).map(({ spec }) => spec);
         const response = await this.connection.call(
@@ -101,15 +105,29 @@ export class JobProducer {
 
   async #sendBatch(batch: Entry<Spec, string>[], deadline: number): Promise<void> {
     const specs = batch.map(({ item }) => item);
-    for (const feature of specFeatures(specs)) {
-      if (await this.connection.supports(feature)) continue;
-      const others = batch.filter(({ item }) => !specFeatures([item]).includes(feature));
-      for (const entry of batch) if (!others.includes(entry)) entry.reject(missingFeature(feature));
-      return others.length ? this.#sendBatch(others, deadline) : undefined;
+    for (const entry of batch) {
+      const newFields = this.connection.unconfirmed("JobSpec", entry.item);
+      if (!newFields.length) continue;
+      try {
+        await this.connection.retry(
+          deadline,
+          (until) => this.connection.checkVersion(newFields, until),
+          "read",
+        );
+      } catch (error) {
+        // The batch holds the jobs of many callers, so send the others.
+        entry.reject(error as Error);
+        const others = batch.filter((other) => other !== entry);
+        return others.length ? this.#sendBatch(others, deadline) : undefined;
+      }
     }
     const request = this.#sequence.next(specs, Atomicity.PER_ITEM);
-    const { jobIds, earlier, errors, refused } = await this.connection.retry(deadline, (until) =>
-      this.#exchange(request, totalSize(batch), until),
+    const { jobIds, earlier, errors, refused } = await this.connection.retry(
+      deadline,
+      async (until) => {
+        await this.connection.checkVersion([], until);
+        return this.#exchange(request, totalSize(batch), until);
+      },
     );
     if (refused) {
       if (batch.length === 1 || !("index" in refused.metadata)) throw new AnvilError(refused);

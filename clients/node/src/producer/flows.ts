@@ -5,11 +5,9 @@ import type { Init } from "../common/payloads";
 import * as api from "../generated/api";
 import { findJob, readChildren } from "../queries/lookup";
 import type { Connection } from "../transport/connection";
-import { type Feature, graphFeatures, specFeatures } from "../transport/features";
 import { Batcher, type Entry } from "./batcher";
 import { flowDigest } from "./call-digests";
 import type { FlowNode } from "./flow-nodes";
-import type { Spec } from "./job-options";
 
 /** A node that the broker has stored. */
 export interface StoredNode {
@@ -56,7 +54,6 @@ export class FlowWriter {
   }
 
   async #sendGraph(graph: Init<api.Graph>): Promise<string> {
-    await this.connection.require(...graphFeatures(graph));
     // A generated key is only ever sent again with the identical request.
     const callDigest = graph.idempotencyKey?.startsWith("anvilmq:") ? undefined : flowDigest(graph);
     try {
@@ -90,7 +87,6 @@ export class FlowWriter {
   }
 
   async #sendMixed(roots: FlowNode[]): Promise<StoredNode[]> {
-    await this.connection.require(...nodeFeatures(roots));
     const independent = (await this.#sendBulk(roots.filter(({ parent }) => !parent))).values();
     const stored: StoredNode[] = [];
     for (const root of roots)
@@ -120,13 +116,11 @@ export class FlowWriter {
   }
 
   async #addAll(roots: FlowNode[], deadline?: number): Promise<StoredNode[]> {
-    await this.connection.require(...nodeFeatures(roots));
     const { flows } = await this.connection.call("AddFlowBulk", { roots }, deadline);
     return roots.map((root, index) => toStoredNode(root, flows[index]?.root as api.AddedNode));
   }
 
   async #addOne(root: FlowNode): Promise<StoredNode> {
-    await this.connection.require(...nodeFeatures([root]));
     try {
       const added = root.parent
         ? await this.#attach(root, root.parent)
@@ -171,16 +165,6 @@ export class FlowWriter {
     }
     return { jobId, node, children };
   }
-}
-
-/** Returns the features that are needed to add these flows. */
-export function nodeFeatures(roots: FlowNode[]): Feature[] {
-  const features = specFeatures(roots.flatMap(toSpecs));
-  return roots.some(({ parent }) => parent) ? [...features, "parent_ids"] : features;
-}
-
-function toSpecs({ job, children }: FlowNode): Spec[] {
-  return [job, ...children.flatMap(toSpecs)];
 }
 
 function toStoredNode(node: FlowNode, added: api.AddedNode): StoredNode {

@@ -12,10 +12,7 @@ export const UNFINISHED = [
 export const COMPLETED = [JobState.COMPLETED];
 export const FAILED = [JobState.FAILED, JobState.CANCELLED];
 
-/**
- * Counts or reads a job's children in some states. An older broker sends all of them, so they are
- * also selected here.
- */
+/** Counts or reads a job's children in some states. */
 export class ChildList {
   constructor(
     private readonly connection: Connection,
@@ -28,7 +25,7 @@ export class ChildList {
     const total = this.connection.sum(
       "GetChildrenValues",
       request,
-      (page) => page.skipped + this.#select(page).length,
+      (page) => page.skipped + page.children.length,
     );
     return (await total.catch(ignoreNotFound)) ?? 0;
   }
@@ -40,9 +37,8 @@ export class ChildList {
       const request = { ...this.#request(omitValues), skip, limit, pageToken };
       const page = await this.connection.call("GetChildrenValues", request).catch(ignoreNotFound);
       if (!page) break;
-      const selected = this.#select(page);
-      children.push(...selected.slice(skip - page.skipped).slice(0, limit));
-      skip = Math.max(0, skip - page.skipped - selected.length);
+      children.push(...page.children);
+      skip = Math.max(0, skip - page.skipped);
       pageToken = page.nextPageToken;
       if (!pageToken) break;
     }
@@ -51,9 +47,5 @@ export class ChildList {
 
   #request(omitValues: boolean) {
     return { jobId: this.jobId, states: this.states, omitValues, pageSize: MAX_BATCH_ITEMS };
-  }
-
-  #select({ children }: { children: ChildValue[] }): ChildValue[] {
-    return children.filter(({ state }) => this.states.includes(state));
   }
 }

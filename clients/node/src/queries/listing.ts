@@ -14,12 +14,11 @@ export async function listJobs(
   integer(0)(start, "start");
   integer(-1, Number.MAX_SAFE_INTEGER)(end, "end");
   const stop = end === -1 ? Infinity : end + 1;
-  const canSkip = start > 0 && (await connection.supports("ranges"));
   const jobs: api.Job[] = [];
   let position = 0;
   let pageToken = "";
   while (Math.max(start, position) < stop) {
-    const skip = canSkip ? Math.max(0, start - position) : 0;
+    const skip = Math.max(0, start - position);
     const pageSize = Math.min(stop - position - skip, MAX_BATCH_ITEMS);
     const request = {
       view: api.JobView.FULL,
@@ -39,20 +38,11 @@ export async function listJobs(
   return jobs;
 }
 
-/**
- * Counts the jobs that match a filter. An older broker ignores part of it, so its jobs are checked
- * with `matches`.
- */
-export async function countJobs(
+/** Counts the jobs that match a filter. */
+export function countJobs(
   connection: Connection,
   filter: Request<"ListJobs">["filter"],
-  matches: (job: api.Job) => boolean,
 ): Promise<number> {
-  const skip = (await connection.supports("ranges")) ? MAX_SKIP : undefined;
-  const request = { filter, skip, skipTotal: true, pageSize: MAX_BATCH_ITEMS };
-  return connection.sum(
-    "ListJobs",
-    request,
-    (page) => page.skipped + page.jobs.filter(matches).length,
-  );
+  const request = { filter, skip: MAX_SKIP, skipTotal: true, pageSize: MAX_BATCH_ITEMS };
+  return connection.sum("ListJobs", request, (page) => page.skipped + page.jobs.length);
 }

@@ -27,7 +27,6 @@ export async function findJob(
   const job = BROKER_ID.test(id) ? await readJob(connection, id, view) : undefined;
   if (job?.queue === queue) return job;
   if (!CUSTOM_ID.test(id) || Buffer.byteLength(id) > MAX_CUSTOM_ID_BYTES) return undefined;
-  if (!(await connection.supports("custom_ids"))) return undefined;
   return (
     (await connection.call("GetJob", { queue, customId: id, view }).catch(ignoreNotFound))?.job ??
     undefined
@@ -35,8 +34,7 @@ export async function findJob(
 }
 
 /**
- * Returns the state and outcome of each of a job's direct children. An older broker ignores
- * `states`.
+ * Returns the state and outcome of each of a job's direct children.
  */
 export function readChildren(
   connection: Connection,

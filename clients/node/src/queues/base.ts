@@ -12,12 +12,11 @@ import { Reporter } from "../jobs/reporter";
 import { warnAboutRetry } from "../jobs/retry-warnings.js";
 import { JobProducer } from "../producer/adds";
 import type { FlowNode } from "../producer/flow-nodes";
-import { FlowWriter, nodeFeatures } from "../producer/flows";
+import { FlowWriter } from "../producer/flows";
 import type { Spec } from "../producer/job-options";
 import { holdQueue } from "../producer/queue-limits";
 import { MAX_BATCH_ITEMS } from "../transport/batches";
 import type { Request } from "../transport/codec";
-import { scheduleFeatures, specFeatures } from "../transport/features";
 import { QueueGetters } from "./getters";
 import { SchedulerList, type SchedulerSelection } from "./schedulers";
 
@@ -94,8 +93,6 @@ export abstract class QueueBase<
   async configure(settings: QueueSettings): Promise<void> {
     checkSettings(settings, "settings");
     const { keepCompleted, keepFailed, ...others } = settings;
-    if (settings.deadLetterQueue || settings.deadLetterJob)
-      await this[internal.connection].require("dead_letters");
     await this[internal.update]({ maxCompleted: keepCompleted, maxFailed: keepFailed, ...others });
   }
 
@@ -208,7 +205,6 @@ export abstract class QueueBase<
   protected async [internal.addMany](jobs: (Spec | FlowNode)[]): Promise<string[]> {
     const children = jobs.filter((job) => "job" in job);
     if (!children.length) return this.#producer.addBulk(jobs as Spec[]);
-    await this[internal.connection].require(...nodeFeatures(children));
     const ids = (
       await this.#producer.addBulk(jobs.filter((job): job is Spec => !("job" in job)))
     ).values();
@@ -227,7 +223,6 @@ export abstract class QueueBase<
   ): Promise<void> {
     integer(0)(max, "max");
     milliseconds(windowMs, "duration");
-    if (strict) await this[internal.connection].require("strict_rate_limits");
     await this[internal.update]({ rateLimit: { max, windowMs, strict } });
   }
 
@@ -240,8 +235,6 @@ export abstract class QueueBase<
     { keepAttempts = false, cancelled = false, skipCompensated = false } = {},
   ): Promise<{ skipped: number; compensated: string[] }> {
     checkRetryJobs(options, "options");
-    if (keepAttempts) await this[internal.connection].require("job_controls");
-    if (skipCompensated) await this[internal.connection].require("compensated_retries");
     const failed = cancelled
       ? [api.JobState.FAILED, api.JobState.CANCELLED]
       : [api.JobState.FAILED];
@@ -269,7 +262,6 @@ export abstract class QueueBase<
   }
 
   protected async [internal.drainJobs](request: Request<"DrainQueue">): Promise<void> {
-    if (request.includeStarted) await this[internal.connection].require("job_controls");
     await this[internal.connection]
       .collect("DrainQueue", { ...request, queue: this.brokerName }, () => [])
       .catch(ignoreNotFound);
@@ -313,7 +305,6 @@ export abstract class QueueBase<
     force: boolean | undefined,
     removeSchedulers: boolean | undefined,
   ): Promise<void> {
-    if (removeSchedulers) await this[internal.connection].require("job_controls");
     const request = {
       queue: this.brokerName,
       confirm: this.brokerName,
@@ -343,12 +334,6 @@ export abstract class QueueBase<
     spec: Init<api.SchedulerSpec>,
     runKey?: string,
   ): Promise<api.UpsertSchedulerResponse> {
-    await this[internal.connection].require(
-      ...specFeatures([spec.job ?? {}]),
-      ...scheduleFeatures(spec.schedule),
-    );
-    if (spec.concurrencyPolicy === api.ConcurrencyPolicy.COALESCE)
-      await this[internal.connection].require("job_controls");
     const request = { scheduler: { name, spec }, runKey };
     const response = await this[internal.connection].call("UpsertScheduler", request);
     for (const warning of response.warnings) process.emitWarning(warning);

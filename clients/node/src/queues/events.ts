@@ -1,5 +1,4 @@
 import { EventEmitter } from "node:events";
-import { defineAliases, QUEUE_EVENTS_ALIASES, type QueueEventsAliases } from "../common/aliases";
 import { Deferred, notify, notifyDisconnected } from "../common/async";
 import { type AnvilError, closedError, describeReason, ignoreNotFound } from "../common/errors";
 import * as internal from "../common/internal";
@@ -31,7 +30,6 @@ const STATE_EVENTS: Partial<Record<JobState, string>> = {
 const NOT_TRANSITIONS = [EventKind.DUPLICATE, EventKind.REMOVED, EventKind.SCHEDULER_TICKED];
 
 /** The event stream that the client's `QueueEvents` shares with the one in the BullMQ layer. */
-// biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
 export abstract class QueueEventsBase<
   Events extends Record<keyof Events, Untyped[]>,
 > extends EventEmitter<Events> {
@@ -169,9 +167,3 @@ export abstract class QueueEventsBase<
     this.#drainCheck = undefined;
   }
 }
-
-// biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
-export interface QueueEventsBase<Events extends Record<keyof Events, Untyped[]>>
-  extends QueueEventsAliases {}
-// biome-ignore-end lint/correctness/noUnusedVariables: See above.
-defineAliases(QueueEventsBase.prototype, QUEUE_EVENTS_ALIASES);

@@ -1,5 +1,4 @@
 import { EventEmitter } from "node:events";
-import { defineAliases, QUEUE_ALIASES, type QueueAliases } from "../common/aliases";
 import { ignoreNotFound } from "../common/errors";
 import * as internal from "../common/internal";
 import type { Untyped } from "../common/payloads";
@@ -34,7 +33,6 @@ const METRICS_HISTORY_MS = 86_400_000;
  * The methods that read a queue, which the client's `Queue` shares with the one in the BullMQ
  * layer.
  */
-// biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
 export abstract class QueueGetters<
   J,
   Events extends Record<keyof Events, Untyped[]>,
@@ -133,7 +131,7 @@ export abstract class QueueGetters<
     asc = true,
   ): Promise<{ logs: string[]; count: number }> {
     const jobId = (await this[internal.find](id, api.JobView.BASIC))?.jobId ?? id;
-    if ((start !== 0 || end !== -1) && (await this[internal.connection].supports("ranges"))) {
+    if (start !== 0 || end !== -1) {
       const { total: count } = await this[internal.connection].call("ListJobLogs", {
         jobId,
         skip: MAX_STORED_LINES,
@@ -256,9 +254,3 @@ export abstract class QueueGetters<
     );
   }
 }
-
-// biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
-export interface QueueGetters<J, Events extends Record<keyof Events, Untyped[]>>
-  extends QueueAliases {}
-// biome-ignore-end lint/correctness/noUnusedVariables: See above.
-defineAliases(QueueGetters.prototype, QUEUE_ALIASES);

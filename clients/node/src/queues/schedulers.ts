@@ -17,7 +17,7 @@ export function hasNextRun({ nextTickAtMs, lastState }: api.Scheduler): boolean 
   return nextTickAtMs > 0 && lastState !== api.JobState.WAITING;
 }
 
-/** Counts or reads part of a queue's schedulers. Only an older broker has to send all of them. */
+/** Counts or reads part of a queue's schedulers. */
 export class SchedulerList {
   constructor(
     private readonly connection: Connection,
@@ -26,7 +26,6 @@ export class SchedulerList {
   ) {}
 
   async count(): Promise<number> {
-    if (!(await this.connection.supports("list_ranges"))) return (await this.#all()).length;
     const range = { ...this.selection, skip: MAX_SKIP };
     return (await this.connection.call("ListSchedulers", { queue: this.queue, range })).total;
   }
@@ -34,7 +33,7 @@ export class SchedulerList {
   /** Returns an inclusive range. Negative positions count from the end. */
   async read(start = 0, end = -1, asc = true): Promise<api.Scheduler[]> {
     const { connection, queue } = this;
-    if ((start === 0 && end === -1) || !(await connection.supports("list_ranges"))) {
+    if (start === 0 && end === -1) {
       return selectRange(await this.#all(), start, end, asc);
     }
     const [first, last] = resolveRange(

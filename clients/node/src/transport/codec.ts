@@ -41,6 +41,10 @@ function useNumberDefaults(type: Type): Type {
 const api = Root.fromJSON(schema).resolveAll().lookup("anvilmq.v1") as Namespace;
 const services = api.nestedArray.filter((item) => item instanceof Service);
 
+export function messageType(name: string): Type {
+  return api.lookupType(name);
+}
+
 /** Returns a method's path, serializer and deserializer, in the order that grpc-js takes them. */
 export function describeMethod<M extends Method>(name: M) {
   const service = services.find(({ methods }) => name in methods) as Service;

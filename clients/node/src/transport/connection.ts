@@ -10,9 +10,8 @@ import {
   rethrowInCaller,
 } from "../common/errors";
 import { sleep } from "../common/timers";
-import { describeMethod, type Method, type Request, type Response } from "./codec";
+import { describeMethod, type Method, messageType, type Request, type Response } from "./codec";
 import { toError } from "./failures";
-import { type Feature, missingFeature } from "./features";
 import { HandshakeWatch } from "./handshakes";
 import { type Caller, callAs, currentCaller } from "./restarts";
 import {
@@ -23,6 +22,7 @@ import {
   readToken,
   type Settings,
 } from "./settings";
+import { isCurrent, newFieldsOf, versionError } from "./versions";
 
 const CHANNEL_OPTIONS = {
   "grpc.max_receive_message_length": 20 << 20,
@@ -110,8 +110,9 @@ export class Connection {
   });
   #certificatesVersion: string;
   readonly #closing = new AbortController();
-  #features: string[] = [];
-  #featuresRequest: Promise<unknown> | undefined;
+  #brokerVersion: string | undefined;
+  #hasCurrentBroker = false;
+  #probeRequest: Promise<unknown> | undefined;
 
   constructor(readonly settings: Settings) {
     // Keep the token out of the output of console.log.
@@ -151,7 +152,7 @@ export class Connection {
     if (!caller) return send();
     if (kind !== "write" || !caller.isCutOff()) return this.#resendFor(caller, send, resend, kind);
     // A read waits in the write's place, because a write can be resent only for a limited time.
-    return this.#readFeatures().then(() => this.#resendFor(caller, resend, resend, kind));
+    return this.#probe().then(() => this.#resendFor(caller, resend, resend, kind));
   }
 
   #resendFor<T>(
@@ -182,23 +183,19 @@ export class Connection {
     });
   }
 
-  /**
-   * Returns whether the broker has a feature. A missing one is checked again, because the broker
-   * can be upgraded.
-   */
-  async supports(feature: Feature): Promise<boolean> {
-    if (this.#features.includes(feature)) return true;
-    await this.#readFeatures();
-    return this.#features.includes(feature);
+  /** Returns a message's new fields, unless the broker is known to accept them. */
+  unconfirmed(typeName: string, message: object): string[] {
+    return this.#hasCurrentBroker ? [] : newFieldsOf(messageType(typeName), message);
   }
 
-  /**
-   * Rejects if the broker is too old for a feature, because it would ignore the fields that belong
-   * to it.
-   */
-  async require(...features: Feature[]): Promise<void> {
-    for (const feature of features)
-      if (!(await this.supports(feature))) throw missingFeature(feature);
+  /** Rejects if the broker is too old. It asks again first, in case of an upgrade. */
+  async checkVersion(newFields: string[], deadline: number): Promise<void> {
+    if (this.#brokerVersion !== undefined && !versionError(this.#brokerVersion, newFields)) return;
+    const { version } = await this.#sendUnchecked("GetServerInfo", {}, deadline);
+    this.#brokerVersion = version;
+    this.#hasCurrentBroker = isCurrent(version);
+    const error = versionError(version, newFields);
+    if (error) throw error;
   }
 
   /** Sends a request that is safe to repeat, and retries transient failures. */
@@ -217,16 +214,27 @@ export class Connection {
    * of any outage.
    */
   async callOnce<M extends Method>(method: M, request: Request<M>): Promise<Response<M>> {
-    await this.#readFeatures();
+    await this.#probe();
     const send = () => this.#inTurn((deadline) => this.send(method, request, deadline));
     return this.outlastOutage(send, send, "once");
   }
 
   /** Sends a request at once, without retrying it. */
-  send<M extends Method>(
+  async send<M extends Method>(
     method: M,
     request: Request<M>,
     deadline = this.deadline(),
+  ): Promise<Response<M>> {
+    if (!this.#hasCurrentBroker) {
+      await this.checkVersion(this.unconfirmed(`${method}Request`, request), deadline);
+    }
+    return await this.#sendUnchecked(method, request, deadline);
+  }
+
+  #sendUnchecked<M extends Method>(
+    method: M,
+    request: Request<M>,
+    deadline: number,
   ): Promise<Response<M>> {
     return new Promise<Response<M>>((resolve, reject) => {
       this.#handshakes.onCall();
@@ -374,21 +382,18 @@ export class Connection {
     this.#client.close();
   }
 
-  #readFeatures(): Promise<unknown> {
+  #probe(): Promise<unknown> {
     return this.outlastOutage(
-      () => this.#shareFeaturesRequest(),
-      () =>
-        this.#inTurn(async (deadline) => {
-          this.#features = (await this.send("GetServerInfo", {}, deadline)).features;
-        }),
+      () => this.#shareProbe(),
+      () => this.#inTurn((deadline) => this.send("GetServerInfo", {}, deadline)),
     );
   }
 
-  #shareFeaturesRequest(): Promise<unknown> {
-    this.#featuresRequest ??= this.call("GetServerInfo", {})
-      .then(({ features }) => (this.#features = features))
-      .finally(() => (this.#featuresRequest = undefined));
-    return this.#featuresRequest.catch(rethrowInCaller);
+  #shareProbe(): Promise<unknown> {
+    this.#probeRequest ??= this.call("GetServerInfo", {}).finally(
+      () => (this.#probeRequest = undefined),
+    );
+    return this.#probeRequest.catch(rethrowInCaller);
   }
 
   /**

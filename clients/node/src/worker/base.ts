@@ -3,7 +3,6 @@ import { EventEmitter } from "node:events";
 import { hostname } from "node:os";
 import { status } from "@grpc/grpc-js";
 import type { Attempt, Holder } from "../attempts/attempt";
-import { defineAliases, WORKER_ALIASES, type WorkerAliases } from "../common/aliases";
 import { AsyncContext, Deferred, type Emitter, notify, notifyDisconnected } from "../common/async";
 import { AnvilError, closedError, describeFailure } from "../common/errors";
 import * as internal from "../common/internal";
@@ -44,7 +43,6 @@ function newWorkerId(suffix: string): string {
 }
 
 /** The job loop that the client's `Worker` shares with the one in the BullMQ layer. */
-// biome-ignore lint/suspicious/noUnsafeDeclarationMerging: `defineAliases` implements the interface.
 export abstract class WorkerBase<
   J extends JobBase<Untyped, Untyped, string, Untyped>,
   Events extends Record<keyof Events, Untyped[]>,
@@ -528,11 +526,3 @@ export abstract class WorkerBase<
     this[internal.connection].close();
   }
 }
-
-// biome-ignore-start lint/correctness/noUnusedVariables: Merged declarations must have the same parameters.
-export interface WorkerBase<
-  J extends JobBase<Untyped, Untyped, string, Untyped>,
-  Events extends Record<keyof Events, Untyped[]>,
-> extends WorkerAliases {}
-// biome-ignore-end lint/correctness/noUnusedVariables: See above.
-defineAliases(WorkerBase.prototype, WORKER_ALIASES);

@@ -17,7 +17,11 @@ export class Claims {
 
   async next(token: string, waitMs: number): Promise<Attempt | undefined> {
     const { connection } = this.holder;
-    await connection.require(...this.options.features);
+    await connection.retry(
+      connection.deadline(),
+      (until) => connection.checkVersion([], until),
+      "read",
+    );
     const claimId = randomUUID();
     const delivery = await connection.retry(connection.deadline() + waitMs, () =>
       this.#poll(claimId, waitMs),

@@ -13,7 +13,6 @@ import {
 } from "../common/validation";
 import { clientVersion } from "../generated/api";
 import { checkRetention, type Retention, toRetention } from "../producer/job-options";
-import type { Feature } from "../transport/features";
 import type { BaseOptions } from "../transport/settings";
 import { POOL_ID, type SessionOptions } from "./session";
 
@@ -131,13 +130,8 @@ export function toSessionOptions(
     maxStalled,
     rateLimit,
   };
-  const { retention } = toHolderSettings(options);
-  const features: Feature[] = retention ? ["retention_counts"] : [];
-  if ((limiter ?? leaseMs ?? maxStalled ?? undefined) !== undefined)
-    features.push("worker_settings");
   return {
     opening: { worker, pools: [{ ...pool, reportFailures }] },
-    features,
     renewsLeases: !options.skipLockRenewal,
   };
 }

@@ -15,8 +15,8 @@ import { chunks, MAX_BATCH_ITEMS, takeBatch, totalSize } from "../transport/batc
 import type { Request } from "../transport/codec";
 import type { Connection, Stream } from "../transport/connection";
 import { NO_RESPONSE_REMEDY, STREAM_LIMIT_REMEDY } from "../transport/failures";
-import { type Feature, missingFeature } from "../transport/features";
 import { SilenceWatch } from "../transport/silence";
+import { versionError } from "../transport/versions";
 import { PACED_BATCH_BYTES, Pacing } from "./pacing";
 import { Watchdog } from "./watchdog";
 
@@ -44,8 +44,6 @@ const NO_LEASE = { jobId: "none", leaseToken: "none" };
 
 export interface SessionOptions {
   opening: Init<api.WorkRequestOpen>;
-  /** The features that the broker must have. */
-  features: Feature[];
   renewsLeases: boolean;
 }
 
@@ -400,15 +398,13 @@ export class Session {
   }
 
   #onOpened(opened: api.WorkResponseOpened, now: number): void {
-    const missing = this.options.features.find((feature) => !opened.features.includes(feature));
-    if (missing) {
-      this.#fatalError = missingFeature(missing);
+    this.#fatalError = versionError(opened.brokerVersion);
+    if (this.#fatalError) {
       this.connection.close();
       return;
     }
     this.#isOpen = true;
-    if (opened.features.includes("acknowledged_reports"))
-      this.reports.onOpen((frame) => this.#send(frame));
+    this.reports.onOpen((frame) => this.#send(frame));
     this.maxFrameBytes = opened.maxFrameBytes || this.maxFrameBytes;
     this.#pingEveryMs = opened.pingEveryMs || this.#pingEveryMs;
     this.#pingAt = now + this.#pingEveryMs;

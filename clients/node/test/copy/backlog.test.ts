@@ -306,7 +306,12 @@ test("a copied job has a receipt that lasts for 30 days", async (t) => {
   await copy(name);
   const queue = new Queue(name);
   t.after(() => queue.close());
-  const { jobs } = await queue.connection.call("ListJobs", { filter: { queue: name } });
-  const { job } = await queue.connection.call("GetJob", { jobId: jobs[0]?.jobId });
+  // No public method returns a job's policy.
+  const key = Object.getOwnPropertySymbols(queue).find(
+    ({ description }) => description === "connection",
+  );
+  const broker = Reflect.get(queue, key as symbol);
+  const { jobs } = await broker.call("ListJobs", { filter: { queue: name } });
+  const { job } = await broker.call("GetJob", { jobId: jobs[0]?.jobId });
   assert.equal(job?.policy?.receiptTtlMs, 30 * 24 * HOUR);
 });

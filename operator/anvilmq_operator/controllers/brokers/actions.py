@@ -129,9 +129,6 @@ async def _execute(state: Reconciliation, action: plan.Action, observed: plan.Ob
             await api.patch("PersistentVolumeClaim", state.namespace, n.CLAIM, patch)
         case plan.ScaleDown():
             await api.patch("StatefulSet", state.namespace, n.NAME, {"spec": {"replicas": 0}})
-        case plan.Annotate(kind, name, annotations):
-            patch = {"metadata": {"annotations": annotations}}
-            await api.patch(kind, state.namespace, name, patch)
         case plan.Unlabel(label):
             patch = {"metadata": {"labels": {label: None}}}
             await api.patch(model.BROKER, state.namespace, model.BROKER_NAME, patch)
@@ -251,8 +248,6 @@ def _describe(action: plan.Action) -> str:
             return f"apply {manifest['kind']} {manifest['metadata']['name']}"
         case plan.Delete(kind, name):
             return f"delete {kind} {name}"
-        case plan.Annotate(kind, name):
-            return f"annotate {kind} {name}"
         case plan.ScaleDown():
             return f"scale down StatefulSet {n.NAME}"
         case plan.PatchClaim(grows=grows):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from anvilmq import errors
+from anvilmq.tooling.connection import versions
 from anvilmq_operator.controllers.brokers.reconciliation import Reconciliation
 from anvilmq_operator.plan import pods, rollout
 from anvilmq_operator.plan.brokers import broker as plan
@@ -13,10 +14,9 @@ from anvilmq_proto.v1.scheduler_service_pb2 import Schedule
 
 
 async def rejects_backup_settings(state: Reconciliation, observed: plan.Observed) -> bool:
-    """Return whether the running broker rejects the schedule or the `restoreHold` of
-    `spec.backup`.
+    """Return whether the running broker rejects the schedule of `spec.backup`.
 
-    This is checked before the pod is replaced, because a new pod could not start with them.
+    This is checked before the pod is replaced, because a new pod could not start with it.
     """
     spec = state.broker.spec
     if spec.suspend or not (spec.backup and observed.stateful_set and observed.serves):
@@ -25,10 +25,6 @@ async def rejects_backup_settings(state: Reconciliation, observed: plan.Observed
         # Skip the check during an upgrade, because the new image may accept syntax that the old
         # one rejects.
         return False
-    has_responded = spec.backup.holds and await state.fetch_version()
-    if has_responded and "restore_hold" not in state.ctx.registry.features[state.namespace]:
-        state.stalled = Verdict(Reason.BROKER_TOO_OLD, pods.RESTORE_HOLD_UNSUPPORTED)
-        return True
     try:
         if spec.backup.schedule:
             await state.ctx.preview(state.namespace, Schedule(cron=spec.backup.schedule))
@@ -59,34 +55,23 @@ def detect_stall(state: Reconciliation, observed: plan.Observed) -> None:
     if restore is not None and restore.stops_broker:
         return  # The pod's last failure concerns the database that is being replaced.
     reason, message = pods.termination_reason(observed.pod)
-    backup = state.broker.spec.backup
-    if backup is not None and backup.is_auto and "contains no backups" in message:
-        # Only a broker that does not know `auto` fails in this way, and it gives no reason
-        # code.
-        reason, message = Reason.BROKER_TOO_OLD, pods.AUTO_UNSUPPORTED
     if reason is not None and not pods.is_stuck(observed.pod, observed.stateful_set):
         state.stalled = Verdict(reason, message)
 
 
-def check_dashboard_options(state: Reconciliation, version: str) -> None:
-    """Report an option that the dashboard ignores. It runs the broker's image, which gained
-    both in one release.
-    """
-    options = state.broker.spec.dashboard
-    field = "api" if options.api else "logUrl" if options.enabled and options.log_url else ""
-    if version and field and "http_api" not in state.ctx.registry.features[state.namespace]:
-        problem = f"the image of version {version} does not support it; set a newer spec.image"
+def check_version(state: Reconciliation, version: str) -> None:
+    """Report a broker that is older than the previous release."""
+    if problem := versions.problem(version):
         state.stalled = state.stalled or Verdict(
-            Reason.BROKER_TOO_OLD, f"spec.dashboard.{field}: {problem}"
+            Reason.BROKER_TOO_OLD, f"{problem}; set a newer spec.image, or remove the field"
         )
 
 
 def replace_stall_with_upgrade_wait(state: Reconciliation) -> str:
     """Turn a "broker too old" error into a wait, if the broker will soon be upgraded.
 
-    The error means that the spec uses a feature that the running image lacks. If an upgrade is
-    coming, clear the error from `state.stalled` and return a message for the status. Otherwise,
-    return "".
+    If an upgrade is coming, clear the error from `state.stalled` and return a message for the
+    status. Otherwise, return "".
     """
     is_too_old = state.stalled is not None and state.stalled.reason is Reason.BROKER_TOO_OLD
     # Brokers whose image is too old are upgraded before the others.
@@ -94,4 +79,4 @@ def replace_stall_with_upgrade_wait(state: Reconciliation) -> str:
     if not (is_too_old and state.ctx.upgrades.is_coming(state.namespace)):
         return ""
     state.stalled = None
-    return "the spec needs a newer broker, so the broker's upgrade comes next"
+    return "the broker is too old for this operator, so its upgrade comes next"

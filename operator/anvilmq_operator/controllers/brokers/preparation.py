@@ -29,12 +29,9 @@ async def prepare(state: Reconciliation, observed: plan.Observed) -> tuple[plan.
     state.resource = state.restorer.resource
     observed = msgspec.structs.replace(observed, broker=state.resource)
     step = await _choose_image(state, observed)
-    gets_new_defaults = step.defaults != state.broker.defaults
     observed = await _use_defaults(state, step.defaults, observed)
     state.broker = state.with_image(step.image)
-    observed = msgspec.structs.replace(
-        observed, broker=state.resource, gets_new_defaults=gets_new_defaults
-    )
+    observed = msgspec.structs.replace(observed, broker=state.resource)
     return observed, step
 
 
@@ -73,9 +70,6 @@ async def _choose_image(state: Reconciliation, observed: plan.Observed) -> Step:
         new_broker_responds = bool(await state.fetch_version())
         if state.info is not None:
             ctx.upgrades.note_schema(observed, state.info.schema_version)
-        # `fetch_version` also recorded the new broker's features. Refresh the cached Broker,
-        # so that the resources that are waiting for those features see them.
-        ctx.remember(state.resource)
     step = ctx.upgrades.advance(observed, state.broker.spec, is_running=new_broker_responds)
     # Poll, because no watch event reports the end of the pre-upgrade backup or of a turn.
     if step.is_backing_up or ctx.upgrades.is_in_turn(state.namespace):

@@ -51,9 +51,7 @@ class Reconciliation:
         return effective(self.ctx, spec, self.broker.defaults)
 
     async def fetch_version(self) -> str:
-        """Record the broker's features and return its version, or an empty string if it does not
-        respond.
-        """
+        """Return the broker's version, or an empty string if it does not respond."""
         request = system_service_pb2.GetServerInfoRequest()
         try:
             info = await self.ctx.brokers.call(
@@ -64,7 +62,6 @@ class Reconciliation:
             self.connection_error = f"the pod is ready, but the operator cannot reach it; check DNS and network policies: {error}"
             await self.ctx.brokers.refresh_endpoint(self.namespace)
             return ""
-        self.ctx.registry.features[self.namespace] = frozenset(info.features)
         self.info = info
         self.connection_error = ""
         return str(info.version)

@@ -12,7 +12,7 @@ from anvilmq_operator.controllers.context import RESYNC, Context
 from anvilmq_operator.controllers.upgrades.turns import Step
 from anvilmq_operator.plan import pods, view
 from anvilmq_operator.plan.brokers import broker as plan
-from anvilmq_operator.plan.brokers import broker_status, data_loss, quota_outage
+from anvilmq_operator.plan.brokers import broker_status, quota_outage
 from anvilmq_operator.plan.brokers.broker_status import Outcome
 from anvilmq_operator.plan.definitions import definition
 from anvilmq_operator.plan.verdicts import Verdict
@@ -62,7 +62,7 @@ async def report(
     should_respond = observed.serves and not broker_status.is_suspended(observed, state.broker)
     # The version is empty if the broker is not called, or does not respond.
     version = await state.fetch_version() if should_respond else ""
-    checks.check_dashboard_options(state, version)
+    checks.check_version(state, version)
     # Say in the status what a pending change is waiting for: an upgrade of the broker, or the
     # backup that precedes an upgrade.
     wait_message = checks.replace_stall_with_upgrade_wait(state)
@@ -90,7 +90,6 @@ async def report(
         restore=state.restorer.restore,
         certificates=tuple(info.certificates) if info else (),
         failing_calls=tuple(info.failing_calls) if info else (),
-        supports_auto=info is None or data_loss.FEATURE in info.features,
         up_to_date=upgrade.condition,
         awaited=wait_message,
     )
@@ -114,7 +113,7 @@ async def report_blocked(state: Reconciliation, blocker: plan.Blocked) -> None:
     _requeue_with_backoff(state, DELETION_RECHECK_S)
     # Do not report a ready Broker as provisioning. A Broker stays ready during a volume
     # expansion, which recreates the StatefulSet but keeps the pod.
-    if view.broker_view(state.resource, None).state is not BrokerState.READY:
+    if view.broker_view(state.resource).state is not BrokerState.READY:
         await write(
             state.ctx,
             state.resource,

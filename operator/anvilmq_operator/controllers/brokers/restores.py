@@ -101,7 +101,7 @@ class Restorer:
         if info is None:
             return 0
         restore = self.restore
-        is_own = restore is not None and rules.is_own_hold(restore, self.resource, info)
+        is_own = restore is not None and rules.is_own_hold(restore, info)
         if restore is not None and is_own and not restore.is_overdue(self._ctx.clock.wall_ms()):
             return 0
         return info.restore_held_at_ms
@@ -263,7 +263,7 @@ class Restorer:
         if not database.is_applied:
             ctx.queue.add(model.Key(RESYNC, self._namespace, ""), POLL_S)
             return False
-        if not rules.is_own_hold(restore, self.resource, info):
+        if not rules.is_own_hold(restore, info):
             return True
         # The next reconciliation sees whether this has succeeded.
         request = pb.ResumeBrokerRequest()
@@ -300,7 +300,7 @@ class Restorer:
         again.
         """
         spec = self._broker.spec
-        if spec.backup is None or data_loss.FEATURE not in info.features:
+        if spec.backup is None:
             return replace(database, checking=False)
         if not image_changes.uses_backup_location(observed, spec):
             return database  # The running pod would list an earlier location.

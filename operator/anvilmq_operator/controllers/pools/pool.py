@@ -6,8 +6,6 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from anvilmq import errors
 from anvilmq.manifests import inline, pitfalls
 from anvilmq.pods import attempt, parts
@@ -274,10 +272,8 @@ class PoolController:
 
         try:
             queues = [await fetch(queue) for queue in state.spec.queues]
-        except errors.Unimplemented:
-            too_old = Verdict(
-                Reason.BROKER_TOO_OLD, "the broker does not support pools; upgrade its image"
-            )
+        except errors.Unimplemented as error:
+            too_old = Verdict(Reason.BROKER_TOO_OLD, error.message)
             state.reading = view.unless_upgrading(too_old, await ctx.broker(namespace))
         except errors.AnvilError as error:
             state.reading = Verdict(
@@ -377,18 +373,6 @@ class PoolController:
         else:
             decision, state.up_to_date = await self._runners.decide(key, live, rendered)
         manifest = latest if decision.release == target else rendered(decision.release)
-        is_from_earlier_operator = runner is not None and not runner.is_recorded
-        if (
-            live is not None
-            and is_from_earlier_operator
-            and state.up_to_date is not None
-            and decision.release != target
-            and not render.is_up_to_date(manifest["spec"]["template"], live)
-        ):
-            # An earlier release's runner may not understand what this operator renders.
-            message = f"{state.up_to_date.message}; changes to the pool wait for the newer runner"
-            state.up_to_date = replace(state.up_to_date, message=message)
-            return None
         manifest["metadata"]["annotations"] = decision.annotations
         state.up_to_date = state.up_to_date or pool_status.CURRENT
         return manifest

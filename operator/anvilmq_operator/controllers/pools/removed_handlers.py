@@ -291,10 +291,8 @@ class RemovedHandlers:
                         yield root
 
     async def _cancel_step(self, namespace: str, job_id: str, reason: str) -> None:
-        broker = self._registry.brokers.get(namespace)
-        is_old = broker is not None and broker.lacks("removed_handlers")
         request = job_service_pb2.CancelJobRequest(
-            job_id=job_id, reason=reason, handler_removed=not is_old
+            job_id=job_id, reason=reason, handler_removed=True
         )
         with contextlib.suppress(errors.NotFound):
             await self._brokers.call(

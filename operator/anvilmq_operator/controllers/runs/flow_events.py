@@ -61,11 +61,7 @@ class FlowEvents:
         with_successes = set[str]()
         for entry in sorted(runs, key=lambda entry: (entry.is_open, entry.flow_id), reverse=True):
             broker = self._ctx.registry.brokers.get(entry.key.namespace)
-            is_available = (
-                broker
-                and broker.state is BrokerState.READY
-                and "event_job_lists" in (broker.features or ())
-            )
+            is_available = broker and broker.state is BrokerState.READY
             if is_available and entry.reason == Reason.SUCCEEDED:
                 with_successes.add(entry.key.namespace)
             elif is_available and len(wanted[entry.key.namespace]) < MAX_WATCHED:

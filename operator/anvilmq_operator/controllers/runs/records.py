@@ -6,7 +6,6 @@ FlowRun has changed. Kept records accumulate indefinitely, so they are only look
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
@@ -40,12 +39,9 @@ async def find(ctx: Context, resource: model.Resource) -> RunRecord | None:
     Raises AnvilError.
     """
     key = resource.key
-    if not _may_support(ctx, key.namespace, rules.FEATURE):
+    if key.namespace not in ctx.registry.brokers:
         return None
-    try:
-        response = await _list(ctx, ListRunRecordsRequest(namespace=key.namespace, name=key.name))
-    except errors.Unimplemented:
-        return None
+    response = await _list(ctx, ListRunRecordsRequest(namespace=key.namespace, name=key.name))
     for record in response.records:
         if rules.can_take_over(resource, record):
             record.uid = resource.uid
@@ -62,7 +58,7 @@ async def find(ctx: Context, resource: model.Resource) -> RunRecord | None:
 
 async def announce(ctx: Context, resource: model.Resource) -> None:
     """Store the record of a FlowRun that is about to be submitted. Raises AnvilError."""
-    await _store_if_possible(ctx, rules.before_submission(resource))
+    await _store(ctx, resource.key.namespace, [rules.before_submission(resource)])
 
 
 async def apply_policy(ctx: Context, resource: model.Resource) -> str:
@@ -75,13 +71,13 @@ async def apply_policy(ctx: Context, resource: model.Resource) -> str:
     if wanted == confirmed or not run.has_result(resource):
         return confirmed
     broker = await ctx.broker(resource.key.namespace)
-    if (obstacle := policy.obstacle(wanted, broker)) is not None:
+    if (obstacle := policy.obstacle(wanted)) is not None:
         await ctx.events.post(resource, "RecreatePolicyIgnored", obstacle.message, warning=True)
         return confirmed
     if broker.state is not BrokerState.READY:
         return confirmed  # A resync queues the FlowRun when the broker is ready.
     record = _from_status(entry_of(resource), is_kept=policy.keeps_outcome(resource))
-    await _store_if_possible(ctx, record)
+    await _store(ctx, record.namespace, [record])
     return wanted
 
 
@@ -91,19 +87,17 @@ async def sync(ctx: Context, namespace: str) -> None:
     Raises AnvilError or KubeError.
     """
     _queue_unconfirmed(ctx, namespace)
-    if not _may_support(ctx, namespace, rules.FEATURE):
+    if namespace not in ctx.registry.brokers:
         return
     known = await _load(ctx, namespace)
-    can_keep = _may_support(ctx, namespace, policy.FEATURE)
-    if can_keep:
-        await _load_kept(ctx, namespace, known)
+    await _load_kept(ctx, namespace, known)
     entries = {entry.key.name: entry for entry in ctx.registry.of(namespace, model.FLOW_RUN)}
     outdated = []
     for name, entry in entries.items():
         stored = known.get(name)
         if not _needs_record(entry, stored):
             continue
-        is_kept = can_keep and _must_keep(entry, stored)
+        is_kept = _must_keep(entry, stored)
         if stored != KnownRecord(entry.uid, entry.flow_id, False, is_kept, _failure_reason(entry)):
             outdated.append(_from_status(entry, is_kept=is_kept))
     for start in range(0, len(outdated), BATCH):
@@ -121,7 +115,7 @@ def _queue_unconfirmed(ctx: Context, namespace: str) -> None:
             or not _has_result(entry)
         ):
             continue
-        if broker is not None and policy.obstacle(entry.recreate_policy, broker) is None:
+        if broker is not None and policy.obstacle(entry.recreate_policy) is None:
             ctx.queue.add(entry.key)
 
 
@@ -166,11 +160,6 @@ async def _remove_unclaimed(
             await _remove_if_deleted(ctx, model.Key(model.FLOW_RUN, namespace, name), uid)
 
 
-def _may_support(ctx: Context, namespace: str, feature: str) -> bool:
-    broker = ctx.registry.brokers.get(namespace)
-    return broker is not None and not broker.lacks(feature)
-
-
 async def _load(ctx: Context, namespace: str) -> _Mirror:
     """Return the mirror of a namespace's records. Fill a new one with those that are not kept."""
     mirrors = ctx.registry.run_records
@@ -198,10 +187,7 @@ async def _load_kept(ctx: Context, namespace: str, known: _Mirror) -> None:
     ]
     for start in range(0, len(names), BATCH):
         request = ListRunRecordsRequest(namespace=namespace, names=names[start : start + BATCH])
-        try:
-            response = await _list(ctx, request)
-        except errors.Unimplemented:
-            return  # The broker has yet to report its features, and keeps no records.
+        response = await _list(ctx, request)
         for record in response.records:
             known.setdefault(record.name, _summary(record, is_restored=record.restored))
         for name in request.names:
@@ -229,15 +215,6 @@ def _from_status(entry: Entry, *, is_kept: bool) -> RunRecord:
         record.finish_message = entry.message
         record.finished_at_ms = conditions.parse_ms(entry.completion_time) or 0
     return record
-
-
-async def _store_if_possible(ctx: Context, record: RunRecord) -> None:
-    """Store a record. Only one that must be kept raises Unimplemented on an older broker."""
-    if record.kept:
-        await _store(ctx, record.namespace, [record])
-    elif _may_support(ctx, record.namespace, rules.FEATURE):
-        with contextlib.suppress(errors.Unimplemented):
-            await _store(ctx, record.namespace, [record])
 
 
 async def _store_valid(ctx: Context, namespace: str, records: Sequence[RunRecord]) -> None:

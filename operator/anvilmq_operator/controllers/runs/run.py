@@ -194,7 +194,7 @@ async def _prepare_step_from_record(
     now_ms = ctx.clock.wall_ms()
     broker = await ctx.broker(key.namespace)
     is_new = "submitTime" not in resource.status
-    awaits_policy = is_new and policy.obstacle(policy.of(resource), broker) is not None
+    awaits_policy = is_new and policy.obstacle(policy.of(resource)) is not None
     if broker.state is not BrokerState.READY or awaits_policy:
         return await _prepare_step(ctx, key, resource, broker)
     try:
@@ -207,9 +207,6 @@ async def _prepare_step_from_record(
         # After an earlier submission, a record without a flow could be untrue.
         if step.submit and is_new:
             await records.announce(ctx, resource)
-    except errors.Unimplemented:
-        # The broker has yet to report its features, and has refused to keep the record.
-        return plan.Step(status=plan.waiting(resource, policy.too_old(broker), now_ms))
     except errors.AnvilError as error:
         ctx.retry_resync(key.namespace)
         verdict = Verdict(Reason.BROKER_NOT_READY, f"cannot check whether it has run: {error}")

@@ -17,10 +17,6 @@ from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
 MAX_WARNINGS: Final = 16
-_NO_NOTICES: Final = (
-    "notices of failed backfills, and of failed runs that a success soon follows, need a newer broker; set a newer "
-    "spec.image on the Broker"
-)
 
 
 class SchedulerKind(Kind):
@@ -92,7 +88,7 @@ class SchedulerKind(Kind):
         if status is not None:
             # The spec was just accepted or rejected. Describe its schedule if it was accepted, and
             # otherwise report on the previous version, which the broker keeps running.
-            return await _describe_or_fall_back(self.ctx, resource, self.broker, status)
+            return await _describe_or_fall_back(self.ctx, resource, status)
         if stored is None or stored.uid != resource.uid:
             return None
         was_edit_rejected = self._entry and self._entry.is_stalled
@@ -103,7 +99,7 @@ class SchedulerKind(Kind):
 
 
 async def _describe_or_fall_back(
-    ctx: Context, resource: model.Resource, broker: view.BrokerView, status: dict[str, Any]
+    ctx: Context, resource: model.Resource, status: dict[str, Any]
 ) -> dict[str, Any]:
     """Return the final status of a scheduler whose spec was just accepted or rejected.
 
@@ -113,7 +109,7 @@ async def _describe_or_fall_back(
     unreachable or has no previous version, the status is returned unchanged.
     """
     if conditions.is_true(status, Condition.READY):
-        return await _describe(ctx, resource, broker, status)
+        return await _describe(ctx, resource, status)
     unreachable = conditions.reason_of(status, Condition.READY) in (
         Reason.BROKER_NOT_READY,
         Reason.BROKER_DENIED,
@@ -125,12 +121,12 @@ async def _describe_or_fall_back(
 
 
 async def _describe(
-    ctx: Context, resource: model.Resource, broker: view.BrokerView, status: dict[str, Any]
+    ctx: Context, resource: model.Resource, status: dict[str, Any]
 ) -> dict[str, Any]:
     """Return the status with the broker's description of the schedule, and with the current
     warnings.
     """
-    operator_warnings = _operator_warnings(ctx, resource, broker)
+    operator_warnings = _operator_warnings(ctx, resource)
     # Always refresh a status that has warnings, because a warning can expire without an edit. An
     # example is the warning about an upcoming daylight saving change.
     has_warnings = "warnings" in status or bool(operator_warnings)
@@ -159,16 +155,12 @@ async def _describe(
     return new_status
 
 
-def _operator_warnings(
-    ctx: Context, resource: model.Resource, broker: view.BrokerView
-) -> list[str]:
-    """Return the warnings about a scheduler's pod's dry run, an old broker and its spec."""
+def _operator_warnings(ctx: Context, resource: model.Resource) -> list[str]:
+    """Return the warnings about a scheduler's pod's dry run and its spec."""
     warnings = []
     pod_warning = ctx.registry.dry_run(resource.key).warning
     if pod_warning:
         warnings.append(pod_warning)
-    if ctx.misses_failed_runs(model.JOB_SCHEDULER, broker):
-        warnings.append(_NO_NOTICES)  # The broker is too old to count failed runs for notices.
     templates = ctx.registry.outlines[resource.key.namespace]
     return [*warnings, *pitfalls.warnings(model.JOB_SCHEDULER, resource.spec, templates)]
 

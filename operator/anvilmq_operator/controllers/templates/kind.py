@@ -22,10 +22,6 @@ from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import flow_template_service_pb2, types_pb2
 
 MAX_WARNINGS: Final = 256
-_NO_NOTICES: Final = (
-    "notices of failed runs that no FlowRun or JobScheduler started need a newer broker; set a newer spec.image on the "
-    "Broker"
-)
 
 
 class TemplateKind(Kind):
@@ -60,14 +56,11 @@ class TemplateKind(Kind):
         warnings = await self._collect_warnings(
             response.template.warnings, owner.spec_hash, is_edit=is_edit
         )
-        # A broker without this feature does not check templates for warnings. Report None for
-        # "not checked" then, because an empty list would mean that the template passed the check.
-        is_unchecked = self.broker.lacks("graph_composition") and not warnings
         stored = Stored(
             owner.uid,
             owner.generation,
             owner.spec_hash,
-            warnings=None if is_unchecked else tuple(warnings),
+            warnings=tuple(warnings),
             outdated_runs=runs.outdated,
             uncounted_runs=runs.uncounted,
         )
@@ -170,17 +163,14 @@ class TemplateKind(Kind):
     def _with_current_warnings(self, status: dict[str, Any]) -> dict[str, Any]:
         """Return the status after recomputing the warnings that can change without an edit.
 
-        Those about the spec depend on the nested templates, and on the operator's version. Another
-        concerns a broker that is too old for notices.
+        Those about the spec depend on the nested templates, and on the operator's version.
         """
-        warnings = [warning for warning in status.get("warnings", ()) if warning != _NO_NOTICES]
+        warnings = list(status.get("warnings", ()))
         # Otherwise, the warnings were just computed, or the spec was rejected.
         if definition.is_applied(self.resource):
             # After a restart, keep all the stored warnings until the template has been sent again.
             kept = self.ctx.registry.upsert_warnings.get(self.resource.key, warnings)
             warnings = list(dict.fromkeys([*kept, *self._pitfalls()]))
-        if self.ctx.misses_failed_runs(model.FLOW_TEMPLATE, self.broker):
-            warnings.insert(0, _NO_NOTICES)
         if not warnings and "warnings" not in status:
             return status  # Adding an empty list would claim that the broker has checked the spec.
         return status | {"warnings": warnings[:MAX_WARNINGS]}

@@ -22,7 +22,6 @@ from anvilmq_operator.plan.brokers import migration
 from anvilmq_operator.plan.brokers.broker import Observed
 from anvilmq_operator.plan.upgrades import (
     image_changes,
-    live_defaults,
     paced_defaults,
     proof,
     upgrade,
@@ -158,7 +157,7 @@ class Upgrades:
             self._queue_affected()
 
     def set_too_old(self, namespace: str, *, is_too_old: bool) -> None:
-        """Record whether a Broker's image is too old for its spec, so that it is upgraded first."""
+        """Record whether a Broker's image is too old, so that it is upgraded first."""
         if followed := self._followed.get(namespace):
             followed.is_too_old = is_too_old
 
@@ -323,7 +322,7 @@ class Upgrades:
 
     def _read_workload(self, followed: _Followed, observed: Observed) -> None:
         followed.member = replace(followed.member, image=image_changes.current_image(observed))
-        followed.applied = live_defaults.read(observed, self._defaults) or followed.applied
+        followed.applied = paced_defaults.of_workload(observed.workload) or followed.applied
         self._compare_defaults(followed, observed.broker)
 
     def _compare_defaults(self, followed: _Followed, broker: model.Resource) -> None:

@@ -71,8 +71,6 @@ class Observed(msgspec.Struct, frozen=True):
     common_labels: dict[str, str] = msgspec.field(default_factory=dict)
     orphan: Manifest | None = None
     """The broker's pod while its StatefulSet is being recreated, as for a larger volume."""
-    gets_new_defaults: bool = False
-    """Whether this reconciliation changes the `brokerDefaults` of the broker's pod."""
 
     @property
     def stateful_set(self) -> Manifest | None:
@@ -159,15 +157,7 @@ class ScaleDown(msgspec.Struct, frozen=True):
     """Stop the StatefulSet's pod, and change nothing else."""
 
 
-class Annotate(msgspec.Struct, frozen=True):
-    """Add annotations to an object, and change nothing else."""
-
-    kind: str
-    name: str
-    annotations: dict[str, str]
-
-
-Action = Apply | Delete | PatchClaim | Unlabel | ScaleDown | Annotate
+Action = Apply | Delete | PatchClaim | Unlabel | ScaleDown
 
 
 class Blocked(msgspec.Struct, frozen=True):
@@ -320,20 +310,7 @@ def _update(
         return Apply(desired)
     if not drift.differs(desired, live):
         return None
-    if is_workload and _lacks_only_records(manifest, live, observed):
-        # Applying the spec could remove a leftover field, and so restart the broker out of turn.
-        return Annotate(kind, name, desired["metadata"]["annotations"])
     return Apply(_guarded(desired, observed))
-
-
-def _lacks_only_records(manifest: Manifest, live: Manifest, observed: Observed) -> bool:
-    """Return whether an earlier operator wrote the workload, and nothing has asked for a change
-    since.
-    """
-    if n.SPEC_HASH in (live["metadata"].get("annotations") or {}):
-        return False
-    is_edited = observed.broker.status.get("observedGeneration") != observed.broker.generation
-    return not (is_edited or observed.gets_new_defaults or drift.differs(manifest, live))
 
 
 def _guarded(manifest: Manifest, observed: Observed) -> Manifest:

@@ -60,7 +60,6 @@ class Outcome(msgspec.Struct, frozen=True):
         awaited: What an edit or a change of the image is waiting for, if anything.
         served_database: The database that the broker last served, if that is known.
         restore: The latest requested restore, if there has been one.
-        supports_auto: False if the broker is known to treat `restoreFrom: auto` as `latest`.
         certificates: The certificates that the broker uses.
         failing_calls: The kinds of calls that keep failing with internal errors.
     """
@@ -77,7 +76,6 @@ class Outcome(msgspec.Struct, frozen=True):
     awaited: str = ""
     served_database: data_loss.Database | None = None
     restore: Restore | None = None
-    supports_auto: bool = True
     certificates: tuple[Certificate, ...] = ()
     failing_calls: tuple[str, ...] = ()
 
@@ -291,7 +289,6 @@ def _ready(
             else outcome.connection_error
             or _internal_errors_warning(outcome)
             or _shrink_warning(observed, broker)
-            or _auto_warning(broker, outcome)
             or _first_backup_warning(observed, broker, outcome)
             or _placement_warning(observed),
         )
@@ -406,11 +403,6 @@ def _internal_errors_warning(outcome: Outcome) -> str:
     if not outcome.failing_calls:
         return ""
     return f"{health.describe_failing_calls(outcome.failing_calls)}; see the broker's log"
-
-
-def _auto_warning(broker: EffectiveBroker, outcome: Outcome) -> str:
-    is_auto = broker.spec.backup is not None and broker.spec.backup.is_auto
-    return pods.AUTO_UNSUPPORTED if is_auto and not outcome.supports_auto else ""
 
 
 def _shrink_warning(observed: plan.Observed, broker: EffectiveBroker) -> str:

@@ -5,7 +5,7 @@ condition.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -21,9 +21,6 @@ from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_operator.render import backup
 from anvilmq_operator.render import names as n
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
-
-FEATURE: Final = "restore_checks"
-"""A broker with this feature lists its backups, and reports the origin of a restored database."""
 
 
 class Database(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
@@ -74,17 +71,13 @@ def identify(
         return Database(info.store_id, Reason.RESTORED, message)
     if restore is not None and is_requested:
         return Database(info.store_id, Reason.RESTORED, f"restored from {restore.backup}")
-    if info.restore_held_at_ms:
-        # An older broker reports no origin, but only a restore begins a hold.
-        held_at = conditions.rfc3339(info.restore_held_at_ms)
-        return Database(info.store_id, Reason.RESTORED, f"restored at {held_at}")
     if known is None:
-        # An earlier operator recorded no ID, so a broker that has responded before is not new.
+        # A broker that has responded before is not new.
         is_new = "version" not in broker.status
-        can_check = has_backups and FEATURE in info.features
-        return Database(info.store_id, Reason.UNCHANGED, checking=is_new and can_check)
-    change = "replaced without a restore" if FEATURE in info.features else "replaced or restored"
-    message = f"the database was {change} at {conditions.rfc3339(info.started_at_ms)}"
+        return Database(info.store_id, Reason.UNCHANGED, checking=is_new and has_backups)
+    message = (
+        f"the database was replaced without a restore at {conditions.rfc3339(info.started_at_ms)}"
+    )
     return Database(info.store_id, Reason.DATABASE_REPLACED, f"{message}, so jobs may be lost")
 
 
@@ -92,8 +85,7 @@ def is_result_of(restore: Restore, info: GetServerInfoResponse) -> bool:
     """Return whether a broker that has just started serves the data that `restore` installed."""
     if restore.phase is not Phase.STARTING:
         return False
-    can_tell = FEATURE in info.features and not restore.is_of_replaced_database
-    return not can_tell or info.restore_origin.backup == restore.backup
+    return restore.is_of_replaced_database or info.restore_origin.backup == restore.backup
 
 
 def is_restore_late(database: Database, observed: Observed, spec: model.BrokerSpec) -> bool:

@@ -172,19 +172,11 @@ def needs_hold(restore: Restore, broker: model.Resource, default_image: str) -> 
     return restore.image == default_image
 
 
-def is_own_hold(restore: Restore, broker: model.Resource, info: GetServerInfoResponse) -> bool:
+def is_own_hold(restore: Restore, info: GetServerInfoResponse) -> bool:
     """Return whether the operator added the hold. One that came with the data is older."""
     if restore.hold or restore.phase is not Phase.STARTING or not info.restore_held_at_ms:
         return False
-    if info.HasField("restore_origin"):
-        return info.restore_held_at_ms >= info.restore_origin.restored_at_ms
-    # A broker before 0.8 does not report when it was restored.
-    try:
-        request = msgspec.json.decode(broker.annotations.get(ANNOTATION, ""), type=Request)
-    except msgspec.DecodeError:
-        return False
-    requested_ms = conditions.parse_ms(request.time) or 0
-    return request.id == restore.id and info.restore_held_at_ms >= requested_ms
+    return info.restore_held_at_ms >= info.restore_origin.restored_at_ms
 
 
 def has_crashed(pod: Manifest) -> bool:

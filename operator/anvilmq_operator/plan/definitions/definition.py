@@ -20,12 +20,6 @@ from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
 from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2, types_pb2
 
-FEATURES: Final = {
-    model.JOB_SCHEDULER: "schedulers",
-    model.FLOW_TEMPLATE: "templates",
-    model.QUEUE: "queues",
-}
-"""Broker feature that each kind requires."""
 SCHEDULE_FIELDS: Final = (
     "lastScheduleTime",
     "nextScheduleTime",
@@ -154,9 +148,8 @@ def decide(
     # `missing_cause` is set if the Broker does not exist and cannot be created. There is then no
     # Broker status to show the problem, so the definition must stop being Ready to show it.
     synced = is_applied(resource) and not broker.missing_cause
-    # Send an applied definition again only if the broker's copy differs, or to fetch warnings about
-    # its `when` conditions that an earlier release did not record.
-    if synced and not drifted and not needs_warnings(resource, broker):
+    # Send an applied definition again only if the broker's copy differs.
+    if synced and not drifted:
         return Step(status=_synced_status(resource, stored, now_ms))
     obstacle = _obstacle(resource, broker, template)
     if obstacle is not None:
@@ -164,12 +157,8 @@ def decide(
         # outage.
         status = None if synced else waiting(resource, *obstacle, now_ms)
         return Step(status=status, needs_broker=broker.state is BrokerState.MISSING)
-    if feature := _missing_feature(resource, broker):
-        return Step(
-            status=failed(
-                resource, view.unless_upgrading(_too_old(feature, broker), broker), now_ms
-            )
-        )
+    if too_old := _too_old(resource, broker):
+        return Step(status=failed(resource, too_old, now_ms))
     is_same_as_rejected_request = rejected == rejection(resource, broker)
     if is_same_as_rejected_request and _is_stalled(resource):
         # Sending it again would not help, and the status already shows the rejection.
@@ -286,30 +275,13 @@ def _obstacle(
 ) -> tuple[Reason, str] | None:
     return view.broker_obstacle(broker) or (
         view.template_obstacle(template)
-        if template is not None and not _missing_feature(resource, broker)
+        if template is not None and not _too_old(resource, broker)
         else None
     )
 
 
-def _missing_feature(resource: model.Resource, broker: BrokerView) -> str:
-    """Return a feature that the broker lacks. This lists only the needs that the request's fields
-    do not show.
-    """
-    needed = [FEATURES[resource.key.kind], *(["templates"] if "flow" in resource.spec else [])]
-    if has_handlers(resource):
-        needed.append("scheduler_deadlines")
-    steps = (*(resource.spec.get("steps") or ()), *(resource.spec.get("finally") or ()))
-    # An older broker drops an unavailable result from the result of a nested template.
-    if any("resultFrom" in (step.get("job") or ()) for step in steps):
-        needed.append("graph_results")
-    return next(filter(broker.lacks, (*needed, *definitions.needed_features(resource))), "")
-
-
-def _too_old(feature: str, broker: BrokerView) -> verdicts.Verdict:
-    return verdicts.Verdict(
-        Reason.BROKER_TOO_OLD,
-        f"broker version {broker.version} does not support {feature}; set a newer spec.image on the Broker",
-    )
+def _too_old(resource: model.Resource, broker: BrokerView) -> verdicts.Verdict | None:
+    return view.too_old(broker, definitions.new_fields(resource))
 
 
 def _with_hash(
@@ -328,8 +300,8 @@ def _with_hash(
         # The broker has not checked the template this time, so any earlier warnings stay.
         return status
     status.pop("warnings", None)
-    # If the template has a `when` condition, write `warnings` even if the list is empty. Without
-    # the field, `needs_warnings` would treat the template as unchecked and send it again.
+    # If the template has a `when` condition, write `warnings` even if the list is empty, to show
+    # that the broker has checked it.
     if stored.warnings or _has_conditions(resource):
         status["warnings"] = list(stored.warnings)
     return status
@@ -367,14 +339,6 @@ def during_outage(
             resource, status, run_health.overdue(overdue_ms, is_overdue=True), now_ms
         )
     return status
-
-
-def needs_warnings(resource: model.Resource, broker: BrokerView) -> bool:
-    """Return whether a template that an earlier release applied must be sent again, to learn of its
-    warnings.
-    """
-    can_check = broker.state is BrokerState.READY and not broker.lacks("graph_composition")
-    return can_check and _has_conditions(resource) and "warnings" not in resource.status
 
 
 def _has_conditions(resource: model.Resource) -> bool:

@@ -7,12 +7,9 @@ from typing import Final
 from anvilmq.manifests import recreate_policy
 from anvilmq.manifests.recreate_policy import ANNOTATION, KEEP_OUTCOME, RUN_AGAIN
 from anvilmq_operator import model
-from anvilmq_operator.plan import view
 from anvilmq_operator.plan.verdicts import Verdict
-from anvilmq_operator.plan.view import BrokerView
 from anvilmq_operator.reasons import Reason
 
-FEATURE: Final = "recreate_policy"
 NOT_SET: Final = ""
 CONFIRMATIONS: Final = {
     KEEP_OUTCOME: "the broker keeps this FlowRun's record, so it will not run again if it is recreated",
@@ -37,22 +34,11 @@ def accepts_earlier_outcome(resource: model.Resource) -> bool:
     return of(resource) in (KEEP_OUTCOME, NOT_SET)
 
 
-def obstacle(value: str, broker: BrokerView) -> Verdict | None:
+def obstacle(value: str) -> Verdict | None:
     """Return why a policy cannot take effect, or None if no reason is known."""
     if problem := recreate_policy.value_problem(value):
         return Verdict(Reason.INVALID_RECREATE_POLICY, f"the annotation {ANNOTATION} {problem}")
-    if value == KEEP_OUTCOME and broker.lacks(FEATURE):
-        return too_old(broker)
     return None
-
-
-def too_old(broker: BrokerView) -> Verdict:
-    """Describe a broker that cannot keep records."""
-    message = (
-        f"broker version {broker.version} does not support {ANNOTATION}: {KEEP_OUTCOME}; "
-        "set a newer spec.image on the Broker"
-    )
-    return view.unless_upgrading(Verdict(Reason.BROKER_TOO_OLD, message), broker)
 
 
 def replacement(resource: model.Resource) -> str:

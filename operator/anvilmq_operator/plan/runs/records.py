@@ -6,15 +6,13 @@ and an empty status.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from anvilmq.manifests.definitions import spec_hash
 from anvilmq_operator import conditions, model
 from anvilmq_operator.plan.runs import policy, run
 from anvilmq_operator.reasons import UNSUCCESSFUL, Reason
 from anvilmq_proto.v1.system_service_pb2 import RunRecord
-
-FEATURE: Final = "run_records"
 
 
 def request_hash(resource: model.Resource) -> str:

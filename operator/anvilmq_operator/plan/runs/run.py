@@ -79,10 +79,7 @@ def decide(
     `is_unsubmitted` means that the broker's record of the FlowRun proves that it has no flow.
     """
     if is_finished(resource):
-        return Step(
-            status=_add_missing_stalled_condition(resource, now_ms),
-            expires_ms=_expires_ms(resource),
-        )
+        return Step(expires_ms=_expires_ms(resource))
     if resource.is_paused:
         # `is_unfinished` keeps Helm and Flux from treating the paused run as a success.
         return Step(status=view.paused_status(resource, now_ms, is_unfinished=True))
@@ -138,7 +135,7 @@ def _decide_submission(
         return Step(status=status, needs_broker=broker.state is BrokerState.MISSING)
     if submitted_ms is not None:
         return Step(submit=True)  # The flow may already exist, so the template is not checked.
-    if (verdict := policy.obstacle(policy.of(resource), broker)) is not None:
+    if (verdict := policy.obstacle(policy.of(resource))) is not None:
         return Step(status=waiting(resource, verdict, now_ms))
     if (step := _await_version(resource, template, now_ms)) is not None:
         return step
@@ -502,20 +499,6 @@ def _annotated_record(resource: model.Resource) -> Record | None:
         return None
     # A renamed copy of another FlowRun must run again.
     return record if record.name == resource.key.name else None
-
-
-def _add_missing_stalled_condition(resource: model.Resource, now_ms: int) -> dict[str, Any] | None:
-    """Return a failed run's status with the Stalled condition added, which version 0.1 did not set.
-
-    Returns None if the run did not fail, or already has the condition.
-    """
-    outcome = conditions.find(resource.status, Condition.SUCCEEDED)
-    if outcome["reason"] not in UNSUCCESSFUL:
-        return None
-    if conditions.is_true(resource.status, Condition.STALLED):
-        return None
-    desired = conditions.stalled(Condition.SUCCEEDED, Reason(outcome["reason"]), outcome["message"])
-    return view.with_conditions(resource, desired, now_ms)
 
 
 def _open(resource: model.Resource, reason: Reason, message: str, now_ms: int) -> dict[str, Any]:

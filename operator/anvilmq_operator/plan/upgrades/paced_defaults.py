@@ -68,6 +68,13 @@ def decode(text: str) -> Values | None:
         return None
 
 
+def of_workload(workload: Mapping[str, Any] | None) -> Values | None:
+    """Return the defaults that a workload was rendered from, or None if they are not known."""
+    if workload is None:
+        return None
+    return decode((workload["metadata"].get("annotations") or {}).get(n.DEFAULTS, ""))
+
+
 def overridden(spec: Mapping[str, Any]) -> list[str]:
     """Return the paths of the defaults that a Broker's spec replaces."""
     return [path for path in FIELDS if path not in _MERGED and _lookup(spec, path) is not None]

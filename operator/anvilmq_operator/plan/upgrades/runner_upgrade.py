@@ -50,7 +50,6 @@ class Runner(msgspec.Struct, frozen=True):
 
     Attributes:
         changes: The marks of the changes that reached its pod with `release`.
-        is_recorded: False if an earlier operator made the Deployment. Only its image is then known.
         is_ready: Whether it has a ready pod.
         is_rolled_out: Whether it has pods, which are all ready and up to date.
     """
@@ -58,7 +57,6 @@ class Runner(msgspec.Struct, frozen=True):
     release: RunnerRelease
     trial: Trial | None = None
     changes: frozenset[str] = frozenset()
-    is_recorded: bool = True
     is_ready: bool = False
     is_rolled_out: bool = False
 
@@ -120,7 +118,6 @@ def read(deployment: Live, target: RunnerRelease) -> Runner | None:
         recorded or deduced,
         _decode(annotations.get(TRIAL, ""), Trial),
         _decode(annotations.get(CHANGES, ""), frozenset[str]) or frozenset(),
-        is_recorded=recorded is not None,
         is_ready=is_ready,
         is_rolled_out=is_ready and rollout.is_complete(deployment),
     )

@@ -74,7 +74,7 @@ class _Parent(logging.Handler):
         self._sending = threading.RLock()
         self.flusher = Flusher(())
         self.is_reusable = True
-        self.features = self._kept = frozenset[str]()
+        self._kept = frozenset[str]()
         # Writes from a process that a handler has forked would corrupt the stream.
         os.register_at_fork(after_in_child=connection.close)
 
@@ -262,7 +262,6 @@ class _Child:
 
     def _create_attempt(self, run: messages.Run) -> Attempt:
         delivery = wire.Delivery.FromString(run.delivery)
-        self._parent.features = run.features
         definition: Any = None  # The main thread looks it up, because that may import user code.
         return Attempt(
             delivery,

@@ -34,7 +34,6 @@ class Run(NamedTuple):
     delivery: bytes
     deadline_ms: int
     handler_module: str
-    features: frozenset[str] = frozenset()
 
 
 class Interrupt(NamedTuple):

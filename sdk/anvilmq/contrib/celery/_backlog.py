@@ -26,14 +26,11 @@ def length(anvil: Anvil, queue: str) -> int:
     if (info := _find(anvil, queue)) is None:
         return 0
     count = info.counts["waiting"]
-    with contextlib.suppress(errors.Unimplemented):
-        for number, job_ids in enumerate(_postponed_pages(anvil, info)):
-            if number == _MAX_PAGES:
-                break
-            count += len(job_ids)
-        else:
-            return count
-    return info.counts["waiting"] + info.counts["delayed"]
+    for number, job_ids in enumerate(_postponed_pages(anvil, info)):
+        if number == _MAX_PAGES:
+            return info.counts["waiting"] + info.counts["delayed"]
+        count += len(job_ids)
+    return count
 
 
 def purge(anvil: Anvil, queue: str) -> int:
@@ -55,16 +52,15 @@ def purge(anvil: Anvil, queue: str) -> int:
 def _delete_postponed(anvil: Anvil, info: QueueInfo) -> int:
     """Delete a queue's postponed tasks, in batches of concurrent calls, and return their number."""
     deleted = 0
-    with contextlib.suppress(errors.Unimplemented):  # An older broker cannot list them.
-        for job_ids in _postponed_pages(anvil, info):
-            for start in range(0, len(job_ids), _messages.CONCURRENT_CALLS):
-                batch = job_ids[start : start + _messages.CONCURRENT_CALLS]
-                requests = [jobs.DeleteJobRequest(job_id=job_id) for job_id in batch]
-                calls = [anvil.client.call(jobs.DeleteJobResponse, request) for request in requests]
-                for call in calls:
-                    # A worker may have taken the job since it was listed.
-                    with contextlib.suppress(errors.JobNotFound, errors.FailedPrecondition):
-                        deleted += call.result().deleted_count
+    for job_ids in _postponed_pages(anvil, info):
+        for start in range(0, len(job_ids), _messages.CONCURRENT_CALLS):
+            batch = job_ids[start : start + _messages.CONCURRENT_CALLS]
+            requests = [jobs.DeleteJobRequest(job_id=job_id) for job_id in batch]
+            calls = [anvil.client.call(jobs.DeleteJobResponse, request) for request in requests]
+            for call in calls:
+                # A worker may have taken the job since it was listed.
+                with contextlib.suppress(errors.JobNotFound, errors.FailedPrecondition):
+                    deleted += call.result().deleted_count
     return deleted
 
 

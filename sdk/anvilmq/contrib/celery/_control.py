@@ -123,7 +123,7 @@ def _broadcast(
         return BroadcastResponse()
     try:
         return anvil.client.call(BroadcastResponse, request).result()
-    except (errors.Unimplemented, errors.PermissionDenied):
+    except errors.PermissionDenied:
         if method not in _WITH_FALLBACK:
             raise
         return BroadcastResponse()
@@ -204,11 +204,10 @@ def _find_unfinished(anvil: Anvil, task_ids: Sequence[str]) -> tuple[list[Info],
             if any(info.counts[state] for state in _UNFINISHED)
         ]
         # A list needs one call for each queue, so it is not always cheaper.
-        with contextlib.suppress(errors.Unimplemented):
-            if len(queues) < len(task_ids):
-                return _list_unfinished(
-                    anvil, [jobs.JobFilter(queue=q, custom_ids=task_ids) for q in queues]
-                ), True
+        if len(queues) < len(task_ids):
+            return _list_unfinished(
+                anvil, [jobs.JobFilter(queue=q, custom_ids=task_ids) for q in queues]
+            ), True
     return _list_unfinished(
         anvil, [jobs.JobFilter(custom_id=task_id) for task_id in set(task_ids)]
     ), False

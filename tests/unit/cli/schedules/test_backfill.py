@@ -4,7 +4,6 @@ import signal
 
 import pytest
 
-from anvilmq_broker.gateway import features
 from anvilmq_proto.v1.types_pb2 import JOB_STATE_WAITING
 from tests.support.rules import rule
 
@@ -116,13 +115,6 @@ def test_invalid_range_starts_nothing(shell, broker, options, code, message):
     result = shell.run(f"schedule backfill nightly --yes {options}")
     assert (result.code, broker.jobs()) == (code, [])
     assert message in result.err
-
-
-def test_older_broker_is_not_sent_a_tick_that_it_would_ignore(shell, broker, monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", ("schedulers", "admin"))
-    result = shell.run(f"{COMMAND} --yes")
-    assert (result.code, broker.jobs()) == (4, [])
-    assert "backfill needs a newer broker" in result.err
 
 
 @rule("6.15")

@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from anvilmq_broker.gateway import features
 from anvilmq_broker.gateway.status import Failure
 
 JOB = """
@@ -67,16 +66,6 @@ def test_mistake_starts_nothing(shell, broker, arguments, problem):
 
 def test_dry_run_starts_nothing(shell, broker):
     assert (shell.run("schedule run pay -d 1 --dry-run").code, broker.jobs()) == (0, [])
-
-
-@pytest.mark.parametrize("arguments", ["pay -d 1", "export -p batch=1"])
-def test_older_broker_is_refused(shell, broker, monkeypatch, arguments):
-    older = tuple(name for name in features.SUPPORTED if name != "trigger_inputs")
-    monkeypatch.setattr(features, "SUPPORTED", older)
-    result = shell.run(f"schedule run {arguments}")
-    assert (result.code, broker.jobs()) == (4, [])
-    assert "needs a newer broker" in result.err
-    assert shell.run("schedule run pay").code == 0
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,6 @@ from structlog.testing import capture_logs
 
 from anvilmq_operator.controllers import context
 from anvilmq_operator.controllers.context import broker_key
-from anvilmq_proto.v1 import system_service_pb2
 from tests.support.certificates import self_signed
 from tests.unit.operator_.builders import make_broker, make_claim, message, secret
 from tests.unit.operator_.harness import OperatorHarness, make_scheduler, running
@@ -612,16 +611,6 @@ async def test_tls_is_used_without_a_custom_ca(harness: OperatorHarness) -> None
     harness.link.tls = (True, "")
     await harness.broker_ready()
     assert "ca.crt" not in harness.api.get("Secret", "anvilmq-binding")["data"]
-
-
-async def test_broker_features_are_cached(harness: OperatorHarness) -> None:
-    info = system_service_pb2.GetServerInfoResponse(
-        version="9.9", features=["schedulers", "templates"]
-    )
-    harness.link.responses["GetServerInfo"] = info
-    await harness.broker_ready()
-    assert harness.ctx.registry.brokers["shop"].features == frozenset({"schedulers", "templates"})
-    assert harness.status("Broker", "default")["version"] == "9.9"
 
 
 async def test_dependents_are_queued_when_a_read_precedes_the_ready_event(

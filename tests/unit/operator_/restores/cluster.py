@@ -39,15 +39,13 @@ class Cluster:
         await self.harness.broker_ready()
         return self
 
-    def serve(
-        self, store_id, backup=None, *, features=("restore_hold", "restore_checks"), **fields
-    ):
+    def serve(self, store_id, backup=None, **fields):
         """Choose the database that the broker reports."""
         if backup:
             fields["restore_origin"] = pb.RestoreOrigin(
                 restored_at_ms=7_200_000, backup=backup, backup_at_ms=0
             )
-        info = pb.GetServerInfoResponse(version="1", features=features, store_id=store_id, **fields)
+        info = pb.GetServerInfoResponse(version="1", store_id=store_id, **fields)
         self.responses["GetServerInfo"] = info
 
     @property

@@ -3,7 +3,6 @@ threats to it.
 """
 
 import msgspec
-import pytest
 
 from anvilmq_operator import model
 from anvilmq_operator.plan.notices import notice_bodies, notice_subjects, notices
@@ -70,16 +69,6 @@ async def test_empty_id_is_ignored(cluster):
     assert (await cluster.step())["database"]["id"] == "first"
 
 
-async def test_older_broker_cannot_say_whether_it_was_restored(cluster):
-    cluster.serve("second", features=())
-    assert "was replaced or restored" in (await cluster.step())["DataIntact"]
-
-
-async def test_hold_shows_that_an_older_broker_was_restored(cluster):
-    cluster.serve("second", features=(), restore_held_at_ms=1_000)
-    assert (await cluster.step())["reason"] == "RestoreHeld"
-
-
 async def test_restore_at_startup_ends_a_loss_and_its_hold_sends_a_notice(cluster):
     cluster.serve("second")
     await cluster.step()
@@ -137,17 +126,6 @@ async def test_each_series_of_failed_backups_sends_one_notice(cluster):
         counts.append(len(lines))
     assert counts == [1, 0, 0, 1]
     assert lines == ["Broker `default` cannot make backups (BackupFailed)."]
-
-
-@pytest.mark.parametrize("features", [("restore_hold",), ("restore_hold", "restore_checks")])
-async def test_only_an_older_broker_warns_that_auto_needs_a_newer_one(cluster, features):
-    cluster.serve("first", features=features)
-    await cluster.harness.set_broker(backup=BACKUP | {"restoreFrom": "auto"})
-    status = await cluster.step()
-    assert ("auto needs a broker of version 0.8" in status["Ready"]) == (
-        "restore_checks" not in features
-    )
-    assert status["Stalled"] == "False/OK: "
 
 
 async def test_status_says_that_calls_keep_failing_until_they_stop(cluster):

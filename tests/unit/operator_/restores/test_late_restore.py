@@ -138,14 +138,6 @@ async def test_new_image_does_not_wait_for_a_location_that_cannot_be_listed(harn
     assert status["imageChanges"][0]["message"].endswith("access denied")
 
 
-async def test_broker_that_cannot_list_its_backups_is_not_asked(harness):
-    cluster = await start(harness)
-    cluster.serve("first", features=("restore_hold",))
-    await harness.set_broker(backup=AUTO)
-    assert (await roll_out(cluster))["database"] == {"id": "first", "reason": "Unchanged"}
-    assert "ListBackups" not in harness.link.calls
-
-
 async def test_replaced_database_keeps_its_own_report(harness):
     cluster = await start(harness)
     cluster.serve("second")

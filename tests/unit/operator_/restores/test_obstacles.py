@@ -6,8 +6,7 @@ from anvilmq import errors
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.slow_calls import SlowCalls
 from anvilmq_operator.plan.brokers.restore import MAX_ATTEMPTS, Phase, Restore, needs_hold
-from anvilmq_proto.v1.system_service_pb2 import CreateBackupRequest, ResumeBrokerResponse
-from tests.support.rules import rule
+from anvilmq_proto.v1.system_service_pb2 import CreateBackupRequest
 from tests.unit.operator_.replicas import STORAGE, roll_out
 from tests.unit.operator_.restores.cluster import CLAIM, POD, Cluster
 
@@ -186,25 +185,6 @@ async def test_return_to_a_replaced_database_needs_no_backup_location(harness):
     cluster.serve("second", "replaced/r0")
     await cluster.until("Completed")
     assert "CreateBackup" not in harness.link.calls
-
-
-@rule("8.7")
-@pytest.mark.parametrize(("held_after_ms", "is_ended"), [(1_000, True), (-HOUR_MS, False)])
-async def test_hold_of_an_older_broker_is_ended_only_if_it_began_after_the_request(
-    cluster, held_after_ms, is_ended
-):
-    harness = cluster.harness
-    harness.link.responses["ResumeBroker"] = ResumeBrokerResponse()
-    await harness.reconciler.resync.audit()
-    held_at_ms = harness.clock.wall_ms() + held_after_ms
-    await start(cluster)
-    cluster.end_pod(0)
-    cluster.serve("second", features=["restore_hold"], restore_held_at_ms=held_at_ms)
-    for _ in range(4):
-        await cluster.step()
-        await harness.settle(within_s=2)
-    assert ("ResumeBroker" in harness.link.calls) == is_ended
-    assert cluster.restore["phase"] == ("Starting" if is_ended else "Completed")
 
 
 async def test_slow_call_is_made_once_however_often_it_is_polled(cluster):

@@ -5,7 +5,6 @@ import copy
 import pytest
 
 from anvilmq import errors
-from anvilmq_broker.gateway import features
 from anvilmq_operator import conditions
 from anvilmq_proto.v1 import job_service_pb2, queue_service_pb2, scheduler_service_pb2
 from tests.support.rules import rule
@@ -36,14 +35,6 @@ def outcome(place):
 
 async def remove_flow(place, flow_id):
     await place.admin.delete_job(job_service_pb2.DeleteJobRequest(job_id=flow_id))
-
-
-def as_earlier_release(monkeypatch):
-    newer = {"run_records", "waiting_definitions"}
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - newer))
-    monkeypatch.setattr(
-        "anvilmq_broker.store.handlers.maintenance.restored_owners.mark", lambda _: None
-    )
 
 
 @pytest.fixture
@@ -129,27 +120,6 @@ async def test_run_is_not_submitted_while_its_record_cannot_be_read(original):
     assert outcome(original) == ("BrokerNotReady", None)
     await original.resync()
     assert outcome(original)[0] == "Running"
-
-
-@rule("8.8")
-async def test_upgrade_records_a_run_from_its_status_and_a_resync_removes_it(original, monkeypatch):
-    with monkeypatch.context() as patch:
-        as_earlier_release(patch)
-        await original.cluster.step()
-        await original.apply(TEMPLATE, RUN)
-        await runs.work(original.admin, runs.COMPLETE)
-        await original.resync()
-        _, flow_id = outcome(original)
-        await remove_flow(original, flow_id)
-        assert await original.records() == {}
-    await original.cluster.step()
-    await original.resync()
-    record = (await original.records())["run-1"]
-    assert (record.flow_id, record.state) == (flow_id, 5)
-
-    await original.harness.delete(*runs.RUN)
-    await original.resync()
-    assert await original.records() == {}
 
 
 async def test_record_gives_the_outcome_of_a_flow_that_expired_unseen(original):
@@ -297,20 +267,6 @@ async def test_restored_pool_keeps_the_handlers_and_jobs_of_a_waiting_scheduler(
         assert await rebuilt.ticks("billing") == ["unfinished"]
 
 
-async def test_earlier_broker_keeps_definitions_until_its_hold_ends(
-    original, tmp_path, monkeypatch
-):
-    as_earlier_release(monkeypatch)
-    await original.apply(SCHEDULER)
-    async with site(tmp_path, await original.back_up()) as rebuilt:
-        await rebuilt.resync()
-        assert await rebuilt.waiting() == {"billing": False}
-        await rebuilt.resume()
-        await rebuilt.cluster.step()
-        await rebuilt.resync()
-        assert await rebuilt.waiting() == {}
-
-
 async def restore_in_place(place, backup, **request):
     """Do the work of the restore pod, and return the Broker's status once the restore has ended."""
     cluster = place.cluster
@@ -345,32 +301,6 @@ async def test_restored_copy_of_a_paused_scheduler_fires_only_if_it_is_not_suspe
 
 
 @rule("8.7")
-@pytest.mark.parametrize("is_earlier_release", [False, True])
-async def test_restore_applies_a_suspension_before_it_ends_its_own_hold(
-    original, monkeypatch, is_earlier_release
-):
-    if is_earlier_release:
-        as_earlier_release(monkeypatch)
-    await original.apply(SCHEDULER)
-    backup = await original.back_up()
-    await runs.apply(original.harness, "JobScheduler", with_spec(SCHEDULER, suspend=True))
-    paused = copy.deepcopy(QUEUE)
-    paused["metadata"]["annotations"]["anvilmq.io/reconcile"] = "paused"
-    rejected = in_git("JobScheduler", "broken", schedule="never", jobTemplate=JOB)
-    orphaned = in_git("JobScheduler", "early", everySeconds=60, flow={"templateRef": {"name": "x"}})
-    await original.apply(paused, rejected, orphaned)
-    calls = original.harness.link.calls
-    calls.clear()
-
-    status = await restore_in_place(original, backup)
-    assert "restoreHoldTime" not in status
-    assert not await original.is_held()
-    assert (await original.harness.scheduler("billing")).spec.suspended
-    order = [calls.index(name) for name in ("UpsertScheduler", "ResumeBroker", "CreateBackup")]
-    assert order == sorted(order)
-
-
-@rule("8.7")
 @pytest.mark.parametrize("source", ["request", "backup"])
 async def test_operator_does_not_end_a_hold_that_it_did_not_add(original, source):
     backup = await original.back_up()
@@ -402,22 +332,6 @@ async def test_new_database_gets_the_definitions_at_once(original):
     await original.cluster.step()
     await original.harness.settle(within_s=10)  # The scheduler was sent before its template.
     assert await original.waiting() == {"daily": False, "refund": False}
-
-
-@rule("8.7")
-async def test_deleted_scheduler_of_an_earlier_broker_is_removed_before_the_hold_ends(
-    original, monkeypatch
-):
-    as_earlier_release(monkeypatch)
-    await original.apply(SCHEDULER)
-    backup = await original.back_up()
-    await original.harness.delete("JobScheduler", "billing")
-    await original.resync()
-    calls = original.harness.link.calls
-    calls.clear()
-    await restore_in_place(original, backup)
-    assert await original.waiting() == {}
-    assert calls.index("DeleteScheduler") < calls.index("ResumeBroker")
 
 
 @rule("8.9")

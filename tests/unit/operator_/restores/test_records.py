@@ -51,13 +51,6 @@ async def test_record_of_a_deleted_run_is_removed_after_a_failed_listing(origina
     assert await original.records() == {}
 
 
-async def test_run_starts_once_if_the_broker_was_replaced_by_one_without_records(original):
-    for method in ("ListRunRecords", "UpdateRunRecords"):
-        original.harness.link.failures[method] = [errors.Unimplemented("unknown method")] * 20
-    await original.apply(REFUND)
-    assert await original.flows() == [original.harness.status(*RUN)["flowId"]]
-
-
 @rule("8.8")
 async def test_invalid_flow_id_in_an_annotation_does_not_keep_other_runs_unrecorded(original):
     for name, flow_id in (("damaged", "no ID"), ("intact", ids.encode(1_000, 1))):

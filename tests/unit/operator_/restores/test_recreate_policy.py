@@ -5,7 +5,6 @@ import copy
 import pytest
 
 from anvilmq import errors
-from anvilmq_broker.gateway import features
 from anvilmq_operator import conditions
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2
 from tests.support.rules import rule
@@ -72,10 +71,6 @@ async def annotate(place, policy):
 
 async def remove_flow(place, job_id):
     await place.admin.delete_job(job_service_pb2.DeleteJobRequest(job_id=job_id))
-
-
-def without_kept_records(patch):
-    patch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"recreate_policy"}))
 
 
 @pytest.fixture
@@ -333,23 +328,6 @@ async def test_restore_from_before_the_annotation_does_not_end_the_protection(pl
     assert await place.flows() == []
 
 
-async def test_ttl_deletes_a_run_only_after_its_record_is_kept(place, monkeypatch):
-    await place.apply(flow_run(None, ttlSecondsAfterFinished=60))
-    await complete(place)
-    with monkeypatch.context() as patch:
-        without_kept_records(patch)
-        await place.cluster.step()
-        await place.advance(120_000)
-        await annotate(place, "KeepOutcome")
-        assert "RecreatePolicyIgnored" in place.harness.api.events()
-        assert succeeded(place)["reason"] == "Succeeded"
-    await place.cluster.step()
-    await place.resync()
-    assert not any(key[0] == "FlowRun" for key in place.harness.api.objects)
-    await place.apply(flow_run("KeepOutcome", ttlSecondsAfterFinished=60))
-    assert len(await place.flows()) == 1
-
-
 async def test_unknown_policy_waits_without_delaying_other_runs(place):
     template = in_git("FlowTemplate", "payout", **TEMPLATE["spec"], concurrency={"limit": 1})
     await place.apply(template, flow_run("keepOutcome"), flow_run(None, name="run-2"))
@@ -357,23 +335,6 @@ async def test_unknown_policy_waits_without_delaying_other_runs(place):
     assert "must be KeepOutcome or RunAgain, got 'keepOutcome'" in succeeded(place)["message"]
     assert succeeded(place, "run-2")["reason"] == "Running"
     await annotate(place, "KeepOutcome")
-    assert succeeded(place)["reason"] == "Running"
-
-
-@pytest.mark.parametrize("has_reported_features", [True, False])
-async def test_kept_run_waits_for_a_broker_that_can_keep_it(
-    place, monkeypatch, has_reported_features
-):
-    with monkeypatch.context() as patch:
-        without_kept_records(patch)
-        if has_reported_features:
-            await place.cluster.step()
-        await place.apply(flow_run("KeepOutcome"), flow_run("RunAgain", name="run-2"))
-        assert succeeded(place)["reason"] == "BrokerTooOld"
-        assert succeeded(place, "run-2")["reason"] == "Running"
-        assert len(await place.flows()) == 1
-    await place.cluster.step()
-    await place.resync()
     assert succeeded(place)["reason"] == "Running"
 
 

@@ -84,12 +84,6 @@ async def test_older_broker_is_stopped_first_and_restarted_unchanged_if_the_back
     assert not cluster.api.has("Pod", POD)
 
 
-async def test_restore_by_an_older_broker_is_not_reported_as_a_loss(cluster):
-    await start_pod(cluster)
-    await finish(cluster, backup=None, features=())
-    assert (await cluster.step())["DataIntact"] == "True/Restored: restored from a.db"
-
-
 async def test_return_to_a_replaced_database_is_not_reported_as_a_loss(cluster):
     container = await start_pod(cluster, backup="replaced/r0")
     assert "--source=replaced/r0" in container["args"]

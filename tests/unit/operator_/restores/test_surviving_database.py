@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 import pytest
 
 from anvilmq import errors
-from anvilmq_broker.gateway import features
 from anvilmq_proto.v1 import flow_template_service_pb2, queue_service_pb2, scheduler_service_pb2
 from tests.support.rules import rule
 from tests.unit.operator_ import runs
@@ -170,23 +169,6 @@ async def test_restored_pool_keeps_the_jobs_of_a_surviving_scheduler(original, t
         place.harness.api.put("WorkerPool", pool)
         await place.harness.ctx.managed_pools.sync("shop")
         assert await place.ticks("billing") == ["unfinished"]
-
-
-async def test_upgrade_stores_the_first_uid_and_still_removes_a_deleted_scheduler(
-    tmp_path, monkeypatch
-):
-    supported = features.SUPPORTED
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(supported) - {"database_claims"}))
-    async with site(tmp_path) as place:
-        await place.apply(SCHEDULER)
-        assert "ClaimDatabase" not in place.harness.link.calls
-        place.harness.api.drop("JobScheduler", "billing")  # The operator is down.
-        place.harness.ctx.registry.entries.clear()
-        monkeypatch.setattr(features, "SUPPORTED", supported)
-        await place.cluster.step()
-        await place.resync()
-        assert "ClaimDatabase" in place.harness.link.calls
-        assert await place.waiting() == {}
 
 
 async def recreate_scheduler(place, obstacle, **spec):

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from anvilmq import errors
-from anvilmq_operator import model
+from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.upgrades import upgrade_backups
 from anvilmq_operator.plan.notices import notice_bodies, notice_subjects, notices
 from anvilmq_proto.v1.system_service_pb2 import (
@@ -177,15 +177,15 @@ async def test_location_that_is_as_new_as_the_image_is_applied_first(fleet, back
     assert (fleet.image("alpha"), changes(fleet)) == (NEW, [(OLD, NEW, NAME)])
 
 
-async def test_backup_settings_that_only_the_new_image_accepts_do_not_delay_it(fleet, backups):
-    fleet.harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.4.0")
-    await fleet.create("alpha")
-    await fleet.edit(
-        "alpha", backup=BACKUP | {"restoreFrom": "latest", "restoreHold": True}, image=NEW
-    )
-    assert changes(fleet) == [
-        (OLD, NEW, "there is no backup, because the previous image rejects spec.backup")
-    ]
+async def test_unsupported_broker_is_reported_and_then_backed_up_and_upgraded(fleet, backups):
+    fleet.harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.9.0")
+    await fleet.create("alpha", backup=BACKUP)
+    stalled = conditions.find(fleet.status("alpha"), "Stalled")
+    assert stalled["reason"] == "BrokerTooOld"
+    assert stalled["message"].startswith("broker version 0.9.0 is not supported")
+
+    await fleet.edit("alpha", backup=BACKUP, image=NEW)
+    assert fleet.status("alpha")["imageChanges"][0]["backup"]
     assert fleet.image("alpha") == NEW
 
 
@@ -226,9 +226,7 @@ async def test_upgrade_after_an_earlier_operator_undid_it_gets_a_new_backup(flee
 async def test_hold_prevents_the_backup_only_with_automatic_restores(
     fleet, backups, restore_from, outcome
 ):
-    info = GetServerInfoResponse(
-        version="0.8.0", features=["restore_hold"], restore_held_at_ms=86_400_000
-    )
+    info = GetServerInfoResponse(version="0.10.0", restore_held_at_ms=86_400_000)
     fleet.harness.link.responses["GetServerInfo"] = info
     await fleet.create("alpha", backup=BACKUP | {"restoreFrom": restore_from, "restoreHold": True})
     await fleet.restart(NEW)

@@ -78,13 +78,11 @@ async def fail_turn(fleet, namespace):
 
 
 @pytest.mark.parametrize("field", SAMPLES)
-@pytest.mark.parametrize("change", ["added", "added after 0.7", "removed after 0.7"])
+@pytest.mark.parametrize("change", ["added", "removed"])
 async def test_each_default_waits_for_the_turn(fleet, field, change):
-    before, after = ({}, SAMPLES[field]) if change.startswith("added") else (SAMPLES[field], {})
+    before, after = ({}, SAMPLES[field]) if change == "added" else (SAMPLES[field], {})
     await install(fleet, before)
     await fleet.create("alpha", "beta")
-    if change.endswith("0.7"):
-        fleet.remove_records("alpha", "beta")
     original = objects(fleet, "beta")
 
     await install(fleet, after)
@@ -109,23 +107,10 @@ async def test_new_operator_restarts_no_broker_for_unchanged_defaults(fleet, spe
     }
     await install(fleet, defaults)
     await fleet.create("alpha", **spec)
-    fleet.remove_records("alpha")
     before = template(fleet, "alpha")
     await fleet.restart()
     assert template(fleet, "alpha") == before
     assert "upgrade" not in fleet.status("alpha")
-
-
-async def test_leftover_selector_of_an_earlier_operator_causes_no_restart_until_the_next_edit(
-    fleet,
-):
-    await fleet.create("alpha", podTemplate={"nodeSelector": {"disk": "fast"}})
-    fleet.remove_records("alpha")
-    fleet.workload("alpha")["spec"]["template"]["spec"]["nodeSelector"]["pool"] = "retired"
-    await fleet.restart()
-    assert misplaced(fleet) == ["alpha"]
-    await fleet.edit("alpha")
-    assert template(fleet, "alpha")["spec"]["nodeSelector"] == {"kubernetes.io/os": "linux"}
 
 
 async def test_bad_default_harms_one_broker_and_its_revert_restarts_no_other(fleet):

@@ -241,21 +241,6 @@ async def test_waiting_runner_gets_its_own_edits(runners):
     assert runners.having(NEW) == ["alpha"]
 
 
-async def test_runner_of_an_earlier_operator_gets_no_other_template_before_its_turn(runners):
-    del runners.deployment("beta")["metadata"]["annotations"]
-    runners.deployment("beta")["spec"]["template"]["metadata"]["annotations"][
-        "anvilmq.io/template-hash"
-    ] = "earlier"
-    before = copy.deepcopy(runners.deployment("beta")["spec"])
-    await runners.restart(NEW)
-    assert runners.deployment("beta")["spec"] == before
-    assert runners.condition("beta")["message"].endswith(
-        "changes to the pool wait for the newer runner"
-    )
-    await runners.roll_out("alpha")
-    assert runners.having(OLD) == []
-
-
 MISTYPED = {"requests": {"memory": "256Gi"}}
 
 

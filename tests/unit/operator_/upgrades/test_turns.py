@@ -4,6 +4,7 @@ import copy
 import json
 import random
 
+from anvilmq._transport import versions
 from anvilmq_operator import conditions, model
 from anvilmq_operator.plan.notices import notice_bodies, notice_subjects, notices
 from anvilmq_operator.render.names import CLAIM
@@ -250,9 +251,12 @@ async def test_image_does_not_change_until_the_turn_is_recorded(fleet):
     assert fleet.image("alpha") == OLD
 
 
-async def test_resource_that_needs_the_new_version_is_progressing_and_its_broker_goes_next(fleet):
+async def test_resource_that_needs_the_new_version_is_progressing_and_its_broker_goes_next(
+    fleet, monkeypatch
+):
+    monkeypatch.setitem(versions.NEW_FIELDS, "Schedule.cron", "schedule")
     harness = fleet.harness
-    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.0.1")
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.10.0")
     await fleet.create("alpha", "beta", "shop")
     await fleet.restart(NEW, max_concurrent_upgrades=1)
     fleet.api.put("JobScheduler", make_scheduler())

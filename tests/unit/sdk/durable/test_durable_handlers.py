@@ -9,7 +9,6 @@ import pytest
 
 from anvilmq import Anvil, Fail, Job, errors, testing
 from anvilmq.outcomes import Suspended
-from anvilmq_broker.gateway import features
 from tests.support.rules import rule
 
 
@@ -312,51 +311,3 @@ async def test_step_that_raised_can_be_tried_again_under_the_same_name(app):
         handle = await work.add(None)
         await env.advance("1m")
         assert await handle.result() == 7
-
-
-def without_features(monkeypatch, *names):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - set(names)))
-
-
-@pytest.mark.parametrize(
-    "method", ["step", "sleep", "wait_for_signal", "call", "receive", "compensate_on_cancel"]
-)
-async def test_broker_without_durable_handlers_is_reported_before_any_side_effect(
-    app, calls, monkeypatch, method
-):
-    without_features(monkeypatch, "durable_handlers", "durable_outcomes")
-
-    @app.job(queue="q", max_attempts=1)
-    async def work(job: Job, args: None) -> None:
-        arguments = {
-            "step": ("a", calls.update, ["step"]),
-            "sleep": ("a", "1s"),
-            "call": ("a", work.spec(None)),
-            "receive": ("a", "b"),
-            "compensate_on_cancel": (),
-        }
-        try:
-            await getattr(job, method)(*arguments.get(method, ("a",)))
-        except errors.AnvilError:
-            calls["caught"] += 1
-
-    async with testing.env(app) as env:
-        handle = await work.add(None)
-        with pytest.raises(errors.JobFailed, match=f"job.{method} needs a newer broker"):
-            await handle.result()
-        with pytest.raises(errors.Unimplemented, match="restart needs a newer broker"):
-            await handle.retry(restart=True)
-        assert (calls, len(await env.jobs())) == ({}, 1)
-
-
-async def test_broker_that_cannot_save_failures_still_runs_steps_and_waits(app, calls, monkeypatch):
-    without_features(monkeypatch, "durable_outcomes")
-    fulfil = define_order(app, calls, is_async=True)
-    async with testing.env(app) as env:
-        handle = await fulfil.add("1")
-        with pytest.raises(errors.Unimplemented, match="sending a message needs a newer broker"):
-            await handle.send("picked-up")
-        await handle.signal("picked-up", Charge("dhl", ()))
-        await env.advance("7d")
-        assert await handle.result() == ["ch-1", "label-1", "dhl"]
-        assert not any(checkpoint.turn for checkpoint in (await env.jobs(fulfil))[0].checkpoints)

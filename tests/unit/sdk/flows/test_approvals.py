@@ -5,7 +5,6 @@ from datetime import timedelta
 import pytest
 
 from anvilmq import Graph, errors, testing
-from anvilmq_broker.gateway import features
 from tests.unit.sdk.flows.sample_jobs import Jobs
 
 
@@ -69,13 +68,3 @@ def test_blocking_calls_and_mistakes():
             jobs.app.flow(jobs.echo)
         assert flow.approve_sync("approve").approved
         assert (flow.result_sync()["deploy"]["note"], jobs.app.approvals_sync()) == (True, [])
-
-
-async def test_an_older_broker_is_reported(monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"approvals"}))
-    jobs = Jobs()
-    async with testing.env(jobs.app):
-        flow = await jobs.app.add_flow(release(jobs))
-        for call in (jobs.app.approvals(), flow.approve("approve")):
-            with pytest.raises(errors.Unimplemented, match="approvals needs a newer broker"):
-                await call

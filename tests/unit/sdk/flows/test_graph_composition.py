@@ -6,7 +6,6 @@ import pytest
 
 from anvilmq import Graph, Job, errors, testing
 from anvilmq.graphs import Concurrency, Template, flow_errors, flow_state, item, param
-from anvilmq_broker.gateway import features
 from anvilmq_broker.gateway.auth.tokens import Caller
 from tests.unit.sdk.flows.sample_jobs import Jobs
 
@@ -150,18 +149,6 @@ async def test_a_signal_for_the_flow_reaches_a_durable_step_of_a_nested_template
         await env.run_until_idle()
         await flow.signal("go", "now")
         assert await flow.result() == {"inner": {"wait": "now"}}
-
-
-async def test_an_older_broker_is_not_sent_clean_up_steps(jobs, monkeypatch):
-    monkeypatch.setattr(
-        features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"graph_composition"})
-    )
-    async with testing.env(jobs.app) as env:
-        with pytest.raises(errors.Unimplemented, match="finally_steps needs a newer broker"):
-            await jobs.app.add_flow(doubling(jobs, 1))
-        with pytest.raises(errors.Unimplemented, match="finally_steps needs a newer broker"):
-            await jobs.app.store_template("doubling", doubling(jobs, 1))
-        assert await env.jobs() == []
 
 
 async def test_pinned_run_keeps_its_nested_template(jobs):

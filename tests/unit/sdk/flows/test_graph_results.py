@@ -6,7 +6,6 @@ import pytest
 
 from anvilmq import Graph, errors, testing
 from anvilmq.graphs import AnyOf, Step, Template, item, param, run_date, run_id, run_time
-from anvilmq_broker.gateway import features
 from tests.unit.sdk.flows.sample_jobs import Jobs
 
 
@@ -121,24 +120,6 @@ async def test_a_number_for_a_string_parameter_gets_a_remedy(jobs):
             errors.JobFailed, match=r"version must be a string; .* set resultFrom: Fields"
         ):
             await (await jobs.app.add_flow(outer)).result()
-
-
-async def test_an_older_broker_is_sent_neither_addition(jobs, monkeypatch):
-    newer = {"graph_results", "compound_conditions"}
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - newer))
-    with_result, with_bound = Graph(), Graph()
-    with_result.set_result(with_result.step("a", jobs.double, 1).result)
-    with_bound.step(
-        "b", jobs.double, 1, when=with_bound.step("a", jobs.double, 1).result.less_than(1)
-    )
-    async with testing.env(jobs.app) as env:
-        for graph, subject in (
-            (with_result, "a graph's own result"),
-            (with_bound, "comparing numbers"),
-        ):
-            with pytest.raises(errors.Unimplemented, match=f"{subject} needs a newer broker"):
-                await jobs.app.add_flow(graph)
-        assert await env.jobs() == []
 
 
 @pytest.mark.parametrize(("value", "runs"), [("all", True), (11, True), (10, False)])

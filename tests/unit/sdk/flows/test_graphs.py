@@ -11,7 +11,6 @@ import pytest
 
 from anvilmq import Graph, Middleware, chain, errors, parallel, testing
 from anvilmq.graphs import item, param, run_date
-from anvilmq_broker.gateway import features
 from tests.unit.sdk.flows.sample_jobs import Jobs, Point
 
 
@@ -131,13 +130,6 @@ async def test_middleware_adds_its_headers_to_every_step():
             "double",
             "echo",
         ]
-
-
-async def test_an_older_broker_is_detected_before_anything_is_sent(jobs, monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", ("flows",))
-    async with testing.env(jobs.app):
-        with pytest.raises(errors.Unimplemented, match="a flow with steps needs a newer broker"):
-            await jobs.app.add_flow(chain(jobs.double.spec(1)))
 
 
 async def test_a_spec_that_appears_twice_in_a_tree_gets_one_warning(jobs, caplog):

@@ -1,11 +1,8 @@
 """Custom IDs and strict rate limits through the SDK, the gateway and the engine."""
 
-import asyncio
-
 import pytest
 
 from anvilmq import Anvil, Job, RateLimit, errors, testing
-from anvilmq_broker.gateway import features
 
 app = Anvil()
 queue = app.queue("billing")
@@ -46,24 +43,3 @@ async def test_indefinite_retention_is_read_back_as_forever():
     async with testing.env(app):
         defaults = {"retain_failed": "forever", "keep_failed": 5}
         assert (await queue.update(defaults=defaults)).settings["defaults"] == defaults
-
-
-async def test_older_broker_is_not_sent_fields_that_it_would_ignore(monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", ("admin", "queues", "flows"))
-    named = invoice.spec(1, custom_id="a")
-    async with testing.env(app) as env:
-        for call in (
-            lambda: invoice.add(1, custom_id="a"),
-            lambda: asyncio.to_thread(invoice.add_sync, 1, custom_id="a"),
-            lambda: app.add_bulk([invoice.spec(0), named]),
-            lambda: app.add_flow(invoice.spec(0, children={"child": named})),
-            lambda: invoice.add(1, keep_failed=0),
-            lambda: queue.cancel_jobs(custom_id="a"),
-            lambda: queue.update(rate_limit="1/s,strict"),
-        ):
-            with pytest.raises(
-                (errors.Unimplemented, errors.BulkStopped),
-                match=r"(custom_id|keep_failed|strict) needs a newer broker",
-            ):
-                await call()
-        assert await env.jobs() == []

@@ -7,7 +7,6 @@ import pytest
 from anvilmq import Anvil, Fail, Graph, Release, errors, fixed, testing
 from anvilmq.graphs import Template
 from anvilmq_broker.domain.jobs.error_patterns import group_of, pattern_of
-from anvilmq_broker.gateway import features
 
 app = Anvil()
 queue = app.queue("q")
@@ -137,18 +136,6 @@ async def test_payload_of_a_failed_job_can_be_corrected_before_a_retry():
         assert await handle.update(payload={}) == "failed"
         await handle.retry()
         assert await handle.result() is None
-
-
-async def test_older_broker_is_not_sent_a_filter_that_it_would_ignore(monkeypatch):
-    monkeypatch.setattr(features, "SUPPORTED", ("admin", "queues"))
-    async with testing.env(app) as env:
-        await call.add({"fail": "no"})
-        await env.run_until_idle()
-        for action in (queue.retry_jobs, queue.jobs, queue.error_groups):
-            with pytest.raises(errors.Unimplemented, match="error needs a newer broker"):
-                await action(error="other")
-        with pytest.raises(errors.Unimplemented, match="dead_letter_queue needs a newer broker"):
-            await queue.update(dead_letter_queue="dead")
 
 
 @pytest.mark.parametrize("seconds", [0.03, 2.6, 61, 301, 5_000, 80_000])

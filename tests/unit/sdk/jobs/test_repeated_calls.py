@@ -12,7 +12,6 @@ from pydantic import BaseModel, ConfigDict, Field, RootModel
 
 from anvilmq import Anvil, Graph, Middleware, errors, exponential, testing
 from anvilmq._jobs import call_digests
-from anvilmq_broker.gateway import features
 from anvilmq_proto.v1 import job_service_pb2, receipt_service_pb2, types_pb2
 from tests.support.rules import rule
 
@@ -167,18 +166,6 @@ async def test_client_without_call_digests_shares_the_receipt(app, older_first):
         len((await app.client.call(receipt_service_pb2.GetReceiptResponse, request)).receipt.digest)
         == 64
     )
-
-
-@each_call
-async def test_older_broker_refuses_to_compare_only_the_key(monkeypatch, add):
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"match_key_only"}))
-    app = Anvil()
-    async with testing.env(app) as env:
-        with pytest.raises(
-            (errors.Unimplemented, errors.BulkStopped), match="match_key_only needs a newer broker"
-        ):
-            await add(app, app.ref("q", "n"), 1, match_key_only=True)
-        assert await env.jobs() == []
 
 
 async def test_only_the_root_of_a_new_flow_can_compare_only_its_key(app):

@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 
-from anvilmq import Anvil, Job, errors, testing
-from anvilmq_broker.gateway import features
+from anvilmq import Anvil, Job, testing
 from tests.support.rules import rule
 
 MARCH_29 = date(2025, 3, 29)
@@ -111,15 +110,4 @@ async def test_invalid_argument_starts_nothing(
         await app.schedule("nightly", report.spec(0), cron="@daily", time_zone="Europe/Berlin")
         with pytest.raises(error, match=message):
             await app.backfill("nightly", **{"start": MARCH_29, "end": APRIL_1, **arguments})
-        assert await env.jobs() == []
-
-
-async def test_older_broker_is_not_sent_a_tick_that_it_would_ignore(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(features, "SUPPORTED", ("schedulers", "admin"))
-    async with testing.env(app) as env:
-        await app.schedule("nightly", report.spec(0), cron="@daily")
-        with pytest.raises(errors.Unimplemented, match="backfill needs a newer broker"):
-            await app.backfill("nightly", MARCH_29, APRIL_1)
         assert await env.jobs() == []

@@ -7,7 +7,6 @@ from datetime import UTC, date, datetime
 import pytest
 
 from anvilmq import Anvil, Job, errors, testing
-from anvilmq_broker.gateway import features
 from tests.support.rules import rule
 
 START = datetime(2027, 3, 30, 6, tzinfo=UTC)
@@ -46,25 +45,6 @@ async def test_scheduler_reports_its_calendar() -> None:
     assert (stored.cron, stored.extra_crons) == ("0 9 1 * *", ("0 18 L * *",))
     assert stored.exclude_dates == ("04-01", "2027-03-31")
     assert (stored.every_weeks, stored.business_day) == (2, -1)
-
-
-@pytest.mark.parametrize(
-    "options",
-    [
-        {"cron": ["@daily", "@hourly"]},
-        {"cron": "@daily", "every_weeks": 2, "start": START},
-        {"cron": "@daily", "exclude_dates": ["12-24"]},
-        {"cron": "@daily", "business_day": 1},
-    ],
-)
-async def test_older_broker_is_refused(monkeypatch: pytest.MonkeyPatch, options) -> None:
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"calendars"}))
-    async with testing.env(app, start=START):
-        with pytest.raises(errors.Unimplemented, match="needs a newer broker"):
-            await app.schedule("payroll", pay.spec(), **options)
-        with pytest.raises(errors.Unimplemented, match="needs a newer broker"):
-            await app.preview(**options)
-        await app.schedule("payroll", pay.spec(), cron=["@daily"], exclude_dates=[])
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,7 @@ from datetime import UTC, date, datetime
 
 import pytest
 
-from anvilmq import Anvil, Job, errors, testing
-from anvilmq_broker.gateway import features
+from anvilmq import Anvil, Job, testing
 
 START = datetime(2027, 3, 1, tzinfo=UTC)
 FIRST = date(2027, 3, 1)
@@ -82,14 +81,6 @@ async def test_warnings_of_a_trigger_and_an_edit_are_logged(
         assert "schedule_warning: This run may repeat the work" in caplog.text
         await app.schedule("nightly", report.spec(), cron="0 23 * * *")
         assert caplog.text.count("fires again at 2027-03-01T23:00:00+00:00") == 1
-
-
-async def test_older_broker_cannot_mark_ticks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"done_ticks"}))
-    async with testing.env(app, start=START):
-        await app.schedule("nightly", report.spec(), cron="@daily")
-        with pytest.raises(errors.Unimplemented, match="as done needs a newer broker"):
-            await app.mark_ticks_done("nightly", FIRST, SECOND)
 
 
 @pytest.mark.parametrize(("hour", "zone"), [(2, "America/New_York"), (22, "Asia/Tokyo")])

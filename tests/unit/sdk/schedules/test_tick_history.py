@@ -6,8 +6,7 @@ from datetime import UTC, date, datetime
 
 import pytest
 
-from anvilmq import Anvil, Graph, Job, errors, testing
-from anvilmq_broker.gateway import features
+from anvilmq import Anvil, Graph, Job, testing
 
 START = datetime(2027, 3, 1, tzinfo=UTC)
 
@@ -48,14 +47,6 @@ async def test_ticks_are_listed_newest_first_and_filtered() -> None:
         ]
         with pytest.raises(ValueError, match="end: is exclusive"):
             await app.ticks("nightly", date(2027, 3, 2), date(2027, 3, 2))
-
-
-async def test_older_broker_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(features, "SUPPORTED", tuple(set(features.SUPPORTED) - {"tick_history"}))
-    async with testing.env(app, start=START):
-        await app.schedule("nightly", report.spec(), cron="@daily")
-        with pytest.raises(errors.Unimplemented, match="history needs a newer broker"):
-            await app.ticks("nightly")
 
 
 async def test_history_option_keeps_a_number_of_flows() -> None:

@@ -28,7 +28,7 @@ from anvilmq._transport.settings import read_settings
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_proto.v1 import event_service_pb2, job_service_pb2
 from anvilmq_proto.v1 import job_service_pb2 as wire
-from tests.support import certificates
+from tests.support import certificates, server_info
 
 GET = method("JobService", "GetJob", wire.GetJobRequest, wire.GetJobResponse)
 WATCH = method(
@@ -93,7 +93,8 @@ async def serving(
                         response_serializer=wire.AddJobStreamResponse.SerializeToString,
                     ),
                 },
-            )
+            ),
+            server_info.handler(),
         ]
     )
     if credentials is None:

@@ -1,7 +1,6 @@
 """The file through which a job's command follows the restart grace period."""
 
 import stat
-import struct
 import tempfile
 from pathlib import Path
 
@@ -35,9 +34,3 @@ def test_command_reads_both_times():
     writer.set_times(restart_file.Times(grace_until=5.0, outage_until=7.0))
     assert restart_file.Reader(writer.path).times() == (5.0, 7.0)
     writer.remove()
-
-
-def test_file_of_an_older_worker_holds_only_the_grace_period(tmp_path):
-    path = tmp_path / "older"
-    path.write_bytes(struct.pack("d", 5.0))
-    assert restart_file.Reader(str(path)).times() == (5.0, 0.0)
