@@ -4,7 +4,7 @@ from .jobs import app, list_customers, nightly_report
 
 
 def deploy() -> None:
-    app.queue("crm").update_sync(rate_limit="45/s,strict")  # The CRM allows 50 calls per second.
+    app.queue("crm").update_sync(rate_limit="45/s")  # The CRM allows 50 calls per second.
     schedulers = [
         app.schedule_sync("crm-nightly", nightly_report(), cron="0 3 * * *"),
         app.schedule_sync("crm-hourly", list_customers.spec(), cron="0 * * * *"),

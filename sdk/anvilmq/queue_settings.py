@@ -21,8 +21,8 @@ class QueueSettings(TypedDict, total=False):
     Attributes:
         max_active: Maximum number of running jobs across all workers. The default, 0, means no
             limit.
-        rate_limit: Maximum rate at which jobs start across all workers, such as "100/m" or
-            "100/m,strict". None removes the limit.
+        rate_limit: Maximum rate at which jobs start across all workers, such as "100/m".
+            None removes the limit.
         max_jobs: Maximum number of unfinished jobs. Adding more raises `QueueFull`. The default, 0,
             means no limit.
         defaults: Retry, lease, timeout and retention options for jobs that do not set their own.
@@ -32,7 +32,8 @@ class QueueSettings(TypedDict, total=False):
         max_failed: Number of failed jobs, and of cancelled jobs, to keep. The default, 0, means no
             limit.
         group_concurrency: Maximum number of running jobs per group. Defaults to 1.
-        group_rate_limit: Rate limit for each group. None removes the limit.
+        group_rate_limit: Rate limit for each group, whose jobs then start at even intervals. None
+            removes the limit.
         on_group_failure: Whether a group continues (the default) or halts after one of its jobs
             fails permanently.
         ordering_delay: How long a grouped job waits after the time in its `order_key`, so that late

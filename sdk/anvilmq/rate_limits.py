@@ -1,4 +1,4 @@
-"""Rate limits, given as a `RateLimit` or as a string such as "10/s" or "500/15m,strict"."""
+"""Rate limits, given as a `RateLimit` or as a string such as "10/s" or "500/15m"."""
 
 from __future__ import annotations
 
@@ -15,12 +15,10 @@ from anvilmq_proto.v1 import types_pb2
 
 
 class RateLimit(msgspec.Struct, frozen=True):
-    """A limit of `max` job starts per `window`.
+    """A limit of `max` job starts in any period of the length `window`.
 
     Attributes:
-        strict: Never start more than `max` jobs in any period of that length. Otherwise, the limit
-            is a token bucket that refills evenly, so an idle queue can start almost twice as many.
-            Group limits cannot be strict.
+        strict: Has no effect, because every rate limit is strict.
     """
 
     max: int
@@ -46,7 +44,7 @@ def to_message(limit: RateLimit | str | None) -> types_pb2.RateLimit:
         )
         if match is None:
             raise ValueError(
-                f'expected a rate such as "10/s", "500/15m" or "100/m,strict", or "none", got {limit!r}'
+                f'expected a rate such as "10/s" or "500/15m", or "none", got {limit!r}'
             )
         count, unit, window, strict = match.groups()
         limit = RateLimit(int(count), window or f"1{unit}", bool(strict))

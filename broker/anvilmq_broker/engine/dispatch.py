@@ -81,8 +81,8 @@ class Pool:
 class Dispatcher:
     """Tracks worker credit and matches it to queues that have ready jobs."""
 
-    def __init__(self, limits_strictly: Callable[[Iterable[str]], bool]) -> None:
-        self._limits_strictly = limits_strictly
+    def __init__(self, has_rate_limit: Callable[[Iterable[str]], bool]) -> None:
+        self._has_rate_limit = has_rate_limit
         self._queues: dict[str, QueueState] = {}
         self._ready: dict[QueueState, None] = {}
         self._later: Timers[str] = Timers()
@@ -366,9 +366,9 @@ class Dispatcher:
         ring = state.ring
         while ring:
             pool = next(iter(ring))
-            # A prefetched job would start later than a strict limit has counted it (rule 4.2).
+            # A prefetched job would start later than a rate limit has counted it (rule 4.2).
             has_credit = pool.credit > pool.prefetch or (
-                pool.credit and not self._limits_strictly(pool.queues)
+                pool.credit and not self._has_rate_limit(pool.queues)
             )
             if has_credit and not pool.paused and not pool.peer.congested:
                 return pool

@@ -28,8 +28,7 @@ class _SettingFlags(TypedDict):
         str | None,
         option(
             "--rate-limit RATE",
-            "Maximum rate at which jobs start, such as 10/s or 500/15m. Append ,strict to never exceed it in any window. "
-            "Use none for no limit.",
+            "Maximum rate at which jobs start, such as 10/s or 500/15m. Use none for no limit.",
         ),
     ]
     max_jobs: Annotated[

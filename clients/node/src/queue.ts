@@ -198,8 +198,7 @@ export class Queue<
    * Allows `max` job starts per `duration` milliseconds across all workers. A `max` of 0 removes
    * the limit.
    *
-   * @param options With `strict`, no period of that length has more starts. Otherwise, an idle
-   *   queue allows a burst.
+   * @param options `strict` has no effect, because no period of that length ever has more starts.
    */
   async setGlobalRateLimit(
     max: number,

@@ -114,7 +114,6 @@ async def _save_limits(context: Context, form: Mapping[str, str]) -> str:
         rate_limit=types.RateLimit(
             max=numbers["rate"],
             window_ms=window_ms if numbers["rate"] else 0,
-            strict=form.get("mode") == "strict",
         ),
     )
     revision = _whole_number(form, "revision", "The revision")

@@ -32,7 +32,7 @@ def test_strict_rate_limit_is_set_by_a_flag_or_a_manifest(shell, broker):
     assert "5/1m,strict" in shell.run("queue get mail").out
     assert shell.run("queue set mail --rate-limit 7/s,strict").code == 0
     assert "7/1s,strict" in shell.run("queue get mail").out
-    assert "--group-rate-limit" in shell.run("queue set mail --group-rate-limit 7/s,strict").err
+    assert shell.run("queue set mail --group-rate-limit 7/s,strict").code == 0
 
 
 def test_template_manifest_sets_a_custom_id(shell, broker):

@@ -181,19 +181,16 @@ async def test_first_matching_group_from_the_trusted_proxy_selects_the_token(
         assert account in text_of(response) if account else response.status_code == 303
 
 
-async def test_strict_rate_limit_is_set_and_shown(site):
+async def test_rate_limit_is_set_and_shown(site):
     await site.add("mail")
     form = dict(
         re.findall(
             r'name="(\w+)" value="(\w+)"', (await site.http.post("/edit/queue?id=mail")).text
         )
     )
-    await site.http.post(
-        "/save/queue?id=mail", data=form | {"rate": 10, "window": "1m", "mode": "strict"}
-    )
-    assert (await site.queue("mail")).config.rate_limit.strict
-    assert 'value="strict" selected' in (await site.http.post("/edit/queue?id=mail")).text
-    assert "10 per 1m, strict" in text_of(await site.http.get("/queue?name=mail"))
+    await site.http.post("/save/queue?id=mail", data=form | {"rate": 10, "window": "1m"})
+    assert (await site.queue("mail")).config.rate_limit.max == 10
+    assert "10 per 1m" in text_of(await site.http.get("/queue?name=mail"))
 
 
 async def test_search_opens_the_job_with_a_custom_id_or_lists_several(site):

@@ -38,11 +38,10 @@ class QueueControls(Value, frozen=True):
         paused_at_ms: When the queue was paused manually.
         declared_pause_at_ms: When a manifest paused the queue. The two pauses are separate, so that
             applying a manifest never ends a manual pause.
-        rate_level: The level of the token bucket at `rate_at_ms`.
         limited_until_ms: The end of a temporary limit that was set with RateLimitFor.
         obliterated: Whether the queue is hidden while it has no jobs. Its row is kept, so that its
             ID is not reused.
-        recent_starts: The starts that count towards strict limits, with one entry for each window
+        recent_starts: The starts that count towards rate limits, with one entry for each window
             length.
         worker_limits: The rate limits that connected workers declare. They are not stored.
     """
@@ -53,8 +52,6 @@ class QueueControls(Value, frozen=True):
     paused_at_ms: int | None = None
     pause_reason: str = ""
     declared_pause_at_ms: int | None = None
-    rate_level: int = 0
-    rate_at_ms: int = 0
     limited_until_ms: int = 0
     obliterated: bool = False
     recent_starts: tuple[Window, ...] = ()

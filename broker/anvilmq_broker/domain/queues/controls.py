@@ -16,7 +16,7 @@ from anvilmq_broker.domain.messages.queues import (
     ResetQueue,
     UpdateQueue,
 )
-from anvilmq_broker.domain.queues import dead_letters, retention, throttling
+from anvilmq_broker.domain.queues import dead_letters, retention
 
 DEFAULT: Final = QueueControls()
 
@@ -33,7 +33,7 @@ def update(current: QueueControls, command: UpdateQueue, now_ms: int) -> QueueCo
     if current.owner and (command.fields or ends_declared_pause):
         return rejections.owned_by_crd(command.queue, current.owner, "edit", "queue")
     changes = {field: getattr(command.settings, field) for field in command.fields}
-    updated = _with_settings(current, replace(current.settings, **changes))
+    updated = replace(current, settings=replace(current.settings, **changes))
     if rejection := dead_letters.check(command.queue, updated.settings):
         return rejection
     rejection = dead_letters.check_access(
@@ -78,7 +78,8 @@ def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueCont
         # A queue that the manifest has already paused keeps the time of that pause.
         paused_at_ms = current.declared_pause_at_ms or now_ms
     return replace(
-        _with_settings(current, command.settings),
+        current,
+        settings=command.settings,
         owner=command.owner,
         declared_pause_at_ms=paused_at_ms,
     )
@@ -92,7 +93,7 @@ def reset(current: QueueControls, command: ResetQueue) -> QueueControls | Reject
         return rejection
     if command.owner and not ownership.is_owner(current.owner, command.owner):
         return current
-    return replace(_with_settings(current, DEFAULT.settings), owner=None, declared_pause_at_ms=None)
+    return replace(current, settings=DEFAULT.settings, owner=None, declared_pause_at_ms=None)
 
 
 def job_defaults(settings: QueueSettings) -> PolicyPatch | None:
@@ -116,18 +117,4 @@ def retention_rules(settings: QueueSettings) -> retention.QueueRules:
         retention.DEFAULT.failed_ms if failed_ms is None else failed_ms,
         is_completed_ms_set=completed_ms is not None,
         is_failed_ms_set=failed_ms is not None,
-    )
-
-
-def _with_settings(current: QueueControls, settings: QueueSettings) -> QueueControls:
-    if settings.rate_limit == current.settings.rate_limit:
-        return replace(current, settings=settings)
-    # A new token bucket starts full, but a strict limit counts the tokens that were in use.
-    recent = throttling.starts_in_bucket(current) if settings.rate_limit.strict else ()
-    return replace(
-        current,
-        settings=settings,
-        rate_level=0,
-        rate_at_ms=0,
-        recent_starts=current.recent_starts + recent,
     )

@@ -1,4 +1,4 @@
-"""The record of recent starts behind strict rate limits (rule 4.2).
+"""The record of recent starts behind a queue's rate limits (rule 4.2).
 
 Starts that are close together share one entry, which has the time of the latest. That bounds the
 record's size. It can delay a start by up to 1% of the window, but never allows one too early.
@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-_ENTRIES_PER_WINDOW: Final = 100
+ENTRIES_PER_WINDOW: Final = 100
 
 
 class Window(msgspec.Struct, frozen=True, array_like=True):
@@ -71,4 +71,4 @@ class Window(msgspec.Struct, frozen=True, array_like=True):
         return [entry for entry in self.starts if entry[0] + self.length_ms > now_ms]
 
     def _entry(self, at_ms: int) -> int:
-        return at_ms * _ENTRIES_PER_WINDOW // self.length_ms
+        return at_ms * ENTRIES_PER_WINDOW // self.length_ms

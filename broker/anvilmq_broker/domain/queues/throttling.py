@@ -32,11 +32,7 @@ def allowance(controls: QueueControls, active: int, requested: int, now_ms: int)
     settings, allowed = controls.settings, requested
     if settings.max_active:
         allowed = min(allowed, settings.max_active - active)
-    if _has_bucket(controls):
-        allowed = min(
-            allowed, settings.rate_limit.tokens(controls.rate_level, controls.rate_at_ms, now_ms)
-        )
-    for limit, window in _strict_limits(controls):
+    for limit, window in _limits(controls):
         allowed = min(allowed, max(0, limit - window.count(now_ms)))
     return allowed
 
@@ -50,70 +46,33 @@ def is_blocked(controls: QueueControls, active: int) -> bool:
 
 def rate_limited_until(controls: QueueControls, now_ms: int) -> int:
     """Return when the rate limits will allow the next job to start, or 0 if they allow it now."""
-    limit = controls.settings.rate_limit
-    next_token_ms = (
-        limit.next_token_at(controls.rate_level, controls.rate_at_ms)
-        if _has_bucket(controls)
-        else 0
-    )
-    strict_ms = [window.next_start_at(starts) for starts, window in _strict_limits(controls)]
-    until_ms = max(controls.limited_until_ms, next_token_ms, *strict_ms)
+    next_starts_ms = [window.next_start_at(starts) for starts, window in _limits(controls)]
+    until_ms = max([controls.limited_until_ms, *next_starts_ms])
     return until_ms if until_ms > now_ms else 0
 
 
-def spend_tokens(controls: QueueControls, starts: int, now_ms: int) -> QueueControls:
+def record_starts(controls: QueueControls, starts: int, now_ms: int) -> QueueControls:
     """Count started jobs against each rate limit."""
     # Keep the windows that are not in use, because the worker that declared one may be restarting.
     windows = {
         window.length_ms: window for window in controls.recent_starts if window.count(now_ms)
     }
     windows |= {
-        window.length_ms: window.with_starts(starts, now_ms)
-        for _, window in _strict_limits(controls)
+        window.length_ms: window.with_starts(starts, now_ms) for _, window in _limits(controls)
     }
-    controls = replace(controls, recent_starts=tuple(windows.values()))
-    if not _has_bucket(controls):
-        return controls
-    level = controls.settings.rate_limit.level_after(
-        controls.rate_level, controls.rate_at_ms, now_ms, starts
-    )
-    return replace(controls, rate_level=level, rate_at_ms=now_ms)
+    return replace(controls, recent_starts=tuple(windows.values()))
 
 
-def refund_start(controls: QueueControls, started_ms: int, now_ms: int) -> QueueControls:
+def refund_start(controls: QueueControls, started_ms: int) -> QueueControls:
     """Stop counting an earlier start against the rate limits."""
-    return replace(
-        controls,
-        recent_starts=tuple(window.without_start(started_ms) for window in controls.recent_starts),
-        rate_level=controls.settings.rate_limit.level_without(
-            controls.rate_level, started_ms, now_ms
-        ),
-    )
-
-
-def starts_in_bucket(controls: QueueControls) -> tuple[Window, ...]:
-    """Return the tokens that the queue's bucket was missing at its last start, as starts at that
-    time.
-    """
-    if not controls.rate_level:
-        return ()
-    window_ms = controls.settings.rate_limit.window_ms
-    return (Window(window_ms, ((controls.rate_at_ms, -(-controls.rate_level // window_ms)),)),)
-
-
-def is_strict(controls: QueueControls) -> bool:
-    """Return whether the queue or one of its workers has a strict rate limit."""
-    return bool(controls.settings.rate_limit.strict or controls.worker_limits)
+    windows = tuple(window.without_start(started_ms) for window in controls.recent_starts)
+    return replace(controls, recent_starts=windows)
 
 
 def reset_worker_limits(controls: QueueControls) -> QueueControls:
     """Forget the recent starts, except those that the queue's own limit needs."""
     own = controls.settings.rate_limit
-    kept = [
-        window
-        for _, window in _strict_limits(controls)
-        if own.strict and window.length_ms == own.window_ms
-    ]
+    kept = [window for _, window in _limits(controls) if window.length_ms == own.window_ms]
     return replace(controls, recent_starts=tuple(kept[:1]))
 
 
@@ -121,7 +80,6 @@ def rewind(controls: QueueControls, back_ms: int) -> QueueControls:
     """Move the rate limits back with the clock, so that their remaining durations stay the same."""
     return replace(
         controls,
-        rate_at_ms=max(0, controls.rate_at_ms - back_ms),
         limited_until_ms=max(0, controls.limited_until_ms - back_ms),
         recent_starts=tuple(window.rewind(back_ms) for window in controls.recent_starts),
     )
@@ -145,14 +103,10 @@ def explain(wait: Wait, controls: QueueControls, active: int, now_ms: int) -> Wa
     return replace(wait, reason=WaitReason.CONCURRENCY) if is_blocked(controls, active) else wait
 
 
-def _has_bucket(controls: QueueControls) -> bool:
-    return bool(controls.settings.rate_limit.max) and not controls.settings.rate_limit.strict
-
-
-def _strict_limits(controls: QueueControls) -> list[tuple[int, Window]]:
-    """Return the maximum and the recent starts of each strict limit."""
+def _limits(controls: QueueControls) -> list[tuple[int, Window]]:
+    """Return the maximum and the recent starts of each rate limit."""
     limits = [
-        limit for limit in (controls.settings.rate_limit, *controls.worker_limits) if limit.strict
+        limit for limit in (controls.settings.rate_limit, *controls.worker_limits) if limit.max
     ]
     windows = {window.length_ms: window for window in controls.recent_starts}
     in_use = {

@@ -19,7 +19,11 @@ from anvilmq_broker.gateway.convert.common import (
 from anvilmq_broker.gateway.convert.flows import counts_message
 from anvilmq_broker.gateway.convert.owners import owner_message
 from anvilmq_broker.gateway.convert.policies import parse_policy, policy_message
-from anvilmq_broker.gateway.convert.rate_limits import parse_rate_limit, rate_limit_message
+from anvilmq_broker.gateway.convert.rate_limits import (
+    parse_queue_rate_limit,
+    parse_rate_limit,
+    rate_limit_message,
+)
 from anvilmq_broker.gateway.errors import Rejected
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
@@ -43,11 +47,12 @@ def parse_settings(config: pb.QueueConfig) -> tuple[QueueSettings, list[str]]:
         for name, (low, high) in _RANGES.items()
         if config.HasField(name)
     }
-    for name in ("rate_limit", "group_rate_limit"):
-        if config.HasField(name):
-            values[name] = parse_rate_limit(
-                getattr(config, name), f"config.{name}", for_group=name != "rate_limit"
-            )
+    if config.HasField("rate_limit"):
+        values["rate_limit"] = parse_queue_rate_limit(config.rate_limit, "config.rate_limit")
+    if config.HasField("group_rate_limit"):
+        values["group_rate_limit"] = parse_rate_limit(
+            config.group_rate_limit, "config.group_rate_limit"
+        )
     if policy := enum_or_default(pb.GroupFailurePolicy, config.on_group_failure):
         values["on_group_failure"] = policy
     if config.HasField("defaults"):

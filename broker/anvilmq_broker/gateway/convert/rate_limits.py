@@ -2,29 +2,28 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from anvilmq_broker.domain.queues import token_bucket
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.gateway import validate
-from anvilmq_broker.gateway.errors import invalid
 from anvilmq_proto.v1 import types_pb2
 
 
-def parse_rate_limit(
-    message: types_pb2.RateLimit, field: str, *, for_group: bool = False
-) -> RateLimit:
+def parse_rate_limit(message: types_pb2.RateLimit, field: str) -> RateLimit:
     """Validate a rate limit. The window is ignored if `max` is 0, which means no limit."""
-    if for_group and message.strict:
-        raise invalid(
-            f"{field}.strict",
-            "is not supported for groups; use a max of 1 to space their jobs evenly",
-        )
     if not validate.number(message.max, f"{field}.max", 0, token_bucket.MAX_STARTS):
         return RateLimit()
     return RateLimit(
         message.max,
         validate.number(message.window_ms, f"{field}.window_ms", 1, token_bucket.MAX_WINDOW_MS),
-        message.strict,
     )
+
+
+def parse_queue_rate_limit(message: types_pb2.RateLimit, field: str) -> RateLimit:
+    """Validate a queue's own limit, which is returned as it was set."""
+    limit = parse_rate_limit(message, field)
+    return replace(limit, strict=message.strict and limit.max > 0)
 
 
 def rate_limit_message(limit: RateLimit) -> types_pb2.RateLimit:

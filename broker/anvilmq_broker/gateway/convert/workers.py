@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.messages.attempts import WorkerIdentity
 from anvilmq_broker.domain.messages.workers import HandlerLimits, Pool, WorkerRecord
@@ -48,17 +46,14 @@ def parse_pool(message: worker_service_pb2.Pool, field: str) -> Pool:
         for index, handler in enumerate(message.handlers)
     ]
     limit = parse_rate_limit(message.rate_limit, f"{field}.rate_limit")
-    strict_limit, leases = (
-        replace(limit, strict=bool(limit.max)),
-        parse_lease_options(message, field),
-    )
+    leases = parse_lease_options(message, field)
     return Pool(
         message.id,
         queues,
         message.concurrency,
         handlers,
         leases,
-        strict_limit,
+        limit,
         message.report_failures,
     )
 

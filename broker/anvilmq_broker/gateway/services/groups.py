@@ -50,7 +50,7 @@ async def update_group(
     command = messages.UpdateGroup(
         *_key(request),
         request.concurrency if request.HasField("concurrency") else None,
-        parse_rate_limit(request.rate_limit, "rate_limit", for_group=True)
+        parse_rate_limit(request.rate_limit, "rate_limit")
         if request.HasField("rate_limit")
         else None,
     )

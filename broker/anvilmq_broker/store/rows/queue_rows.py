@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
 import msgspec
 
 from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.queues import QueueControls, QueueSettings
-from anvilmq_broker.domain.queues.sliding_window import Window
+from anvilmq_broker.domain.queues.sliding_window import ENTRIES_PER_WINDOW, Window
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows.job_rows import unpack_policy_patch
@@ -31,10 +32,12 @@ def load_all(db: Database) -> Iterator[tuple[int, str, QueueControls]]:
             unpack_policy_patch(defaults) if defaults else PolicyPatch(), max_completed, max_failed, max_jobs,
             dead_letter_queue, dead_letter_job, bool(dead_letter_expired),
         )  # fmt: skip
+        windows = _unpack_starts(recent_starts) if recent_starts else ()
+        if rate_level:
+            windows += (_bucket_as_window(settings.rate_limit, rate_level, rate_at),)
         controls = QueueControls(
             settings, revision, decode_owner(owner) if owner else None, paused_at, pause_reason or "",
-            declared_pause_at, rate_level, rate_at, limited_until or 0, bool(obliterated),
-            _unpack_starts(recent_starts) if recent_starts else (),
+            declared_pause_at, limited_until or 0, bool(obliterated), windows,
         )  # fmt: skip
         yield queue_id, name, controls
 
@@ -48,7 +51,7 @@ def save(db: Database, queue_id: int, controls: QueueControls) -> None:
         settings.group_concurrency, group_rate.max, group_rate.window_ms, int(settings.on_group_failure),
         settings.ordering_delay_ms, encode(settings.defaults), settings.max_completed, settings.max_failed,
         settings.max_jobs, controls.paused_at_ms, controls.pause_reason, controls.declared_pause_at_ms,
-        controls.rate_level, controls.rate_at_ms, controls.limited_until_ms,
+        controls.limited_until_ms,
         encode(controls.owner) if controls.owner else None, int(controls.obliterated),
         settings.dead_letter_queue, settings.dead_letter_job, int(rate.strict), _pack_starts(controls),
         int(settings.dead_letter_expired),
@@ -57,13 +60,22 @@ def save(db: Database, queue_id: int, controls: QueueControls) -> None:
 
 def save_rate_state(db: Database, queue_id: int, controls: QueueControls) -> None:
     """Store only the values that change when jobs start."""
-    db.run(
-        "save_queue_tokens",
-        queue_id,
-        controls.rate_level,
-        controls.rate_at_ms,
-        _pack_starts(controls),
-    )
+    db.run("save_recent_starts", queue_id, _pack_starts(controls))
+
+
+def _bucket_as_window(limit: RateLimit, level: int, at_ms: int) -> Window:
+    """Convert the token bucket that versions before 0.11 stored for a queue.
+
+    Each missing token becomes a start that leaves the window when the token would have returned.
+    """
+    missing = math.ceil(level / limit.window_ms)
+    step = math.ceil(missing / ENTRIES_PER_WINDOW)
+    starts = []
+    for returned in range(0, missing, step):
+        jobs = min(step, missing - returned)
+        returns_at_ms = at_ms + math.ceil((returned + jobs) * limit.window_ms / limit.max)
+        starts.append((returns_at_ms - limit.window_ms, jobs))
+    return Window(limit.window_ms, tuple(starts))
 
 
 def _pack_starts(controls: QueueControls) -> bytes | None:

@@ -9,23 +9,23 @@ FROM queues ORDER BY id;
 
 -- name: save_queue
 -- Store a queue's settings, pauses, rate limit state and owner.
--- params: id small, revision int, max_active int, rate_max int, rate_window_ms int, group_concurrency int, group_rate_max int, group_rate_window_ms int, group_failure_policy small, ordering_delay_ms int, defaults blob, max_completed int, max_failed int, max_jobs int, paused_at int, paused_reason text, declared_pause_at int, rate_level int, rate_at int, limited_until int, owner blob, obliterated small, dead_letter_queue text, dead_letter_job text, rate_strict small, recent_starts blob, dead_letter_expired small
+-- params: id small, revision int, max_active int, rate_max int, rate_window_ms int, group_concurrency int, group_rate_max int, group_rate_window_ms int, group_failure_policy small, ordering_delay_ms int, defaults blob, max_completed int, max_failed int, max_jobs int, paused_at int, paused_reason text, declared_pause_at int, limited_until int, owner blob, obliterated small, dead_letter_queue text, dead_letter_job text, rate_strict small, recent_starts blob, dead_letter_expired small
 UPDATE queues SET
     revision = :revision - 1, max_active = :max_active, rate_max = :rate_max, rate_window_ms = :rate_window_ms,
     group_concurrency = :group_concurrency, group_rate_max = :group_rate_max,
     group_rate_window_ms = :group_rate_window_ms, group_failure_policy = :group_failure_policy,
     ordering_delay_ms = :ordering_delay_ms, defaults = :defaults, max_completed = :max_completed,
     max_failed = :max_failed, max_jobs = :max_jobs, paused_at = :paused_at, paused_reason = :paused_reason,
-    declared_pause_at = :declared_pause_at, rate_level = :rate_level, rate_at = :rate_at,
+    declared_pause_at = :declared_pause_at, rate_level = 0,
     limited_until = :limited_until, owner = :owner, obliterated = :obliterated,
     dead_letter_queue = :dead_letter_queue, dead_letter_job = :dead_letter_job, rate_strict = :rate_strict,
     recent_starts = :recent_starts, dead_letter_expired = :dead_letter_expired
 WHERE id = :id;
 
--- name: save_queue_tokens
--- Store a queue's token bucket and recent starts with each claim, so that a restart does not reset them.
--- params: id small, rate_level int, rate_at int, recent_starts blob
-UPDATE queues SET rate_level = :rate_level, rate_at = :rate_at, recent_starts = :recent_starts WHERE id = :id;
+-- name: save_recent_starts
+-- Store a queue's recent starts with each claim, so that a restart does not reset them.
+-- params: id small, recent_starts blob
+UPDATE queues SET rate_level = 0, recent_starts = :recent_starts WHERE id = :id;
 
 -- name: count_due_delayed_jobs
 -- For each queue, count the jobs that are due among its oldest delayed jobs.

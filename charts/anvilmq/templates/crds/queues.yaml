@@ -126,9 +126,7 @@ spec:
                   max:
                     type: integer
                     format: int64
-                    description: >-
-                      Number of jobs that can start per rate limit window. After an idle period, up to this many jobs
-                      can start at once.
+                    description: Maximum number of jobs that start in any period of windowSeconds.
                     minimum: 1
                     maximum: 100000000
                   windowSeconds:
@@ -139,9 +137,7 @@ spec:
                     maximum: 86400
                   strict:
                     type: boolean
-                    description: >-
-                      Never start more than max jobs in any period of windowSeconds. Otherwise, a queue that was idle
-                      can start almost twice as many in its first window. Defaults to false.
+                    description: Has no effect, because every rate limit is strict.
               groups:
                 type: object
                 description: >-
@@ -162,9 +158,7 @@ spec:
                       max:
                         type: integer
                         format: int64
-                        description: >-
-                          Number of jobs that can start per rate limit window. After an idle period, up to this many
-                          jobs can start at once.
+                        description: Maximum number of jobs that start in any period of windowSeconds. They are spaced evenly.
                         minimum: 1
                         maximum: 100000000
                       windowSeconds:

@@ -97,7 +97,7 @@ export class Session {
   #seq = 0;
   /** Number of jobs that have been requested but not delivered. */
   #credit = 0;
-  /** The part of the credit that the broker leaves unused under a strict rate limit. */
+  /** The part of the credit that the broker leaves unused under a rate limit. */
   #reportedPrefetch = 0;
   #probeSeq: number | undefined;
   #answeredProbes = 0;

@@ -132,11 +132,11 @@ def test_own_concurrency_overrides_the_queue_until_it_is_cleared(store):
 
 
 @rule("3.5")
-def test_rate_limit_allows_a_burst_and_then_refills_evenly(store):
+def test_rate_limit_spaces_the_starts_evenly(store):
     limit = UpdateGroup(QUEUE, "a", concurrency=9, rate_limit=RateLimit(2, 1_000))
     store.send(limit)
-    *_, last = store.add(*members("a1 a2 a3 a4"))
-    assert names(store.claim(9)) == "a1 a2"
+    *_, last = store.add(*members("a1 a2 a3"))
+    assert names(store.claim(9)) == "a1"
     store.send(limit)
     store.reopen()
     store.clock.advance(499)
@@ -148,9 +148,9 @@ def test_rate_limit_allows_a_burst_and_then_refills_evenly(store):
         store.now_ms + 1,
     )
     store.clock.advance(1)
-    assert names(store.claim(9)) == "a3"
+    assert names(store.claim(9)) == "a2"
     store.send(UpdateGroup(QUEUE, "a", rate_limit=RateLimit(1, 9_000)))
-    assert names(store.claim(9)) == "a4"
+    assert names(store.claim(9)) == "a3"
 
 
 @rule("3.5")
@@ -211,7 +211,7 @@ def test_one_claim_respects_each_groups_limits(store):
     configure(store, group_concurrency=5)
     store.batch(
         UpdateGroup(QUEUE, "a", concurrency=3),
-        UpdateGroup(QUEUE, "b", rate_limit=RateLimit(4, 1_000)),
+        UpdateGroup(QUEUE, "b", rate_limit=RateLimit(4_000, 1_000)),
     )
     store.add(
         *members("a1 a2 a3 a4 b1 b2 b3 b4 b5 c1 c2 c3"), member("c4", delay_ms=1), member("c5")

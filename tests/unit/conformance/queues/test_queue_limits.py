@@ -99,9 +99,9 @@ async def test_rate_limit_applies_across_workers_while_delayed_jobs_fall_due(lab
         assert [(await rig.job(job)).started_at_ms - start_ms for job in added] == [
             0,
             0,
-            500,
             1_000,
-            1_500,
+            1_000,
+            2_000,
         ]
         assert [(job.attempt, job.starts) for job in delivered(*workers)] == [(1, 1)] * 5
 
@@ -211,9 +211,9 @@ def test_pause_applies_to_later_commands_in_its_batch(store):
     assert store.store.counts() == {(QUEUE, 1): 2}
 
 
-def test_only_a_different_rate_limit_refills_the_bucket(store):
+def test_changed_rate_limit_counts_the_earlier_starts(store):
     store.add(*jobs(10))
-    for limit, expected in ((2, 2), (2, 0), (3, 3)):
+    for limit, expected in ((2, 2), (2, 0), (3, 1)):
         store.send(configure(rate_limit=RateLimit(limit, HOUR)))
         assert len(store.claim(10)) == expected
 
@@ -241,15 +241,14 @@ def test_setting_the_clock_back_does_not_extend_a_rate_limit(store, limit):
 
 @pytest.mark.parametrize("no_handler", [True, False])
 @pytest.mark.parametrize(
-    "limit",
+    ("limit", "starts"),
     [
-        {"rate_limit": RateLimit(2, HOUR)},
-        {"rate_limit": RateLimit(2, HOUR, strict=True)},
-        {"group_rate_limit": RateLimit(2, HOUR), "group_concurrency": 5},
+        ({"rate_limit": RateLimit(2, HOUR)}, 2),
+        ({"group_rate_limit": RateLimit(2, HOUR), "group_concurrency": 5}, 1),
     ],
-    ids=["bucket", "strict", "group"],
+    ids=["queue", "group"],
 )
-async def test_only_a_job_without_a_handler_gives_its_start_back(lab, limit, no_handler):
+async def test_only_a_job_without_a_handler_gives_its_start_back(lab, limit, starts, no_handler):
     async with lab.open() as rig:
         await rig.send(configure(**limit))
         worker = await rig.working(credit=10)
@@ -257,4 +256,11 @@ async def test_only_a_job_without_a_handler_gives_its_start_back(lab, limit, no_
         handed_back = Settle([release(worker.deliveries[0], no_handler=no_handler)])
         for _ in range(2):  # A repeated settlement must not give it back again.
             await rig.send(handed_back)
-            assert len(worker.deliveries) == (3 if no_handler else 2)
+            assert len(worker.deliveries) == (starts + 1 if no_handler else starts)
+
+
+@rule("4.2")
+def test_doubled_rate_limit_allows_the_starts_of_a_refilling_burst(store):
+    store.send(configure(rate_limit=RateLimit(40, 10_000)))
+    store.add(*jobs(45))
+    assert len(store.claim(45)) == 40

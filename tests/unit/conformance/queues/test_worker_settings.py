@@ -1,4 +1,4 @@
-"""Strict rate limits, and the settings that last as long as a worker's session."""
+"""Rate limits, and the settings that last as long as a worker's session."""
 
 import asyncio
 import random
@@ -24,11 +24,10 @@ async def take(work):
 
 
 @rule("4.2")
-async def test_strict_limit_is_never_exceeded_in_any_window(api):
-    limit = {"max": 10, "window_ms": 1_000, "strict": True}
-    assert (
-        await api.call("UpdateQueue", queue="q", config={"rate_limit": limit})
-    ).queue.config.rate_limit.strict
+@pytest.mark.parametrize("strict", [True, False])
+async def test_limit_is_never_exceeded_in_any_window(api, strict):
+    limit = {"max": 10, "window_ms": 1_000, "strict": strict}
+    await api.call("UpdateQueue", queue="q", config={"rate_limit": limit})
     await api.add(200)
     rng, starts, began = random.Random(1), [], api.clock.wall_ms()
     for step in range(150):
@@ -43,11 +42,11 @@ async def test_strict_limit_is_never_exceeded_in_any_window(api):
 
 
 @rule("4.2")
-async def test_strict_limit_reports_when_it_ends_and_follows_the_clock(api):
+async def test_limit_reports_when_it_ends_and_follows_the_clock(api):
     await api.call(
         "UpdateQueue",
         queue="q",
-        config={"rate_limit": {"max": 2, "window_ms": 5_000, "strict": True}},
+        config={"rate_limit": {"max": 2, "window_ms": 5_000}},
     )
     *_, last = await api.add(3)
     assert len(await api.claim(3)) == 2
@@ -60,13 +59,12 @@ async def test_strict_limit_reports_when_it_ends_and_follows_the_clock(api):
 
 
 @rule("4.2")
-@pytest.mark.parametrize("was_strict", [True, False])
-async def test_strict_limit_counts_the_starts_under_the_previous_limit(api, was_strict):
-    async def set_limit(starts, minutes, strict=True):
-        limit = {"max": starts, "window_ms": minutes * 60_000, "strict": strict}
+async def test_limit_counts_the_starts_under_the_previous_limit(api):
+    async def set_limit(starts, minutes):
+        limit = {"max": starts, "window_ms": minutes * 60_000}
         await api.call("UpdateQueue", queue="q", config={"rate_limit": limit})
 
-    await set_limit(12, 10, was_strict)
+    await set_limit(12, 10)
     await api.add(40)
     assert len(await api.claim(20)) == 12
     await set_limit(6, 20)
@@ -89,14 +87,14 @@ async def test_worker_limit_counts_the_starts_under_the_limit_of_the_previous_wo
 
 
 @rule("4.2")
-async def test_strict_limit_delivers_only_to_free_slots(api):
+async def test_limit_delivers_only_to_free_slots(api):
     async with worker(api) as work:
         work.wire.send(Frame(credits=[pb.Credit(pool=1, jobs=9, prefetch=7)]))
         await run_until_idle()
         await api.call(
             "UpdateQueue",
             queue="q",
-            config={"rate_limit": {"max": 8, "window_ms": 5_000, "strict": True}},
+            config={"rate_limit": {"max": 8, "window_ms": 5_000}},
         )
         await api.add(8)
         assert len((await work.wire.receive()).deliveries) == 2
@@ -107,13 +105,18 @@ async def test_strict_limit_delivers_only_to_free_slots(api):
         assert len((await work.wire.receive()).deliveries) == 5
 
 
-async def test_groups_reject_a_strict_limit(api):
-    limit = {"max": 2, "window_ms": 5_000, "strict": True}
-    error = await api.rejection("UpdateQueue", queue="q", config={"group_rate_limit": limit})
-    assert error.field == "config.group_rate_limit.strict"
-    assert (
-        await api.rejection("UpdateGroup", queue="q", group_id="g", rate_limit=limit)
-    ).field == "rate_limit.strict"
+@rule("4.2")
+@pytest.mark.parametrize("strict", [True, False])
+async def test_group_limit_is_never_exceeded_in_any_window(api, strict):
+    limit = {"max": 4, "window_ms": 1_000, "strict": strict}
+    config = {"group_rate_limit": limit, "group_concurrency": 9}
+    await api.call("UpdateQueue", queue="q", config=config)
+    await api.add(9, group_id="g")
+    starts = []
+    for elapsed_ms in range(0, 1_001, 50):
+        starts += [elapsed_ms] * len(await api.claim(9))
+        await api.engine.advance(50)
+    assert starts == [0, 250, 500, 750, 1_000]
 
 
 @rule("4.3")

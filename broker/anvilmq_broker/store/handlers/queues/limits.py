@@ -25,7 +25,7 @@ def allowance(tx: Transaction, queue: Queue, requested: int) -> int:
 def record_starts(tx: Transaction, queue: Queue, starts: int) -> None:
     """Count started jobs against the queue's rate limits."""
     if starts and throttling.counts_starts(tx.controls(queue)):
-        after = tx.staged.controls[queue.id] = throttling.spend_tokens(
+        after = tx.staged.controls[queue.id] = throttling.record_starts(
             tx.controls(queue), starts, tx.now_ms
         )
         queue_rows.save_rate_state(tx.db, queue.id, after)
@@ -38,7 +38,7 @@ def refund_starts(tx: Transaction, queue: Queue, started_ms: Iterable[int]) -> l
     if not throttling.counts_starts(controls := tx.controls(queue)):
         return []
     for at_ms in started_ms:
-        controls = throttling.refund_start(controls, at_ms, tx.now_ms)
+        controls = throttling.refund_start(controls, at_ms)
     tx.staged.controls[queue.id] = controls
     queue_rows.save_rate_state(tx.db, queue.id, controls)
     return _wakeup(tx, queue)
