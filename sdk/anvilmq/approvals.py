@@ -71,7 +71,7 @@ class Approval:
         return f"<approval {self.flow_name}/{self.step} {self.id}>"
 
     async def approve(self, value: object = True) -> Decision:
-        """Complete the step, with `value` as its result. Any value approves it, even False.
+        """Complete the step, with `value` as its result. The broker refuses the value False.
 
         Raises:
             JobStateConflict: The step was rejected, has ended, or has been retried since it was

@@ -57,6 +57,8 @@ class BrokerProcess:
             "ANVILMQ_HTTP_ADDRESS": self.http_address,
             "ANVILMQ_AUTH": "none",
             "ANVILMQ_GATEWAYS": str(gateways),
+            # A test that stops the broker waits for leases to expire, unless it sets this period.
+            "OPTIONAL_ANVILMQ_RESTART_GRACE": "0",
             **(settings or {}),
         }
         self._process: subprocess.Popen[bytes] | None = None

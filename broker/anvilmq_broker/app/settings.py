@@ -388,10 +388,10 @@ TABLE: Final = (
     _setting(
         "restart_grace",
         ValueType("DURATION", _parse_restart_grace),
-        "0",
+        "5m",
         "How long workers keep their running jobs after a graceful shutdown, up to 1h. If a worker "
         "dies in the meantime, its jobs wait this long after the restart. Use 0 to disable it. "
-        "It requires the libsql store.",
+        "It applies only to the libsql store.",
     ),
     _setting(
         "keepalive",
@@ -531,6 +531,9 @@ def read(
         if not (flags.get("gateway_memory") or environ.get(f"{PREFIX}GATEWAY_MEMORY")):
             values["gateway_memory"] = resources.default_gateway_memory(values["gateways"])
             values["gateway_memory_grows"] = not resources.has_memory_limit()
+        is_grace_set = flags.get("restart_grace") or environ.get(f"{PREFIX}RESTART_GRACE")
+        if values["store"] != "libsql" and not is_grace_set:
+            values["restart_grace"] = 0
         settings = Settings(**values)
         problems = _check_combinations(settings) + _check_replication(settings)
         if not problems:

@@ -111,7 +111,7 @@ async def approve(
 ) -> int:
     """Complete a step of a graph that waits for a signal.
 
-    A step that you name can be approved before it starts. Any data approves it, even `false`. To
+    A step that you name can be approved before it starts. The data must not be `false`. To
     reject it, use `flow reject`.
 
     \b

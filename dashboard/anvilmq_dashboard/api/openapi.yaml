@@ -74,7 +74,7 @@ paths:
     post:
       operationId: sendSignal
       summary: Send a signal to a durable job, or approve a step of a run.
-      description: The value defaults to true, and any value approves a step. Keys are ignored, because repeating a signal has no effect.
+      description: The value defaults to true. A step refuses false, and any other value approves it. Keys are ignored, because repeating a signal has no effect.
       parameters:
       - $ref: "#/components/parameters/Id"
       - {name: name, in: path, required: true, description: The name of the signal or step., schema: {type: string, minLength: 1, maxLength: 128}}

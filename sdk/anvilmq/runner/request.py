@@ -29,6 +29,7 @@ The job that received the response can be delayed for longer.
 METHODS: Final = ("POST", "PUT", "PATCH", "DELETE", "GET")
 _RETRIED: Final = frozenset({408, 425, *range(500, 600)})
 _MAX_HEADER_BYTES: Final = 64 << 10
+_MIN_SECRET_LENGTH: Final = 16
 
 
 def proxy_for(url: str) -> str | None:
@@ -48,8 +49,8 @@ class HttpHandler:
     """Sends the payload to a URL. The body of a 2xx response is the result.
 
     Args:
-        url: The URL of every request, or a function that returns a secret one, which errors do not
-            show.
+        url: The URL of every request, or a function that returns a secret one. Errors show only
+            the host of the former, and nothing of the latter.
         headers: Returns additional headers. It is called for each attempt, so that secrets can be
             rotated.
         hold: Stops a queue from starting jobs for a while. It is called when the endpoint responds
@@ -78,10 +79,10 @@ class HttpHandler:
         self._session: aiohttp.ClientSession | None = None
         self._label, self._proxy = f"{method} to a secret URL", None
         if isinstance(url, str):
-            # Errors are visible to anyone who can read jobs, so they omit any password or query
-            # string.
+            # Errors are visible to anyone who can read jobs, so they name only the host. The path
+            # of a webhook is often its secret.
             parts = urlsplit(url)
-            self._label = f"{method} {parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
+            self._label = f"{method} {parts.scheme}://{parts.netloc.rpartition('@')[2]}"
             self._proxy = proxy_for(url)
 
     async def run(self, job: Job, payload: bytes) -> object:
@@ -107,13 +108,12 @@ class HttpHandler:
             raise HandlerFailed(f"{self._label} failed: {cause}") from None
         if 200 <= response.status < 300:
             return body.result(job)
-        secret_url = url if is_secret else None
-        raise await self._error_for_response(job, response, body, secret_url=secret_url)
+        raise await self._error_for_response(job, response, body, url)
 
     async def _error_for_response(
-        self, job: Job, response: aiohttp.ClientResponse, body: ResultBuffer, secret_url: str | None
+        self, job: Job, response: aiohttp.ClientResponse, body: ResultBuffer, url: str
     ) -> HandlerFailed | Release:
-        """Return the exception for a response that is not 2xx. Its message hides `secret_url`.
+        """Return the exception for a response that is not 2xx. Its message hides `url`.
 
         A 429 releases the job with a delay, which does not use up an attempt. Any other status
         fails the attempt.
@@ -123,8 +123,7 @@ class HttpHandler:
             detail = "redirects are not followed"
         else:
             detail = body.data[:2_000].decode(errors="replace")
-        if secret_url is not None:
-            detail = _redact_url(detail, secret_url)
+        detail = _redact_url(detail, url)
         summary = f"{self._label} returned {status} {response.reason or ''}".rstrip()
         message = with_detail(summary, detail)
         after_ms = _retry_after_ms(response.headers)
@@ -172,9 +171,13 @@ class HttpHandler:
 
 
 def _redact_url(text: str, url: str) -> str:
-    """Hide the path and the query of a secret URL, which a server's error page often repeats."""
+    """Hide the path and the query of a URL, which a server's error page often repeats."""
     parts = urlsplit(url)
-    secrets = [parts.path.strip("/"), *parts.query.split("&")]
+    path = parts.path.strip("/")
+    if path.isalpha() and path.islower() and len(path) < _MIN_SECRET_LENGTH:
+        # A path such as /send is also a word that the server's own message can contain.
+        path = f"/{path}"
+    secrets = [path, *parts.query.split("&")]
     # Replace the longest first, because a shorter secret can be a part of it.
     for secret in sorted(filter(None, secrets), key=len, reverse=True):
         text = text.replace(secret, "…")

@@ -217,7 +217,7 @@ def test_only_transient_statuses_are_retried(app, status, attempts):
     }
     job = failed(app, app.ref("http", "reply").add_sync(reply, max_attempts=2))
     assert job.attempt == attempts
-    assert f"/tasks returned {status} " in job.finish_message
+    assert f" returned {status} " in job.finish_message
     assert job.finish_message.endswith("redirects are not followed" if status == 302 else "no luck")
 
 
@@ -287,8 +287,7 @@ def test_unreachable_url_fails_with_its_cause_and_other_names_are_released(app, 
         other = app.ref("closed", "other").add_sync(None)
         job = failed(app, app.ref("closed", "known").add_sync(None, max_attempts=1))
         assert (
-            job.finish_message
-            == f"HandlerFailed: POST http://{address}/ failed: connection refused"
+            job.finish_message == f"HandlerFailed: POST http://{address} failed: connection refused"
         )
         wait_until(
             lambda: any("no handler" in item.error.message for item in stored(app, other).attempts)

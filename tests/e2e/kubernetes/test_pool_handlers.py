@@ -137,7 +137,7 @@ def test_failures_report_their_real_cause(app, shared):
     assert "exited with code 64: attempt 1" in failure(permanent)
     assert "CODE needs $(data.code), but the payload has no such field" in failure(no_field)
     assert "OOMKilled" in failure(hog)
-    assert "POST http://127.0.0.1:8099/ failed: connection refused" in failure(refused)
+    assert "POST http://127.0.0.1:8099 failed: connection refused" in failure(refused)
 
     # A manual retry reuses the attempt number, but must not adopt the Job that failed.
     retried.update_sync(payload={"code": 0})

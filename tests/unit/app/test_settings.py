@@ -216,9 +216,10 @@ def test_version_flag_prints_the_installed_version(capsys):
     assert capsys.readouterr().out == f"anvilmq-broker {metadata.version('anvilmq')}\n"
 
 
-def test_restart_grace_is_off_unless_it_is_set() -> None:
-    assert read().restart_grace == 0
-    assert read(RESTART_GRACE="5m").restart_grace == 300_000
+def test_restart_grace_defaults_to_five_minutes_on_libsql() -> None:
+    assert read().restart_grace == 300_000
+    assert read(RESTART_GRACE="0").restart_grace == 0
+    assert read(STORE="postgres", POSTGRES_URL="postgresql://db/jobs").restart_grace == 0
 
 
 def test_restart_grace_is_limited_and_needs_a_volume() -> None:

@@ -9,6 +9,7 @@ from aiohttp.test_utils import TestServer
 from anvilmq import Anvil, errors
 from anvilmq.pods.handlers import MANAGED_POOL, Http
 from anvilmq.runner import catch_all
+from anvilmq.runner.request import HttpHandler
 from anvilmq_operator import model
 from anvilmq_operator.render import pool
 from anvilmq_operator.runner import senders
@@ -76,3 +77,25 @@ async def test_each_attempt_reads_the_url_and_errors_hide_it(tmp_path, monkeypat
                 assert "T0PSECRET" not in str(raised.value)
                 assert "127.0.0.1" not in str(raised.value)
     await sender.close()
+
+
+@pytest.mark.parametrize(
+    ("path", "detail"),
+    [("/services/T0PSECRET?key=T0PSECRET", "cannot send to /…?…"), ("/send", "cannot send to …")],
+)
+async def test_errors_name_only_the_host_of_a_plain_url(monkeypatch, path, detail):
+    async def respond(request):
+        return web.Response(text=f"cannot send to {request.path_qs}", status=404)
+
+    (site := web.Application()).router.add_post("/{path:.*}", respond)
+    async with serving() as broker, TestServer(site, host="127.0.0.1") as server:
+        monkeypatch.setenv("ANVILMQ_URL", broker.address)
+        host = f"http://127.0.0.1:{server.port}"
+        handler = HttpHandler(host + path)
+        app = catch_all.create_app(handler.run, ["chat"])
+        async with app, app.worker():
+            job = await app.ref("chat", "post").add({})
+            with pytest.raises(errors.JobFailed) as raised:
+                await job.result(timeout="60s")
+        await handler.close()
+    assert str(raised.value).endswith(f"POST {host} returned 404 Not Found: {detail}")

@@ -50,7 +50,7 @@ export class Approval {
   }
 
   /**
-   * Completes the step, with `value` as its result. Any value approves it, even false.
+   * Completes the step, with `value` as its result. The broker refuses the value false.
    *
    * @throws AnvilError with the reason JOB_STATE if the step was rejected, has ended, or was
    *   retried since it was listed.

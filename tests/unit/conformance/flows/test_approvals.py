@@ -269,3 +269,13 @@ def test_an_approval_in_a_called_graph_belongs_to_that_graphs_queue(store):
     ):
         assert store.send(replace(command, allowed=[bundles.QUEUE])).reason == "SCOPE_MISSING"
     assert store.send(DecideApproval(graph.ref, approval.path, True)).decision.approved
+
+
+@pytest.mark.parametrize("value", [b"false", b" false\n"])
+def test_false_does_not_approve_a_step(store, value):
+    root = gates(store).ref
+    assert store.send(SendSignal(root, "gate-0", value)).field == "value"
+    assert store.send(DecideApproval(root, "gate-0", True, value=value)).field == "value"
+    assert store.claim() == []
+    store.send(SendSignal(root, "gate-0", b'{"value": false}'))
+    assert len(store.claim()) == 1

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import rejections
@@ -17,6 +19,12 @@ from anvilmq_broker.store.handlers.durable import signals
 from anvilmq_broker.store.protocol import Applied
 from anvilmq_broker.store.rows import approval_rows, graph_rows
 from anvilmq_broker.store.transaction import Transaction
+
+_FALSE_APPROVAL: Final = Rejection(
+    "INVALID_FIELD",
+    'value: false would approve the step; reject the step instead, or send {"value": false} to approve it',
+    "value",
+)
 
 
 def send_signal(tx: Transaction, command: SendSignal) -> Applied:
@@ -42,6 +50,8 @@ def approve(tx: Transaction, step: Job, command: SendSignal) -> Applied:
     # A graph that a handler called can belong to another queue than the job that the request names.
     if (rejection := queue_scope.check([step], command.allowed)) is not None:
         return Applied(rejection, [])
+    if command.value.strip() == b"false":
+        return Applied(_FALSE_APPROVAL, [])
     # The signal is stored in any case, so that a step that starts later finds it, and a repeated
     # request is recognized.
     applied = signals.send_to(tx, step, command)
