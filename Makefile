@@ -25,7 +25,7 @@ CLUSTER := PYTHONSAFEPATH= exec $(BIN)/python -m tools.cluster
 TYPED := $(wildcard operator broker dashboard sdk cli common proto tools bench examples)
 # These directories of tests/e2e, and the tests in the three lists below them, have their own targets.
 # `make test` runs every other test.
-SEPARATE_SUITES := celery dashboard dbos disk docs extras failover go images kubernetes local monitoring mysql node openapi outages platforms \
+SEPARATE_SUITES := behaviour celery dashboard dbos disk docs extras failover go images kubernetes local monitoring mysql node openapi outages platforms \
 	postgres proxies release reverts s3 temporal
 PROCESS_TESTS := $(addprefix tests/e2e/,processes cli fuzz grpc) tests/compatibility/test_suspended_handlers.py
 RELEASED_DATA_TESTS := tests/compatibility/test_data.py

@@ -114,7 +114,15 @@ def _measure(
     command = [sys.executable, "-m", "celery", "-A", "shop", "worker", "--without-mingle"]
     if system == "baseline":
         # Version 0.3 supports only this command.
-        command = [options.baseline, "-m", "anvilmq.cli", "worker", "celery", "-A", "shop"]
+        command = [
+            options.baseline,
+            "-c",
+            "from anvilmq_cli.main import main; main()",
+            "worker",
+            "celery",
+            "-A",
+            "shop",
+        ]
     command.append(f"--concurrency={options.concurrency}")
     (directory / "shop.py").write_text(_APP)
     variables = {

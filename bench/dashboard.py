@@ -89,7 +89,7 @@ def _start(options: argparse.Namespace, backlog: int) -> Iterator[_Dashboard]:
         command = [
             sys.executable,
             "-m",
-            "anvilmq.cli",
+            "anvilmq_cli",
             "dashboard",
             "--quiet",
             "--port=0",

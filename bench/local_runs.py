@@ -84,7 +84,7 @@ def _compare_with_containers(chain: Path, steps: int, runs: int) -> report.Resul
 
 
 def _time_try(chain: Path) -> float:
-    command = [sys.executable, "-m", "anvilmq.cli", "try", str(chain), "--quiet", "--output=json"]
+    command = [sys.executable, "-m", "anvilmq_cli", "try", str(chain), "--quiet", "--output=json"]
     flow = json.loads(subprocess.check_output(command))
     return (int(flow["finishedAtMs"]) - int(flow["createdAtMs"])) / 1_000
 

@@ -120,7 +120,7 @@ async def measure(
         words = [
             sys.executable,
             "-m",
-            "anvilmq.cli",
+            "anvilmq_cli",
             *line.split(),
             "--url",
             address,

@@ -388,7 +388,7 @@ spec:
                     description: >-
                       After restoreFrom has restored a backup, start no job and pass no timeout or tick until someone runs
                       `kubectl anvilmq admin resume`. The Broker stays Ready. Defaults to true with "auto", and
-                      otherwise to false. This needs a broker of version 0.5 or later.
+                      otherwise to false.
                   restoreSource:
                     type: object
                     description: >-
@@ -420,7 +420,7 @@ spec:
                 description: >-
                   How long workers keep their running jobs while the broker restarts as planned, for example during a
                   node drain. If a worker dies in the meantime, its jobs wait this long after the restart. Use 0 to
-                  disable it. Changing it restarts the broker. Brokers older than 0.8 ignore it. Defaults to 300 on a
+                  disable it. Changing it restarts the broker. Defaults to 300 on a
                   volume, and is not available on PostgreSQL.
                 minimum: 0
                 maximum: 3600
@@ -898,15 +898,14 @@ spec:
                     type: boolean
                     description: >-
                       Serves the HTTP API under /api/v1, so that webhooks can start jobs and pipelines. It requires
-                      enabled, and an image of version 0.6 or later. Defaults to false.
+                      enabled. Defaults to false.
                   logUrl:
                     type: string
                     maxLength: 4096
                     pattern: '^https?://[^/?#{}\s]+[/?#]\S*$'
                     description: >-
                       Links each job to your log viewer, such as `https://logs.example.com/?pod={pod}`. The URL can
-                      contain {job}, {queue}, {pod}, {start}, {end}, {start_ms} and {end_ms}. It requires an image of
-                      version 0.6 or later.
+                      contain {job}, {queue}, {pod}, {start}, {end}, {start_ms} and {end_ms}.
                   allowAnonymous:
                     type: boolean
                     description: >-

@@ -25,12 +25,6 @@ processes:
       ARGS="$(echo tests/e2e/processes/{test_kill,test_group_kills,durable/test_{durable,message}_kills}.py)"
     - make -k e2e-data e2e-go
 
-behaviour:
-  tests: The examples and SDK tests of every release
-  needs: [the Git history]
-  run:
-    - make e2e-behaviour RELEASE=all
-
 simulation:
   tests: 1,000 histories that mix every feature of the broker
   needs: [micromamba]

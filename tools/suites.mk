@@ -28,8 +28,8 @@ workflows: $(STAMP) ## Check the GitHub Actions workflows with actionlint (insta
 e2e-extras: $(STAMP) ## Run two of the installations that `make extras` tests
 	@$(PYTEST) $(call tests_in,tests/e2e/extras) -k "sdk-oldest or sqlalchemy-newest" $(ARGS)
 
-e2e-behaviour: $(STAMP) ## Run the latest release's own examples and SDK tests against this checkout (needs a full clone)
-	@PYTHONSAFEPATH= $(BIN)/python -m tests.compatibility.behaviour $(or $(RELEASE),latest) --numprocesses=$(JOBS) --maxprocesses=8 $(JUNIT) $(ARGS)
+e2e-behaviour: $(STAMP) ## Run the previous release's examples with its clients on this broker (needs a full clone and Node.js)
+	@$(PYTEST) $(call tests_in,tests/e2e/behaviour) $(ARGS)
 
 # The sample opens and finishes each release's data, and checks the individual features only in the latest.
 DATA_SAMPLE := -k "schema-41 or recorded_responses or unfinished_work"

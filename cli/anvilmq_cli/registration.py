@@ -20,7 +20,7 @@ from anvilmq_cli.input import job_ids, times
 from anvilmq_cli.input.options import option
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_cli.output.printer import Format, Printer
-from anvilmq_common.platforms import UnsupportedPlatform
+from anvilmq_common.platforms import MissingExtra, UnsupportedPlatform
 
 Url = Annotated[
     str | None,
@@ -273,7 +273,7 @@ def run_command(
     except exits.UsageError as problem:
         terminal.error(f"error: {problem}")
         return exits.USAGE
-    except UnsupportedPlatform as error:
+    except (MissingExtra, UnsupportedPlatform) as error:
         terminal.error(f"error: {error}")
         return exits.FAILED
     except AnvilError as error:

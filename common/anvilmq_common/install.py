@@ -1,4 +1,4 @@
-"""Error messages for optional dependencies that are not installed."""
+"""Reports the optional dependencies that are not installed."""
 
 from __future__ import annotations
 
@@ -9,9 +9,22 @@ import re
 import shlex
 import shutil
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
+
+from anvilmq_common.platforms import MissingExtra
+
+
+@contextmanager
+def needs_extra(extra: str) -> Iterator[None]:
+    """Raise MissingExtra if the block imports a module that is not installed."""
+    try:
+        yield
+    except ModuleNotFoundError as error:
+        raise MissingExtra(missing_dependency(error, extra)) from error
 
 
 def missing_dependency(error: ModuleNotFoundError, extra: str) -> str:

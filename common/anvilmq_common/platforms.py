@@ -1,4 +1,4 @@
-"""The error for features that need POSIX signals, file locks or Unix sockets."""
+"""The errors for features that need a POSIX system or an optional dependency."""
 
 from __future__ import annotations
 
@@ -7,6 +7,10 @@ import sys
 
 class UnsupportedPlatform(RuntimeError):
     """A feature cannot run on this operating system."""
+
+
+class MissingExtra(Exception):
+    """A feature needs an extra that is not installed. The message says how to install it."""
 
 
 def require_posix(feature: str) -> None:

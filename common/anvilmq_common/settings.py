@@ -11,10 +11,11 @@ import argparse
 import importlib.metadata
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple, NoReturn
 
-_DURATION: Final = re.compile(r"(?:(\d+)d)?(?:(\d+)h)?(?:(\d+)m)?(?:(\d+)s)?(?:(\d+)ms)?")
-_DURATION_UNITS_MS: Final = (86_400_000, 3_600_000, 60_000, 1_000, 1)
+from anvilmq_common import durations
+
 _SIZE: Final = re.compile(r"(\d+)\s*(KiB|MiB|GiB)?")
 _SIZE_UNITS: Final = {None: 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 _URL_PASSWORD: Final = re.compile(r"(://[^:/@\s]*:).*(?=@)|(password=)[^\s']+")
@@ -174,15 +175,11 @@ def size(low: int, high: int) -> ValueType:
 
 
 def _parse_duration_ms(text: str) -> int:
-    if text == "0":
-        return 0
-    match = _DURATION.fullmatch(text)
-    if not text or match is None:
-        raise ValueError("a duration with a unit, such as 110s, 2m or 1h30m")
-    return sum(
-        int(number) * unit
-        for number, unit in zip(match.groups(default="0"), _DURATION_UNITS_MS, strict=True)
-    )
+    with suppress(ValueError):
+        duration_ms = round(durations.parse_text_ms(text), 3)
+        if 0 <= duration_ms <= durations.LONGEST_MS and duration_ms % 1 == 0:
+            return int(duration_ms)
+    raise ValueError("a duration with a unit, such as 110s, 2m or 1h30m")
 
 
 def _parse_boolean(text: str) -> bool:

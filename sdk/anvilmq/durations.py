@@ -5,22 +5,11 @@ Numbers are rejected because they have no unit.
 
 from __future__ import annotations
 
-import re
 from datetime import timedelta
-from typing import Final
+
+from anvilmq_common.durations import LONGEST_MS, parse_text_ms
 
 Duration = str | timedelta
-
-_UNITS_MS: Final = {
-    "ms": 1,
-    "s": 1_000,
-    "m": 60_000,
-    "h": 3_600_000,
-    "d": 86_400_000,
-    "w": 604_800_000,
-}
-_PART: Final = r"(\d+(?:\.\d+)?)(ms|[smhdw])"
-_LONGEST_MS: Final = 2**53 - 1
 
 
 def parse_ms(duration: Duration) -> int:
@@ -40,12 +29,12 @@ def parse_ms(duration: Duration) -> int:
     if isinstance(duration, timedelta):
         ms = round(duration / timedelta(milliseconds=1))
     elif isinstance(duration, str):
-        ms = _parse_text(duration)
+        ms = round(parse_text_ms(duration))
     else:
         raise TypeError(
             f'a duration must be a string with a unit, such as "30s", or a timedelta, got {duration!r}'
         )
-    if not 0 <= ms <= _LONGEST_MS:
+    if not 0 <= ms <= LONGEST_MS:
         raise ValueError(f"a duration must be at least 0 and less than 2^53 ms, got {duration!r}")
     return ms
 
@@ -53,23 +42,3 @@ def parse_ms(duration: Duration) -> int:
 def parse_s(duration: Duration) -> float:
     """Convert a duration to seconds. See `parse_ms` for the accepted values."""
     return parse_ms(duration) / 1_000
-
-
-def _parse_text(text: str) -> int:
-    """Convert text such as "1h 30m" to milliseconds. The caller rejects a negative or oversized
-    result.
-    """
-    compact = text.replace(" ", "")
-    if compact == "0":
-        return 0
-    sign = -1 if compact.startswith("-") else 1
-    compact = compact.removeprefix("-")
-    # Without its space, "1 30m" would read as 130 minutes.
-    if not re.fullmatch(f"(?:{_PART})+", compact, re.ASCII) or re.search(r"[\d.] +[\d.]", text):
-        raise ValueError(
-            f'a duration must have a unit (ms, s, m, h, d, w), such as "1h30m", got {text!r}'
-        )
-    total_ms = sum(float(number) * _UNITS_MS[unit] for number, unit in re.findall(_PART, compact))
-    # A huge number becomes infinity, which `round` refuses. Cap it just above the limit, so that
-    # the caller rejects it.
-    return sign * round(min(total_ms, _LONGEST_MS + 1))

@@ -63,9 +63,7 @@ def _python_names():
     yield from ((f"anvilmq.{name}", getattr(anvilmq, name)) for name in anvilmq.__all__)
     for info in pkgutil.walk_packages(anvilmq.__path__, "anvilmq."):
         # Django loads the modules inside its app, and they cannot be imported without a project.
-        if "._" not in info.name and not info.name.startswith(
-            ("anvilmq.cli", "anvilmq.contrib.django_outbox.")
-        ):
+        if "._" not in info.name and not info.name.startswith("anvilmq.contrib.django_outbox."):
             module = importlib.import_module(info.name)
             yield from (
                 (f"{info.name}.{name}", getattr(module, name))

@@ -476,7 +476,7 @@ def test_waiting_celery_tasks_run_once(stored, tmp_path):
     command = [
         sys.executable,
         "-m",
-        "anvilmq.cli",
+        "anvilmq_cli",
         "worker",
         "celery",
         "-A",

@@ -29,7 +29,7 @@ class ApiServer:
 
     def start(self) -> None:
         environment = without_settings()
-        command = [sys.executable, "-m", "anvilmq.cli", *self._arguments]
+        command = [sys.executable, "-m", "anvilmq_cli", *self._arguments]
         self.process = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
         assert self.process.stdout is not None
         assert self.process.stdout.readline().startswith(self.url)

@@ -92,18 +92,14 @@ async def dashboard(
     """
     import asyncio
 
-    from anvilmq_common.install import missing_dependency
-
     _check_allowed_hosts(allowed_hosts or [])
-    try:
+    from anvilmq_common.install import needs_extra
+
+    with needs_extra("dashboard"):
         from anvilmq_dashboard import server
         from anvilmq_dashboard.presentation import log_links
         from anvilmq_dashboard.web.base_path import PATTERN
         from anvilmq_dashboard.web.proxy import TrustedProxy
-    except ModuleNotFoundError as error:
-        raise exits.CommandExit(
-            exits.FAILED, f"error: {missing_dependency(error, 'dashboard')}"
-        ) from error
     base_path = base_path.rstrip("/")
     if not PATTERN.fullmatch(base_path):
         raise exits.UsageError("--base-path", f"must be a path such as /anvilmq, got {base_path!r}")

@@ -222,14 +222,10 @@ def migrate(
     if check and to != "postgres":
         raise exits.UsageError("--check", "requires --to postgres")
     require_posix("`anvilmq admin migrate`")
-    try:
-        from anvilmq_cli.admin.store_migration import migrate_store
-    except ModuleNotFoundError as error:
-        from anvilmq_common.install import missing_dependency
+    from anvilmq_common.install import needs_extra
 
-        raise exits.CommandExit(
-            exits.FAILED, f"error: {missing_dependency(error, 'postgres')}"
-        ) from error
+    with needs_extra("postgres"):
+        from anvilmq_cli.admin.store_migration import migrate_store
     flags = {
         "data_dir": data_dir,
         "postgres_schema": postgres_schema,
@@ -327,15 +323,11 @@ def _read_backup(
 
 @contextmanager
 def _broker_extra() -> Iterator[None]:
-    require_posix("verifying or restoring a backup")
-    try:
-        yield
-    except ModuleNotFoundError as error:
-        from anvilmq_common.install import missing_dependency
+    from anvilmq_common.install import needs_extra
 
-        raise exits.CommandExit(
-            exits.FAILED, f"error: {missing_dependency(error, 'broker')}"
-        ) from error
+    require_posix("verifying or restoring a backup")
+    with needs_extra("broker"):
+        yield
 
 
 def _print_summary(cli: Cli, summary: dict[str, Any], sentence: str) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import importlib.util
+import importlib
 from typing import Annotated, Unpack
 
 from anvilmq_cli import exits
@@ -84,15 +84,13 @@ async def dev(
             raise exits.UsageError(
                 f"--{name.replace('_', '-')}", "requires --file, such as --file import.yaml"
             )
-    broker_packages = ["structlog", "croniter"]
-    if reload:
-        broker_packages.append("watchfiles")
-    if not all(importlib.util.find_spec(package) for package in broker_packages):
-        from anvilmq_common.install import install_command
+    from anvilmq_common.install import needs_extra
 
-        raise exits.CommandExit(
-            exits.FAILED, f"error: the broker is not installed; run: {install_command('broker')}"
-        )
+    with needs_extra("broker"):
+        importlib.import_module("structlog")
+        importlib.import_module("croniter")
+        if reload:
+            importlib.import_module("watchfiles")
     from anvilmq_cli.local.dev_processes import DevBroker
 
     manifests = None

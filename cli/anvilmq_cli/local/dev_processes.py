@@ -171,7 +171,7 @@ class DevBroker:
 
     async def _start_worker(self, *flags: str) -> Process:
         return await _start(
-            "anvilmq.cli", "worker", "run", str(self._app), "--url", self._address, *flags
+            "anvilmq_cli", "worker", "run", str(self._app), "--url", self._address, *flags
         )
 
     @property

@@ -5,7 +5,7 @@ starts.
 from __future__ import annotations
 
 import contextlib
-import importlib.util
+import importlib
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
@@ -25,7 +25,7 @@ from anvilmq_cli import exits
 from anvilmq_cli.input import files, values
 from anvilmq_cli.local.flags import LocalFlags
 from anvilmq_cli.output.terminal import Terminal
-from anvilmq_common.install import install_command
+from anvilmq_common.install import needs_extra
 
 
 class Plan(NamedTuple):
@@ -131,20 +131,12 @@ def build(
         flags=flags,
     )
     if plan.needs_engine:
-        require_package("docker")
+        with needs_extra("local"):
+            importlib.import_module("docker")
     if any(defined.handler.http is not None for defined in plan.real):
-        require_package("aiohttp")
+        with needs_extra("local"):
+            importlib.import_module("aiohttp")
     return plan
-
-
-def require_package(name: str) -> None:
-    """Raise CommandExit with the command that installs the `local` extra if this package is
-    missing.
-    """
-    if importlib.util.find_spec(name) is None:
-        raise exits.CommandExit(
-            exits.FAILED, f"error: {name} is not installed; run: {install_command('local')}"
-        )
 
 
 def print_warnings(plan: Plan, resources: Iterable[Resource], terminal: Terminal) -> None:

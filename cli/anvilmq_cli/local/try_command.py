@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import importlib.util
+import importlib
 from typing import Annotated, Unpack
 
 from anvilmq_cli import exits
@@ -92,13 +92,11 @@ async def try_manifests(
     require_posix("`anvilmq try`")
     if from_step and not resume:
         raise exits.UsageError("--from", "continues a failed run; add --resume")
-    broker_packages = ("structlog", "croniter")
-    if not all(importlib.util.find_spec(package) for package in broker_packages):
-        from anvilmq_common.install import install_command
+    from anvilmq_common.install import needs_extra
 
-        raise exits.CommandExit(
-            exits.FAILED, f"error: the broker is not installed; run: {install_command('local')}"
-        )
+    with needs_extra("local"):
+        importlib.import_module("structlog")
+        importlib.import_module("croniter")
     from anvilmq_cli.local import plan, starting, trying
 
     request = starting.Request(

@@ -99,16 +99,10 @@ def run(
     """
     require_posix("`anvilmq worker celery`")
     from anvilmq_cli.workers import startup, worker_logs
+    from anvilmq_common.install import needs_extra
 
-    try:
+    with needs_extra("celery"):
         from anvilmq.contrib.celery.worker import CeleryWorker, Options, Unsupported
-    except ModuleNotFoundError as error:
-        from anvilmq_common.install import install_command
-
-        message = (
-            f"error: {error.name} is not installed; install it with: {install_command('celery')}"
-        )
-        raise exits.CommandExit(exits.FAILED, message) from error
     if (level := loglevel.lower()) not in _LEVELS:
         raise exits.UsageError(
             "--loglevel", f"must be one of {', '.join(_LEVELS)}, got {loglevel!r}"

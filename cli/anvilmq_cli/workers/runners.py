@@ -134,15 +134,11 @@ def http_command(
     \b
     anvilmq worker http --queues hooks http://localhost:8000/tasks
     """
-    try:
+    from anvilmq_common.install import needs_extra
+
+    with needs_extra("http"):
         from anvilmq.runner.request import HttpHandler
         from anvilmq.runner.request_parts import check_header, check_url
-    except ModuleNotFoundError as error:
-        from anvilmq_common.install import missing_dependency
-
-        raise exits.CommandExit(
-            exits.FAILED, f"error: {missing_dependency(error, 'http')}"
-        ) from error
     try:
         check_url(target)
     except ValueError as error:

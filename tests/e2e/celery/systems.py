@@ -120,7 +120,7 @@ class System(contextlib.ExitStack):
 
     def launch_released_worker(self, *flags):
         with mock.patch.dict(self.environment, PYTHONPATH=released_path(self.directory)):
-            return self.start("python", "-m", "anvilmq.cli", "worker", "celery", "-A", APP, *flags)
+            return self.start("anvilmq", "worker", "celery", "-A", APP, *flags)
 
     @contextlib.contextmanager
     def outage(self):

@@ -64,7 +64,7 @@ class Commands:
     def run(self, *arguments: str, stdin: str = "") -> Result:
         """Run a command and wait for it to exit."""
         result = subprocess.run(
-            [sys.executable, "-m", "anvilmq.cli", *arguments],
+            [sys.executable, "-m", "anvilmq_cli", *arguments],
             cwd=self.directory, env=self.environment, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S,
         )  # fmt: skip
         return Result(result.returncode, result.stdout, result.stderr)
@@ -73,7 +73,7 @@ class Commands:
         """Start a long-running command."""
         return Running(
             subprocess.Popen(
-                [sys.executable, "-m", "anvilmq.cli", *arguments],
+                [sys.executable, "-m", "anvilmq_cli", *arguments],
                 cwd=self.directory, env=self.environment, stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True,
             )

@@ -97,11 +97,11 @@ def test_testing_environment_needs_no_posix_calls(tmp_path):
 @pytest.mark.parametrize(
     "arguments",
     [
-        "anvilmq.cli dev",
-        "anvilmq.cli worker run shop:app --isolation=process",
-        "anvilmq.cli worker exec --queues=demo -- true",
-        "anvilmq.cli admin verify backup",
-        "anvilmq.cli admin migrate --to=libsql",
+        "anvilmq_cli dev",
+        "anvilmq_cli worker run shop:app --isolation=process",
+        "anvilmq_cli worker exec --queues=demo -- true",
+        "anvilmq_cli admin verify backup",
+        "anvilmq_cli admin migrate --to=libsql",
         "anvilmq_broker.app",
         "examples.hello",
     ],

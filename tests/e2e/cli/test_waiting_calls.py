@@ -118,7 +118,7 @@ def test_calls_of_handlers_and_commands_wait_in_an_unplanned_outage(broker, comm
     script = f"""
     touch command.started
     until [ -e open ]; do sleep 0.1; done
-    {shlex.quote(sys.executable)} -m anvilmq.cli add receipts command
+    {shlex.quote(sys.executable)} -m anvilmq_cli add receipts command
     """
     names = ["executor", "isolated", "admin"]
     with (
@@ -148,9 +148,9 @@ def test_calls_of_a_command_wait_without_using_up_its_timeout(broker, commands):
     touch $ANVILMQ_JOB_NAME.started
     until [ -e open ]; do sleep 0.1; done
     case $ANVILMQ_JOB_NAME in
-    cli) {python} -m anvilmq.cli add receipts cli ;;
+    cli) {python} -m anvilmq_cli add receipts cli ;;
     sdk) {python} -c 'import anvilmq; anvilmq.Anvil().queues_sync()' ;;
-    impatient) {python} -m anvilmq.cli add receipts impatient --timeout 1s ;;
+    impatient) {python} -m anvilmq_cli add receipts impatient --timeout 1s ;;
     esac
     """
     with (

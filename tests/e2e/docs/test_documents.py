@@ -2,20 +2,13 @@
 
 from __future__ import annotations
 
-import time
-import urllib.error
-import urllib.request
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
-from tests.e2e.docs import snippets
-from tests.e2e.docs.snippets import Command, Shell, Snippet
-from tests.support.broker_process import BrokerProcess, free_ports
+from tests.e2e.docs import pages, snippets
+from tests.e2e.docs.snippets import Command, Shell
 
-_START_S = 30
 # tests/e2e/kubernetes follows the tutorials that need a cluster.
 _TUTORIALS = sorted(
     {path.name for path in (snippets.ROOT / "docs/tutorial").glob("*.md")}
@@ -29,13 +22,7 @@ _TUTORIALS = sorted(
     ids=lambda page: Path(page).name,
 )
 def test_each_tutorial_works_as_written(tmp_path: Path, page: str) -> None:
-    grpc, http, api = (f"127.0.0.1:{port}" for port in free_ports(3))
-    settings = {"ANVILMQ_GRPC_ADDRESS": grpc, "ANVILMQ_HTTP_ADDRESS": http, "ANVILMQ_URL": grpc}
-    with Shell(tmp_path, settings) as shell:
-        for snippet in snippets.read(page):
-            if "localhost:8780" in snippet.text:
-                _wait_ready(api, "healthz")
-            _follow(shell, snippets.with_ports(snippet, grpc, http, api), http)
+    pages.follow_tutorial(tmp_path, page)
 
 
 @pytest.mark.parametrize("page", ["README.md", "docs/howto/install-on-kubernetes.md"])
@@ -58,9 +45,7 @@ def test_first_manifest_is_the_example_that_runs_on_kind(page):
     ],
 )
 def test_each_guide_works_as_written(tmp_path, page):
-    with _broker(tmp_path) as shell:
-        for snippet in snippets.read(f"docs/howto/{page}"):
-            _follow(shell, snippet, "")
+    pages.follow_guide(tmp_path, f"docs/howto/{page}")
 
 
 def test_documented_tokens_file_grants_only_its_scopes(tmp_path: Path) -> None:
@@ -68,9 +53,11 @@ def test_documented_tokens_file_grants_only_its_scopes(tmp_path: Path) -> None:
     with Shell(tmp_path, {}) as shell:
         for snippet in blocks:
             if snippet.title or snippet.language == "console":
-                _follow(shell, snippet, "")
+                shell.follow(snippet)
     settings = {"ANVILMQ_AUTH": "token", "ANVILMQ_TOKENS_FILE": str(tmp_path / "tokens.yaml")}
-    with _broker(tmp_path, settings, ANVILMQ_TOKEN="example-plain-text-token-for-packers") as shell:
+    with pages.broker_shell(
+        tmp_path, settings, ANVILMQ_TOKEN="example-plain-text-token-for-packers"
+    ) as shell:
         shell.type(Command("anvilmq job list", "…"))
         shell.type(Command("! anvilmq add orders pack -d '{}'", "…"))
         shell.type(Command("! ANVILMQ_TOKEN=wrong anvilmq job list", "…"))
@@ -97,33 +84,3 @@ def test_broker_flags_in_guides_exist(document: str, broker_help: str) -> None:
     ]
     flags = {word for line in lines for word in line.split() if word.startswith("--")}
     assert flags <= known
-
-
-def _follow(shell: Shell, snippet: Snippet, http: str) -> None:
-    shell.follow(snippet)
-    if snippet.title and snippet.text.startswith(("$ anvilmq-broker", "$ anvilmq dev")):
-        _wait_ready(http)
-
-
-def _wait_ready(http: str, probe: str = "readyz") -> None:
-    end = time.monotonic() + _START_S
-    while True:
-        try:
-            urllib.request.urlopen(f"http://{http}/{probe}", timeout=1).close()
-            return
-        except OSError as error:
-            if isinstance(error, urllib.error.HTTPError):
-                error.close()
-            assert time.monotonic() < end, "the broker is not ready"
-            time.sleep(0.05)
-
-
-@contextmanager
-def _broker(
-    directory: Path, settings: dict[str, str] | None = None, **clients: str
-) -> Iterator[Shell]:
-    with (
-        BrokerProcess(directory, settings=settings) as broker,
-        Shell(directory, {"ANVILMQ_URL": broker.url} | clients) as shell,
-    ):
-        yield shell

@@ -54,7 +54,7 @@ class Twins:
 
     def apply_imports(self, **spec):
         changed = [item | {"spec": item["spec"] | spec} for item in self._cronjobs]
-        command = [sys.executable, "-m", "anvilmq.cli", "import", "cronjobs", "--history=20"]
+        command = [sys.executable, "-m", "anvilmq_cli", "import", "cronjobs", "--history=20"]
         imported = subprocess.run(
             command, input=json.dumps(changed), capture_output=True, text=True, check=True
         )

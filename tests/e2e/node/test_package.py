@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.e2e.docs import snippets
+from tests.e2e.node import projects
 from tests.e2e.node.commands import CLIENT, run
 
 TYPED_PROGRAM = """
@@ -32,20 +32,7 @@ def test_import_require_and_types(project, broker_url):
 
 @pytest.mark.parametrize("page", ["node", "migrate-from-bullmq", "migrate-from-groupmq"])
 def test_guide_works_as_written(project, broker_url, page):
-    blocks = snippets.read(f"docs/howto/{page}.md")
-    commands = [
-        command
-        for block in blocks
-        if block.language == "console"
-        for command in snippets.commands(block)
-    ]
-    assert commands
-    with snippets.Shell(project, {"ANVILMQ_URL": broker_url}) as shell:
-        for block in blocks:
-            if block.title:
-                shell.write(block)
-        for command in commands:
-            shell.type(command)
+    projects.follow_guide(project, f"docs/howto/{page}.md", ANVILMQ_URL=broker_url)
 
 
 def test_copy_command_is_installed(project):

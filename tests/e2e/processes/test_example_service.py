@@ -79,7 +79,7 @@ class Service:
             self._replace(slot, servers[slot])
         worker = self._start(
             release,
-            "anvilmq.cli",
+            "anvilmq_cli",
             "worker",
             "run",
             "service.jobs:app",

@@ -82,7 +82,7 @@ class WorkerProcess:
                 [
                     sys.executable,
                     "-m",
-                    "anvilmq.cli",
+                    "anvilmq_cli",
                     "worker",
                     "run",
                     "shop:app",

@@ -85,7 +85,7 @@ def test_valid_value_is_parsed(name: str, text: str, value: Any) -> None:
     [
         ("GRACE", "25", "a duration with a unit"),
         ("GRACE", "soon", "a duration with a unit"),
-        ("GRACE", "1s1m", "a duration with a unit"),
+        ("GRACE", "-1s", "a duration with a unit"),
         ("COMMIT_INTERVAL", "101ms", "from 0 to 100ms"),
         ("COMMIT_INTERVAL", "20", "such as 20ms"),
         ("STORE", "redis", "one of libsql, memory"),

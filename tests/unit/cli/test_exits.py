@@ -131,7 +131,7 @@ def run_in_bash(words: str) -> subprocess.CompletedProcess[str]:
     """Run the CLI through bash so that the command can include redirections. Its streams are
     buffered, as they are by default.
     """
-    line = f"PYTHONUNBUFFERED= {shlex.quote(sys.executable)} -m anvilmq.cli {words}"
+    line = f"PYTHONUNBUFFERED= {shlex.quote(sys.executable)} -m anvilmq_cli {words}"
     return subprocess.run(
         ["bash", "-c", line], capture_output=True, text=True, timeout=60, check=False
     )

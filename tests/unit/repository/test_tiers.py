@@ -13,7 +13,6 @@ from tests.unit.repository.tree import ROOT
 from tools import thorough
 
 MAKE_COMMAND = re.compile(r'(\w+=("[^"]*"|\S+) )*make ')
-RUN_BY_BEHAVIOUR_SUITE = {"tests/compatibility/programs_b93a2b5.py"}
 
 
 class Selection(NamedTuple):
@@ -173,9 +172,7 @@ def test_every_test_is_in_a_file_that_pytest_collects():
         for path in others
         if re.search(r"(?m)^ *(async )?def test_", path.read_text(encoding="utf-8"))
     ]
-    assert set(tree.relative(with_tests)) == RUN_BY_BEHAVIOUR_SUITE, (
-        "remedy: name each file test_*.py"
-    )
+    assert not tree.relative(with_tests), "remedy: name each file test_*.py"
 
 
 def test_every_path_that_a_tier_names_exists(tiers):

@@ -97,8 +97,7 @@ def _parse_other_outcome(
             hold=item.hold,
             timed_out=item.timed_out,
             discards_path=item.discards_path,
-            # Older workers do not send this field, and report a missing handler only in their
-            # reason.
+            # A worker that does not set this field reports a missing handler only in its reason.
             no_handler=item.no_handler if item.HasField("no_handler") else "no handler" in reason,
             discarded_failures=parse_discarded(item.discarded_failures),
         )

@@ -26,7 +26,7 @@ def sample_cronjobs(namespace):
 
 
 def import_samples(namespace, *options):
-    command = [sys.executable, "-m", "anvilmq.cli", "import", "cronjobs", *options]
+    command = [sys.executable, "-m", "anvilmq_cli", "import", "cronjobs", *options]
     cronjobs = json.dumps(sample_cronjobs(namespace))
     return subprocess.run(
         command, input=cronjobs, capture_output=True, text=True, check=True

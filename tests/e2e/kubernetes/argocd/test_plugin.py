@@ -10,6 +10,7 @@ import yaml
 
 from tests.e2e.kubernetes.argocd import servers
 from tests.e2e.kubernetes.argocd.repo_server import render
+from tests.support import git_history
 from tests.unit.cli.manifests import cronjob
 from tools.cluster.commands import run
 from tools.cluster.settings import ROOT
@@ -191,7 +192,13 @@ def test_application_without_parameters_renders_as_with_the_released_plugin(serv
         ),
     }
     (tmp_path / "plugin.yaml").write_text(
-        run("git", "-C", ROOT, "show", "0bd1a236:deploy/argocd/plugin/plugin.yaml")
+        run(
+            "git",
+            "-C",
+            ROOT,
+            "show",
+            f"{git_history.PREVIOUS_RELEASE}:deploy/argocd/plugin/plugin.yaml",
+        )
     )
     with servers.running(tmp_path, plugin=tmp_path) as released:
         for name, (files, env) in applications.items():

@@ -58,8 +58,6 @@ def check_undo(site):
     kubectl.wait("--for=condition=Ready", BROKER)
     site.app.wait_for("Synced", "Healthy")
     assert kubectl.condition(BROKER, "DataIntact")["reason"] == "Restored"
-    has_warning = "auto needs a broker of version 0.8" in kubectl.condition(BROKER)["message"]
-    assert has_warning == (release.TAG < "0.8.0")
 
 
 @pytest.mark.timeout(1500)

@@ -53,7 +53,7 @@ def test_unserved_queue_and_missing_handler_are_named(kubectl, operator, broker)
     command = [
         sys.executable,
         "-m",
-        "anvilmq.cli",
+        "anvilmq_cli",
         "worker",
         "run",
         f"{CODE.stem}:app",

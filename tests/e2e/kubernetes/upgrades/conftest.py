@@ -1,4 +1,4 @@
-"""Install an earlier release. Its images and the current ones are on the node under the chart's
+"""Install the previous release. Its images and the current ones are on the node under the chart's
 default names.
 """
 
@@ -21,8 +21,7 @@ errors.
 def released_chart(cluster, checkout):
     """Replace the chart and its CRDs with the release's for one test."""
     engine = lifecycle.select_engine()
-    celery = [release.CELERY_IMAGE] if release.HAS_PIPELINES else []
-    engine.load_into_node(*{release.reference(name) for name in release.NAMES}, *celery)
+    engine.load_into_node(release.IMAGE, release.CELERY_IMAGE)
     # Naming an image on the node is much faster than loading it again.
     tag = (
         "exec",
@@ -34,17 +33,19 @@ def released_chart(cluster, checkout):
         "--force",
     )
     for name in release.NAMES:
-        engine(*tag, release.reference(name), release.default_name(name))
+        engine(*tag, release.IMAGE, release.default_name(name))
         engine(*tag, images.IMAGE, release.default_name(name, release.NEW_TAG))
     try:
         # The operator must still be running to remove finalizers.
         cluster("delete", "flowruns", "--all", "--all-namespaces")
         run("helm", "uninstall", chart.RELEASE, *HELM_FLAGS)
         cluster("delete", "--filename=crds")
-        values = {"brokerDefaults.resources": settings.POD_REQUESTS}
-        if release.HAS_NOTICES:  # Only a namespace that has its own Secret sends notices.
-            values["notices.allowedHosts"] = [engine.host_address()]
-            values["timers.noticeIntervalSeconds"] = NOTICE_INTERVAL_S
+        values = {
+            "brokerDefaults.resources": settings.POD_REQUESTS,
+            # Only a namespace that has its own Secret sends notices.
+            "notices.allowedHosts": [engine.host_address()],
+            "timers.noticeIntervalSeconds": NOTICE_INTERVAL_S,
+        }
         flags = [f"--set-json={name}={json.dumps(value)}" for name, value in values.items()]
         run("helm", "install", chart.RELEASE, checkout / "charts" / "anvilmq", *flags, *HELM_FLAGS)
         yield

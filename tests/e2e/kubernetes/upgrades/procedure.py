@@ -41,10 +41,6 @@ def identities(kubectl):
 def assert_upgrade_loses_nothing(kubectl, broker_tag):
     """Run a plain `helm upgrade` during every scenario. The broker must then have this tag."""
     source = load.CODE.read_text(encoding="utf-8")
-    if release.TAG < "0.4.0":  # The CLI was inside the SDK, and handlers could not be strict.
-        source = source.replace("anvilmq_cli.connections", "anvilmq.cli.connections").replace(
-            ", strict=True", ""
-        )
     code, worker = examples.worker(source)
     worker["spec"]["template"]["spec"]["containers"][0]["image"] = release.default_name("worker")
     scheduler = resources.scheduler(
@@ -59,18 +55,16 @@ def assert_upgrade_loses_nothing(kubectl, broker_tag):
     kubectl.wait("--for=jsonpath={.status.flowId}", "flowrun/example")
     kubectl.wait_for_rollout(examples.WORKER)
     assert kubectl.get(POD)["spec"]["containers"][0]["image"] == f"anvilmq/broker:{release.TAG}"
-    assert kubectl.exists("crd/workerpools.anvilmq.io") == release.HAS_POOLS
     queue = resources.queue("ticks", paused=True)
-    if release.COMMIT != release.FIRST:  # The first release has no Queue resource.
-        kubectl.apply(queue)
-        kubectl.wait("--for=condition=Ready", QUEUE)
+    kubectl.apply(queue)
+    kubectl.wait("--for=condition=Ready", QUEUE)
     before = identities(kubectl)
     wait_until(lambda: ticks(kubectl), "the scheduler fires")
     first_tick = ticks(kubectl)[0]
 
     with ExitStack() as stack:
         work = [
-            stack.enter_context(closing(scenario(kubectl))) for scenario in scenarios.of_release()
+            stack.enter_context(closing(scenario(kubectl))) for scenario in scenarios.in_order()
         ]
         _advance(work)
         with load.under_load(kubectl, "release"):
@@ -97,8 +91,7 @@ def assert_upgrade_loses_nothing(kubectl, broker_tag):
     fired = ticks(kubectl)
     assert fired == list(range(first_tick, fired[-1] + 1, 2000))
 
-    # A pool finishes the old flow, which shows that the upgrade installed the new CRD and
-    # permissions.
+    # A pool finishes the old flow.
     kubectl.apply(
         queue, pools.pool("unserved", handlers=[pools.pod_handler("step", pools.container("true"))])
     )

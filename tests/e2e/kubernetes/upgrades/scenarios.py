@@ -29,21 +29,23 @@ POOL_PODS = f"{pools.JOB_PODS},anvilmq.io/pool=pods"
 WAIT_SCRIPT = "until [ -e /tmp/finish ]; do sleep 1; done"
 
 
-def of_release():
-    """Return the scenarios that the release has the features for."""
+def in_order():
     # The notice scenario comes first, so that the operator's retry delay elapses while the other
     # scenarios finish.
-    scenarios = [pending_notice] if release.HAS_NOTICES else []
-    if release.HAS_POOLS:
-        scenarios.append(unfinished_work)
-    if release.HAS_PIPELINES:
-        scenarios += [running_schedule, pinned_pipeline, running_celery_task, nested_approval]
-        scenarios += [saved_failures, held_job, failed_run]
-    if release.TAG >= "0.5.0":
-        scenarios += [outdated_run, celery_schedule]
-    if release.HAS_SLOTS:
-        scenarios.append(waiting_runs)
-    return scenarios
+    return [
+        pending_notice,
+        unfinished_work,
+        running_schedule,
+        pinned_pipeline,
+        running_celery_task,
+        nested_approval,
+        saved_failures,
+        held_job,
+        failed_run,
+        outdated_run,
+        celery_schedule,
+        waiting_runs,
+    ]
 
 
 def anvilmq(kubectl, *args):
@@ -250,15 +252,11 @@ def nested_approval(kubectl):
 def pinned_pipeline(kubectl):
     """Keep a run between two pods, the second of which reads the first one's result.
 
-    Since 0.5, the pods also share a file in a workspace. A run from 0.4 keeps a reference in a pod
-    as text.
+    The pods also share a file in a workspace.
     """
-    has_workspace = release.TAG >= "0.5.0"
 
     def job(command, result, data, env=()):
-        script = (
-            f'{command if has_workspace else "true"} && printf "{result}" > /dev/termination-log'
-        )
+        script = f'{command} && printf "{result}" > /dev/termination-log'
         container = pools.container(script, env=list(env))
         return {
             "data": data,
@@ -281,8 +279,8 @@ def pinned_pipeline(kubectl):
         "updatePolicy": "NewRuns",
         "params": [{"name": "day", "default": "monday"}],
         "steps": steps,
+        "workspace": {"size": "100Mi"},
     }
-    spec |= {"workspace": {"size": "100Mi"}} if has_workspace else {}
     kubectl.apply(resources.resource("FlowTemplate", "pipeline", spec))
     kubectl.wait("--for=condition=Ready", "flowtemplate/pipeline")
 
@@ -298,8 +296,6 @@ def pinned_pipeline(kubectl):
 
     yield
 
-    if not has_workspace:
-        kubectl.wait("--for=jsonpath={.status.outdatedRuns}=1", "flowtemplate/pipeline")
     wait_for_new_runner(kubectl)
     plugin.anvilmq(kubectl, f"flow approve {old_id} approve")
     new_id, new_pod = start_and_extract()
@@ -308,9 +304,8 @@ def pinned_pipeline(kubectl):
         results = [
             app.handle(flow_id).result_sync(timeout=pools.WAIT) for flow_id in (old_id, new_id)
         ]
-    old_value = "monday" if has_workspace else "$(params.day)"
     assert results == [
-        {"load": f"monday {old_value} {old_pod}"},
+        {"load": f"monday monday {old_pod}"},
         {"load": f"monday monday {new_pod}"},
     ]
 

@@ -5,14 +5,8 @@ import pytest
 from tests.e2e.kubernetes import release, resources
 from tests.e2e.kubernetes.resources import BROKER, POD, STATEFULSET
 from tests.e2e.kubernetes.upgrades import procedure
-from tests.e2e.kubernetes.waiting import wait_until
 
 pytestmark = [pytest.mark.deployed, pytest.mark.exclusive, pytest.mark.thorough]
-
-
-def warns_of_missing_notices(kubectl):
-    warnings = kubectl.get("jobscheduler/example")["status"].get("warnings", ())
-    return any(warning.startswith("notices of failed backfills") for warning in warnings)
 
 
 @pytest.mark.timeout(1500)
@@ -24,10 +18,6 @@ def test_upgrade_loses_nothing_and_does_not_restart_a_pinned_broker(released_cha
     procedure.assert_upgrade_loses_nothing(kubectl, release.TAG)
     kubectl.wait_for_reason(BROKER, "Pinned", type="UpToDate")
     assert kubectl.get(POD)["metadata"]["uid"] == uid
-    if release.TAG == "0.6.0":
-        wait_until(
-            lambda: warns_of_missing_notices(kubectl), "the scheduler warns of the missing notices"
-        )
 
     # The chart can pin every broker instead.
     procedure.upgrade_chart("--reset-then-reuse-values", f"--set=brokerImage.tag={release.TAG}")
@@ -42,4 +32,3 @@ def test_upgrade_loses_nothing_and_does_not_restart_a_pinned_broker(released_cha
     kubectl.wait(f"--for=jsonpath={{.status.version}}={release.NEW_TAG}", BROKER)
     kubectl.wait("--for=condition=Ready", BROKER, "jobscheduler/example", "flowtemplate/pipeline")
     assert procedure.identities(kubectl) == before
-    wait_until(lambda: not warns_of_missing_notices(kubectl), "the scheduler's warning is removed")

@@ -123,7 +123,7 @@ async def observe(app, broker, http, queue, handles):
 
 
 def cli(broker, *arguments):
-    command = [sys.executable, "-m", "anvilmq.cli", "--url", broker.url, *arguments]
+    command = [sys.executable, "-m", "anvilmq_cli", "--url", broker.url, *arguments]
     return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
 

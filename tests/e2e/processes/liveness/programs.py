@@ -93,9 +93,9 @@ class Program:
                 *("-m", "anvilmq_broker.app", "--data-dir=data", "--auth=none", "--gateways=1"),
                 *(f"--grpc-address=127.0.0.1:{grpc_port}", f"--http-address={address}"),
             ],
-            "worker": ["-m", "anvilmq.cli", "worker", "run", "shop:app", f"--http={address}"],
-            "relay": ["-m", "anvilmq.cli", "outbox", "relay", "shop:app", f"--http={address}"],
-            "dashboard": ["-m", "anvilmq.cli", "dashboard", f"--port={self._port}"],
+            "worker": ["-m", "anvilmq_cli", "worker", "run", "shop:app", f"--http={address}"],
+            "relay": ["-m", "anvilmq_cli", "outbox", "relay", "shop:app", f"--http={address}"],
+            "dashboard": ["-m", "anvilmq_cli", "dashboard", f"--port={self._port}"],
         }
         environment = without_settings()
         environment["PYTHONPATH"] = str(Path(__file__).with_name("task_control"))

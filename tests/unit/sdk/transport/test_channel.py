@@ -639,7 +639,7 @@ async def test_tls_error_prints_one_line_without_grpc_logs() -> None:
     async with serving() as url:
         tls_url = f"anvilmqs://localhost:{url.rpartition(':')[2]}"
         program = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "anvilmq.cli", "version", "--url", tls_url),
+            *(sys.executable, "-m", "anvilmq_cli", "version", "--url", tls_url),
             stdout=PIPE,
             stderr=PIPE,
         )
