@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 import yaml
 
+from anvilmq.manifests import quantities
 from anvilmq_common.settings import (
     BOOLEAN,
     LOG_LEVEL,
@@ -24,7 +25,6 @@ from anvilmq_common.settings import (
     resolve,
 )
 from anvilmq_operator import model
-from anvilmq_operator.plan import drift
 
 PREFIX: Final = "ANVILMQ_OPERATOR_"
 SERVICE_ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -176,7 +176,7 @@ def _parse_defaults(text: str) -> model.BrokerDefaults:
         defaults = msgspec.convert(values, model.BrokerDefaults)
         model.broker_spec({}, defaults, "default")
         if defaults.storage.size is not None:
-            drift.quantity(defaults.storage.size)
+            quantities.parse(defaults.storage.size)
     except (OSError, yaml.YAMLError, msgspec.ValidationError, ValueError) as error:
         raise ValueError(f"a YAML file of broker defaults ({error})") from None
     return defaults

@@ -3,23 +3,15 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Mapping
-from decimal import Decimal
 from typing import Any, Final
 
+from anvilmq.manifests import quantities
 from anvilmq.pods import parts
 from anvilmq_operator.render.names import MANAGER, SPEC_HASH
 
 _KEYS: Final = ("uid", "mountPath", "containerPort", "name", "port")
 """Fields that identify items in Kubernetes lists, in order of preference."""
-_QUANTITY: Final = re.compile(r"([0-9]*\.?[0-9]+)(m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei)?")
-_FACTORS: Final[Mapping[str | None, Decimal]] = {
-    None: Decimal(1),
-    "m": Decimal("0.001"),
-    **{unit: Decimal(1_000**power) for power, unit in enumerate("kMGTPE", 1)},
-    **{f"{unit}i": Decimal(1_024**power) for power, unit in enumerate("KMGTPE", 1)},
-}
 
 
 def differs(desired: Mapping[str, Any], live: Mapping[str, Any]) -> bool:
@@ -65,14 +57,6 @@ def is_unchanged(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
 def outcome(manifest: Mapping[str, Any], live: Mapping[str, Any]) -> str:
     """Return a hash of a manifest and its live object, which changes when either one is edited."""
     return parts.fingerprint([manifest, live["metadata"].get("uid"), _content(live)])
-
-
-def quantity(text: str) -> Decimal:
-    """Parse a Kubernetes quantity such as 10Gi or 500m. Raises ValueError if it is invalid."""
-    match = _QUANTITY.fullmatch(text)
-    if match is None:
-        raise ValueError(f"{text!r} is not a valid quantity; use a value such as 10Gi")
-    return Decimal(match[1]) * _FACTORS[match[2]]
 
 
 def _content(live: Mapping[str, Any]) -> list[Any]:
@@ -123,7 +107,7 @@ def _same_quantity(expected: str, actual: str) -> bool:
     if expected == actual:
         return True
     try:
-        return quantity(expected) == quantity(actual)
+        return quantities.parse(expected) == quantities.parse(actual)
     except ValueError:
         return False
 

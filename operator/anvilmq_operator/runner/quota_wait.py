@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from anvilmq.manifests import quantities
 from anvilmq.pods import attempt, parts
 from anvilmq.pods.deadline import Deadline, pod_ran_out_of_time
 from anvilmq_operator import errors
-from anvilmq_operator.plan import drift
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.runner.quota_line import Place, QuotaLine, held_for
 
@@ -117,6 +117,6 @@ def _amounts(resources: Mapping[str, Any]) -> list[tuple[str, str, str]]:
 
 def _canonical(quantity: str) -> str:
     try:
-        return str(drift.quantity(quantity).normalize())
+        return str(quantities.parse(quantity).normalize())
     except ValueError:
         return quantity  # The API server reports an invalid one when the Job is created.

@@ -5,10 +5,9 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterator, Mapping
-from decimal import Decimal
 from typing import Any, Final
 
-from anvilmq.manifests import inline, pod_defaults, schema
+from anvilmq.manifests import inline, pod_defaults, quantities, schema
 from anvilmq.manifests.specs import ManifestError
 
 _NAME: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
@@ -20,13 +19,6 @@ _CHOICES: Final = {
     "imagePullPolicy": ("Always", "IfNotPresent", "Never"),
     "terminationMessagePolicy": ("File", "FallbackToLogsOnError"),
     "restartPolicy": ("Always", "Never", "OnFailure"),
-}
-_FACTORS: Final[Mapping[str, Decimal]] = {
-    **{
-        suffix: Decimal(1_000) ** power
-        for power, suffix in enumerate(("n", "u", "m", "", *"kMGTPE"), start=-3)
-    },
-    **{f"{prefix}i": Decimal(1_024) ** power for power, prefix in enumerate("KMGTPE", start=1)},
 }
 
 Fields = Mapping[str, Any]
@@ -82,17 +74,7 @@ def containers(pod: Fields) -> Iterator[tuple[str, Fields]]:
 
 def amount(quantity: object, divisor: object = 1) -> int:
     """Divide one valid Kubernetes quantity by another and round up: "1Gi" by "1Mi" is 1024."""
-    return math.ceil(_exact(quantity) / _exact(divisor))
-
-
-def _exact(quantity: object) -> Decimal:
-    """Convert a valid Kubernetes quantity, such as "500m" or "1Gi", to a number."""
-    match = schema.QUANTITY.fullmatch(str(quantity))
-    assert match is not None
-    suffix = match[2] or ""
-    if suffix in _FACTORS:
-        return Decimal(match[1]) * _FACTORS[suffix]
-    return Decimal(match[0])  # The suffix is an exponent, as in 1e3.
+    return math.ceil(quantities.parse(quantity) / quantities.parse(divisor))
 
 
 def _check_pod(pod: Fields, path: str, *, has_workspace: bool) -> None:
@@ -221,7 +203,7 @@ def _check_resources(resources: Fields, path: str) -> None:
         limit = limits.get(name)
         if limit is None or "$(" in f"{request}{limit}":
             continue
-        if _exact(request) > _exact(limit):
+        if quantities.parse(request) > quantities.parse(limit):
             raise ManifestError(
                 f"{path}.requests.{name}: {request} exceeds the limit of {limit}; lower it"
             )

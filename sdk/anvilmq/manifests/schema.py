@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from importlib import resources
 from typing import Any, Final
 
-from anvilmq.manifests import foreign_fields
+from anvilmq.manifests import foreign_fields, quantities
 from anvilmq.manifests.specs import ManifestError
 
 POD: Final = "V1PodTemplateSpec"
@@ -25,7 +25,6 @@ _TYPES: Final[Mapping[str, tuple[type | tuple[type, ...], str]]] = {
     "quantity": ((str, int, float), "a quantity, such as 500m or 1Gi"),
 }
 _MAX_QUOTED_PAYLOAD: Final = 200
-QUANTITY: Final = re.compile(r"(?a)\+?(\d+\.?\d*|\.\d+)([eE][+-]?\d{1,2}|[numkMGTPE]|[KMGTPE]i)?")
 DATA_KEY: Final = re.compile(r"(?a)(?!\.\.|\.$)[\w.-]{1,253}")
 """Matches the key of a Secret or ConfigMap."""
 
@@ -112,7 +111,7 @@ def _check_type(value: Any, schema: Schema, path: str) -> None:
 
 def _check_quantity(value: object, path: str) -> None:
     # The runner checks a quantity after it has replaced its references.
-    if "$(" not in str(value) and not QUANTITY.fullmatch(str(value)):
+    if "$(" not in str(value) and not quantities.PATTERN.fullmatch(str(value)):
         raise ManifestError(
             f"{path}: {value!r} is not a quantity; write a value such as 500m, 1G or 1Gi"
         )

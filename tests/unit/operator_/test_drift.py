@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from anvilmq.manifests import quantities
 from anvilmq_operator.plan import drift
 
 DESIRED: dict[str, Any] = {
@@ -104,13 +105,13 @@ def test_current_fields_and_other_managers_are_not_drift() -> None:
     [("10Gi", 10 * 2**30), ("1.5Gi", 3 * 2**29), ("500m", 0.5), ("7", 7), ("1k", 1000)],
 )
 def test_quantities_are_parsed(text: str, number: float) -> None:
-    assert drift.quantity(text) == number
+    assert quantities.parse(text) == number
 
 
 @pytest.mark.parametrize("text", ["", "10GiB", "-1", "ten"])
 def test_invalid_quantity_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="quantity"):
-        drift.quantity(text)
+        quantities.parse(text)
 
 
 def test_empty_string_that_the_api_server_omits_is_not_drift() -> None:

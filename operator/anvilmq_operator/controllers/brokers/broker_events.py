@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from anvilmq.manifests import quantities
 from anvilmq.tooling.restore_requests import Phase
 from anvilmq_operator import commands, conditions, model
 from anvilmq_operator.clients.events import Events
-from anvilmq_operator.plan import drift
 from anvilmq_operator.plan.brokers import migration
 from anvilmq_operator.reasons import Condition, Reason, Status
 
@@ -30,7 +30,7 @@ async def _post_resize(events: Events, broker: model.Resource, status: Mapping[s
     """Post an Event if the volume is larger in the new `status` than in the Broker's old one."""
     old_size = broker.status.get("storage", {}).get("capacity")
     size = status.get("storage", {}).get("capacity")
-    if old_size and size and drift.quantity(size) > drift.quantity(old_size):
+    if old_size and size and quantities.parse(size) > quantities.parse(old_size):
         await events.post(broker, "Resized", f"the volume was expanded to {size}")
 
 

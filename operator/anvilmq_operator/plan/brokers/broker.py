@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from anvilmq.manifests import quantities
 from anvilmq_operator import model
 from anvilmq_operator import render as rendering
 from anvilmq_operator.model import EffectiveBroker
@@ -379,7 +380,7 @@ def volume_of(
         current_size = requested(observed.claim)
         size = (
             current_size
-            if expansion_rejected or drift.quantity(current_size) >= drift.quantity(size)
+            if expansion_rejected or quantities.parse(current_size) >= quantities.parse(size)
             else size
         )
     # A claim template is immutable, so it keeps the labels that it was created with.
@@ -413,7 +414,7 @@ def is_resizing(observed: Observed) -> bool:
     if observed.claim is None:
         return False
     current_size = capacity(observed.claim)
-    return current_size is not None and drift.quantity(current_size) < drift.quantity(
+    return current_size is not None and quantities.parse(current_size) < quantities.parse(
         requested(observed.claim)
     )
 
@@ -463,7 +464,7 @@ def update_claim(observed: Observed, broker: EffectiveBroker, volume: Volume) ->
     if claim is None or "deletionTimestamp" in claim["metadata"]:
         return []
     version = {"resourceVersion": claim["metadata"]["resourceVersion"]}
-    if drift.quantity(volume.size) > drift.quantity(requested(claim)):
+    if quantities.parse(volume.size) > quantities.parse(requested(claim)):
         # Patch only once per pass, because each patch changes the claim's resourceVersion.
         grown = {"resources": {"requests": {"storage": volume.size}}}
         return [PatchClaim({"metadata": version, "spec": grown}, grows=True)]
@@ -512,7 +513,7 @@ def _stateful_set(manifest: Manifest, observed: Observed, broker: EffectiveBroke
     if live is None or template is None:
         return apply_changed([manifest], observed, broker.defaults)
     desired = manifest["spec"]["volumeClaimTemplates"][0]
-    if drift.quantity(requested(template)) != drift.quantity(requested(desired)):
+    if quantities.parse(requested(template)) != quantities.parse(requested(desired)):
         # Claim templates are immutable, so recreate the StatefulSet. The new one adopts the running
         # pod.
         return [Delete("StatefulSet", n.NAME, live["metadata"]["uid"], orphan=True)]

@@ -7,12 +7,13 @@ from typing import Any, Final
 
 import msgspec
 
+from anvilmq.manifests import quantities
 from anvilmq.tooling import health
 from anvilmq_common import certificate_dates
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.model import EffectiveBroker
-from anvilmq_operator.plan import blockers, drift, pods, rollout, view
+from anvilmq_operator.plan import blockers, pods, rollout, view
 from anvilmq_operator.plan.brokers import broker as plan
 from anvilmq_operator.plan.brokers import data_loss, database, migration
 from anvilmq_operator.plan.brokers.restore import Restore
@@ -409,7 +410,7 @@ def _shrink_warning(observed: plan.Observed, broker: EffectiveBroker) -> str:
     if observed.claim is None or broker.spec.storage.size is None:
         return ""
     current_size = plan.requested(observed.claim)
-    if drift.quantity(broker.spec.storage.size) < drift.quantity(current_size):
+    if quantities.parse(broker.spec.storage.size) < quantities.parse(current_size):
         return f"spec.storage.size is {broker.spec.storage.size}, but the volume has {current_size}; volumes do not shrink"
     return ""
 

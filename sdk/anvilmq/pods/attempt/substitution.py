@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import allowed_names, pod_references, schema
+from anvilmq.manifests import allowed_names, pod_references, quantities, schema
 from anvilmq.manifests.resources import FLOW_TEMPLATE, Malformed
 from anvilmq.pods.handlers import Handler
 
@@ -17,7 +17,7 @@ _VERSION: Final = re.compile(
 )
 FORMATS: Final = {
     "image": ("tag or digest", _VERSION),
-    "quantity": ("quantity", schema.QUANTITY),
+    "quantity": ("quantity", quantities.PATTERN),
     "key": ("key", schema.DATA_KEY),
 }
 """The name and format of each kind of value that is validated once its references are replaced."""
