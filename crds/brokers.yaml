@@ -1,3 +1,4 @@
+# Generated from crds/source/brokers.yaml by tools/crds.py.
 # The spec has no schema defaults, and the operator applies the documented ones itself. It creates an empty Broker when
 # a namespace needs one, so it would own any defaulted fields and a user's server-side apply would conflict with them.
 apiVersion: apiextensions.k8s.io/v1
@@ -425,10 +426,10 @@ spec:
                 minimum: 0
                 maximum: 3600
               resources:
-                type: object
                 description: >-
                   Resource requests and limits for the broker container. Defaults to brokerDefaults in the Helm chart.
                   If that is unset too, the broker requests 100m of CPU and 128Mi of memory, and has no limits.
+                type: object
                 properties:
                   requests:
                     type: object
@@ -624,8 +625,8 @@ spec:
                       Creates a NetworkPolicy that allows connections from pods in this namespace, the operator and the
                       peers listed in the from and metricsFrom fields. Defaults to false.
                   from:
-                    type: array
                     description: Additional peers that can connect to the gRPC port.
+                    type: array
                     maxItems: 32
                     x-kubernetes-list-type: atomic
                     items:
@@ -734,8 +735,8 @@ spec:
                                 description: Address range in CIDR notation.
                                 maxLength: 49
                   metricsFrom:
-                    type: array
                     description: Peers that can connect to the HTTP port, such as Prometheus and KEDA.
+                    type: array
                     maxItems: 32
                     x-kubernetes-list-type: atomic
                     items:
@@ -970,10 +971,10 @@ spec:
                     maxLength: 128
                     pattern: ^[A-Za-z0-9-]+$
                   resources:
-                    type: object
                     description: >-
                       Resource requests and limits for the dashboard container. By default, it requests 50m of CPU and
                       96Mi of memory, and is limited to 256Mi of memory.
+                    type: object
                     properties:
                       requests:
                         type: object
@@ -1015,8 +1016,8 @@ spec:
                     description: Time when a problem was last reported or repeated.
                     maxLength: 64
                   reasons:
-                    type: array
                     description: The problems that have been reported since the last recovery.
+                    type: array
                     maxItems: 32
                     x-kubernetes-list-type: atomic
                     items:
@@ -1356,10 +1357,10 @@ spec:
                     description: Error from the most recent backup. It is absent if that backup succeeded.
                     maxLength: 2048
               conditions:
-                type: array
                 description: >-
                   The Ready, Reconciling, Stalled, Suspended, Reachable, UpToDate and DataIntact conditions, and
                   DatabaseAvailable on PostgreSQL.
+                type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]

@@ -1,3 +1,4 @@
+# Generated from crds/source/flowruns.yaml by tools/crds.py.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -122,8 +123,8 @@ spec:
                 description: What the operator last reported in a notice.
                 properties:
                   reasons:
-                    type: array
                     description: The problems that have been reported since the last recovery.
+                    type: array
                     maxItems: 32
                     x-kubernetes-list-type: atomic
                     items:
@@ -222,8 +223,8 @@ spec:
                   description: A warning, with its remedy.
                   maxLength: 4096
               conditions:
-                type: array
                 description: The Succeeded, Reconciling and Stalled conditions of the run.
+                type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]

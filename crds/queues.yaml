@@ -1,3 +1,4 @@
+# Generated from crds/source/queues.yaml by tools/crds.py.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -191,8 +192,8 @@ spec:
                     minimum: 1
                     maximum: 1000
                   backoff:
-                    type: object
                     description: Delay before a failed job is retried.
+                    type: object
                     properties:
                       type:
                         type: string
@@ -312,8 +313,8 @@ spec:
                 description: Hash of the name and spec that are stored in the broker.
                 maxLength: 128
               conditions:
-                type: array
                 description: The Ready, Reconciling, Stalled and Suspended conditions of the resource.
+                type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]

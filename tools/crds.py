@@ -1,4 +1,6 @@
-"""Generate the files that are derived from crds/.
+"""Generate the CRDs in crds/ from crds/source/, and the files that are derived from them.
+
+In a source file, the line `$include: NAME` stands for the contents of crds/source/blocks/NAME.yaml.
 
 The Helm chart gets the CRDs as templates, because Helm never upgrades files in a chart's own crds/
 directory. They are kept on uninstall, because deleting a CRD deletes all of its resources.
@@ -12,7 +14,9 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 import sys
+import textwrap
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -20,7 +24,8 @@ from typing import Any, Final
 import yaml
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-SOURCE: Final = ROOT / "crds"
+CRDS: Final = ROOT / "crds"
+SOURCE: Final = CRDS / "source"
 CHART: Final = ROOT / "charts" / "anvilmq"
 TEMPLATES: Final = CHART / "templates" / "crds"
 SCHEMAS: Final = ROOT / "deploy" / "schemas"
@@ -73,15 +78,18 @@ _FIELD_REFERENCES: Final = {
 _CONDITIONS: Final = {
     "workerpools.yaml": 'and .Values.crds.install (ne (toString .Values.workerPools) "false")'
 }
+_INCLUDE: Final = re.compile(r"^( *)\$include: ([\w-]+)\n", re.MULTILINE)
 _METADATA: Final = "metadata:\n  annotations:\n"
 _KEEP: Final = "metadata:\n  annotations:\n    helm.sh/resource-policy: keep\n"
 
 
 def generate() -> dict[Path, str]:
     """Return the contents of each generated file, keyed by path."""
-    kinds = {path.name: path.read_text(encoding="utf-8") for path in sorted(SOURCE.glob("*.yaml"))}
-    files = {TEMPLATES / name: _template(name, text) for name, text in kinds.items()}
-    for text in kinds.values():
+    kinds = {path.name: _expand(path) for path in sorted(SOURCE.glob("*.yaml"))}
+    files = {}
+    for name, text in kinds.items():
+        files[CRDS / name] = f"# Generated from crds/source/{name} by tools/crds.py.\n{text}"
+        files[TEMPLATES / name] = _template(name, text)
         files |= _schemas(yaml.safe_load(text))
     files[VALUES] = _values(yaml.safe_load(kinds["brokers.yaml"]))
     files[KUSTOMIZE] = _kustomize(
@@ -93,7 +101,7 @@ def generate() -> dict[Path, str]:
 def stale_files() -> list[str]:
     """Return one message for each generated file that is missing, outdated or obsolete."""
     wanted = generate()
-    existing = {*TEMPLATES.glob("*"), *SCHEMAS.rglob("*.json"), VALUES}
+    existing = {*CRDS.glob("*.yaml"), *TEMPLATES.glob("*"), *SCHEMAS.rglob("*.json"), VALUES}
     return [
         f"{path.relative_to(ROOT)} is out of date; run: make generate"
         for path in sorted({*wanted, *existing})
@@ -126,6 +134,16 @@ def to_json_schema(node: Mapping[str, Any]) -> dict[str, Any]:
         if isinstance(node.get(key), Mapping):
             schema[key] = to_json_schema(node[key])
     return schema
+
+
+def _expand(path: Path) -> str:
+    """Return the text of a source file, with the blocks that it includes."""
+
+    def block(include: re.Match[str]) -> str:
+        indentation, name = include.groups()
+        return textwrap.indent(_expand(SOURCE / "blocks" / f"{name}.yaml"), indentation)
+
+    return _INCLUDE.sub(block, path.read_text(encoding="utf-8"))
 
 
 def _schemas(kind: Mapping[str, Any]) -> dict[Path, str]:

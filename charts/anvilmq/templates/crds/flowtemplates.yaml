@@ -237,14 +237,14 @@ spec:
                           minimum: 1
                           maximum: 1000
                         backoff:
-                          type: object
                           description: Delay before a failed job is retried. Defaults to the queue's setting.
+                          type: object
                           properties:
                             type:
                               type: string
                               description: >-
-                                Backoff strategy. Fixed waits delaySeconds before every retry. Exponential doubles the
-                                delay after each retry. Defaults to Exponential.
+                                Backoff strategy. Fixed waits delaySeconds before every retry. Exponential doubles the delay
+                                after each retry. Defaults to Exponential.
                               enum: [Fixed, Exponential]
                             delaySeconds:
                               type: integer
@@ -579,14 +579,14 @@ spec:
                           minimum: 1
                           maximum: 1000
                         backoff:
-                          type: object
                           description: Delay before a failed job is retried. Defaults to the queue's setting.
+                          type: object
                           properties:
                             type:
                               type: string
                               description: >-
-                                Backoff strategy. Fixed waits delaySeconds before every retry. Exponential doubles the
-                                delay after each retry. Defaults to Exponential.
+                                Backoff strategy. Fixed waits delaySeconds before every retry. Exponential doubles the delay
+                                after each retry. Defaults to Exponential.
                               enum: [Fixed, Exponential]
                             delaySeconds:
                               type: integer
@@ -655,12 +655,12 @@ spec:
                           minimum: 0
                           maximum: 315360000
                         pod:
-                          type: object
                           description: >-
                             Pod template, as in a CronJob. Each attempt runs as one Kubernetes Job, which also gets the
                             template's labels. restartPolicy is always Never. References such as $(params.NAME),
                             $(item), $(steps.NAME.result) and $(data.FIELD) are replaced in env values, image tags,
                             resource quantities, and the key of a secretKeyRef or configMapKeyRef.
+                          type: object
                           required: [spec]
                           properties:
                             metadata:
@@ -674,8 +674,8 @@ spec:
                               maxProperties: 64
                               x-kubernetes-preserve-unknown-fields: true
                         http:
-                          type: object
                           description: Sends each job's payload in an HTTP request.
+                          type: object
                           x-kubernetes-validations:
                           - rule: has(self.url) != has(self.urlFrom)
                             message: set exactly one of url and urlFrom
@@ -729,8 +729,8 @@ spec:
                                   minLength: 1
                                   maxLength: 253
                         permanentExitCodes:
-                          type: array
                           description: Exit codes that fail the job even if it has attempts left.
+                          type: array
                           maxItems: 255
                           x-kubernetes-list-type: set
                           items:
@@ -784,8 +784,8 @@ spec:
                             Set to false to leave the template's workspace out of this step's pod. The step then runs even if
                             the volume is refused or lost.
                         podHistory:
-                          type: object
                           description: Finished Kubernetes Jobs and their pods to keep.
+                          type: object
                           properties:
                             succeeded:
                               type: integer
@@ -870,10 +870,10 @@ spec:
                   references such as $(steps.NAME.result). Defaults to an object with the results of the last steps.
                 x-kubernetes-preserve-unknown-fields: true
               allowedNames:
-                type: object
                 description: >-
                   The names that references can select in the pods of this template. A reference works in such a field
                   only if its list is set. Any other name fails the step.
+                type: object
                 properties:
                   images:
                     type: array
@@ -1029,8 +1029,8 @@ spec:
                 description: What the operator last reported in a notice.
                 properties:
                   reasons:
-                    type: array
                     description: The problems that have been reported since the last recovery.
+                    type: array
                     maxItems: 32
                     x-kubernetes-list-type: atomic
                     items:
@@ -1119,8 +1119,8 @@ spec:
                   description: A warning, with the field that it is about.
                   maxLength: 32768
               conditions:
-                type: array
                 description: The Ready, Reconciling, Stalled and Suspended conditions of the resource.
+                type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]

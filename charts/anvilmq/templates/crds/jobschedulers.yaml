@@ -403,8 +403,8 @@ spec:
                     minimum: 1
                     maximum: 1000
                   backoff:
-                    type: object
                     description: Delay before a failed job is retried. Defaults to the queue's setting.
+                    type: object
                     properties:
                       type:
                         type: string
@@ -478,11 +478,11 @@ spec:
                     minimum: 0
                     maximum: 315360000
                   pod:
-                    type: object
                     description: >-
                       Pod template, as in a CronJob. Each attempt runs as one Kubernetes Job, which also gets the
                       template's labels. restartPolicy is always Never. In env values, $(data.FIELD) is replaced by
                       a field of the payload.
+                    type: object
                     required: [spec]
                     properties:
                       metadata:
@@ -496,8 +496,8 @@ spec:
                         maxProperties: 64
                         x-kubernetes-preserve-unknown-fields: true
                   http:
-                    type: object
                     description: Sends each job's payload in an HTTP request.
+                    type: object
                     x-kubernetes-validations:
                     - rule: has(self.url) != has(self.urlFrom)
                       message: set exactly one of url and urlFrom
@@ -551,8 +551,8 @@ spec:
                             minLength: 1
                             maxLength: 253
                   permanentExitCodes:
-                    type: array
                     description: Exit codes that fail the job even if it has attempts left.
+                    type: array
                     maxItems: 255
                     x-kubernetes-list-type: set
                     items:
@@ -601,8 +601,8 @@ spec:
                       NAME=TEXT and NAME:=JSON in the file $ANVILMQ_RESULT_FILE. Defaults to TerminationMessage.
                     enum: [TerminationMessage, LastLine, LastLineText, Fields]
                   podHistory:
-                    type: object
                     description: Finished Kubernetes Jobs and their pods to keep.
+                    type: object
                     properties:
                       succeeded:
                         type: integer
@@ -690,8 +690,8 @@ spec:
                     minimum: 0
                     maximum: 9007199254740991
                   reasons:
-                    type: array
                     description: The problems that have been reported since the last recovery.
+                    type: array
                     maxItems: 32
                     x-kubernetes-list-type: atomic
                     items:
@@ -784,8 +784,8 @@ spec:
                   type: string
                   maxLength: 1024
               conditions:
-                type: array
                 description: The Ready, Reconciling, Stalled, Suspended, RunsHealthy and Overdue conditions of the resource.
+                type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]

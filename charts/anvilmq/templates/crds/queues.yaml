@@ -194,8 +194,8 @@ spec:
                     minimum: 1
                     maximum: 1000
                   backoff:
-                    type: object
                     description: Delay before a failed job is retried.
+                    type: object
                     properties:
                       type:
                         type: string
@@ -315,8 +315,8 @@ spec:
                 description: Hash of the name and spec that are stored in the broker.
                 maxLength: 128
               conditions:
-                type: array
                 description: The Ready, Reconciling, Stalled and Suspended conditions of the resource.
+                type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]

@@ -168,11 +168,11 @@ spec:
                       maxLength: 128
                       pattern: ^[^\x00-\x1f\x7f]+$
                     pod:
-                      type: object
                       description: >-
                         Pod template, as in a CronJob. Each attempt runs as one Kubernetes Job, which also gets the
                         template's labels. restartPolicy is always Never. In env values, $(data.FIELD) is replaced by
                         a field of the payload.
+                      type: object
                       required: [spec]
                       properties:
                         metadata:
@@ -186,8 +186,8 @@ spec:
                           maxProperties: 64
                           x-kubernetes-preserve-unknown-fields: true
                     http:
-                      type: object
                       description: Sends each job's payload in an HTTP request.
+                      type: object
                       x-kubernetes-validations:
                       - rule: has(self.url) != has(self.urlFrom)
                         message: set exactly one of url and urlFrom
@@ -253,8 +253,8 @@ spec:
                       minimum: 1
                       maximum: 604800
                     permanentExitCodes:
-                      type: array
                       description: Exit codes that fail the job even if it has attempts left.
+                      type: array
                       maxItems: 255
                       x-kubernetes-list-type: set
                       items:
@@ -309,8 +309,8 @@ spec:
                         NAME=TEXT and NAME:=JSON in the file $ANVILMQ_RESULT_FILE. Defaults to TerminationMessage.
                       enum: [TerminationMessage, LastLine, LastLineText, Fields]
                     podHistory:
-                      type: object
                       description: Keeps finished Jobs by count instead of by ttlSecondsAfterFinished.
+                      type: object
                       properties:
                         succeeded:
                           type: integer
@@ -341,9 +341,9 @@ spec:
                         description: Name of a queue.
                         maxLength: 128
                     allowedNames:
-                      type: object
                       description: >-
                         The allowedNames of the handler's FlowTemplate. The operator sets this in its own pool.
+                      type: object
                       properties:
                         images:
                           type: array
@@ -547,8 +547,8 @@ spec:
                       maxProperties: 1
                       x-kubernetes-preserve-unknown-fields: true
               resources:
-                type: object
                 description: Resource requests and limits for the worker or runner container.
+                type: object
                 properties:
                   requests:
                     type: object
@@ -649,8 +649,8 @@ spec:
                   description: A warning, with the field that it is about.
                   maxLength: 32768
               conditions:
-                type: array
                 description: The Ready, Reconciling, Stalled and UpToDate conditions of the pool.
+                type: array
                 maxItems: 16
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys: [type]
