@@ -86,6 +86,7 @@ class Reason(StrEnum):
     SUBMISSION_UNKNOWN = "SubmissionUnknown"
     VERSION_NOT_APPLIED = "VersionNotApplied"
     INVALID_RECREATE_POLICY = "InvalidRecreatePolicy"
+    RECREATE_POLICY_REQUIRED = "RecreatePolicyRequired"
     PENDING = "Pending"
     RUNNING = "Running"
     # JobScheduler: RunsHealthy
@@ -193,8 +194,10 @@ DATABASE_PROBLEMS: Final = frozenset(
 )
 """Reasons for DatabaseAvailable=False."""
 
-POLICY_OBSTACLES: Final = frozenset({Reason.INVALID_RECREATE_POLICY, Reason.BROKER_TOO_OLD})
-"""Reasons of a new FlowRun that waits until a user lets its recreate policy take effect."""
+POLICY_OBSTACLES: Final = frozenset(
+    {Reason.INVALID_RECREATE_POLICY, Reason.RECREATE_POLICY_REQUIRED}
+)
+"""Reasons of a new FlowRun that waits until a user gives it a valid recreate policy."""
 
 UNSUCCESSFUL: Final = frozenset(
     {
@@ -319,7 +322,7 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
         (Condition.RECONCILING, Status.TRUE): _COMMON[Condition.RECONCILING, Status.TRUE]
         | {Reason.PAUSED},
         (Condition.RECONCILING, Status.FALSE): frozenset({Reason.DONE, Reason.REQUEST_DENIED}),
-        (Condition.STALLED, Status.TRUE): UNSUCCESSFUL,
+        (Condition.STALLED, Status.TRUE): UNSUCCESSFUL | POLICY_OBSTACLES,
         (Condition.STALLED, Status.FALSE): frozenset({Reason.OK}),
     },
 }

@@ -74,6 +74,8 @@ class Entry(msgspec.Struct, frozen=True):
     """Identifies the work that a FlowRun asks for."""
     is_recorded: bool = False
     """Whether the broker keeps a record of the FlowRun."""
+    keeps_record: bool = False
+    """Whether that record outlives the FlowRun."""
     recreate_policy: str = ""
     confirmed_policy: str = ""
     """The last value of `recreate_policy` that took effect."""
@@ -555,6 +557,7 @@ def entry_of(resource: model.Resource) -> Entry:
         is_suspended=bool(resource.spec.get("suspend")),
         request_hash=records.request_hash(resource),
         is_recorded=run.is_recorded(resource),
+        keeps_record=run.keeps_record(resource),
         recreate_policy=policy.of(resource),
         confirmed_policy=run.confirmed_policy(resource),
     )

@@ -7,15 +7,9 @@ from typing import Any, Final
 
 import pytest
 import yaml
-from lupa import lua51
 
-DIRECTORY: Final = (
-    Path(__file__).resolve().parents[3]
-    / "deploy"
-    / "argocd"
-    / "resource_customizations"
-    / "anvilmq.io"
-)
+from tests.unit.argocd.health_checks import DIRECTORY, health
+
 KINDS: Final = sorted(path.name for path in DIRECTORY.iterdir())
 
 
@@ -27,15 +21,6 @@ def cases() -> list[Any]:
             path = DIRECTORY / kind / case["inputPath"]
             result.append(pytest.param(kind, case["healthStatus"], path, id=f"{kind}-{path.stem}"))
     return result
-
-
-def health(kind: str, resource: dict[str, Any]) -> dict[str, str]:
-    """Run the health check as Argo CD does, with the resource in `obj` and no system libraries."""
-    lua = lua51.LuaRuntime(register_eval=False, register_builtins=False)
-    lua.globals()["obj"] = lua.table_from(resource, recursive=True)
-    for name in ("os", "io", "require", "package", "debug"):
-        lua.globals()[name] = None
-    return dict(lua.execute((DIRECTORY / kind / "health.lua").read_text()))
 
 
 @pytest.mark.parametrize(("kind", "expected", "path"), cases())

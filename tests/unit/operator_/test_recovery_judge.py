@@ -140,13 +140,13 @@ def test_restore_excuses_no_other_unfinished_run(planted):
 @pytest.mark.parametrize(
     ("origin", "recreations", "faults"),
     [
-        (Origin.GIT, [50], []),
+        (Origin.GIT, [50], [Fault.REPEATED]),
         (Origin.AGAIN, [50], []),
         (Origin.GIT, [], [Fault.REPEATED]),
         (Origin.KEPT, [50], [Fault.REPEATED]),
     ],
 )
-def test_only_a_recreated_run_that_is_not_kept_may_start_another_flow(origin, recreations, faults):
+def test_only_a_run_with_the_policy_run_again_may_start_another_flow(origin, recreations, faults):
     history = History()
     history.add_run(origin, "Succeeded", SECOND_FLOW)
     history.evidence.recreations += recreations

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from anvilmq import errors
-from anvilmq.manifests.recreate_policy import KEEP_OUTCOME, value_problem
+from anvilmq.manifests.recreate_policy import value_problem
 from anvilmq.tooling.paging import all_pages
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import kube, observe
@@ -28,32 +28,38 @@ from anvilmq_proto.v1.system_service_pb2 import (
     UpdateRunRecordsRequest,
 )
 
-BATCH: Final = 500
+BATCH: Final = 250
+"""A request can store 500 records, and each of these may need another for the archive."""
 _STATES: Final = {str(reason): state for state, reason in run.TERMINAL_REASONS.items()}
 _Mirror = dict[str, KnownRecord | None]
 
 
 async def find(ctx: Context, resource: model.Resource) -> RunRecord | None:
-    """Return a FlowRun's own record, after taking over an earlier one if its policy allows that.
+    """Return a FlowRun's own record, or else that of an earlier FlowRun with the same request.
 
-    Raises AnvilError.
+    With the policy KeepOutcome, the earlier record becomes its own. Raises AnvilError.
     """
     key = resource.key
     if key.namespace not in ctx.registry.brokers:
         return None
-    response = await _list(ctx, ListRunRecordsRequest(namespace=key.namespace, name=key.name))
-    for record in response.records:
-        if rules.can_take_over(resource, record):
-            record.uid = resource.uid
-            record.kept = policy.keeps_outcome(resource)
-            await _store(ctx, key.namespace, [record])
-            record.taken_over_at_ms = ctx.clock.wall_ms()  # The broker has just set this too.
-            await ctx.events.post(
-                resource, "RunRestored", rules.describe_takeover(resource, record)
-            )
-        if record.uid == resource.uid:
-            return record
-    return None
+    names = [key.name, rules.archive_name(key.name, rules.request_hash(resource))]
+    response = await _list(ctx, ListRunRecordsRequest(namespace=key.namespace, names=names))
+    records = sorted(response.records, key=lambda record: names.index(record.name))
+    earlier = rules.earlier_run(resource, records)
+    if earlier is not None and policy.keeps_outcome(resource):
+        await _take_over(ctx, resource, earlier)
+    own = (record for record in records if record.uid == resource.uid)
+    return earlier or next(own, None)
+
+
+async def _take_over(ctx: Context, resource: model.Resource, record: RunRecord) -> None:
+    """Make an earlier FlowRun's record the record of this one, in the broker and in place."""
+    record.name = resource.key.name
+    record.uid = resource.uid
+    record.kept = True
+    await _store(ctx, record.namespace, [record])
+    record.taken_over_at_ms = ctx.clock.wall_ms()  # The broker has just set this too.
+    await ctx.events.post(resource, "RunRestored", rules.describe_takeover(resource, record))
 
 
 async def announce(ctx: Context, resource: model.Resource) -> None:
@@ -76,7 +82,7 @@ async def apply_policy(ctx: Context, resource: model.Resource) -> str:
         return confirmed
     if broker.state is not BrokerState.READY:
         return confirmed  # A resync queues the FlowRun when the broker is ready.
-    record = _from_status(entry_of(resource), is_kept=policy.keeps_outcome(resource))
+    record = _from_status(entry_of(resource), is_kept=run.keeps_record(resource))
     await _store(ctx, record.namespace, [record])
     return wanted
 
@@ -133,14 +139,16 @@ def _needs_record(entry: Entry, stored: KnownRecord | None) -> bool:
     if not _has_result(entry):
         return False
     if entry.recreate_policy or (stored is not None and stored.is_kept):
-        return True  # Only the latest run of a name is remembered, even if it has no policy.
+        return True  # The record of a name describes its latest run, even one without a policy.
     return entry.is_recorded and bool(entry.flow_id)
 
 
 def _must_keep(entry: Entry, stored: KnownRecord | None) -> bool:
-    if value_problem(entry.recreate_policy):
-        return stored is not None and stored.is_kept  # A misspelling must not end the protection.
-    return entry.recreate_policy == KEEP_OUTCOME
+    if entry.keeps_record:
+        return True
+    # A misspelling must not end the protection.
+    is_misspelled = value_problem(entry.recreate_policy) is not None
+    return is_misspelled and stored is not None and stored.is_kept
 
 
 async def _remove_unclaimed(
@@ -231,7 +239,14 @@ async def _store_valid(ctx: Context, namespace: str, records: Sequence[RunRecord
 
 
 async def _store(ctx: Context, namespace: str, records: Sequence[RunRecord]) -> None:
-    await _update(ctx, namespace, UpdateRunRecordsRequest(store=records, replace_kept=True))
+    """Store records, and archive those that they replace in the same transaction."""
+    by_name = {record.name: record for record in records}
+    listed = await _list(ctx, ListRunRecordsRequest(namespace=namespace, names=by_name))
+    archived = [one for one in listed.records if rules.must_archive(one, by_name[one.name])]
+    for record in archived:
+        record.name = rules.archive_name(record.name, record.spec_hash)
+    request = UpdateRunRecordsRequest(store=[*records, *archived], replace_kept=True)
+    await _update(ctx, namespace, request)
     _remember(ctx, namespace, records)
 
 
@@ -246,8 +261,8 @@ async def _remove_if_deleted(ctx: Context, key: model.Key, uid: str) -> None:
         live = await observe.resource(ctx.kube, key)
     if live is not None and live.uid == uid:
         return
-    if live is not None and policy.keeps_outcome(live) and not run.has_result(live):
-        return  # The FlowRun that replaced it may be about to take the record over.
+    if live is not None and run.keeps_record(live) and not run.has_result(live):
+        return  # The FlowRun that replaced it has yet to read the record.
     record = RunRecord(namespace=key.namespace, name=key.name, uid=uid)
     await _update(ctx, key.namespace, UpdateRunRecordsRequest(remove=[record]))
     known = ctx.registry.run_records.get(key.namespace, {})

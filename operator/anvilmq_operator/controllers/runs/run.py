@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq import errors
+from anvilmq.manifests import recreate_policy
 from anvilmq.pods import attempt
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.clients import observe, runs
@@ -78,6 +79,7 @@ async def _carry_out(
         # Only the first attempt to submit a run has a status to write.
         if step.status is not None:
             await _warn_of_unversioned_run(ctx, resource)
+            await _warn_of_misspelled_policy(ctx, resource)
         await _submit(ctx, resource)
         return
     # A paused FlowRun is left alone, unless it has finished and has a TTL.
@@ -199,6 +201,10 @@ async def _prepare_step_from_record(
         return await _prepare_step(ctx, key, resource, broker)
     try:
         record = await records.find(ctx, resource)
+        if record is not None and record.uid != resource.uid:
+            if (verdict := record_rules.missing_policy(resource, record)) is not None:
+                return plan.Step(status=plan.awaiting_policy(resource, verdict, now_ms))
+            record = None
         if record is not None and record_rules.has_result(record):
             can_retry = await _is_cancelled_but_stored(ctx, record)
             status = record_rules.status_of(resource, record, now_ms, can_retry=can_retry)
@@ -285,6 +291,12 @@ async def _warn_of_unversioned_run(ctx: Context, resource: model.Resource) -> No
             "spec.version and the run's spec.templateRef.version"
         )
         await ctx.events.post(resource, "UnversionedRun", message, warning=True)
+
+
+async def _warn_of_misspelled_policy(ctx: Context, resource: model.Resource) -> None:
+    metadata = {"annotations": resource.annotations, "labels": resource.labels}
+    for warning in recreate_policy.warnings(metadata):
+        await ctx.events.post(resource, "RecreatePolicyIgnored", warning, warning=True)
 
 
 async def _has_no_flow_or_no_broker(ctx: Context, resource: model.Resource) -> bool:

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from anvilmq.tooling import repairing
 from anvilmq.tooling.proto_values import enum_name
 from anvilmq_operator import conditions, model
-from anvilmq_operator.reasons import WAITING, Condition, Reason, Status
+from anvilmq_operator.reasons import POLICY_OBSTACLES, WAITING, Condition, Reason, Status
 from anvilmq_proto.v1 import system_service_pb2, types_pb2
 
 BACKFILL_FAILED: Final = "BackfillFailed"
@@ -326,7 +326,7 @@ def _read_run(resource: model.Resource) -> Reading:
         is_temporary="ttlSecondsAfterFinished" in resource.spec,
     )
     # The run cannot be submitted yet, for example because its broker or template is not ready.
-    if reason in WAITING:
+    if reason in WAITING | POLICY_OBSTACLES:
         return replace(
             reading, health=Health.UNHEALTHY, problems=(_problem(outcome, must_settle=True),)
         )

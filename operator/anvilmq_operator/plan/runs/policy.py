@@ -14,7 +14,7 @@ NOT_SET: Final = ""
 CONFIRMATIONS: Final = {
     KEEP_OUTCOME: "the broker keeps this FlowRun's record, so it will not run again if it is recreated",
     RUN_AGAIN: "this FlowRun will run again if it is recreated, even after a restore",
-    NOT_SET: "this FlowRun has no recreate policy any more, so it may run again if it is recreated",
+    NOT_SET: "this FlowRun has no recreate policy any more",
 }
 """The message of the Event that confirms each value."""
 
@@ -25,7 +25,7 @@ def of(resource: model.Resource) -> str:
 
 
 def keeps_outcome(resource: model.Resource) -> bool:
-    """Return whether the FlowRun's record must outlive it."""
+    """Return whether a recreated FlowRun shows the outcome of the earlier one."""
     return of(resource) == KEEP_OUTCOME
 
 

@@ -6,11 +6,14 @@ and an empty status.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 from anvilmq.manifests.definitions import spec_hash
+from anvilmq.manifests.recreate_policy import ANNOTATION, KEEP_OUTCOME, RUN_AGAIN
 from anvilmq_operator import conditions, model
 from anvilmq_operator.plan.runs import policy, run
+from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import UNSUCCESSFUL, Reason
 from anvilmq_proto.v1.system_service_pb2 import RunRecord
 
@@ -32,7 +35,7 @@ def before_submission(resource: model.Resource) -> RunRecord:
         uid=resource.uid,
         template=resource.spec["templateRef"]["name"],
         spec_hash=request_hash(resource),
-        kept=policy.keeps_outcome(resource),
+        kept=run.keeps_record(resource),
     )
 
 
@@ -41,25 +44,51 @@ def has_result(record: RunRecord) -> bool:
     return bool(record.flow_id or record.failure_reason)
 
 
-def can_take_over(resource: model.Resource, record: RunRecord) -> bool:
-    """Return whether a new FlowRun continues the one that a record describes."""
-    if record.uid == resource.uid or "submitTime" in resource.status:
-        return False
-    if record.spec_hash != request_hash(resource) or not has_result(record):
-        return False
-    if policy.keeps_outcome(resource):
-        return True
-    return record.restored and policy.accepts_earlier_outcome(resource)
+def archive_name(name: str, request: str) -> str:
+    """Return the name under which a record is kept after a namesake has replaced it.
+
+    `request` is the record's hash. The capital letter keeps it apart from every FlowRun's name.
+    """
+    return f"Replaced.{spec_hash(name, {'request': request})}"
+
+
+def must_archive(stored: RunRecord, new: RunRecord) -> bool:
+    """Return whether a new record would erase the proof that an earlier FlowRun has run."""
+    is_same_run = stored.uid == new.uid or stored.flow_id == new.flow_id
+    return stored.kept and bool(stored.flow_id) and not is_same_run
+
+
+def earlier_run(resource: model.Resource, records: Iterable[RunRecord]) -> RunRecord | None:
+    """Return the record of an earlier FlowRun that asked for the same work as a new one.
+
+    `records` has the latest record first. One that has a flow takes precedence.
+    """
+    if "submitTime" in resource.status:
+        return None
+    matches = [
+        record
+        for record in records
+        if record.uid != resource.uid
+        and record.spec_hash == request_hash(resource)
+        and has_result(record)
+    ]
+    return max(matches, key=lambda record: bool(record.flow_id), default=None)
+
+
+def missing_policy(resource: model.Resource, earlier: RunRecord) -> Verdict | None:
+    """Return why a recreated FlowRun must wait for a policy, or None if it need not."""
+    if policy.of(resource) or not earlier.flow_id:
+        return None
+    message = (
+        f"an earlier FlowRun with this name and spec started flow {earlier.flow_id}; "
+        f"set the annotation {ANNOTATION} to {KEEP_OUTCOME} to accept its outcome, "
+        f"or to {RUN_AGAIN} to repeat its work"
+    )
+    return Verdict(Reason.RECREATE_POLICY_REQUIRED, message)
 
 
 def describe_takeover(resource: model.Resource, record: RunRecord) -> str:
     """Explain why a new FlowRun starts no flow, and how to repeat its work."""
-    if not policy.keeps_outcome(resource):
-        return (
-            "this FlowRun does not start again, because the restored data shows that it started "
-            f"flow {record.flow_id}, which continues if it is unfinished; "
-            "to repeat all of its steps, delete the FlowRun and let it be recreated"
-        )
     if record.flow_id:
         result = f"started flow {record.flow_id}, which continues if it is unfinished"
     else:

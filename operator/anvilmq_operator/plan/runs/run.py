@@ -102,6 +102,11 @@ def is_recorded(resource: model.Resource) -> bool:
     return bool(recreated_by(resource) or policy.of(resource))
 
 
+def keeps_record(resource: model.Resource) -> bool:
+    """Return whether the broker's record of the FlowRun must outlive it."""
+    return bool(recreated_by(resource)) or policy.keeps_outcome(resource)
+
+
 def has_result(resource: model.Resource) -> bool:
     """Return whether the FlowRun has started a flow, or has finished without one."""
     return bool(flow_id(resource)) or is_finished(resource)
@@ -136,7 +141,7 @@ def _decide_submission(
     if submitted_ms is not None:
         return Step(submit=True)  # The flow may already exist, so the template is not checked.
     if (verdict := policy.obstacle(policy.of(resource))) is not None:
-        return Step(status=waiting(resource, verdict, now_ms))
+        return Step(status=awaiting_policy(resource, verdict, now_ms))
     if (step := _await_version(resource, template, now_ms)) is not None:
         return step
     if (obstacle := _template_obstacle(template)) is not None:
@@ -306,6 +311,13 @@ def waiting(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[str
     """Build the status of a FlowRun that is waiting for its broker or template."""
     main = DesiredCondition(Condition.SUCCEEDED, Status.UNKNOWN, verdict.reason, verdict.message)
     return view.with_conditions(resource, conditions.waiting(main), now_ms)
+
+
+def awaiting_policy(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
+    """Build the status of a FlowRun that is stalled until it gets a valid recreate policy."""
+    main = DesiredCondition(Condition.SUCCEEDED, Status.UNKNOWN, verdict.reason, verdict.message)
+    _, *others = conditions.stalled(Condition.SUCCEEDED, verdict.reason, verdict.message)
+    return view.with_conditions(resource, (main, *others), now_ms)
 
 
 def deleting(resource: model.Resource, message: str, now_ms: int) -> dict[str, Any]:

@@ -78,6 +78,7 @@ class RecoveryHistory:
         async with self._installation.prepared(), asyncio.TaskGroup() as self._tasks:
             observer = self._tasks.create_task(self._record.observe())
             proxy = self._tasks.create_task(self._proxy.serve())
+            person = self._tasks.create_task(self._give_policies())
             try:
                 await self._install()
                 for _ in range(self._random.choice([1, 2])):
@@ -86,9 +87,19 @@ class RecoveryHistory:
             except* _Stuck as stuck:
                 problems = [f"{Fault.STOPPED.value}: {error}" for error in stuck.exceptions]
             problems += self._installation.crashes()
-            for task in (*self._supervisors, observer, proxy):
+            for task in (*self._supervisors, observer, proxy, person):
                 task.cancel()
         return problems
+
+    async def _give_policies(self):
+        """Accept the earlier outcome of each FlowRun that waits for a policy."""
+        patch = {"metadata": {"annotations": {"anvilmq.io/recreate-policy": "KeepOutcome"}}}
+        while True:
+            await asyncio.sleep(1)
+            for name, run in list(self._record.live["flowruns"].items()):
+                if condition(run, "Succeeded").get("reason") == "RecreatePolicyRequired":
+                    self._record.tell(f"give {name} the policy KeepOutcome")
+                    await self._api.patch(path(self._namespace, "flowruns", name), patch)
 
     async def _install(self):
         self._start_cluster()
@@ -205,7 +216,7 @@ class RecoveryHistory:
         """Return the finished work and the flows that the database is known to have."""
         finished = set(self._newest.finished)
         for pod in list(self._record.pods):
-            key = promise.key_of(pod, self._evidence)
+            key = promise.key_of(pod)
             if pod.container.exit_code == 0 and key not in finished:
                 job = await self._job(pod.job_id)
                 if job and job.state == types.JOB_STATE_COMPLETED:

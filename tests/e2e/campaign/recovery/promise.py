@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from anvilmq_broker.domain import ids
 from anvilmq_proto.v1 import scheduler_service_pb2 as schedulers
 from bench.pod_scale.node import variables
 from tests.e2e.campaign.record import condition
@@ -101,26 +100,19 @@ def tick_of(pod):
     return datetime.fromisoformat(text).timestamp() if pod.scheduler else None
 
 
-def key_of(pod, evidence):
+def key_of(pod):
     """Return the business key of a pod's work."""
     if pod.scheduler:
         return _tick_key(pod.scheduler, tick_of(pod), pod.position)
-    return _run_key(pod.position, pod.run, evidence)
+    return _run_key(pod.position, pod.run)
 
 
-def _run_key(position, flow_id, evidence):
+def _run_key(position, flow_id):
     """Return the key of a FlowRun's work, which depends on when that work is requested again."""
     origin = Origin[position.partition("-")[0].upper()]
     if origin in _ALWAYS_NEW:
         return f"{position} of {flow_id}"
-    if origin is Origin.GIT and flow_id:
-        return f"{position} after {_recreations_before(flow_id, evidence)} recreations"
     return position
-
-
-def _recreations_before(flow_id, evidence):
-    created_ms, _ = ids.decode(flow_id)
-    return sum(at * 1_000 <= created_ms for at in evidence.recreations)
 
 
 def judge(record, repository, evidence):
@@ -141,7 +133,7 @@ def _tick_key(scheduler, at, position):
 def _record_effects(effects, record, evidence):
     last_successes = {}
     for pod in record.pods:
-        key = key_of(pod, evidence)
+        key = key_of(pod)
         suspension = _suspension_of(evidence, pod)
         if suspension and not _was_lost_in_restore(record, evidence, suspension, pod):
             effects.report(Fault.SUSPENDED, key, f"pod {pod.name} started")
@@ -207,10 +199,7 @@ def _judge_run(effects, record, evidence, run):
     flow_id = versions[-1].get("status", {}).get("flowId")
     live = record.live["flowruns"].get(run.name)
     outcome = condition(live, "Succeeded") if live else {}
-    keys = [_run_key(key, flow_id, evidence) for key in positions(run.template, run.name)]
-    must_be_new = run.origin is Origin.GIT and flow_id and not evidence.restores
-    if must_be_new and _recreations_before(flow_id, evidence) < len(evidence.recreations):
-        effects.report(Fault.MISSING, run.name, f"it shows an earlier FlowRun's flow {flow_id}")
+    keys = [_run_key(key, flow_id) for key in positions(run.template, run.name)]
     if run.origin in _ALWAYS_NEW:
         owners = {
             version["metadata"]["uid"]

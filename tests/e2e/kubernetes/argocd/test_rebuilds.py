@@ -52,6 +52,12 @@ for path in paths:
 """
 
 
+def kept_run(name):
+    run = resources.run(name, templateRef={"name": name})
+    run["metadata"]["annotations"] = {"anvilmq.io/recreate-policy": "KeepOutcome"}
+    return run
+
+
 class Shop:
     """The repository's manifests, and the ledger of what they have done."""
 
@@ -88,7 +94,7 @@ class Shop:
         wait_until(has_effect, f"the ledger has {prefix}", WAIT_S)
 
     def commit(self, *, has_payout, is_paused=True):
-        payout = [resources.run("payout", templateRef={"name": "payout"})] if has_payout else []
+        payout = [kept_run("payout")] if has_payout else []
         hook = resources.run("smoke-test", templateRef={"name": "smoke-test"})
         hook["metadata"]["annotations"] = {"argocd.argoproj.io/hook": "PostSync"}
         manifests = [
@@ -97,7 +103,7 @@ class Shop:
             resources.queue("flowtemplate-migration", retention={"completedSeconds": 1}),
             *self._templates(),
             *self._schedulers(is_suspended=has_payout),
-            resources.run("migration", templateRef={"name": "migration"}),
+            kept_run("migration"),
             *payout,
         ]
         if self._layout == "late wave":
@@ -105,7 +111,8 @@ class Shop:
         if self._layout != "no waves":
             for manifest in manifests:
                 wave = str(WAVES[manifest["kind"]])
-                manifest["metadata"]["annotations"] = {"argocd.argoproj.io/sync-wave": wave}
+                annotations = manifest["metadata"].setdefault("annotations", {})
+                annotations["argocd.argoproj.io/sync-wave"] = wave
         self.site.commit(*manifests, hook)
 
     def _templates(self):

@@ -168,7 +168,7 @@ class Shop:
         self._expected[f"credit-{name}"] += 1
         self._wait_for_success(name)
 
-    def survive(self, disaster, *, repeats_report=True):
+    def survive(self, disaster):
         """Let a function recreate every FlowRun, and check that only the right work repeats."""
         progress(f"Recreating the FlowRuns: {disaster.__name__}")
         names = [one["metadata"]["name"] for one in self._manifests if one["kind"] == "FlowRun"]
@@ -179,9 +179,23 @@ class Shop:
         )
         self.kubectl.wait("--for=condition=Ready", BROKER, timeout=WAIT_S)
         self.finish_payout()
-        self._expected.update(["migration", "report"] if repeats_report else ["migration"])
+        self._expected.update(["migration", "report"])
+        if self.tool.is_recognized:
+            self._repeat_report_on_request()
         self._check_ledger()
         assert "recorded outcome of an earlier FlowRun" in self._outcome("refund")["message"]
+
+    def _repeat_report_on_request(self):
+        wait_until(
+            lambda: self._outcome("report").get("reason") == "RecreatePolicyRequired",
+            "the report waits for a policy",
+            WAIT_S,
+        )
+        assert self._ledger()["report"] == self._expected["report"] - 1
+        self.kubectl("annotate", "flowrun/report", f"{POLICY}=RunAgain")
+
+    def _ledger(self):
+        return Counter(request.path[1:] for request in list(self._receiver.requests))
 
     def _uids(self):
         return [one["metadata"]["uid"] for one in self.kubectl.list("flowruns")]
@@ -199,7 +213,7 @@ class Shop:
     def _check_ledger(self):
         for name in ("refund", "migration", "report"):
             self._wait_for_success(name)
-        ledger = Counter(request.path[1:] for request in list(self._receiver.requests))
+        ledger = self._ledger()
         progress(f"The ledger has {dict(ledger)}")
         assert ledger == self._expected
 
@@ -248,7 +262,7 @@ def test_policies_hold_through_a_reinstallation_a_replacement_and_a_restore(tool
             shop.start_payout("second")
             shop.survive(tool.replace)
         shop.start_payout("third")
-        shop.survive(rebuild_from_backup, repeats_report=not tool.is_recognized)
+        shop.survive(rebuild_from_backup)
 
 
 def test_policies_and_a_schedule_hold_on_a_postgresql_database_that_outlives_its_namespace(tool):

@@ -18,6 +18,8 @@ STEPS = [{"name": "pay", "job": {"queue": "reports", "name": "pay"}}]
 PARAMS = [{"name": "month", "default": "May"}]
 TEMPLATE = in_git("FlowTemplate", "refund", steps=STEPS, params=PARAMS)
 RUN = in_git("FlowRun", "run-1", templateRef={"name": "refund"})
+KEPT_RUN = copy.deepcopy(RUN)
+KEPT_RUN["metadata"]["annotations"]["anvilmq.io/recreate-policy"] = "KeepOutcome"
 JOB = {"queue": "billing", "name": "charge"}
 SCHEDULER = in_git("JobScheduler", "billing", everySeconds=60, jobTemplate=JOB)
 QUEUE = in_git("Queue", "mail", paused=True)
@@ -53,15 +55,11 @@ async def test_recreated_run_shows_the_outcome_of_a_flow_that_has_expired(
     await runs.work(original.admin, settlement)
     await remove_flow(original, flow_id)  # The operator never saw the outcome.
     async with site(tmp_path, await original.back_up()) as rebuilt:
-        await rebuilt.apply(RUN)  # Its template has yet to arrive.
+        await rebuilt.apply(KEPT_RUN)  # Its template has yet to arrive.
         assert outcome(rebuilt) == (reason, flow_id)
         assert "RunRestored" in rebuilt.harness.api.events()
         await rebuilt.apply(TEMPLATE)
         assert await rebuilt.flows() == []
-
-        await rebuilt.harness.delete(*runs.RUN)
-        await rebuilt.apply(RUN)
-        assert len(await rebuilt.flows()) == 1
 
 
 @rule("8.8")
@@ -71,7 +69,7 @@ async def test_run_that_arrives_after_the_resume_follows_its_unfinished_flow(ori
     async with site(tmp_path, await original.back_up()) as rebuilt:
         await rebuilt.resume()
         await rebuilt.apply(TEMPLATE)
-        await rebuilt.apply(RUN)
+        await rebuilt.apply(KEPT_RUN)
         assert outcome(rebuilt) == ("Running", flow_id)
         await runs.work(rebuilt.admin, runs.COMPLETE)
         await runs.poll(rebuilt.harness)

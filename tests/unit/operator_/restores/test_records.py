@@ -12,7 +12,12 @@ from tests.unit.operator_.runs import RUN, apply
 
 STEPS = [{"name": "pay", "job": {"queue": "reports", "name": "pay"}}]
 TEMPLATE = in_git("FlowTemplate", "refund", steps=STEPS)
-REFUND = in_git("FlowRun", "run-1", templateRef={"name": "refund"})
+# The broker records this FlowRun only for as long as it exists, because no tool manages it.
+REFUND = {
+    "kind": "FlowRun",
+    "metadata": {"name": "run-1", "annotations": {"anvilmq.io/recreate-policy": "RunAgain"}},
+    "spec": {"templateRef": {"name": "refund"}},
+}
 
 
 @pytest.fixture

@@ -8,6 +8,7 @@ from anvilmq import errors
 from anvilmq_operator import conditions
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2
 from tests.support.rules import rule
+from tests.unit.argocd.health_checks import health
 from tests.unit.operator_ import runs
 from tests.unit.operator_.restores.sites import in_git, site
 from tests.unit.operator_.runs import RUN
@@ -110,16 +111,15 @@ async def test_lost_flow_is_reported_again_if_the_run_is_recreated_between_two_p
     assert await place.flows() == []
 
 
-@pytest.mark.parametrize("tool", ["kubectl", "Argo CD"])
-@pytest.mark.parametrize("policy", ["RunAgain", None])
-async def test_new_resources_policy_decides_and_only_its_run_is_remembered(place, tool, policy):
+@pytest.mark.parametrize(
+    ("tool", "policy"), [("kubectl", "RunAgain"), ("kubectl", None), ("Argo CD", "RunAgain")]
+)
+async def test_policy_of_the_new_resource_decides(place, tool, policy):
     await place.apply(flow_run("KeepOutcome", tool))
     await complete(place)
     await delete(place)
     await place.apply(flow_run(policy, tool))
     assert len(await place.flows()) == 2
-    await delete(place)
-    assert await place.records() == {}
 
 
 @pytest.mark.parametrize("change", ["template", "version", "parameters"])
@@ -241,14 +241,21 @@ async def test_run_that_was_neither_submitted_nor_finished_runs_when_it_returns(
     assert await place.flows() == [flow_id(place)]
 
 
-@pytest.mark.parametrize(("policy", "flow_count"), [("KeepOutcome", 1), (None, 1), ("RunAgain", 2)])
-async def test_only_run_again_ignores_a_restored_record(place, tmp_path, policy, flow_count):
+@pytest.mark.parametrize(
+    ("policy", "reason", "flow_count"),
+    [
+        ("KeepOutcome", "Succeeded", 1),
+        (None, "RecreatePolicyRequired", 1),
+        ("RunAgain", "Running", 2),
+    ],
+)
+async def test_policy_decides_after_a_restore_too(place, tmp_path, policy, reason, flow_count):
     await place.apply(flow_run(policy, "Argo CD"))
     await complete(place)
     async with site(tmp_path, await place.back_up()) as rebuilt:
         await rebuilt.apply(TEMPLATE, flow_run(policy, "Argo CD"))
         assert len(await rebuilt.flows()) == flow_count
-        assert succeeded(rebuilt)["message"].startswith(RECORDED) == (flow_count == 1)
+        assert succeeded(rebuilt)["reason"] == reason
 
 
 @pytest.mark.parametrize(("policy", "flow_count"), [("KeepOutcome", 1), (None, 1), ("RunAgain", 2)])
@@ -348,3 +355,75 @@ async def test_resync_leaves_a_record_that_a_waiting_run_will_take_over(place):
     await runs.apply(place.harness, "FlowRun", replacement)
     await place.resync()
     assert succeeded(place)["reason"] == "Succeeded"
+
+
+@pytest.mark.parametrize("tool", ["Argo CD", "Helm"])
+@pytest.mark.parametrize(
+    ("policy", "reason", "flow_count"),
+    [("KeepOutcome", "Succeeded", 1), ("RunAgain", "Running", 2)],
+)
+async def test_recreated_run_without_a_policy_waits_for_one(
+    place, tool, policy, reason, flow_count
+):
+    await place.apply(flow_run(None, tool))
+    await complete(place)
+    await delete(place)
+    await place.advance(3_600_000)
+    await place.apply(flow_run(None, tool))
+    assert place.harness.conditions(*RUN)["Stalled"] == "True/RecreatePolicyRequired"
+    assert health("FlowRun", place.harness.api.get(*RUN))["status"] == "Degraded"
+    assert len(await place.flows()) == 1
+
+    await annotate(place, policy)
+    assert succeeded(place)["reason"] == reason
+    assert place.harness.conditions(*RUN)["Stalled"] == "False/OK"
+    assert len(await place.flows()) == flow_count
+
+
+@pytest.mark.parametrize("tool", ["kubectl", "a hook"])
+async def test_hook_and_run_that_was_created_by_hand_run_again(place, tool):
+    await place.apply(flow_run(None, tool))
+    await complete(place)
+    await delete(place)
+    await place.apply(flow_run(None, tool))
+    assert len(await place.flows()) == 2
+
+
+async def test_recreated_run_needs_no_policy_if_the_earlier_one_started_nothing(place):
+    manifest = flow_run(None, "Argo CD", templateRef={"name": "payout", "version": "2"})
+    await place.apply(manifest)
+    await place.advance(700_000)
+    await place.harness.converge(*RUN)
+    assert succeeded(place)["reason"] == "VersionNotApplied"
+    await delete(place)
+    spec = TEMPLATE["spec"] | {"version": "2", "updatePolicy": "NewRuns"}
+    await place.apply(in_git("FlowTemplate", "payout", **spec), manifest)
+    assert succeeded(place)["reason"] == "Running"
+
+
+@pytest.mark.parametrize(
+    ("policy", "reason"), [("KeepOutcome", "Succeeded"), (None, "RecreatePolicyRequired")]
+)
+@pytest.mark.parametrize(
+    ("params", "outcome", "flow_count"),
+    [({"unknown": 1}, "InvalidParameters", 1), ({"month": "June"}, "Running", 2)],
+)
+async def test_revert_after_a_namesake_does_not_repeat_the_original(
+    place, policy, reason, params, outcome, flow_count
+):
+    await place.apply(flow_run(policy, "Argo CD"))
+    await complete(place)
+    await delete(place)
+    await place.apply(flow_run(policy, "Argo CD", params=params))
+    assert succeeded(place)["reason"] == outcome
+    await delete(place)
+    await place.apply(flow_run(policy, "Argo CD"))
+    assert succeeded(place)["reason"] == reason
+    assert len(await place.flows()) == flow_count
+
+
+async def test_misspelled_annotation_gets_a_warning(place):
+    manifest = flow_run(None)
+    manifest["metadata"]["annotations"]["anvilmq.io/recreate_policy"] = "KeepOutcome"
+    await place.apply(manifest)
+    assert "RecreatePolicyIgnored" in place.harness.api.events()

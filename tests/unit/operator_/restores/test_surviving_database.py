@@ -68,8 +68,8 @@ async def test_schedulers_and_templates_wait_but_queues_are_reset(original, tmp_
 
 
 @rule("8.8")
-@pytest.mark.parametrize(("policy", "flow_count"), [("KeepOutcome", 1), ("RunAgain", 2), ("", 2)])
-async def test_only_a_kept_outcome_prevents_a_repeat(original, tmp_path, policy, flow_count):
+@pytest.mark.parametrize(("policy", "flow_count"), [("KeepOutcome", 1), ("RunAgain", 2), ("", 1)])
+async def test_only_run_again_repeats_a_run(original, tmp_path, policy, flow_count):
     run = in_git("FlowRun", "run-1", templateRef={"name": "refund"})
     run["metadata"]["annotations"]["anvilmq.io/recreate-policy"] = policy
     await original.apply(TEMPLATE, run)
