@@ -67,7 +67,7 @@ class Settings(msgspec.Struct, frozen=True):
 
     Attributes:
         is_exact: Whether it came from `plugin.parameters`. Other Applications keep the rendering of
-            version 0.4.
+            `plugin.env`.
     """
 
     source: Source

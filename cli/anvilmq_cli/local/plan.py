@@ -230,7 +230,7 @@ def _ignored_fields(flags: LocalFlags, handlers: Collection[DefinedHandler]) -> 
 def _empty_projected_volumes(handlers: Iterable[DefinedHandler]) -> bool:
     """Turn each projected volume into an emptyDir in place, and return whether there was one.
 
-    Version 0.8 required `--ignore-field projected` for every such volume, so it is still accepted.
+    `--ignore-field projected` is accepted for every such volume.
     """
     pods = [defined.handler.pod for defined in handlers if defined.handler.pod is not None]
     has_projected = False

@@ -30,12 +30,13 @@ describe("behind an HTTP/2 proxy", { concurrency: true }, () => {
 
   test("an add is not resent to a broker that is slow for every call", async (t) => {
     const proxy = await startHttp2Proxy(t);
-    const recovered = until(() => proxy.calls.includes("GetServerInfo")).then(() =>
+    const recovered = until(() => count(proxy.calls, "GetServerInfo") === 2).then(() =>
       sleep(2000, undefined),
     );
-    proxy.intercept = () => recovered;
+    // The first call is the version check.
+    proxy.intercept = () => (proxy.calls.length > 1 ? recovered : undefined);
     await setup(t, { connection: proxy.url }).queue.add("job", null);
-    assert.deepEqual(proxy.calls, ["AddJobStream", "GetServerInfo"]);
+    assert.deepEqual(proxy.calls, ["GetServerInfo", "AddJobStream", "GetServerInfo"]);
   });
 
   test("a worker leaves a silent opening", async (t) => {

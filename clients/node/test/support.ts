@@ -34,9 +34,10 @@ export function setup(t: TestContext, options?: QueueOptions) {
 
 /** Calls the broker directly, for the parts of its API that the client does not expose. */
 export function rpc<Response>(queue: Queue, method: string, request: object): Promise<Response> {
-  const { connection } = queue as unknown as {
-    connection: { call(...args: unknown[]): Promise<Response> };
-  };
+  const key = Object.getOwnPropertySymbols(queue).find(
+    ({ description }) => description === "connection",
+  );
+  const connection = Reflect.get(queue, key as symbol);
   return connection.call(method, request);
 }
 

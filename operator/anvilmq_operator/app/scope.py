@@ -23,8 +23,7 @@ class Gaps(msgspec.Struct, frozen=True):
     kinds: frozenset[str] = frozenset()
     namespaces: frozenset[str] = frozenset()
     deployments: bool = False
-    """Whether the operator's Role comes from an older chart, which gives no access to Deployments.
-    """
+    """Whether the operator's Role gives no access to Deployments."""
 
     def narrow(self, settings: Settings) -> Settings | None:
         """Return the settings limited to what the operator can access, or None if it cannot run."""
@@ -56,7 +55,7 @@ async def find_gaps(kube: Kube, settings: Settings) -> Gaps:
         ]
         has_pools = model.WORKER_POOL in settings.kinds and model.WORKER_POOL not in kinds
         if has_pools and accessible and await _is_denied(kube, model.WORKER_POOL, accessible[0]):
-            kinds |= {model.WORKER_POOL}  # The operator's Role comes from an older chart.
+            kinds |= {model.WORKER_POOL}
         return Gaps(
             kinds, denied, bool(accessible) and await _is_denied(kube, "Deployment", accessible[0])
         )

@@ -121,7 +121,7 @@ def _is_reconciled(resource: model.Resource) -> bool:
 
 
 async def _leftover(kube: Kube, kind: str, namespace: str, name: str) -> Manifest | None:
-    """Read an object of a disabled feature. Ignore it if it is the user's, or if an older Role
+    """Read an object of a disabled feature. Ignore it if it is the user's, or if the Role
     forbids reading it.
     """
     try:
@@ -166,7 +166,7 @@ async def last_warning(kube: Kube, subject: Mapping[str, Any]) -> str:
             event async for event in kube.list("Event", meta["namespace"], field_selector=selector)
         ]
     except KubeError:
-        # A Role from an older chart cannot list Events, which must not stop reconciliation.
+        # A Role that cannot list Events must not stop reconciliation.
         return ""
     latest = max(
         events,

@@ -23,8 +23,7 @@ def requested_image(workload: Live) -> str:
     """
     if requested := (workload["metadata"].get("annotations") or {}).get(IMAGE):
         return str(requested)
-    # Earlier releases did not annotate a StatefulSet. Find the container by name, because a webhook
-    # may add others.
+    # Find the container by name, because a webhook may add others.
     containers = workload["spec"]["template"]["spec"]["containers"]
     return next(
         (str(container["image"]) for container in containers if container["name"] == "broker"), ""

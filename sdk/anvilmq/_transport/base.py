@@ -20,7 +20,7 @@ from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, GetServerI
 PING_INTERVAL_S: Final = 10.0
 PING_TIMEOUT_S: Final = 5.0
 
-_VERSION_TIMEOUT_S: Final = 30.0
+_VERSION_TIMEOUT_S: Final = 10.0
 _GET_SERVER_INFO: Final = method_returning(GetServerInfoResponse)
 _CLIENT_HEADER: Final = ("anvilmq-client", f"python/{__version__}")
 _identity: Final = ContextVar("identity", default=("", ""))

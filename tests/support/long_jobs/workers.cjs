@@ -27,7 +27,6 @@ async function durable(job) {
 }
 
 async function timedStep(job) {
-  // The first step asks for the broker's features, and would wait before its timer starts.
   await job.step({ name: "begin" }, () => {});
   await run(job.name, job.data);
   await job.step({ name: "save", timeout: 5000, attempts: 1 }, () => job.updateData("finished"));

@@ -1,4 +1,5 @@
 import { randomUUID } from "node:crypto";
+import { status } from "@grpc/grpc-js";
 import { Operations } from "../common/async";
 import { AnvilError, closedError, isTransient } from "../common/errors";
 import { clearTimeout, setTimeout } from "../common/timers";
@@ -125,7 +126,7 @@ export class JobProducer {
     const { jobIds, earlier, errors, refused } = await this.connection.retry(
       deadline,
       async (until) => {
-        await this.connection.checkVersion([], until);
+        await this.#checkVersion(until);
         return this.#exchange(request, totalSize(batch), until);
       },
     );
@@ -139,6 +140,15 @@ export class JobProducer {
     if (earlier.length) await this.#adoptIds(specs, jobIds, earlier);
     jobIds.forEach((id, index) => {
       if (id) batch[index]?.resolve(id);
+    });
+  }
+
+  /** A timeout has the same code as one of the stream. */
+  async #checkVersion(deadline: number): Promise<void> {
+    await this.connection.checkVersion([], deadline).catch((error) => {
+      if (error.code !== status.DEADLINE_EXCEEDED) throw error;
+      const message = `${this.connection.settings.address}: timed out waiting for the broker`;
+      throw new AnvilError({ message });
     });
   }
 

@@ -5,6 +5,7 @@ import { Queue } from "@anvilmq/client";
 import * as bullmq from "bullmq";
 import * as bullmq5 from "bullmq5";
 import { eventually } from "../peer";
+import { rpc } from "../support";
 import { connection, copy, drain, queues, take } from "./support";
 
 const HOUR = 3_600_000;
@@ -306,12 +307,11 @@ test("a copied job has a receipt that lasts for 30 days", async (t) => {
   await copy(name);
   const queue = new Queue(name);
   t.after(() => queue.close());
-  // No public method returns a job's policy.
-  const key = Object.getOwnPropertySymbols(queue).find(
-    ({ description }) => description === "connection",
-  );
-  const broker = Reflect.get(queue, key as symbol);
-  const { jobs } = await broker.call("ListJobs", { filter: { queue: name } });
-  const { job } = await broker.call("GetJob", { jobId: jobs[0]?.jobId });
+  const { jobs } = await rpc<{ jobs: { jobId: string }[] }>(queue, "ListJobs", {
+    filter: { queue: name },
+  });
+  const { job } = await rpc<{ job?: { policy?: { receiptTtlMs: number } } }>(queue, "GetJob", {
+    jobId: jobs[0]?.jobId,
+  });
   assert.equal(job?.policy?.receiptTtlMs, 30 * 24 * HOUR);
 });
