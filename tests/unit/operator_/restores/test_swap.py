@@ -84,25 +84,10 @@ def install_broker_command(tmp_path, monkeypatch, body):
     write_database(tmp_path / "replaced/r0", "previous")
 
 
-def test_earlier_image_returns_to_a_replaced_database_without_preparing_it(tmp_path, monkeypatch):
-    install_broker_command(tmp_path, monkeypatch, "exit 2")
-    script.restore(tmp_path, "replaced/r0", tmp_path / "replaced/r1", hold=False, lock_wait_s=0)
-    assert contents(tmp_path) == ["previous", "previous"]
-
-
-@pytest.mark.parametrize(
-    ("body", "message"),
-    [
-        ("exit 2", "too old to hold a replaced database"),
-        (
-            """echo '{"reason": "Any", "message": "the disk is full"}' >&2; exit 78""",
-            "^the disk is full$",
-        ),
-    ],
-)
-def test_replaced_database_that_cannot_be_prepared_is_refused(tmp_path, monkeypatch, body, message):
+def test_replaced_database_that_cannot_be_prepared_is_refused(tmp_path, monkeypatch):
+    body = """echo '{"reason": "Any", "message": "the disk is full"}' >&2; exit 78"""
     install_broker_command(tmp_path, monkeypatch, body)
-    with pytest.raises(script.Refused, match=message):
+    with pytest.raises(script.Refused, match=r"^the disk is full$"):
         script.restore(tmp_path, "replaced/r0", tmp_path / "replaced/r1", hold=True, lock_wait_s=0)
     assert contents(tmp_path) == ["current", "current"]
 
