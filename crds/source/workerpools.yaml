@@ -406,6 +406,11 @@ spec:
                     type: string
                     description: Identifies the latest failed upgrade for which a notice was sent.
                     maxLength: 64
+              readyGeneration:
+                type: integer
+                format: int64
+                description: Most recent metadata.generation with which the pool was ready and had no change pending.
+                minimum: 1
               observedGeneration:
                 type: integer
                 format: int64

@@ -5,7 +5,7 @@ metadata:
   name: anvilmq-operator
   namespace: argocd
   annotations:
-    argocd.argoproj.io/sync-wave: "-2"   # In an app of apps, this precedes any Broker.
+    argocd.argoproj.io/sync-wave: "-2"   # An app of apps waits for it only with Argo CD's health check for Applications.
 spec:
   project: default
   source:

@@ -36,6 +36,7 @@ class Reason(StrEnum):
 
     # Broker: Ready
     AVAILABLE = "Available"
+    NO_RESOURCES = "NoResources"
     PROVISIONING = "Provisioning"
     POD_NOT_READY = "PodNotReady"
     NODE_NOT_READY = "NodeNotReady"
@@ -180,6 +181,7 @@ WAITING: Final = frozenset(
         Reason.BROKER_DENIED,
         Reason.BROKER_UPGRADING,
         Reason.TEMPLATE_NOT_READY,
+        Reason.CRON_JOB_ACTIVE,
     }
 )
 """Reasons that resolve automatically when a dependency becomes available."""
@@ -226,7 +228,7 @@ _COMMON: Final[Mapping[tuple[Condition, Status], frozenset[Reason]]] = {
     (Condition.RECONCILING, Status.FALSE): frozenset(
         {Reason.DONE, Reason.PAUSED, Reason.DEADLINE_EXCEEDED}
     ),
-    (Condition.STALLED, Status.TRUE): STALLED,
+    (Condition.STALLED, Status.TRUE): STALLED | {Reason.DEADLINE_EXCEEDED},
     (Condition.STALLED, Status.FALSE): frozenset({Reason.OK}),
     (Condition.SUSPENDED, Status.TRUE): frozenset({Reason.SPEC_SUSPENDED, Reason.BROKER_SUSPENDED}),
     (Condition.SUSPENDED, Status.FALSE): frozenset({Reason.ACTIVE}),
@@ -240,7 +242,7 @@ _DEFINITION: Final = {
 TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]] = {
     "Broker": {
         **_COMMON,
-        (Condition.READY, Status.TRUE): frozenset({Reason.AVAILABLE}),
+        (Condition.READY, Status.TRUE): frozenset({Reason.AVAILABLE, Reason.NO_RESOURCES}),
         (Condition.READY, Status.FALSE): frozenset(
             {
                 Reason.PROVISIONING,
@@ -252,7 +254,6 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
             }
         )
         | STALLED,
-        (Condition.STALLED, Status.TRUE): STALLED | {Reason.DEADLINE_EXCEEDED},
         (Condition.REACHABLE, Status.TRUE): frozenset({Reason.RESPONDING}),
         (Condition.REACHABLE, Status.FALSE): frozenset({Reason.UNREACHABLE}),
         (Condition.REACHABLE, Status.UNKNOWN): frozenset({Reason.NOT_SERVING}),
@@ -321,8 +322,12 @@ TABLE: Final[Mapping[str, Mapping[tuple[Condition, Status], frozenset[Reason]]]]
         | {Reason.PENDING, Reason.RUNNING},
         (Condition.RECONCILING, Status.TRUE): _COMMON[Condition.RECONCILING, Status.TRUE]
         | {Reason.PAUSED},
-        (Condition.RECONCILING, Status.FALSE): frozenset({Reason.DONE, Reason.REQUEST_DENIED}),
-        (Condition.STALLED, Status.TRUE): UNSUCCESSFUL | POLICY_OBSTACLES,
+        (Condition.RECONCILING, Status.FALSE): frozenset(
+            {Reason.DONE, Reason.REQUEST_DENIED, Reason.DEADLINE_EXCEEDED}
+        ),
+        (Condition.STALLED, Status.TRUE): UNSUCCESSFUL
+        | POLICY_OBSTACLES
+        | {Reason.DEADLINE_EXCEEDED},
         (Condition.STALLED, Status.FALSE): frozenset({Reason.OK}),
     },
 }

@@ -42,7 +42,7 @@ _COMMON_DIFFERENCES: Final = {
         "each attempt is a separate Job, so this limit counts failed attempts instead of failed runs. "
         "The run's log keeps the output of every attempt"
     ),
-    "status": "kube-state-metrics has no kube_cronjob_* series for a JobScheduler, so alerts on them stop firing",
+    "status": "kube-state-metrics has no kube_cronjob_* series for a JobScheduler, and a failed run does not degrade its Argo CD Application, so alerts on either stop firing",
 }
 """The differences that are reported once per import, by the CronJob's field."""
 

@@ -232,9 +232,7 @@ class Program:
             return self._failed
         if not self._watching.is_set():
             return "waiting for the CRDs to be installed and the watches to start"
-        return (
-            "" if self._reconciler.resync.is_listed else "waiting for the initial list of resources"
-        )
+        return "" if self._ctx.registry.is_listed else "waiting for the initial list of resources"
 
     def _why_unhealthy(self) -> str:
         return self._failed

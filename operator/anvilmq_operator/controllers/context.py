@@ -24,7 +24,7 @@ from anvilmq_operator.controllers.slow_calls import SlowCalls
 from anvilmq_operator.controllers.upgrades.turns import Upgrades
 from anvilmq_operator.controllers.workqueue import Backoff, Workqueue
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan import view
+from anvilmq_operator.plan import deadlines, view
 from anvilmq_operator.plan.brokers.broker import ExpansionBackoff
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
@@ -42,6 +42,7 @@ REMOVAL: Final = "Removal"
 DEMAND: Final = "Demand"
 HEALTH: Final = "Health"
 HANDLERS: Final = "Handlers"
+CRONJOBS: Final = "CronJobs"
 """Values of `Key.kind` for queued tasks that do not reconcile a resource. The values also appear as
 metric labels.
 """
@@ -102,6 +103,7 @@ class Context:
         """
         key = resource.key
         self.notices.observe(resource)
+        self._queue_at_deadline(resource)
         if key.kind == model.FLOW_RUN:
             # `run_line` tracks unsubmitted FlowRuns, so that those that compete for a concurrency
             # slot are submitted in order.
@@ -117,6 +119,13 @@ class Context:
             self.queue_dependents(key)
         else:
             self._queue_broker_dependents(key.namespace, previous_broker)
+
+    def _queue_at_deadline(self, resource: model.Resource) -> None:
+        """Queue a waiting resource for the time at which it becomes stalled."""
+        due_ms = deadlines.due_at_ms(resource.status)
+        now_ms = self.clock.wall_ms()
+        if due_ms is not None and due_ms > now_ms:
+            self.queue.add(resource.key, (due_ms - now_ms) / 1_000)
 
     def _queue_broker_dependents(self, namespace: str, before: BrokerView | None) -> None:
         """Queue the resources affected by the change from `before` to the cached Broker."""

@@ -19,6 +19,7 @@ from anvilmq_operator.controllers.registry import Removal
 from anvilmq_operator.controllers.resync import Resync
 from anvilmq_operator.controllers.runs import run as run_controller
 from anvilmq_operator.controllers.runs.flow_poller import FlowPoller
+from anvilmq_operator.controllers.schedulers import cronjobs
 from anvilmq_operator.controllers.upgrades import upgrade_backups
 from anvilmq_operator.controllers.workqueue import Workqueue
 from anvilmq_operator.errors import KubeError
@@ -181,6 +182,8 @@ class Reconciler:
                 await self.resync.sync_namespace(key.namespace)
             case context.HEALTH:
                 await self.resync.check_health(key.namespace)
+            case context.CRONJOBS:
+                await cronjobs.refresh(ctx, key.namespace)
             case context.HANDLERS:
                 await ctx.managed_pools.sync(key.namespace)
             case upgrade_backups.BACKUP:

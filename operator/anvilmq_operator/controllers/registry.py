@@ -17,7 +17,7 @@ from anvilmq.manifests import workspaces
 from anvilmq.manifests.definitions import spec_hash
 from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import conditions, model
-from anvilmq_operator.plan import blockers, verdicts, view
+from anvilmq_operator.plan import blockers, deadlines, verdicts, view
 from anvilmq_operator.plan.definitions import definition
 from anvilmq_operator.plan.definitions.definition import Rejection, Stored
 from anvilmq_operator.plan.runs import policy, records, run
@@ -33,7 +33,7 @@ class Entry(msgspec.Struct, frozen=True):
     Attributes:
         synced: Whether the broker has stored the current generation, or a WorkerPool is ready.
         reason: Reason of the Ready or Succeeded condition.
-        message: Message of a FlowRun's Succeeded condition, or of a WorkerPool's Ready condition.
+        message: Message of that condition.
         times: Values of the status fields that change with each scheduled run.
     """
 
@@ -68,6 +68,7 @@ class Entry(msgspec.Struct, frozen=True):
     pins_runs: bool = False
     overdue_at_ms: int = 0
     is_overdue: bool = False
+    has_exceeded_deadline: bool = False
     last_run: dict[str, str] | None = None
     is_suspended: bool = False
     request_hash: str = ""
@@ -173,6 +174,12 @@ class Registry:
         """The warnings of each FlowTemplate that only sending it to the broker can reveal."""
         self.active_cronjobs: dict[str, set[str]] = {}
         """The names of each namespace's CronJobs that are not suspended."""
+        self.is_listed = False
+        """Whether all resources have been listed once.
+
+        Until then, a resource that is missing from the cache may still exist, so its copy in the
+        broker is kept.
+        """
         self.removals: dict[model.Key, Removal] = {}
         self.from_watch: dict[model.Key, model.Resource] = {}
         """New resources from watch events, kept until they are reconciled to save a GET request."""
@@ -554,6 +561,7 @@ def entry_of(resource: model.Resource) -> Entry:
         pins_runs=definition.pins_runs(resource),
         overdue_at_ms=overdue_at_ms,
         is_overdue=conditions.is_true(resource.status, Condition.OVERDUE),
+        has_exceeded_deadline=deadlines.was_exceeded(resource),
         is_suspended=bool(resource.spec.get("suspend")),
         request_hash=records.request_hash(resource),
         is_recorded=run.is_recorded(resource),

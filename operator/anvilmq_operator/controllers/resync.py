@@ -33,13 +33,14 @@ from anvilmq_operator.controllers.definitions import definition as definition_co
 from anvilmq_operator.controllers.definitions import restored
 from anvilmq_operator.controllers.registry import Entry, has_drifted, has_new_health, needs_work
 from anvilmq_operator.controllers.runs import records
+from anvilmq_operator.controllers.schedulers import cronjobs
 from anvilmq_operator.definitions import TYPES, stored_name
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import blockers
-from anvilmq_operator.plan.definitions.definition import Stored, stored_of
+from anvilmq_operator.plan.definitions.definition import Stored, outage_message, stored_of
 from anvilmq_operator.plan.runs import run
 from anvilmq_operator.plan.schedulers import run_health
-from anvilmq_operator.plan.view import BrokerState
+from anvilmq_operator.plan.view import BrokerState, BrokerView
 from anvilmq_operator.reasons import Reason
 from anvilmq_proto.v1 import system_service_pb2
 
@@ -71,12 +72,6 @@ class Resync:
         """Number of audits that have found a dead watch."""
         self.is_kind_gone = False
         """Whether the last failed audit found that a CRD was missing."""
-        self.is_listed = False
-        """Whether all resources have been listed once.
-
-        Until then, a resource that is missing from the cache may still exist, so its copy in the
-        broker is kept.
-        """
 
     def mark_alive(self, kind: str) -> None:
         """Record that the watch for this kind is working."""
@@ -125,6 +120,7 @@ class Resync:
                 ctx.queue.add(model.Key(CREATE_BROKER, namespace, ""))
             return
         ctx.queue.add(broker_key(namespace))
+        self._queue_outdated_outage_messages(namespace, broker)
         self._enqueue(ctx.registry.of(namespace, model.WORKER_POOL))
         if ctx.managed_pools.is_used(namespace):
             ctx.queue.add(model.Key(HANDLERS, namespace, ""))
@@ -137,7 +133,8 @@ class Resync:
             )
             return
         self._enqueue(entry for entry in waiting if entry.key.kind == model.FLOW_RUN)
-        await self._find_active_cronjobs(namespace)
+        with contextlib.suppress(KubeError):
+            await cronjobs.refresh(ctx, namespace)
         database = ctx.registry.new_databases.get(namespace)
         is_applied = False
         try:
@@ -160,7 +157,7 @@ class Resync:
         """
         ctx = self._ctx
         before = {entry.key: entry for entry in ctx.registry.of(namespace, *model.DEFINITIONS)}
-        is_applied = self.is_listed
+        is_applied = self._ctx.registry.is_listed
         is_claimed = await self._claim_database(namespace)
         listed = await self._list(namespace)
         has_new_marks = any(
@@ -230,6 +227,8 @@ class Resync:
     async def check_health(self, namespace: str) -> None:
         """Queue the schedulers whose health has changed. Other changes wait for the next resync."""
         ctx, broker = self._ctx, self._ctx.registry.brokers.get(namespace)
+        if broker is not None:
+            self._queue_outdated_outage_messages(namespace, broker)
         if broker is None or broker.state is not BrokerState.READY:
             self._queue_schedulers_to_show_outage(namespace)
             return
@@ -249,18 +248,13 @@ class Resync:
         except errors.AnvilError as error:
             ctx.log.info("broker_silent", namespace=namespace, error=str(error))
 
-    async def _find_active_cronjobs(self, namespace: str) -> None:
-        registry = self._ctx.registry
-        if any(registry.of(namespace, model.JOB_SCHEDULER)):
-            # The operator works without permission to read CronJobs.
-            with contextlib.suppress(KubeError), kube.broker_lane():
-                cronjobs = self._ctx.kube.list("CronJob", namespace)
-                active = {
-                    item["metadata"]["name"]
-                    async for item in cronjobs
-                    if not item["spec"].get("suspend")
-                }
-                registry.active_cronjobs[namespace] = active
+    def _queue_outdated_outage_messages(self, namespace: str, broker: BrokerView) -> None:
+        """Queue the applied definitions that must begin or cease to name an outage."""
+        message = outage_message(broker, self._ctx.clock.wall_ms())
+        for entry in self._ctx.registry.of(namespace, *model.DEFINITIONS):
+            is_outdated = entry.synced and not entry.paused and entry.message != message
+            if is_outdated and not self._ctx.queue.is_queued(entry.key):
+                self._ctx.queue.add(entry.key, self._slot_s())
 
     def _queue_schedulers_to_show_outage(self, namespace: str) -> None:
         """While a broker is down, queue the schedulers whose status must change as a result.
@@ -360,7 +354,9 @@ class Resync:
         if stored.owner.waiting:
             return
         entry = ctx.registry.entries.get(key)
-        if not self.is_listed or (entry is not None and entry.uid == stored.owner.uid):
+        if not self._ctx.registry.is_listed or (
+            entry is not None and entry.uid == stored.owner.uid
+        ):
             return
         with kube.broker_lane():
             live = await observe.resource(ctx.kube, key)
@@ -402,7 +398,7 @@ class Resync:
                 self.mark_alive(kind)
         self.dead_watches += self._found_dead_watch
         self._found_dead_watch = False
-        self.is_listed = True
+        self._ctx.registry.is_listed = True
 
     async def _audit_kind(self, kind: str) -> dict[model.Key, int]:
         seen: dict[model.Key, int] = {}
@@ -413,7 +409,9 @@ class Resync:
                 seen[key] = meta.get("generation", 1)
                 self._compare(key, seen[key])
                 # After a start, kopf handles each deletion again, including those that are overdue.
-                if self.is_listed and model.FINALIZER in (meta.get("finalizers") or ()):
+                if self._ctx.registry.is_listed and model.FINALIZER in (
+                    meta.get("finalizers") or ()
+                ):
                     await self._remove_overdue_finalizer(key, meta)
         return seen
 

@@ -45,8 +45,14 @@ class BrokerView(msgspec.Struct, frozen=True):
     """The ID of the database that it last served, if that is known."""
     is_on_hold: bool = False
     """Whether a restore has put it on hold, so that no scheduler fires."""
+    unavailable_since_ms: int | None = None
+    """Since when it has been unready or unreachable, if it is."""
     is_restoring: bool = False
     """Whether a requested restore is waiting for it to start, or to get the definitions."""
+
+    def outage_ms(self, now_ms: int) -> int:
+        """Return for how long the broker has been unavailable, or 0 if it is available."""
+        return 0 if self.unavailable_since_ms is None else now_ms - self.unavailable_since_ms
 
 
 class TemplateView(msgspec.Struct, frozen=True):
@@ -106,8 +112,17 @@ def broker_view(broker: model.Resource) -> BrokerView:
         data_problem=data_problem,
         database_id=broker.status.get("database", {}).get("id", ""),
         is_on_hold="restoreHoldTime" in broker.status,
+        unavailable_since_ms=_unavailable_since_ms(broker),
         is_restoring=broker.status.get("restore", {}).get("phase") == Phase.STARTING,
     )
+
+
+def _unavailable_since_ms(broker: model.Resource) -> int | None:
+    for name in (Condition.READY, Condition.REACHABLE):
+        condition = conditions.find(broker.status, name)
+        if condition.get("status") == Status.FALSE:
+            return conditions.parse_ms(condition.get("lastTransitionTime"))
+    return None
 
 
 def lost_node_remedy(node: str) -> str:

@@ -50,7 +50,9 @@ class Twins:
 
     def apply(self, **spec):
         """Apply the CronJobs and their imports, with changes to their specs."""
-        self.kubectl.apply(*self.apply_imports(**spec))
+        # A scheduler would wait for an active CronJob that has its name.
+        for item in self.apply_imports(**spec):
+            self.kubectl.apply(item | {"metadata": {"name": f"native-{item['metadata']['name']}"}})
 
     def apply_imports(self, **spec):
         changed = [item | {"spec": item["spec"] | spec} for item in self._cronjobs]

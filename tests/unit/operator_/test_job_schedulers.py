@@ -408,7 +408,7 @@ async def test_cleanup_includes_earlier_releases_but_skips_live_resources(
     await admin.upsert_scheduler(
         definitions.scheduler_request(model.resource("JobScheduler", theirs), "other/anvilmq")
     )
-    harness.reconciler.resync.is_listed = True
+    harness.ctx.registry.is_listed = True
     await harness.reconciler.resync.sync_namespace("shop")
     assert {item.name for item in await harness.definitions()} == {"unseen"}
 

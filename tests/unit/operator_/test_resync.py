@@ -149,7 +149,7 @@ async def test_namespaced_installation_lists_only_its_namespaces(tmp_path: Path)
         await harness.reconciler.load_brokers()
         await harness.reconciler.resync.audit()
         assert harness.reconciler.resync._behind == {}
-        assert harness.reconciler.resync.is_listed
+        assert harness.ctx.registry.is_listed
 
 
 async def test_recreated_resource_takes_over_the_definition(harness: OperatorHarness) -> None:

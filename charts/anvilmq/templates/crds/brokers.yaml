@@ -1058,6 +1058,11 @@ spec:
                     type: string
                     description: Why the namespace's notices cannot be sent, if they cannot.
                     maxLength: 1024
+              readyGeneration:
+                type: integer
+                format: int64
+                description: Most recent metadata.generation with which the Broker was ready and had no change pending.
+                minimum: 1
               observedGeneration:
                 type: integer
                 format: int64

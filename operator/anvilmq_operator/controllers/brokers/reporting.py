@@ -92,10 +92,17 @@ async def report(
         failing_calls=tuple(info.failing_calls) if info else (),
         up_to_date=upgrade.condition,
         awaited=wait_message,
+        lacks_resources=_lacks_resources(state),
     )
     now = state.ctx.clock.wall_ms()
     status = broker_status.status(observed, state.broker, outcome, now)
     await _finish(state, observed, status, outcome)
+
+
+def _lacks_resources(state: Reconciliation) -> bool:
+    registry = state.ctx.registry
+    is_default = model.IMPLICIT in state.resource.labels
+    return is_default and registry.is_listed and not registry.wants_broker(state.namespace)
 
 
 async def report_blocked(state: Reconciliation, blocker: plan.Blocked) -> None:

@@ -29,6 +29,10 @@ class Kind(ABC):
         self.broker = broker
         self.namespace = resource.key.namespace
 
+    async def obstacle(self) -> Verdict | None:
+        """Return what the definition must wait for before it is sent. Raises KubeError."""
+        return None
+
     @abstractmethod
     async def upsert(self) -> tuple[Stored, types_pb2.UpsertOutcome]:
         """Send the definition and return its stored state. Raises AnvilError, KubeError or

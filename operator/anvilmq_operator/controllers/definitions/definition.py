@@ -56,6 +56,10 @@ async def reconcile(ctx: Context, key: model.Key, resource: model.Resource | Non
         ctx.needs_broker(key.namespace)
     kind = KINDS[key.kind](ctx, current, broker)
     status = await kind.complete_status(await _send(kind) if step.send else step.status, stored)
+    if status is None and plan.is_applied(current):
+        status = dict(current.status)
+    if status is not None and not current.is_paused:
+        status = plan.with_outage(current, broker, status, ctx.clock.wall_ms())
     if status is not None and not plan.same(status, current.status, times=listed or step.send):
         await ctx.write_status(current, status)
 
@@ -152,8 +156,8 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
     now = ctx.clock.wall_ms()
     try:
         invalid, denial = await ctx.managed_pools.check(resource)
-        if invalid is not None:
-            return _handle_apply_failure(kind, invalid)
+        if (problem := invalid or await kind.obstacle()) is not None:
+            return _handle_apply_failure(kind, problem)
         # `denial` says why an admission policy refused a dry run of a handler's pod. Only warn,
         # because the policy can change.
         if denial:

@@ -24,7 +24,7 @@ from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.registry import Entry, PollResult
 from anvilmq_operator.controllers.runs.flow_events import FlowEvents
 from anvilmq_operator.errors import KubeError
-from anvilmq_operator.plan import blockers, view
+from anvilmq_operator.plan import blockers, deadlines, view
 from anvilmq_operator.plan.runs import run, steps
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import WAITING, Reason
@@ -301,9 +301,12 @@ class FlowPoller:
 
     def _report_outage(self, entries: list[Entry], verdict: Verdict) -> None:
         for entry in entries:
-            # Comparing only the reason limits an outage to one write per run, even if the error
-            # message varies.
-            if entry.is_open and entry.reason != verdict.reason and not entry.paused:
+            broker = self._ctx.registry.brokers.get(entry.key.namespace)
+            outage_ms = broker.outage_ms(self._ctx.clock.wall_ms()) if broker else 0
+            is_newly_late = outage_ms >= deadlines.DEADLINE_MS and not entry.has_exceeded_deadline
+            # The message is not compared, because it can vary during one outage.
+            is_outdated = entry.reason != verdict.reason or is_newly_late
+            if entry.is_open and is_outdated and not entry.paused:
                 self._ctx.registry.flows[entry.key] = PollResult(entry.flow_id, None, verdict)
                 self._ctx.queue.add(entry.key)
 

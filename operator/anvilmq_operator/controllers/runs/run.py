@@ -101,7 +101,8 @@ async def _status_from_poll(
     """Build a FlowRun's status from the polled state of its flow, or from the poll's error."""
     now_ms = ctx.clock.wall_ms()
     if polled.error:
-        return plan.waiting(resource, polled.error, now_ms)
+        broker = await ctx.broker(resource.key.namespace)
+        return plan.interrupted(resource, polled.error, broker, now_ms)
     if polled.summary is None and plan.is_recorded(resource):
         # The flow may have finished and expired while the operator was away.
         record = await records.find(ctx, resource)

@@ -9,9 +9,10 @@ from anvilmq.manifests import pitfalls
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.definitions.base import Kind
-from anvilmq_operator.controllers.schedulers import tick_warnings, triggers
+from anvilmq_operator.controllers.schedulers import cronjobs, tick_warnings, triggers
 from anvilmq_operator.plan import view
 from anvilmq_operator.plan.definitions import definition as plan
+from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Condition, Reason
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
@@ -23,6 +24,9 @@ class SchedulerKind(Kind):
     def __init__(self, ctx: Context, resource: model.Resource, broker: view.BrokerView) -> None:
         super().__init__(ctx, resource, broker)
         self._entry = ctx.registry.entries.get(resource.key)
+
+    async def obstacle(self) -> Verdict | None:
+        return await cronjobs.obstacle(self.ctx, self.resource)
 
     async def upsert(self) -> tuple[plan.Stored, types_pb2.UpsertOutcome]:
         ctx = self.ctx
@@ -110,13 +114,13 @@ async def _describe_or_fall_back(
     """
     if conditions.is_true(status, Condition.READY):
         return await _describe(ctx, resource, status)
-    unreachable = conditions.reason_of(status, Condition.READY) in (
-        Reason.BROKER_NOT_READY,
-        Reason.BROKER_DENIED,
-    )
+    reason = conditions.reason_of(status, Condition.READY)
+    unreachable = reason in (Reason.BROKER_NOT_READY, Reason.BROKER_DENIED)
     has_previous_version = "appliedHash" in status
     if unreachable or not has_previous_version:
         return status
+    if reason == Reason.CRON_JOB_ACTIVE:
+        return status  # The previous version must stay suspended too.
     return await _sync_previous(ctx, resource, status)
 
 

@@ -13,7 +13,7 @@ from anvilmq_common import certificate_dates
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.model import EffectiveBroker
-from anvilmq_operator.plan import blockers, pods, rollout, view
+from anvilmq_operator.plan import blockers, deadlines, pods, rollout, view
 from anvilmq_operator.plan.brokers import broker as plan
 from anvilmq_operator.plan.brokers import data_loss, database, migration
 from anvilmq_operator.plan.brokers.restore import Restore
@@ -23,14 +23,16 @@ from anvilmq_operator.render import names as n
 from anvilmq_operator.render import tokens
 from anvilmq_proto.v1.system_service_pb2 import Certificate, GetStorageInfoResponse
 
-DEADLINE_MS: Final = 600_000
-"""A Broker that is not ready for this long reports DeadlineExceeded."""
 PROVISIONING_MS: Final = 30_000
 """A new Broker reports Provisioning for this long before it reports PodNotReady."""
 _MAX_ERROR_LENGTH: Final = 2_048
 _HOLD_MESSAGE: Final = (
     f"{blockers.RESTORE_HELD}; schedules then catch up on their ticks since the restore, even those "
     "of a suspension that ends before the restored broker has received it"
+)
+_NO_RESOURCES_MESSAGE: Final = (
+    "no resource uses this default Broker any more; if no application connects to it either, "
+    f"delete it and its volume claim {n.CLAIM}"
 )
 _OPTIONAL_FIELDS: Final = (
     "storage",
@@ -63,6 +65,7 @@ class Outcome(msgspec.Struct, frozen=True):
         restore: The latest requested restore, if there has been one.
         certificates: The certificates that the broker uses.
         failing_calls: The kinds of calls that keep failing with internal errors.
+        lacks_resources: Whether this is a default Broker that no resource uses any more.
     """
 
     version: str = ""
@@ -79,6 +82,7 @@ class Outcome(msgspec.Struct, frozen=True):
     restore: Restore | None = None
     certificates: tuple[Certificate, ...] = ()
     failing_calls: tuple[str, ...] = ()
+    lacks_resources: bool = False
 
     @property
     def stopping_restore(self) -> Restore | None:
@@ -104,6 +108,7 @@ def status(
     for name, record in (("database", outcome.served_database), ("restore", outcome.restore)):
         if record is not None:
             result[name] = msgspec.to_builtins(record)
+    result = deadlines.with_ready_generation(observed.broker, result)
     return result | _status_fields(observed, broker, outcome)
 
 
@@ -245,7 +250,8 @@ def with_reason(status: dict[str, Any]) -> dict[str, Any]:
         reasons.append("RestoreHeld")
     if "error" in status.get("backup", ()):
         reasons.append("BackupFailed")
-    return status | {"reason": str(next(iter(reasons), Reason.AVAILABLE))}
+    reasons.append(conditions.reason_of(status, Condition.READY) or Reason.AVAILABLE)
+    return status | {"reason": str(reasons[0])}
 
 
 def is_suspended(observed: plan.Observed, broker: EffectiveBroker) -> bool:
@@ -281,18 +287,7 @@ def _ready(
         return DesiredCondition(Condition.READY, Status.FALSE, Reason.RESTORING, restore.message)
     known = outcome.version or observed.broker.status.get("version")
     if observed.serves and known:
-        return DesiredCondition(
-            Condition.READY,
-            Status.TRUE,
-            Reason.AVAILABLE,
-            _HOLD_MESSAGE
-            if outcome.restore_held_at_ms
-            else outcome.connection_error
-            or _internal_errors_warning(outcome)
-            or _shrink_warning(observed, broker)
-            or _first_backup_warning(observed, broker, outcome)
-            or _placement_warning(observed),
-        )
+        return _available(observed, broker, outcome)
     if node := _node_holding_volume(observed, now_ms):
         return DesiredCondition(
             Condition.READY, Status.FALSE, Reason.NODE_NOT_READY, view.lost_node_remedy(node)
@@ -320,6 +315,25 @@ def _ready(
         or _unready_message(observed, broker, outcome)
         or "the pod is not ready",
     )
+
+
+def _available(
+    observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome
+) -> DesiredCondition:
+    """Build the Ready condition of a broker that serves, with its most important warning."""
+    if outcome.restore_held_at_ms:
+        return DesiredCondition(Condition.READY, Status.TRUE, Reason.AVAILABLE, _HOLD_MESSAGE)
+    warning = (
+        outcome.connection_error
+        or _internal_errors_warning(outcome)
+        or _shrink_warning(observed, broker)
+        or _first_backup_warning(observed, broker, outcome)
+        or _placement_warning(observed)
+    )
+    if outcome.lacks_resources:
+        message = warning or _NO_RESOURCES_MESSAGE
+        return DesiredCondition(Condition.READY, Status.TRUE, Reason.NO_RESOURCES, message)
+    return DesiredCondition(Condition.READY, Status.TRUE, Reason.AVAILABLE, warning)
 
 
 def _node_holding_volume(observed: plan.Observed, now_ms: int) -> str:
@@ -495,10 +509,7 @@ def _until_deadline(
     """Build the Reconciling condition while another condition is False."""
     status = observed.broker.status
     before = conditions.find(status, Condition.RECONCILING)
-    is_overdue = (before.get("reason"), before.get("observedGeneration")) == (
-        Reason.DEADLINE_EXCEEDED,
-        observed.broker.generation,
-    )
+    is_overdue = deadlines.was_exceeded(observed.broker)
     # The deadline starts again after a suspension, a migration, a restore, or an edit that may fix
     # an overdue Broker.
     starts = (
@@ -507,7 +518,7 @@ def _until_deadline(
         now_ms if before.get("reason") in (Reason.MIGRATING, Reason.RESTORING) else 0,
         _created_ms(observed),
     )
-    if now_ms - max(starts) > DEADLINE_MS:
+    if now_ms - max(starts) > deadlines.DEADLINE_MS:
         return conditions.reconciling(
             active=False, reason=Reason.DEADLINE_EXCEEDED, message=message
         )

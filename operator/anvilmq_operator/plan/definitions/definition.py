@@ -14,7 +14,7 @@ from anvilmq.manifests.definitions import spec_hash
 from anvilmq.manifests.specs import TemplateSpec
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.conditions import DesiredCondition
-from anvilmq_operator.plan import verdicts, view
+from anvilmq_operator.plan import deadlines, verdicts, view
 from anvilmq_operator.plan.schedulers import run_health
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import STALLED, Condition, Reason, Status
@@ -30,6 +30,7 @@ SCHEDULE_FIELDS: Final = (
 """Status fields that change with every scheduled run. Writes that change only these fields are
 rate-limited.
 """
+_LASTING_OUTAGE_MS: Final = 60_000
 
 
 class Stored(msgspec.Struct, frozen=True):
@@ -228,7 +229,34 @@ def waiting(resource: model.Resource, reason: Reason, message: str, now_ms: int)
     suspended = view.still_suspended(resource)
     if reason is Reason.BROKER_SUSPENDED and suspended.status is Status.FALSE:
         suspended = conditions.suspended(Reason.BROKER_SUSPENDED)
-    return _with_readiness(resource, (*conditions.waiting(ready), suspended), now_ms)
+    if reason is Reason.BROKER_SUSPENDED:
+        progress = conditions.waiting(ready)  # A suspension has no deadline.
+    else:
+        progress = deadlines.waiting(resource, ready, now_ms)
+    return _with_readiness(resource, (*progress, suspended), now_ms)
+
+
+def outage_message(broker: BrokerView, now_ms: int) -> str:
+    """Return the Ready message of an applied definition, which names a lasting outage.
+
+    An ordinary restart is shorter, and so does not rewrite the status of every definition.
+    """
+    if broker.state is BrokerState.NOT_READY and broker.outage_ms(now_ms) >= _LASTING_OUTAGE_MS:
+        return "nothing runs, because the namespace's Broker is not ready"
+    return ""
+
+
+def with_outage(
+    resource: model.Resource, broker: BrokerView, status: dict[str, Any], now_ms: int
+) -> dict[str, Any]:
+    """Return the status with the current `outage_message`, if the definition is ready."""
+    ready = conditions.find(status, Condition.READY)
+    if ready.get("status") != Status.TRUE:
+        return status
+    message = outage_message(broker, now_ms)
+    desired = DesiredCondition(Condition.READY, Status.TRUE, Reason(ready["reason"]), message)
+    status = with_condition(resource, status, desired, now_ms)
+    return run_health.with_problem(status) if resource.key.kind == model.JOB_SCHEDULER else status
 
 
 def same(status: Mapping[str, Any], before: Mapping[str, Any], *, times: bool) -> bool:

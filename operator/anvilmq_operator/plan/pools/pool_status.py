@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
-from anvilmq_operator.plan import pods, rollout, view
+from anvilmq_operator.plan import deadlines, pods, rollout, view
 from anvilmq_operator.plan.pods import Live
 from anvilmq_operator.plan.pools.scaling import Demand
 from anvilmq_operator.plan.verdicts import Verdict
@@ -118,7 +118,13 @@ def build(
         deployment["spec"]["replicas"] if deployment else 0,
         pods.ready_replicas(deployment),
     )
-    status = view.with_conditions(resource, _conditions(deployment, problem, waiting_for), now_ms)
+    if problem is None:
+        assert deployment is not None
+        desired_conditions = _working_conditions(deployment, waiting_for)
+    else:
+        desired_conditions = _problem_conditions(resource, problem, now_ms)
+    status = view.with_conditions(resource, desired_conditions, now_ms)
+    status = deadlines.with_ready_generation(resource, status)
     status = {name: value for name, value in status.items() if name not in ("demand", "activeJobs")}
     status |= {"replicas": desired, "readyReplicas": ready, "workers": f"{ready}/{desired}"}
     return (
@@ -126,16 +132,18 @@ def build(
     )
 
 
-def _conditions(
-    deployment: Live | None, problem: Verdict | None, waiting_for: str
+def _problem_conditions(
+    resource: model.Resource, problem: Verdict, now_ms: int
 ) -> tuple[DesiredCondition, ...]:
-    if problem is not None:
-        if problem.reason in STALLED:
-            return conditions.stalled(Condition.READY, problem.reason, problem.message)
-        return conditions.waiting(
-            DesiredCondition(Condition.READY, Status.FALSE, problem.reason, problem.message)
-        )
-    assert deployment is not None
+    if problem.reason in STALLED:
+        return conditions.stalled(Condition.READY, problem.reason, problem.message)
+    ready = DesiredCondition(Condition.READY, Status.FALSE, problem.reason, problem.message)
+    if problem.reason is Reason.BROKER_SUSPENDED:
+        return conditions.waiting(ready)  # A suspension has no deadline.
+    return deadlines.waiting(resource, ready, now_ms)
+
+
+def _working_conditions(deployment: Live, waiting_for: str) -> tuple[DesiredCondition, ...]:
     if not deployment["spec"]["replicas"]:
         message = "the pool has no replicas until a job needs one"
         return conditions.settled(

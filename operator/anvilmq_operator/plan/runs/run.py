@@ -8,7 +8,7 @@ import msgspec
 
 from anvilmq_operator import conditions, model
 from anvilmq_operator.conditions import DesiredCondition
-from anvilmq_operator.plan import view
+from anvilmq_operator.plan import deadlines, view
 from anvilmq_operator.plan.runs import policy
 from anvilmq_operator.plan.runs.steps import Statuses
 from anvilmq_operator.plan.verdicts import Verdict
@@ -171,12 +171,14 @@ def _await_version(resource: model.Resource, template: TemplateView, now_ms: int
     problem = f"version {required} of FlowTemplate {template.name}, which {actual}"
     timeout_s = resource.spec.get("versionTimeoutSeconds", VERSION_TIMEOUT_S)
     deadline_ms = (conditions.parse_ms(resource.created) or now_ms) + timeout_s * 1_000
-    status = waiting(resource, Verdict(Reason.TEMPLATE_NOT_READY, f"waiting for {problem}"), now_ms)
+    verdict = Verdict(Reason.TEMPLATE_NOT_READY, f"waiting for {problem}")
     if now_ms < deadline_ms:
+        # The run's own timeout applies, which can be longer than the deadline of other waits.
+        status = view.with_conditions(resource, conditions.waiting(_unfinished(verdict)), now_ms)
         return Step(status=status, recheck_ms=deadline_ms)
     if template.exists and template.version == required and not template.is_stuck:
         # The operator or the broker has been down, and the template is about to be applied.
-        return Step(status=status)
+        return Step(status=waiting(resource, verdict, now_ms))
     message = (
         f"waited {timeout_s} seconds for {problem}; apply that version, "
         f"then create {policy.replacement(resource)}"
@@ -309,13 +311,26 @@ def rejected(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[st
 
 def waiting(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
     """Build the status of a FlowRun that is waiting for its broker or template."""
-    main = DesiredCondition(Condition.SUCCEEDED, Status.UNKNOWN, verdict.reason, verdict.message)
+    main = _unfinished(verdict)
+    return view.with_conditions(resource, deadlines.waiting(resource, main, now_ms), now_ms)
+
+
+def interrupted(
+    resource: model.Resource, verdict: Verdict, broker: BrokerView, now_ms: int
+) -> dict[str, Any]:
+    """Build the status of a started FlowRun whose broker is unavailable.
+
+    Its deadline counts from the start of the outage, because the flow may have run for hours.
+    """
+    main = _unfinished(verdict)
+    if broker.outage_ms(now_ms) >= deadlines.DEADLINE_MS:
+        return view.with_conditions(resource, deadlines.exceeded(main), now_ms)
     return view.with_conditions(resource, conditions.waiting(main), now_ms)
 
 
 def awaiting_policy(resource: model.Resource, verdict: Verdict, now_ms: int) -> dict[str, Any]:
     """Build the status of a FlowRun that is stalled until it gets a valid recreate policy."""
-    main = DesiredCondition(Condition.SUCCEEDED, Status.UNKNOWN, verdict.reason, verdict.message)
+    main = _unfinished(verdict)
     _, *others = conditions.stalled(Condition.SUCCEEDED, verdict.reason, verdict.message)
     return view.with_conditions(resource, (main, *others), now_ms)
 
@@ -511,6 +526,10 @@ def _annotated_record(resource: model.Resource) -> Record | None:
         return None
     # A renamed copy of another FlowRun must run again.
     return record if record.name == resource.key.name else None
+
+
+def _unfinished(verdict: Verdict) -> DesiredCondition:
+    return DesiredCondition(Condition.SUCCEEDED, Status.UNKNOWN, verdict.reason, verdict.message)
 
 
 def _open(resource: model.Resource, reason: Reason, message: str, now_ms: int) -> dict[str, Any]:

@@ -51,8 +51,10 @@ def with_problem(status: dict[str, Any]) -> dict[str, Any]:
         conditions.find(status, kind) for kind in (Condition.READY, Condition.RUNS_HEALTHY)
     )
     is_healthy = health.get("reason") in (Reason.RUN_SUCCEEDED, Reason.NO_RESULT)
-    source = ready if ready.get("status") == Status.FALSE else {} if is_healthy else health
-    problem = " ".join(source.get("message", "").split())
+    messages = [ready.get("message", ""), "" if is_healthy else health.get("message", "")]
+    if ready.get("status") == Status.TRUE and health.get("reason") == Reason.BROKER_NOT_READY:
+        messages.reverse()  # Both name the outage, and this one can have its remedy.
+    problem = " ".join((messages[0] or messages[1]).split())
     if len(problem) > _MAX_PROBLEM:
         problem = f"{problem[: _MAX_PROBLEM - _PROBLEM_TAIL - 1]}…{problem[-_PROBLEM_TAIL:]}"
     others = {name: value for name, value in status.items() if name != "problem"}

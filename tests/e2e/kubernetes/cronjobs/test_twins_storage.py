@@ -31,13 +31,13 @@ def test_running_pods_finish_after_the_brokers_data_is_replaced(kubectl, restore
     with twins.running(kubectl, cronjobs, backup=LOCATION) as (pairs, app):
 
         def start(name):
-            kubectl("create", "job", name, f"--from=cronjob/{name}")
+            kubectl("create", "job", name, f"--from=cronjob/native-{name}")
             handle = app.trigger_sync(name)
             pairs.wait_for_pods(name, "Running")
             return handle
 
         known, orphan = start("known"), start("orphan")
-        kubectl("delete", "cronjob/orphan", "jobscheduler/orphan", "--cascade=orphan")
+        kubectl("delete", "cronjob/native-orphan", "jobscheduler/orphan", "--cascade=orphan")
         wait_until(lambda: orphan.state_sync() == "cancelled", "the orphan's job is cancelled")
         plugin.anvilmq(kubectl, "admin backup")
         start("unknown")

@@ -11,10 +11,22 @@ end
 local function holds(type, value)
   return conditions[type] ~= nil and conditions[type].status == value
 end
+-- An outage of the broker must not block the syncs of other resources, unless an edit of this one waits for it.
+if status.readyGeneration == obj.metadata.generation then
+  for _, type in ipairs({ "Ready", "Reachable" }) do
+    local condition = conditions[type]
+    if holds(type, "False") and (obj.kind == "Broker" or condition.reason == "BrokerNotReady") then
+      return { status = "Healthy", message = "the broker is unavailable: " .. condition.message }
+    end
+  end
+end
+if holds("Ready", "False") and conditions.Ready.reason == "BrokerSuspended" then
+  return { status = "Healthy", message = "suspended" }
+end
 if holds("Stalled", "True") then
   return { status = "Degraded", message = conditions.Stalled.message }
 end
-if holds("Suspended", "True") and (conditions.Suspended.reason == "BrokerSuspended" or not holds("Reconciling", "True")) then
+if holds("Suspended", "True") and not holds("Reconciling", "True") then
   return { status = "Healthy", message = "suspended" }
 end
 -- A Broker can be ready while a change is pending. A volume expansion can take hours, so it does not block a sync.
