@@ -184,8 +184,8 @@ def _values(broker: Mapping[str, Any]) -> str:
     backup = values["properties"]["brokerDefaults"]["properties"]["backup"]
     backup["properties"]["restoreFrom"] = {
         "type": "string",
-        "description": "Restore the newest backup into an empty volume, or start empty if there is none.",
-        "enum": ["auto"],
+        "description": "Whether an empty volume gets the newest backup, if there is one. Defaults to auto.",
+        "enum": ["auto", "never"],
     }
     backup["dependencies"] = {"restoreFrom": ["s3"]}
     values["properties"]["podTemplate"]["properties"]["securityContext"] = fields["podTemplate"][

@@ -64,7 +64,7 @@ commonLabels: {}
 
 # Defaults for fields that a Broker leaves unset. Accepts image, imagePullPolicy, imagePullSecrets, storage, resources,
 # podTemplate, commonLabels, tls, networkPolicy, serviceAccount and backup, in the format of a Broker's spec. Each
-# namespace's name is appended to backup.s3.url. Set backup.restoreFrom to auto, so that a lost volume is restored.
+# namespace's name is appended to backup.s3.url.
 # A change restarts the operator, which then updates every Broker.
 brokerDefaults:
   storage:

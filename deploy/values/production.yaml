@@ -7,8 +7,6 @@ brokerDefaults:
     # Avoid the minutes when your schedules fire, because a restore repeats the runs that were unfinished.
     schedule: "53 * * * *"
     keep: 48
-    # A broker with an empty volume restores its newest backup, and waits until you resume it.
-    restoreFrom: auto
 notices:
   secretName: chat
   clusterName: production

@@ -277,6 +277,14 @@ class Backup(msgspec.Struct, frozen=True, rename="camel"):
         """Whether the broker is on hold after `restore_from` has restored a backup."""
         return self.is_auto if self.restore_hold is None else self.restore_hold
 
+    def with_defaults(self) -> Backup:
+        """Return the settings with the defaults for restores, which a pod gets by its revision."""
+        return msgspec.structs.replace(
+            self,
+            restore_from=self.restore_from or "auto",
+            restore_hold=self.restore_hold is not False,
+        )
+
 
 class GroupToken(msgspec.Struct, frozen=True, rename="camel"):
     """A group of dashboard users, and the Secret that holds their token."""
@@ -382,11 +390,6 @@ def _inherited_backup(own: Mapping[str, Any], defaults: BrokerDefaults, namespac
         raise Malformed(
             "spec.backup: set exactly one of s3 and claimName, because the chart's "
             "brokerDefaults.backup has no location to inherit"
-        )
-    if (backup.restore_source or own.get("restoreHold")) and not backup.restore_from:
-        raise Malformed(
-            "spec.backup: restoreSource and restoreHold have no effect without restoreFrom; "
-            "set it to auto"
         )
     if backup.s3 is not None:
         # Brokers must not share a prefix, because `restoreFrom: latest` could pick another broker's

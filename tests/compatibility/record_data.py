@@ -654,7 +654,10 @@ def record_libsql(name, directory, restored, held):
         client.call("System/CreateBackup", label="baseline")
     archive(f"{name}-backup", directory / "backups")
     with running(
-        restored, RECORDED_AT_MS, ANVILMQ_RESTORE_FROM=str(directory / "backups")
+        restored,
+        RECORDED_AT_MS,
+        ANVILMQ_RESTORE_FROM=str(directory / "backups"),
+        ANVILMQ_RESTORE_HOLD="0",
     ) as client:
         transcribe(f"{name}-backup", client, active)
     with running(

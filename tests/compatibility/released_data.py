@@ -55,7 +55,7 @@ def stored(request, tmp_path):
     else:
         subprocess.run(["tar", "-xzf", BASELINE / f"{name}.tar.gz", "-C", tmp_path], check=True)
         yield opened_with(
-            **{"ANVILMQ_RESTORE_FROM": str(tmp_path / "backups")}
+            **{"ANVILMQ_RESTORE_FROM": str(tmp_path / "backups"), "ANVILMQ_RESTORE_HOLD": "0"}
             if name.endswith("-backup")
             else {}
         )

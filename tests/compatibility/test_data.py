@@ -84,7 +84,9 @@ def test_salvage_converts_old_rows(stored, tmp_path):
         stored.location, str(tmp_path / "saved"), now_ms=RECORDED_AT_MS, rng=SeededRandom()
     )
     shutil.rmtree(stored.location)
-    with stored.running(RECORDED_AT_MS, ANVILMQ_RESTORE_FROM=saved.source) as client:
+    with stored.running(
+        RECORDED_AT_MS, ANVILMQ_RESTORE_FROM=saved.source, ANVILMQ_RESTORE_HOLD="0"
+    ) as client:
         released_data.check_redrive(client)
 
 

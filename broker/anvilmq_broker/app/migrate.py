@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import argparse
 import os
 import signal
 import time
@@ -87,8 +88,9 @@ def finish_restore(arguments: Sequence[str]) -> int:
     )
     parser.add_argument(
         "--hold",
-        action="store_true",
-        help="Start no job and pass no timeout or tick until `anvilmq admin resume`.",
+        action=argparse.BooleanOptionalAction,
+        default=True,
+        help="Start no job and pass no timeout or tick until `anvilmq admin resume`. This is the default.",
     )
     parser.add_argument(
         "--data-dir",

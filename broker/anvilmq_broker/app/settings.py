@@ -479,8 +479,8 @@ TABLE: Final = (
     _setting(
         "restore_hold",
         BOOLEAN,
-        "0",
-        "Set to 1 to start on hold after ANVILMQ_RESTORE_FROM has restored a backup, until `anvilmq admin resume`.",
+        "1",
+        "Whether to stay on hold after ANVILMQ_RESTORE_FROM has restored a backup, until `anvilmq admin resume`.",
     ),
     _setting(
         "restore_allow_empty",
@@ -642,10 +642,6 @@ def _check_combinations(settings: Settings) -> list[str]:
     if settings.restart_grace and settings.store != "libsql":
         problems.append(
             "ANVILMQ_RESTART_GRACE requires ANVILMQ_STORE=libsql; unset it, and on PostgreSQL run several replicas instead"
-        )
-    if settings.restore_hold and not settings.restore_from:
-        problems.append(
-            "ANVILMQ_RESTORE_HOLD needs ANVILMQ_RESTORE_FROM; pass --hold to the other ways of restoring"
         )
     if (
         settings.auth == "none"

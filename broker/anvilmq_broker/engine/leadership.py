@@ -105,7 +105,7 @@ class Leadership:
                 )
                 self._check_for_lost_writes(self._store.cache.seq)
                 if origin.was_restored_in_place(self._database):
-                    self._store.finish_restore(opening, self._clock.wall_ms())
+                    self._store.finish_restore(opening, self._clock.wall_ms(), hold=True)
                     log.warning("database_restored", requeued_jobs=len(opening.leases))
                     opening = self._store.start()
                 origin.record(self._database)

@@ -16,6 +16,7 @@ from anvilmq_operator.render import pod
 SECRET: Final = "anvilmq-backup"
 LOCATION: Final = "ANVILMQ_BACKUP_LOCATION"
 RESTORE_FROM: Final = "ANVILMQ_RESTORE_FROM"
+HOLD: Final = "ANVILMQ_RESTORE_HOLD"
 ALLOW_EMPTY: Final = "OPTIONAL_ANVILMQ_RESTORE_ALLOW_EMPTY"
 VOLUME: Final = "backups"
 SOURCE_VOLUME: Final = "restore"
@@ -47,7 +48,7 @@ def settings(backup: Backup | None) -> dict[str, str]:
         "ANVILMQ_BACKUP_SCHEDULE": backup.schedule,
         "ANVILMQ_BACKUP_KEEP": str(backup.keep or ""),
     }
-    if backup.restore_from:
+    if backup.restore_from not in ("", "never"):
         source = location
         if backup.restore_source:
             # A source without a URL is a claim, which is mounted at this path.
@@ -56,7 +57,7 @@ def settings(backup: Backup | None) -> dict[str, str]:
         file_name = "" if backup.restore_from in ("latest", "auto") else backup.restore_from
         values[RESTORE_FROM] = f"{source}/{file_name}"
         # A hold keeps the restored jobs from running until a user resumes the broker.
-        values["ANVILMQ_RESTORE_HOLD"] = "1" if backup.holds else ""
+        values[HOLD] = "1" if backup.holds else ""
         values[ALLOW_EMPTY] = "1" if backup.is_auto else ""
     if backup.s3:
         values |= {ENDPOINT: backup.s3.endpoint, "AWS_DEFAULT_REGION": backup.s3.region}
@@ -92,6 +93,13 @@ def limit_endpoint_to_s3(env: list[dict[str, Any]]) -> None:
     for variable in env:
         if variable["name"] == ENDPOINT and _host(variable["value"]).endswith(_AMAZON_DOMAINS):
             variable["name"] = S3_ONLY_ENDPOINT
+
+
+def decline_default_hold(env: list[dict[str, Any]]) -> None:
+    """Turn off the hold that the broker adds by default, if the pod restores without one."""
+    names = {variable["name"] for variable in env}
+    if RESTORE_FROM in names and HOLD not in names:
+        env.append({"name": HOLD, "value": "0"})
 
 
 def _host(url: str) -> str:

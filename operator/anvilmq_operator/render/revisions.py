@@ -25,6 +25,8 @@ class Revision(enum.IntEnum):
     """Declines injected instrumentation, and does not send STS requests to Amazon S3. A broker on a
     volume has no preStop hook.
     """
+    DEFAULT_RESTORE = 3
+    """A broker with backups restores an empty volume and stays on hold, unless its spec declines."""
 
 
 LATEST_REVISION: Final = max(Revision)
@@ -37,6 +39,8 @@ def apply(template: dict[str, Any], revision: Revision = LATEST_REVISION) -> dic
         pod.decline_injection(template["metadata"])
         (container,) = template["spec"]["containers"]
         backup.limit_endpoint_to_s3(container["env"])
+        if revision >= Revision.DEFAULT_RESTORE:
+            backup.decline_default_hold(container["env"])
     return template
 
 

@@ -28,6 +28,9 @@ def stateful_set(
     """Render the StatefulSet. Parallel pod management stops an unready pod from blocking its
     replacement.
     """
+    if revision >= Revision.DEFAULT_RESTORE and broker.spec.backup is not None:
+        spec = msgspec.structs.replace(broker.spec, backup=broker.spec.backup.with_defaults())
+        broker = msgspec.structs.replace(broker, spec=spec)
     template = revisions.apply(broker_pod.template(names, broker), revision)
     (container,) = template["spec"]["containers"]
     if revision >= Revision.MANAGED_CLUSTERS:

@@ -9,6 +9,7 @@ from anvilmq_broker.store.db.postgres.database import PostgresDatabase
 from anvilmq_broker.store.store import SqlStore
 from anvilmq_proto.v1 import queue_service_pb2 as queue_pb
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_pb
+from anvilmq_proto.v1.system_service_pb2 import ResumeBrokerRequest
 from tests.e2e.failover.workload import QUEUE, TICK, Workload, configure
 from tests.e2e.processes.load import SLOTS, admin
 from tests.support import postgres
@@ -89,6 +90,8 @@ async def test_work_finishes_with_correct_counts_and_no_repeated_tick(tmp_path):
                     in_thread=True,
                 )
                 await wait_for_leader(replicas)
+                async with admin(replicas[0].url) as api:
+                    assert (await api.resume_broker(ResumeBrokerRequest())).resumed
                 await workload.progress(replicas)
                 earlier, fired = acknowledged(), len(ticks())
                 await workload.progress(replicas)

@@ -76,6 +76,7 @@ def test_work_finishes_after_the_volume_is_lost(kubectl):
     backup = {
         "claimName": "anvilmq-backups-new",
         "restoreFrom": "latest",
+        "restoreHold": False,
         "restoreSource": LOCATION,
     }
     kubectl.apply(new_claim, broker(auth=OPEN, backup=backup), *worker)

@@ -62,7 +62,7 @@ def test_lost_volume_is_reported_until_it_is_acknowledged(kubectl):
     kubectl.apply(BACKUP_CLAIM, resources.broker(backup=LOCATION))
     kubectl.wait("--for=condition=DataIntact", BROKER)
 
-    replace_volume(kubectl)
+    replace_volume(kubectl, restoreFrom="never")
 
     kubectl.wait("--for=jsonpath={.status.reason}=DatabaseReplaced", BROKER)
     wait_until(
@@ -85,7 +85,7 @@ def test_nothing_starts_until_the_broker_is_resumed(kubectl):
         job_id = app.ref("reports", "announce").add_sync({"text": "restored"}).id
     wait_until(lambda: job_ids(kubectl, "ticks"), "the scheduler fires")
 
-    replace_volume(kubectl, restoreFrom=back_up(kubectl), restoreHold=True)
+    replace_volume(kubectl, restoreFrom=back_up(kubectl))
     wait_for_hold(kubectl)
 
     ticks = job_ids(kubectl, "ticks")

@@ -105,6 +105,8 @@ def test_next_leader_finishes_a_restore_in_place_once(site):
     site.clock.advance(2 * HOUR_MS)
     leader = site.node().serve()
     assert not leader.db.execute("SELECT 1 FROM jobs WHERE scheduler = 'hourly'")
+    assert leader.call(CLAIM).deliveries == []
+    assert leader.call(ResumeBroker()).resumed
     (job,) = leader.call(CLAIM).deliveries
     assert (bundles.ref(job), job.attempt) == (bundles.ref(site.job), 1)
     leader.db.close()
@@ -122,7 +124,7 @@ def test_dump_in_another_database_is_a_move_unless_the_restore_is_finished(
     site.url = site.create_database()
     site.restore()
     if finished:
-        assert [site.finish_restore() for _ in range(2)] == [(0, "RestoreFinished")] * 2
+        assert [site.finish_restore("--no-hold") for _ in range(2)] == [(0, "RestoreFinished")] * 2
     ((stored_ms,),) = site.node().join().db.execute("SELECT now_ms FROM engine")
     site.clock.set_wall(max(stored_ms, site.clock.wall_ms() + 2 * HOUR_MS))
     assert site.outcome() == expected
@@ -132,7 +134,7 @@ def test_dump_in_another_database_is_a_move_unless_the_restore_is_finished(
 def test_hold_lasts_through_a_failover_until_a_leader_resumes(site):
     site.url = site.create_database()
     site.restore()
-    assert [site.finish_restore("--hold"), site.finish_restore()] == [(0, "RestoreFinished")] * 2
+    assert [site.finish_restore(), site.finish_restore("--no-hold")] == [(0, "RestoreFinished")] * 2
     site.node().serve().db.close()
     leader = site.node().serve()
     assert leader.call(CLAIM).deliveries == []

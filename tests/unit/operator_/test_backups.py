@@ -150,7 +150,7 @@ HOLD = {"claimName": "anvilmq-backups", "restoreFrom": "latest", "restoreHold": 
 
 def test_hold_reaches_the_broker_only_when_it_is_set():
     assert render(**HOLD)[2].restore_hold
-    assert "ANVILMQ_RESTORE_HOLD" not in render(**HOLD | {"restoreHold": False})[1]
+    assert not render(**HOLD | {"restoreHold": False})[2].restore_hold
 
 
 async def test_broker_on_hold_is_ready_and_says_so_until_it_resumes(harness):

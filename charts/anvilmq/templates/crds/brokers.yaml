@@ -301,14 +301,6 @@ spec:
                 x-kubernetes-validations:
                 - rule: "!has(self.s3) || !has(self.claimName)"
                   message: set exactly one of s3 and claimName
-                - rule: "!has(self.restoreSource) || has(self.restoreFrom) || !(has(self.s3) || has(self.claimName))"
-                  fieldPath: .restoreFrom
-                  message: restoreSource has no effect without restoreFrom; set it to auto, latest or a file name
-                - rule: >-
-                    !has(self.restoreHold) || !self.restoreHold || has(self.restoreFrom) ||
-                    !(has(self.s3) || has(self.claimName))
-                  fieldPath: .restoreFrom
-                  message: restoreHold has no effect without restoreFrom; set it to auto, latest or a file name
                 - rule: "!self.?restoreSource.?url.hasValue() || !has(self.claimName)"
                   fieldPath: .restoreSource.url
                   message: the source uses the endpoint and credentials of s3; set s3 too
@@ -381,17 +373,16 @@ spec:
                     type: string
                     description: >-
                       Backup to restore at startup if the volume has no database. With "auto", the broker restores the
-                      newest backup with a hold, or starts empty if the location has none. With "latest" or the name of a
-                      .db file, the backup must exist. Existing data is never replaced. If the location is unreachable or
-                      the backup is damaged, the broker does not start.
+                      newest backup, or starts empty if the location has none. With "latest" or the name of a .db file,
+                      the backup must exist. With "never", the broker starts empty. Existing data is never replaced. If
+                      the location is unreachable or the backup is damaged, the broker does not start. Defaults to "auto".
                     maxLength: 255
-                    pattern: ^(auto|latest|[A-Za-z0-9._-]+\.db)$
+                    pattern: ^(auto|latest|never|[A-Za-z0-9._-]+\.db)$
                   restoreHold:
                     type: boolean
                     description: >-
                       After restoreFrom has restored a backup, start no job and pass no timeout or tick until someone runs
-                      `kubectl anvilmq admin resume`. The Broker stays Ready. Defaults to true with "auto", and
-                      otherwise to false.
+                      `kubectl anvilmq admin resume`. The Broker stays Ready. Defaults to true.
                   restoreSource:
                     type: object
                     description: >-

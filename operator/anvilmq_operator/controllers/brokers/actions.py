@@ -155,15 +155,17 @@ async def _request_backup_check(state: Reconciliation, observed: plan.Observed) 
 
 
 async def _report_late_restore(state: Reconciliation, observed: plan.Observed) -> None:
-    """Warn if `restoreFrom` has arrived after a default Broker created an empty database."""
+    """Warn if `spec.backup` has arrived after a default Broker created an empty database."""
     own_settings = state.resource.spec.get("backup") or {}
     if own_settings.get("restoreSource"):
         return  # `_report_late_source` has the remedy for another location.
-    has_source = own_settings.get("restoreFrom")
-    had_default_source = state.ctx.settings.broker_defaults.backup.get("restoreFrom")
+    backup = state.broker.spec.backup
+    has_source = bool(own_settings) and backup is not None and backup.restore_from != "never"
+    defaults = state.ctx.settings.broker_defaults.backup
+    had_default_source = bool(defaults) and defaults.get("restoreFrom") != "never"
     if has_source and not had_default_source and observed.stateful_set is not None:
         message = (
-            "backup.restoreFrom may have no effect, because a default Broker started first with an empty database; "
+            "spec.backup has restored nothing, because a default Broker started first with an empty database; "
             "if this namespace has backups, list them with `kubectl anvilmq restore`, and restore the newest"
         )
         await state.ctx.events.post(state.resource, "RestoreSkipped", message, warning=True)

@@ -94,11 +94,13 @@ def is_restore_late(database: Database, observed: Observed, spec: model.BrokerSp
     It is also late if the Broker's own location has changed, as when a wrong bucket is corrected.
     A change of `restoreSource` does not count, because a broker lists only its own location.
     """
-    is_auto = spec.backup is not None and spec.backup.is_auto
-    if not is_auto or observed.stateful_set is None or database.reason is not Reason.UNCHANGED:
+    if spec.backup is None or not spec.backup.with_defaults().is_auto:
+        return False
+    if observed.stateful_set is None or database.reason is not Reason.UNCHANGED:
         return False
     live = _variables(observed.stateful_set)
-    if backup.ALLOW_EMPTY not in live:
+    # The default that comes with an upgrade is no sign that anyone expected a restore.
+    if spec.backup.is_auto and backup.ALLOW_EMPTY not in live:
         return True
     if live.get(backup.LOCATION) != backup.effective_location(spec):
         return True

@@ -234,7 +234,7 @@ def _lasting_obstacle(observed: Observed, spec: model.BrokerSpec) -> str:
         return "spec.backup is not set"
     if spec.suspend:
         return "the Broker is suspended"
-    if spec.backup.is_auto and "restoreHoldTime" in observed.broker.status:
+    if spec.backup.with_defaults().is_auto and "restoreHoldTime" in observed.broker.status:
         return "the broker is on hold after a restore"
     return ""
 

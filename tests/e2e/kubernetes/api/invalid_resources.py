@@ -50,14 +50,6 @@ INVALID: dict[str, tuple[Object, str]] = {
         broker(backup={"s3": S3 | {"caSecretRef": {"name": "tls"}}}),
         "caSecretRef",
     ),
-    "a source without restoreFrom": (
-        broker(backup={"s3": S3, "restoreSource": S3}),
-        "without restoreFrom",
-    ),
-    "a hold without restoreFrom": (
-        broker(backup=CLAIM | {"restoreHold": True}),
-        "without restoreFrom",
-    ),
     "an empty source": (
         broker(backup=RESTORE | {"s3": S3, "restoreSource": {}}),
         "exactly one of url and claimName",

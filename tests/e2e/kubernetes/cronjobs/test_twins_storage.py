@@ -16,7 +16,8 @@ NAMES = ("known", "unknown", "orphan")
 
 
 def replace_volume(kubectl, restore_from):
-    kubectl.patch(BROKER, {"spec": {"suspend": True, "backup": {"restoreFrom": restore_from}}})
+    backup = {"restoreFrom": restore_from, "restoreHold": False}
+    kubectl.patch(BROKER, {"spec": {"suspend": True, "backup": backup}})
     kubectl("delete", CLAIM)
     kubectl.patch(BROKER, {"spec": {"suspend": False}})
     kubectl.wait("--for=create", POD)
@@ -24,7 +25,7 @@ def replace_volume(kubectl, restore_from):
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("restore_from", [None, "latest"], ids=["new-volume", "restore"])
+@pytest.mark.parametrize("restore_from", ["never", "latest"], ids=["new-volume", "restore"])
 def test_running_pods_finish_after_the_brokers_data_is_replaced(kubectl, restore_from):
     cronjobs = [twins.cronjob(name, SCRIPT, spec={"concurrencyPolicy": "Forbid"}) for name in NAMES]
     kubectl.apply(BACKUP_CLAIM)
@@ -61,7 +62,7 @@ def test_running_pods_finish_after_the_brokers_data_is_replaced(kubectl, restore
             kubectl.exec(pod, "touch", "/tmp/finish")
         kubectl.wait("--for=jsonpath={.status.phase}=Succeeded", *pods)
         wait_until(lambda: len(pairs.pods("unknown", twins.OURS)) == 2, "the next run starts")
-        if restore_from:
+        if restore_from == "latest":
             known.result_sync(timeout=pools.WAIT)
         assert (len(pairs.pods("known", twins.OURS)), pairs.overlaps("unknown")) == (1, (0, 0))
         kubectl("delete", "jobscheduler/unknown", "--cascade=foreground")

@@ -1,10 +1,7 @@
 """Backups, restores and compaction with a real broker and the CLI."""
 
 import asyncio
-import shlex
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -58,7 +55,6 @@ def test_broker_starts_from_a_backup_only_if_it_is_intact_and_there_is_no_data(b
     [
         "command",
         pytest.param("setting", marks=pytest.mark.thorough),
-        pytest.param("advice", marks=pytest.mark.thorough),
     ],
 )
 def test_restored_broker_stays_on_hold_across_restarts_until_it_is_resumed(broker, tmp_path, route):
@@ -69,17 +65,9 @@ def test_restored_broker_stays_on_hold_across_restarts_until_it_is_resumed(broke
     (tmp_path / "data/backups").rename(tmp_path / "saved")
     shutil.rmtree(tmp_path / "data")
     if route == "command":
-        assert cli.run("admin", "restore", "saved", "--data-dir", "data", "--hold").code == 0
-    elif route == "advice":
-        advice = cli.run("admin", "restore", "saved", "--data-dir", "data").err
-        program, *arguments = shlex.split(advice.split("`")[1])
-        command = [Path(sys.executable).with_name(program), *arguments]
-        subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
+        assert cli.run("admin", "restore", "saved", "--data-dir", "data").code == 0
     else:
-        broker.settings |= {
-            "ANVILMQ_RESTORE_FROM": str(tmp_path / "saved"),
-            "ANVILMQ_RESTORE_HOLD": "1",
-        }
+        broker.settings["ANVILMQ_RESTORE_FROM"] = str(tmp_path / "saved")
     with broker:
         assert "restore_held" in broker.tail()
     with broker:
@@ -87,6 +75,18 @@ def test_restored_broker_stays_on_hold_across_restarts_until_it_is_resumed(broke
         assert "on hold" in cli.run("job", "why", job).out
         cli.run("admin", "resume")
         assert "\nanvilmq_restore_hold 0" in broker.get("/metrics")
+    with broker:
+        assert "no worker" in cli.run("job", "why", job).out
+
+
+def test_restore_without_a_hold_acts_at_once(broker, tmp_path):
+    cli = Commands(broker.url, tmp_path)
+    with broker:
+        job = cli.run("add", "mail", "send").out.strip()
+        cli.run("admin", "backup")
+    (tmp_path / "data/backups").rename(tmp_path / "saved")
+    shutil.rmtree(tmp_path / "data")
+    assert cli.run("admin", "restore", "saved", "--data-dir", "data", "--no-hold").code == 0
     with broker:
         assert "no worker" in cli.run("job", "why", job).out
 

@@ -11,6 +11,7 @@ from tests.unit.operator_.restores.cluster import Cluster
 
 BUCKET = {"s3": {"url": "s3://backups/shop"}}
 AUTO = BUCKET | {"restoreFrom": "auto"}
+NEVER = BUCKET | {"restoreFrom": "never"}
 WRONG_BUCKET = {"s3": {"url": "s3://backups/sohp"}, "restoreFrom": "auto"}
 SOURCE = {"restoreSource": {"url": "s3://backups/original"}}
 WRONG_SOURCE = {"restoreSource": {"url": "s3://backups/orignial"}}
@@ -38,8 +39,8 @@ async def roll_out(cluster):
 
 @pytest.mark.parametrize(
     "before",
-    [{}, {"durability": "Relaxed"}, {"backup": BUCKET}, {"backup": WRONG_BUCKET}],
-    ids=["default Broker", "no backups", "no restoreFrom", "wrong bucket"],
+    [{}, {"durability": "Relaxed"}, {"backup": NEVER}, {"backup": WRONG_BUCKET}],
+    ids=["default Broker", "no backups", "never", "wrong bucket"],
 )
 async def test_late_restore_is_reported_until_it_is_acknowledged(harness, before):
     cluster = await start(harness, **before)
