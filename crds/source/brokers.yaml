@@ -427,8 +427,14 @@ spec:
                   enabled:
                     type: boolean
                     description: >-
-                      Enables TLS. Requires a Secret named anvilmq-tls in this namespace, with the keys tls.crt, tls.key
-                      and ca.crt. Renewed certificates are loaded without a restart. Defaults to false.
+                      Enables TLS, with the certificate in the Secret anvilmq-tls of this namespace, which needs the keys
+                      tls.crt, tls.key and ca.crt. Renewed certificates are loaded without a restart. Defaults to the
+                      value of autoCertificate.
+                  autoCertificate:
+                    type: boolean
+                    description: >-
+                      Lets the operator issue and renew a certificate while the Secret anvilmq-tls does not exist. Its CA
+                      is published as ca.crt in the Secret anvilmq-binding. Defaults to false.
               auth:
                 type: object
                 description: Client authentication settings.
@@ -781,6 +787,7 @@ spec:
                 format: int64
                 description: Most recent metadata.generation with which the Broker was ready and had no change pending.
                 minimum: 1
+                maximum: 9007199254740991
               observedGeneration:
                 type: integer
                 format: int64

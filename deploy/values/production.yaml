@@ -1,4 +1,4 @@
-# Chart values that turn on backups, automatic restores and notices for every namespace.
+# Chart values that turn on backups, TLS and notices for every namespace.
 # docs/howto/production.md lists the Secrets that they need.
 brokerDefaults:
   backup:
@@ -7,6 +7,8 @@ brokerDefaults:
     # Avoid the minutes when your schedules fire, because a restore repeats the runs that were unfinished.
     schedule: "53 * * * *"
     keep: 48
+  # Clients must reconnect with TLS, so switch the Brokers of a running installation one at a time first.
+  tls: {autoCertificate: true}
 notices:
   secretName: chat
   clusterName: production

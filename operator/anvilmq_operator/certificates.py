@@ -1,12 +1,12 @@
-"""Issues and renews the certificate with which a Broker's replicas authenticate each other.
+"""Issues and renews the certificates of a Broker's gRPC port, and of the link between its replicas.
 
-Each Broker has its own CA, which stays the same across renewals. The kubelet updates each pod's
-files at a different time, so replicas with the old and new certificates must trust each other.
+Each has its own CA, which stays the same across renewals. Clients therefore need no update, and
+replicas with the old and new certificates trust each other while the kubelet updates their files.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 FILES: Final = ("ca.crt", "ca.key", "tls.crt", "tls.key")
-HOST: Final = "anvilmq-replica"
+REPLICA_HOSTS: Final = ("anvilmq-replica",)
 """The name that a replica expects in the leader's certificate."""
 _LIFETIME: Final = timedelta(days=365)
 _CA_LIFETIME: Final = 100 * _LIFETIME
@@ -30,14 +30,22 @@ class _Pair(NamedTuple):
     key: ec.EllipticCurvePrivateKey
 
 
-def ensure(files: Mapping[str, str], now_ms: int) -> dict[str, str]:
+def ensure(files: Mapping[str, str], hosts: Sequence[str], now_ms: int) -> dict[str, str]:
     """Return the PEM files by name, replacing those that are missing, damaged or due for
     renewal.
     """
     now = datetime.fromtimestamp(now_ms / 1_000, UTC)
-    ca = _load(files, "ca", None, now) or _issue(None, now)
-    replica = _load(files, "tls", ca, now) or _issue(ca, now)
-    return _dump("ca", ca) | _dump("tls", replica)
+    ca = _load(files, "ca", None, now) or _issue(None, (), now)
+    server = _load(files, "tls", ca, now)
+    # A Secret that was restored into another namespace has the names of the original.
+    if server is None or _hosts_of(server.certificate) != list(hosts):
+        server = _issue(ca, hosts, now)
+    return _dump("ca", ca) | _dump("tls", server)
+
+
+def _hosts_of(certificate: x509.Certificate) -> list[str]:
+    names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    return names.value.get_values_for_type(x509.DNSName)
 
 
 def _load(files: Mapping[str, str], stem: str, issuer: _Pair | None, now: datetime) -> _Pair | None:
@@ -59,12 +67,12 @@ def _load(files: Mapping[str, str], stem: str, issuer: _Pair | None, now: dateti
     )
 
 
-def _issue(issuer: _Pair | None, now: datetime) -> _Pair:
-    """Issue a replica certificate, or a self-signed CA if there is no issuer."""
+def _issue(issuer: _Pair | None, hosts: Sequence[str], now: datetime) -> _Pair:
+    """Issue a certificate for the hosts, or a self-signed CA if there is no issuer."""
     key = ec.generate_private_key(ec.SECP256R1())
     signer = issuer.key if issuer else key
     subject = x509.Name(
-        [x509.NameAttribute(NameOID.COMMON_NAME, HOST if issuer else "AnvilMQ replica CA")]
+        [x509.NameAttribute(NameOID.COMMON_NAME, hosts[0] if issuer else "AnvilMQ CA")]
     )
     usage = x509.KeyUsage(
         digital_signature=True,
@@ -99,7 +107,7 @@ def _issue(issuer: _Pair | None, now: datetime) -> _Pair:
         )
         builder = builder.add_extension(purposes, critical=False)
         builder = builder.add_extension(
-            x509.SubjectAlternativeName([x509.DNSName(HOST)]), critical=False
+            x509.SubjectAlternativeName([x509.DNSName(host) for host in hosts]), critical=False
         )
     return _Pair(builder.sign(signer, hashes.SHA256()), key)
 

@@ -191,10 +191,11 @@ class Storage(msgspec.Struct, frozen=True, rename="camel", omit_defaults=True):
         )
 
 
-class Tls(msgspec.Struct, frozen=True):
-    """TLS settings. The certificate comes from the `anvilmq-tls` Secret."""
+class Tls(msgspec.Struct, frozen=True, rename="camel"):
+    """TLS settings. With `auto_certificate`, the operator issues a certificate if there is none."""
 
     enabled: bool = False
+    auto_certificate: bool = False
 
 
 class Auth(msgspec.Struct, frozen=True):
@@ -369,10 +370,9 @@ def broker_spec(spec: Mapping[str, Any], defaults: BrokerDefaults, namespace: st
         "networkPolicy": defaults.network_policy,
         "serviceAccount": defaults.service_account,
     }
-    parsed = parse(
-        {**spec, **{name: {**values, **spec.get(name, {})} for name, values in sections.items()}},
-        BrokerSpec,
-    )
+    merged = {name: {**values, **spec.get(name, {})} for name, values in sections.items()}
+    merged["tls"].setdefault("enabled", merged["tls"].get("autoCertificate", False))
+    parsed = parse({**spec, **merged}, BrokerSpec)
     has_location = parsed.backup is not None and (parsed.backup.s3 or parsed.backup.claim_name)
     if has_location or parsed.storage.store is Store.POSTGRES:
         return parsed
@@ -423,6 +423,8 @@ class EffectiveBroker(msgspec.Struct, frozen=True):
     operator_namespace: str
     defaults: BrokerDefaults
     defaults_to_one_gateway: bool = False
+    has_issued_certificate: bool = False
+    """Whether it serves TLS with the operator's certificate, rather than with the user's."""
 
     @property
     def uses_postgres(self) -> bool:

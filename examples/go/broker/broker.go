@@ -20,7 +20,7 @@ func Connect() (*grpc.ClientConn, error) {
 	url := cmp.Or(os.Getenv("ANVILMQ_URL"), "localhost:50051")
 	address, useTLS := strings.CutPrefix(strings.TrimPrefix(url, "anvilmq://"), "anvilmqs://")
 	transport := insecure.NewCredentials()
-	if file := os.Getenv("ANVILMQ_CA_FILE"); file != "" {
+	if file := os.Getenv("ANVILMQ_CA_FILE"); useTLS && file != "" {
 		var err error
 		if transport, err = credentials.NewClientTLSFromFile(file, ""); err != nil {
 			return nil, err

@@ -66,7 +66,7 @@ async def broker(kube: Kube, resource: model.Resource, spec: model.BrokerSpec) -
         warning = rollout.creation_error(deployment) or await _pending_warning(kube, pod)
     migration_pod = objects.get(MIGRATION_POD)
     warning = await _pending_warning(kube, migration_pod) or warning
-    tls = await kube.find("Secret", namespace, n.TLS) if spec.tls.enabled else None
+    tls = await _certificate(kube, namespace, spec.tls)
     log = await _migration_log(kube, migration_pod)
     orphan = None
     if stateful_set is None and deployment is None and claim is not None:
@@ -78,10 +78,18 @@ async def broker(kube: Kube, resource: model.Resource, spec: model.BrokerSpec) -
 
 async def with_spec(kube: Kube, observed: Observed, spec: model.BrokerSpec) -> Observed:
     """Update the parts of an observation that depend on `brokerDefaults`."""
-    tls = None
-    if spec.tls.enabled:
-        tls = observed.tls or await kube.find("Secret", observed.broker.key.namespace, n.TLS)
+    tls = await _certificate(kube, observed.broker.key.namespace, spec.tls)
     return replace(observed, tls=tls, common_labels=spec.common_labels)
+
+
+async def _certificate(kube: Kube, namespace: str, settings: model.Tls) -> Manifest | None:
+    """Read the user's TLS Secret, or else the operator's, if the Broker can use it."""
+    if not settings.enabled:
+        return None
+    secret = await kube.find("Secret", namespace, n.TLS)
+    if secret is None and settings.auto_certificate:
+        return await kube.find("Secret", namespace, n.AUTO_TLS)
+    return secret
 
 
 async def _objects(

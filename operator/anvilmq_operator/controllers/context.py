@@ -124,7 +124,8 @@ class Context:
         """Queue a waiting resource for the time at which it becomes stalled."""
         due_ms = deadlines.due_at_ms(resource.status)
         now_ms = self.clock.wall_ms()
-        if due_ms is not None and due_ms > now_ms:
+        # A Broker has its own deadline, and is polled until then.
+        if resource.key.kind != model.BROKER and due_ms is not None and due_ms > now_ms:
             self.queue.add(resource.key, (due_ms - now_ms) / 1_000)
 
     def _queue_broker_dependents(self, namespace: str, before: BrokerView | None) -> None:

@@ -98,5 +98,6 @@ def _secret_volumes(broker: EffectiveBroker) -> list[dict[str, Any]]:
     if broker.spec.auth.mode != "None":
         volumes.append(pod.secret_volume("admin", n.ADMIN, "tokens.yaml"))
     if broker.spec.tls.enabled:
-        volumes.append(pod.secret_volume("tls", n.TLS, "tls.crt", "tls.key"))
+        secret = n.AUTO_TLS if broker.has_issued_certificate else n.TLS
+        volumes.append(pod.secret_volume("tls", secret, "tls.crt", "tls.key"))
     return volumes

@@ -15,6 +15,7 @@ BINDING: Final = "anvilmq-binding"
 ADMIN: Final = "anvilmq-admin"
 VIEWER: Final = "anvilmq-viewer"
 TLS: Final = "anvilmq-tls"
+AUTO_TLS: Final = "anvilmq-auto-tls"
 LINK: Final = "anvilmq-link"
 DASHBOARD: Final = "anvilmq-dashboard"
 MIGRATION: Final = "anvilmq-migrate"
@@ -68,6 +69,17 @@ class Names(msgspec.Struct, frozen=True):
     def host(self) -> str:
         """The broker's in-cluster host name."""
         return f"{NAME}.{self.namespace}.svc"
+
+    @property
+    def certificate_hosts(self) -> tuple[str, ...]:
+        """The names by which clients in the cluster can reach the broker."""
+        return (
+            NAME,
+            f"{NAME}.{self.namespace}",
+            self.host,
+            f"{self.host}.cluster.local",
+            f"*.{HEADLESS}.{self.namespace}.svc",
+        )
 
     @property
     def dashboard_host(self) -> str:

@@ -26,7 +26,7 @@ class Revision(enum.IntEnum):
     volume has no preStop hook.
     """
     DEFAULT_RESTORE = 3
-    """A broker with backups restores an empty volume and stays on hold, unless its spec declines."""
+    """By default, a broker with backups restores an empty volume and stays on hold."""
 
 
 LATEST_REVISION: Final = max(Revision)

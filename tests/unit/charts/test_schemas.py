@@ -113,7 +113,7 @@ def test_chart_broker_defaults_match_the_broker_schema() -> None:
         "restoreFrom",
         "restoreHold",
     }
-    assert defaults["backup"]["properties"]["restoreFrom"]["enum"] == ["auto"]
+    assert defaults["backup"]["properties"]["restoreFrom"]["enum"] == ["auto", "never"]
     assert set(defaults["storage"]["properties"]) == {"size", "storageClassName", "accessMode"}
     for name in defaults.keys() - {"storage", "backup"}:
         assert defaults[name] == spec[name]

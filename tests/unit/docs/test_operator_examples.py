@@ -89,7 +89,7 @@ def test_operator_starts_with_the_production_values(tmp_path):
     parsed = settings.read(
         flags, {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": "443"}
     )
-    assert parsed.broker_defaults.backup["restoreFrom"] == "auto"
+    assert parsed.broker_defaults.backup["keep"] == 48
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ from anvilmq_operator import certificates
 
 DAY_MS = 86_400_000
 NOW = int(time.time() * 1_000)
+HOSTS = certificates.REPLICA_HOSTS
 
 
 def handshake(directory, server_files, client_files):
@@ -25,7 +26,7 @@ def handshake(directory, server_files, client_files):
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     server = context(ssl.PROTOCOL_TLS_SERVER, server_files).wrap_bio(up, down, server_side=True)
     client = context(ssl.PROTOCOL_TLS_CLIENT, client_files).wrap_bio(
-        down, up, server_hostname=certificates.HOST
+        down, up, server_hostname=HOSTS[0]
     )
     for side in (client, server) * 2:
         with contextlib.suppress(ssl.SSLWantReadError):
@@ -34,9 +35,9 @@ def handshake(directory, server_files, client_files):
 
 
 def test_old_and_renewed_certificates_trust_each_other(tmp_path):
-    old = certificates.ensure({}, NOW - 250 * DAY_MS)
-    assert certificates.ensure(old, NOW - 10 * DAY_MS) == old
-    new = certificates.ensure(old, NOW)
+    old = certificates.ensure({}, HOSTS, NOW - 250 * DAY_MS)
+    assert certificates.ensure(old, HOSTS, NOW - 10 * DAY_MS) == old
+    new = certificates.ensure(old, HOSTS, NOW)
     assert new["tls.key"] != old["tls.key"]
     handshake(tmp_path, old, new)
     handshake(tmp_path, new, old)
@@ -44,11 +45,15 @@ def test_old_and_renewed_certificates_trust_each_other(tmp_path):
 
 def test_certificate_of_another_broker_is_rejected(tmp_path):
     with pytest.raises(ssl.SSLCertVerificationError):
-        handshake(tmp_path, certificates.ensure({}, NOW), certificates.ensure({}, NOW))
+        handshake(
+            tmp_path, certificates.ensure({}, HOSTS, NOW), certificates.ensure({}, HOSTS, NOW)
+        )
 
 
 @pytest.mark.parametrize("name", certificates.FILES)
 def test_damaged_or_mismatched_file_is_replaced(tmp_path, name):
-    for content in ("damaged", certificates.ensure({}, NOW)[name]):
-        repaired = certificates.ensure(certificates.ensure({}, NOW) | {name: content}, NOW)
+    for content in ("damaged", certificates.ensure({}, HOSTS, NOW)[name]):
+        repaired = certificates.ensure(
+            certificates.ensure({}, HOSTS, NOW) | {name: content}, HOSTS, NOW
+        )
         handshake(tmp_path, repaired, repaired)

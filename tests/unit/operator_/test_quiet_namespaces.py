@@ -7,7 +7,7 @@ import yaml
 
 from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import model
-from anvilmq_operator.plan.drift import quantity
+from anvilmq.manifests import quantities
 from tests.support.quiet_namespaces import JOB_REQUESTS, QUOTA, ROOT, SECTION, VALUES
 from tests.unit.operator_.builders import pod
 from tests.unit.operator_.harness import make_scheduler, running
@@ -34,14 +34,14 @@ async def reserved(directory, values):
     ]
     parts += [claim["spec"] for spec in workloads for claim in spec.get("volumeClaimTemplates", ())]
     return [
-        sum(quantity(part["resources"]["requests"].get(name, "0")) for part in parts)
+        sum(quantities.parse(part["resources"]["requests"].get(name, "0")) for part in parts)
         for name in ("cpu", "memory", "storage")
     ]
 
 
 def documented(row):
     (line,) = (line for line in SECTION.splitlines() if line.startswith(f"| {row} |"))
-    return [quantity(cell.strip().replace(",", "")) for cell in line.split("|")[2:5]]
+    return [quantities.parse(cell.strip().replace(",", "")) for cell in line.split("|")[2:5]]
 
 
 async def test_documented_totals_and_quota_follow_from_the_values(tmp_path):
@@ -55,9 +55,9 @@ async def test_documented_totals_and_quota_follow_from_the_values(tmp_path):
     assert documented("60 namespaces with the defaults") == [
         60 * one for one in await reserved(tmp_path, defaults)
     ]
-    assert {name: quantity(limit) for name, limit in QUOTA["spec"]["hard"].items()} == {
-        "requests.cpu": cpu + quantity(JOB_REQUESTS["cpu"]),
-        "requests.memory": memory + quantity(JOB_REQUESTS["memory"]),
+    assert {name: quantities.parse(limit) for name, limit in QUOTA["spec"]["hard"].items()} == {
+        "requests.cpu": cpu + quantities.parse(JOB_REQUESTS["cpu"]),
+        "requests.memory": memory + quantities.parse(JOB_REQUESTS["memory"]),
         "requests.storage": storage,
         "pods": 3,
     }

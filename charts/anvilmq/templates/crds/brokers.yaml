@@ -455,8 +455,14 @@ spec:
                   enabled:
                     type: boolean
                     description: >-
-                      Enables TLS. Requires a Secret named anvilmq-tls in this namespace, with the keys tls.crt, tls.key
-                      and ca.crt. Renewed certificates are loaded without a restart. Defaults to false.
+                      Enables TLS, with the certificate in the Secret anvilmq-tls of this namespace, which needs the keys
+                      tls.crt, tls.key and ca.crt. Renewed certificates are loaded without a restart. Defaults to the
+                      value of autoCertificate.
+                  autoCertificate:
+                    type: boolean
+                    description: >-
+                      Lets the operator issue and renew a certificate while the Secret anvilmq-tls does not exist. Its CA
+                      is published as ca.crt in the Secret anvilmq-binding. Defaults to false.
               auth:
                 type: object
                 description: Client authentication settings.

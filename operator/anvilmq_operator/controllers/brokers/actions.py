@@ -13,7 +13,7 @@ from anvilmq_operator.controllers.brokers.reconciliation import Reconciliation
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan import drift, pods, view
 from anvilmq_operator.plan.brokers import broker as plan
-from anvilmq_operator.plan.brokers import data_loss, migration
+from anvilmq_operator.plan.brokers import data_loss, migration, tls
 from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Reason
 from anvilmq_operator.render import names as n
@@ -86,17 +86,19 @@ def _plan(
     restore = state.restorer.restore
     if restore is not None and restore.stops_broker:
         return plan.scale_down(observed)
-    if migration.is_needed(observed, state.broker):
-        return migration.decide(
-            observed, state.broker, tokens, expansion_rejected=expansion_rejected
-        )
-    if not state.broker.uses_postgres:
-        return plan.on_volume(observed, state.broker, tokens, expansion_rejected=expansion_rejected)
+    now_ms = state.ctx.clock.wall_ms()
+    is_issued = tls.is_issued(observed, state.broker.spec.tls)
+    if is_issued and (certificate := tls.update(observed, now_ms)) is not None:
+        return [plan.Apply(certificate)]  # The next pass publishes its CA.
+    broker = msgspec.structs.replace(state.broker, has_issued_certificate=is_issued)
+    if migration.is_needed(observed, broker):
+        return migration.decide(observed, broker, tokens, expansion_rejected=expansion_rejected)
+    if not broker.uses_postgres:
+        return plan.on_volume(observed, broker, tokens, expansion_rejected=expansion_rejected)
     secret = observed.objects.get(("Secret", n.LINK))
     files = {name: t.decoded(secret, name) for name in certificates.FILES}
-    return plan.on_postgres(
-        observed, state.broker, tokens, certificates.ensure(files, state.ctx.clock.wall_ms())
-    )
+    link = certificates.ensure(files, certificates.REPLICA_HOSTS, now_ms)
+    return plan.on_postgres(observed, broker, tokens, link)
 
 
 def _is_applied(state: Reconciliation, manifest: plan.Manifest, observed: plan.Observed) -> bool:

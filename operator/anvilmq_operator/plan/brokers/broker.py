@@ -55,7 +55,7 @@ MAX_EXPANSION_BACKOFF_MS: Final = 3_600_000
 
 
 class Observed(msgspec.Struct, frozen=True):
-    """A Broker and its live Kubernetes objects. `tls` is the user's TLS Secret."""
+    """A Broker and its live Kubernetes objects. `tls` is the Secret with its certificate."""
 
     broker: model.Resource
     objects: Mapping[Ref, Manifest]

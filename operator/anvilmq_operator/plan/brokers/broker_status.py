@@ -382,7 +382,8 @@ def _created_ms(observed: plan.Observed) -> int:
 
 def _unready_message(observed: plan.Observed, broker: EffectiveBroker, outcome: Outcome) -> str:
     """Explain why the pod is not ready, or return an empty string if the cause is unknown."""
-    if broker.spec.tls.enabled and observed.tls is None:
+    tls = broker.spec.tls
+    if tls.enabled and not tls.auto_certificate and observed.tls is None:
         return f"Secret {n.TLS} is missing; create it with tls.crt, tls.key and ca.crt"
     _, message = pods.termination_reason(observed.pod)
     if observed.deployment is not None:

@@ -43,6 +43,7 @@ RULES: Final = {
     ("", "secrets/anvilmq-admin"): "create delete get patch",
     ("", "secrets/anvilmq-viewer"): "create delete get patch",
     ("", "secrets/anvilmq-link"): "create delete get patch",
+    ("", "secrets/anvilmq-auto-tls"): "create delete get patch",
     ("", "secrets/anvilmq-tls"): "get",
     ("", "persistentvolumeclaims"): "get patch",
     ("", "persistentvolumeclaims/data-anvilmq-0"): "create delete",
