@@ -59,7 +59,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     log_format: str
     pod_name: str = ""
     kinds: tuple[str, ...] = model.KINDS
-    workloads: tuple[str, ...] = tuple(model.WORKLOADS)
     resync_seconds: float = 60.0
     watch_timeout_seconds: float = 70.0
     poll_seconds: float = 5.0

@@ -183,11 +183,6 @@ class Program:
             self._log.warning(
                 "kinds_not_served", missing=sorted(gaps.kinds), remedy="apply the crds/ directory"
             )
-        if gaps.deployments:
-            self._log.warning(
-                "deployments_not_accessible",
-                remedy="upgrade the chart to use PostgreSQL or the dashboard",
-            )
         if gaps.namespaces:
             remedy = "create them and upgrade the release, or remove them from watchNamespaces"
             self._log.warning(

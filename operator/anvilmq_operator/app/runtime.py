@@ -63,7 +63,7 @@ async def run(
     handlers.register(
         registry,
         reconciler,
-        settings.kinds + settings.workloads,
+        (*settings.kinds, *model.WORKLOADS),
         with_finalizer=settings.is_clusterwide,
     )
     other_tasks = asyncio.all_tasks()

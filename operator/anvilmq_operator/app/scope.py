@@ -22,8 +22,6 @@ class Gaps(msgspec.Struct, frozen=True):
 
     kinds: frozenset[str] = frozenset()
     namespaces: frozenset[str] = frozenset()
-    deployments: bool = False
-    """Whether the operator's Role gives no access to Deployments."""
 
     def narrow(self, settings: Settings) -> Settings | None:
         """Return the settings limited to what the operator can access, or None if it cannot run."""
@@ -33,10 +31,7 @@ class Gaps(msgspec.Struct, frozen=True):
         if self.kinds - OPTIONAL_KINDS or (self.namespaces and not namespaces):
             return None
         kinds = tuple(kind for kind in settings.kinds if kind not in self.kinds)
-        workloads = ("StatefulSet",) if self.deployments else settings.workloads
-        return msgspec.structs.replace(
-            settings, kinds=kinds, workloads=workloads, watch_namespaces=namespaces
-        )
+        return msgspec.structs.replace(settings, kinds=kinds, watch_namespaces=namespaces)
 
 
 async def find_gaps(kube: Kube, settings: Settings) -> Gaps:
@@ -56,9 +51,7 @@ async def find_gaps(kube: Kube, settings: Settings) -> Gaps:
         has_pools = model.WORKER_POOL in settings.kinds and model.WORKER_POOL not in kinds
         if has_pools and accessible and await _is_denied(kube, model.WORKER_POOL, accessible[0]):
             kinds |= {model.WORKER_POOL}
-        return Gaps(
-            kinds, denied, bool(accessible) and await _is_denied(kube, "Deployment", accessible[0])
-        )
+        return Gaps(kinds, denied)
 
 
 async def _is_denied(kube: Kube, kind: str, namespace: str) -> bool:

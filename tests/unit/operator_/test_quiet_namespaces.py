@@ -5,9 +5,9 @@ creates.
 import msgspec
 import yaml
 
+from anvilmq.manifests import quantities
 from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import model
-from anvilmq.manifests import quantities
 from tests.support.quiet_namespaces import JOB_REQUESTS, QUOTA, ROOT, SECTION, VALUES
 from tests.unit.operator_.builders import pod
 from tests.unit.operator_.harness import make_scheduler, running

@@ -1060,6 +1060,7 @@ spec:
                 format: int64
                 description: Most recent metadata.generation with which the Broker was ready and had no change pending.
                 minimum: 1
+                maximum: 9007199254740991
               observedGeneration:
                 type: integer
                 format: int64

@@ -609,6 +609,7 @@ spec:
                 format: int64
                 description: Most recent metadata.generation with which the pool was ready and had no change pending.
                 minimum: 1
+                maximum: 9007199254740991
               observedGeneration:
                 type: integer
                 format: int64

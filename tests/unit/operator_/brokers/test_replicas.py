@@ -7,7 +7,6 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from anvilmq_operator.app import scope
 from anvilmq_operator.render import names as n
 from anvilmq_operator.render.tokens import decoded
 from tests.unit.operator_.replicas import (
@@ -206,10 +205,3 @@ async def test_users_own_object_conflicts_only_if_its_name_is_needed(harness):
     assert (await harness.broker_status())["Stalled"].startswith(
         "True/NameConflict: PodDisruptionBudget"
     )
-
-
-async def test_role_without_access_to_deployments_still_runs_a_broker_on_a_volume(harness):
-    harness.api.fail(403, kind="Deployment", times=1_000)
-    gaps = await scope.find_gaps(harness.ctx.kube, harness.ctx.settings)
-    assert gaps.narrow(harness.ctx.settings).workloads == ("StatefulSet",)
-    await harness.broker_ready()

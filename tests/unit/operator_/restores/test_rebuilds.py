@@ -343,3 +343,24 @@ async def test_jobs_of_a_waiting_scheduler_stay_if_the_first_lookup_of_it_fails(
         rebuilt.harness.link.failures["ListDefinitions"] = [errors.Unavailable("down")]
         await rebuilt.harness.ctx.managed_pools.sync("shop")
         assert await rebuilt.ticks("billing") == ["unfinished"]
+
+
+@rule("8.7")
+async def test_restore_applies_a_suspension_before_it_ends_its_own_hold(original):
+    await original.apply(SCHEDULER)
+    backup = await original.back_up()
+    await runs.apply(original.harness, "JobScheduler", with_spec(SCHEDULER, suspend=True))
+    paused = copy.deepcopy(QUEUE)
+    paused["metadata"]["annotations"]["anvilmq.io/reconcile"] = "paused"
+    rejected = in_git("JobScheduler", "broken", schedule="never", jobTemplate=JOB)
+    orphaned = in_git("JobScheduler", "early", everySeconds=60, flow={"templateRef": {"name": "x"}})
+    await original.apply(paused, rejected, orphaned)
+    calls = original.harness.link.calls
+    calls.clear()
+
+    status = await restore_in_place(original, backup)
+    assert "restoreHoldTime" not in status
+    assert not await original.is_held()
+    assert (await original.harness.scheduler("billing")).spec.suspended
+    order = [calls.index(name) for name in ("UpsertScheduler", "ResumeBroker", "CreateBackup")]
+    assert order == sorted(order)

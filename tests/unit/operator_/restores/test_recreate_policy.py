@@ -427,3 +427,19 @@ async def test_misspelled_annotation_gets_a_warning(place):
     manifest["metadata"]["annotations"]["anvilmq.io/recreate_policy"] = "KeepOutcome"
     await place.apply(manifest)
     assert "RecreatePolicyIgnored" in place.harness.api.events()
+
+
+async def test_ttl_deletes_a_run_only_after_its_record_is_kept(place):
+    await place.apply(flow_run(None, ttlSecondsAfterFinished=60))
+    await complete(place)
+    place.harness.pod_ready(ready=False)
+    await place.cluster.step()
+    await place.advance(120_000)
+    await annotate(place, "KeepOutcome")
+    assert succeeded(place)["reason"] == "Succeeded"
+    place.harness.pod_ready()
+    await place.cluster.step()
+    await place.resync()
+    assert not any(key[0] == "FlowRun" for key in place.harness.api.objects)
+    await place.apply(flow_run("KeepOutcome", ttlSecondsAfterFinished=60))
+    assert len(await place.flows()) == 1
