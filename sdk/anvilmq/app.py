@@ -133,7 +133,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         no_retry_on: ExceptionTypes = (),
         isolation: Isolation | None = None,
         ignore_result: bool = False,
-        strict: bool = False,
+        strict: bool = True,
         on_final_failure: FailureCallback | None = None,
         **options: Unpack[JobOptions],
     ) -> Decorator:
@@ -161,10 +161,9 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
                 setting.
             ignore_result: Discard whatever the handler returns, so that the job completes without a
                 result.
-            strict: Apply stricter rules to a durable handler, which is recommended. To retry a
-                step, the handler runs again from its first line. A cancellation stops the jobs that
-                the handler has called before it compensates. The job is held if the handler skips a
-                saved step, or reads a part of a step's exception that was not saved.
+            strict: Hold a durable job whose handler no longer matches its saved steps. Pass False
+                to let held jobs continue, at the risk of repeating a renamed step. A step can then
+                also be retried within one run, and a cancellation does not stop called jobs.
             on_final_failure: A sync or async function that the worker calls with
                 `(job, args, error)` when an attempt has failed and the job will not be retried. Its
                 exceptions are logged.

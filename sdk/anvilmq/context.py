@@ -106,14 +106,19 @@ class Job(DurableCalls):
         """The attempt number, starting at 1. Expired leases and releases do not increase it.
 
         A durable handler can retry a step without using an attempt. Inside a step, this is
-        therefore the step's try number, if that is higher. With `strict=True`, the try number also
-        applies outside the step, for the whole run that retries the step.
+        therefore the step's try number, if that is higher. Unless `strict` is False, the try number
+        also applies outside the step, for the whole run that retries the step.
         """
         step, number = IN_STEP.get(), self._attempt.delivery.attempt
         if step is not None and step.attempt is self._attempt:
             return int(max(number, step.number))
-        retried = self._run.retried if self._attempt.definition.strict else None
+        retried = self._run.retried if self._may_retry_step else None
         return max(number, retried.tries + 1) if retried else number
+
+    @property
+    def _may_retry_step(self) -> bool:
+        """Whether this run may have started in order to try a step again."""
+        return self._attempt.definition.strict and bool(self._attempt.delivery.checkpoints)
 
     @property
     def max_attempts(self) -> int:
@@ -133,7 +138,7 @@ class Job(DurableCalls):
         if step is not None and step.attempt is self._attempt and self._run.saves_outcomes:
             return bool(step.number >= step.max_tries)
         # The attempt has a `run` once the handler has used a durable feature, such as a step.
-        is_durable = self._attempt.run or self._attempt.definition.strict
+        is_durable = self._attempt.run or self._may_retry_step
         if is_durable:
             return self._run.is_last
         return self.attempt >= self.max_attempts

@@ -92,7 +92,7 @@ class JobDef(JobRef[A, R]):
         extra_queues: Sequence[str] = (),
         aliases: Sequence[str] = (),
         ignore_result: bool = False,
-        strict: bool = False,
+        strict: bool = True,
         on_final_failure: FailureCallback | None = None,
     ) -> None:
         if on_final_failure is not None:

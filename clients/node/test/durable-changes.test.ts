@@ -18,7 +18,7 @@ async function deploy(
 ) {
   const { queue, work } = setup(t);
   let [version] = versions;
-  work((job) => processor(job, version), strict ? { strict } : {});
+  work((job) => processor(job, version), { strict });
   const job = await queue.add("order", {}, { attempts: 1 });
   await until(() => job.isDelayed());
   version = versions[1];
@@ -73,7 +73,7 @@ test("a job keeps its first version or is held", { concurrency: true }, async (t
   await Promise.all([...fitting, ...unfit].map(check));
 });
 
-test("a strict job starts nothing while saved work is unreached", {
+test("by default, a job starts nothing while saved work is unreached", {
   concurrency: true,
 }, async (t) => {
   const check = (newWork: string) =>
@@ -87,7 +87,6 @@ test("a strict job starts nothing while saved work is unreached", {
           if (newWork === "sleep") await job.sleep("pause", 1);
           return job.step("ship", () => effects.push("ship"));
         },
-        { strict: true },
       );
       const job = await queue.add("order", {}, { attempts: 1 });
       await until(() => job.isDelayed());

@@ -90,5 +90,5 @@ class History:
             return ""
         return (
             f"this code has not reached {required[-1].name!r}, which an earlier run saved. Deploy code that has it. "
-            "If the change was intended, keep it for older jobs with job.patched(), or let them finish without strict=True."
+            "If the change was intended, keep it for older jobs with job.patched(), or let them finish with strict=False."
         )

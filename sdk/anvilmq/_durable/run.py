@@ -332,7 +332,7 @@ class Run:
             self.replay.stop()
         self.warn(
             f"the job is compensating while these calls are still running: {', '.join(names[:10])}. "
-            "A handler with strict=True cancels its calls first, and waits a limited time for them."
+            "Without strict=False, a handler cancels its calls first, and waits a limited time for them."
         )
 
     def check_can_continue(self) -> None:

@@ -218,7 +218,7 @@ export class Attempt implements Sized {
   }
 
   get isStrict(): boolean {
-    return this.holder.strict === true;
+    return this.holder.strict !== false;
   }
 
   get hasSignal(): boolean {

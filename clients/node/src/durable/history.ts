@@ -57,7 +57,7 @@ export class History {
     if (!this.isStrict || !next || next.requiredAfterTurn > seen) return undefined;
     return (
       `this code has not reached "${next.name}", which an earlier run saved. Deploy code that has it. ` +
-      "If the change was intended, keep it for older jobs with job.patched(), or let them finish without strict: true."
+      "If the change was intended, keep it for older jobs with job.patched(), or let them finish with strict: false."
     );
   }
 

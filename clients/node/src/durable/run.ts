@@ -178,6 +178,11 @@ export class Run implements DurableHooks {
    * Waits until the branch may do something new, or throws the job's cancellation if it must not.
    */
   async start(order = 0, { exclusive = false, despiteCancel = false } = {}): Promise<void> {
+    if (this.#isOutsideCompensation) {
+      this.warn(
+        "the job has been cancelled, so a new step or call did not start. If it compensates, put it inside job.compensate().",
+      );
+    }
     if ((this.replay.cancelling && !despiteCancel) || this.#isOutsideCompensation)
       await this.park(undefined);
     await this.replay.start(order, exclusive);
@@ -337,7 +342,7 @@ export class Run implements DurableHooks {
     }
     this.warn(
       `the job is compensating while these calls are still running: ${names.slice(0, 10).join(", ")}. ` +
-        "A worker with strict: true cancels its calls first, and waits a limited time for them.",
+        "Without strict: false, a worker cancels its calls first, and waits a limited time for them.",
     );
   }
 

@@ -45,9 +45,9 @@ export interface WorkerOptions extends BaseOptions {
    */
   maxStartedAttempts?: number;
   /**
-   * Recommended for durable processors. Each retry of a step starts a new run, a cancellation stops
-   * called jobs and every step outside `job.compensate`, and the job is held if a replay cannot
-   * show what the first run saw.
+   * Holds a durable job whose processor no longer matches its saved steps, which is the default.
+   * Pass false to let held jobs continue, at the risk of repeating a renamed step. A step can then
+   * also be retried within one run, and a cancellation stops neither called jobs nor new steps.
    */
   strict?: boolean;
   /** Let leases expire unless the processor calls `job.extendLock`. */

@@ -92,10 +92,10 @@ async def test_branch_behind_a_semaphore_does_not_start_after_the_cancellation()
 @pytest.mark.parametrize(
     ("options", "recall", "expected"),
     [
-        ({"strict": True}, "1m", ["recall", "unlock"]),
-        ({"strict": True}, "2m", ["unlock"]),
-        ({"strict": True}, "6m", ["unlock", "recall"]),
-        ({}, "1m", ["unlock", "ship"]),
+        ({}, "1m", ["recall", "unlock"]),
+        ({}, "2m", ["unlock"]),
+        ({}, "6m", ["unlock", "recall"]),
+        ({"strict": False}, "1m", ["unlock", "ship"]),
     ],
     ids=["stops", "fails to compensate", "stops late", "not strict"],
 )

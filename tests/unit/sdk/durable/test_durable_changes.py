@@ -212,14 +212,26 @@ async def test_strict_job_is_held_by_a_bug_in_replayed_code(shop, remedy):
     assert shop.effects == ["charge"] * (2 if remedy == "restart" else 1)
 
 
-async def test_renamed_step_logs_a_warning(shop, caplog):
+async def test_renamed_step_runs_again_with_a_warning_unless_the_handler_is_strict(shop, caplog):
+    async def work(job: Job) -> None:
+        await shop.step(job, f"charge-{shop.version}")
+        await job.wait_for_signal("go")
+
+    async with shop.started(work, strict=False) as handle:
+        await shop.resume(handle, 2)
+    assert shop.effects == ["charge-1", "charge-2"]
+    assert "finished without reaching 'charge-1'" in caplog.text
+
+
+@rule("10.13")
+async def test_renamed_step_holds_the_job_by_default(shop):
     async def work(job: Job) -> None:
         await shop.step(job, f"charge-{shop.version}")
         await job.wait_for_signal("go")
 
     async with shop.started(work) as handle:
-        await shop.resume(handle, 2)
-    assert "finished without reaching 'charge-1'" in caplog.text
+        assert "has not reached 'charge-1'" in await shop.resume(handle, 2)
+    assert shop.effects == ["charge-1"]
 
 
 @rule("10.7")
@@ -254,7 +266,7 @@ async def test_every_run_reads_the_same_from_a_real_error_and_no_secret_is_saved
 
 
 @rule("10.11")
-@pytest.mark.parametrize("options", [{}, {"strict": True}])
+@pytest.mark.parametrize("strict", [False, True])
 @pytest.mark.parametrize(
     ("attribute", "read"),
     [
@@ -266,7 +278,7 @@ async def test_every_run_reads_the_same_from_a_real_error_and_no_secret_is_saved
     ],
 )
 async def test_reading_an_omitted_attribute_warns_or_holds_a_strict_job(
-    shop, options, attribute, read, caplog
+    shop, strict, attribute, read, caplog
 ):
     async def work(job: Job) -> None:
         try:
@@ -277,12 +289,12 @@ async def test_reading_an_omitted_attribute_warns_or_holds_a_strict_job(
             await job.wait_for_signal("go")
             await shop.step(job, "release")
 
-    async with shop.started(work, **options) as handle:
+    async with shop.started(work, strict=strict) as handle:
         held = await shop.resume(handle, 1)
         assert f"read {attribute!r} from the error of step 'charge'" in (
-            held if options else caplog.text
+            held if strict else caplog.text
         )
-        assert shop.effects == ([] if options else ["release"])
+        assert shop.effects == ([] if strict else ["release"])
         await shop.resume(handle, 2)
         assert await handle.state() == "completed"
 
@@ -311,7 +323,7 @@ async def test_tries_within_one_run_are_visible_and_the_final_failure_is_the_las
             shop.effects.append((job.starts, job.is_last))
 
     shop.app.add_middleware(Observer())
-    async with shop.started(work, max_attempts=3, backoff=fixed("0"), **options):
+    async with shop.started(work, strict=False, max_attempts=3, backoff=fixed("0"), **options):
         assert shop.effects == [*["charge"] * tries, (1, True)]
         async with shop.app.events(kinds=["retrying", "failed"], cursor="oldest") as events:
             assert [(await anext(events)).kind for _ in range(tries)] == [
@@ -365,6 +377,6 @@ async def test_result_that_never_decoded_raises_in_every_run(shop, source):
         await job.wait_for_signal("go")
         return "priced manually"
 
-    async with shop.started(order) as handle:
+    async with shop.started(order, strict=False) as handle:
         assert await shop.resume(handle, 1) == ""
         assert await handle.result() == "priced manually"
