@@ -32,6 +32,7 @@ _REFERENCE: Final = re.compile(
     r"(?P<path>(?:\.[^.\x00-\x1f]+)*)"
 )
 _PLACEHOLDER: Final = re.compile(r"(?<!\$)\$\(([^()]*)\)")
+_ESCAPED: Final = re.compile(r"\$\$\(([^()]*)\)")
 
 
 class SubstitutionError(ValueError):
@@ -136,6 +137,19 @@ def split_parameter(name: str) -> tuple[str, list[str]]:
 def is_mentioned(text: str) -> bool:
     """Return whether a string contains a reference, however many fields it has."""
     return any(map(_REFERENCE.fullmatch, _PLACEHOLDER.findall(text)))
+
+
+def is_valid(name: str) -> bool:
+    """Return whether `$(name)` has the syntax of a reference that the broker resolves."""
+    if name.startswith("params.") or name in RUN_NAMES:
+        return True
+    # The parser covers only the other references, which start with `steps`, `item` or `flow`.
+    return parse_if_valid(name) is not None
+
+
+def unescape(text: str) -> str:
+    """Turn each `$$(NAME)` into `$(NAME)` if that is a valid reference, and keep all other text."""
+    return _ESCAPED.sub(lambda match: match[0][1:] if is_valid(match[1]) else match[0], text)
 
 
 def names_in(text: str) -> list[str]:

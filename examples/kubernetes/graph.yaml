@@ -6,7 +6,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: nightly-sales}
 spec:
-  updatePolicy: NewRuns
   steps:
   - name: list
     job: {queue: etl, name: list-files, data: {day: $(run.date)}}

@@ -3,7 +3,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: build}
 spec:
-  updatePolicy: NewRuns
   params:
   - {name: builder, default: "registry.example.com/builders/go:1"}
   - {name: arch, default: amd64}

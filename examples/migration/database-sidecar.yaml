@@ -3,7 +3,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: database-sidecar}
 spec:
-  updatePolicy: NewRuns
   steps:
   - name: test
     job:

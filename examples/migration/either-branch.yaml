@@ -3,7 +3,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: either-branch}
 spec:
-  updatePolicy: NewRuns
   params:
   - {name: mirrorExitCode, type: Integer, default: 0}
   podDefaults:

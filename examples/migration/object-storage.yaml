@@ -4,7 +4,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: object-storage}
 spec:
-  updatePolicy: NewRuns
   params: [{name: bucket}, {name: key}]
   steps:
   - name: sort

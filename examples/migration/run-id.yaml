@@ -5,7 +5,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: create-environment}
 spec:
-  updatePolicy: NewRuns
   params: [{name: runId}]
   steps:
   - name: create
@@ -26,7 +25,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: run-id}
 spec:
-  updatePolicy: NewRuns
   steps:
   - name: environment
     template: {name: create-environment, params: {runId: $(run.id)}}

@@ -5,7 +5,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: report}
 spec:
-  updatePolicy: NewRuns
   params: [{name: rows, type: Integer}]
   steps:
   - name: print
@@ -22,7 +21,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: extract}
 spec:
-  updatePolicy: NewRuns
   steps:
   - name: extract
     job:

@@ -3,7 +3,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: deadline}
 spec:
-  updatePolicy: NewRuns
   timeoutSeconds: 3600
   podDefaults:
     spec:

@@ -3,7 +3,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: exit-handler}
 spec:
-  updatePolicy: NewRuns
   podDefaults:
     spec:
       containers: [{name: main, image: "busybox:1.37", command: [sh, -ec]}]

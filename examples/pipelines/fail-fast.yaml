@@ -3,7 +3,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: fail-fast}
 spec:
-  updatePolicy: NewRuns
   steps:
   - name: deploy
     forEach: [eu, us, asia]

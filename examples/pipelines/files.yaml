@@ -31,7 +31,6 @@ items:
   kind: FlowTemplate
   metadata: {name: files}
   spec:
-    updatePolicy: NewRuns
     params:
     - {name: files, type: Integer, default: 500, description: The number of files.}
     - {name: batch, type: Integer, default: 25, description: The number of files in each batch.}

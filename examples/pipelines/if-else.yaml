@@ -3,7 +3,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: if-else}
 spec:
-  updatePolicy: NewRuns
   params:
   - {name: rows, type: Integer, default: 10}
   podDefaults:

@@ -3,7 +3,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: release}
 spec:
-  updatePolicy: NewRuns
   params:
   - name: service
   podDefaults:
@@ -33,7 +32,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: loop-over-template}
 spec:
-  updatePolicy: NewRuns
   steps:
   - name: services
     forEach: [api, web]

@@ -3,7 +3,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: partial-results}
 spec:
-  updatePolicy: NewRuns
   podDefaults:
     spec:
       containers: [{name: main, image: "busybox:1.37", command: [sh, -ec]}]

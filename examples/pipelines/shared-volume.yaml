@@ -3,7 +3,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: shared-volume}
 spec:
-  updatePolicy: NewRuns
   workspace: {size: 5Gi}
   podDefaults:
     spec:

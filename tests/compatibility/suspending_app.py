@@ -21,7 +21,8 @@ def define(url, effects, *, upgraded=False):
         effects.append(f"label {order}")
         return f"label-{order}"
 
-    @app.job(queue="q", backoff=fixed("1h"), no_retry_on=(DeclinedError,))
+    # This handler reads an attribute that is not saved, so it needs the changelog's strict=False.
+    @app.job(queue="q", backoff=fixed("1h"), no_retry_on=(DeclinedError,), strict=False)
     async def fulfil(job: Job, order: str) -> list:
         def effect(name):
             if name == "ship" and order == "retrying" and job.attempt == 1:

@@ -106,7 +106,7 @@
   verbs: [get, create, patch, delete]
 - apiGroups: [rbac.authorization.k8s.io]
   resources: [{{ if .Values.watchNamespaces }}roles{{ else }}clusterroles{{ end }}]
-  resourceNames: [anvilmq-runner]
+  resourceNames: [anvilmq-runner, anvilmq-runner-read-only]
   verbs: [bind]
 {{- end }}
 {{- end }}

@@ -42,5 +42,34 @@ rules:
 - apiGroups: [""]
   resources: [events]
   verbs: [list, create]
+---
+# A runner that has only HTTP handlers reads the revisions of pinned runs, and cannot change anything.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ if . }}Role{{ else }}ClusterRole{{ end }}
+metadata:
+  name: anvilmq-runner-read-only
+  {{- with . }}
+  namespace: {{ . }}
+  {{- end }}
+  labels:
+    {{- include "anvilmq.labels" $ | nindent 4 }}
+rules:
+- apiGroups: [anvilmq.io]
+  resources: [workerpools]
+  resourceNames: [anvilmq-runner]
+  verbs: [get, watch]
+- apiGroups: [anvilmq.io]
+  resources: [jobschedulers, flowtemplates]
+  verbs: [get]
+- apiGroups: [apps]
+  resources: [controllerrevisions]
+  verbs: [get]
+# The runner keeps its watches open, because its pool can gain a pod handler without a restart.
+- apiGroups: [batch]
+  resources: [jobs]
+  verbs: [list, watch]
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [list, watch]
 {{- end }}
 {{- end }}

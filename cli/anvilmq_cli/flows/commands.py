@@ -97,7 +97,6 @@ def add(
       job: {queue: albums, name: album}
     - name: cover
       parent: album
-      onFailure: FailParent
       job: {queue: images, name: resize, data: {url: "https://example.org/cat.png"}}
     """
     from anvilmq.manifests.specs import ManifestError

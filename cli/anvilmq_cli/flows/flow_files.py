@@ -47,7 +47,9 @@ def to_tree(document: Any) -> FlowNode:
         )
     graph = template.root.graph
     uses_templates = any(step.template.name for step in (*graph.steps, *graph.finally_steps))
-    if template.update_policy == UPDATE_POLICY_NEW_RUNS and uses_templates:
+    # A flow that is added directly has no template to pin, so the default does not apply to it.
+    is_policy_set = "root" in document or "updatePolicy" in document.get("spec", document)
+    if is_policy_set and template.update_policy == UPDATE_POLICY_NEW_RUNS and uses_templates:
         raise ManifestError(
             "updatePolicy: not supported by `flow add`; use `flow template apply` and then `flow run`"
         )
@@ -76,7 +78,9 @@ def outline(document: Any) -> workspaces.Outline:
 
 def _parse(document: Any) -> FlowTemplate:
     if validation.is_manifest(document):
-        return validation.from_manifest(document, "FlowTemplate", TemplateSpec, _build)
+        template = validation.from_manifest(document, "FlowTemplate", TemplateSpec, _build)
+        manifest_warnings.check("FlowTemplate", document, _BareSpec)
+        return template
     if "root" in document:
         fields = (
             "name",
@@ -90,6 +94,7 @@ def _parse(document: Any) -> FlowTemplate:
         return validation.from_proto_json(document, FlowTemplate(), fields)
     spec = validation.decode(document, _BareSpec)
     template = _build(spec.name, spec)
+    manifest_warnings.check("FlowTemplate", document, _BareSpec)
     template.description = spec.description
     return template
 

@@ -71,9 +71,9 @@ async def apply(
 ) -> int:
     """Create or update templates from files.
 
-    Running flows keep their steps. Unless they have updatePolicy: NewRuns, they use the new version
-    of a nested template that has yet to start. Each document is either a FlowTemplate manifest or
-    its spec with a name added:
+    Running flows keep their steps. Only those with updatePolicy: AllRuns use the new version of a
+    nested template that has yet to start. Each document is either a FlowTemplate manifest or its
+    spec with a name added:
 
     \b
     name: import
@@ -85,7 +85,6 @@ async def apply(
       job: {queue: catalogue, name: publish, data: {day: $(params.day)}}
     - name: load
       parent: publish
-      onFailure: FailParent
       job: {queue: catalogue, name: load, data: {parts: $(params.parts)}}
     """
     from anvilmq.tooling import job_reasons
@@ -129,8 +128,8 @@ async def remove(
         ),
     ] = False,
 ) -> None:
-    """Delete a template. A step that has yet to start it fails, unless its flow has updatePolicy:
-    NewRuns.
+    """Delete a template. A step that has yet to start it fails if its flow has updatePolicy:
+    AllRuns.
     """
     from anvilmq_proto.v1.flow_template_service_pb2 import DeleteFlowTemplateRequest
 

@@ -12,6 +12,7 @@ from anvilmq_cli.output.tables import Column
 from anvilmq_proto.v1 import flow_service_pb2 as flows
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
 from anvilmq_proto.v1 import types_pb2 as types
+from anvilmq_proto.v1.flow_template_service_pb2 import UPDATE_POLICY_NEW_RUNS
 
 _FINISHED = ("completed", "failed", "cancelled")
 
@@ -128,7 +129,10 @@ def template(now_ms: int) -> View[templates.FlowTemplate]:
                 "\n".join(tree_lines(template.root)),
             ),
             ("Version", template.version),
-            ("Updates", "new runs only" if template.update_policy else ""),
+            (
+                "Updates",
+                "new runs only" if template.update_policy == UPDATE_POLICY_NEW_RUNS else "all runs",
+            ),
             ("Concurrency", flow_steps.describe_concurrency(template)),
             ("Waiting runs", str(template.runs.waiting or "")),
             ("Uncounted runs", str(template.runs.uncounted or "")),

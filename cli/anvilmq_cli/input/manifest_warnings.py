@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from anvilmq.manifests import admission, pitfalls, pod_checks, validation
+from anvilmq.manifests.specs import ManifestError
 from anvilmq.manifests.workspaces import Outline
 
 
@@ -23,3 +24,13 @@ def collect(
     if validation.is_manifest(document):
         return admission.with_warnings(warnings, document)
     return [warning.removeprefix("spec.") for warning in warnings]
+
+
+def check(kind: str, document: Any, spec_type: type[Any]) -> None:
+    """Raise ManifestError if a reference in an otherwise valid document would stay as text."""
+    spec = validation.without_empty_fields(document.get("spec", document), spec_type)
+    try:
+        pitfalls.check(kind, spec)
+    except ManifestError as error:
+        prefix = "spec." if validation.is_manifest(document) else ""
+        raise ManifestError(f"{prefix}{error}") from None

@@ -14,20 +14,20 @@ T = TypeVar("T")
 
 
 def check_pools(entries: list[Entry[T]]) -> tuple[list[Entry[T]], list[Verdict]]:
-    """Return the entries that are not pools, and a verdict for each pool.
-
-    A pool gets only warnings, because earlier releases skipped it and exited with code 0.
-    """
+    """Return the entries that are not pools, and a verdict for each pool."""
     others = [entry for entry in entries if entry.kind != WORKER_POOL]
-    verdicts = [
-        Verdict(entry.where, None, _warnings(entry.document), entry.has_file_warning)
-        for entry in entries
-        if entry.kind == WORKER_POOL
-    ]
-    return others, verdicts
+    return others, [_verdict(entry) for entry in entries if entry.kind == WORKER_POOL]
+
+
+def _verdict(entry: Entry[T]) -> Verdict:
+    try:
+        return Verdict(entry.where, None, _warnings(entry.document), entry.has_file_warning)
+    except ManifestError as error:
+        return Verdict(entry.where, f"spec.{error}")
 
 
 def _warnings(document: dict[str, Any]) -> list[str]:
+    """Return a pool's warnings. Raises ManifestError if a reference would stay as text."""
     metadata = document.get("metadata")
     if not isinstance(metadata, dict) or not isinstance(metadata.get("name"), str):
         return [f"metadata.name: is required and must be a string {admission.REJECTED}"]
@@ -35,4 +35,5 @@ def _warnings(document: dict[str, Any]) -> list[str]:
         spec = admission.check_spec(document, metadata["name"])
     except ManifestError:
         return admission.with_warnings([], document)
+    pitfalls.check(WORKER_POOL, spec)
     return admission.with_warnings(pitfalls.warnings(WORKER_POOL, spec, {}), document)

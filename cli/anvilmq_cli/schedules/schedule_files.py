@@ -23,6 +23,7 @@ def to_scheduler(document: Any) -> Scheduler:
     """
     if validation.is_manifest(document):
         scheduler = validation.from_manifest(document, "JobScheduler", SchedulerSpec, _build)
+        manifest_warnings.check("JobScheduler", document, _BareSpec)
     elif "spec" in document:
         scheduler = validation.from_proto_json(document, Scheduler(), ("name", "spec"))
         if scheduler.spec.HasField("job"):
@@ -30,6 +31,7 @@ def to_scheduler(document: Any) -> Scheduler:
     else:
         spec = validation.decode(document, _BareSpec)
         scheduler = _build(spec.name, spec)
+        manifest_warnings.check("JobScheduler", document, _BareSpec)
         scheduler.spec.description = spec.description
     validation.check_name(scheduler.name, "metadata.name" if "metadata" in document else "name")
     return scheduler

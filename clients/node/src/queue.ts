@@ -14,6 +14,7 @@ import { ALREADY_RETRIED, warnAboutRetry } from "./jobs/retry-warnings.js";
 import { jobDigest } from "./producer/call-digests";
 import { type FlowNode, withParent } from "./producer/flow-nodes";
 import { checkJobOptions, type JobsOptions, type Spec, toSpec } from "./producer/job-options";
+import { withoutReferences } from "./producer/scheduled-data";
 import {
   fromScheduler,
   type JobScheduler,
@@ -317,7 +318,7 @@ export class Queue<
     const concurrencyPolicy = repeat.concurrencyPolicy && POLICIES[repeat.concurrencyPolicy];
     const { scheduler } = await this[internal.storeScheduler](id, {
       schedule,
-      job,
+      job: { ...job, data: withoutReferences(job.data) },
       concurrencyPolicy,
     });
     return fromScheduler(scheduler as api.Scheduler);

@@ -81,13 +81,11 @@ test("by default, a job starts nothing while saved work is unreached", {
       const { queue, work } = setup(t);
       const effects: string[] = [];
       let hasApproval = true;
-      work(
-        async (job) => {
-          if (hasApproval && !(await job.waitForSignal("approved"))) return "rejected";
-          if (newWork === "sleep") await job.sleep("pause", 1);
-          return job.step("ship", () => effects.push("ship"));
-        },
-      );
+      work(async (job) => {
+        if (hasApproval && !(await job.waitForSignal("approved"))) return "rejected";
+        if (newWork === "sleep") await job.sleep("pause", 1);
+        return job.step("ship", () => effects.push("ship"));
+      });
       const job = await queue.add("order", {}, { attempts: 1 });
       await until(() => job.isDelayed());
       hasApproval = false;
@@ -148,9 +146,12 @@ test("a patch waits for a branch that is replaying slowly", async (t) => {
   assert.deepEqual(result, [true, 1]);
 });
 
-test("a renamed step logs a warning", async (t) => {
-  const { log } = await deploy(t, ["a", "b"], (job, name = "") =>
-    job.step(name, () => 1).then(() => job.waitForSignal("go")),
+test("without strict, a renamed step logs a warning", async (t) => {
+  const { log } = await deploy(
+    t,
+    ["a", "b"],
+    (job, name = "") => job.step(name, () => 1).then(() => job.waitForSignal("go")),
+    false,
   );
   assert.match(log, /finished without reaching "a"/);
 });

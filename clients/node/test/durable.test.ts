@@ -6,16 +6,19 @@ import { closeAfter, range, setup, until } from "./support";
 
 const HOUR = 3_600_000;
 
-test("a failed step is retried in place, and a restart runs every step again", async (t) => {
+test("without strict, a failed step is retried in place, and a restart runs every step again", async (t) => {
   const { queue, work } = setup(t);
   const ran: string[] = [];
   const seen: unknown[] = [];
-  work(async (job) => {
-    seen.push(await job.step("first", (ms) => ran.push("first") && { at: new Date(ms) }, 0));
-    return job.step("second", async () => {
-      if (ran.push("second") === 2) throw new Error("declined");
-    });
-  });
+  work(
+    async (job) => {
+      seen.push(await job.step("first", (ms) => ran.push("first") && { at: new Date(ms) }, 0));
+      return job.step("second", async () => {
+        if (ran.push("second") === 2) throw new Error("declined");
+      });
+    },
+    { strict: false },
+  );
   const job = await queue.add("order", {}, { attempts: 2, backoff: 1 });
 
   assert.equal(await job.waitUntilFinished(), null);
@@ -287,19 +290,22 @@ test("a branch that is in ordinary I/O when the job suspends still sends its req
   assert.equal((await (await queue.add("job", {})).waitUntilFinished())[0], 7);
 });
 
-test("a cancelled processor compensates, unless the cancellation is forced", async (t) => {
+test("without strict, a cancelled processor compensates, unless the cancellation is forced", async (t) => {
   const { queue, work } = setup(t);
   const released: unknown[] = [];
-  work(async (job) => {
-    await job.compensateOnCancel();
-    try {
-      await job.sleep("hold", HOUR);
-    } catch (error) {
-      await job.sleep("settle", 1);
-      await job.step("release", () => released.push([job.data, (error as AnvilError).reason]));
-      throw error;
-    }
-  });
+  work(
+    async (job) => {
+      await job.compensateOnCancel();
+      try {
+        await job.sleep("hold", HOUR);
+      } catch (error) {
+        await job.sleep("settle", 1);
+        await job.step("release", () => released.push([job.data, (error as AnvilError).reason]));
+        throw error;
+      }
+    },
+    { strict: false },
+  );
   for (const force of [true, false]) {
     const job = await queue.add("job", force);
     await until(() => job.isDelayed());
@@ -308,6 +314,24 @@ test("a cancelled processor compensates, unless the cancellation is forced", asy
   }
 
   assert.deepEqual(released, [[false, "CANCEL_REQUESTED"]]);
+});
+
+test("a cancelled processor runs only the steps inside compensate, and logs the others", async (t) => {
+  const { queue, work } = setup(t);
+  const ran: string[] = [];
+  work(async (job) => {
+    await job.compensateOnCancel();
+    await job.sleep("hold", HOUR).catch(() => {});
+    await job.compensate(() => job.step("release", () => ran.push("release")));
+    await job.step("ship", () => ran.push("ship"));
+  });
+  const job = await queue.add("job", {});
+  await until(() => job.isDelayed());
+  await job.cancel("changed plans");
+  await assert.rejects(job.waitUntilFinished(), { reason: "JOB_CANCELLED" });
+
+  assert.deepEqual(ran, ["release"]);
+  assert.match((await queue.getJobLogs(job.id)).logs.join(), /inside job\.compensate/);
 });
 
 test("concurrent calls wake their caller only a few times", async (t) => {

@@ -20,7 +20,10 @@ test("each failure option has its effect on the parent", async (t) => {
     await assert.rejects(async () => tree.children?.[1]?.job.waitUntilFinished(), /broken/);
     return tree.job;
   }
-  assert.deepEqual(await (await addParent({})).waitUntilFinished(), [{ 0: 1 }, { bad: "broken" }]);
+  assert.deepEqual(
+    await (await addParent({ ignoreDependencyOnFailure: true })).waitUntilFinished(),
+    [{ 0: 1 }, { bad: "broken" }],
+  );
   const continued = await addParent({ continueParentOnFailure: true }, 600_000);
   assert.deepEqual(await continued.waitUntilFinished(), [{}, { bad: "broken" }]);
   assert.equal(await (await addParent({ failParentOnFailure: true })).getState(), "failed");
@@ -57,3 +60,17 @@ test("repeating a flow with an idempotency key returns the original", async (t) 
   });
   assert.equal((await queue.getJobs()).length, 2);
 });
+
+for (const [opts, state] of [
+  [{}, "failed"],
+  [{ ignoreDependencyOnFailure: true }, "completed"],
+] as const) {
+  test(`a parent is ${state} after the failure of a child with ${JSON.stringify(opts)}`, async (t) => {
+    const { queueName, flows, work } = setup(t);
+    work((job) => (job.name === "line" ? Promise.reject(new Error("no price")) : undefined));
+    const children = [{ queueName, name: "line", opts: { ...opts, attempts: 1 } }];
+    const { job } = await flows.add({ queueName, name: "invoice", children });
+    await job.waitUntilFinished().catch(() => {});
+    assert.equal(await job.getState(), state);
+  });
+}

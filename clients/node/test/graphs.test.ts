@@ -169,7 +169,7 @@ test("a graph is stored, started and scheduled, and its text stays literal", asy
   assert.equal(await flows.storeTemplate(queueName, graph, options), true);
   assert.equal(await flows.storeTemplate(queueName, graph, options), false);
   assert.equal(
-    await flows.storeTemplate(queueName, graph, { ...options, updatePolicy: "newRuns" }),
+    await flows.storeTemplate(queueName, graph, { ...options, updatePolicy: "allRuns" }),
     true,
   );
   const concurrency = { limit: 2, key: param("day"), timeout: 60_000 };

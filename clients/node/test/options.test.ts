@@ -231,3 +231,17 @@ test("the BullMQ layer generates long IDs, enforces timeout and warns about unkn
   await until(() => job.isFailed());
   assert.match((await queue.getJob(job.id ?? ""))?.failedReason ?? "", /timeout/);
 });
+
+test("a scheduler rejects a reference in its data, unless it is escaped", async (t) => {
+  const { queue, queueName, work } = setup(t);
+  const upsert = (day: string) =>
+    queue.upsertJobScheduler(queueName, { every: 1000, limit: 1 }, { data: { day } });
+  await assert.rejects(upsert("$(run.date)"), /would stay as text.*job\.tickAt/);
+  const seen: [string, Date | undefined][] = [];
+  work((job) => seen.push([job.data.day, job.tickAt]));
+  await upsert("$$(run.date) $(date) $$");
+  await until(() => seen.length);
+  assert.equal(seen[0]?.[0], "$(run.date) $(date) $$");
+  assert.ok(seen[0]?.[1] instanceof Date);
+  await queue.removeJobScheduler(queueName);
+});

@@ -63,7 +63,6 @@ class Entry(msgspec.Struct, frozen=True):
     health_message: str = ""
     has_handlers: bool = False
     has_references: bool = False
-    has_warnings: bool = False
     uses_templates: bool = False
     pins_runs: bool = False
     overdue_at_ms: int = 0
@@ -236,10 +235,10 @@ class Registry:
     def may_be_outdated(self, key: model.Key) -> bool:
         """Return whether to send a definition to the broker again although its spec is unchanged.
 
-        There are three reasons to do so. An older AnvilMQ version may have stored the definition
-        while ignoring its `$(...)` references. A template that the definition uses may have
-        changed, so the broker must validate the definition again. Or a template has warnings from
-        before the operator started, which may no longer apply.
+        An older AnvilMQ version may have stored the definition with other defaults, or while
+        ignoring its `$(...)` references. A template that the definition uses may have changed, so
+        the broker must validate the definition again. Or a template has warnings from before the
+        operator started, which may no longer apply.
         """
         entry = self.entries[key]
         if entry.template:
@@ -252,11 +251,7 @@ class Registry:
             # The definition was already sent after the last restart of the operator or broker, and
             # after the last change to its templates.
             return False
-        if (
-            key.kind == model.FLOW_TEMPLATE
-            and entry.has_warnings
-            and key not in self.upsert_warnings
-        ):
+        if key.kind == model.FLOW_TEMPLATE:
             return True
         return entry.has_references or entry.uses_templates
 
@@ -555,7 +550,6 @@ def entry_of(resource: model.Resource) -> Entry:
         completion_time=resource.status.get("completionTime", ""),
         health_message=conditions.find(resource.status, Condition.RUNS_HEALTHY).get("message", ""),
         has_handlers=is_definition and definition.has_handlers(resource),
-        has_warnings=bool(resource.status.get("warnings")),
         has_references=definition.has_references(resource),
         uses_templates=definition.uses_templates(resource),
         pins_runs=definition.pins_runs(resource),

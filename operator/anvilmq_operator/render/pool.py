@@ -18,6 +18,7 @@ from anvilmq_operator.render import pod
 
 CONTAINER: Final = "worker"
 RUNNER_ROLE: Final = "anvilmq-runner"
+READ_ONLY_ROLE: Final = "anvilmq-runner-read-only"
 CONFIG_FILE: Final = f"{pod.secret_path('runner')}/config"
 HTTP_PORT: Final = 8081
 MEMORY_LIMIT: Final = "RUNNER_MEMORY_LIMIT_MIB"
@@ -142,11 +143,23 @@ def headers_directory(secret: str) -> str:
     return pod.secret_path(_headers_volume(secret))
 
 
-def permissions(pool: Pool, environment: Environment) -> list[dict[str, Any]]:
-    """Render the objects that let a runner create Jobs in its namespace."""
+def role_for(spec: PoolSpec, live_binding: Mapping[str, Any] | None) -> str:
+    """Return the name of the runner's role. Only a pool that has had pods can create Jobs.
+
+    It keeps that role after its last pod handler is removed, because a pinned run can still need
+    the pod.
+    """
+    has_had_pods = live_binding is not None and live_binding["roleRef"]["name"] == RUNNER_ROLE
+    return RUNNER_ROLE if spec.runs_pods or has_had_pods else READ_ONLY_ROLE
+
+
+def permissions(
+    pool: Pool, environment: Environment, role: str = RUNNER_ROLE
+) -> list[dict[str, Any]]:
+    """Render the objects that give a runner a role in its namespace."""
     metadata, api_group = _metadata(pool, environment), "rbac.authorization.k8s.io"
     binding = {
-        "roleRef": {"apiGroup": api_group, "kind": environment.role_kind, "name": RUNNER_ROLE},
+        "roleRef": {"apiGroup": api_group, "kind": environment.role_kind, "name": role},
         "subjects": [
             {"kind": "ServiceAccount", "name": metadata["name"], "namespace": pool.namespace}
         ],

@@ -44,6 +44,7 @@ class Plan(NamedTuple):
         call digest.
         """
         self.put(root, specs)
+        flow_calls.put_failure_policies(root.children)
         if root.job.idempotency_key or root.graph.idempotency_key:
             payloads: list[bytes] = []
             outline = types_pb2.FlowNode()
@@ -111,6 +112,7 @@ def to_root(flow: Flow) -> types_pb2.FlowNode:
         raise not_a_spec_error(flow, "a flow must be a Graph, a chain or a Spec")
     planned, root = plan(flow), types_pb2.FlowNode()
     planned.put(root, planned.specs)
+    flow_calls.put_failure_policies(root.children)
     return root
 
 

@@ -154,7 +154,7 @@ class FlowCalls(AppConnection):
         *,
         parameters: Mapping[str, Any] | None = None,
         description: str = "",
-        update_policy: Literal["all_runs", "new_runs"] = "all_runs",
+        update_policy: Literal["all_runs", "new_runs"] = "new_runs",
         concurrency: Concurrency | None = None,
     ) -> bool:
         """Create or update a template, which `run_template` and schedulers can run.
@@ -169,8 +169,8 @@ class FlowCalls(AppConnection):
                 one, such as `{"day": str, "parts": 2}`. The types are str, int, float, bool, dict
                 and list.
             description: A description for people.
-            update_policy: With "new_runs", each run also keeps the nested templates that existed
-                when it started.
+            update_policy: By default, each run also keeps the nested templates that existed when
+                it started. With "all_runs", a step uses the one that is current when it starts.
             concurrency: Limits how many runs of a graph can be in progress, such as
                 `Concurrency(limit=1)`.
 
@@ -194,7 +194,7 @@ class FlowCalls(AppConnection):
         *,
         parameters: Mapping[str, Any] | None = None,
         description: str = "",
-        update_policy: Literal["all_runs", "new_runs"] = "all_runs",
+        update_policy: Literal["all_runs", "new_runs"] = "new_runs",
         concurrency: Concurrency | None = None,
     ) -> bool:
         """Blocking version of `store_template`, for code that is not running in an event loop."""

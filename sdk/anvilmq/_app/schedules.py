@@ -6,6 +6,8 @@ from collections.abc import Collection
 from datetime import date
 from typing import Any, Unpack
 
+import msgspec
+
 from anvilmq import schedules
 from anvilmq._app import flow_plans
 from anvilmq._app.connection import AppConnection
@@ -29,6 +31,7 @@ from anvilmq.schedules import (
     Tick,
     TickOptions,
 )
+from anvilmq_common import references
 from anvilmq_proto.v1 import types_pb2
 
 
@@ -84,6 +87,8 @@ class ScheduleCalls(AppConnection):
             )
             return self.client.run(schedules.upsert, name, plain, options, flow_plans.to_root(flow))
         root = flow_plans.to_root(flow) if isinstance(flow, Spec) and flow.children else None
+        if isinstance(flow, Spec) and root is None:
+            flow = _without_references(flow)
         return self.client.run(schedules.upsert, name, flow, options, root)
 
     async def unschedule(self, name: str) -> bool:
@@ -346,3 +351,17 @@ class ScheduleCalls(AppConnection):
 
     def _handle_of(self, job: types_pb2.Job, existing: bool) -> Handle[Any]:
         return Handle(self._ref_of(job), job.job_id, existing=existing)
+
+
+def _without_references(spec: Spec[Any]) -> Spec[Any]:
+    """Reject a reference in a scheduled job's JSON payload, and resolve the escaped ones."""
+    if spec.wire.content_type not in ("", "application/json"):
+        return spec
+    payload = spec.job.data.decode(errors="surrogateescape")
+    for name in filter(references.is_valid, references.names_in(payload)):
+        raise ValueError(
+            f"payload: $({name}) would stay as text, because only a template can use it. "
+            f"Read job.tick_at in the handler, or write $$({name}) for the text itself."
+        )
+    data = references.unescape(payload).encode(errors="surrogateescape")
+    return msgspec.structs.replace(spec, job=EncodedJob(spec.job.spec, data))

@@ -148,12 +148,11 @@ def _add(run: Run, name: str, spec: Spec[Any] | CalledFlow) -> Routine[None]:
             run.replay.running(),
             enqueuing(middleware, "add_children", specs) as (enqueue, prepared),
         ):
-            request = flow_calls.merge_under(
+            request = flow_calls.call_under(
                 lease, {name: prepared[0]} if isinstance(spec, Spec) else {}
             )
             if not isinstance(spec, Spec):
                 spec._put(request.children.add(key=name), prepared)  # noqa: SLF001
-            request.call = True
             add = partial(requests.add, request)
             enqueue.job_ids = [(yield attempt.run_call(add))]
     except PERMANENT_ERRORS as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import logging
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import date
 from typing import Any, Final, NamedTuple, Protocol, cast, runtime_checkable
 
@@ -127,6 +127,20 @@ def put_tree(root: types_pb2.FlowNode, spec: Spec[Any]) -> None:
     _put(root, spec)
 
 
+def put_failure_policies(children: Iterable[types_pb2.FlowNode]) -> None:
+    """Replace the broker's default policy with the SDK's, in these nodes and their descendants.
+
+    The broker ignores a child's failure by default. Leaving "ignore" unset therefore gives the same
+    request as a program that used that default, so the two match under one idempotency key.
+    """
+    for node in children:
+        if not node.on_failure:
+            node.on_failure = types_pb2.CHILD_FAILURE_POLICY_FAIL_PARENT
+        elif node.on_failure == types_pb2.CHILD_FAILURE_POLICY_IGNORE:
+            node.ClearField("on_failure")
+        put_failure_policies(node.children)
+
+
 def warn_about_repeats(root: Spec[Any]) -> None:
     """Log a warning if one spec object appears twice in a tree, because its author may expect it to
     run once.
@@ -172,6 +186,16 @@ def _merge(
     request: pb.AddFlowMergeRequest, children: Mapping[str, Spec[Any]]
 ) -> pb.AddFlowMergeRequest:
     _put_children(request.children, children)
+    put_failure_policies(request.children)
+    return request
+
+
+def call_under(lease: types_pb2.Lease, callees: Mapping[str, Spec[Any]]) -> pb.AddFlowMergeRequest:
+    """Build a request for a durable handler's call, whose failure goes to the handler."""
+    request = pb.AddFlowMergeRequest(lease=lease, call=True)
+    _put_children(request.children, callees)
+    for callee in request.children:
+        put_failure_policies(callee.children)
     return request
 
 

@@ -48,7 +48,7 @@ def build(
     root: types_pb2.FlowNode,
     parameters: Mapping[str, Any],
     description: str,
-    update_policy: str = "all_runs",
+    update_policy: str = "new_runs",
     concurrency: Concurrency | None = None,
 ) -> pb.FlowTemplate:
     """Return a template whose jobs arrive exactly as they would from `add_flow`, apart from their
@@ -58,7 +58,9 @@ def build(
     template = pb.FlowTemplate(name=name, description=description, parameters=declared, root=root)
     if update_policy == "new_runs":
         template.update_policy = pb.UPDATE_POLICY_NEW_RUNS
-    elif update_policy != "all_runs":
+    elif update_policy == "all_runs":
+        template.update_policy = pb.UPDATE_POLICY_ALL_RUNS
+    else:
         raise ValueError(f"update_policy: must be 'all_runs' or 'new_runs', got {update_policy!r}")
     if concurrency is not None:
         template.concurrency.CopyFrom(_concurrency(concurrency))

@@ -209,6 +209,10 @@ def _read(document: Mapping[str, Any], source: str) -> Resource:
             spec = admission.check_spec(document, name)
     except ManifestError as error:
         raise resource.error(str(error)) from None
+    try:
+        pitfalls.check(kind, spec)
+    except ManifestError as error:
+        raise resource.error(f"spec.{error}") from None
     return resource._replace(spec=spec)
 
 

@@ -16,6 +16,7 @@ import msgspec
 
 from anvilmq.manifests import inline, pod_references, specs
 from anvilmq.manifests.specs import ManifestError
+from anvilmq_common import references
 from anvilmq_proto.v1 import (
     flow_template_service_pb2,
     queue_service_pb2,
@@ -56,6 +57,8 @@ def scheduler(
         max_catch_up_runs=spec.max_catch_up_runs,
         starting_deadline_ms=_ms(spec.starting_deadline_seconds),
     )
+    if job is not None:
+        message.job.data = references.unescape(message.job.data.decode()).encode()
     if job is not None and has_handler:
         _apply_run_limits(message, job, spec.history or specs.History())
     if spec.suspend is not None:
@@ -110,6 +113,8 @@ def template(
         raise ManifestError(
             "version: needs updatePolicy: NewRuns, so that an edit cannot change a run's version"
         )
+    else:
+        message.update_policy = flow_template_service_pb2.UPDATE_POLICY_ALL_RUNS
     if spec.concurrency is not None:
         if not spec.steps:
             raise ManifestError("concurrency: applies only to a graph; use steps instead of nodes")
@@ -190,9 +195,10 @@ def _fill_tree(root: types_pb2.FlowNode, nodes: Sequence[specs.Node], encode: Js
             raise ManifestError(
                 f"nodes[{index}].parent: {node.parent!r} must be the name of an earlier node"
             )
-        on_failure = (
-            _enum_name("CHILD_FAILURE_POLICY", node.on_failure) if node.on_failure else None
-        )
+        policy = node.on_failure
+        if policy is None and node.parent is not None:
+            policy = "FailParent"
+        on_failure = _enum_name("CHILD_FAILURE_POLICY", policy) if policy else None
         by_name[node.name] = root if node.parent is None else by_name[node.parent].children.add()
         by_name[node.name].CopyFrom(
             types_pb2.FlowNode(job=_job(node.job, encode), key=node.name, on_failure=on_failure)

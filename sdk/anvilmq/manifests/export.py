@@ -30,7 +30,9 @@ def template(message: flow_template_service_pb2.FlowTemplate) -> tuple[dict[str,
     omitted: set[str] = set()
     spec: dict[str, Any] = {"params": [_fields(item, omitted) for item in message.parameters]}
     if message.update_policy == flow_template_service_pb2.UPDATE_POLICY_NEW_RUNS:
-        spec |= {"updatePolicy": "NewRuns", "version": message.version}
+        spec["version"] = message.version
+    else:
+        spec["updatePolicy"] = "AllRuns"
     if message.HasField("concurrency"):
         spec["concurrency"] = _fields(message.concurrency, omitted)
     if message.root.HasField("graph"):

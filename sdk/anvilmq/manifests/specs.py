@@ -243,7 +243,7 @@ class TemplateSpec(_Spec, frozen=True):
     finally_steps: list[Step] = msgspec.field(default_factory=list, name="finally")
     timeout_seconds: PositiveSeconds = 0
     finally_timeout_seconds: PositiveSeconds = 0
-    update_policy: Literal["AllRuns", "NewRuns"] = "AllRuns"
+    update_policy: Literal["AllRuns", "NewRuns"] = "NewRuns"
     workspace: Workspace | None = None
     pod_defaults: dict[str, Any] | None = None
     result: Any = UNSET

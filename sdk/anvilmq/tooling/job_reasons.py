@@ -199,10 +199,7 @@ def later_steps(names: Iterable[str]) -> str:
 
 def edit_reaches_runs(count: int) -> str:
     """Warn that a template was edited while runs that are not pinned use it."""
-    return (
-        f"the edit applies to the pods and nested templates that {count} active run{'s' * (count != 1)} will start; "
-        "to prevent that in later runs, set updatePolicy: NewRuns on the outermost template"
-    )
+    return f"the edit applies to the pods and nested templates that {count} active run{'s' * (count != 1)} will start"
 
 
 def repinned(templates: Iterable[str], *, is_applied: bool = True) -> str:

@@ -284,10 +284,10 @@ def test_unquoted_star_gets_advice(shell):
 def test_run_can_require_the_version_of_its_template(shell, tmp_path):
     path = tmp_path / "migrate.yaml"
     path.write_text(
-        "{name: migrate, version: '1.10', steps: [{name: schema, job: {queue: db, name: migrate}}]}"
+        "{name: migrate, version: '1.10', updatePolicy: AllRuns, steps: [{name: schema, job: {queue: db, name: migrate}}]}"
     )
     assert "version: needs updatePolicy: NewRuns" in shell.run("flow template apply", str(path)).err
-    path.write_text(path.read_text().replace("steps", "updatePolicy: NewRuns, steps"))
+    path.write_text(path.read_text().replace("updatePolicy: AllRuns, ", ""))
     assert shell.run("flow template apply", str(path)).code == 0
     assert "which has version '1.10'" in shell.run("flow run migrate --template-version 1.1").err
     assert shell.run("flow run migrate --template-version 1.10").code == 0

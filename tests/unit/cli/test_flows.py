@@ -63,7 +63,7 @@ def test_add_builds_the_tree_from_a_file(shell, broker, file):
         2_000,
     )
     assert [(node.key, node.job.data) for node in cover.children] == [("source", b"1")]
-    assert (back.key, back.on_failure) == ("back", 0)
+    assert (back.key, back.on_failure) == ("back", 2)
 
 
 def test_empty_key_is_rejected(shell, broker, file):
@@ -197,7 +197,7 @@ def test_dry_run_prints_the_tree_and_adds_nothing(shell, broker):
     shell.run("flow template apply -", stdin=TEMPLATE)
     assert shell.run("flow run import -p day=x --dry-run").lines == [
         "q/publish",
-        "└─ load q/load ignore",
+        "└─ load q/load fail_parent",
         "root: no data",
         'load: ["x",2,[]]',
     ]

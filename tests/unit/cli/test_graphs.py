@@ -344,15 +344,14 @@ def test_an_invalid_condition_names_its_field(shell, when, error):
     )
 
 
-def test_lint_checks_the_result_and_lists_the_references_that_stay_as_text(shell):
+def test_lint_checks_the_result_and_rejects_a_reference_that_stays_as_text(shell):
     steps = "steps: [{name: a, job: {pod: {spec: {containers: [{name: main, image: a, args: [$(params.day)]}]}}}}]"
     assert (
         "result: there is no step named 'b'"
-        in lint(shell, f"{steps}, result: $(steps.b.result)").err
+        in lint(shell, f"{steps.replace('$(params.day)', 'a')}, result: $(steps.b.result)").err
     )
-    (warning,) = lint(shell, f"{steps}, workspace: {{size: $(params.day)}}").lines
-    assert warning == (
-        "stdin: t: warning: steps[0].job.pod.spec.containers[main].args[0]: $(params.day) stays as text; "
+    assert lint(shell, f"{steps}, workspace: {{size: $(params.day)}}").err.startswith(
+        "error: stdin: t: steps[0].job.pod.spec.containers[main].args[0]: $(params.day) stays as text; "
         'put it in the value of a variable, and write "$VARIABLE" if this is a shell script, '
         "or $(VARIABLE) if it is an argument that is not run as code"
     )

@@ -65,7 +65,7 @@ def lint(shell, tmp_path):
     parameters.
     """
 
-    def run(spec, **others):
+    def run(spec, *, is_rejected=False, **others):
         path = tmp_path / "templates.json"
         path.write_text(
             json.dumps([manifest(name, one) for name, one in {"first": spec, **others}.items()])
@@ -73,6 +73,8 @@ def lint(shell, tmp_path):
         report = json.loads(shell.run("flow", "template", "lint", str(path), "-o", "json").out)[
             "items"
         ][0]
+        if is_rejected:
+            return report["problems"]
         assert report["problems"] == []
         return [warning for warning in report["warnings"] if "is never used" not in warning]
 
@@ -287,7 +289,8 @@ def test_tag_of_a_default_init_container_is_reported(lint):
 
 def test_reference_in_a_default_is_reported(lint):
     (warning,) = lint(
-        {"params": [{"name": "day", "default": "$(run.date)"}], "steps": [job_step("a")]}
+        {"params": [{"name": "day", "default": "$(run.date)"}], "steps": [job_step("a")]},
+        is_rejected=True,
     )
     assert warning.startswith("spec.params[0].default: $(run.date) stays as text")
     assert (
@@ -306,7 +309,11 @@ def test_condition_without_a_reference_is_reported(lint):
 def test_reference_in_the_list_of_a_condition_is_reported(lint):
     when = {"value": "$(params.env)", "notIn": ["$(params.protected)"]}
     (warning,) = lint(
-        {"params": [{"name": "env"}, {"name": "protected"}], "steps": [job_step("wipe", when=when)]}
+        {
+            "params": [{"name": "env"}, {"name": "protected"}],
+            "steps": [job_step("wipe", when=when)],
+        },
+        is_rejected=True,
     )
     assert warning.startswith("spec.steps[0].when.notIn[0]: $(params.protected) stays as text")
 

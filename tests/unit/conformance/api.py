@@ -56,7 +56,7 @@ class Api(GatewayHarness):
     async def put_template(
         self, name, *steps, pinned=False, version="", concurrency=None, **fields
     ):
-        policy = {"update_policy": "UPDATE_POLICY_NEW_RUNS"} if pinned else {}
+        policy = {} if pinned else {"update_policy": "UPDATE_POLICY_ALL_RUNS"}
         template = {
             "name": name,
             "root": graphs.root(*steps, **fields),

@@ -3,11 +3,12 @@ rendered Job.
 """
 
 import json
+from unittest import mock
 
 import pytest
 
 from anvilmq.admin import Admin
-from anvilmq.manifests import pod_defaults, pod_references
+from anvilmq.manifests import pitfalls, pod_defaults, pod_references
 from anvilmq.pods import attempt
 from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq_broker.domain.flows import conditions as broker_conditions
@@ -45,6 +46,20 @@ async def store(harness, *steps, **spec):
         TEMPLATE[0],
         {"metadata": {"name": "etl"}, "spec": {**defaults, "steps": steps, **spec}},
     )
+    return conditions.find(harness.status(*TEMPLATE), "Ready")
+
+
+def earlier_release():
+    """Apply resources as an operator that only warned of a reference that stays as text."""
+    return mock.patch.object(pitfalls, "check")
+
+
+async def store_earlier(harness, *steps, **spec):
+    """Store a template with an earlier operator, and then let this one send it again."""
+    with earlier_release():
+        await store(harness, *steps, **spec)
+    harness.ctx.registry.sent.clear()
+    await harness.converge(*TEMPLATE)
     return conditions.find(harness.status(*TEMPLATE), "Ready")
 
 
@@ -172,7 +187,7 @@ async def test_a_reference_that_cannot_be_resolved_stays_as_text(
     harness, admin, reference, job, cause, other
 ):
     later = step("later", job={"data": {"after": "$(steps.load.state)"}})
-    ready = await store(
+    ready = await store_earlier(
         harness, step("load", reference + other, job=job), later, **{"finally": [step("report")]}
     )
     (warning,) = harness.status(*TEMPLATE)["warnings"]
@@ -202,7 +217,7 @@ async def test_a_reference_in_any_other_field_gets_a_warning_with_the_form_that_
     load["job"]["pod"]["spec"]["volumes"] = [
         {"name": "in", "persistentVolumeClaim": {"claimName": "$(data.pvc)"}}
     ]
-    await store(
+    await store_earlier(
         harness, load, {"name": "tell", "job": {"http": {"url": "http://chat/$(params.day)"}}}
     )
     args, mount, volume, url = harness.status(*TEMPLATE)["warnings"]
@@ -227,7 +242,7 @@ async def test_names_of_secrets_and_service_accounts_are_not_replaced_without_th
     ]
     load = step("load", container={"env": variables, "envFrom": [{"secretRef": {"name": name}}]})
     load["job"]["pod"]["spec"]["serviceAccountName"] = name
-    await store(harness, load)
+    await store_earlier(harness, load)
     await start(admin)
     handler, payload = await claim(harness, admin)
     job = attempt.job(
@@ -262,7 +277,8 @@ async def test_values_of_references_count_toward_the_payloads_limit(harness, adm
 
 async def test_a_scheduler_warns_of_references_that_only_steps_can_use(harness):
     spec = {"schedule": "@daily", "jobTemplate": step("load", "$(run.date) $(data.a)")["job"]}
-    await apply(harness, "JobScheduler", {"metadata": {"name": "load"}, "spec": spec})
+    with earlier_release():
+        await apply(harness, "JobScheduler", {"metadata": {"name": "load"}, "spec": spec})
     (warning,) = harness.status("JobScheduler", "load")["warnings"]
     assert warning.endswith(
         "$(run.date) stays as text, because only the steps of a FlowTemplate can use it; "
@@ -618,7 +634,9 @@ async def test_template_that_an_earlier_release_applied_gets_the_newer_warnings(
 
 
 async def test_advice_of_an_earlier_release_is_replaced(harness):
-    await store(harness, step("a", container={"command": ["sh", "-c", "echo $(params.day)"]}))
+    await store_earlier(
+        harness, step("a", container={"command": ["sh", "-c", "echo $(params.day)"]})
+    )
     (current,) = harness.status(*TEMPLATE)["warnings"]
     outdated = current.partition(", and ")[0] + ", and write $(VARIABLE) here"
     harness.status(*TEMPLATE)["warnings"] = [outdated]
@@ -687,3 +705,42 @@ async def test_managed_pool_does_not_repeat_the_warnings_of_a_template(harness):
     await store(harness, step("a", "$(param.day)"), step("b", "$(params.day)"))
     await harness.converge("WorkerPool", MANAGED_POOL)
     assert "warnings" not in harness.status("WorkerPool", MANAGED_POOL)
+
+
+async def test_new_or_changed_template_is_rejected_if_a_reference_would_stay_as_text(harness):
+    def purge(script):
+        return step("purge", container={"command": ["sh", "-ec", script]})
+
+    ready = await store(harness, purge("rm -rf /data/$(params.day)"))
+    assert ready["reason"] == "InvalidSpec"
+    assert "command[2]: $(params.day) stays as text" in ready["message"]
+    assert (await store_earlier(harness, purge("ls $(params.day)")))["status"] == "True"
+    assert (await store(harness, purge("ls -l $(params.day)")))["reason"] == "InvalidSpec"
+    assert (await store(harness, purge("echo '$$(params.day)'")))["status"] == "True"
+
+
+async def test_reference_in_the_data_of_a_scheduler_must_be_escaped(harness):
+    async def apply_with(day):
+        job = {"queue": "billing", "name": "bill", "data": {"day": day}}
+        spec = {"schedule": "@daily", "jobTemplate": job}
+        await apply(harness, "JobScheduler", {"metadata": {"name": "bill"}, "spec": spec})
+        return conditions.find(harness.status("JobScheduler", "bill"), "Ready")
+
+    assert "read job.tick_at in the handler" in (await apply_with("$(run.date)"))["message"]
+    assert (await apply_with("$$(run.date)"))["status"] == "True"
+    assert json.loads((await harness.scheduler("bill")).spec.job.data) == {"day": "$(run.date)"}
+
+
+async def test_new_pool_is_rejected_but_an_unchanged_one_keeps_running(harness):
+    async def apply_pool(name):
+        handlers = [{"name": "load", "pod": step("load", "$(params.day)")["job"]["pod"]}]
+        spec = {"queues": [name], "handlers": handlers}
+        await apply(harness, "WorkerPool", {"metadata": {"name": name}, "spec": spec})
+
+    with earlier_release():
+        await apply_pool("old")
+    await apply_pool("new")
+    for name in ("old", "new"):
+        await harness.converge("WorkerPool", name)
+    assert harness.reason("WorkerPool", "old") != "InvalidSpec"
+    assert harness.reason("WorkerPool", "new") == "InvalidSpec"

@@ -8,11 +8,15 @@ from msgspec.structs import replace
 from anvilmq.admin import Admin
 from anvilmq.pods import attempt, workspace
 from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
-from anvilmq_operator import model
+from anvilmq_operator import definitions, model
 from anvilmq_operator.pools import REVISION, PoolSpec
 from anvilmq_operator.runner import revisions
 from anvilmq_proto.v1.flow_service_pb2 import CancelFlowRequest, RetryFlowRequest
-from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
+from anvilmq_proto.v1.flow_template_service_pb2 import (
+    UPDATE_POLICY_ALL_RUNS,
+    GetFlowTemplateRequest,
+    RunFlowTemplateRequest,
+)
 from anvilmq_proto.v1.job_service_pb2 import ListJobsRequest
 from tests.unit.operator_.builders import pod
 from tests.unit.operator_.harness import NAMESPACE
@@ -37,7 +41,9 @@ class Release:
         return self
 
     async def apply(self, step, /, **job):
-        spec = {"updatePolicy": self.policy, "steps": [{"name": step, "job": job}]}
+        spec = {"steps": [{"name": step, "job": job}]}
+        if self.policy:
+            spec["updatePolicy"] = self.policy
         self.harness.api.put(KIND, {"metadata": {"name": "release"}, "spec": spec})
         await self.harness.converge(KIND, "release")
 
@@ -297,3 +303,38 @@ def test_pod_of_a_dry_run_belongs_to_a_job_as_a_real_one_does():
             owner["name"],
             owner["uid"],
         )
+
+
+async def test_runner_of_requests_cannot_create_jobs_until_it_has_had_a_pod(harness):
+    async def role():
+        await harness.converge("WorkerPool", MANAGED_POOL)
+        return harness.api.get("RoleBinding", f"anvilmq-pool-{MANAGED_POOL}")["roleRef"]["name"]
+
+    request = {"url": "http://shop/test"}
+    release = await Release(harness, None).start(http=request)
+    assert await role() == "anvilmq-runner-read-only"
+    await release.apply("test", pod=pod("tests:1"))
+    assert await role() == "anvilmq-runner"
+    await release.apply("test", http=request)
+    assert await role() == "anvilmq-runner"
+
+
+async def test_template_that_was_stored_with_the_old_default_pins_only_its_later_runs(
+    harness, monkeypatch
+):
+    template_request = definitions.template_request
+
+    def request_of_old_operator(*arguments):
+        request = template_request(*arguments)
+        request.template.update_policy = UPDATE_POLICY_ALL_RUNS
+        return request
+
+    with monkeypatch.context() as patch:
+        patch.setattr(definitions, "template_request", request_of_old_operator)
+        release = await Release(harness, None).start(pod=pod("tests:1"))
+    harness.ctx.registry.sent.clear()  # A new operator has sent nothing yet.
+    await harness.converge(KIND, "release")
+    await release.admin.run_flow_template(RunFlowTemplateRequest(template="release"))
+    await release.apply("test", pod=pod("tests:1"), priority=1)
+    stored = await release.admin.get_flow_template(GetFlowTemplateRequest(name="release"))
+    assert (stored.template.runs.unpinned, stored.template.runs.outdated) == (1, 1)

@@ -67,7 +67,7 @@ def parse_template(parser: FlowParser, template: pb.FlowTemplate) -> TemplateSpe
         raise invalid(
             "template.update_policy", "must be UPDATE_POLICY_ALL_RUNS or UPDATE_POLICY_NEW_RUNS"
         )
-    pins_runs = template.update_policy == pb.UPDATE_POLICY_NEW_RUNS
+    pins_runs = template.update_policy != pb.UPDATE_POLICY_ALL_RUNS
     version = validate.plain_text(template.version, "template.version", MAX_VERSION_BYTES)
     if version and not pins_runs:
         raise invalid(
@@ -133,7 +133,9 @@ def template_message(record: TemplateRecord) -> pb.FlowTemplate:
         created_at_ms=record.created_at_ms,
         updated_at_ms=record.updated_at_ms,
         warnings=record.warnings,
-        update_policy=pb.UPDATE_POLICY_NEW_RUNS if record.spec.pins_runs else None,
+        update_policy=pb.UPDATE_POLICY_NEW_RUNS
+        if record.spec.pins_runs
+        else pb.UPDATE_POLICY_ALL_RUNS,
         version=record.spec.version,
         last_run=asdict(record.last_run) if record.last_run else None,
         runs=pb.TemplateRuns(**asdict(record.runs)) if record.runs else None,

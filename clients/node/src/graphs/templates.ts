@@ -12,8 +12,8 @@ export interface TemplateOptions {
   params?: Record<string, unknown>;
   description?: string;
   /**
-   * With "newRuns", each run keeps the nested templates that existed when it started. Defaults to
-   * "allRuns".
+   * With "newRuns", the default, each run keeps the nested templates that existed when it started.
+   * With "allRuns", a step uses the one that is current when it starts.
    */
   updatePolicy?: "allRuns" | "newRuns";
   /** Limits how many runs can be in progress. Other runs wait in line for a slot. */
@@ -84,7 +84,8 @@ export function toTemplate(
     finallySteps: escapeSteps(graph.finallySteps),
   };
   const { description } = options;
-  const updatePolicy = options.updatePolicy === "newRuns" ? api.UpdatePolicy.NEW_RUNS : undefined;
+  const updatePolicy =
+    options.updatePolicy === "allRuns" ? api.UpdatePolicy.ALL_RUNS : api.UpdatePolicy.NEW_RUNS;
   const concurrency = options.concurrency && toConcurrency(options.concurrency);
   return {
     name,

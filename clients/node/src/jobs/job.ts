@@ -51,6 +51,8 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
   >;
   /** The broker's ID for the parent in a flow. Only `getJob` and `getJobs` load it. */
   readonly parentId: string | undefined;
+  /** The scheduled fire time, if a scheduler added the job. */
+  readonly tickAt: Date | undefined;
 
   /** Jobs are created by `Queue`, `FlowProducer` and `Worker`. */
   constructor(owner: JobOwner, brokerId: string, fields: JobFields, attempt?: Attempt) {
@@ -63,6 +65,7 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
     this.opts = { attempts: maxAttempts ?? policy?.maxAttempts, priority, headers, labels };
     if (this.groupId) Object.assign(this.opts, { groupId: this.groupId, orderMs: orderKey });
     this.parentId = fields.parentIds?.[0];
+    this.tickAt = fields.tickAtMs ? new Date(fields.tickAtMs) : undefined;
   }
 
   /**

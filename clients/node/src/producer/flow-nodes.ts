@@ -1,7 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { toBrokerName } from "../common/names";
 import { anyObject, anything, array, shape, text } from "../common/validation";
-import type { ChildFailurePolicy } from "../generated/api";
+import { ChildFailurePolicy } from "../generated/api";
 import type { Sized } from "../transport/batches";
 import { currentCaller } from "../transport/restarts";
 import { flowDigest } from "./call-digests";
@@ -74,8 +74,11 @@ const checkNode = shape<FlowJob>(
  * safe.
  */
 export function toRoot(flow: FlowJob, path: string, defaultPrefix?: string): FlowNode {
-  const root = toNode(flow, path, defaultPrefix);
-  if (flow.opts?.parent) return withParent(root.job, flow.opts, `${path}.opts`, root);
+  const root = toBareNode(flow, path, defaultPrefix);
+  if (flow.opts?.parent) {
+    failParentsByDefault(root, flow);
+    return withParent(root.job, flow.opts, `${path}.opts`, root);
+  }
   // Programs often give every node the same options, but a root has no parent to affect.
   root.onFailure = undefined;
   if (root.job.idempotencyKey) {
@@ -84,7 +87,23 @@ export function toRoot(flow: FlowJob, path: string, defaultPrefix?: string): Flo
     root.job.idempotencyKey = `anvilmq:${randomUUID()}`;
     root.job.policy = { ...root.job.policy, receiptTtlMs: generatedKeyTtlMs() };
   }
+  // The digest covers what the call passed, so that a change of the default does not change it.
+  failParentsByDefault(root, flow);
   return root;
+}
+
+/** Returns the policy of a child that sets none. The broker's own default ignores a failure. */
+function defaultFailurePolicy(options: JobsOptions | undefined): ChildFailurePolicy | undefined {
+  const isDeclined = options?.ignoreDependencyOnFailure || options?.failParentOnFailure === false;
+  return isDeclined ? undefined : ChildFailurePolicy.FAIL_PARENT;
+}
+
+function failParentsByDefault(node: FlowNode, flow: FlowJob): void {
+  flow.children?.forEach((childFlow, index) => {
+    const child = node.children[index] as FlowNode;
+    child.onFailure ??= defaultFailurePolicy(childFlow.opts);
+    failParentsByDefault(child, childFlow);
+  });
 }
 
 /**
@@ -102,7 +121,7 @@ export function withParent(
     (job.customId && Buffer.byteLength(job.customId) <= MAX_KEY_BYTES
       ? job.customId
       : randomUUID());
-  const onFailure = toFailurePolicy(options, path);
+  const onFailure = toFailurePolicy(options, path) ?? defaultFailurePolicy(options);
   return {
     job,
     children: [],
@@ -114,7 +133,14 @@ export function withParent(
   };
 }
 
-export function toNode(flow: FlowJob, path: string, defaultPrefix?: string): FlowNode {
+export function toNode(flow: FlowJob, path: string): FlowNode {
+  const node = toBareNode(flow, path);
+  failParentsByDefault(node, flow);
+  return node;
+}
+
+/** Builds a tree that has only the failure policies that its options set. */
+function toBareNode(flow: FlowJob, path: string, defaultPrefix?: string): FlowNode {
   checkNode(flow, path);
   const job = toSpec(
     toBrokerName(flow.queueName, flow.prefix ?? defaultPrefix),
@@ -127,7 +153,7 @@ export function toNode(flow: FlowJob, path: string, defaultPrefix?: string): Flo
       const childPath = `${path}.children[${index}]`;
       if (child?.opts?.parent)
         throw new TypeError(`${childPath}.opts.parent: only the root of a flow can set it`);
-      return toNode(child, childPath, defaultPrefix);
+      return toBareNode(child, childPath, defaultPrefix);
     }) ?? [];
   const size = children.reduce((total, child) => total + child.size, estimateSize(job));
   return {

@@ -63,13 +63,13 @@ export type Retention = boolean | number | KeepJobs;
 
 /** The effect of a child's failure on its parent. */
 export interface FailureOptions {
-  /** Fail the parent if this job fails. */
+  /** Fail the parent if this job fails, which is the default. */
   failParentOnFailure?: boolean;
   /** Start the parent as soon as this job fails, without waiting for its other children. */
   continueParentOnFailure?: boolean;
   /**
-   * Defaults to true. If false, a failure blocks the parent until this job is retried successfully
-   * or removed.
+   * If true, the parent runs after its other children although this job has failed. If false, a
+   * failure blocks the parent until this job is retried successfully or removed.
    */
   ignoreDependencyOnFailure?: boolean;
 }

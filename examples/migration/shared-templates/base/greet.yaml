@@ -3,7 +3,6 @@ apiVersion: anvilmq.io/v1alpha1
 kind: FlowTemplate
 metadata: {name: greet}
 spec:
-  updatePolicy: NewRuns
   params: [{name: team, default: everyone}]
   result: $(steps.greet.result.greeting)
   steps:

@@ -17,7 +17,6 @@ metadata:
   annotations: {helm.sh/hook: "pre-install,pre-upgrade", helm.sh/hook-weight: "2"}
 spec:
   version: {{ quote $version }}
-  updatePolicy: NewRuns
   concurrency: {limit: 1}   # A migration waits for the previous one and for its clean-up.
   steps:
   - name: schema

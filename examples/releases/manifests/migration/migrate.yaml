@@ -6,7 +6,6 @@ metadata:
   annotations: {argocd.argoproj.io/sync-wave: "2"}
 spec:
   version: "1.14.0"
-  updatePolicy: NewRuns
   concurrency: {limit: 1}   # A migration waits for the previous one and for its clean-up.
   steps:
   - name: schema

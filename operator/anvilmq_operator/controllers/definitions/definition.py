@@ -156,6 +156,7 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
     now = ctx.clock.wall_ms()
     try:
         invalid, denial = await ctx.managed_pools.check(resource)
+        invalid = invalid or plan.check_references(resource)
         if (problem := invalid or await kind.obstacle()) is not None:
             return _handle_apply_failure(kind, problem)
         # `denial` says why an admission policy refused a dry run of a handler's pod. Only warn,

@@ -336,7 +336,11 @@ class ManagedPools:
         """
         if pool and pool["spec"].get("readsRevisions"):
             return True
-        return any(entry.pins_runs for entry in self._registry.of(namespace, model.FLOW_TEMPLATE))
+        templates = list(self._registry.of(namespace, model.FLOW_TEMPLATE))
+        # A template without handlers also pins those of the templates that it nests.
+        return any(entry.has_handlers for entry in templates) and any(
+            entry.pins_runs and (entry.has_handlers or entry.uses_templates) for entry in templates
+        )
 
     async def _merge(
         self,

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from anvilmq import errors
 from anvilmq.manifests import inline, pitfalls
+from anvilmq.manifests.specs import ManifestError
 from anvilmq.pods import attempt, parts
 from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq.worker import MAX_QUEUES
@@ -307,6 +308,7 @@ class PoolController:
             runner=settings.runner_defaults,
         )
         try:
+            _check_references(resource)
             spec = state.spec.bound(await self._managed_pool_queues(state))
             state.is_superseded = bool(state.spec.handlers and not spec.handlers)
             if state.is_superseded:
@@ -315,8 +317,8 @@ class PoolController:
             if manifest is None:
                 await self._scale(state, deployment)
                 return deployment
-            for item in render.permissions(pool, environment) if state.spec.needs_account else ():
-                await self._apply_object(state, item, await self._find(item["kind"], pool))
+            if state.spec.needs_account:
+                await self._apply_permissions(state, environment)
             applied = await self._apply_object(state, manifest, deployment)
         except (model.Malformed, KubeError, _NameConflict) as error:
             if not isinstance(error, KubeError) or error.is_invalid or error.is_denied:
@@ -424,11 +426,17 @@ class PoolController:
             return live
         if live is not None and live.get("roleRef") != manifest.get("roleRef"):
             # The role of a binding is immutable. It changes when the chart's watchNamespaces is set
-            # or cleared.
+            # or cleared, and when a pool gains its first pod handler.
             await self._ctx.kube.delete(kind, state.pool.namespace, name, live["metadata"]["uid"])
         applied = await self._ctx.kube.apply(manifest)
         state.applied[kind] = _fingerprints(manifest, applied)
         return applied
+
+    async def _apply_permissions(self, state: _State, environment: render.Environment) -> None:
+        live = {kind: await self._find(kind, state.pool) for kind in _PERMISSION_KINDS}
+        role = render.role_for(state.spec, live["RoleBinding"])
+        for item in render.permissions(state.pool, environment, role):
+            await self._apply_object(state, item, live[item["kind"]])
 
     async def _remove_permissions(self, pool: Pool) -> None:
         for kind in _PERMISSION_KINDS:
@@ -529,3 +537,15 @@ def _fingerprints(manifest: Manifest, live: Manifest) -> tuple[str, str]:
     return parts.fingerprint(manifest), parts.fingerprint(
         [metadata["uid"], version, metadata.get("labels")]
     )
+
+
+def _check_references(resource: model.Resource) -> None:
+    """Raise Malformed for a new or changed pool in which a reference would stay as text."""
+    ready = conditions.find(resource.status, Condition.READY)
+    is_observed = resource.status.get("observedGeneration") == resource.generation
+    if is_observed and ready.get("reason") != Reason.INVALID_SPEC:
+        return
+    try:
+        pitfalls.check(model.WORKER_POOL, resource.spec)
+    except ManifestError as error:
+        raise model.Malformed(f"spec.{error}") from None

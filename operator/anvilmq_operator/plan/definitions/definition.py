@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import inline, pod_references, workspaces
+from anvilmq.manifests import inline, pitfalls, pod_references, workspaces
 from anvilmq.manifests.definitions import spec_hash
-from anvilmq.manifests.specs import TemplateSpec
+from anvilmq.manifests.specs import ManifestError, TemplateSpec
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import deadlines, verdicts, view
@@ -175,6 +175,24 @@ def is_applied(resource: model.Resource) -> bool:
         and ready.get("observedGeneration") == resource.generation
         and ready.get("reason") in (Reason.APPLIED, Reason.COMPLETED)
     )
+
+
+def is_changed(resource: model.Resource) -> bool:
+    """Return whether the spec is new, or differs from the one that was last applied."""
+    return resource.status.get("appliedHash") != spec_hash(resource.key.name, resource.spec)
+
+
+def check_references(resource: model.Resource) -> verdicts.Verdict | None:
+    """Reject a new or changed spec in which a reference would stay as text."""
+    if not is_changed(resource):
+        return None
+    try:
+        pitfalls.check(resource.key.kind, resource.spec)
+    except ManifestError as error:
+        return verdicts.Verdict(Reason.INVALID_SPEC, f"spec.{error}")
+    except msgspec.ValidationError:
+        pass  # Converting the spec reports this, with its field.
+    return None
 
 
 def rejection(resource: model.Resource, broker: BrokerView) -> Rejection:
@@ -375,7 +393,8 @@ def _has_conditions(resource: model.Resource) -> bool:
 
 def pins_runs(resource: model.Resource) -> bool:
     """Return whether the runs of a FlowTemplate keep the definitions that they started with."""
-    return resource.spec.get("updatePolicy") == "NewRuns"
+    is_template = resource.key.kind == model.FLOW_TEMPLATE
+    return is_template and resource.spec.get("updatePolicy") != "AllRuns"
 
 
 def with_run_counts(status: dict[str, Any], outdated: int, uncounted: int) -> dict[str, Any]:

@@ -24,7 +24,7 @@ from collections.abc import Collection
 from contextvars import ContextVar
 from datetime import datetime
 from types import SimpleNamespace
-from typing import Any, Final
+from typing import Any, Final, cast
 from zoneinfo import ZoneInfo
 
 from celery import beat, schedules
@@ -38,6 +38,7 @@ from anvilmq.context import Job
 from anvilmq.contrib.celery import _beat_classes, _connection, _messages
 from anvilmq.contrib.celery._timing import timing, untranslated, weekday_check
 from anvilmq.outcomes import Fail, Release
+from anvilmq.schedules import ScheduleOptions, upsert
 from anvilmq_proto.v1 import scheduler_service_pb2 as wire
 
 _log = logging.getLogger("anvilmq.celery")
@@ -270,9 +271,10 @@ def _store(anvil: Anvil, celery: Any, name: str, entry: Any, payload: dict[str, 
     spec = anvil.ref(queue, entry.task, **_messages.POLICY).spec(
         {ENTRY: entry.name, **payload}, priority=priority
     )
-    anvil.schedule_sync(
-        name, spec, description=repr(entry.schedule)[:1_000], **timing(entry.schedule) or {}
-    )
+    options = cast("ScheduleOptions", {**(timing(entry.schedule) or {})})
+    options["description"] = repr(entry.schedule)[:1_000]
+    # This skips the checks of `Anvil.schedule`, because a task's arguments can contain any text.
+    anvil.client.run(upsert, name, spec, options).result()
     for option in untranslated(celery, entry):
         _log.warning(
             "schedule_option_ignored: %s of %r. Set the transport option `schedulers` to False to run it in beat.",

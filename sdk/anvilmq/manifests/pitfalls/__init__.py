@@ -34,15 +34,29 @@ def warnings(kind: str, spec: Mapping[str, Any], templates: Mapping[str, Outline
     Args:
         templates: The FlowTemplates that the resource may run, by name, as far as they are known.
     """
+    return [f"spec.{message}" for message in dict.fromkeys(_of_resource(kind, spec, templates))]
+
+
+def check(kind: str, spec: Mapping[str, Any]) -> None:
+    """Reject a new or changed resource in which a reference would stay as text.
+
+    Raises:
+        ManifestError: The message names the first such field, by its path within the spec.
+    """
+    for message in _of_resource(kind, spec, {}):
+        if isinstance(message, pod_references.Unreplaced):
+            raise specs.ManifestError(f"{message}. For the text itself, write $$( instead of $(")
+
+
+def _of_resource(
+    kind: str, spec: Mapping[str, Any], templates: Mapping[str, Outline]
+) -> Iterator[str]:
     if kind == resources.FLOW_TEMPLATE:
-        messages = _of_template(spec, templates)
+        yield from _of_template(spec, templates)
     elif kind == resources.JOB_SCHEDULER:
-        messages = _of_scheduler(spec, templates)
+        yield from _of_scheduler(spec, templates)
     elif kind == resources.WORKER_POOL:
-        messages = _of_pool(spec)
-    else:
-        return []
-    return [f"spec.{message}" for message in dict.fromkeys(messages)]
+        yield from _of_pool(spec)
 
 
 def _of_template(spec: Mapping[str, Any], templates: Mapping[str, Outline]) -> Iterator[str]:

@@ -16,7 +16,7 @@ def warnings(spec: specs.TemplateSpec) -> Iterator[str]:
     """Warn of references in parameter defaults, constant conditions, and Tekton's `[0]` syntax."""
     for index, param in enumerate(spec.params):
         for field, reference in _own_references(param.default, f"params[{index}].default"):
-            yield (
+            yield pod_references.Unreplaced(
                 f"{field}: {reference} stays as text, because a default cannot contain references; "
                 "use the reference in the steps, or pass it from the scheduler or the outer template"
             )
@@ -55,7 +55,9 @@ def _condition_warnings(when: specs.When, field: str) -> Iterator[str]:
         )
     literal_lists = {"in": when.is_in, "notIn": when.not_in}
     for where, reference in _own_references(literal_lists, field):
-        yield f"{where}: {reference} stays as text, because the list cannot contain references; put it in value"
+        yield pod_references.Unreplaced(
+            f"{where}: {reference} stays as text, because the list cannot contain references; put it in value"
+        )
 
 
 def _subscripts(value: Any, field: str) -> Iterator[str]:
@@ -74,7 +76,7 @@ def _own_references(value: Any, field: str) -> Iterator[tuple[str, str]]:
     for where, text in strings.with_fields(value, field):
         for name in references.names_in(text):
             reference = f"$({name})"
-            is_ours = pod_references.is_valid(name)
+            is_ours = references.is_valid(name)
             is_also_tektons = bool(foreign_references.found_in(reference))
             if is_ours and not is_also_tektons:  # Tekton's syntax gets a warning of its own.
                 yield where, reference

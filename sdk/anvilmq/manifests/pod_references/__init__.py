@@ -6,6 +6,7 @@ again, and fills in the pod from it.
 """
 
 from anvilmq.manifests.pod_references.advice import (
+    Unreplaced,
     pool_warnings,
     rejection_remedy,
     scheduler_warnings,
@@ -15,7 +16,6 @@ from anvilmq.manifests.pod_references.locating import (
     TAGGED_IMAGE,
     PodString,
     is_data,
-    is_valid,
     strings_in,
 )
 from anvilmq.manifests.pod_references.payload import RESERVED, TEXT_HEADER, attach, detach, digest
@@ -34,12 +34,12 @@ __all__ = [
     "TEXT_HEADER",
     "Plan",
     "PodString",
+    "Unreplaced",
     "attach",
     "data_of",
     "detach",
     "digest",
     "is_data",
-    "is_valid",
     "plan",
     "pool_warnings",
     "rejection_remedy",

@@ -12,7 +12,6 @@ from anvilmq.manifests.pod_references.locating import (
     TAGGED_IMAGE,
     PodString,
     is_data,
-    is_valid,
     strings_in,
 )
 from anvilmq.manifests.strings import with_fields
@@ -22,12 +21,22 @@ _VARIABLE_REMEDY: Final = "put it in the value of a variable"
 _NEEDS_TEMPLATE: Final = "stays as text, because only the steps of a FlowTemplate can use it"
 _SCHEDULER_REMEDY: Final = "move the job into a template, and run that with flow.templateRef"
 _DATE_VARIABLE_REMEDY: Final = "read the variable ANVILMQ_JOB_TICK_DATE instead"
+_HANDLER_DATE_REMEDY: Final = "read job.tick_at in the handler instead"
 _DATE_HEADER_REMEDY: Final = "read the request's header AnvilMQ-Job-Tick-Date instead"
 _POOL_REMEDY: Final = "pass the value in the job's data, and write $(data.FIELD) in a variable"
 _GENERAL_REMEDY: Final = (
     "references work only in a pod's variables, image tags and resource quantities, and in the key of a secretKeyRef or "
     "configMapKeyRef"
 )
+
+
+class Unreplaced(str):
+    """The message about a reference that will certainly stay as text.
+
+    A new or changed definition is rejected with it. For a stored one, it is a warning.
+    """
+
+    __slots__ = ()
 
 
 class _Remedies(NamedTuple):
@@ -48,7 +57,7 @@ def scheduler_warnings(job: specs.JobTemplate) -> Iterator[str]:
             "; a flow has no waitingRuns Latest, so Forbid then skips a run instead of delaying it"
         )
     field = f"jobTemplate.{'http' if job.http else 'pod'}"
-    date_remedy = remedy
+    date_remedy = f"{_HANDLER_DATE_REMEDY}, or {remedy}"
     if job.http is not None:
         date_remedy = f"{_DATE_HEADER_REMEDY}, or {remedy}"
     elif job.pod is not None:
@@ -63,11 +72,11 @@ def scheduler_warnings(job: specs.JobTemplate) -> Iterator[str]:
         "labels": job.labels,
     }
     for where, text in with_fields(options, "jobTemplate"):
-        for name in filter(is_valid, grammar.names_in(text)):
+        for name in filter(grammar.is_valid, grammar.names_in(text)):
             # The date reaches the handler, but cannot be part of a group ID or a label.
             is_payload = where.startswith("jobTemplate.data")
             advice = remedies.of(f"$({name})") if is_payload else remedy
-            yield f"{where}: $({name}) {_NEEDS_TEMPLATE}; {advice}"
+            yield Unreplaced(f"{where}: $({name}) {_NEEDS_TEMPLATE}; {advice}")
 
 
 def pool_warnings(handler: Mapping[str, Any], field: str) -> Iterator[str]:
@@ -85,7 +94,7 @@ def _outside_template(
         where = f"{field}{string.field}"
         yield from misplaced(string, where, flow_remedies=remedies)
         for reference in string.flow_references:
-            yield f"{where}: {reference} {_NEEDS_TEMPLATE}; {remedies.of(reference)}"
+            yield Unreplaced(f"{where}: {reference} {_NEEDS_TEMPLATE}; {remedies.of(reference)}")
 
 
 def rejection_remedy(pod: Any, rejection: str) -> str:
@@ -132,13 +141,17 @@ def _unsupported_field_warnings(
             continue  # Argo and Tekton syntax gets a warning of its own.
         name = reference.removeprefix("$(").removesuffix(")")
         # Other text can look similar. In a script, $(run.sh) is a shell command.
-        is_meant_as_reference = is_data(reference) or name.startswith("steps.") or is_valid(name)
+        is_meant_as_reference = (
+            is_data(reference) or name.startswith("steps.") or grammar.is_valid(name)
+        )
         if not is_meant_as_reference:
             continue
         if flow_remedies is None or is_data(reference):
-            yield f"{where}: {reference} stays as text; {remedy}"
+            yield Unreplaced(f"{where}: {reference} stays as text; {remedy}")
         else:
-            yield f"{where}: {reference} {_NEEDS_TEMPLATE}; {flow_remedies.of(reference)}"
+            yield Unreplaced(
+                f"{where}: {reference} {_NEEDS_TEMPLATE}; {flow_remedies.of(reference)}"
+            )
 
 
 def _unsupported_field_remedy(string: PodString) -> str:

@@ -124,11 +124,3 @@ def _is_container_path(path: tuple[str | int, ...]) -> bool:
 def is_data(reference: str) -> bool:
     """Return whether a reference is to the payload, which the pod of any job can use."""
     return reference.startswith(("$(data)", "$(data."))
-
-
-def is_valid(name: str) -> bool:
-    """Return whether `$(name)` has the syntax of a reference that the broker resolves."""
-    if name.startswith("params.") or name in grammar.RUN_NAMES:
-        return True
-    # The parser covers only the other references, which start with `steps`, `item` or `flow`.
-    return grammar.parse_if_valid(name) is not None

@@ -9,8 +9,8 @@ import msgspec
 
 from anvilmq.manifests import allowed_names, foreign_references, pod_defaults, specs, strings
 from anvilmq.manifests.pod_references import misspellings
-from anvilmq.manifests.pod_references.advice import inherited_skip, misplaced
-from anvilmq.manifests.pod_references.locating import is_valid, strings_in
+from anvilmq.manifests.pod_references.advice import Unreplaced, inherited_skip, misplaced
+from anvilmq.manifests.pod_references.locating import strings_in
 from anvilmq.manifests.pod_references.payload import RESERVED, digest
 from anvilmq_common import references as grammar
 from anvilmq_common.references import Obstacle, Outline
@@ -45,8 +45,8 @@ def plan(spec: specs.TemplateSpec) -> Plan:
     """Decide which references in a template's pods and requests are replaced.
 
     The broker rejects a whole template for one reference that it cannot resolve, so such references
-    are found here first. One in the value of an environment variable stays as text, with a warning.
-    One in any other field is an error.
+    are found here first. One in the value of an environment variable stays as text, so that a
+    stored template keeps running, but `pitfalls.check` rejects it. Any other one is an error.
 
     Raises:
         ManifestError: A field other than a variable has an unresolvable reference, or
@@ -120,7 +120,10 @@ def _plan_step(
             elif string.kind == "variable":
                 # Argo and Tekton syntax gets a warning of its own.
                 if not foreign_references.found_in(reference):
-                    warnings.append(f"{where}: {reference} stays as text, because {problem}")
+                    message = f"{where}: {reference} stays as text, because {problem}"
+                    # Text that only resembles a reference may be meant as it is.
+                    is_valid = grammar.is_valid(reference.removeprefix("$(").removesuffix(")"))
+                    warnings.append(Unreplaced(message) if is_valid else message)
                 reserved_object[reference] = f"${reference}"
             else:
                 message = f"{where}: {reference} cannot be replaced, because {problem}"
@@ -185,7 +188,7 @@ def _obstacle(
     """
     assert step.job is not None
     name = reference.removeprefix("$(").removesuffix(")")
-    if not is_valid(name):
+    if not grammar.is_valid(name):
         return misspellings.explanation(reference, is_step=True)
     if problem := _parameter_problem(name, spec):
         return problem

@@ -241,7 +241,7 @@ INVALID: dict[str, tuple[Object, str]] = {
     ),
     "a run without a template name": (run(templateRef={}), "spec.templateRef.name"),
     "a version without pinned runs": (
-        graph(STEP, version="1"),
+        graph(STEP, version="1", updatePolicy="AllRuns"),
         "a version needs updatePolicy NewRuns",
     ),
     "a version's timeout without a version": (

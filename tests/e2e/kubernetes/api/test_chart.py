@@ -149,14 +149,12 @@ def test_operator_has_exactly_the_expected_permissions(values: Path) -> None:
     assert [manifest["kind"] for manifest in roles] == (
         ["Role"] * 2 if namespaced else ["ClusterRole"]
     )
-    bind = (
-        (
-            "rbac.authorization.k8s.io",
-            f"{'roles' if namespaced else 'clusterroles'}/anvilmq-runner",
-        ),
-        "bind",
-    )
-    expected = [*RULES.items(), *POOL_RULES.items(), bind]
+    kind = "roles" if namespaced else "clusterroles"
+    binds = [
+        (("rbac.authorization.k8s.io", f"{kind}/{name}"), "bind")
+        for name in ("anvilmq-runner", "anvilmq-runner-read-only")
+    ]
+    expected = [*RULES.items(), *POOL_RULES.items(), *binds]
     for role in roles:
         # Compare lists, because a dict would hide a second rule for the same resource.
         assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(expected)
@@ -168,6 +166,14 @@ def test_operator_has_exactly_the_expected_permissions(values: Path) -> None:
         assert sorted(grant for rule in role["rules"] for grant in grants(rule)) == sorted(
             RUNNER_RULES.items()
         )
+    read_only_verbs = {
+        verb
+        for manifest in rendered
+        if manifest["metadata"]["name"] == "anvilmq-runner-read-only"
+        for rule in manifest["rules"]
+        for verb in rule["verbs"]
+    }
+    assert read_only_verbs == {"get", "list", "watch"}
 
 
 def test_disabling_worker_pools_removes_their_crd_and_permissions() -> None:

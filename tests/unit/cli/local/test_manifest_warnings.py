@@ -12,9 +12,7 @@ LINT = {"JobScheduler": "schedule lint", "FlowTemplate": "flow template lint"}
 WITH_VOLUME = template(step("a"), name="inner", workspace={"size": "1Gi"})
 RUNS_INNER = {"templateRef": {"name": "inner"}}
 CASES = {
-    "$(params.day) stays as text": [
-        template(step("a", main={"command": ["echo", "$(params.day)"]}), params=[{"name": "day", "default": "1"}])
-    ],
+    "$(param.day) stays as text": [template(step("a", main={"command": ["echo", "$(param.day)"]}))],
     "day is never used": [template(step("a"), params=[{"name": "day", "default": "1"}])],
     "several runs of inner share one volume": [
         template({"name": "each", "forEach": [1, 2], "template": {"name": "inner"}}),

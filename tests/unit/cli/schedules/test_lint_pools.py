@@ -23,7 +23,7 @@ def test_correct_pool_is_ok(shell, command):
 @pytest.mark.parametrize(
     ("manifest", "warning"),
     [
-        (pool("$(params.day)"), "spec.handlers[0].pod.spec.containers[main].env[DAY].value: "),
+        (pool("$(param.day)"), "spec.handlers[0].pod.spec.containers[main].env[DAY].value: "),
         (pool("today", concurency=2), "spec.concurency: unknown field"),
     ],
 )
@@ -38,3 +38,9 @@ def test_pool_without_a_name_gets_a_warning(shell, command):
     manifest = json.loads(pool("today")) | {"metadata": None}
     result = shell.run(f"{command} -", stdin=json.dumps(manifest))
     assert "metadata.name: is required" in result.out
+
+
+def test_reference_that_would_stay_as_text_is_an_error(shell, command):
+    result = shell.run(f"{command} -", stdin=pool("$(params.day)"))
+    assert result.code == 1
+    assert "env[DAY].value: $(params.day) stays as text" in result.err

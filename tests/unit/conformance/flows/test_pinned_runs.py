@@ -110,6 +110,7 @@ async def test_run_that_requires_a_version_starts_and_is_retried_only_under_that
 
 async def test_version_needs_pinned_runs(api):
     template = {"name": "migrate", "root": root(step("schema")), "version": "1"}
+    template["update_policy"] = "UPDATE_POLICY_ALL_RUNS"
     assert (
         "needs updatePolicy: NewRuns"
         in (await api.rejection("UpsertFlowTemplate", template=template)).message

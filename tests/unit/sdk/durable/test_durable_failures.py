@@ -83,7 +83,7 @@ async def test_each_step_has_its_own_tries_and_the_handler_sees_none_of_them(app
             await job.step("destroy", effects.append, "destroy")
         return job.attempt
 
-    assert await run(app, work) == 1
+    assert await run(app, work, strict=False) == 1
     assert effects == [*"aaabbbccc", "destroy"]
 
 

@@ -54,7 +54,7 @@ def test_request_includes_keys_policies_and_options(harness: SdkHarness) -> None
     )
     cover, back = root.children
     assert (cover.key, cover.on_failure, cover.job.policy.max_attempts) == ("cover", 2, 5)
-    assert (back.key, back.on_failure, len(back.children)) == ("back", 0, 0)
+    assert (back.key, back.on_failure, len(back.children)) == ("back", 2, 0)
     assert [(child.key, child.job.data) for child in cover.children] == [("source", b"2")]
 
 

@@ -106,7 +106,7 @@ async def test_parent_waits_for_a_child_whose_worker_crashed(shop: Shop) -> None
         ("ignore", "completed", 2),
         ("fail_parent", "failed", 2),
         ("continue_parent", "completed", 2),
-        (None, "completed", 2),
+        (None, "failed", 2),
     ],
 )
 async def test_failure_policy_determines_the_parent_state(
@@ -149,7 +149,11 @@ def _returning(value: int) -> Callable[..., Any]:
 async def test_sync_handler_reads_its_children(shop: Shop) -> None:
     async with testing.env(shop.app):
         tree = shop.sync_chapter.spec(
-            "t", children={"a": shop.page.spec(Page("a")), "b": shop.page.spec(Page("blot"))}
+            "t",
+            children={
+                "a": shop.page.spec(Page("a")),
+                "b": shop.page.spec(Page("blot"), on_failure="ignore"),
+            },
         )
         flow = await shop.app.add_flow(tree)
         assert await flow.result() == ["completed", "failed"]

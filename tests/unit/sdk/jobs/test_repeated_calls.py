@@ -11,7 +11,7 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field, RootModel
 
 from anvilmq import Anvil, Graph, Middleware, errors, exponential, testing
-from anvilmq._jobs import call_digests
+from anvilmq._jobs import call_digests, flow_calls
 from anvilmq_proto.v1 import job_service_pb2, receipt_service_pb2, types_pb2
 from tests.support.rules import rule
 
@@ -207,3 +207,23 @@ def test_encoding_of_stored_digests_does_not_change():
         spec.wire.call_digest.hex()
         == "8aa658318960d6ce455fb4b4d0bcad7a364de41d7a2b3be87452888bf8ed3f37"
     )
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [(None, None), (None, "ignore"), ("ignore", "ignore"), ("fail_parent",) * 2],
+)
+async def test_tree_matches_the_request_of_a_release_that_ignored_failures_by_default(
+    monkeypatch, before, after
+):
+    app = Anvil()
+    ref = app.ref("q", "n")
+
+    def tree(policy):
+        return ref.spec(1, idempotency_key="k", children={"a": ref.spec(2, on_failure=policy)})
+
+    async with testing.env(app, work=False):
+        with monkeypatch.context() as patch:
+            patch.setattr(flow_calls, "put_failure_policies", lambda _: None)
+            first = await app.add_flow(tree(before))
+        assert (await app.add_flow(tree(after))).id == first.id

@@ -4,6 +4,7 @@ import json
 
 from anvilmq import errors, testing
 from anvilmq.local import bundle
+from anvilmq.manifests.specs import ManifestError
 from tests.support.manifests import env, step, template, write
 
 AWKWARD = 'it\'s "$50" `date` $(V) $$\nsecond  line'
@@ -38,8 +39,14 @@ class Author:
         return list(loaded.warnings(loaded.of("FlowTemplate", "JobScheduler", "WorkerPool")))
 
     def reads(self, remedy, *manifests):
-        (warning,) = self.warnings(*manifests)
-        assert remedy in warning
+        """Check the remedy in the only warning, or in the rejection of a reference."""
+        try:
+            (message,) = self.warnings(*manifests)
+        except ManifestError as error:
+            message = str(error)
+            if "stays as text" not in message:
+                raise
+        assert remedy in message
 
     async def run(self, *manifests, failing=(), result="done", scheduler=None):
         """Return the calls of the stubs by step, in order. Any warning fails the test."""

@@ -10,6 +10,7 @@ import pytest
 from anvilmq import testing
 from anvilmq.local import bundle
 from anvilmq.manifests import pitfalls
+from anvilmq.manifests.specs import ManifestError
 from anvilmq_common import references
 from tests.support.manifests import env, resource, step, template, write
 from tests.unit.sdk.manifests.author import (
@@ -350,7 +351,9 @@ def test_advice_for_a_template_names_what_a_flow_lacks(author):
     scheduler = resource(
         "JobScheduler", "nightly", schedule="30 0 * * *", timeZone="Asia/Tokyo", jobTemplate=job
     )
-    [warning] = author.warnings(scheduler)
+    with pytest.raises(ManifestError) as rejection:
+        author.warnings(scheduler)
+    warning = str(rejection.value)
     assert "a flow has no waitingRuns Latest" in warning
 
 

@@ -1,0 +1,20 @@
+"""A scheduled job has no references, so one in its payload is a mistake."""
+
+import pytest
+
+from anvilmq import Anvil, testing
+
+
+async def test_reference_in_a_payload_is_rejected_unless_it_is_escaped():
+    app, days = Anvil(), []
+
+    @app.job(queue="billing")
+    async def bill(day: str) -> None:
+        days.append(day)
+
+    async with testing.env(app) as env:
+        with pytest.raises(ValueError, match=r"would stay as text.*job\.tick_at"):
+            await app.schedule("bill", bill.spec("$(run.date)"), every="1h")
+        await app.schedule("bill", bill.spec("$$(run.date) $(date) $$"), every="1h", limit=1)
+        await env.advance("1h")
+    assert days == ["$(run.date) $(date) $$"]
