@@ -75,6 +75,13 @@ libsql:
   run:
     - make test-libsql
 
+small-broker:
+  tests: Large payloads, results and dead letters in 512 MiB of memory, on a volume of 1 GiB and on PostgreSQL
+  needs: [root, Rust, a C compiler, micromamba]
+  run:
+    - $BIN/python -m tests.support.postgres
+    - make libsql && make unit JOBS=0 ARGS="-s tests/e2e/disk/test_small_broker.py"
+
 postgres:
   tests: The whole store on PostgreSQL 18, and failover
   needs: [root, micromamba]

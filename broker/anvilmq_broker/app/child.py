@@ -48,6 +48,7 @@ class Child:
         self.name = start.process
         self.ready = False
         self.serving = False
+        self.disk_full = False
         self.fatal: control.Fatal | None = None
         self.election: ElectionStatus | None = None
         self.link_error = ""
@@ -208,6 +209,7 @@ class Child:
             case control.Pong():
                 if self._heartbeat is not None and self._heartbeat[0] == message.number:
                     self._heartbeat = None
+                    self.disk_full = message.disk_full
                 ping = self._pings.get(message.number)
                 if ping is not None and not ping.done():
                     ping.set_result(message)

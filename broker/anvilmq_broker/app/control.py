@@ -19,6 +19,7 @@ from anvilmq_broker.ipc.reloaded_files import Contents
 from anvilmq_broker.ipc.remote import Credentials
 from anvilmq_broker.ipc.reporting import (
     DemandSource,
+    DiskUser,
     Follower,
     Handler,
     RestartAnnouncer,
@@ -104,6 +105,7 @@ class Pong(msgspec.Struct, frozen=True, tag="pong"):
     number: int
     metrics: Snapshot = []
     demand: Demand | None = None
+    disk_full: bool = False
 
 
 class LinkFailed(msgspec.Struct, frozen=True, tag="link_failed"):
@@ -225,7 +227,9 @@ class ControlChannel:
                 ):
                     self._send(Pong(ping.number, demand=self._handler.demand(ping.demand_queue)))
                 case Ping() as ping:
-                    self._send(Pong(ping.number, self._handler.snapshot() if ping.metrics else []))
+                    metrics = self._handler.snapshot() if ping.metrics else []
+                    disk_full = isinstance(self._handler, DiskUser) and self._handler.is_disk_full()
+                    self._send(Pong(ping.number, metrics, disk_full=disk_full))
                 case PrepareRestart(period_ms) if isinstance(self._handler, RestartPreparer):
                     self._handler.prepare_restart(period_ms, self._restart_prepared)
                 case RestartGraces(periods_ms) if isinstance(self._handler, RestartAnnouncer):

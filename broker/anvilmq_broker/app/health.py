@@ -85,7 +85,10 @@ class Health:
         return self._on_postgres and child.name == "engine"
 
     async def _readyz(self) -> Response:
-        return (200, "ready\n") if self.is_ready() else (503, self._unready_reason())
+        if not self.is_ready():
+            return 503, self._unready_reason()
+        # An unready broker would leave its Service, and nobody could connect to delete jobs.
+        return 200, "ready, but the data volume is full\n" if self._is_disk_full() else "ready\n"
 
     async def _startupz(self) -> Response:
         # A failing startup probe would restart a container that is only waiting for PostgreSQL or
@@ -96,7 +99,15 @@ class Health:
         return (200, "started\n") if started else (503, self._unready_reason())
 
     async def _statusz(self) -> Response:
-        return 200, self._replica.describe(ready=self.is_ready())
+        return 200, self._replica.describe(ready=self.is_ready()) | {
+            "diskFull": self._is_disk_full()
+        }
+
+    def _is_disk_full(self) -> bool:
+        fatal = self._failed_to_start.get("engine")
+        if fatal is not None and fatal.reason == "storage_full":
+            return True
+        return any(child.disk_full for child in self._children.values())
 
     async def _live(self) -> Response:
         """Check that the children respond to heartbeats. Liveness deliberately does not check the
@@ -130,8 +141,7 @@ class Health:
             if self.stopping
             else f"waiting for {', '.join(n for n in named if n not in serving)}"
         )
-        fatal = self._failed_to_start.get("engine")
-        if fatal is not None and fatal.reason == "storage_full":
+        if self._is_disk_full():
             waiting += ": the data volume is full"
         elif self._on_postgres and (message := self._replica.status.message):
             waiting += f": {message}"

@@ -58,6 +58,7 @@ CONSEQUENCES: Final = {
     "receipts dedup producers ticks triggers": "Some keys may be forgotten, so a repeated request can add a second job.",
     "attempts job_logs job_progress events removed_jobs": "Some history, logs, progress or events may be missing.",
     "tick_runs tick_days kept_runs manual_runs past_timings": "The history of some schedulers may be incomplete.",
+    "waiting_letters": "Some failed jobs may not get their dead letters.",
     "run_records": "Some FlowRuns may run again if their resources are recreated.",
     "pending_steps template_revisions": "If you have pinned runs, or a large flow was being changed, check that they finish.",
 }

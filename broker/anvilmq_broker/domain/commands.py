@@ -98,6 +98,7 @@ Command = (
     | maintenance.StoreRestartGraces
     | maintenance.EndRestartGraces
     | long_calls.RunDeferred
+    | long_calls.AddLetters
     | jobs.CancelJob
     | receipts.ReleaseReceipt
     | receipts.DeleteReceipt

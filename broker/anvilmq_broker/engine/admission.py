@@ -10,11 +10,12 @@ import msgspec
 from anvilmq_broker.domain.commands import Command
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import AddJobs
-from anvilmq_broker.domain.messages.admin import UpdateJob
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, UpdateJob
 from anvilmq_broker.domain.messages.attempts import Claim, Report, Settle
 from anvilmq_broker.domain.messages.checkpoints import SaveSteps
 from anvilmq_broker.domain.messages.flows import AddFlows, MergeFlow
-from anvilmq_broker.domain.messages.maintenance import FollowClock, Reap
+from anvilmq_broker.domain.messages.jobs import DeleteJob
+from anvilmq_broker.domain.messages.maintenance import FollowClock, Prune, Reap, Trim
 from anvilmq_broker.domain.messages.repairs import RepairScheduler
 from anvilmq_broker.domain.messages.schedulers import (
     FireDue,
@@ -24,9 +25,17 @@ from anvilmq_broker.domain.messages.schedulers import (
 )
 from anvilmq_broker.domain.messages.templates import RunTemplate, UpsertTemplate
 from anvilmq_broker.engine.iteration import Item, Iteration
+from anvilmq_broker.ipc import link
 
 RETRY_WRITES_MS: Final = 1_000
 """How long to wait before writing again to a volume that is completely full."""
+RETRY_AFTER_DELETION_MS: Final = 20
+"""The same after a deletion, which may have freed enough space or be followed by another."""
+MAX_POSTPONED_BYTES: Final = 5 << 20
+"""Limits the workers' commands that the engine keeps while the volume is full.
+
+It is below a gateway's limit on the bytes in flight, so that reads and deletions still arrive.
+"""
 STORAGE_FULL_RETRY_AFTER_MS: Final = 5_000
 _LOW_SPACE: Final = Rejection(
     "STORAGE_FULL",
@@ -34,7 +43,7 @@ _LOW_SPACE: Final = Rejection(
     retry_after_ms=STORAGE_FULL_RETRY_AFTER_MS,
 )
 _NO_SPACE: Final = msgspec.structs.replace(
-    _LOW_SPACE, message="the broker's disk is full; free some space or expand the volume"
+    _LOW_SPACE, message="the broker's disk is full; delete jobs or expand the volume"
 )
 _CREATES_JOBS: Final = (
     AddJobs,
@@ -44,6 +53,9 @@ _CREATES_JOBS: Final = (
     TriggerScheduler,
 )
 _NEEDS_SPACE: Final = (*_CREATES_JOBS, UpsertTemplate, UpsertScheduler, RepairScheduler, FireDue)
+_DELETING_ACTIONS: Final = frozenset(
+    {BulkAction.DELETE, BulkAction.DRAIN, BulkAction.CLEAN, BulkAction.OBLITERATE}
+)
 _MUST_NOT_BE_LOST: Final = (
     Settle,
     SaveSteps,
@@ -77,6 +89,19 @@ def reject_writes(iteration: Iteration, items: list[Item]) -> list[Item]:
     return _reject(
         iteration, items, lambda command: not isinstance(command, _MUST_NOT_BE_LOST), _NO_SPACE
     )
+
+
+def split_deletions(items: list[Item]) -> tuple[list[Item], list[Item]]:
+    """Return the commands that delete jobs, with those of clients first, and the other commands."""
+    deletions = [item for item in items if _deletes(item.command)]
+    deletions.sort(key=lambda item: item.peer is None)
+    return deletions, [item for item in items if not _deletes(item.command)]
+
+
+def _deletes(command: Command) -> bool:
+    if isinstance(command, BulkBatch):
+        return command.action in _DELETING_ACTIONS
+    return isinstance(command, DeleteJob | Prune | Trim)
 
 
 def reject_for_maintenance(iteration: Iteration, items: list[Item], reason: str) -> list[Item]:
@@ -120,13 +145,33 @@ class Postponed:
             it bounded.
     """
 
-    def __init__(self, since_ms: float, delay_ms: float = 0) -> None:
+    def __init__(self, since_ms: float) -> None:
         self.since_ms = since_ms
-        self.until_ms = since_ms + delay_ms
+        self.until_ms = since_ms
         self.items: list[Item] = []
         self.reaped: list[str] = []
         self.bytes = 0
+        self._is_disk_full = False
+        self._has_returned = False
 
-    def add(self, items: list[Item]) -> None:
-        self.items += items
-        self.bytes += sum(len(msgspec.msgpack.encode(item.command)) for item in items)
+    def wait_for_space(self, until_ms: float) -> None:
+        """Record that the volume is full, which can last indefinitely, and when to write again."""
+        self._is_disk_full = True
+        self.until_ms = until_ms
+
+    def add(self, iteration: Iteration, items: list[Item]) -> None:
+        """Keep these commands. On a full disk, return workers' excess ones to their gateways."""
+        for item in items:
+            size = len(msgspec.msgpack.encode(item.command))
+            if (
+                self._is_disk_full
+                and item.peer is not None
+                and type(item.command) in link.WORKER_WRITES
+            ):
+                # Once one has been returned, a later one must not overtake it.
+                self._has_returned |= self.bytes + size > MAX_POSTPONED_BYTES
+                if self._has_returned:
+                    iteration.responses.append((item.peer, item.call, _NO_SPACE))
+                    continue
+            self.items.append(item)
+            self.bytes += size

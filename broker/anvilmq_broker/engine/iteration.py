@@ -50,6 +50,7 @@ class Iteration:
         claimed_bytes: The size of the payloads for ClaimJobs calls that found jobs immediately.
         wrote: Whether a batch was committed.
         is_replay: Whether the batch is being repeated after an error in dispatch.
+        only_deletes: Whether the batch is a deletion on a full disk, which may use the reserve.
     """
 
     __slots__ = (
@@ -61,6 +62,7 @@ class Iteration:
         "items",
         "notices",
         "now_ms",
+        "only_deletes",
         "reaped",
         "responses",
         "size",
@@ -77,6 +79,7 @@ class Iteration:
         self.claimed_bytes = 0
         self.wrote = False
         self.is_replay = False
+        self.only_deletes = False
         self.responses: list[tuple[Peer, int, link.Reply]] = []
         self.effects: list[protocol.Effect] = []
         self.reaped: list[str] = []

@@ -16,6 +16,7 @@ from anvilmq_broker.domain.commands import Outcome
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.long_calls import (
+    AddLetters,
     AwaitingRender,
     BulkAccepted,
     BulkFinished,
@@ -64,7 +65,11 @@ class LongCalls:
         """Return how long the loop can sleep, up to `longest_ms`."""
         if self._expensive or self._unblocked:
             return 0
-        if self._store.has_deferred_work():
+        has_letters = self._store.waiting_letters() > 0
+        if has_letters:
+            # Nothing announces that the disk has space again.
+            longest_ms = min(longest_ms, admission.RETRY_WRITES_MS)
+        if self._store.has_deferred_work() or (has_letters and self._store.accepts_adds()):
             longest_ms = min(longest_ms, max(0.0, self._next_task_ms - self._clock.monotonic_ms()))
         if self._renderer is not None and self._unrendered:
             return min(longest_ms, _RENDER_POLL_MS) if self._renderer.is_running else 0
@@ -86,7 +91,9 @@ class LongCalls:
         """
         self._next_task_ms = self._clock.monotonic_ms() + admission.RETRY_WRITES_MS
         iteration.items = [
-            item for item in iteration.items if not isinstance(item.command, RunDeferred)
+            item
+            for item in iteration.items
+            if not isinstance(item.command, RunDeferred | AddLetters)
         ]
         self._blocked, self._blocked_sequences = (
             admission.reject_writes(iteration, self._blocked),
@@ -116,11 +123,18 @@ class LongCalls:
     def take_expensive(self, in_time: Callable[[], bool]) -> Iterator[Item]:
         """Yield the slow commands that the caller must execute last in its batch.
 
-        First comes one of the store's deferred tasks, if any is due. Expensive commands follow
-        until `in_time` returns False. A command that must wait is set aside instead.
+        First comes one of the store's deferred tasks, if any is due, and the waiting dead letters.
+        Expensive commands follow until `in_time` returns False. A command that must wait is set
+        aside instead.
         """
         if self._store.has_deferred_work() and self._clock.monotonic_ms() >= self._next_task_ms:
             yield Item(None, 0, RunDeferred())
+        if (
+            self._store.waiting_letters()
+            and self._store.accepts_adds()
+            and self._clock.monotonic_ms() >= self._next_task_ms
+        ):
+            yield Item(None, 0, AddLetters())
         while self._expensive:
             item = self._expensive.popleft()
             is_set_aside = self._block(item)

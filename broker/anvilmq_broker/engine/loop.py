@@ -127,9 +127,11 @@ class Engine:
         self._pruner = Pruner(clock, store.prune_at_ms)
         self._file_tasks = file_tasks or NoFileTasks()
         self._storage = StorageService(
-            store, self._file_tasks, hub, self.memory.dispatcher, telemetry
+            store, self._file_tasks, hub, self.memory.dispatcher, telemetry, self.is_disk_full
         )
         self._postponed: admission.Postponed | None = None
+        self._was_full = False
+        """Whether the last batch did not fit on the disk. The gateways may be holding commands."""
         self._maintenance_ms: float | None = None
         self._commit_interval_ms = commit_interval_ms
         self._trim_delay_ms = GATHER_MS if linger_ms else 0
@@ -236,6 +238,10 @@ class Engine:
         if iteration.wrote and self._iteration_ms < self._commit_interval_ms and self.wait_ms() > 0:
             self._next_batch_ms = iteration.started_ms + self._commit_interval_ms
 
+    def is_disk_full(self) -> bool:
+        """Return whether a lack of disk space makes the broker refuse new jobs or other writes."""
+        return self._was_full or not self._store.accepts_adds()
+
     def demand(self, queue: str) -> Demand:
         """Count the jobs in a queue that need a worker."""
         result = self._store.query(GetDemand(queue), self._time.now_ms())
@@ -281,20 +287,40 @@ class Engine:
         """Write a batch. If the volume is full, retry without the adds, and then wait for free
         space.
         """
-        if self._try_transact(iteration, self._chunks(iteration)):
-            return
-        self._telemetry.storage_full()
-        self._long_calls.pause_deferred_work(iteration)
-        iteration.items = admission.reject_adds(iteration, iteration.items)
+        is_written = self._try_transact(iteration, self._chunks(iteration))
+        if not is_written:
+            self._telemetry.storage_full()
+            self._long_calls.pause_deferred_work(iteration)
+            iteration.items = admission.reject_adds(iteration, iteration.items)
+            is_written = self._try_transact(iteration, [iteration.items])
+        if not is_written:
+            self._wait_for_space(iteration)
+        elif self._was_full:
+            self._was_full = False
+            for peer in self._hub.peers():
+                peer.send(link.encode(0, link.Writable()))
+
+    def _wait_for_space(self, iteration: Iteration) -> None:
+        """Postpone or reject the commands that do not fit, and run a deletion by itself."""
+        self._was_full = True
+        postponed = self._postponed = self._postponed or admission.Postponed(iteration.started_ms)
+        postponed.wait_for_space(iteration.started_ms + admission.RETRY_WRITES_MS)
+        postponed.reaped += iteration.reaped
+        iteration.reaped = []
+        deletions, others = admission.split_deletions(iteration.items + self._long_calls.take_all())
+        postponed.add(iteration, admission.reject_writes(iteration, others))
+        if not deletions:
+            free_space = self._store.should_free_space()
+            if (prune := self._pruner.due(iteration.now_ms, 0, free_space=free_space)) is None:
+                return
+            deletions = [Item(None, 0, prune)]
+        iteration.items = deletions[:1]
+        iteration.only_deletes = True
         if self._try_transact(iteration, [iteration.items]):
-            return
-        self._postponed = self._postponed or admission.Postponed(
-            iteration.started_ms, admission.RETRY_WRITES_MS
-        )
-        self._postponed.add(
-            admission.reject_writes(iteration, iteration.items + self._long_calls.take_all())
-        )
-        self._postponed.reaped += iteration.reaped
+            postponed.wait_for_space(iteration.started_ms + admission.RETRY_AFTER_DELETION_MS)
+            postponed.add(iteration, deletions[1:])
+        else:
+            admission.reject_writes(iteration, deletions)
 
     def _try_transact(self, iteration: Iteration, chunks: Iterable[list[Item]]) -> bool:
         """Return False if the batch was rolled back because the volume is full."""
@@ -321,7 +347,7 @@ class Engine:
         """
         self._postponed = self._postponed or admission.Postponed(iteration.started_ms)
         iteration.bytes = self._postponed.bytes
-        self._postponed.add(self._admit(iteration, self._inbox.take(iteration)))
+        self._postponed.add(iteration, self._admit(iteration, self._inbox.take(iteration)))
 
     def _resume(self, iteration: Iteration, postponed: admission.Postponed) -> list[Item]:
         self._postponed = None
@@ -343,6 +369,9 @@ class Engine:
             self._telemetry.stepped_back()
             self.memory.dispatcher.invalidate_hints()
             self.memory.scheduler.stepped_back(now_ms)
+        if self._postponed is None and not iteration.items:
+            # Timers that cannot be written yet must not accumulate, so a retry reads no more.
+            self.memory.read_job_timers(now_ms)
         batch: protocol.Batch | None = None
         try:
             for chunk in chunks:
@@ -358,11 +387,12 @@ class Engine:
                         self._dispatch(batch, iteration, now_ms)
                     batch = batch or self._begin(iteration)
                     self._apply(batch, iteration, part)
-            if self.memory.last_starts.is_due():
+            may_start_jobs = not iteration.only_deletes
+            if may_start_jobs and self.memory.last_starts.is_due():
                 batch = batch or self._begin(iteration)
                 with _dispatching():
                     self.memory.last_starts.advance(batch, iteration.effects)
-            if self.memory.dispatcher.has_work(now_ms) or iteration.is_replay:
+            if may_start_jobs and (self.memory.dispatcher.has_work(now_ms) or iteration.is_replay):
                 batch = batch or self._begin(iteration)
                 self._dispatch(batch, iteration, now_ms)
             if batch is not None:
@@ -381,6 +411,7 @@ class Engine:
     def _begin(self, iteration: Iteration) -> protocol.Batch:
         batch = self._store.begin(iteration.now_ms)
         batch.is_replay = iteration.is_replay
+        batch.may_use_reserve = iteration.only_deletes
         return batch
 
     def _chunks(self, iteration: Iteration) -> Iterator[list[Item]]:
@@ -428,7 +459,9 @@ class Engine:
         began = self._clock.monotonic_ms()
         yield due
         self.memory.scheduler.record_duration(self._clock.monotonic_ms() - began)
-        for item in self._long_calls.take_expensive(lambda: self._in_time(began)):
+        for item in self._long_calls.take_expensive(
+            lambda: self._in_time(began) and iteration.bytes < MAX_BYTES
+        ):
             # The size of this batch sets the size of the next pruning pass. Count an expensive
             # command as many jobs, so that pruning keeps up with it.
             self._previous_batch_size += costs.MAX_CHEAP_JOBS
@@ -494,6 +527,8 @@ class Engine:
             elif isinstance(outcome, Reanchored):
                 memory.scheduler.reanchored(outcome)
         memory.dispatcher.release_unused()
+        if batch.is_full:
+            iteration.bytes = MAX_BYTES
 
     def _dispatch(self, batch: protocol.Batch, iteration: Iteration, now_ms: int) -> None:
         # Dispatch has its own time budget so that a continuous stream of adds cannot starve the

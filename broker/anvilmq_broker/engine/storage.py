@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Protocol
 
+from msgspec.structs import replace
+
 from anvilmq_broker.domain.commands import QueryResult
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages import storage
@@ -103,7 +105,9 @@ class StorageService:
         hub: Hub,
         dispatcher: Dispatcher,
         telemetry: Telemetry,
+        is_disk_full: Callable[[], bool],
     ) -> None:
+        self._is_disk_full = is_disk_full
         self._store = store
         self._tasks = tasks
         self._hub = hub
@@ -122,7 +126,7 @@ class StorageService:
             case storage.GetStorageInfo():
                 counts = self._store.query(query, now_ms)
                 assert isinstance(counts, storage.StorageInfo)
-                respond(self._tasks.describe(counts))
+                respond(replace(self._tasks.describe(counts), disk_full=self._is_disk_full()))
             case storage.SetMaintenance(enabled, reason):
                 self.maintenance_reason = reason if enabled else None
                 suspended = self._dispatcher.suspended

@@ -16,8 +16,7 @@ from anvilmq_broker.domain import errors
 from anvilmq_broker.domain.commands import Command, Notice, Outcome, Query, QueryResult
 from anvilmq_broker.domain.leadership import Candidate
 from anvilmq_broker.domain.messages.adding import AddJobs
-from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Delivery, Renew, Report, Settle
-from anvilmq_broker.domain.messages.checkpoints import SaveSteps
+from anvilmq_broker.domain.messages.attempts import Claim, Claimed, Delivery, Renew
 from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.messages.flows import AddFlows
 from anvilmq_broker.domain.messages.maintenance import Reap
@@ -37,7 +36,7 @@ MAX_IN_FLIGHT_ADD_BYTES: Final = link.MAX_IN_FLIGHT_BYTES * 3 // 4
 under overload.
 """
 _ADDING: Final = frozenset({AddJobs, AddFlows})
-_NEVER_REJECTED: Final = frozenset({Settle, SaveSteps, Renew, Report, Reap})
+_NEVER_REJECTED: Final = link.WORKER_WRITES | {Renew, Reap}
 _HELLO_TIMEOUT_S: Final = 10.0
 
 OnNotice = Callable[[Notice], None]
@@ -45,10 +44,10 @@ OnNotice = Callable[[Notice], None]
 
 class _Call:
     """An in-flight call. `source` is set only for adds, and `repeatable` marks a claim with a
-    client-supplied ID.
+    client-supplied ID. `worker_write` is the message, if it may have to be sent again.
     """
 
-    __slots__ = ("future", "number", "repeatable", "size", "source")
+    __slots__ = ("future", "number", "repeatable", "size", "source", "worker_write")
 
     def __init__(
         self, number: int, future: asyncio.Future[link.Reply], *, repeatable: bool
@@ -56,6 +55,7 @@ class _Call:
         self.number, self.future, self.repeatable = number, future, repeatable
         self.size = 0
         self.source: str | None = None
+        self.worker_write: link.Message | None = None
 
 
 class FramedBroker:
@@ -73,6 +73,8 @@ class FramedBroker:
         self._adds = FairShare(MAX_IN_FLIGHT_ADD_BYTES)
         self._others = 0
         self._large_call = 0
+        self._held: dict[int, _Call] = {}
+        """The workers' writes that wait here for disk space. They do not count as in flight."""
         self.lost: asyncio.Future[None] = loop.create_future()
         """Resolves when the connection is lost. The caller is responsible for reconnecting."""
         self._handshake: asyncio.Future[link.Hello] = loop.create_future()
@@ -130,6 +132,12 @@ class FramedBroker:
             )
             return call
         kind, size = type(message), len(frame)
+        if kind in link.WORKER_WRITES:
+            call.worker_write = message
+            if self._held:
+                call.size = size
+                self._held[number] = call
+                return call
         is_add = kind in _ADDING
         if (
             not is_add
@@ -159,6 +167,7 @@ class FramedBroker:
         try:
             return await future
         except asyncio.CancelledError:
+            self._held.pop(call.number, None)
             if call.number in self._calls:
                 self._write(link.encode(0, link.Forget(call.number)))
             elif future.done() and not future.cancelled() and future.exception() is None:
@@ -205,6 +214,8 @@ class FramedBroker:
             self._on_hello(reply)
         elif isinstance(reply, link.Probe):
             self._write(link.encode(0, reply))
+        elif isinstance(reply, link.Writable):
+            self._resend_held()
         else:
             notice = cast("Notice", reply)
             session = notice.session
@@ -225,10 +236,21 @@ class FramedBroker:
             self._others -= call.size
         else:
             self._adds.release(call.source, call.size)
-        if not call.future.done():
-            call.future.set_result(reply)
-        else:
+        is_full = isinstance(reply, errors.Rejection) and reply.reason == "STORAGE_FULL"
+        if call.future.done():
             self._discard_response(call, reply)
+        elif is_full and call.worker_write is not None:
+            self._held[number] = call
+        else:
+            call.future.set_result(reply)
+
+    def _resend_held(self) -> None:
+        held, self._held = self._held, {}
+        for number, call in sorted(held.items()):
+            assert call.worker_write is not None
+            self._calls[number] = call
+            self._others += call.size
+            self._write(link.encode(number, call.worker_write))
 
     def _discard_response(self, call: _Call, reply: link.Reply) -> None:
         """Requeue the jobs of a claim whose caller has cancelled.
@@ -267,7 +289,8 @@ class FramedBroker:
         # handshake.
         if not self._handshake.cancelled():
             self._handshake.exception()
-        calls, self._calls = self._calls, {}
+        calls = self._calls | self._held
+        self._calls, self._held = {}, {}
         for call in calls.values():
             if not call.future.done():
                 call.future.set_exception(

@@ -19,6 +19,8 @@ import msgspec
 
 from anvilmq_broker.domain import commands, errors
 from anvilmq_broker.domain.commands import Command, Notice, Outcome, Query, QueryResult
+from anvilmq_broker.domain.messages.attempts import Report, Settle
+from anvilmq_broker.domain.messages.checkpoints import SaveSteps
 from anvilmq_broker.domain.messages.storage import RestoreOrigin
 from anvilmq_broker.domain.messages.workers import DrainWorker
 
@@ -72,6 +74,13 @@ class Probe(msgspec.Struct, frozen=True, array_like=True, tag=92):
     """Asks a gateway to show that it is running. It sends the same message back."""
 
 
+class Writable(msgspec.Struct, frozen=True, array_like=True, tag=93):
+    """Tells a gateway that a full disk has space again, so it can resend its WORKER_WRITES."""
+
+
+WORKER_WRITES: Final = frozenset({Settle, SaveSteps, Report})
+"""The commands that a gateway holds if the engine responds to them with STORAGE_FULL."""
+
 SessionMessage = commands.SessionMessage | Backlog
 
 
@@ -115,7 +124,7 @@ class Broker(Protocol):
 
 
 Message = Command | Query | SessionMessage | DrainWorker | Forget | Probe
-Reply = Outcome | QueryResult | Notice | Hello | Probe
+Reply = Outcome | QueryResult | Notice | Hello | Probe | Writable
 
 MAX_FRAME_BYTES: Final = 20 * 1024 * 1024
 MAX_IN_FLIGHT_BYTES: Final = 8 * 1024 * 1024

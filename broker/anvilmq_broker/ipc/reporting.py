@@ -39,6 +39,14 @@ class DemandSource(Protocol):
 
 
 @runtime_checkable
+class DiskUser(Protocol):
+    """The state that the engine's handler adds to its heartbeats."""
+
+    def is_disk_full(self) -> bool:
+        """Return whether a lack of disk space makes the broker refuse new jobs."""
+
+
+@runtime_checkable
 class RestartPreparer(Protocol):
     """The request that the engine's handler supports before a planned restart (rule 1.24)."""
 

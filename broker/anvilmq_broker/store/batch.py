@@ -34,7 +34,7 @@ from anvilmq_broker.domain.messages.flows import (
     RetryFlow,
 )
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, RetryJob
-from anvilmq_broker.domain.messages.long_calls import RunDeferred
+from anvilmq_broker.domain.messages.long_calls import AddLetters, RunDeferred
 from anvilmq_broker.domain.messages.maintenance import (
     EndRestartGraces,
     FollowClock,
@@ -63,7 +63,7 @@ from anvilmq_broker.domain.messages.workers import HandlerLimits
 from anvilmq_broker.store import protocol, retention_timers
 from anvilmq_broker.store.handlers.adding import adds
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
-from anvilmq_broker.store.handlers.common import damage, receipts, removals, reservations
+from anvilmq_broker.store.handlers.common import damage, letters, receipts, removals, reservations
 from anvilmq_broker.store.handlers.durable import step_results, suspensions
 from anvilmq_broker.store.handlers.flows import deferred, flows, merges, run_records, templates
 from anvilmq_broker.store.handlers.graphs import progress, signal_routing
@@ -131,6 +131,7 @@ _HANDLERS: dict[type, Handler] = {
     ReleaseReceipt: receipts.release_receipt,
     DeleteReceipt: receipts.delete_receipt,
     RunDeferred: _each(deferred.run_next),
+    AddLetters: _each(letters.add_waiting),
     ResumeBroker: _each(restore_hold.resume),
     StoreRestartGraces: _each(restart_graces.store),
     EndRestartGraces: _each(restart_graces.end),
@@ -177,6 +178,7 @@ class SqlBatch(Transaction):
     """Implements `protocol.Batch`."""
 
     is_replay = False
+    may_use_reserve = False
 
     def apply(self, batch: Sequence[Command], take_slot: TakeSlot) -> list[Applied]:
         """Execute the commands in order. After an error, replay them to find the one at fault."""
@@ -269,7 +271,7 @@ class SqlBatch(Transaction):
             bookkeeping.fold(self.db, merged)
         if staged.group_counts:
             self.db.run_pairs("set_group_counts", staged.group_counts)
-        self.db.commit(staged.bytes)
+        self.db.commit(use_reserve=self.may_use_reserve)
         if folds:
             self.cache.unfolded = Unfolded(first_event=staged.next_event)
         else:
@@ -322,6 +324,11 @@ class SqlBatch(Transaction):
                 # The task would otherwise fail in every batch, and hold up the tasks behind it.
                 self._pristine = False
                 return [deferred.discard_next(self, results)]
+            case AddLetters():
+                self._pristine = False
+                return [letters.discard_oldest(self, results)]
+        if isinstance(results, letters.TooManyWaiting):
+            return [Applied(results.rejection, [])]
         report = protocol.Contained(type(group[0]).__name__, results)
         return [
             Applied(

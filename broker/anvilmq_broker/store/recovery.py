@@ -52,8 +52,6 @@ def recover(
     return cache, protocol.Opening(
         now_ms=cache.now_ms,
         leases=[_restore_attempt(cache, row) for row in db.run("active_jobs")],
-        parked=[protocol.Parked(*row) for row in db.run("parked_jobs")],
-        expires=[protocol.Expires(*row) for row in db.run("expiring_jobs")],
         queues={name: _ready_at(queue, cache.now_ms) for name, queue in cache.queues.items()},
         counts=cache.job_counts(),
         restore_held_at_ms=cache.restore_held_at_ms,
@@ -99,6 +97,7 @@ def _load_cache(db: Database, engine_row: Row) -> Cache:
         cache.add_queue(queue)
         cache.set_controls(queue, controls)
     cache.deferred = cache.deferred.load(db)  # Work that was left for later transactions.
+    cache.waiting_letters = db.scalar("count_waiting_letters")
     cache.restore_held_at_ms = int(db.scalar("get_restore_hold") or 0)
     # Jobs that may free a concurrency slot when they finish.
     cache.run_slot_watches = {number for (number,) in db.run("all_slot_watches")}

@@ -262,10 +262,14 @@ async def _check_storage(
     detail = (
         f"{storage.database_bytes >> 20:,} MiB used, {storage.disk_free_bytes >> 20:,} MiB free"
     )
-    if not storage.database_bytes:
+    if storage.disk_full:
+        sizes = f" ({detail})" if storage.database_bytes else ""
+        remedy = "Expand the volume, or delete jobs with `anvilmq queue clean` or `anvilmq job rm`."
+        yield Finding("storage", "failed", f"the disk is full, so adds fail{sizes}", remedy)
+    elif not storage.database_bytes:
         yield Finding("storage", "skipped", "this store does not use a data volume")
     elif storage.disk_free_bytes < _FULL_BYTES:
-        remedy = "Expand the volume, or move other files, such as backups, off it. Even deleting jobs needs free space."
+        remedy = "Expand the volume, or move other files, such as backups, off it."
         yield Finding("storage", "failed", detail, remedy)
     elif storage.disk_free_bytes < max(_MIN_FREE_BYTES, storage.database_bytes // 5):
         yield Finding(
@@ -276,6 +280,10 @@ async def _check_storage(
         )
     else:
         yield Finding("storage", "ok", detail)
+    if storage.waiting_dead_letters:
+        detail = f"failed jobs that wait for their dead letters: {storage.waiting_dead_letters:,}"
+        remedy = "The broker adds the letters while it has disk space, and keeps their jobs."
+        yield Finding("letters", "warning", detail, remedy)
     if (
         storage.lost_transactions
         and (age_ms := info.now_at_ms - storage.lost_writes_at_ms) < _LOST_WRITES_SHOWN_MS

@@ -348,6 +348,7 @@ def _details(info: GetStorageInfoResponse) -> list[tuple[str, str]]:
         "jobs": str(info.job_count),
         "receipts": str(info.receipt_count),
         "events": str(info.event_count),
+        "waiting dead letters": str(info.waiting_dead_letters or ""),
     }
     if info.database_bytes:
         replaced_bytes = sum(info.replaced_database_bytes.values())
@@ -355,7 +356,7 @@ def _details(info: GetStorageInfoResponse) -> list[tuple[str, str]]:
             "database": _mib(info.database_bytes),
             "write-ahead log": _mib(info.wal_bytes),
             "reclaimable": _mib(info.reclaimable_bytes),
-            "disk free": _mib(info.disk_free_bytes),
+            "disk free": _mib(info.disk_free_bytes) + (" (full)" if info.disk_full else ""),
             "replaced databases": _mib(replaced_bytes) if replaced_bytes else "",
             "last backup": info.last_backup_path or "none",
             "backup error": info.last_backup_error,

@@ -159,7 +159,7 @@ class GetStorageInfoRequest(_message.Message):
     def __init__(self, skip_counts: bool = ...) -> None: ...
 
 class GetStorageInfoResponse(_message.Message):
-    __slots__ = ("database_bytes", "wal_bytes", "reclaimable_bytes", "disk_free_bytes", "last_backup_at_ms", "job_count", "receipt_count", "event_count", "last_backup_path", "last_backup_error", "next_backup_at_ms", "operation", "operation_step", "operation_done_bytes", "operation_total_bytes", "lost_writes_at_ms", "lost_transactions", "replaced_databases", "replaced_database_bytes")
+    __slots__ = ("database_bytes", "wal_bytes", "reclaimable_bytes", "disk_free_bytes", "last_backup_at_ms", "job_count", "receipt_count", "event_count", "last_backup_path", "last_backup_error", "next_backup_at_ms", "operation", "operation_step", "operation_done_bytes", "operation_total_bytes", "lost_writes_at_ms", "lost_transactions", "replaced_databases", "replaced_database_bytes", "disk_full", "waiting_dead_letters")
     class ReplacedDatabaseBytesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -186,6 +186,8 @@ class GetStorageInfoResponse(_message.Message):
     LOST_TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
     REPLACED_DATABASES_FIELD_NUMBER: _ClassVar[int]
     REPLACED_DATABASE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DISK_FULL_FIELD_NUMBER: _ClassVar[int]
+    WAITING_DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
     database_bytes: int
     wal_bytes: int
     reclaimable_bytes: int
@@ -205,7 +207,9 @@ class GetStorageInfoResponse(_message.Message):
     lost_transactions: int
     replaced_databases: _containers.RepeatedScalarFieldContainer[str]
     replaced_database_bytes: _containers.ScalarMap[str, int]
-    def __init__(self, database_bytes: _Optional[int] = ..., wal_bytes: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., last_backup_at_ms: _Optional[int] = ..., job_count: _Optional[int] = ..., receipt_count: _Optional[int] = ..., event_count: _Optional[int] = ..., last_backup_path: _Optional[str] = ..., last_backup_error: _Optional[str] = ..., next_backup_at_ms: _Optional[int] = ..., operation: _Optional[str] = ..., operation_step: _Optional[str] = ..., operation_done_bytes: _Optional[int] = ..., operation_total_bytes: _Optional[int] = ..., lost_writes_at_ms: _Optional[int] = ..., lost_transactions: _Optional[int] = ..., replaced_databases: _Optional[_Iterable[str]] = ..., replaced_database_bytes: _Optional[_Mapping[str, int]] = ...) -> None: ...
+    disk_full: bool
+    waiting_dead_letters: int
+    def __init__(self, database_bytes: _Optional[int] = ..., wal_bytes: _Optional[int] = ..., reclaimable_bytes: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., last_backup_at_ms: _Optional[int] = ..., job_count: _Optional[int] = ..., receipt_count: _Optional[int] = ..., event_count: _Optional[int] = ..., last_backup_path: _Optional[str] = ..., last_backup_error: _Optional[str] = ..., next_backup_at_ms: _Optional[int] = ..., operation: _Optional[str] = ..., operation_step: _Optional[str] = ..., operation_done_bytes: _Optional[int] = ..., operation_total_bytes: _Optional[int] = ..., lost_writes_at_ms: _Optional[int] = ..., lost_transactions: _Optional[int] = ..., replaced_databases: _Optional[_Iterable[str]] = ..., replaced_database_bytes: _Optional[_Mapping[str, int]] = ..., disk_full: bool = ..., waiting_dead_letters: _Optional[int] = ...) -> None: ...
 
 class CreateBackupRequest(_message.Message):
     __slots__ = ("label",)

@@ -75,6 +75,8 @@ async def test_ipv6_wildcard_address_also_accepts_ipv4() -> None:
 class _SilentChild:
     """A child that has not responded to a heartbeat for `silent_s` seconds."""
 
+    disk_full = False
+
     def __init__(self, name: str, silent_s: float, *, ready: bool = True) -> None:
         self.name, self.ready, self._silent_s = name, ready, silent_s
         self.serving = ready

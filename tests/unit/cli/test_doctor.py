@@ -136,6 +136,17 @@ def test_cleaning_is_suggested_only_while_the_disk_has_room_for_it(
     assert ("queue clean" in finding["remedy"]) == suggests_cleaning
 
 
+def test_full_disk_and_waiting_dead_letters_are_reported(shell, monkeypatch):
+    async def storage_info(*_):
+        sizes = {"database_bytes": 900 << 20, "disk_free_bytes": 100 << 20}
+        return GetStorageInfoResponse(**sizes, disk_full=True, waiting_dead_letters=1_200)
+
+    monkeypatch.setattr(Admin, "get_storage_info", storage_info)
+    found = problems(shell)
+    assert found["storage"] == "the disk is full, so adds fail (900 MiB used, 100 MiB free)"
+    assert found["letters"] == "failed jobs that wait for their dead letters: 1,200"
+
+
 def test_writes_that_a_damaged_log_lost_are_reported(shell, broker, monkeypatch):
     now_ms = broker.call("GetServerInfo").now_at_ms
 

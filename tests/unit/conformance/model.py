@@ -243,7 +243,7 @@ def normalize(value: Any) -> Any:
             }
             lists = {
                 name: sorted(map(normalize, getattr(value, name)), key=repr)
-                for name in ("leases", "parked", "expires", "ticks")
+                for name in ("leases", "ticks")
             }
             return (value.now_ms, at, lists, value.counts)
     if isinstance(value, msgspec.Struct):

@@ -39,7 +39,7 @@ def test_delays_keep_their_length(store: StoreDriver) -> None:
         2_000,
         3_000,
     ]
-    assert protocol.Parked(parked.number, parked.created_ms, store.now_ms + 1_000) in store.effects
+    assert store.timers("parked") == [(parked.number, store.now_ms + 1_000)]
     assert store.next_ready_at() == store.now_ms + 2_000
     store.clock.advance(1_000)
     store.reap(parked=[parked])
@@ -120,9 +120,8 @@ def test_relative_expiry_keeps_its_length(store: StoreDriver) -> None:
     waiting = store.add_one(expires_after_ms=1_000)
     flow = add_flow(store, node("root", node("a")))
     set_back(store)
-    assert store.effects == [
-        protocol.Expires(waiting.number, waiting.created_ms, store.now_ms + 1_000)
-    ]
+    assert store.effects == [protocol.TimersMoved()]
+    assert store.timers("expiring") == [(waiting.number, store.now_ms + 1_000)]
     store.clock.advance(1_000)
     store.reap(expired=[waiting])
     assert store.state(waiting) is State.CANCELLED

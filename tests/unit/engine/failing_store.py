@@ -48,6 +48,10 @@ class FailingBatch:
         self._store = store
         self._batch = batch
 
+    @property
+    def is_full(self) -> bool:
+        return self._batch.is_full
+
     def apply(
         self, batch: Sequence[Command], take_slot: protocol.TakeSlot
     ) -> list[protocol.Applied]:

@@ -1,14 +1,19 @@
-"""History with the default retention gives way to new jobs when the volume fills up."""
+"""What gives way, and what keeps working, when the volume fills up."""
+
+import asyncio
 
 import pytest
 from structlog.testing import capture_logs
 
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import AddJobs, PolicyPatch
-from anvilmq_broker.domain.messages.attempts import Claim
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
+from anvilmq_broker.domain.messages.attempts import Claim, Settle
 from anvilmq_broker.domain.messages.flows import AddFlows
-from anvilmq_broker.domain.messages.jobs import GetJob
-from anvilmq_broker.store.db.libsql import volume
+from anvilmq_broker.domain.messages.jobs import GetJob, JobFilter
+from anvilmq_broker.domain.messages.storage import GetStorageInfo
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store.db.libsql import maintenance, volume
 from tests.support import bundles
 from tests.support.rng import SeededRandom
 from tests.support.rules import rule
@@ -28,6 +33,7 @@ class SmallVolume(Rig):
             total = volume.floor_bytes(0) + 64 * MIB
             return total - sum(volume.sizes(directory).values()) - self.other_files, total
 
+        self.space = space
         self.other_files = self.seconds = 0
         options = {"durability": "relaxed", "free_space": space, "monotonic": lambda: self.seconds}
         super().__init__(file_store(directory, rng=SeededRandom(), **options))
@@ -94,3 +100,52 @@ async def test_adds_are_rejected_when_only_chosen_retention_remains(tmp_path):
         jobs = [await rig.run(policy=bundles.policy(retain_completed_ms=60_000)) for _ in range(85)]
         assert jobs[-1].reason == "STORAGE_FULL"
         assert await rig.exists(jobs[0])
+
+
+async def test_large_results_are_checkpointed_like_large_payloads(tmp_path):
+    async with SmallVolume(tmp_path) as rig:
+        await rig.add(*[bundles.new_job()] * 24)
+        for _ in range(24):
+            await rig.finish(bundles.QUEUE, lambda job: bundles.complete(job, result=PAYLOAD))
+        assert volume.sizes(tmp_path)["wal"] < 2 * maintenance.PASSIVE_AT
+
+
+@rule("1.16")
+async def test_dead_letters_wait_while_adds_are_rejected(tmp_path):
+    async with SmallVolume(tmp_path) as rig:
+        await rig.send(bundles.configure(bundles.QUEUE, dead_letter_queue="dead"))
+        await rig.add_one()
+        rig.other_files = 70 * MIB
+        rig.seconds += 1
+        await rig.finish(bundles.QUEUE, lambda job: bundles.fail(job, non_retryable=True))
+        await rig.engine.advance(5_000)
+        info = await rig.broker.query(GetStorageInfo())
+        assert (info.disk_full, info.waiting_dead_letters) == (True, 1)
+        rig.other_files = 0
+        rig.seconds += 1
+        await rig.engine.advance(1_000)
+        info = await rig.broker.query(GetStorageInfo())
+        assert (info.disk_full, info.waiting_dead_letters) == (False, 0)
+        assert rig.store.counts()["dead", State.WAITING] == 1
+
+
+@rule("8.4")
+async def test_results_that_do_not_fit_leave_room_for_reads_and_for_a_deletion(tmp_path):
+    async with SmallVolume(tmp_path) as rig:
+        await rig.add(*[bundles.new_job("old", data=PAYLOAD)] * 16)
+        await rig.add(*[bundles.new_job()] * 12)
+        jobs = (await rig.send(Claim(bundles.identity(), [bundles.QUEUE], 12))).deliveries
+        _, total = rig.space(tmp_path)
+        used = volume.sizes(tmp_path)["db"]
+        rig.other_files = total - used - maintenance.DELETION_RESERVE_BYTES
+        rig.seconds += 1
+        settling = [rig.broker.ask(Settle([bundles.complete(job, result=PAYLOAD)])) for job in jobs]
+        await rig.engine.advance(3_000)
+        assert not any(future.done() for future in settling)
+        assert (await rig.broker.query(GetStorageInfo())).disk_full
+
+        draining = rig.broker.ask(BulkBatch(BulkAction.DRAIN, JobFilter("old")))
+        await rig.engine.advance(3_000)
+        assert draining.result().changed == 16
+        assert [one.rejected for one in await asyncio.gather(*settling)] == [[]] * 12
+        assert rig.store.counts() == {(bundles.QUEUE, State.COMPLETED): 12}

@@ -9,10 +9,10 @@ COLD: Final = {
     "schedulers_with_backlogs",
     "all_queues",
     "all_restart_graces",
+    "count_waiting_letters",
     "delete_all_restart_graces",
     "flag_restored_run_records",
     "flag_restored_ticks",
-    "parked_jobs",
     "rewind_waits",
     "templates_mentioning",
 }

@@ -338,8 +338,8 @@ def test_start_returns_leases_timers_and_counts(store: StoreDriver) -> None:
     now = store.now_ms
     result = store.reopen()
     assert [lease.token for lease in result.leases] == [running.token]
-    assert [(item.number, item.at_ms) for item in result.parked] == [(released.number, now + 500)]
-    assert [(item.number, item.at_ms) for item in result.expires] == [(2, now + 9_000)]
+    assert store.timers("parked") == [(released.number, now + 500)]
+    assert store.timers("expiring") == [(2, now + 9_000)]
     assert result.queues == {"mail": None, "post": now + 7_000, "done": None}
     assert result.counts == {
         ("mail", State.ACTIVE): 1, ("mail", State.DELAYED): 1, ("post", State.DELAYED): 1, ("done", State.COMPLETED): 1

@@ -93,6 +93,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.handlers.maintenance import restored_owners
 from anvilmq_broker.store.handlers.running import handler_limits
+from anvilmq_broker.store.protocol import JobTimer
 from anvilmq_broker.store.rows import transfer_marker
 from tests.support import bundles, durable, graphs, priorities
 from tests.support.bulk_actions import run_bulk
@@ -629,6 +630,14 @@ def history_workload(store: StoreDriver) -> Iterator[str]:
     database.run("stored_failed_runs", 99, 1, 1, 1)
     database.run_each("stored_failures", [1])
     database.run_each("follow_ups_of_jobs", [1])
+    database.run("last_waiting_letter")
+    database.run_rows("insert_waiting_letters", [(1, delivery.number, b"")])
+    database.run("oldest_waiting_letters", 5)
+    database.run_each("waiting_letters_of_jobs", [delivery.number])
+    database.run_each("take_waiting_letters", [1])
+    database.run_each("remember_large_results", [delivery.number], 1)
+    store.store.job_timers("expiring", JobTimer(0, 0), store.now_ms, 5)
+    store.store.job_timers("parked", JobTimer(0, 0), store.now_ms, 5)
     database.run("ended_runs_with_open_jobs", 99, 5)
     database.run("trim_plain_runs", 99, 1)
     database.run("set_manual_delay", 99, 1, 1)

@@ -14,6 +14,10 @@ class RunDeferred(msgspec.Struct, frozen=True, array_like=True, tag=950):
     """Execute the next task that an earlier command left pending. Returns BulkFinished or Done."""
 
 
+class AddLetters(msgspec.Struct, frozen=True, array_like=True, tag=954):
+    """Add the oldest of the dead letters that are waiting (rule 1.16). Returns Done."""
+
+
 class BulkAccepted(msgspec.Struct, frozen=True, array_like=True, tag=951):
     """A large AddFlows command is valid and has been stored. RunDeferred commands create its
     jobs.

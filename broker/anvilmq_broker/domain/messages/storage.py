@@ -52,6 +52,8 @@ class StorageInfo(msgspec.Struct, frozen=True, array_like=True, tag=501):
     """If set, more receipts remain. Pass it as `first_receipt` to count them."""
     replaced_databases: tuple[str, ...] = ()
     replaced_database_bytes: dict[str, int] = {}
+    disk_full: bool = False
+    waiting_dead_letters: int = 0
 
 
 class CreateBackup(msgspec.Struct, frozen=True, array_like=True, tag=502):

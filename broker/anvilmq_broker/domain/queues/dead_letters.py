@@ -4,7 +4,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -65,6 +65,31 @@ encode: Final = msgspec.msgpack.Encoder().encode
 decode: Final = msgspec.msgpack.Decoder(Chain).decode
 
 
+class Letter(Value, frozen=True):
+    """A follow-up job without the parts that it copies from its failed job. It is stored while it
+    waits.
+
+    Attributes:
+        failure: The headers that describe the failure.
+    """
+
+    queue: str
+    name: str
+    failure: dict[str, str]
+    chain: Chain
+
+    def to_job(self, failed: Body) -> NewJob:
+        headers = (failed.headers or {}) | self.failure
+        return NewJob(
+            self.queue,
+            self.name,
+            failed.data,
+            failed.content_type,
+            headers=headers,
+            labels=failed.labels,
+        )
+
+
 def applies(job: Job, settings: QueueSettings) -> bool:
     """Return whether the queue adds a follow-up job for a job that has finished in this way."""
     if job.is_jobless or not (settings.dead_letter_queue or settings.dead_letter_job):
@@ -114,17 +139,16 @@ def _route(settings: QueueSettings) -> tuple[str, str, bool]:
 
 def follow_up(
     failed: Job,
-    body: Body,
+    headers: Mapping[str, str],
     chain: Chain | None,
     settings: QueueSettings,
     tick: FailedTick | None = None,
-) -> tuple[NewJob, Chain] | None:
-    """Return the job to add for a failed job, and its chain. `chain` is None unless that is a
-    follow-up job itself.
+) -> Letter | None:
+    """Return the letter for a failed job. `chain` is None unless that is a follow-up job itself.
 
     A chain never returns to a queue, so queues cannot pass a job around forever.
     """
-    target, headers = settings.dead_letter_queue or failed.queue, body.headers or {}
+    target = settings.dead_letter_queue or failed.queue
     if chain is not None:
         visited = {failed.queue, *(earlier.options.queue for earlier in chain)}
         if len(chain) >= MAX_CHAIN or target in visited:
@@ -136,14 +160,6 @@ def follow_up(
         "reason": FinishReason(failed.finish_reason).name.lower(),
         "message": failed.finish_message,
     }
-    job = NewJob(
-        target,
-        settings.dead_letter_job or failed.name,
-        body.data,
-        body.content_type,
-        headers=headers | {_HEADER_PREFIX + name: value for name, value in failure.items()},
-        labels=body.labels,
-    )
     options = NewJob(
         failed.queue,
         failed.name,
@@ -155,7 +171,12 @@ def follow_up(
         custom_id=failed.custom_id,
     )
     cause = FailedJob(failed.ref, options, failed.flow is not None, tick, bool(failed.durable))
-    return job, (*(chain or ()), cause)
+    return Letter(
+        target,
+        settings.dead_letter_job or failed.name,
+        {_HEADER_PREFIX + name: value for name, value in failure.items()},
+        (*(chain or ()), cause),
+    )
 
 
 def restore(letter: Body, failed: FailedJob) -> NewJob:

@@ -52,7 +52,7 @@ SMALL_RESULT_BYTES: Final = 4 << 10
 """If a job has a retention count, a result of up to this size is kept as long as the job's events.
 """
 LARGE_RESULT_MS: Final = _MINUTE
-"""How long a larger result outlives such a job."""
+"""For how long after its completion such a job's larger result survives its retention."""
 ATTEMPTS_KEPT: Final = 10
 """Number of recent attempts kept per job."""
 FIRST_LOG_LINES_KEPT: Final = 100

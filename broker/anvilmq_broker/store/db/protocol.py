@@ -18,6 +18,8 @@ MAX_CACHED_INSERTS: Final = 256
 """Limits the generated statements that an adapter keeps, because jobs can combine their options in
 many ways.
 """
+MAX_TRANSACTION_BYTES: Final = 8 << 20
+"""Work that can be divided stops when `Database.transaction_bytes` reaches this."""
 Durability = Literal["full", "relaxed"]
 
 
@@ -102,6 +104,11 @@ class Database(ABC):
     def in_transaction(self) -> bool:
         """Whether a transaction is open."""
 
+    @property
+    @abstractmethod
+    def transaction_bytes(self) -> int:
+        """The size of the values that have been bound since the transaction began."""
+
     @abstractmethod
     def begin(self) -> None:
         """Start a write transaction."""
@@ -109,8 +116,12 @@ class Database(ABC):
     def flush(self) -> None:  # noqa: B027 - most adapters defer nothing
         """Run any deferred statements, and raise the first error."""
 
-    def commit(self, estimated_bytes: int = 0) -> None:
-        """Commit the transaction. Its estimated size helps the adapter to schedule checkpoints."""
+    def commit(self, *, use_reserve: bool = False) -> None:
+        """Commit the transaction.
+
+        Raises StorageFull if it would take the disk space that is reserved for deletions, unless
+        `use_reserve` is set.
+        """
         self.execute("COMMIT")
 
     def rollback(self) -> None:

@@ -36,6 +36,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
             for number, line, at_ms, level, attempt, text in db.run("export_log_lines")
         ],
         "follow_ups": sorted(records.chains_of(db, numbers).items()),
+        "waiting_letters": db.run("export_waiting_letters"),
         "checkpoints": db.run("export_checkpoints"),
         "receipts": sorted(_receipt(cache, *row) for row in db.run("export_receipts")),
         "dedup": db.run("export_reservations"),

@@ -19,7 +19,11 @@ def count_rows(cache: Cache, db: Database, query: GetStorageInfo) -> StorageInfo
     keyed add.
     """
     lost = msgspec.json.decode(db.scalar("get_lost_writes") or "{}", type=LostWrites)
-    info = StorageInfo(lost_writes_at_ms=lost.at_ms, lost_transactions=lost.batches)
+    info = StorageInfo(
+        lost_writes_at_ms=lost.at_ms,
+        lost_transactions=lost.batches,
+        waiting_dead_letters=cache.waiting_letters,
+    )
     if query.skip_counts:
         return info
     following = db.run("skip_receipts", *query.first_receipt, RECEIPTS_PER_QUERY)

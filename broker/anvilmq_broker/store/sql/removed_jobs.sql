@@ -1,14 +1,32 @@
 -- name: remember_removed_jobs
--- Copy the custom IDs of jobs that are about to be deleted, and the results of those that have a retention count.
--- params: last_event int, max_bytes small, large_expires_at int
+-- Copy the custom IDs of jobs that are about to be deleted, and the small results of those that have a retention count.
+-- params: last_event int, max_bytes small
 -- each: id int
-INSERT INTO removed_jobs (job_id, last_event, custom_id, finished_at, content_type, result, result_expires_at)
+INSERT INTO removed_jobs (job_id, last_event, custom_id, finished_at, content_type, result)
 SELECT
-    j.id, :last_event, j.custom_id, CASE WHEN j.state = COMPLETED AND j.keep_completed IS NOT NULL THEN j.finished_at END,
-    r.content_type, r.data, CASE WHEN length(r.data) > :max_bytes THEN :large_expires_at END
+    j.id, :last_event, j.custom_id,
+    CASE WHEN j.state = COMPLETED AND j.keep_completed IS NOT NULL AND coalesce(length(r.data), 0) <= :max_bytes THEN j.finished_at END,
+    r.content_type, CASE WHEN length(r.data) <= :max_bytes THEN r.data END
 FROM rows CROSS JOIN jobs AS j ON j.id = :id LEFT JOIN results AS r ON r.job_id = j.id AND j.keep_completed IS NOT NULL
 WHERE true
 ON CONFLICT (job_id) DO UPDATE SET last_event = excluded.last_event;
+
+-- name: recent_large_results
+-- Select the jobs with a retention count that completed after a given time with a large result, and its size.
+-- params: finished_after int, max_bytes small
+-- each: id int
+SELECT j.id, length(r.data) FROM rows CROSS JOIN results AS r ON r.job_id = :id CROSS JOIN jobs AS j ON j.id = r.job_id
+WHERE length(r.data) > :max_bytes AND j.keep_completed IS NOT NULL AND j.finished_at + 0 > :finished_after;
+
+-- name: remember_large_results
+-- Copy the large results of jobs that `remember_removed_jobs` has recorded.
+-- params: kept_ms int
+-- each: id int
+UPDATE removed_jobs SET
+    finished_at = (SELECT j.finished_at FROM jobs AS j WHERE j.id = removed_jobs.job_id),
+    result_expires_at = (SELECT j.finished_at + :kept_ms FROM jobs AS j WHERE j.id = removed_jobs.job_id),
+    result = (SELECT r.data FROM results AS r WHERE r.job_id = removed_jobs.job_id)
+WHERE job_id IN (SELECT :id FROM rows);
 
 -- name: removed_custom_ids
 -- Get the custom IDs of deleted jobs.

@@ -36,5 +36,4 @@ DELETE FROM meta WHERE key = 'restore_hold';
 UPDATE jobs SET expires_at = expires_at + :now_ms - coalesce(expiry_started_at, created_ms), expiry_started_at = :now_ms
 WHERE expires_at IS NOT NULL AND starts = 0 AND state IN (WAITING, DELAYED, WAITING_CHILDREN)
 AND traits & (FLAG_DATED | FLAG_RELATIVE_EXPIRY) <> FLAG_DATED
-AND coalesce(expiry_started_at, created_ms) BETWEEN :held_at_ms AND :now_ms
-RETURNING id, created_ms, expires_at;
+AND coalesce(expiry_started_at, created_ms) BETWEEN :held_at_ms AND :now_ms;

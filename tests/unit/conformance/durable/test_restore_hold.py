@@ -8,7 +8,7 @@ from anvilmq_broker.domain.messages.checkpoints import Kind, SendSignal, Status
 from anvilmq_broker.domain.messages.flows import CancelFlow
 from anvilmq_broker.domain.messages.maintenance import ResumeBroker
 from anvilmq_broker.domain.messages.storage import RestoreOrigin
-from anvilmq_broker.store.protocol import Expires
+from anvilmq_broker.store.protocol import TimersMoved
 from tests.support import restores
 from tests.support.durable import for_signal, suspend
 from tests.support.graphs import add_graph, step
@@ -70,11 +70,9 @@ def test_time_limits_that_begin_during_a_hold_start_when_it_ends(store, clock):
     store.reopen()
 
     store.send(ResumeBroker())
-    timers = {
-        effect.number: effect.at_ms - store.now_ms
-        for effect in store.effects
-        if isinstance(effect, Expires)
-    }
+    assert TimersMoved() in store.effects
+    timers = {number: at_ms - store.now_ms for number, at_ms in store.timers("expiring")}
+    del timers[earlier.number], timers[dated.number]
     limited = [cancelled.ref, approved["second"], approved["publish"], relative, added.ref]
     assert timers == dict(
         zip((job.number for job in limited), [10_000, 20_000, 30_000, 40_000, 50_000], strict=True)

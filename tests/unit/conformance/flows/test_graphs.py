@@ -276,7 +276,8 @@ def test_the_timeout_starts_with_the_step_and_survives_a_restart(store, clock):
     run_until_approval(graph)
     timer = protocol.Expires(graph["approve"].number, graph.ref.created_ms, store.now_ms + 1_000)
     assert timer in store.effects
-    assert store.reopen().expires == [timer]
+    store.reopen()
+    assert store.timers("expiring") == [(timer.number, timer.at_ms)]
     clock.advance(1_000)
     store.reap(expired=[graph["approve"]])
     assert graph.job("approve").finish_reason == FinishReason.SIGNAL_TIMEOUT

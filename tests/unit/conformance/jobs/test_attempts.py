@@ -212,7 +212,8 @@ def test_delayed_release_timer_is_restored_after_a_restart(store: StoreDriver) -
     added = store.add_one()
     store.settle_one(release(store.start(), delay_ms=1_000))
     until = store.now_ms + 1_000
-    assert store.reopen().parked == [protocol.Parked(added.number, added.created_ms, until)]
+    store.reopen()
+    assert store.timers("parked") == [(added.number, until)]
 
 
 @rule("1.7")

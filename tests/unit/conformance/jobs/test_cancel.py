@@ -203,6 +203,6 @@ def test_expiry_timers_are_restored_after_a_restart(store: StoreDriver) -> None:
     store.start("other")
     store.add_one()
     at = store.now_ms
-    assert sorted(effect.at_ms for effect in store.reopen().expires) == [at + 500, at + 900]
-    assert {effect.number for effect in store.opening.expires} == {waiting.number, delayed.number}
+    store.reopen()
+    assert store.timers("expiring") == [(waiting.number, at + 500), (delayed.number, at + 900)]
     assert store.state(started) is State.ACTIVE

@@ -6,6 +6,7 @@ commit reuses the file from the beginning.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -29,6 +30,8 @@ HEADROOM_BYTES: Final = 2 * SPACE_EVERY_BYTES
 """History is deleted when free space comes this close to the minimum, so that adds do not reach it
 between checks.
 """
+DELETION_RESERVE_BYTES: Final = 40 << 20
+"""The free space that only deletions may use. It holds the WAL of the largest one."""
 _BYTES_PER_COMMIT: Final = 12 * 4096
 """Estimated fixed cost of a commit, in addition to its rows."""
 
@@ -54,16 +57,40 @@ class Maintenance:
         """Whether another process is reading the file. Truncating the WAL would block until it
         finishes.
         """
+        self.is_near_reserve = False
+        """Whether the volume has so little free space that each commit must be checked."""
+        self._wal_path = f"{directory / volume.DATABASE}-wal"
+        self._last_wal_bytes = 0
         self._since_checkpoint = 0
         self._since_space_check = SPACE_EVERY_BYTES
         self._last_space_check = monotonic()
         self._has_space = True
         self._bytes_to_free = 0
 
-    def wrote(self, estimate: int) -> None:
-        """Record a commit that added about `estimate` bytes to the WAL."""
-        self._since_checkpoint += estimate + _BYTES_PER_COMMIT
-        self._since_space_check += estimate + _BYTES_PER_COMMIT
+    def wrote(self, bound_bytes: int) -> None:
+        """Record a commit that bound this many bytes."""
+        # A deletion changes many pages but binds almost nothing. The WAL's growth reveals it.
+        wal_bytes = self._wal_bytes()
+        growth = wal_bytes - self._last_wal_bytes
+        self._last_wal_bytes = wal_bytes
+        written = max(bound_bytes + _BYTES_PER_COMMIT, growth)
+        self._since_checkpoint += written
+        self._since_space_check += written
+
+    def protect_reserve(self, connection: Connection) -> None:
+        """Raise StorageFull if the open transaction would leave too little space for a deletion.
+
+        A commit writes only the WAL. Without this check, it could succeed although the checkpoint
+        that follows does not fit, and nothing could be written again.
+        """
+        growth = self._pending_growth(sum(page_usage(connection)))
+        # While another process reads, the WAL cannot be reused, so every commit takes space.
+        if not (growth or self.has_reader):
+            return
+        free, _ = self._free_space(self._directory)
+        if free - growth - connection.bound_bytes < DELETION_RESERVE_BYTES:
+            connection.was_full = True
+            raise StorageFull("the remaining free space is reserved for deletions")
 
     def maintain(self, connection: Connection, idle: bool) -> None:
         """Run a checkpoint if the WAL has grown. Reusing the file makes flushes cheaper, so it is
@@ -101,6 +128,7 @@ class Maintenance:
             free, total = self._free_space(self._directory)
             floor = volume.floor_bytes(total)
             used, reusable = page_usage(connection)
+            self.is_near_reserve = free - self._pending_growth(used + reusable) < floor
             self._has_space = free + reusable >= floor
             can_help = free + reusable + used >= floor
             self._bytes_to_free = (
@@ -123,10 +151,18 @@ class Maintenance:
         self._checkpoint(connection, "TRUNCATE")
 
     def _wal_bytes(self) -> int:
-        return volume.sizes(self._directory)["wal"]
+        try:
+            return os.stat(self._wal_path).st_size  # noqa: PTH116 - this runs for every commit
+        except FileNotFoundError:
+            return 0
+
+    def _pending_growth(self, database_bytes: int) -> int:
+        """Return how much the next checkpoint adds to the database file."""
+        return max(0, database_bytes - volume.sizes(self._directory)["db"])
 
     def _mark_full(self) -> None:
         self._has_space = False
+        self.is_near_reserve = True
         self._last_space_check, self._since_space_check = self._monotonic(), 0
 
     def _checkpoint(self, connection: Connection, mode: str) -> None:
@@ -138,6 +174,7 @@ class Maintenance:
             connection.was_full = False
             self._mark_full()
             self._warn("the volume is full, so a checkpoint failed: free some space or expand it")
+        self._last_wal_bytes = self._wal_bytes()
 
 
 def page_usage(connection: Connection) -> tuple[int, int]:

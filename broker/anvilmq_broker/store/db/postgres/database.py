@@ -103,6 +103,7 @@ class PostgresDatabase(Database):
         self._inserts: dict[tuple[Table, tuple[str, ...], tuple[str, ...]], str] = {}
         self._vacuum = Vacuum(self, migrations.table_names("postgres"))
         self._rows_since_growth_check = 0
+        self._bound_bytes = 0
         self._prepared: dict[str, tuple[list[Format], bool]] = {}
         self._connection: psycopg.Connection[Row] | None = None
 
@@ -211,7 +212,12 @@ class PostgresDatabase(Database):
             TransactionStatus.INERROR,
         )
 
+    @property
+    def transaction_bytes(self) -> int:
+        return self._bound_bytes
+
     def begin(self) -> None:
+        self._bound_bytes = 0
         self.pipeline.queue_control("BEGIN")
 
     def savepoint(self, name: str) -> None:
@@ -224,7 +230,7 @@ class PostgresDatabase(Database):
         if any(name for name, _ in self.pipeline.queued):
             self.pipeline.sync()
 
-    def commit(self, estimated_bytes: int = 0) -> None:
+    def commit(self, *, use_reserve: bool = False) -> None:
         # The server skips COMMIT after an error, but only the client can detect a wrong row count.
         if any(expect is not None for _, expect in self.pipeline.queued):
             self.flush()
@@ -330,6 +336,7 @@ class PostgresDatabase(Database):
             # Report errors in statement order, and leave none to interrupt the caller's rollback.
             self.flush()
             raise
+        self._bound_bytes += sum(map(len, filter(None, values)))
         self._rows_since_growth_check += len(columns[0]) if columns else 1
         if name not in self._prepared:
             self._prepared[name] = (

@@ -85,15 +85,21 @@ def join_blobs(blobs: Sequence[bytes | None]) -> tuple[list[int | None], bytes]:
     return spans, b"".join(filter(None, blobs)) or b"\0"
 
 
-def check_arguments(args: Sequence[Scalar]) -> None:
+def check_arguments(args: Sequence[Scalar]) -> int:
+    """Raise an error if a value cannot be bound unchanged. Return the size of the values."""
     if not _BINDABLE.issuperset(map(type, args)):
         for arg in args:
             if type(arg) not in _BINDABLE and not isinstance(arg, IntEnum):
                 raise TypeError(
                     f"cannot bind {type(arg).__name__}: expected int, str, bytes or None"
                 )
+    size = 0
     for arg in args:
         if type(arg) is int and not -_EXACT < arg < _EXACT:
             raise OverflowError("cannot bind an integer of 2^53 or more: the driver would round it")
         if type(arg) is str:
             check_text(arg)
+            size += len(arg)
+        elif type(arg) is bytes:
+            size += len(arg)
+    return size

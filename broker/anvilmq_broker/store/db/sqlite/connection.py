@@ -59,6 +59,7 @@ class Connection(ABC):
     Attributes:
         was_full: Set when a statement fails because the disk is full. The code that handles this
             resets it.
+        bound_bytes: The size of the values that have been bound. Each transaction resets it.
     """
 
     driver: str
@@ -66,6 +67,7 @@ class Connection(ABC):
 
     def __init__(self, path: Path | str) -> None:
         self.was_full = False
+        self.bound_bytes = 0
         try:
             self._inner = self._connect(str(path))
         except self._driver_error as error:
@@ -81,7 +83,7 @@ class Connection(ABC):
         commit.
         """
         if args:
-            binding.check_arguments(args)
+            self.bound_bytes += binding.check_arguments(args)
         try:
             return self._fetch(sql, args)
         except self._driver_error as error:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from anvilmq_broker.store.db import migrations
 from anvilmq_broker.store.db.protocol import Database, Pairs, Row, Scalar
@@ -11,6 +11,9 @@ from anvilmq_broker.store.db.sqlite import binding, dialect
 from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.dialect import Rendered
 from anvilmq_broker.store.job_columns import Table
+
+_BYTES_PER_ROW: Final = 350
+"""The estimated size of a new row's shared values and index entries, which are not bound."""
 
 
 class SqliteDatabase(Database):
@@ -67,6 +70,7 @@ class SqliteDatabase(Database):
             self.connection.execute(dialect.render_insert(table, tuple(shared), (), ()), args)
             return
         keys = each[table.key]
+        self.connection.bound_bytes += _BYTES_PER_ROW * len(keys)
         like_key = tuple([name for name, values in each.items() if values is keys])
         others = tuple([name for name in each if name not in like_key])
         fields: list[Sequence[Scalar]] = []
@@ -93,7 +97,12 @@ class SqliteDatabase(Database):
     def in_transaction(self) -> bool:
         return self.connection.in_transaction
 
+    @property
+    def transaction_bytes(self) -> int:
+        return self.connection.bound_bytes
+
     def begin(self) -> None:
+        self.connection.bound_bytes = 0
         self.connection.execute("BEGIN IMMEDIATE")
 
     def schema_version(self) -> int:

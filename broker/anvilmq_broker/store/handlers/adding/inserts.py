@@ -43,8 +43,8 @@ def write_jobs(db: Database, batches: list[Rows]) -> None:
 
 def write_bodies(
     db: Database, numbers: list[int], jobs: list[NewJob], backoffs: list[bytes | None]
-) -> int:
-    """Insert into `job_bodies`, and return the total size of the payloads."""
+) -> None:
+    """Insert into `job_bodies`."""
     payloads = [new.data for new in jobs]
     each: dict[str, Sequence[Scalar]] = {"job_id": numbers, "data": payloads, "backoff": backoffs}
     if any([new.content_type or new.key or new.headers or new.labels for new in jobs]):  # noqa: C419 - a list is faster
@@ -53,7 +53,6 @@ def write_bodies(
         each["headers"] = [pack_strings(new.headers) for new in jobs]
         each["labels"] = [pack_strings(new.labels) for new in jobs]
     _write(db, BODIES, Rows(len(numbers), {}, each))
-    return sum(map(len, payloads))
 
 
 def _merge(batches: list[Rows]) -> Rows:

@@ -26,8 +26,6 @@ from anvilmq_broker.store.protocol import Effect
 from anvilmq_broker.store.rows import job_rows, letter_rows
 from anvilmq_broker.store.transaction import Transaction
 
-_BYTES_PER_JOB: Final = 700
-"""Estimated WAL bytes for a job's rows and index entries, excluding its payload."""
 _ACTIVE: Final = int(State.ACTIVE)
 
 ReceiptKey = tuple[str, str, str]
@@ -103,16 +101,17 @@ class JobWriter:
         rejected.
         """
         staged, first = self._tx.staged, self._tx.staged.next_number
-        jobs, chains = (
-            [new for new, _ in staged.follow_ups],
-            [chain for _, chain in staged.follow_ups],
-        )
-        staged.follow_ups = []
+        follow_ups, staged.follow_ups = staged.follow_ups, []
+        jobs = [follow_up.job for follow_up in follow_ups]
         effects: list[Effect] = [protocol.Added(new.queue, 1, source="dead_letter") for new in jobs]
         self._take_slot = protocol.no_slot
         self._create(jobs, effects)
         self.flush()
-        letter_rows.save_chains(self._tx.db, enumerate(chains, first))
+        chains = [
+            (number, follow_up.chain, follow_up.was_retried)
+            for number, follow_up in enumerate(follow_ups, first)
+        ]
+        letter_rows.save_chains(self._tx.db, chains)
         return effects
 
     def prefetch_receipts(self, new_jobs: list[NewJob]) -> None:
@@ -191,7 +190,6 @@ class JobWriter:
         """Buffer the rows that define the steps of a new flow."""
         self._steps += steps
         self._dependencies += dependencies
-        self._tx.staged.bytes += sum(len(definition) for *_, definition in steps)
 
     def flush(self) -> None:
         """Write the buffered rows. The writer cannot be used afterwards."""
@@ -199,8 +197,7 @@ class JobWriter:
             return
         tx, db = self._tx, self._tx.db
         inserts.write_jobs(db, [rows for shape in self._shapes.values() for rows in shape.finish()])
-        payload_bytes = inserts.write_bodies(db, self._numbers, self._jobs, self._backoffs)
-        tx.staged.bytes += payload_bytes + _BYTES_PER_JOB * len(self._jobs)
+        inserts.write_bodies(db, self._numbers, self._jobs, self._backoffs)
         for groups in self._new_groups.values():
             groups.flush()
         for policy, edges in self._edges.items():

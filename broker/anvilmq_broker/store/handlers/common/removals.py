@@ -13,6 +13,7 @@ from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.handlers.common import (
+    letters,
     pins,
     receipts,
     removed_jobs,
@@ -108,7 +109,9 @@ def delete_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
         tx, [job.number for job in jobs if job.custom_id or job.policy.keep_completed is not None]
     )
     pins.unpin_graphs(tx, [job.number for job in jobs if job.is_graph_root])
-    for row in tx.db.run_each("remove_jobs", [job.number for job in jobs]):
+    numbers = [job.number for job in jobs]
+    letters.add_before_deletion(tx, numbers)
+    for row in tx.db.run_each("remove_jobs", numbers):
         pins.uncount(tx, *row)
     return effects
 

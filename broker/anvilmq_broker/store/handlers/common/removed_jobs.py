@@ -9,14 +9,31 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def remember(tx: Transaction, numbers: list[int]) -> None:
-    """Record jobs that are about to be deleted. Their last events must already be in the
-    transaction's log.
+    """Record jobs that are about to be deleted, with their small results.
+
+    Their last events must already be in the transaction's log.
     """
     if numbers:
-        last_event, expires_at = (
-            tx.staged.next_event + tx.log.count - 1,
-            tx.now_ms + retention.LARGE_RESULT_MS,
-        )
-        tx.db.run_each(
-            "remember_removed_jobs", numbers, last_event, retention.SMALL_RESULT_BYTES, expires_at
-        )
+        last_event = tx.staged.next_event + tx.log.count - 1
+        tx.db.run_each("remember_removed_jobs", numbers, last_event, retention.SMALL_RESULT_BYTES)
+
+
+def recent_large_results(tx: Transaction, numbers: list[int]) -> dict[int, int]:
+    """Return the sizes of the large results that readers of events may have yet to receive.
+
+    Only retention keeps those, because it can delete a job as soon as it completes. It keeps none
+    while disk space is low.
+    """
+    if not numbers or tx.db.bytes_to_free() or not tx.db.has_capacity():
+        return {}
+    finished_after = tx.now_ms - retention.LARGE_RESULT_MS
+    rows = tx.db.run_each(
+        "recent_large_results", numbers, finished_after, retention.SMALL_RESULT_BYTES
+    )
+    return dict(rows)
+
+
+def remember_large_results(tx: Transaction, numbers: list[int]) -> None:
+    """Add their large results to jobs that `remember` has recorded."""
+    if numbers:
+        tx.db.run_each("remember_large_results", numbers, retention.LARGE_RESULT_MS)

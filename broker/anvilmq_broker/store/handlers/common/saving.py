@@ -11,21 +11,20 @@ from anvilmq_broker.domain.jobs.job import OWNER, Change, Job
 from anvilmq_broker.domain.messages.attempts import Settlement
 from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
 from anvilmq_broker.domain.messages.graphs import MAX_CLEANUP_STEPS
-from anvilmq_broker.domain.queues import dead_letters, deduplication, retention
+from anvilmq_broker.domain.queues import deduplication, retention
 from anvilmq_broker.domain.state import AttemptOutcome, ChildFailure, State
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.cache import Queue
 from anvilmq_broker.store.handlers.common import (
     kept_runs,
+    letters,
     pins,
     receipts,
-    repeated_ticks,
     retention_counts,
     tick_outcomes,
 )
 from anvilmq_broker.store.handlers.groups import gate
 from anvilmq_broker.store.protocol import Effect
-from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.ready_queue import UNKNOWN
 from anvilmq_broker.store.rows import (
     graph_rows,
@@ -150,7 +149,7 @@ def _react_to_failures(tx: Transaction, finished: Sequence[Job]) -> None:
     if grouped:
         gate.record_failures(tx, grouped)
     letter_rows.reopen(tx.db, [job.number for job in unsuccessful])
-    _stage_follow_ups(tx, unsuccessful)
+    letters.prepare(tx, unsuccessful)
 
 
 def save_without_events(tx: Transaction, pairs: list[tuple[Job, Job]]) -> None:
@@ -191,30 +190,6 @@ def note_finished_steps(tx: Transaction, jobs: Sequence[Job]) -> None:
     ]
     template_uses.end(tx.db, graphs)
     tx.staged.finished_steps += [job.number for job in jobs if job.graph_flags and job.level > 1]
-
-
-def _stage_follow_ups(tx: Transaction, failed: list[Job]) -> None:
-    """Prepare a follow-up job for each failed job whose queue has dead-letter settings.
-
-    The follow-ups are added only after the current command. That command may be giving consecutive
-    job numbers to its own new jobs, and a follow-up must not take one of them.
-    """
-    settings = {
-        job.queue: tx.controls(tx.get_or_create_queue(job.queue)).settings for job in failed
-    }
-    followed = {job.number: job for job in failed if dead_letters.applies(job, settings[job.queue])}
-    if not followed:
-        return
-    bodies = records.bodies_of(tx.db, list(followed))
-    # A failed job that is itself a follow-up passes on the chain of failures that led to it.
-    chains = records.chains_of(tx.db, list(followed))
-    ticks = repeated_ticks.of_failures(tx, list(followed.values()))
-    for number, job in followed.items():
-        follow_up = dead_letters.follow_up(
-            job, bodies[number], chains.get(number), settings[job.queue], ticks.get(number)
-        )
-        if follow_up:
-            tx.staged.follow_ups.append(follow_up)
 
 
 def _update_derived_state(tx: Transaction, change: Change) -> None:

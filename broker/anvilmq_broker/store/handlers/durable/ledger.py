@@ -88,7 +88,6 @@ class Ledger:
         message.
         """
         self.changed[number, checkpoint.kind, checkpoint.name] = checkpoint
-        self._tx.staged.bytes += len(checkpoint.value)
 
     def write(self) -> None:
         """Save everything. Call this after saving any job that was loaded earlier, because it sets

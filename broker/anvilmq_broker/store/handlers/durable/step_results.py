@@ -133,7 +133,6 @@ class _Outcomes:
         tx = self._tx
         if self._payloads:
             tx.db.run_rows("set_payloads", list(self._payloads.items()))
-            tx.staged.bytes += sum(map(len, self._payloads.values()))
         effects = suspensions.wake(tx, tx.load_many(sorted(self._woken))) if self._woken else []
         self._ledger.write()
         counts = self._counts.items()

@@ -97,7 +97,6 @@ def _accept(tx: Transaction, command: AddFlows) -> Applied:
             highest_order[group] = max(order, highest_order.get(group, order))
         task = InsertFlows(Counter([job.queue for job in jobs]), reserved_names(jobs), held_groups)
         payload = msgspec.msgpack.encode(flows)
-        tx.staged.bytes += len(payload)
         tasks = tasks.add(tx.db, task, payload)
     tx.staged.deferred = tasks
     return Applied(BulkAccepted(), [])

@@ -600,7 +600,6 @@ class Wave:
 
     def _set_payload(self, job: Job, payload: bytes) -> None:
         self._payloads.append((job.number, payload))
-        self._tx.staged.bytes += len(payload)
         self._spent += len(payload) // BYTES_PER_UNIT
 
     def _release_items(
@@ -671,7 +670,6 @@ class Wave:
             )
 
     def _complete(self, job: Job, result: bytes, content_type: str = "") -> None:
-        self._tx.staged.bytes += len(result)
         self._changes.append(step_rules.complete(job, result, self._tx.now_ms, content_type))
 
     def _fail_by(self, job: Job, noun: str, failed: list[Outcome]) -> None:

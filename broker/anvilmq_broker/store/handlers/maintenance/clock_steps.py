@@ -47,8 +47,7 @@ def _follow_one(tx: Transaction, back_ms: int) -> list[Effect]:
             if tx.jobs_in(key := count_key(queue.id, ended)):
                 tx.db.run("rewind_finish_times", queue.id, int(ended), back_ms, now)
                 tx.staged.retained[key] = 0
-    parked = [protocol.Parked(*row) for row in tx.db.run("parked_jobs")]
-    return [*parked, *(protocol.Expires(*row) for row in tx.db.run("expiring_jobs"))]
+    return [protocol.TimersMoved()]
 
 
 def _rewind_waits(tx: Transaction, back_ms: int) -> None:

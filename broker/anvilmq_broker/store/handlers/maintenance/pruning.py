@@ -27,7 +27,7 @@ from anvilmq_broker.domain.queues import retention
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row
-from anvilmq_broker.store.handlers.common import pins, removed_jobs, saving
+from anvilmq_broker.store.handlers.common import deletion_sizes, letters, pins, removed_jobs, saving
 from anvilmq_broker.store.handlers.maintenance import kept_jobs, tick_retention
 from anvilmq_broker.store.handlers.maintenance.kept_jobs import Expiry
 from anvilmq_broker.store.protocol import Applied, Contained, Effect, OverCount
@@ -53,10 +53,12 @@ def prune(tx: Transaction, group: list[Prune]) -> list[Applied]:
     for command in group:
         pruned, effects = _prune_one(tx, command.limit)
         if command.free_space:
-            early, unpinned = _delete_or_pin(tx, _expendable_jobs(tx) or _expendable_kept_jobs(tx))
+            early = _delete_or_pin(tx, _expendable_jobs(tx) or _expendable_kept_jobs(tx))
             # Measure again, so that the adds in this batch can use the space.
             is_low = tx.db.bytes_to_free(refresh=True) > 0
-            pruned = replace(pruned, early=early, more=pruned.more or unpinned or is_low)
+            pruned = replace(
+                pruned, early=early.job_count, more=pruned.more or early.leaves_work or is_low
+            )
         results.append(Applied(pruned, effects))
     return results
 
@@ -78,7 +80,8 @@ def trim(tx: Transaction, command: Trim) -> Applied:
             effects.append(OverCount(Trim(runs=command.runs[index:])))
             break
     rows, released = _detach_expendable(tx, sorted(set(rows)))
-    _delete_or_pin(tx, rows)
+    if _delete_or_pin(tx, rows).is_partial:
+        effects = [OverCount(command)]
     return Applied(Done(), effects + released)
 
 
@@ -89,10 +92,10 @@ def _prune_one(tx: Transaction, limit: int) -> tuple[Pruned, list[Effect]]:
     kept = kept_jobs.keep(tx, by_default)
     others = [(number, *columns) for number, *columns in others if number not in kept]
     expired, effects = _detach_expendable(tx, own[:limit] + others)
-    jobs, unpinned = _delete_or_pin(tx, expired)
+    deleted = _delete_or_pin(tx, expired)
     # A pass that only pinned jobs must not count as empty, which would delay the next one.
-    removed = jobs + len(kept)
-    more |= unpinned
+    removed = deleted.job_count + len(kept)
+    more |= deleted.leaves_work
     next_due = retention_timers.due_times(tx.db, scanned, tx)
     tx.staged.retained |= next_due
     now, first_kept = tx.now_ms, tx.staged.next_event - tx.limits.max_events
@@ -118,7 +121,8 @@ def _prune_one(tx: Transaction, limit: int) -> tuple[Pruned, list[Effect]]:
                 tx.staged.must_fold |= max(old)[0] >= tx.cache.unfolded.first_event
     idle = _forget_idle_producers(tx, limit)
     aged, has_more_history = tick_retention.prune(tx, limit)
-    return Pruned(jobs, removed + idle + aged, more or idle == limit or has_more_history), effects
+    more |= idle == limit or has_more_history
+    return Pruned(deleted.job_count, removed + idle + aged, more), effects
 
 
 def _forget_idle_producers(tx: Transaction, limit: int) -> int:
@@ -174,11 +178,31 @@ def _detach(tx: Transaction, rows: list[Row]) -> tuple[list[Row], list[Effect]]:
     return rows, changes.write()
 
 
-def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
-    """Delete the expired jobs that nothing needs, and pin the others.
+class _Deleted(NamedTuple):
+    """The outcome of deleting expired jobs.
 
-    Return the number of deleted jobs, and whether their deletion unpinned any of their children.
+    Attributes:
+        has_unpinned: Whether the deletion unpinned any of their children.
+        is_partial: Whether some of the jobs did not fit in the transaction.
     """
+
+    job_count: int
+    has_unpinned: bool
+    is_partial: bool
+
+    @property
+    def leaves_work(self) -> bool:
+        return self.has_unpinned or self.is_partial
+
+
+def _delete_or_pin(tx: Transaction, rows: list[Row]) -> _Deleted:
+    """Delete the expired jobs that nothing needs, and pin the others, as far as they fit."""
+    large_results = removed_jobs.recent_large_results(
+        tx, [number for number, _, _, _, _, is_remembered, _ in rows if is_remembered]
+    )
+    fitting = deletion_sizes.count_fitting(tx, [row[0] for row in rows], large_results)
+    is_partial = fitting < len(rows)
+    rows = rows[:fitting]
     deleted: list[int] = []
     needed: list[int] = []
     # The deleted jobs whose custom IDs or results must be copied, because the event log needs them.
@@ -204,12 +228,15 @@ def _delete_or_pin(tx: Transaction, rows: list[Row]) -> tuple[int, bool]:
     if needed:
         pins.count_pinned(tx, tx.db.run_each("pin_children", needed), 1)
     if not deleted:
-        return 0, False
+        return _Deleted(0, has_unpinned=False, is_partial=is_partial)
     unpinned = pins.unpin_children(tx, deleted_nodes)
     unpinned |= pins.unpin_graphs(tx, deleted_nodes)
     removed_jobs.remember(tx, remembered)
+    if large_results:
+        removed_jobs.remember_large_results(tx, sorted(large_results.keys() & deleted))
+    letters.add_before_deletion(tx, deleted)
     tx.db.run_each("delete_jobs", deleted, expect=len(deleted))
-    return len(deleted), unpinned
+    return _Deleted(len(deleted), unpinned, is_partial)
 
 
 def _expendable_jobs(tx: Transaction) -> list[Row]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain.messages.maintenance import ResumeBroker, ResumedBroker
-from anvilmq_broker.store.protocol import Applied, Expires, Resumed
+from anvilmq_broker.store.protocol import Applied, Resumed, TimersMoved
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -14,6 +14,6 @@ def resume(tx: Transaction, _command: ResumeBroker) -> Applied:
     if not tx.staged.restore_held_at_ms:
         return Applied(ResumedBroker(False), [])
     tx.db.run("clear_restore_hold")
-    restarted = tx.db.run("restart_held_expiries", tx.staged.restore_held_at_ms, tx.now_ms)
+    tx.db.run("restart_held_expiries", tx.staged.restore_held_at_ms, tx.now_ms)
     tx.staged.restore_held_at_ms = 0
-    return Applied(ResumedBroker(True), [*(Expires(*row) for row in sorted(restarted)), Resumed()])
+    return Applied(ResumedBroker(True), [TimersMoved(), Resumed()])

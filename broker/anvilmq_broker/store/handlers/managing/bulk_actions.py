@@ -160,7 +160,7 @@ def _cancel_with_steps(tx: Transaction, command: BulkBatch, selection: Selection
 
 
 def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applied:
-    trees, cursor = selection.load_subtrees(tx)
+    trees, cursor = selection.load_for_deletion(tx)
     if command.keep_for_parent:
         kept = removals.keep_for_parents(tx, trees.tops)
         trees = trees._replace(tops=[job for job in trees.tops if job.number not in kept])

@@ -77,7 +77,6 @@ def _save(tx: Transaction, edits: list[tuple[UpdateJob, Change]]) -> list[Effect
             tx.staged.suspects_from = {}
         if command.data is not None:
             rows["set_payloads"].append((job.number, command.data))
-            tx.staged.bytes += len(command.data)
         if command.content_type is not None:
             rows["set_content_types"].append((job.number, command.content_type or None))
         if command.delay_ms is not None or command.run_at_ms is not None:

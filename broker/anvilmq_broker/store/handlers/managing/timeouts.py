@@ -15,7 +15,7 @@ from anvilmq_broker.store.handlers.common import saving
 from anvilmq_broker.store.handlers.common.saving import ChangeBuffer
 from anvilmq_broker.store.handlers.graphs import slots
 from anvilmq_broker.store.handlers.managing import cancellations
-from anvilmq_broker.store.protocol import Applied, Effect, Overdue
+from anvilmq_broker.store.protocol import Applied, Effect, Expires, Overdue
 from anvilmq_broker.store.transaction import Transaction
 
 
@@ -66,8 +66,12 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
     ]
     effects += changes.write()
     # `expire_graph` loads and saves jobs itself, so it must run after the buffer is written.
-    for ref in expired_graphs:
-        effects += cancellations.expire_graph(tx, ref)
+    for index, ref in enumerate(expired_graphs):
+        if index and tx.is_full:
+            # Each graph can have many steps. Set this timer again, for the next transaction.
+            effects.append(Expires(ref.number, ref.created_ms, jobs[ref.number].expires_at_ms))
+        else:
+            effects += cancellations.expire_graph(tx, ref)
     return effects
 
 
