@@ -44,7 +44,7 @@
 # OwnerReferencesPermissionEnforcement requires the delete permission to change a Secret's owner.
 - apiGroups: [""]
   resources: [secrets]
-  resourceNames: [anvilmq-binding, anvilmq-admin, anvilmq-viewer, anvilmq-link]
+  resourceNames: [anvilmq-binding, anvilmq-admin, anvilmq-viewer, anvilmq-link, anvilmq-auto-tls]
   verbs: [get, create, patch, delete]
 - apiGroups: [""]
   resources: [secrets]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import enum
-import shlex
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
@@ -90,8 +89,11 @@ def restore(
     ],
     hold: Annotated[
         bool,
-        option("--hold", "Start no job and pass no timeout or tick until `anvilmq admin resume`."),
-    ] = False,
+        option(
+            "--hold/--no-hold",
+            "Start no job and pass no timeout or tick until `anvilmq admin resume`.",
+        ),
+    ] = True,
 ) -> None:
     """Verify a backup and restore it into a new data directory.
 
@@ -104,12 +106,6 @@ def restore(
     if summary["onHold"]:
         cli.terminal.note(
             "a broker on this data stays on hold until you run `anvilmq admin resume`"
-        )
-    else:
-        command = f"anvilmq-broker finish-restore --data-dir {shlex.quote(data_dir)} --hold"
-        cli.terminal.note(
-            "a wait whose signal was lost can time out at once; if you use approvals or durable "
-            f"handlers, run `{command}` before you start the broker"
         )
 
 
