@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from anvilmq.deduplication import simple as simple
     from anvilmq.deduplication import throttle as throttle
     from anvilmq.errors import AnvilError as AnvilError
+    from anvilmq.errors import BulkRejected as BulkRejected
     from anvilmq.errors import BulkStopped as BulkStopped
     from anvilmq.errors import FlowTargetTerminal as FlowTargetTerminal
     from anvilmq.errors import FlowTooDeep as FlowTooDeep
@@ -91,6 +92,7 @@ _MODULES = {
     "deduplication": ("debounce", "keep_last_if_active", "simple", "throttle"),
     "errors": (
         "AnvilError",
+        "BulkRejected",
         "BulkStopped",
         "FlowTargetTerminal",
         "FlowTooDeep",

@@ -293,9 +293,10 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
                 which is None if unknown.
 
         Returns:
-            A handle or an error for each job.
+            A handle for each job.
 
         Raises:
+            BulkRejected: Some jobs were rejected. This is raised after the last batch.
             BulkStopped: An entire batch failed. The error contains the results of earlier batches.
             ValueError: `atomic` is set and the jobs do not fit in one batch.
         """

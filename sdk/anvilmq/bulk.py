@@ -26,8 +26,8 @@ Progress = Callable[[int, int | None], object]
 class BulkResult(Generic[R]):
     """The results of a bulk add, in input order.
 
-    Indexing or iterating returns a `Handle` for each added job and raises the error of a rejected
-    one. Check `errors` first if some jobs may have been rejected.
+    Indexing or iterating returns a `Handle` for each added job. The result in a `BulkRejected` or
+    `BulkStopped` error can also contain rejected jobs, for which they raise the job's error.
     """
 
     def __init__(self) -> None:
@@ -126,6 +126,8 @@ def steps(
             on_progress(len(result), total)
     # After an error, the producer ID is not reused, because its last batch may still be in flight.
     client.lanes.release(lane)
+    if rejected := result.errors:
+        raise errors.BulkRejected(result) from rejected[min(rejected)]
     return result
 
 

@@ -576,6 +576,23 @@ class BulkStopped(AnvilError):
         self.done = done
 
 
+class BulkRejected(AnvilError):
+    """The broker rejected some jobs of a bulk add, and added all the others.
+
+    Attributes:
+        result: A `BulkResult` for the whole input. Its `errors` has the cause of each rejection.
+    """
+
+    def __init__(self, result: Any) -> None:
+        rejected = result.errors
+        index = min(rejected)
+        super().__init__(
+            f"{len(rejected)} of {len(result)} jobs were rejected, and any others were added. "
+            f"The first is at index {index}: {rejected[index]}"
+        )
+        self.result = result
+
+
 class SettingInvalid(AnvilError, ValueError):
     """A connection setting is invalid.
 

@@ -371,7 +371,9 @@ class Relay:
     ) -> dict[Row, errors.CallError]:
         """Send independent rows, and return the errors of the rejected ones."""
         try:
-            result = self._send([specs[row.id] for row in rows], atomic=False)
+            self._send([specs[row.id] for row in rows], atomic=False)
+        except errors.BulkRejected as rejected:
+            return {rows[index]: error for index, error in rejected.result.errors.items()}
         except errors.BulkStopped as stopped:
             if not isinstance(stopped.error, _ROW_ERRORS):
                 raise
@@ -379,14 +381,14 @@ class Relay:
                 return {rows[0]: stopped.error}
             half = len(rows) // 2
             return self._send_each(rows[:half], specs) | self._send_each(rows[half:], specs)
-        return {rows[index]: error for index, error in result.errors.items()}
+        return {}
 
     def _spec(self, job: types_pb2.JobSpec) -> Spec[object]:
         size, data, job.data = job.ByteSize(), job.data, b""
         return Spec(self._ref, EncodedJob(job.SerializeToString(), data), size)
 
-    def _send(self, specs: Sequence[Spec[object]], *, atomic: bool) -> bulk.BulkResult[object]:
-        return bulk.drive_sync(
+    def _send(self, specs: Sequence[Spec[object]], *, atomic: bool) -> None:
+        bulk.drive_sync(
             bulk.steps(
                 self._app.client, specs, atomic=atomic, timeout_s=BATCH_TIMEOUT_S, on_progress=None
             )

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 async def wait_and_print(cli: Cli, admin: Admin, job_id: str, *, log: bool) -> int:
-    """Wait for a job and print its outcome. Return exit code 0 if it completed, or 1 otherwise."""
+    """Wait for a job and print its outcome. Return the exit code."""
     waiter = create_waiter(cli, admin)
     reader = LogReader(admin, job_id)
 
@@ -62,13 +62,15 @@ def print_outcome(cli: Cli, job: types.Job) -> int:
     """Print a finished job's result, or the whole job in JSON and YAML output. Return the exit
     code.
     """
+    problem = proto_values.unavailable_result(job)
     if not cli.printer.format.is_table:
         cli.printer.one(job, job_views.view(cli.now_ms()))
-    elif problem := proto_values.unavailable_result(job):
-        cli.terminal.error(f"warning: {problem}")
-    elif job.result:
+    elif job.result and not problem:
         cli.terminal.out_bytes(job.result)
     if job.state == types.JOB_STATE_COMPLETED:
+        if problem:
+            cli.terminal.error(f"job {job.job_id} completed, but {problem}")
+            return exits.FAILED
         return exits.SUCCESS
     reason = proto_values.enum_label(types.FinishReason, job.finish_reason)
     why = job.finish_message or job_views.last_error(job)

@@ -135,6 +135,10 @@ class CheckedEncoder:
         if change.kind is Kind.CLASS and change.sent_type in self._union_members:
             remedy = "Add a Literal field that distinguishes the members of the union"
             raise errors.PayloadInvalid(change.path, f"{change.message}. {remedy}")
+        # A result only gets a warning, because the work that produced it is done.
+        if change.kind is Kind.CLASS and self._role == "payload":
+            remedy = "Declare its class in the handler's annotation, or convert it"
+            raise errors.PayloadInvalid(change.path, f"{change.message}. {remedy}")
 
 
 @functools.lru_cache(maxsize=1_024)

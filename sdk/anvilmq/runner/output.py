@@ -109,25 +109,20 @@ class ResultBuffer:
 
     def result(self, job: Job) -> msgspec.Raw | str | UnavailableResult | None:
         """Return the output unchanged if it is JSON, as text if it is not, or None if it is
-        empty.
+        empty. Output that does not fit makes the result unavailable.
         """
+        too_large = f"the output exceeds {MAX_RESULT_BYTES >> 10} KiB; {STORE_ELSEWHERE}"
+        if self.is_truncated:
+            return unavailable(job, too_large)
         if not self.data.strip():
             return None
-        if not self.is_truncated:
-            try:
-                return msgspec.json.decode(self.data.decode(), type=msgspec.Raw).copy()
-            except (msgspec.DecodeError, ValueError, RecursionError):
-                pass
-        text = self.data.decode(errors="replace").removesuffix("\n")
+        try:
+            return msgspec.json.decode(self.data.decode(), type=msgspec.Raw).copy()
+        except (msgspec.DecodeError, ValueError, RecursionError):
+            text = self.data.decode(errors="replace").removesuffix("\n")
         # Escapes make the encoded text longer, by up to six bytes for each character.
-        while (excess := len(msgspec.json.encode(text)) - MAX_RESULT_BYTES) > 0:
-            text, self.is_truncated = text[: -(excess // 6 + 1)], True
-        if self.is_truncated and job.flow_id:
-            return unavailable(
-                job, f"the output exceeds {MAX_RESULT_BYTES >> 10} KiB; {STORE_ELSEWHERE}"
-            )
-        if self.is_truncated:
-            job.log(f"the result was truncated to {MAX_RESULT_BYTES >> 10} KiB", level="warning")
+        if len(msgspec.json.encode(text)) > MAX_RESULT_BYTES:
+            return unavailable(job, too_large)
         return text
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq import Anvil, JobFailed
+from anvilmq import Anvil, JobFailed, PayloadInvalid
 from anvilmq.graphs import Graph
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 from tests.e2e.cli.commands import Commands
@@ -169,12 +169,13 @@ def test_truncated_output_of_a_step_fails_its_reader(app):
 
 
 @pytest.mark.parametrize(("queue", "name"), [("exec", "flood"), ("http", "endless")])
-def test_huge_output_is_truncated_to_fit(app, queue, name):
+def test_huge_output_completes_the_job_but_fails_its_reader(app, queue, name):
     handle = app.ref(queue, name).add_sync(None)
-    handle.result_sync(timeout=WAIT)
-    assert 255 << 10 < len(stored(app, handle).result) <= 256 << 10
+    with pytest.raises(PayloadInvalid, match="not available, because the output exceeds 256 KiB"):
+        handle.result_sync(timeout=WAIT)
+    assert handle.state_sync() == "completed"
     *output, note = log(app, handle)
-    assert note == "the result was truncated to 256 KiB"
+    assert note.startswith("the result is not available, because the output exceeds 256 KiB")
     if queue == "exec":
         assert (output[1:100], output[-1]) == ([str(number) for number in range(1, 100)], "100000")
         assert "lines were omitted" in output[100]

@@ -235,7 +235,8 @@ def test_unavailable_result_is_explained_and_never_printed_as_data(shell, broker
         broker.claim(), b"pod p was deleted", result_content_type="text/vnd.anvilmq.unavailable"
     )
     explanation = "the result is not available, because pod p was deleted"
-    assert shell.run("job wait", job_id) == (0, "", f"warning: {explanation}\n")
+    assert shell.run("job wait", job_id) == (1, "", f"job {job_id} completed, but {explanation}\n")
+    assert shell.run("job wait -o json", job_id)[0] == 1
     assert explanation in shell.run("job get", job_id).out
 
 

@@ -16,7 +16,7 @@ TYPED: Final = Path(__file__).parent / "typed"
 
 EXPORTS: Final = """
     Anvil AnvilError AwaitChildren BulkResult BulkStopped Child Fail FlowHandle FlowTargetTerminal FlowTooDeep
-    Approval Decision
+    Approval Decision BulkRejected
     FlowTooLarge FlowTree Handle IdempotencyKeyReused Job JobCancelled JobDef JobFailed JobNotFound JobRef Merged Middleware
     Overloaded OwnedByCrd ParameterInvalid PayloadInvalid PayloadTooLarge Pool QueueFull Release Retry ScheduleInvalid
     SchedulePreview Scheduler Spec TemplateNotFound Unavailable WaitTimeout Worker current_job exponential fixed

@@ -258,3 +258,43 @@ async def test_worker_needs_only_the_payload_annotation():
         assert await app.ref("q", "double").handle(handle.id).result() == 4
     with pytest.raises(TypeError, match=r"'Real' is not defined.*TYPE_CHECKING"):
         _ = double.result_type
+
+
+@dataclass
+class Refund:
+    total: int
+
+
+@dataclass
+class PartialRefund(Refund):
+    percent: int
+
+
+class GiftCard(Card):
+    message: str
+
+
+@pytest.mark.parametrize(
+    ("value", "annotation", "problem"),
+    [
+        (PartialRefund(500, 10), Refund, "$: PartialRefund arrives as Refund"),
+        ([Refund(1), PartialRefund(5, 10)], list[Refund], "$[1]: PartialRefund arrives as Refund"),
+        (GiftCard(number=1, message="hi"), Card, "$: GiftCard arrives as Card"),
+    ],
+)
+def test_payload_of_a_subclass_is_rejected(value, annotation, problem):
+    with pytest.raises(PayloadInvalid) as caught:
+        round_trip(value, annotation)
+    assert str(caught.value).startswith(f"{problem}. Declare its class")
+
+
+def test_subclass_is_sent_once_it_is_declared_or_converted():
+    partial = PartialRefund(500, 10)
+    assert round_trip(partial, PartialRefund) == partial
+    assert round_trip(Refund(partial.total), Refund) == Refund(500)
+
+
+def test_result_of_a_subclass_only_gets_a_warning(caplog):
+    encoder = Anvil().ref("bank", "refund", Any, Refund).result_encoder
+    assert encoder.encode(PartialRefund(500, 10), None)[0] == b'{"total":500,"percent":10}'
+    assert "in the result of" in caplog.text

@@ -70,7 +70,7 @@ def _report(
             if job.job_id not in seen or job.finished_at_ms != since_ms
         ]
         if specs:
-            anvil.add_bulk_sync(specs).raise_for_errors()
+            anvil.add_bulk_sync(specs)
         if page.jobs:
             since_ms = page.jobs[-1].finished_at_ms
             seen = frozenset(job.job_id for job in page.jobs if job.finished_at_ms == since_ms)

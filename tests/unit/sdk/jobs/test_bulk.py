@@ -32,7 +32,8 @@ async def test_jobs_are_batched_in_order(harness: SdkHarness) -> None:
 
 
 async def test_batches_are_limited_by_size(harness: SdkHarness) -> None:
-    await harness.app.add_bulk(specs(harness, *[b"x" * (3 << 20)] * 5))
+    with pytest.raises(errors.BulkRejected, match="PAYLOAD_TOO_LARGE"):
+        await harness.app.add_bulk(specs(harness, *[b"x" * (3 << 20)] * 5))
     assert [len(frame.jobs) for frame in harness.batches] == [2, 2, 1]
 
 
@@ -58,12 +59,22 @@ async def test_empty_input_sends_no_request(harness: SdkHarness) -> None:
     assert harness.batches == []
 
 
+async def test_rejection_is_raised_after_the_last_batch(harness: SdkHarness) -> None:
+    job = harness.app.ref("images", "resize")
+    items = [job.spec("a"), job.spec("b", priority=2**22), *[job.spec("c")] * 999]
+    with pytest.raises(errors.BulkRejected, match=r"1 of 1001 jobs .* index 1: .*priority"):
+        await harness.app.add_bulk(items)
+    assert [len(frame.jobs) for frame in harness.batches] == [1_000, 1]
+
+
 async def test_each_item_has_its_own_result(harness: SdkHarness) -> None:
     job = harness.app.ref("images", "resize")
     earlier = await job.add("c", idempotency_key="k")
-    result = await harness.app.add_bulk(
-        [job.spec("a"), job.spec("b", priority=2**22), job.spec("c", idempotency_key="k")]
-    )
+    with pytest.raises(errors.BulkRejected) as caught:
+        await harness.app.add_bulk(
+            [job.spec("a"), job.spec("b", priority=2**22), job.spec("c", idempotency_key="k")]
+        )
+    result = caught.value.result
     assert result.ids == [(await harness.ids())[1], "", earlier.id]
     assert result.existing == 1
     assert repr(result) == "<bulk of 3 jobs, 1 rejected>"
