@@ -292,10 +292,10 @@ spec:
               deletionPolicy:
                 type: string
                 description: >-
-                  Controls what happens when this resource is deleted. Delete restores the default settings,
-                  including the default retention. Retain keeps the settings in the broker. Unfinished jobs are
-                  kept in both cases.
-                default: Delete
+                  Controls what happens when this resource is deleted. Retain keeps the queue's settings and its pause,
+                  which the CLI or another Queue can then change. Delete restores the default settings, including the
+                  default retention. Unfinished jobs are kept in both cases.
+                default: Retain
                 enum: [Delete, Retain]
           status:
             type: object

@@ -113,7 +113,8 @@ class Resource(msgspec.Struct, frozen=True):
     @property
     def retains(self) -> bool:
         """Whether the definition or flow stays in the broker when the resource is deleted."""
-        return self.spec.get("deletionPolicy") == "Retain"
+        default = "Retain" if self.key.kind == QUEUE else None
+        return bool(self.spec.get("deletionPolicy", default) == "Retain")
 
 
 def resource(kind: str, body: Mapping[str, Any]) -> Resource:

@@ -5,6 +5,7 @@ import pytest
 from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq_proto.v1 import queue_service_pb2 as pb
+from tests.unit.operator_.restores.sites import site
 
 
 @pytest.fixture
@@ -92,7 +93,7 @@ async def test_deletion_follows_the_policy(harness, admin, policy, max_active, w
 
 @pytest.mark.parametrize(("old", "new"), ["ab", "ba"])
 async def test_resync_resets_the_former_queue_of_a_recreated_resource(harness, admin, old, new):
-    await apply(harness, queueName=old, maxActive=3)
+    await apply(harness, queueName=old, maxActive=3, deletionPolicy="Delete")
     harness.api.drop("Queue", "mail")
     await apply(harness, queueName=new, maxActive=4)
     await resync(harness)
@@ -107,22 +108,46 @@ async def test_resync_restores_settings_that_the_broker_lost(harness, admin):
 
 
 @pytest.mark.parametrize("steps", [("prune", "create"), ("create", "prune")], ids="-".join)
-async def test_resource_that_is_renamed_with_retain_keeps_its_settings(harness, admin, steps):
+async def test_renamed_resource_keeps_its_settings(harness, admin, steps):
     spec = {"queueName": "mail", "paused": True, "maxActive": 2}
-    retained = spec | {"deletionPolicy": "Retain"}
     await apply(harness, "old", **spec)
-    await apply(harness, "old", **retained)
     for step in steps:
         if step == "prune":
             await harness.delete("Queue", "old")
             await harness.settle()
         else:
-            await apply(harness, "new", **retained)
+            await apply(harness, "new", **spec)
         queue = await stored(admin)
         assert (queue.config.paused, queue.config.max_active) == (True, 2)
-    await harness.reconciler.resync.sync_namespace("shop")
-    await harness.settle()
     assert harness.conditions("Queue", "new")["Ready"].startswith("True/")
 
-    await apply(harness, "new", **retained | {"paused": False})
+    await apply(harness, "new", **spec | {"paused": False})
     assert not (await stored(admin)).config.paused
+
+
+async def test_deleted_resource_keeps_its_retention_and_its_pause(harness, admin):
+    await apply(harness, paused=True, retention={"failedSeconds": 7_776_000})
+    await harness.delete("Queue", "mail")
+    await resync(harness)
+    config = (await stored(admin)).config
+    assert config.paused
+    assert config.defaults.retain_failed_ms == 7_776_000_000
+    await admin.resume_queue(pb.ResumeQueueRequest(queue="mail"))
+    assert not (await stored(admin)).config.paused
+
+
+async def test_returning_resource_replaces_the_settings_that_it_left(tmp_path):
+    async with site(tmp_path) as place:
+        await apply(place.harness, maxActive=3)
+        await place.harness.delete("Queue", "mail")
+        await place.resync()
+        await place.serve(data_dir=place.data_dir)
+        assert await apply(place.harness, maxActive=4) == "Applied"
+
+
+async def test_returning_resource_does_not_replace_settings_that_were_made_since(harness, admin):
+    await apply(harness, maxActive=3)
+    await harness.delete("Queue", "mail")
+    await harness.settle()
+    await admin.update_queue(pb.UpdateQueueRequest(queue="mail", config={"max_active": 1}))
+    assert await apply(harness, maxActive=4) == "NameConflict"

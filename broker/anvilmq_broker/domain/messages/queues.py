@@ -43,6 +43,7 @@ class QueueControls(Value, frozen=True):
             ID is not reused.
         recent_starts: The starts that count towards rate limits, with one entry for each window
             length.
+        is_released: Whether the settings are those of a resource that has been deleted.
         worker_limits: The rate limits that connected workers declare. They are not stored.
     """
 
@@ -55,6 +56,7 @@ class QueueControls(Value, frozen=True):
     limited_until_ms: int = 0
     obliterated: bool = False
     recent_starts: tuple[Window, ...] = ()
+    is_released: bool = False
     worker_limits: tuple[RateLimit, ...] = ()
 
     @property

@@ -34,6 +34,8 @@ def update(current: QueueControls, command: UpdateQueue, now_ms: int) -> QueueCo
         return rejections.owned_by_crd(command.queue, current.owner, "edit", "queue")
     changes = {field: getattr(command.settings, field) for field in command.fields}
     updated = replace(current, settings=replace(current.settings, **changes))
+    if changes:
+        updated = replace(updated, is_released=False)
     if rejection := dead_letters.check(command.queue, updated.settings):
         return rejection
     rejection = dead_letters.check_access(
@@ -63,9 +65,10 @@ def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueCont
     """
     if rejection := dead_letters.check(command.queue, command.settings):
         return rejection
-    # A manifest can take over a queue without `command.adopt` if no settings would be lost. This
-    # is common, because adding a job creates its queue with the default settings.
-    adopt = command.adopt or current.settings in (DEFAULT.settings, command.settings)
+    # A manifest can take over a queue without `command.adopt` if nobody's own settings would be
+    # lost. This is common, because adding a job creates its queue with the default settings.
+    loses_nothing = current.is_released or current.settings in (DEFAULT.settings, command.settings)
+    adopt = command.adopt or loses_nothing
     if command.owner and not current.owner and not adopt:
         return rejections.queue_has_settings(command.queue)
     rejection = ownership.check_upsert(
@@ -82,6 +85,7 @@ def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueCont
         settings=command.settings,
         owner=command.owner,
         declared_pause_at_ms=paused_at_ms,
+        is_released=False,
     )
 
 

@@ -24,7 +24,7 @@ def load_all(db: Database) -> Iterator[tuple[int, str, QueueControls]]:
         queue_id, name, revision, max_active, rate_max, rate_window_ms, group_concurrency, group_rate_max,
         group_rate_window_ms, on_group_failure, ordering_delay_ms, defaults, max_completed, max_failed, max_jobs,
         paused_at, pause_reason, declared_pause_at, rate_level, rate_at, limited_until, owner, obliterated,
-        dead_letter_queue, dead_letter_job, rate_strict, recent_starts, dead_letter_expired,
+        dead_letter_queue, dead_letter_job, rate_strict, recent_starts, dead_letter_expired, is_released,
     ) in db.run("all_queues"):  # fmt: skip
         settings = QueueSettings(
             max_active, RateLimit(rate_max, rate_window_ms, bool(rate_strict)), group_concurrency,
@@ -37,7 +37,7 @@ def load_all(db: Database) -> Iterator[tuple[int, str, QueueControls]]:
             windows += (_bucket_as_window(settings.rate_limit, rate_level, rate_at),)
         controls = QueueControls(
             settings, revision, decode_owner(owner) if owner else None, paused_at, pause_reason or "",
-            declared_pause_at, limited_until or 0, bool(obliterated), windows,
+            declared_pause_at, limited_until or 0, bool(obliterated), windows, bool(is_released),
         )  # fmt: skip
         yield queue_id, name, controls
 
@@ -54,7 +54,7 @@ def save(db: Database, queue_id: int, controls: QueueControls) -> None:
         controls.limited_until_ms,
         encode(controls.owner) if controls.owner else None, int(controls.obliterated),
         settings.dead_letter_queue, settings.dead_letter_job, int(rate.strict), _pack_starts(controls),
-        int(settings.dead_letter_expired),
+        int(settings.dead_letter_expired), int(controls.is_released),
     )  # fmt: skip
 
 

@@ -89,6 +89,10 @@ async def remove(ctx: Context, key: model.Key) -> None:
                 )
         else:
             ctx.registry.removals.pop(key, None)
+            # A renamed resource may have arrived before its definition was free.
+            for entry in ctx.registry.of(resource.key.namespace, resource.key.kind):
+                if entry.reason == Reason.NAME_CONFLICT:
+                    ctx.queue.add(entry.key)
             if plan.has_handlers(resource):
                 ctx.queue.add(model.Key(HANDLERS, resource.key.namespace, ""))
             return

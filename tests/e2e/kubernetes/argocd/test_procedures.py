@@ -152,8 +152,7 @@ def test_renamed_queue_stays_paused(site):
 
     sync("reports")
     job_id = site.add_job()
-    sync("reports", deletionPolicy="Retain", queueName="reports")
-    sync("renamed", deletionPolicy="Retain", queueName="reports")
+    sync("renamed", queueName="reports")
     assert not kubectl.exists("queues.anvilmq.io/reports")
     assert kubectl.condition("queues.anvilmq.io/renamed")["status"] == "True"
     assert "the queue is paused" in plugin.anvilmq(kubectl, f"job why {job_id}")

@@ -13,7 +13,7 @@ def test_settings_follow_the_resource_and_a_manual_pause_is_kept(kubectl, operat
     def config():
         return rpc.call(broker, "get_queue", pb.GetQueueRequest(queue="Mail_EU")).queue.config
 
-    kubectl.apply(queue(queueName="Mail_EU", maxActive=3))
+    kubectl.apply(queue(queueName="Mail_EU", maxActive=3, deletionPolicy="Delete"))
     mark_broker_ready(kubectl)
     kubectl.wait_for_reason(QUEUE, "Applied")
     assert config().max_active == 3
