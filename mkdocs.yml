@@ -33,6 +33,7 @@ nav:
       - howto/groups.md
       - howto/queues.md
       - howto/schedule-jobs.md
+      - howto/recover-scheduled-runs.md
       - howto/manage-jobs.md
       - howto/events.md
   - Workflows:

@@ -286,8 +286,9 @@ spec:
               history:
                 type: object
                 description: >-
-                  Runs of a pod, http or flow to keep in the broker, with their logs. If this is unset, a flow has the
-                  retention of its queues.
+                  Runs of a pod, http or flow to keep in the broker, with their logs. If this is unset, a flow
+                  scheduler keeps its last three completed and its last three failed runs, and older ones have the retention of
+                  their queues.
                 properties:
                   completed:
                     type: integer
@@ -311,7 +312,7 @@ spec:
               maxCatchUpRuns:
                 type: integer
                 format: int32
-                description: Maximum number of missed runs to start at once when catchUpPolicy is All.
+                description: Maximum number of missed ticks to run when catchUpPolicy is All. Older ones are recorded as missed.
                 default: 100
                 minimum: 1
                 maximum: 1000

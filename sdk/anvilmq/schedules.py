@@ -165,7 +165,8 @@ class RepairOptions(TypedDict, total=False):
 
     Attributes:
         include: The ticks to run in addition to the failed ones: "missed", "skipped", "cancelled",
-            "compensated", "restored", or "manual" for those that a manual run appears to have done.
+            "compensated", "restored", "manual" for those that a manual run may have done, or
+            "old-queue" for those whose retry uses a queue that the scheduler has left.
         from_start: Start a new run for every selected tick, which repeats completed steps.
         keep_going: Continue after a tick fails.
         dry_run: Return the plan without starting the repair.

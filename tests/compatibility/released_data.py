@@ -98,13 +98,11 @@ def with_known_workers(recorded, served_queues):
     return corrected
 
 
-def with_doubtful_repetitions(recorded):
-    """Apply rule 6.18 to a history. Before 0.10, Run again for another time matched its tick."""
+def without_links_to_ticks(recorded):
+    """Apply rule 6.18 to a history. Before 0.11, a manual run was matched with a tick."""
     for run in recorded.get("manual_runs", ()):
-        if "possible_tick_at_ms" in run:
-            continue
-        if run["kind"] == "MANUAL_RUN_KIND_RERUN" and run["at_ms"] != run["tick_at_ms"]:
-            run.update(tick_at_ms="0", possible_tick_at_ms=run["tick_at_ms"])
+        run["tick_at_ms"] = "0"
+        run.pop("possible_tick_at_ms", None)
     return recorded
 
 
@@ -123,7 +121,7 @@ def with_unknown_ticks_merged(response):
 def check_responses(client, transcript):
     served_queues = [job["queue"] for job in client.jobs() if job["state"] == "JOB_STATE_ACTIVE"]
     for method, request, recorded in transcript:
-        expected = with_doubtful_repetitions(with_known_workers(recorded, served_queues))
+        expected = without_links_to_ticks(with_known_workers(recorded, served_queues))
         response = client.call(method, **request)
         if method == "Scheduler/ListTicks":
             expected = with_unknown_ticks_merged(expected)

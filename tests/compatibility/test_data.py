@@ -405,7 +405,11 @@ def test_catch_up_and_repairs_run_each_waiting_tick_once_and_in_turn(stored):
 def test_work_that_was_done_in_another_way_does_not_run_again(stored):
     with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
         repair = {"name": "by-hand", "from_at_ms": JANUARY_MS[0], "dry_run": True}
-        plan = client.call("Scheduler/RepairScheduler", **repair)["ticks"]
+        assert client.call("Scheduler/RepairScheduler", **repair)["selected_count"] == "0"
+        first = {"from_at_ms": JANUARY_MS[0], "to_at_ms": JANUARY_MS[0] + 1}
+        client.call("Scheduler/MarkTicksDone", name="by-hand", **first)
+        include = ["REPAIR_INCLUSION_MANUAL"]
+        plan = client.call("Scheduler/RepairScheduler", **repair, include=include)["ticks"]
         selected = [row["tick"] for row in plan if row["action"] != "REPAIR_ACTION_NONE"]
         assert [int(tick["at_ms"]) for tick in selected] == [JANUARY_MS[2]]
 

@@ -39,7 +39,7 @@ class Entry:
             so the policies decide this. Once the record has shown one of them, it must keep it.
         is_offered: Whether the tick has come due while the scheduler was allowed to fire it.
         may_wait: Whether the tick may still be waiting.
-        has_manual_run: Whether a completed or unfinished trigger does the tick's work.
+        has_manual_run: Whether a trigger may have done the tick's work.
     """
 
     runs: dict[str, Run] = field(default_factory=dict)

@@ -531,9 +531,8 @@ class History:
         for shown in manual_runs:
             outcome = self._entry_of(shown.run_id).runs[shown.run_id].outcome or "unfinished"
             assert enum_name(TickOutcome, shown.outcome) == outcome, f"{shown} is {outcome}"
-            assert shown.tick_at_ms <= shown.at_ms, f"{shown} precedes its tick"
-            if outcome in ("unfinished", "completed"):
-                covered.add(shown.tick_at_ms)
+            assert shown.possible_tick_at_ms <= shown.at_ms, f"{shown} precedes its tick"
+            covered.add(shown.possible_tick_at_ms)
         for tick_ms, entry in self.ledger.entries.items():
             entry.has_manual_run = tick_ms in covered
 

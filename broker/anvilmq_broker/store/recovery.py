@@ -6,7 +6,7 @@ from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import TERMINAL, State
-from anvilmq_broker.store import backlog_upgrade, invariants, protocol, retention_timers, schema
+from anvilmq_broker.store import invariants, protocol, retention_timers, schema
 from anvilmq_broker.store.cache import Cache, Queue, Running
 from anvilmq_broker.store.db.protocol import Database, Row
 from anvilmq_broker.store.ready_queue import NEVER, find_next_ready_at
@@ -39,7 +39,6 @@ def recover(
         )
     if db.run("recount_take_request") or recount:
         invariants.recount(db)
-    backlog_upgrade.convert(db, now_ms=engine_row[2])
     db.commit()
     if check and (violations := invariants.violations(db, structural_only=True)):
         raise StartupError(

@@ -388,7 +388,7 @@ def _check_repairs(schedulers: list[Scheduler]) -> Iterator[Finding]:
 
 
 def _check_undone_ticks(schedulers: list[Scheduler]) -> Iterator[Finding]:
-    """Name the schedules with undone ticks, even if their latest runs have succeeded."""
+    """Name the schedules with ticks that did not complete, even if their latest runs did."""
     serious = []
     occasional = []
     routine = []
@@ -409,9 +409,9 @@ def _check_undone_ticks(schedulers: list[Scheduler]) -> Iterator[Finding]:
         remedy = (
             f"Run them with `{command}`, or use `anvilmq schedule mark-done` if they need no run."
         )
-        yield Finding("ticks", "warning", f"undone: {list_names(serious)}", remedy)
+        yield Finding("ticks", "warning", f"not completed: {list_names(serious)}", remedy)
     if occasional:
-        yield Finding("ticks", "ok", f"only a small share is undone: {list_names(occasional)}")
+        yield Finding("ticks", "ok", f"a few ticks did not complete: {list_names(occasional)}")
     if routine:
         yield Finding("ticks", "ok", f"only skipped or replaced: {list_names(routine)}")
 
@@ -461,6 +461,8 @@ async def _check_schedules(
     ]
     if unhealthy:
         remedy = "Run `anvilmq schedule get NAME` to see the cause."
+        if advice := next(filter(None, map(health.old_queue_advice, schedulers)), None):
+            remedy += f" {advice}"
         yield Finding(
             "schedules", "warning", f"stopped or failing: {list_names(unhealthy)}", remedy
         )

@@ -65,8 +65,9 @@ class RepairFlags(TypedDict):
         list[str] | None,
         option(
             "--include KIND",
-            "Also run the ticks that are missed, skipped, cancelled, compensated or restored, or "
-            "use manual for those that a manual run appears to have done. "
+            "Also run the ticks that are missed, skipped, cancelled, compensated or restored. "
+            "Use manual for those that a manual run may have done, and old-queue for those whose "
+            "retry uses a queue that the schedule has left. "
             "Repeat it or use commas for several.",
         ),
     ]

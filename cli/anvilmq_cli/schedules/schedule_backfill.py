@@ -92,7 +92,7 @@ def _suggest_repair(
     end: times.Moment | None,
     time_zone: str,
 ) -> None:
-    """If the range mixes completed and undone times, name the command that runs only the latter."""
+    """If the range mixes completed times with others, name the command that runs only those."""
     outcomes = {run.earlier_outcome for run in runs}
     if "completed" not in outcomes or outcomes.isdisjoint(_REPAIRABLE):
         return

@@ -10,7 +10,7 @@ from anvilmq.tooling import (
     time_text,
     undone_ticks,
 )
-from anvilmq.tooling.health import scheduler_conditions
+from anvilmq.tooling.health import old_queue_advice, scheduler_conditions
 from anvilmq_cli.output import job_views
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column
@@ -34,7 +34,7 @@ def view(now_ms: int, slot_wait: str = "") -> View[pb.Scheduler]:
             Column("LAST", lambda scheduler: time_text.age(scheduler.last_tick_at_ms, now_ms)),
             Column("RESULT", _result),
             Column("FAILURES", lambda scheduler: str(scheduler.health.consecutive_failures)),
-            Column("UNDONE", _undone_count),
+            Column("INCOMPLETE", _undone_count),
             Column(
                 "LAST SUCCESS",
                 lambda scheduler: time_text.age(scheduler.health.last_success_at_ms, now_ms),
@@ -124,8 +124,9 @@ def details(scheduler: pb.Scheduler, now_ms: int, slot_wait: str = "") -> list[t
             if health.unserved_queue
             else slot_wait,
         ),
+        ("Advice", old_queue_advice(scheduler)),
         ("Blocked", job_reasons.describe_blocked(health.blocked)),
-        ("Undone ticks", undone_ticks.describe(scheduler)),
+        ("Not completed", undone_ticks.describe(scheduler)),
         ("Repair", repairing.describe(health.repair, schedule.time_zone)),
         ("Overdue from", time_text.relative(health.overdue_at_ms, now_ms)),
         (

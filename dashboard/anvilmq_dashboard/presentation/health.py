@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal, NamedTuple
 
 from anvilmq.tooling import health, job_reasons, repairing
+from anvilmq_dashboard.presentation import remedies
 from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.queue_service_pb2 import Group, Queue
@@ -102,6 +103,7 @@ def of_group(group: Group) -> Status:
 
 def of_scheduler(scheduler: Scheduler) -> Status:
     results = scheduler.health
+    advice = remedies.with_buttons(health.old_queue_advice(scheduler))
     match health.scheduler_conditions(scheduler)[:1]:
         case ["cannot_run"]:
             return Status("cannot_run", "danger", scheduler.problem_message)
@@ -111,7 +113,7 @@ def of_scheduler(scheduler: Scheduler) -> Status:
             return Status("blocked", "danger", job_reasons.describe_blocked(results.blocked))
         case ["no_worker"]:
             detail = f"Its latest run is waiting in {results.unserved_queue}, which has no worker."
-            return Status("no_worker", "danger", detail)
+            return Status("no_worker", "danger", f"{detail} {advice}".strip())
         case ["failing"]:
             runs = (
                 "run"
@@ -120,7 +122,8 @@ def of_scheduler(scheduler: Scheduler) -> Status:
             )
             return Status("failing", "danger", f"The last {runs} failed. {results.last_message}")
         case ["overdue"]:
-            return Status("overdue", "danger", "No run has succeeded within the expected time.")
+            detail = "No run has succeeded within the expected time."
+            return Status("overdue", "danger", f"{detail} {advice}".strip())
         case ["repair_stopped"]:
             progress = repairing.describe(results.repair, scheduler.spec.schedule.time_zone)
             return Status("repair_stopped", "warning", f"Its repair has {progress}.")

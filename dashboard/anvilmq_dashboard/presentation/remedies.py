@@ -16,6 +16,7 @@ REPAIR_OPTIONS: Final = {
     "compensated": "Include compensated",
     "restored": "Include restored",
     "manual": "Include manually run",
+    "old-queue": "Include old queues",
     "from_start": "Start new runs",
 }
 """The button of a repair's plan for each field of its form."""
@@ -25,6 +26,9 @@ _PHRASES: Final = {
     r"`anvilmq schedule repair \S+ --cancel`": "“Cancel repair”",
     r"`anvilmq schedule repair \S+` with `--include skipped`": "“Repair” with “Were skipped”",
     r"`anvilmq schedule repair \S+ --from [^`]+`": "“Repair” on the scheduler's page",
+    r" \(see `anvilmq schedule repair --dry-run`\)": " (see “Repair” on the scheduler's page)",
+    r"`anvilmq schedule backfill \S+`": "“Backfill” on the scheduler's page",
+    r"`--include cancelled,skipped --from-start`": "“Were cancelled”, “Were skipped” and “Start new runs”",
     r"`anvilmq schedule repair`": "“Repair” on the scheduler's page",
     r"\(with `flow retry`, use --from \S+\)": "with “Retry from here”",
     r"`anvilmq job retry STEP_ID --restart`": "“Restart” on its page",
@@ -46,7 +50,7 @@ def with_buttons(message: object) -> str:
 
 def without_undone_tick(warnings: Iterable[str]) -> list[str]:
     """Omit the broker's advice to repair the latest tick, for a page that offers that repair."""
-    return [warning for warning in warnings if not warning.startswith("The latest tick of ")]
+    return [warning for warning in warnings if not warning.startswith("The latest tick ")]
 
 
 def notes_of(planned: scheduler_api.PlannedTick) -> list[str]:
@@ -75,4 +79,4 @@ def options_of(plan: scheduler_api.RepairSchedulerResponse) -> dict[str, str]:
 
 
 def _inclusion(note: scheduler_api.PlanNote) -> str:
-    return proto_values.enum_name(scheduler_api.RepairInclusion, note.include)
+    return proto_values.enum_name(scheduler_api.RepairInclusion, note.include).replace("_", "-")

@@ -34,7 +34,7 @@ class Day(NamedTuple):
 
     Attributes:
         counts: The nonzero counts by outcome, worst first.
-        needs_attention: Whether its undone ticks call for a warning.
+        needs_attention: Whether its ticks that did not complete call for a warning.
     """
 
     date: date

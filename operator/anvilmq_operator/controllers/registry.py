@@ -19,9 +19,8 @@ from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import conditions, model
 from anvilmq_operator.plan import blockers, deadlines, verdicts, view
 from anvilmq_operator.plan.definitions import definition
-from anvilmq_operator.plan.definitions.definition import Rejection, Stored
+from anvilmq_operator.plan.definitions.definition import Rejection, Stored, runs_healthy
 from anvilmq_operator.plan.runs import policy, records, run
-from anvilmq_operator.plan.schedulers import run_health
 from anvilmq_operator.plan.view import BrokerState, BrokerView, TemplateView
 from anvilmq_operator.reasons import NEEDS_NEWER_BROKER, STALLED, Condition, Reason
 from anvilmq_proto.v1 import flow_service_pb2
@@ -609,7 +608,7 @@ def has_new_health(entry: Entry, stored: Stored) -> bool:
     """Return whether a scheduler's RunsHealthy or Overdue condition is outdated."""
     if stored.health is None or stored.uid != entry.uid:
         return False
-    health = run_health.condition(stored.health, stored.blocker, stored.hazard, stored.slot_wait)
+    health = runs_healthy(stored, stored.health)
     # A long message is truncated in the status.
     is_same = health.reason == entry.health_reason and health.message.startswith(
         entry.health_message.removesuffix("…")

@@ -13,6 +13,11 @@ if TYPE_CHECKING:
     from anvilmq_proto.v1.queue_service_pb2 import Queue
     from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
 
+OLD_QUEUE_ADVICE: Final = (
+    "If a run waits in a queue that the schedule no longer uses, cancel that run. Then repair "
+    "with `--include cancelled,skipped --from-start`, because a retry keeps its old queue."
+)
+
 QueueCondition = Literal[
     "failing",
     "retrying",
@@ -102,3 +107,12 @@ def describe_failing_calls(kinds: Iterable[str]) -> str:
     """Describe `GetServerInfoResponse.failing_calls`."""
     names = ["worker sessions" if kind == "sessions" else kind for kind in kinds]
     return f"{' and '.join(names)} keep failing with internal errors"
+
+
+def old_queue_advice(scheduler: Scheduler) -> str:
+    """Say how to recover if a scheduler's flow seems to be stuck, or return "" (rule 6.6)."""
+    is_unfinished = 0 < scheduler.last_state < types.JOB_STATE_COMPLETED
+    is_stuck = scheduler.health.unserved_queue or (scheduler.health.overdue and is_unfinished)
+    if not scheduler.spec.HasField("flow") or not is_stuck:
+        return ""
+    return OLD_QUEUE_ADVICE

@@ -16,7 +16,15 @@ from anvilmq.tooling.tick_history import ManualRun, Tick
 from anvilmq_proto.v1 import scheduler_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
-INCLUSIONS: Final = ("missed", "skipped", "cancelled", "compensated", "restored", "manual")
+INCLUSIONS: Final = (
+    "missed",
+    "skipped",
+    "cancelled",
+    "compensated",
+    "restored",
+    "manual",
+    "old-queue",
+)
 
 
 class Repair(msgspec.Struct, frozen=True):
@@ -88,9 +96,8 @@ class RepairPlan(msgspec.Struct, frozen=True):
         selected_count: The number of ticks that the repair runs.
         repair: The repair. It is None in a dry run, or if no tick was selected.
         existing: Whether an identical call had already started the repair.
-        trigger_ids: Recent manual runs that have completed since the first failure, and so may
-            have done some of the work.
-        manual_runs: The manual runs that may do some or all of an undone tick's work.
+        trigger_ids: The IDs of the completed runs among `manual_runs`, newest first.
+        manual_runs: The manual runs that may have done the work of a tick that is not done.
         unrecorded: Up to 20 periods of the range that have no records. Only a backfill runs them.
     """
 

@@ -6,7 +6,7 @@ from anvilmq_proto.v1.scheduler_service_pb2 import CONCURRENCY_POLICY_REPLACE, S
 
 
 def counts(scheduler: Scheduler) -> dict[str, int]:
-    """Return the nonzero numbers of undone ticks by outcome, worst first."""
+    """Return the nonzero numbers of ticks that did not complete by outcome, worst first."""
     undone = scheduler.health.undone
     by_outcome = {
         "failed": undone.failed,
@@ -18,7 +18,7 @@ def counts(scheduler: Scheduler) -> dict[str, int]:
 
 
 def describe(scheduler: Scheduler) -> str:
-    """Return text such as "3 failed, 1 missed since 2030-12-20", or "" if no tick is undone."""
+    """Return text such as "3 failed, 1 missed since 2030-12-20", or "" if there are none."""
     parts = [f"{count:,} {outcome}" for outcome, count in counts(scheduler).items()]
     if not parts:
         return ""
@@ -26,12 +26,12 @@ def describe(scheduler: Scheduler) -> str:
 
 
 def need_attention(scheduler: Scheduler) -> bool:
-    """Return whether the undone ticks call for a warning (rule 6.10)."""
+    """Return whether the ticks that did not complete call for a warning (rule 6.10)."""
     return scheduler.health.undone.needs_attention
 
 
 def are_routine(scheduler: Scheduler) -> bool:
-    """Return whether each undone tick was skipped or replaced."""
+    """Return whether each tick that did not complete was skipped or replaced."""
     undone = scheduler.health.undone
     if undone.failed or undone.missed:
         return False

@@ -107,7 +107,7 @@ async def test_day_with_an_edited_rerun_is_left_out_and_then_marked_as_done(site
     await shows(page, "#manual-runs", "Run again, edited")
     await shows(page, "#ticks", "A manual run may have done this work.")
     await show_plan(page)
-    await shows(page, "dialog h1", "Repair 2 ticks of billing?")
+    await shows(page, "dialog h1", "not done, but none selected")
     await expect(page.locator("dialog")).not_to_contain_text("--")
     await press(page, "Include manually run")
     await shows(page, "dialog h1", "Repair 3 ticks of billing?")

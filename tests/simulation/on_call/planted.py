@@ -38,7 +38,7 @@ def retry_completed_ticks(monkeypatch):
 
 
 def ignore_manual_runs(monkeypatch):
-    monkeypatch.setattr(manual_runs.Plan, "record", _do_nothing)
+    monkeypatch.setattr(manual_runs, "record_trigger", _do_nothing)
 
 
 def leave_out_failed_ticks(monkeypatch):

@@ -70,7 +70,11 @@ async def payloads(site):
 async def test_derived_parameters_follow_the_time_unless_they_are_edited(
     site, flow_id, changes, day, time
 ):
-    assert (await run_again(site, flow_id, changes)).status_code == 303
+    response = await run_again(site, flow_id, changes)
+    if not changes:
+        assert "because it is done. Click Start again" in text_of(response)
+        response = await submit(site, response, {})
+    assert response.status_code == 303
     assert await payloads(site) == [[day, f"$(run.date)/{time}", "eu"]]
 
 

@@ -229,10 +229,10 @@ async def test_run_now_asks_first_if_the_day_is_done(site):
     assert "Started a run" in text_of(await confirm(site, prompt))
 
 
-async def test_run_for_a_day_that_is_done_needs_a_second_click(site):
+async def test_run_for_a_day_of_a_schedule_names_backfill_and_needs_a_second_click(site):
     form = {"at": "2030-12-19", "time_zone": "Europe/Berlin", "run_key": "k"}
     response = await site.http.post("/save/run?name=billing", data=form)
-    assert "because it is done. Click Start again" in text_of(response)
+    assert "use “Backfill” on the scheduler's page instead. Click Start again" in text_of(response)
     assert await site.claim("billing") == []
     form["seen_warnings"] = unescape(re.search('"seen_warnings" value="(.*?)"', response.text)[1])
     assert (await site.http.post("/save/run?name=billing", data=form)).status_code == 303
@@ -264,7 +264,7 @@ async def test_redrive_of_a_backfilled_tick_asks_first(site):
 async def test_backfill_preview_warns_about_unfinished_and_manual_runs(site):
     form = {"at": "2030-12-23T09:00", "time_zone": "Europe/Berlin", "run_key": "k"}
     await site.submit_despite_warnings("/save/run?name=billing", form)
-    await repair(site)
+    await repair(site, manual="1")
     period = {"start": "2030-12-20T00:00", "end": "2030-12-24T00:00"}
     text = text_of(await site.http.post("/save/backfill?name=billing", data=period))
     assert "This may run 1 unfinished tick twice." in text

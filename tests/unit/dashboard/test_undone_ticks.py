@@ -35,7 +35,7 @@ async def test_ticks_that_were_skipped_for_lack_of_a_worker_need_attention(site)
     for _ in range(3):
         await site.engine.advance(3_600_000)
     await site.work("stock")
-    assert "Scheduler sync has undone ticks 2 skipped" in await site.read("/")
+    assert "Scheduler sync has ticks that did not complete 2 skipped" in await site.read("/")
     assert "data-attention" in await todays_cell(site)
 
 
@@ -45,8 +45,8 @@ async def test_rare_failure_of_a_frequent_schedule_is_only_mentioned(site):
         await site.engine.advance(60_000)
         await site.work("stock", error=error)
     text = await site.read("/")
-    assert "has undone ticks" not in text
-    assert "A small share of the ticks is undone in sync" in text
+    assert "has ticks that did not complete" not in text
+    assert "A few ticks did not complete in sync" in text
     cell = await todays_cell(site)
     assert cell.startswith('<a class="completed"')
     assert re.findall(r'<rect class="(\w+)"', cell) == ["failed", "completed"]
@@ -58,7 +58,7 @@ async def test_overview_lists_a_failing_scheduler_once(site):
     await site.work("stock", error="Timeout: no response")
     text = await site.read("/")
     assert text.count("Scheduler sync") == 1
-    assert "Undone ticks: 1 failed since 2030-12-24" in text
+    assert "Not completed: 1 failed since 2030-12-24" in text
 
 
 @pytest.mark.parametrize("path", ["/", "/queue?name=dead"])

@@ -3,11 +3,10 @@
 import pytest
 
 from anvilmq_broker.domain.messages.attempts import Claim, WorkerIdentity
-from anvilmq_broker.domain.messages.queues import GetQueue, UpdateQueue
+from anvilmq_broker.domain.messages.queues import GetQueue
 from anvilmq_broker.domain.messages.schedulers import GetScheduler, UpsertScheduler
 from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.engine import pollers
-from anvilmq_broker.engine.absences import Absences
 from anvilmq_broker.engine.leases import Leases
 from tests.support import bundles
 from tests.support.clock import FakeClock
@@ -141,7 +140,7 @@ async def test_scheduler_reports_no_worker_only_after_the_busy_worker_has_gone()
 @pytest.mark.parametrize("queue_count", [1, 100_000])
 def test_100_000_worker_ids_leave_a_bounded_number_of_entries(queue_count):
     clock = FakeClock()
-    registry = pollers.Pollers(Leases(clock), clock, Absences())
+    registry = pollers.Pollers(Leases(clock), clock)
     for number in range(100_000):
         queues = [f"q{number % queue_count}"]
         registry.claimed(Claim(WorkerIdentity(f"w{number}"), queues, 1, 0, ""))
@@ -161,36 +160,3 @@ async def test_many_worker_ids_displace_neither_a_busy_worker_nor_a_queues_only_
         listed = {record.identity.worker_id for record in await rig.workers()}
         assert len(listed) <= 7  # Sparing those two workers can delay an eviction by one claim.
         assert {"w", "only"} <= listed
-
-
-def test_absence_of_a_queue_that_no_longer_fits_is_not_underestimated(monkeypatch):
-    monkeypatch.setattr("anvilmq_broker.engine.absences.MAX_QUEUES", 1)
-    absences = Absences()
-    absences.record("first", 10)
-    absences.record("second", 20)
-    assert (absences.left_at_ms("first"), absences.left_at_ms("second")) == (10, 20)
-
-
-@rule("6.6")
-async def test_queue_is_unserved_from_the_end_of_its_last_session_or_claim():
-    async with Rig() as rig:
-        worker = await rig.working()
-        await claim(rig, "polled", worker_id="poller")
-        await rig.engine.advance(2 * MINUTE)
-        assert rig.store.unserved_ms(QUEUE) == 0
-        worker.close()
-        await rig.engine.settle()
-        await rig.engine.advance(MINUTE)
-        await rig.workers()
-        assert rig.store.unserved_ms(QUEUE) == MINUTE
-        assert rig.store.unserved_ms("polled") == 2 * MINUTE
-
-
-@rule("6.6")
-async def test_paused_queue_is_unserved_only_from_its_resumption():
-    async with Rig() as rig:
-        await rig.send(UpdateQueue(QUEUE, paused=True))
-        await rig.engine.advance(2 * MINUTE)
-        await rig.send(UpdateQueue(QUEUE, paused=False))
-        await rig.engine.advance(MINUTE)
-        assert rig.store.unserved_ms(QUEUE) == MINUTE

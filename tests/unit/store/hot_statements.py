@@ -6,7 +6,6 @@ COLD: Final = {
     "active_jobs",
     "all_counts",
     "all_due",
-    "schedulers_with_backlogs",
     "all_queues",
     "all_restart_graces",
     "count_waiting_letters",

@@ -18,7 +18,13 @@ from tests.support.store_driver import StoreDriver
 from tests.unit.store.conftest import OpenStore
 
 SCHEMA = "SELECT type, name, sql FROM sqlite_schema ORDER BY type, name"
-ALLOWED_IN_STEPS = {"anvilmq_broker.store.db.conversions", "anvilmq_broker.store.db.protocol"}
+ALLOWED_IN_STEPS = {
+    "anvilmq_broker.store.db.conversions",
+    "anvilmq_broker.store.db.protocol",
+    # These calculate the times and dates of ticks.
+    "anvilmq_broker.domain.schedules",
+    "anvilmq_broker.domain.schedules.schedule",
+}
 FIRST = Step(1, "first", ("CREATE TABLE a (x INTEGER) STRICT", "INSERT INTO a VALUES (1)"))
 SECOND = Step(2, "second", ("ALTER TABLE a ADD COLUMN y INTEGER", "UPDATE a SET y = x + 1"))
 FAILING = Step(

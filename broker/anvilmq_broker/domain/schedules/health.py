@@ -1,4 +1,4 @@
-"""Judges a scheduler's undone ticks by their stored causes (rule 6.10)."""
+"""Judges the ticks that did not complete by their stored causes (rule 6.10)."""
 
 from __future__ import annotations
 

@@ -50,14 +50,14 @@ class TickRecord(msgspec.Struct, frozen=True):
         run_id: With the other `run` fields, the run that decided `outcome`.
         queue: That run's queue, which decides who may read `step` and `message`.
         completed_id: The run that completed last, even if another has failed since.
-        day: The daily count that includes a single tick, or None if none does.
+        day: The local date of a single tick, in days since 1970-01-01.
         last_ms: The last tick of a range.
         timing: The encoded schedule of a range, which outlives edits.
         waits: What the tick waits for. The records that have this set are the waiting list.
         is_restored: Whether the tick was not done at a restore, and has not run since.
         is_old: Whether the record is kept by count, and no longer by time.
         was_rejected: Whether someone rejected an approval of the run that decided `outcome`.
-        has_steps: Whether that run is a flow or saved steps. It is None if version 0.8 removed it.
+        has_steps: Whether that run is a flow or saved steps.
         returned_id: The latest run in which a cancelled job's handler returned anyway (rule 1.9).
         due_ms: When a waiting tick became due, including its jitter.
         cause: Why the tick was skipped, or its run was replaced.
@@ -112,14 +112,14 @@ class TickRecord(msgspec.Struct, frozen=True):
         return self.current_outcome not in (Outcome.COMPLETED, Outcome.UNFINISHED)
 
     @property
+    def rank(self) -> tuple[bool, bool, int]:
+        """Orders the records of one date. Only the first one counts (rule 6.19)."""
+        return self.is_undone, self.run is None, self.tick_ms
+
+    @property
     def end_ms(self) -> int:
         """The last tick that the record covers."""
         return self.tick_ms if self.last_ms is None else self.last_ms
-
-    @property
-    def predates_history(self) -> bool:
-        """Whether the record comes from version 0.7 or earlier, which forgot removed backfills."""
-        return self.day is None and self.timing is None
 
     @property
     def run(self) -> JobRef | None:

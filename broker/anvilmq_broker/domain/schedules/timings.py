@@ -7,7 +7,7 @@ from itertools import pairwise
 from typing import Final
 
 import msgspec
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 
 from anvilmq_broker.domain.messages.schedulers import CalendarSpec, SchedulerSpec
 from anvilmq_broker.domain.schedules import localtime, schedule
@@ -115,9 +115,7 @@ def decode(encoded: str) -> Schedule:
 
 
 def _encode(timing: TimingSpec) -> str:
-    fields = astuple(timing)
-    # Without a calendar, a timing keeps the form that earlier releases stored.
-    return msgspec.json.encode(fields if timing.calendar else fields[:-1]).decode()
+    return msgspec.json.encode(timing).decode()
 
 
 def _with_exclusions(timing: TimingSpec, entries: tuple[str, ...]) -> TimingSpec:

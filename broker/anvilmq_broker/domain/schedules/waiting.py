@@ -106,7 +106,7 @@ def delay_of_requested_run(
     """Return the delay of a run that a person starts or retries now.
 
     It gets one full interval if ticks are held behind it (`is_held`). Under Forbid, so does a
-    run that cannot stand for the next tick (`is_other_work`): a retry, or a run with other inputs.
+    run that does other work (`is_other_work`), which is a retry or a run with other inputs.
     """
     policy = definition.spec.concurrency_policy
     is_delayed = is_held or (is_other_work and policy == Concurrency.FORBID)

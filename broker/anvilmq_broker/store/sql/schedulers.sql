@@ -139,16 +139,6 @@ AND (t.open_runs > 0 OR (t.outcome = 4 AND t.cause IS NOT NULL));
 -- each: id int
 UPDATE tick_runs SET delay_ms = 0 WHERE job_id IN (SELECT :id FROM rows);
 
--- name: schedulers_with_backlogs
--- Load the schedulers that have a backlog of version 0.9, each after that backlog.
-SELECT s.backlog, SCHEDULER_COLUMNS FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id
-WHERE s.backlog IS NOT NULL ORDER BY s.id;
-
--- name: clear_backlog
--- Remove a backlog that has been converted.
--- params: id int
-UPDATE schedulers SET backlog = NULL WHERE id = :id;
-
 -- name: get_trigger
 -- Get the run that was triggered with a run key.
 -- params: scheduler_id int, run_key text

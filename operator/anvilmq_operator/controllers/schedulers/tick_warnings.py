@@ -1,4 +1,4 @@
-"""Posts the broker's warnings about ticks that an edit or a trigger skips or repeats."""
+"""Posts the broker's warnings about ticks that an edit changes, or a trigger may repeat."""
 
 from __future__ import annotations
 

@@ -353,15 +353,21 @@ def _with_hash(
     return status
 
 
+def runs_healthy(stored: Stored, health: types_pb2.RunHealth) -> DesiredCondition:
+    """Build a scheduler's RunsHealthy condition."""
+    is_flow = bool(stored.last_flow_id)
+    return run_health.condition(
+        health, stored.blocker, stored.hazard, stored.slot_wait, is_flow=is_flow
+    )
+
+
 def with_runs(
     resource: model.Resource, status: dict[str, Any], stored: Stored, now_ms: int
 ) -> dict[str, Any]:
     """Return the status with the times and results of the scheduler's runs."""
     if stored.health is not None:
         overdue = run_health.overdue(stored.health.overdue_at_ms, is_overdue=stored.health.overdue)
-        health = run_health.condition(
-            stored.health, stored.blocker, stored.hazard, stored.slot_wait
-        )
+        health = runs_healthy(stored, stored.health)
         status = _with_health(resource, status, health, now_ms)
         status = with_condition(resource, status, overdue, now_ms)
     times = zip(SCHEDULE_FIELDS, times_of(stored), strict=True)

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from anvilmq.tooling.health import OLD_QUEUE_ADVICE
 from anvilmq_operator import conditions
 from anvilmq_operator.conditions import DesiredCondition
 from anvilmq_operator.plan import blockers, view
@@ -90,6 +91,8 @@ def condition(
     blocker: Verdict | None,
     hazard: Verdict | None = None,
     slot_wait: str = "",
+    *,
+    is_flow: bool = False,
 ) -> DesiredCondition:
     """Build the RunsHealthy condition. A `hazard` threatens the next run, and is shown unless a run
     is in trouble.
@@ -101,7 +104,9 @@ def condition(
     elif health.unserved_queue:
         blocker = blocker or blockers.no_worker(health.unserved_queue)
     if blocker is not None:
-        outcome = Status.FALSE, blocker.reason, blocker.message
+        needs_advice = is_flow and blocker.reason == Reason.NO_WORKER
+        message = f"{blocker.message}. {OLD_QUEUE_ADVICE}" if needs_advice else blocker.message
+        outcome = Status.FALSE, blocker.reason, message
     elif health.last_result == types_pb2.JOB_STATE_FAILED:
         outcome = Status.FALSE, Reason.RUN_FAILED, f"the last run failed{detail}{also_waiting}"
     elif health.overdue:

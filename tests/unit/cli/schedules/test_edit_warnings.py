@@ -10,9 +10,9 @@ kind: JobScheduler
 metadata: {name: digest}
 spec: {schedule: '30 23 * * *', jobTemplate: {queue: mail, name: send}}
 """
-REPEAT = (
-    "warning: The tick of digest at 2030-03-18T00:30:00+00:00 has already run, and fires again at "
-    "2030-03-18T23:30:00+00:00."
+CHANGE = (
+    "warning: The next tick of digest is at 2030-03-19T23:30:00+00:00 instead of "
+    "2030-03-19T00:30:00+00:00. The last tick was at 2030-03-18T00:30:00+00:00."
 )
 
 
@@ -26,13 +26,13 @@ def complete_one_night(broker, **fields):
 @pytest.mark.parametrize(
     "command", ["apply", "apply --dry-run", "apply --quiet", "lint --server --strict"]
 )
-def test_later_time_warns_that_the_tick_fires_again(shell, broker, tmp_path, command):
+def test_later_time_names_the_last_and_the_next_tick(shell, broker, tmp_path, command):
     complete_one_night(broker)
     path = tmp_path / "digest.yaml"
     path.write_text(FILE)
     result = shell.run(f"schedule {command} {path}")
     assert result.code == 0
-    assert REPEAT in result.err
+    assert CHANGE in result.err
 
 
 def test_lint_warns_about_a_schedule_that_a_resource_owns(shell, broker, tmp_path):
@@ -42,7 +42,7 @@ def test_lint_warns_about_a_schedule_that_a_resource_owns(shell, broker, tmp_pat
     path.write_text(MANIFEST)
     result = shell.run(f"schedule lint --server --strict {path}")
     assert result.code == 0
-    assert REPEAT in result.err
+    assert CHANGE in result.err
     stored = broker.call("GetScheduler", name="digest").scheduler
     assert stored.spec.schedule.cron == "30 0 * * *"
 

@@ -333,7 +333,8 @@ def test_server_lint_only_warns_about_a_kubernetes_owner(shell, broker):
     }
     broker.call("UpsertScheduler", scheduler={"name": "often", "spec": SENT.spec, "owner": owner})
     result = shell.run("schedule lint --server -", stdin=PLAIN)
-    assert (result.code, result.err_without_times) == (0, "")
+    assert result.code == 0
+    assert result.err_without_times.startswith("warning: The next tick of often is at ")
     assert "OWNED_BY_CRD" in result.out
 
 

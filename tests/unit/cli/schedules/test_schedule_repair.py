@@ -195,7 +195,7 @@ def test_history_and_plans_name_a_manual_run(shell, broker):
     run_id = broker.call("TriggerScheduler", name="digest").job_id
     broker.complete(broker.claim())
     assert f"manual run {run_id} (trigger)" in shell.run("schedule history digest").err
-    assert f"manual run {run_id} has done its work" in shell.run(REPAIR).out
+    assert f"manual run {run_id} may have done its work" in shell.run(REPAIR).out
     assert run_id in shell.run("schedule backfill digest --from 2030-03-17 --dry-run").err
     assert "repairing 1 tick" in shell.run(f"{REPAIR} --include manual").err
 

@@ -40,7 +40,7 @@ def schedules(broker):
 def test_list_shows_the_next_run(shell):
     shell.run("schedule suspend often")
     assert shell.run("schedule list").lines == [
-        "NAME WHEN ZONE QUEUE JOB STATE NEXT LAST RESULT FAILURES UNDONE",
+        "NAME WHEN ZONE QUEUE JOB STATE NEXT LAST RESULT FAILURES INCOMPLETE",
         "nightly 30 2 * * * Europe/Berlin reports report active in 7h43m - - 0 -",
         "often every 5m +15s - q n suspended - - - 0 -",
     ]

@@ -2,8 +2,7 @@
 
 import pytest
 
-from anvilmq.tooling import undone_ticks
-from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
+from tests.support.rules import rule
 
 JOB = {"queue": "mail", "name": "send", "policy": {"max_attempts": 1}}
 
@@ -22,7 +21,7 @@ def findings(shell):
 
 def listed_count(shell):
     header, row = shell.run("schedule list").lines
-    assert header.endswith("UNDONE")
+    assert header.endswith("INCOMPLETE")
     return row.split()[-1]
 
 
@@ -31,9 +30,9 @@ def test_failed_tick_is_shown_until_it_is_marked_as_done(shell, broker):
     for settle in (broker.fail, broker.complete):
         broker.advance(60)
         settle(broker.claim())
-    assert findings(shell) == [("warning", "undone: digest (1 failed since 2030-03-17)")]
+    assert findings(shell) == [("warning", "not completed: digest (1 failed since 2030-03-17)")]
     assert listed_count(shell) == "1"
-    assert "Undone ticks: 1 failed since 2030-03-17" in shell.run("schedule get digest").lines
+    assert "Not completed: 1 failed since 2030-03-17" in shell.run("schedule get digest").lines
     shell.run("schedule mark-done digest --from today --to now --yes")
     assert findings(shell) == []
     assert listed_count(shell) == "-"
@@ -56,7 +55,7 @@ def test_tick_that_was_skipped_for_lack_of_a_worker_gets_a_warning(shell, broker
     define(broker, concurrency_policy="CONCURRENCY_POLICY_FORBID")
     broker.advance(120)
     broker.complete(broker.claim())
-    assert findings(shell) == [("warning", "undone: digest (1 skipped since 2030-03-17)")]
+    assert findings(shell) == [("warning", "not completed: digest (1 skipped since 2030-03-17)")]
 
 
 def test_rare_failure_of_a_frequent_schedule_is_only_mentioned(shell, broker):
@@ -64,13 +63,8 @@ def test_rare_failure_of_a_frequent_schedule_is_only_mentioned(shell, broker):
     for settle in (broker.fail, *[broker.complete] * 10):
         broker.advance(60)
         settle(broker.claim())
-    detail = "only a small share is undone: digest (1 failed since 2030-03-17)"
+    detail = "a few ticks did not complete: digest (1 failed since 2030-03-17)"
     assert findings(shell) == [("ok", detail)]
-
-
-@pytest.mark.parametrize(("outcome", "expected"), [("failed", True), ("skipped", False)])
-def test_outcome_decides_if_the_broker_gives_no_verdict(outcome, expected):
-    assert undone_ticks.need_attention(Scheduler(health={"undone": {outcome: 1}})) is expected
 
 
 def test_plan_counts_the_completed_ticks(shell, broker):
@@ -103,17 +97,58 @@ def test_plan_states_a_doubt_about_several_retries_once(shell, broker):
     assert restart.out.count("these completed steps would run again") == 3
 
 
-@pytest.mark.parametrize(("hours", "is_match"), [(9, True), (32, False)])
-def test_plan_advises_marking_only_for_a_run_with_the_ticks_date(shell, broker, hours, is_match):
+@pytest.mark.parametrize("hours", [9, 32])
+def test_plan_advises_marking_or_including_after_a_manual_run(shell, broker, hours):
     define(broker, schedule={"cron": "0 2 18 * *"})
     broker.advance(hours * 3_600)
     broker.fail(broker.claim())
     shell.run("schedule run digest")
     broker.complete(broker.claim())
     plan = shell.run("schedule repair digest --from 2030-03-18 --dry-run")
-    assert ("matching the tick" in plan.err) is is_match
-    assert ("mark-done" in plan.err) is is_match
-    assert ("may or may not be for the tick" in plan.err) is not is_match
+    assert "after the tick at 2030-03-18T02:00:00+00:00" in plan.err
+    assert "mark-done`, and repair the other ticks with --include manual" in plan.err
+
+
+@rule("6.18")
+def test_run_needs_force_beside_an_unfinished_run_under_forbid(shell, broker):
+    define(broker, concurrency_policy="CONCURRENCY_POLICY_FORBID")
+    assert shell.run("schedule run digest").code == 0
+    refused = shell.run("schedule run digest")
+    assert refused.code != 0
+    assert "A run of digest is unfinished, and its policy is Forbid" in refused.err
+    assert "use --force" in refused.err
+    assert refused.out == ""
+    assert shell.run("schedule run digest --force").code == 0
+    assert len(broker.call("ListJobs").jobs) == 2
+
+
+def define_flow(broker, queue):
+    steps = [{"name": "load", "job": {"queue": queue, "name": "load"}}]
+    broker.call("UpsertFlowTemplate", template={"name": "t", "root": {"graph": {"steps": steps}}})
+    spec = {"schedule": {"cron": "0 2 * * *"}, "flow": {"template": "t"}}
+    broker.call("UpsertScheduler", scheduler={"name": "digest", "spec": spec})
+
+
+@rule("6.6")
+def test_run_that_waits_for_a_worker_is_reported_with_advice(shell, broker):
+    define_flow(broker, "old")
+    broker.advance(9 * 3_600)
+    define_flow(broker, "new")
+    advice = "cancel that run. Then repair with `--include cancelled,skipped --from-start`"
+    assert advice in " ".join(shell.run("schedule get digest").out.split())
+    assert advice in " ".join(shell.run("doctor").out.split())
+
+
+@rule("6.17")
+def test_repair_uses_an_old_queue_only_on_request(shell, broker):
+    define_flow(broker, "old")
+    broker.advance(9 * 3_600)
+    [job] = broker.call("ListJobs", filter={"queue": "old", "states": ["JOB_STATE_WAITING"]}).jobs
+    broker.call("CancelFlow", flow_id=job.flow_id)
+    define_flow(broker, "new")
+    repair = "schedule repair digest --from 2030-03-18 --dry-run --include cancelled"
+    assert "add --include old-queue" in shell.run(repair).out
+    assert "would repair 1 tick" in shell.run(f"{repair},old-queue").err
 
 
 def test_doctor_advises_a_redrive_for_dead_letters(shell, broker):

@@ -1,6 +1,5 @@
 """Regular ticks that wait behind a repair or an outage."""
 
-import math
 import re
 from datetime import datetime
 
@@ -168,7 +167,6 @@ def test_clean_up_in_an_old_queue_does_not_stop_the_schedule(hourly, store, opti
     hourly.work(0.5)
     assert hourly.repair(include=(Inclusion.COMPENSATED,)).selected == 1
     define("new")
-    store.store.unserved_ms = lambda queue: math.inf if queue == "old" else 0
     hourly.work(2)
     assert hourly.ticks(Outcome.COMPLETED) == [2, 3]
 
@@ -494,7 +492,7 @@ def test_run_of_a_cancelled_repair_costs_no_tick_after_another_repair_starts(hou
     hourly.work(1 / 6, minutes_per_run=30)
     assert repair_again(hourly, keep_going=True).selected == 1
     hourly.work(3, minutes_per_run=30)
-    assert hourly.completed == [1, 3, 2, 4, 5]
+    assert hourly.completed == [1, 2, 3, 4, 5]
     assert hourly.interrupted == []
     assert (hourly.progress.total, hourly.progress.completed) == (1, 1)
 
@@ -623,15 +621,18 @@ def test_trigger_with_nothing_waiting_still_costs_the_tick_that_it_overlaps(hour
     assert hourly.ticks(Outcome.SKIPPED) == [1]
 
 
-@pytest.mark.parametrize(("minute", "completed"), [(5, [1, 2, 3, 4, 5]), (30, [1, 2, 3, 4])])
-def test_waiting_tick_survives_a_move_of_its_time(hourly, schedules, minute, completed):
+@pytest.mark.parametrize("minute", [5, 30])
+def test_new_minute_leaves_the_waiting_ticks_to_a_repair(hourly, schedules, minute):
     miss_four_hours(hourly)
-    hourly.define(offset_ms=minute * MINUTE, **ALL)
+    job = schedules.get().spec.job
+    edited = schedules.upsert(job=job, every_ms=HOUR, offset_ms=minute * MINUTE, **ALL)
+    assert "skips 3 waiting ticks" in edited.warnings[0]
     hourly.work(7 / 6)
-    assert hourly.completed == completed
+    assert hourly.ticks(Outcome.SKIPPED) == [2, 3, 4]
+    hourly.repair(include=(Inclusion.SKIPPED,))
+    hourly.work(1)
+    assert hourly.progress.completed == 3
     assert hourly.ticks(Outcome.SKIPPED) == []
-    # The fourth tick keeps its time unless its new one was in the future.
-    assert (START_MS + 4 * HOUR in schedules.ticks()) == (minute == 5)
 
 
 def test_suspension_says_how_many_ticks_it_skips(hourly, schedules):
@@ -644,7 +645,7 @@ def test_suspension_says_how_many_ticks_it_skips(hourly, schedules):
 
 def test_dry_run_of_an_edit_names_the_ticks_that_it_would_skip(hourly, schedules):
     miss_four_hours(hourly)
-    [warning] = schedules.upsert(every_ms=3 * HOUR, dry_run=True, **ALL).warnings
+    warning, _ = schedules.upsert(every_ms=3 * HOUR, dry_run=True, **ALL).warnings
     assert "skips 2 waiting ticks" in warning
     assert hourly.ticks(Outcome.SKIPPED) == []
 

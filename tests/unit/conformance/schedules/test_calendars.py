@@ -155,25 +155,26 @@ MOVES = {
 
 @rule("6.19")
 @pytest.mark.parametrize("name", MOVES)
-def test_tick_that_a_new_holiday_moves_into_the_past_is_skipped(schedules, name):
+def test_tick_that_a_new_holiday_moves_into_the_past_is_late(schedules, name):
     cron, rules, old_day, new_day = MOVES[name]
     billing = start(schedules, cron, holidays(**rules))
     billing.live_until(at(new_day, 12))
     billing.edit(cron, calendar=holidays(old_day, **rules))
+    schedules.fire()
     latest = billing.history().ticks[0]
-    assert (latest.at_ms, latest.outcome) == (at(new_day, 2), Outcome.SKIPPED)
+    assert (latest.at_ms, latest.outcome) == (at(new_day, 2), Outcome.MISSED)
     billing.repair(include=NOT_RUN)
     assert billing.invoiced[-1] == new_day
 
 
 @rule("6.19")
-def test_every_tick_that_a_new_holiday_moves_into_the_past_is_skipped(schedules):
+def test_new_holiday_applies_from_now_on_if_a_day_has_several_ticks(schedules):
     billing = start(schedules, "0 2,4,20 17 * *", holidays(business_day=-1))
     billing.live_until(at(16, 12))
-    billing.edit("0 2,4,20 17 * *", calendar=holidays(17, business_day=-1))
-    assert recorded_ticks(billing) == 2
-    assert schedules.get().next_tick_at_ms == at(16, 20)
-    assert schedules.get().health.undone.needs_attention
+    calendar = holidays(17, business_day=-1)
+    [warning] = schedules.upsert(cron="0 2,4,20 17 * *", calendar=calendar).warnings
+    assert "is at 2040-04-16T20:00:00+00:00 instead of 2040-04-17T02:00:00+00:00" in warning
+    assert recorded_ticks(billing) == 0
 
 
 @rule("6.19")
@@ -193,15 +194,14 @@ def test_backfill_after_a_holiday_is_removed_counts_for_the_old_tick(schedules, 
 
 @rule("6.19")
 @pytest.mark.parametrize("name", MOVES)
-def test_edit_warns_if_it_moves_a_finished_tick_into_the_future(schedules, name):
+def test_removing_a_holiday_does_not_repeat_the_tick_that_it_moved(schedules, name):
     cron, rules, plain_day, moved_day = MOVES[name]
     billing = start(schedules, cron, holidays(plain_day, **rules))
     billing.live_until(at(moved_day, 12))
-    target = schedules.get().spec.flow
-    [warning] = schedules.upsert(
-        cron=cron, calendar=holidays(**rules), job=None, flow=target
-    ).warnings
-    assert f"fires again at 2040-04-{plain_day}T02:00" in warning
+    invoiced = list(billing.invoiced)
+    billing.edit(cron, calendar=holidays(**rules))
+    billing.live_until(at(plain_day, 12))
+    assert billing.invoiced == invoiced
 
 
 @rule("6.19")

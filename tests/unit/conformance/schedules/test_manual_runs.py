@@ -6,7 +6,13 @@ from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.flows.parameters import Parameter
 from anvilmq_broker.domain.messages.flows import RetryFlow
 from anvilmq_broker.domain.messages.jobs import DeleteJob
-from anvilmq_broker.domain.messages.repairs import Action, Inclusion, RepairOptions, RepairScheduler
+from anvilmq_broker.domain.messages.repairs import (
+    Action,
+    Inclusion,
+    RepairOptions,
+    RepairScheduler,
+    RepairState,
+)
 from anvilmq_broker.domain.messages.schedulers import (
     DeleteScheduler,
     FlowTarget,
@@ -44,10 +50,10 @@ every_route = pytest.mark.parametrize("start", ROUTES.values(), ids=list(ROUTES)
 
 
 @every_route
-def test_day_is_left_out_but_stays_undone(billing, store, start):
+def test_day_is_left_out_but_is_not_completed(billing, store, start):
     run = start(billing)
     run_id = ids.encode(run.created_ms, run.number)
-    assert f"manual run {run_id} is doing its work" in billing.plan().ticks[0].reason
+    assert f"manual run {run_id} may have done its work" in billing.plan().ticks[0].reason
     billing.live_until(at(3, 9))
     store.send(DeleteJob(run))
     reasons, _ = billing.retry_by_filter()
@@ -63,7 +69,7 @@ def test_day_is_left_out_but_stays_undone(billing, store, start):
 def test_filter_completes_a_day_once_if_its_manual_run_also_failed(billing, start):
     start(billing)
     billing.work(fail)
-    assert "may have done part of its work" in billing.plan().ticks[0].reason
+    assert "may have done its work" in billing.plan().ticks[0].reason
     for _ in range(2):
         billing.retry_by_filter()
         billing.work()
@@ -76,10 +82,10 @@ def test_record_follows_a_retry_and_a_removal(billing, store, start):
     run = start(billing)
     billing.work(fail)
     store.send(RetryFlow(run))
-    assert billing.plan().selected == 0
+    assert [run.outcome for run in billing.history().manual_runs] == [Outcome.UNFINISHED]
     store.send(DeleteJob(run))
     assert [run.outcome for run in billing.history().manual_runs] == [Outcome.CANCELLED]
-    assert billing.plan().selected == 1
+    assert billing.plan().selected == 0
 
 
 def test_completion_of_a_tree_is_recorded(billing):
@@ -97,12 +103,13 @@ def test_completion_of_a_tree_is_recorded(billing):
         {"run_time_ms": at(1, 1)},
     ],
 )
-def test_run_with_other_parameters_or_another_date_is_only_named(billing, fields):
+def test_run_with_other_parameters_or_another_date_leaves_the_tick_out(billing, fields):
     run = billing.run_template(**fields)
     billing.work()
     plan = billing.plan()
-    assert plan.selected == 1
-    assert [(manual.ref, manual.matched_tick_ms) for manual in plan.manual_runs] == [(run, 0)]
+    assert plan.selected == 0
+    assert [manual.ref for manual in plan.manual_runs] == [run]
+    assert billing.history().ticks[0].manual_run == run
 
 
 def with_period(schedules, value, **fields):
@@ -123,64 +130,75 @@ def with_period(schedules, value, **fields):
         ("$(run.date)", "2040-04-03", "America/Los_Angeles"),
         ("2040-04-02/$(run.date).csv", "2040-04-02/2040-04-03.csv", ""),
         ("$(run.time)", "2040-04-03T02:00:00.000Z", ""),
+        ("$(run.date)", "2040-13-45", ""),
     ],
 )
-def test_tick_that_only_the_parameters_name_is_left_out(schedules, value, given, time_zone):
+def test_run_for_one_date_concerns_every_earlier_tick(schedules, value, given, time_zone):
     billing = with_period(schedules, value, time_zone=time_zone)
     billing.run_template(parameters_json=f'{{"period":"{given}"}}')
     billing.work()
-    assert [planned.action for planned in billing.plan().ticks[:2]] == [Action.RETRY, Action.NONE]
+    assert [planned.action for planned in billing.plan().ticks[:2]] == [Action.NONE, Action.NONE]
     reasons, _ = billing.retry_by_filter()
     assert list(reasons) == ["TICK_HAS_OTHER_RUN"]
 
 
-@pytest.mark.parametrize(
-    ("value", "given"),
-    [
-        ("2040-04-03", "2040-04-03"),
-        ("eu/$(run.date)", "us/2040-04-03"),
-        ("$(run.date)", "2040-04-04"),
-        ("$(run.date)", "2040-13-45"),
-        ("$(run.date)", "0001-01-01 9999-12-31"),
-    ],
-)
-def test_date_that_names_no_undone_tick_is_ignored(schedules, value, given):
-    billing = with_period(schedules, value)
-    billing.run_template(parameters_json=f'{{"period":"{given}"}}')
+def test_marking_the_day_that_was_run_by_hand_lets_a_repair_do_the_others(billing, store):
+    billing.fail_until(at(4, 9))
+    billing.run_template(run_time_ms=at(3))
+    billing.work()
+    store.send(MarkTicksDone("s", at(3), at(4)))
+    billing.repair(include=(Inclusion.MANUAL,))
+    assert billing.invoiced == [3, 2, 4]
+
+
+def test_template_run_is_not_recorded_while_every_tick_is_done(billing):
+    billing.repair()
+    billing.run_template()
     assert billing.history().manual_runs == []
 
 
-def test_run_for_a_date_with_several_ticks_is_only_named(schedules):
+@pytest.mark.parametrize("keep_going", [False, True])
+def test_new_manual_run_stops_a_repair_at_a_tick_that_it_concerns(billing, schedules, keep_going):
+    billing.fail_until(at(3, 9))
+    schedules.send(RepairScheduler("s", RepairOptions(0, keep_going=keep_going)))
+    billing.advance_to(at(3, 10))
+    schedules.trigger()
+    for minute in range(1, 4):
+        billing.live_until(at(3, 10, minute))
+    assert sorted(billing.invoiced) == [2, 3]
+    repair = schedules.get().health.repair
+    assert (repair.state, repair.failed_tick_ms) == (RepairState.STOPPED, at(3, 2))
+    assert "may have done its work" in repair.failure
+
+
+def test_run_for_a_date_with_several_ticks_is_listed(schedules):
     billing = with_period(schedules, "$(run.date)", cron="0 0,6 * * *")
     run = billing.run_template(parameters_json='{"period":"2040-04-03"}')
     assert [(manual.ref, manual.tick_ms) for manual in billing.plan().manual_runs] == [(run, 0)]
 
 
 @pytest.mark.parametrize("run_time_ms", [at(4), at(4, 2)])
-def test_day_that_was_run_ahead_of_an_outage_is_left_out(billing, run_time_ms):
+def test_run_ahead_of_an_outage_concerns_only_the_ticks_before_it(billing, run_time_ms):
     billing.run_template(run_time_ms=run_time_ms)
     billing.work()
     billing.miss_until(at(5, 9))
     billing.repair(include=NOT_RUN)
-    assert billing.invoiced == [4, 2, 3, 5]
+    assert billing.invoiced == [4, 3, 4, 5]
 
 
 def test_schedule_still_fires_a_tick_that_was_run_ahead(billing):
     billing.run_template(run_time_ms=at(3, 1))
     billing.live_until(at(3, 9))
     assert billing.invoiced == [3, 3]
-    assert billing.plan().selected == 1
 
 
-def test_plain_run_is_named_but_leaves_no_tick_out(billing):
+def test_run_of_an_application_leaves_the_tick_out_until_it_is_included(billing):
     run = billing.run_template()
     billing.work()
-    [planned] = billing.plan().ticks
+    assert billing.plan().selected == 0
+    [planned] = billing.plan(include=(Inclusion.MANUAL,)).ticks
     assert planned.action is Action.RETRY
     assert f"run {ids.encode(run.created_ms, run.number)} may have done" in planned.reason
-    reasons, warnings = billing.retry_by_filter()
-    assert reasons == {}
-    assert "may have done its work" in warnings[0]
 
 
 def test_filter_retries_the_failed_runs_of_an_application(billing):
@@ -191,7 +209,7 @@ def test_filter_retries_the_failed_runs_of_an_application(billing):
     billing.work()
     reasons, warnings = billing.retry_by_filter()
     assert list(reasons) == ["TICK_COMPLETED"]
-    assert "already completed this tick" in warnings[0]
+    assert "it is a manual run" in warnings[0]
     billing.work()
     assert billing.invoiced == [2, 2, 2]
 
@@ -216,26 +234,25 @@ def waiting(billing, schedules):
 
 
 @pytest.mark.parametrize("is_finished", [False, True])
-def test_waiting_tick_is_skipped_if_someone_ran_it_by_hand(billing, store, waiting, is_finished):
-    run = billing.run_template(run_time_ms=at(3, 2))
+def test_waiting_tick_runs_once_if_someone_backfills_it(billing, store, waiting, is_finished):
+    billing.backfill(at(3, 2))
     if is_finished:
         billing.work()
     store.settle(complete(waiting))
     billing.live_until(at(3, 10))
     billing.live_until(at(4, 2))
     assert billing.invoiced == [3, 4]
-    assert billing.outcomes() == ["completed", "skipped", "completed"]
-    assert ids.encode(run.created_ms, run.number) in billing.history().ticks[1].message
+    assert billing.outcomes() == ["completed", "completed", "completed"]
     assert billing.plan(include=NOT_RUN).selected == 0
 
 
-@pytest.mark.parametrize("settle", [complete, fail])
-def test_waiting_tick_runs_only_if_its_trigger_failed(billing, store, waiting, settle):
+@pytest.mark.parametrize(("settle", "invoiced"), [(complete, [3, 3]), (fail, [3])])
+def test_run_now_does_not_stop_a_waiting_tick(billing, store, waiting, settle, invoiced):
     billing.schedules.trigger()
     billing.work(settle)
     store.settle(complete(waiting))
     billing.live_until(at(3, 10))
-    assert billing.invoiced == [3]
+    assert billing.invoiced == invoiced
 
 
 def preview_trigger(billing):
@@ -249,10 +266,10 @@ def preview_template(billing, **fields):
 
 def preview_rerun(billing):
     first_run = billing.schedules.get().last_run
-    return preview_template(billing, repeats=first_run, parameters_json='{"batch":1}')
+    return preview_template(billing, repeats=first_run)
 
 
-@pytest.mark.parametrize("preview", [preview_trigger, preview_template, preview_rerun])
+@pytest.mark.parametrize("preview", [preview_trigger, preview_rerun])
 def test_manual_run_warns_if_its_day_is_running_or_done(billing, preview):
     assert not any("may repeat" in warning for warning in preview(billing))
     billing.backfill(at(2, 2))
@@ -266,25 +283,53 @@ def test_manual_run_warns_if_its_day_is_running_or_done(billing, preview):
 
 def test_second_trigger_names_the_first(billing, store):
     first = store.send(TriggerScheduler("s"))
-    [warning] = store.send(TriggerScheduler("s")).warnings
+    _, warning = store.send(TriggerScheduler("s")).warnings
     assert ids.encode(first.run.created_ms, first.run.number) in warning
 
 
-@pytest.mark.parametrize("settle", [complete, fail])
-def test_triggers_before_the_first_tick_name_each_other(schedules, store, settle):
+def test_triggers_before_the_first_tick_concern_no_tick(schedules):
     billing = Billing(schedules, "0 2 20 * *")
+    schedules.trigger()
+    billing.work()
     assert preview_trigger(billing) == ()
-    first = schedules.trigger()
-    first_id = ids.encode(first.created_ms, first.number)
-    billing.work(settle)
-    billing.advance_to(at(5))
-    [warning] = preview_trigger(billing)
-    assert first_id in warning
-    second = schedules.trigger()
+    billing.fail_until(at(21))
+    assert billing.plan().selected == 1
+
+
+def fail_after_a_step(schedules):
+    billing = Billing(schedules)
+    invoice = graphs.step("invoice", "charge", data="$(run.date)")
+    billing.put_template(graphs.template_nodes(graphs.step("charge"), invoice))
+    billing.advance_to(at(2, 9))
+    billing.store.settle(complete(billing.store.start()))
     billing.work(fail)
-    billing.live_until(at(21))
-    [warning] = store.send(RetryFlow(second)).warnings
-    assert first_id in warning
+    return "these completed steps would run again: 'charge'. To resume it instead, use"
+
+
+def overlap_under_forbid(schedules):
+    billing = Billing(schedules)
+    billing.edit(concurrency_policy=Concurrency.FORBID)
+    billing.advance_to(at(2, 9))
+    return "A run of s is unfinished, and its policy is Forbid."
+
+
+@pytest.mark.parametrize("prepare", [fail_after_a_step, overlap_under_forbid])
+def test_run_now_is_refused_only_if_its_caller_can_be_asked(schedules, store, prepare):
+    objection = prepare(schedules)
+    last_run = schedules.get().last_run
+    refusal = store.send(TriggerScheduler("s", strict=True))
+    assert refusal.reason == "JOB_STATE"
+    assert objection in refusal.message
+    assert refusal.message.endswith("use --force.")
+    assert schedules.get().last_run == last_run
+    assert objection in store.send(TriggerScheduler("s", strict=True, dry_run=True)).warnings[-1]
+    started = store.send(TriggerScheduler("s"))
+    assert started.run == schedules.get().last_run != last_run
+    assert objection in started.warnings[-1]
+
+
+def test_run_now_needs_no_consent_after_a_failure_without_completed_steps(billing, store):
+    assert store.send(TriggerScheduler("s", strict=True)).run == billing.schedules.get().last_run
 
 
 def test_trigger_with_other_inputs_repeats_no_earlier_one(schedules, store):
@@ -310,7 +355,7 @@ def test_scheduler_that_never_fires_is_triggered_without_warnings(schedules, sto
 
 @pytest.mark.usefixtures("waiting")
 def test_manual_run_warns_that_its_tick_is_waiting(billing):
-    [warning] = preview_trigger(billing)
+    warning, _ = preview_trigger(billing)
     assert warning.endswith("because it is waiting for its regular run.")
 
 
@@ -327,14 +372,42 @@ def test_retry_warns_that_a_repair_will_start_its_tick_again(billing, schedules,
     assert store.send(MarkTicksDone("s", at(2), at(3))).ticks[0].warning == ""
 
 
-def test_run_ahead_warns_that_the_schedule_still_fires(billing):
-    [warning] = preview_template(billing, run_time_ms=at(3))
-    assert warning.endswith("because the schedule will still run it.")
+@pytest.mark.parametrize("run_time_ms", [at(2, 2), at(3)])
+def test_template_run_with_a_time_recommends_a_backfill(billing, run_time_ms):
+    assert preview_template(billing, run_time_ms=run_time_ms) == (
+        (
+            "This run does not count for a tick of scheduler s. To do a tick's work, use "
+            "`anvilmq schedule backfill s` instead."
+        ),
+    )
 
 
-def test_run_with_other_parameters_gets_no_warning(billing):
+def test_template_run_without_a_time_or_a_scheduler_gets_no_warning(billing, schedules):
+    assert preview_template(billing, run_time_ms=0) == ()
+    schedules.send(DeleteScheduler("s"))
+    assert preview_template(billing) == ()
+
+
+@rule("6.9")
+def test_warning_names_no_scheduler_that_the_caller_may_not_use(billing, store):
+    nightly = spec(cron="0 2 * * *", job=None, flow=FlowTarget("billing"), description="edited")
+    store.send(UpsertScheduler("s", nightly, allowed=[QUEUE]))
+    billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "team"})))
+    assert preview_template(billing, allowed=["team"]) == ()
+
+
+def test_template_run_splits_a_suspension_at_its_own_start(billing, schedules):
     billing.repair()
-    assert preview_template(billing, parameters_json='{"batch":1}') == ()
+    schedules.send(SuspendScheduler("s", True))
+    billing.advance_to(at(4, 9))
+    billing.run_template()
+    billing.live_until(at(6, 9))
+    schedules.send(SuspendScheduler("s", False))
+    plan = billing.plan(at(3), include=NOT_RUN)
+    assert [(one.tick.count, one.action) for one in plan.ticks] == [
+        (2, Action.NONE),
+        (2, Action.START),
+    ]
 
 
 def test_template_run_counts_while_a_healthy_schedule_is_suspended(billing, schedules):
@@ -348,7 +421,7 @@ def test_template_run_counts_while_a_healthy_schedule_is_suspended(billing, sche
     assert billing.invoiced == [2, 3, 4]
 
 
-def test_failed_run_that_matches_no_tick_is_named(billing, schedules):
+def test_failed_trigger_is_named(billing, schedules):
     billing.advance_to(at(3, 1))
     run = schedules.trigger()
     billing.work(fail)
@@ -366,10 +439,10 @@ def test_trigger_covers_only_the_tick_of_its_interval(schedules):
     assert actions == [Action.RETRY, Action.NONE, Action.RETRY]
 
 
-def test_run_counts_only_for_the_scheduler_that_has_its_parameters(billing, schedules):
+def test_run_with_the_parameters_of_another_scheduler_is_recorded_too(billing, schedules):
     schedules.define("other", cron="0 2 * * *", job=None, flow=FlowTarget("billing", '{"batch":1}'))
-    billing.run_template(run_time_ms=at(2, 2), parameters_json='{"batch":1}')
-    assert billing.history().manual_runs == []
+    run = billing.run_template(run_time_ms=at(2, 2), parameters_json='{"batch":1}')
+    assert [manual.ref for manual in billing.history().manual_runs] == [run]
 
 
 def test_day_that_was_run_during_a_suspension_is_cut_out_of_its_range(billing, schedules):
@@ -446,7 +519,7 @@ def test_dry_run_and_unauthorized_caller_mark_nothing(billing, store):
     assert billing.outcomes() == ["failed"]
 
 
-def test_rerun_of_a_failed_manual_run_does_the_work_of_its_tick(billing):
+def test_rerun_of_a_failed_manual_run_is_a_manual_run_too(billing):
     first = ROUTES["edited rerun"](billing)
     billing.work(fail)
     billing.run_template(repeats=first, run_time_ms=at(2, 2), parameters_json='{"batch":2}')
@@ -467,11 +540,11 @@ def test_rerun_by_a_caller_who_may_not_use_the_scheduler_hides_no_tick(billing, 
 
 
 @rule("6.9")
-def test_rerun_of_a_run_that_the_caller_may_not_see_hides_no_tick(billing):
+def test_rerun_of_a_run_that_the_caller_may_not_see_changes_no_record(billing):
     failed = billing.history().ticks[0].run
     billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "team"})))
-    billing.run_template(repeats=failed, run_time_ms=at(1), allowed=["team"])
-    assert billing.plan(from_start=True).selected == 1
+    billing.run_template(repeats=failed, run_time_ms=at(2, 2), allowed=["team"])
+    assert billing.outcomes() == ["failed"]
 
 
 def test_run_over_a_year_ahead_does_the_work_of_no_tick(billing):
@@ -483,23 +556,11 @@ def test_run_over_a_year_ahead_does_the_work_of_no_tick(billing):
     assert billing.plan(far_ahead_ms).selected == 1
 
 
-def test_rerun_of_the_run_that_completed_a_tick_has_no_warning(billing, store):
+def test_rerun_of_the_run_that_completed_a_tick_says_so(billing):
     billing.live_until(at(3, 9))
     completed = billing.history().ticks[0].run
-    request = {"run_time_ms": at(3, 2), "parameters_json": '{"batch":1}', "dry_run": True}
-    assert store.send(RunTemplate("billing", repeats=completed, **request)).warnings == ()
-
-
-def test_run_that_names_a_completed_time_hides_no_other_tick_of_that_day(schedules, store):
-    billing = Billing(schedules, "0 2,14 * * *")
-    nodes = graphs.template_nodes(graphs.step("invoice", data="$(run.date)"))
-    store.send(UpsertTemplate("billing", TemplateSpec(nodes, [Parameter("time")])))
-    billing.edit("0 2,14 * * *", flow=FlowTarget("billing", '{"time":"$(run.time)"}'))
-    billing.fail_until(at(2, 9))
-    billing.live_until(at(2, 15))
-    billing.run_template(parameters_json='{"time":"2040-04-02T14:00:00.000Z"}')
-    billing.work()
-    assert billing.plan().selected == 1
+    [warning] = preview_template(billing, repeats=completed, run_time_ms=at(3, 2))
+    assert warning.endswith("because it is done.")
 
 
 @rule("6.9")

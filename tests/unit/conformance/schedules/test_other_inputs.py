@@ -8,7 +8,7 @@ from anvilmq_broker.domain.flows.parameters import Parameter
 from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.messages.schedulers import FlowTarget, TriggerScheduler, UpsertScheduler
 from anvilmq_broker.domain.messages.templates import RunTemplate, TemplateSpec, UpsertTemplate
-from anvilmq_broker.domain.messages.tick_history import Link, Outcome
+from anvilmq_broker.domain.messages.tick_history import ManualKind, Outcome
 from anvilmq_broker.domain.state import Concurrency, State
 from tests.support import graphs
 from tests.support.bundles import QUEUE, complete, fail, new_job, policy, ref
@@ -65,8 +65,8 @@ def test_success_clears_nothing(schedules, store, target, inputs):
     store.settle(complete(store.start()))
     assert health(schedules) == (State.FAILED, 1, True)
     [run] = billing.history().manual_runs
-    assert (run.link, run.tick_ms, run.outcome) == (Link.MAYBE, at(2, 2), Outcome.COMPLETED)
-    assert billing.plan().selected == 1
+    assert (run.listed_kind, run.outcome) == (ManualKind.TRIGGER, Outcome.COMPLETED)
+    assert billing.outcomes() == ["failed"]
 
 
 @rule("6.10")
@@ -81,7 +81,7 @@ def test_successful_retry_clears_nothing(schedules, store, target, inputs):
     store.send(RetryJob(ref(delivery)))
     store.settle(complete(store.start()))
     assert health(schedules) == (State.FAILED, 1, True)
-    assert billing.plan().selected == 1
+    assert billing.outcomes() == ["failed"]
 
 
 @pytest.mark.parametrize(
@@ -97,16 +97,16 @@ def test_own_inputs_are_no_change(schedules, store, target, inputs):
     trigger(schedules, **inputs)
     store.settle(complete(store.start()))
     assert health(schedules) == (State.COMPLETED, 0, False)
-    assert [run.link for run in billing.history().manual_runs] == [Link.SAME]
+    assert [run.tick_ms for run in billing.history().manual_runs] == [at(2, 2)]
     assert billing.plan().selected == 0
 
 
-def test_run_is_named_for_the_date_in_its_inputs(schedules):
+def test_run_concerns_every_earlier_tick_that_is_not_done(schedules):
     billing = failing(schedules, FLOW)
     billing.fail_until(at(3, 9))
-    trigger(schedules, parameters_json='{"day":"2040-04-02"}')
-    [run] = billing.history().manual_runs
-    assert (run.link, run.tick_ms) == (Link.MAYBE, at(2, 2))
+    run = trigger(schedules, parameters_json='{"day":"2040-04-02"}').run
+    assert [tick.manual_run for tick in billing.history().ticks] == [run, run]
+    assert billing.plan().selected == 0
 
 
 def test_other_parameters_and_the_zone_stay(schedules, store):

@@ -1,12 +1,9 @@
-"""One run stands for a tick, and a plan says what it cannot vouch for."""
-
-import math
+"""A repair retries the latest run of a tick, and its plan says what it cannot vouch for."""
 
 import pytest
 
 from anvilmq_broker.domain.messages.flows import RetryFlow
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob
-from anvilmq_broker.domain.messages.queues import UpdateQueue
 from anvilmq_broker.domain.messages.repairs import Action, Inclusion, RepairOptions, RepairScheduler
 from anvilmq_broker.domain.messages.schedulers import (
     DeleteScheduler,
@@ -69,11 +66,11 @@ def test_running_tick_is_skipped_by_a_filter_and_warned_of_by_id(billing, store)
 
 
 @rule("6.16")
-def test_cancelled_backfill_without_steps_leaves_the_failed_job_to_a_filter(single_job, store):
+def test_cancelled_backfill_is_the_latest_run_of_its_tick(single_job, store):
     store.send(CancelJob(single_job.backfill(at(2, 2))))
-    assert single_job.retry_by_filter() == ({}, [])
-    single_job.work()
-    assert single_job.outcomes() == ["completed"]
+    assert "its latest run is" in single_job.retry_by_filter()[0]["TICK_HAS_OTHER_RUN"]
+    single_job.repair(include=(Inclusion.CANCELLED,))
+    assert single_job.invoiced == [2]
 
 
 def test_recreated_scheduler_admits_what_it_does_not_know(billing, schedules):
@@ -128,9 +125,10 @@ def test_job_of_an_abandoned_queue_starts_again_in_the_current_one(single_job, s
     assert store.start("large").tick_at_ms == at(2, 2)
 
 
-def test_flow_of_an_old_queue_is_retried_there_with_a_warning(billing):
+def test_flow_of_an_old_queue_is_retried_there_only_on_request(billing):
     billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
-    [planned] = billing.repair().ticks
+    assert billing.repair().selected == 0
+    [planned] = billing.repair(include=(Inclusion.OLD_QUEUE,)).ticks
     assert planned.reason == (
         f"its retry needs a worker in queue {QUEUE!r}, which the scheduler no longer uses"
     )
@@ -141,53 +139,29 @@ def test_flow_of_a_retired_queue_does_not_hold_up_later_ticks(billing, store):
     billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
     billing.advance_to(at(3, 2))
     store.settle(fail(store.start("large")))
-    store.store.unserved_ms = lambda queue: 1 if queue == QUEUE else 0
     retired, current = billing.repair().ticks
     assert retired.action is Action.NONE
-    assert "has no worker; start one there, and repeat the repair" in retired.reason
+    assert "add --include old-queue" in retired.reason
     assert current.action is Action.RETRY
     assert store.start("large").tick_at_ms == at(3, 2)
 
 
-@pytest.mark.parametrize("is_restart", [False, True])
-@pytest.mark.parametrize("returns", [False, True])
-def test_repair_waits_two_minutes_for_the_worker_of_an_old_queue(
-    billing, schedules, store, is_restart, returns
-):
-    billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
-    store.store.unserved_ms = lambda _queue: 0
+def test_repair_stops_if_the_scheduler_leaves_a_queue_before_the_turn_of_a_tick(billing, schedules):
     schedules.send(RepairScheduler("s", RepairOptions(0)))
-    left_ms = store.now_ms
-    if is_restart:
-        schedules.serving_since_ms = left_ms
-    store.store.unserved_ms = lambda _queue: math.inf if is_restart else store.now_ms - left_ms
-    billing.live_until(left_ms + 119_000)
-    assert billing.invoiced == []
-    if returns:
-        store.store.unserved_ms = lambda _queue: 0
-    billing.live_until(left_ms + 120_000)
-    assert billing.invoiced == ([2] if returns else [])
-    assert ("has no worker" in schedules.get().health.repair.failure) != returns
-
-
-def test_flow_of_a_paused_old_queue_is_not_retried(billing, store):
     billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
-    store.store.unserved_ms = lambda _queue: 0
-    store.send(UpdateQueue(QUEUE, paused=True))
-    [planned] = billing.plan().ticks
-    assert planned.action is Action.NONE
-    assert "is paused; resume it" in planned.reason
+    billing.live_until(at(2, 10))
+    assert billing.invoiced == []
+    assert "which the scheduler no longer uses" in schedules.get().health.repair.failure
 
 
-def test_retry_needs_a_worker_in_each_old_queue(schedules, store):
+def test_plan_names_each_old_queue_of_an_included_retry(schedules):
     billing = Billing(schedules)
     second = graphs.step("mail", "invoice", job={"queue": "second"})
     billing.put_template(graphs.template_nodes(graphs.step("invoice"), second))
     billing.fail_until(at(2, 9))
     billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
-    store.store.unserved_ms = lambda queue: math.inf if queue == "second" else 0
-    [planned] = billing.plan().ticks
-    assert planned.action is Action.NONE
+    [planned] = billing.plan(include=(Inclusion.OLD_QUEUE,)).ticks
+    assert f"queue {QUEUE!r}" in planned.reason
     assert "queue 'second'" in planned.reason
 
 
@@ -197,7 +171,6 @@ def test_flow_of_a_retired_queue_starts_again_only_on_request(schedules, store):
     billing.advance_to(at(2, 9))
     store.send(CancelJob(billing.history().ticks[0].run))
     billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
-    store.store.unserved_ms = lambda _queue: math.inf
     [refused] = billing.plan(include=(Inclusion.CANCELLED,)).ticks
     assert refused.action is Action.NONE
     [requested] = billing.plan(include=(Inclusion.CANCELLED,), from_start=True).ticks
@@ -326,15 +299,6 @@ def forget(store, assignments):
     database.execute(f"UPDATE ticks SET {assignments}")
     database.commit()
     store.reopen()
-
-
-def test_job_that_was_removed_before_the_upgrade_starts_again_with_warnings(single_job, store):
-    store.send(DeleteJob(single_job.history().ticks[0].run))
-    forget(store, "day = NULL, has_steps = NULL")
-    [planned] = single_job.repair().ticks
-    assert "a backfill before the upgrade" in planned.reason
-    assert "any steps that it saved will run again" in planned.reason
-    assert single_job.invoiced == [2]
 
 
 def test_tick_whose_approval_was_rejected_before_the_upgrade_never_runs(schedules, store):

@@ -118,7 +118,7 @@ def test_plan_lists_a_manual_run_that_completed_since(schedules, store):
     fail_hours(schedules, 1)
     run = schedules.trigger()
     store.settle(complete(store.start()))
-    assert repair(schedules, dry_run=True).triggers == [run]
+    assert [manual.ref for manual in repair(schedules, dry_run=True).manual_runs] == [run]
 
 
 def test_missed_ticks_run_only_on_request_and_too_many_mark_nothing(schedules, store, monkeypatch):
@@ -303,7 +303,7 @@ def test_new_run_uses_the_current_definition_and_does_not_count_toward_the_limit
 def test_marked_flows_outlive_the_limit_of_their_history(schedules, store):
     graphs.store_template(store, "nightly", graphs.step("load"))
     ticks = fail_hours(schedules, 2, job=None, flow=FlowTarget("nightly", history=(1, 2)))
-    repair(schedules, keep_going=True)
+    repair(schedules, keep_going=True, include=(Inclusion.MANUAL,))
     schedules.after(SECOND)
     first = store.start()
     for _ in range(3):
@@ -431,43 +431,13 @@ def test_repair_of_a_failed_backfill_of_the_newest_tick_ends_the_failures(schedu
     assert schedules.get().health.consecutive_failures == 0
 
 
-def run_a_day_at_two_times(schedules, settle, *, cron="0 4 * * *"):
-    """Fail a run at 02:00, move the schedule to 04:00, settle that run too, and return both
-    ticks.
-    """
+def test_schedule_with_two_ticks_per_day_repairs_each_of_them(schedules):
     first_ms = schedules.define(job=ONE_TRY, cron="0 2 * * *").next_tick_at_ms
     schedules.after(first_ms - schedules.store.now_ms, DAY)
     schedules.store.settle(fail(schedules.store.start()))
-    schedules.define(job=ONE_TRY, cron=cron)
+    schedules.define(job=ONE_TRY, cron="0 2,4 * * *")
     schedules.after(2 * HOUR, HOUR)
-    schedules.store.settle(settle(schedules.store.start()))
-    return schedules.ticks()
-
-
-def test_day_that_completed_at_its_new_time_does_not_run_again(schedules):
-    run_a_day_at_two_times(schedules, complete)
-    plan = repair(schedules)
-    assert plan.selected == 0
-    assert "an edit moved it, and it is done at another time" in plan.ticks[0].reason
-
-
-def test_day_that_completed_at_its_new_time_runs_if_the_range_omits_that_time(schedules):
-    first_ms, second_ms = run_a_day_at_two_times(schedules, complete)
-    repair(schedules, to_ms=second_ms)
-    assert work(schedules) == first_ms
-
-
-def test_day_that_failed_at_its_old_and_new_times_runs_once(schedules, store):
-    first_ms, _ = run_a_day_at_two_times(schedules, fail)
-    assert repair(schedules).selected == 1
-    assert work(schedules) == first_ms
-    schedules.after(SECOND)
-    assert store.claim(10) == []
-    assert progress(schedules) == (RepairState.COMPLETED, 1, 0, 0)
-
-
-def test_schedule_with_two_ticks_per_day_repairs_each_of_them(schedules):
-    run_a_day_at_two_times(schedules, complete, cron="0 2,4 * * *")
+    schedules.store.settle(complete(schedules.store.start()))
     assert repair(schedules).selected == 1
 
 

@@ -80,7 +80,7 @@ async def test_warnings_of_a_trigger_and_an_edit_are_logged(
         await app.trigger("nightly")
         assert "schedule_warning: This run may repeat the work" in caplog.text
         await app.schedule("nightly", report.spec(), cron="0 23 * * *")
-        assert caplog.text.count("fires again at 2027-03-01T23:00:00+00:00") == 1
+        assert caplog.text.count("next tick of nightly is at 2027-03-02T23:00:00+00:00") == 1
 
 
 @pytest.mark.parametrize(("hour", "zone"), [(2, "America/New_York"), (22, "Asia/Tokyo")])

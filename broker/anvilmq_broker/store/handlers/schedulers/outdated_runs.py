@@ -7,10 +7,11 @@ from functools import cached_property
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.flows import parameters, template
 from anvilmq_broker.domain.flows.template import Template
-from anvilmq_broker.domain.jobs.job import Job
+from anvilmq_broker.domain.jobs.job import IN_GRAPH, Job
 from anvilmq_broker.domain.messages.flows import RunSource
 from anvilmq_broker.domain.messages.schedulers import FlowTarget
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
+from anvilmq_broker.domain.state import FinishReason
 from anvilmq_broker.store.handlers.managing.retry_plans import Plan
 from anvilmq_broker.store.queries import records
 from anvilmq_broker.store.rows import template_rows
@@ -30,13 +31,11 @@ class CurrentDefinition:
             return [] if run.queue == self._spec.job.queue else [run.queue]
         if self._template is None:
             return []
-        # A job that a handler called or added later may rightly use any queue.
-        queues = {
-            job.queue
-            for reset in plan.chosen
-            for job in reset.jobs
-            if job.created_ms == run.created_ms and not job.called and not job.is_jobless
-        }
+        jobs = [job for reset in plan.chosen for job in reset.jobs if not job.called]
+        if _has_jobs_of_handlers(run, jobs):
+            # Unlike nested steps and loop items, the jobs that a handler added may use any queue.
+            jobs = [job for job in jobs if job.created_ms == run.created_ms]
+        queues = {job.queue for job in jobs if not job.is_jobless}
         return sorted(queues - self._template_queues)
 
     def changed_input(self, run: Job) -> str | None:
@@ -86,3 +85,13 @@ class CurrentDefinition:
         assert self._template is not None
         templates = template_rows.with_nested(self._tx.db, self._template)
         return {queue for member in templates for queue in member.spec.queues}
+
+
+def _has_jobs_of_handlers(run: Job, jobs: list[Job]) -> bool:
+    """Return whether a handler may have added some of the jobs that a retry would reset."""
+    for job in jobs:
+        if job.starts and job.finish_reason == FinishReason.CHILD_FAILED:
+            return True
+        if job.created_ms != run.created_ms and not job.graph_flags & IN_GRAPH:
+            return True
+    return False

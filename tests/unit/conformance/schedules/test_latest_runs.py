@@ -1,4 +1,4 @@
-"""A manual run keeps no other run from doing work that it has not done itself."""
+"""A filter retries only the latest run of a tick, and the broker reads no inputs to find a date."""
 
 import json
 
@@ -8,7 +8,7 @@ from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.flows.parameters import Parameter
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
 from anvilmq_broker.domain.messages.jobs import CancelJob, DeleteJob, JobFilter
-from anvilmq_broker.domain.messages.repairs import Action, RepairOptions, RepairScheduler
+from anvilmq_broker.domain.messages.repairs import Action, Inclusion, RepairOptions, RepairScheduler
 from anvilmq_broker.domain.messages.schedulers import FlowTarget, TriggerScheduler
 from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
 from anvilmq_broker.domain.state import State
@@ -56,15 +56,13 @@ def test_filter_retries_the_replacement_of_a_cancelled_run(schedules, target, en
         billing.advance_to(billing.store.now_ms + SECOND)
         billing.store.send(CancelJob(first))
         billing.store.settle(fail(held))
-    reasons, [warning] = billing.retry_by_filter()
-    assert reasons == {}
-    assert f"run {ids.encode(first.created_ms, first.number)} did not complete" in warning
+    assert billing.retry_by_filter()[0] == {}
     billing.work()
     assert billing.invoiced == [2]
 
 
 @every_target
-def test_filter_retries_only_the_own_run_after_a_failed_manual_run(schedules, target):
+def test_filter_retries_only_run_now_if_that_failed_after_the_tick(schedules, target):
     billing = Billing(schedules)
     billing.edit(**target)
     billing.fail_until(at(2, 9))
@@ -72,11 +70,11 @@ def test_filter_retries_only_the_own_run_after_a_failed_manual_run(schedules, ta
     assert billing.retry_by_filter(dry_run=True) == billing.retry_by_filter()
     billing.work()
     assert billing.invoiced == [2]
-    assert billing.outcomes() == ["completed"]
-    assert billing.store.job(manual).state is State.FAILED
+    assert billing.outcomes() == ["failed"]
+    assert billing.store.job(manual).state is State.COMPLETED
 
 
-def test_manual_run_stands_for_its_tick_if_only_it_has_completed_steps(schedules, store):
+def test_filter_keeps_the_completed_steps_of_run_now(schedules, store):
     billing = Billing(schedules)
     charge = graphs.step("charge")
     invoice = graphs.step("invoice", "charge", data="$(run.date)")
@@ -89,17 +87,17 @@ def test_manual_run_stands_for_its_tick_if_only_it_has_completed_steps(schedules
     assert [delivery.name for delivery in store.claim(10)] == ["invoice"]
 
 
-def test_own_run_that_failed_again_stands_for_its_tick(billing):
+def test_day_completes_once_after_run_now_and_a_repair_have_failed(billing):
     fail_by_hand(billing)
-    billing.schedules.send(RepairScheduler("s", RepairOptions(0)))
+    billing.schedules.send(RepairScheduler("s", RepairOptions(0, include=(Inclusion.MANUAL,))))
     billing.fail_until(billing.store.now_ms + SECOND)
-    billing.retry_by_filter()
-    billing.work()
+    for _ in range(2):
+        billing.retry_by_filter()
+        billing.work()
     assert billing.invoiced == [2]
-    assert billing.outcomes() == ["completed"]
 
 
-def test_own_run_with_completed_steps_stands_for_its_tick(schedules, store):
+def test_repair_keeps_the_completed_steps_of_its_tick_after_run_now_failed(schedules, store):
     billing = Billing(schedules)
     charge = graphs.step("charge")
     invoice = graphs.step("invoice", "charge", data="$(run.date)")
@@ -108,23 +106,30 @@ def test_own_run_with_completed_steps_stands_for_its_tick(schedules, store):
     store.settle(complete(store.start()))
     billing.work(fail)
     fail_by_hand(billing)
-    billing.retry_by_filter()
+    schedules.send(RepairScheduler("s", RepairOptions(0, include=(Inclusion.MANUAL,))))
+    schedules.fire()
     assert [delivery.name for delivery in store.claim(10)] == ["invoice"]
 
 
-def test_removed_manual_run_does_not_stand_for_its_tick(billing, store):
-    store.send(DeleteJob(fail_by_hand(billing)))
-    assert billing.retry_by_filter()[0] == {}
+def assert_left_to_a_repair(billing, result):
+    """Check that a filter names the tick's other run, and that a repair completes the day once."""
+    assert "may have done its work" in result.skip_reasons["TICK_HAS_OTHER_RUN"]
     billing.work()
-    assert billing.outcomes() == ["completed"]
-
-
-def test_filter_that_does_not_select_the_manual_run_retries_the_own_run(billing, store):
-    fail_by_hand(billing, lambda: billing.run_template(run_time_ms=at(2, 2)))
-    store.send(BulkBatch(BulkAction.RETRY, JobFilter(scheduler="s", states=[State.FAILED])))
-    billing.work()
+    assert billing.invoiced == []
+    billing.edit(**TARGETS["job"])
+    billing.repair(include=(Inclusion.MANUAL,), from_start=True)
     assert billing.invoiced == [2]
-    assert billing.outcomes() == ["completed"]
+
+
+def test_removed_manual_run_still_leaves_its_tick_out(billing, store):
+    store.send(DeleteJob(fail_by_hand(billing)))
+    assert_left_to_a_repair(billing, store.send(FILTERS["retry"]))
+
+
+def test_filter_that_does_not_select_the_manual_run_retries_nothing(billing, store):
+    fail_by_hand(billing, lambda: billing.run_template(run_time_ms=at(2, 2)))
+    failures = JobFilter(scheduler="s", states=[State.FAILED])
+    assert_left_to_a_repair(billing, store.send(BulkBatch(BulkAction.RETRY, failures)))
 
 
 def fail_in_another_queue(billing, start):
@@ -154,50 +159,47 @@ def with_letter(schedules, store):
     return billing
 
 
-@pytest.mark.parametrize("start", RIVALS.values(), ids=list(RIVALS))
+@pytest.mark.parametrize("second", RIVALS.values(), ids=list(RIVALS))
 @pytest.mark.parametrize("command", FILTERS.values(), ids=list(FILTERS))
-def test_later_failure_outside_a_filter_holds_no_run_back(with_letter, store, start, command):
-    fail_in_another_queue(with_letter, start)
-    store.send(command)
+def test_filter_that_misses_the_latest_run_says_so(with_letter, store, second, command):
+    fail_in_another_queue(with_letter, second)
+    assert list(store.send(command).skip_reasons) == ["TICK_HAS_OTHER_RUN"]
     with_letter.work()
-    assert with_letter.invoiced == [2]
+    assert with_letter.invoiced == []
 
 
 @pytest.mark.parametrize("second", RIVALS.values(), ids=list(RIVALS))
 @pytest.mark.parametrize("third", RIVALS.values(), ids=list(RIVALS))
 @pytest.mark.parametrize("command", FILTERS.values(), ids=list(FILTERS))
-def test_filter_that_misses_the_latest_failure_runs_only_one_of_the_others(
-    with_letter, store, second, third, command
-):
+def test_filter_runs_one_of_three_failures(with_letter, store, second, third, command):
     fail_by_hand(with_letter, lambda: second(with_letter))
-    fail_in_another_queue(with_letter, third)
-    store.send(command)
-    with_letter.work()
+    fail_by_hand(with_letter, lambda: third(with_letter))
+    for _ in range(2):
+        store.send(command)
+        with_letter.work()
     assert with_letter.invoiced == [2]
 
 
-def test_redrive_adds_a_removed_job_although_a_later_failure_has_no_letter(with_letter, store):
+def test_redrive_leaves_out_a_removed_job_after_a_later_run(with_letter, store):
     store.send(DeleteJob(own_run(with_letter)))
     fail_in_another_queue(with_letter, RIVALS["trigger"])
-    store.send(FILTERS["redrive"])
-    with_letter.work()
-    assert with_letter.invoiced == [2]
+    assert_left_to_a_repair(with_letter, store.send(FILTERS["redrive"]))
 
 
-def test_redrive_sends_back_only_the_own_run_after_a_failed_manual_run(with_letter, store):
+def test_redrive_sends_back_only_run_now_if_that_failed_after_the_tick(with_letter, store):
     manual = fail_by_hand(with_letter)
     store.send(FILTERS["redrive"])
     with_letter.work()
     assert with_letter.invoiced == [2]
-    assert with_letter.outcomes() == ["completed"]
-    assert store.job(manual).state is State.FAILED
+    assert store.job(manual).state is State.COMPLETED
 
 
-def test_repair_retries_the_own_run_after_a_failed_manual_run(billing):
+def test_filter_leaves_out_a_failed_run_now_once_its_tick_is_repaired(billing):
     fail_by_hand(billing)
-    [planned] = billing.repair().ticks
-    assert "stands for it" not in planned.reason
-    assert billing.outcomes() == ["completed"]
+    assert billing.repair().selected == 0
+    billing.repair(include=(Inclusion.MANUAL,))
+    assert list(billing.retry_by_filter()[0]) == ["TICK_COMPLETED"]
+    assert billing.invoiced == [2]
 
 
 def time_in_step(billing):
@@ -235,122 +237,55 @@ def complete_next(store):
     "use_time",
     [time_in_step, time_in_tree, time_in_header, time_in_nested_template, time_in_parameter],
 )
-def test_trigger_with_another_time_as_its_input_only_warns(schedules, store, use_time):
+def test_run_now_leaves_its_tick_out_whatever_the_template_reads(schedules, store, use_time):
     billing = Billing(schedules)
     use_time(billing)
     billing.fail_until(at(2, 9))
     run = schedules.trigger()
     complete_next(store)
     [planned] = billing.plan().ticks
-    assert planned.action is Action.RETRY
+    assert planned.action is Action.NONE
     assert f"run {ids.encode(run.created_ms, run.number)} may have done" in planned.reason
-    reasons, [warning] = billing.retry_by_filter()
-    assert reasons == {}
-    assert "may have done its work" in warning
+    assert list(billing.retry_by_filter()[0]) == ["TICK_HAS_OTHER_RUN"]
 
 
-@pytest.mark.parametrize(
-    ("run_time_ms", "action"), [(at(2, 2), Action.NONE), (at(2, 3), Action.RETRY)]
-)
-def test_template_that_uses_its_time_needs_the_exact_time(schedules, store, run_time_ms, action):
-    billing = Billing(schedules)
-    time_in_step(billing)
-    billing.fail_until(at(2, 9))
-    billing.run_template(run_time_ms=run_time_ms)
-    complete_next(store)
-    assert billing.plan().ticks[0].action is action
-
-
-@pytest.mark.parametrize("run_time_ms", [0, at(2, 3)])
-@pytest.mark.parametrize(("hour", "action"), [(2, Action.NONE), (3, Action.RETRY)])
-def test_parameter_needs_the_exact_time(schedules, store, run_time_ms, hour, action):
+@pytest.mark.parametrize("run_time_ms", [0, at(2, 2), at(2, 3)])
+@pytest.mark.parametrize("hour", [2, 3])
+def test_template_run_leaves_a_tick_out_whatever_time_it_names(schedules, store, run_time_ms, hour):
     billing = Billing(schedules)
     time_in_parameter(billing)
     billing.fail_until(at(2, 9))
     given = json.dumps({"at": f"2040-04-02T0{hour}:00:00.000Z"})
     billing.run_template(run_time_ms=run_time_ms, parameters_json=given)
     complete_next(store)
-    assert billing.plan().ticks[0].action is action
-
-
-@pytest.mark.parametrize(
-    "fields",
-    [
-        {"data": "$$(run.time)"},
-        {"job": {"custom_id": "invoice-$(run.time)"}},
-        {"job": {"labels": {"started": "$(run.time)"}}},
-    ],
-)
-def test_escaped_reference_custom_id_or_label_is_not_an_input(schedules, fields):
-    billing = Billing(schedules)
-    billing.put_template(graphs.template_nodes(graphs.step("invoice", **fields)))
-    billing.fail_until(at(2, 9))
-    schedules.trigger()
     assert billing.plan().ticks[0].action is Action.NONE
-
-
-def test_filter_retries_both_failures_if_their_times_differ(schedules, store):
-    billing = Billing(schedules)
-    time_in_step(billing)
-    billing.fail_until(at(2, 9))
-    fail_by_hand(billing)
-    billing.retry_by_filter()
-    assert sorted(json.loads(delivery.data) for delivery in store.claim(10)) == [
-        "2040-04-02T02:00:00.000Z",
-        "2040-04-02T09:00:01.000Z",
-    ]
+    assert billing.plan(include=(Inclusion.MANUAL,)).ticks[0].action is Action.RETRY
 
 
 @pytest.mark.parametrize(
     "change",
-    [{"run_time_ms": at(3, 2)}, {"run_time_ms": 0}],
-    ids=["given time", "current time"],
+    [
+        {"run_time_ms": at(3, 2)},
+        {"run_time_ms": 0},
+        {"run_time_ms": at(2, 2), "time_zone": "America/Los_Angeles"},
+        {"run_time_ms": at(2, 2), "parameters_json": '{"batch":1}'},
+    ],
+    ids=["given time", "current time", "zone", "parameter"],
 )
-def test_rerun_for_another_date_does_not_count_for_the_old_one(billing, change):
+def test_changed_rerun_completes_no_tick_and_concerns_all_earlier_ones(billing, change):
     first = own_run(billing)
     billing.fail_until(at(3, 9))
     billing.run_template(repeats=first, **change)
     billing.work()
-    assert billing.plan().ticks[0].action is Action.RETRY
+    assert billing.outcomes() == ["failed", "failed"]
+    assert billing.plan().selected == 0
+    assert billing.plan(include=(Inclusion.MANUAL,)).selected == 2
 
 
-def test_rerun_without_a_time_counts_on_the_date_of_its_tick(billing):
-    billing.run_template(repeats=own_run(billing))
+def test_unchanged_rerun_completes_its_tick(billing):
+    billing.run_template(repeats=own_run(billing), run_time_ms=at(2, 2))
     billing.work()
-    assert billing.repair().selected == 0
-    assert billing.invoiced == [2]
-
-
-def test_rerun_for_another_date_counts_for_that_date(billing):
-    first = own_run(billing)
-    billing.fail_until(at(3, 9))
-    billing.run_template(repeats=first, run_time_ms=at(3, 2))
-    billing.work()
-    billing.repair()
-    assert billing.invoiced == [3, 2]
-
-
-def test_rerun_in_a_zone_with_another_date_does_not_count_for_the_old_one(billing):
-    zone = "America/Los_Angeles"
-    billing.run_template(repeats=own_run(billing), run_time_ms=at(2, 2), time_zone=zone)
-    billing.work()
-    billing.repair()
-    assert billing.invoiced == [1, 2]
-
-
-@pytest.mark.parametrize(("day", "invoiced"), [("2040-04-02", [2]), ("2040-04-01", [1, 2])])
-def test_rerun_counts_only_if_it_keeps_the_date_in_its_parameters(schedules, store, day, invoiced):
-    billing = Billing(schedules)
-    nodes = graphs.template_nodes(graphs.step("invoice", data="$(params.day)"))
-    declared = [Parameter("day"), Parameter("batch", 2, "5")]
-    store.send(UpsertTemplate("billing", TemplateSpec(nodes, declared)))
-    billing.edit(flow=FlowTarget("billing", '{"day":"$(run.date)"}'))
-    billing.fail_until(at(2, 9))
-    given = json.dumps({"day": day, "batch": 1})
-    billing.run_template(repeats=own_run(billing), run_time_ms=at(2, 2), parameters_json=given)
-    billing.work()
-    billing.repair()
-    assert billing.invoiced == invoiced
+    assert billing.outcomes() == ["completed"]
 
 
 def test_trigger_on_a_later_date_names_both_dates_and_the_completed_steps(schedules, store):
@@ -361,28 +296,24 @@ def test_trigger_on_a_later_date_names_both_dates_and_the_completed_steps(schedu
     billing.advance_to(at(2, 23, 30))
     complete_next(store)
     billing.fail_until(at(3, 8))
-    undone, repeat = store.send(TriggerScheduler("s", dry_run=True)).warnings
+    undone, repeat, _ = store.send(TriggerScheduler("s", dry_run=True)).warnings
     assert "at 2040-04-02T23:30:00+00:00, failed. This extra run has the date 2040-04-03" in undone
     assert repeat.endswith("these completed steps would run again: 'charge'.")
 
 
-def test_trigger_on_a_later_date_makes_every_route_warn_and_none_skip(schedules):
+def test_trigger_on_a_later_date_concerns_the_tick_before_it(schedules):
     billing = Billing(schedules, "0 18 * * 1")
     billing.fail_until(at(5, 8))
     schedules.trigger()
     billing.work()
-    [planned] = billing.plan().ticks
-    assert planned.action is Action.RETRY
-    assert "may have done its work" in planned.reason
+    assert billing.plan().selected == 0
+    assert list(billing.retry_by_filter()[0]) == ["TICK_HAS_OTHER_RUN"]
     [warning] = schedules.send(TriggerScheduler("s", tick_at_ms=at(2, 18), dry_run=True)).warnings
     assert "may have done its work" in warning
-    reasons, [warning] = billing.retry_by_filter()
-    assert reasons == {}
-    assert "may have done its work" in warning
 
 
-@pytest.mark.parametrize(("hour", "has_doubt"), [(-1, False), (1, True)])
-def test_trigger_before_the_tick_of_its_date_is_a_doubt(schedules, hour, has_doubt):
+@pytest.mark.parametrize("hour", [-1, 1])
+def test_trigger_does_not_concern_a_later_tick(schedules, hour):
     billing = Billing(schedules)
     billing.live_until(at(3) + hour * 3_600_000)
     schedules.trigger()
@@ -390,15 +321,13 @@ def test_trigger_before_the_tick_of_its_date_is_a_doubt(schedules, hour, has_dou
     billing.fail_until(at(3, 9))
     planned = billing.plan().ticks[-1]
     assert planned.action is Action.RETRY
-    assert ("may have done its work" in planned.reason) is has_doubt
+    assert planned.reason == ""
 
 
-def test_retry_of_a_trigger_warns_if_the_tick_of_its_date_has_since_completed(schedules):
+def test_filter_retries_a_trigger_that_came_after_a_completed_tick(schedules):
     billing = Billing(schedules)
     billing.live_until(at(3, 1))
     schedules.trigger()
     billing.work(fail)
     billing.live_until(at(3, 9))
-    reasons, [warning] = billing.retry_by_filter()
-    assert reasons == {}
-    assert "already completed this tick" in warning
+    assert billing.retry_by_filter() == ({}, [])

@@ -1,14 +1,13 @@
 """Runs that block a schedule from a queue which it no longer uses."""
 
-import math
-
 import pytest
 
+from anvilmq_broker.domain.messages.flows import CancelFlow
 from anvilmq_broker.domain.messages.graphs import RunLimit
-from anvilmq_broker.domain.messages.queues import ApplyQueue, QueueSettings
+from anvilmq_broker.domain.messages.repairs import Action, Inclusion
 from anvilmq_broker.domain.messages.schedulers import FlowTarget, TriggerScheduler
 from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
-from anvilmq_broker.domain.messages.tick_history import Outcome
+from anvilmq_broker.domain.messages.tick_history import ListTicks, Outcome
 from anvilmq_broker.domain.state import Concurrency
 from tests.support import graphs
 from tests.support.bundles import complete, fail, release
@@ -40,10 +39,9 @@ def with_slot(hourly, queue, limit=1, **fields):
     hourly.define("new", job=None, flow=FlowTarget("outer"), **fields)
 
 
-def correct_queue(schedules, define, unserved_ms):
+def correct_queue(schedules, define):
     """Start a run in the old queue, and correct the template before the next tick."""
     hourly = Hourly(schedules)
-    schedules.store.store.unserved_ms = lambda _queue: unserved_ms
     define(hourly, "old")
     schedules.after(HOUR, HOUR)
     schedules.after(MINUTE, MINUTE)
@@ -53,24 +51,33 @@ def correct_queue(schedules, define, unserved_ms):
     return hourly
 
 
-@pytest.mark.parametrize("define", [nested, nested_first, with_slot])
-@pytest.mark.parametrize(("unserved_ms", "cancelled"), [(math.inf, [1]), (HOUR - 1, [])])
-def test_run_is_cancelled_after_a_whole_interval_without_a_worker(
-    schedules, define, unserved_ms, cancelled
-):
-    hourly = correct_queue(schedules, define, unserved_ms)
-    schedules.after(HOUR, HOUR)
-    assert hourly.ticks(Outcome.CANCELLED) == cancelled
+def cancel_tick(store, index):
+    store.send(CancelFlow(store.query(ListTicks("s")).ticks[index].run))
 
 
 @pytest.mark.parametrize("define", [nested, nested_first, with_slot])
-def test_interval_counts_only_while_the_broker_is_up(schedules, define):
-    hourly = correct_queue(schedules, define, math.inf)
-    schedules.serving_since_ms = schedules.store.now_ms
-    schedules.after(59 * MINUTE, 59 * MINUTE)
+def test_broker_does_not_cancel_a_run_that_is_not_stranded_or_blocks_no_tick(schedules, define):
+    hourly = correct_queue(schedules, define)
+    schedules.after(5 * HOUR, HOUR)
     assert hourly.ticks(Outcome.CANCELLED) == []
-    schedules.after(HOUR, HOUR)
-    assert hourly.ticks(Outcome.CANCELLED) == [1]
+    assert hourly.ticks(Outcome.COMPLETED) == []
+
+
+@pytest.mark.parametrize("define", [nested, nested_first, with_slot])
+def test_cancelling_and_repairing_from_the_start_recovers_the_tick(schedules, store, define):
+    hourly = correct_queue(schedules, define)
+    cancel_tick(store, 0)
+    [planned] = hourly.repair(include=(Inclusion.CANCELLED,)).ticks
+    assert planned.action is Action.NONE
+    assert planned.reason == (
+        "a retry would wait in queue 'old', which the scheduler no longer uses; "
+        "add --include old-queue; --from-start would start a new run"
+    )
+    hourly.repair(include=(Inclusion.CANCELLED,), from_start=True)
+    store.settle(*map(complete, store.claim(1, "first")))
+    graphs.run_deferred_work(store)
+    store.settle(complete(store.start("new")))
+    assert hourly.ticks(Outcome.COMPLETED) == [1]
 
 
 def test_run_in_the_new_queue_of_a_nested_template_is_not_cancelled(schedules, store):
@@ -84,80 +91,43 @@ def test_run_in_the_new_queue_of_a_nested_template_is_not_cancelled(schedules, s
 
 @pytest.mark.parametrize("define", [nested, nested_first, with_slot])
 def test_run_in_a_current_queue_is_never_cancelled(schedules, define):
-    hourly = correct_queue(schedules, define, math.inf)
+    hourly = correct_queue(schedules, define)
     define(hourly, "old")
     schedules.after(2 * HOUR, HOUR)
     assert hourly.ticks(Outcome.CANCELLED) == []
 
 
-@pytest.mark.parametrize(("unserved_ms", "started"), [(math.inf, 1), (0, 0)])
-def test_abandoned_backfill_gives_up_its_slot(schedules, store, unserved_ms, started):
+@pytest.mark.parametrize("policy", [Concurrency.ALLOW, Concurrency.FORBID, Concurrency.COALESCE])
+def test_backfill_in_an_old_queue_keeps_its_slot_until_it_is_cancelled(schedules, store, policy):
     hourly = Hourly(schedules)
-    store.store.unserved_ms = lambda _queue: unserved_ms
-    with_slot(hourly, "old")
-    schedules.send(TriggerScheduler("s", tick_at_ms=store.now_ms - HOUR))
-    with_slot(hourly, "new")
-    schedules.after(HOUR, HOUR)
-    assert len(store.claim(9, "new")) == started
-
-
-def test_one_tick_clears_the_runs_that_wait_behind_an_abandoned_one(schedules, store):
-    hourly = Hourly(schedules)
-    store.store.unserved_ms = lambda _queue: math.inf
-    with_slot(hourly, "old")
-    schedules.after(5 * HOUR, HOUR)
-    with_slot(hourly, "new")
-    schedules.after(HOUR, HOUR)
-    assert hourly.ticks(Outcome.CANCELLED) == [1, 2, 3, 4, 5]
-    assert len(store.claim(9, "new")) == 1
-
-
-def test_backfill_does_not_inherit_the_slot_of_a_replaced_run(schedules, store):
-    hourly = Hourly(schedules)
-    store.store.unserved_ms = lambda _queue: math.inf
-    with_slot(hourly, "old", concurrency_policy=Concurrency.FORBID)
-    schedules.after(HOUR, HOUR)
-    schedules.send(TriggerScheduler("s", tick_at_ms=store.now_ms - HOUR))
-    with_slot(hourly, "new", concurrency_policy=Concurrency.FORBID)
-    schedules.after(HOUR, HOUR)
-    assert len(store.claim(9, "new")) == 1
-
-
-@pytest.mark.parametrize("policy", [Concurrency.FORBID, Concurrency.COALESCE])
-def test_slot_is_freed_for_a_run_that_is_already_in_line(schedules, store, policy):
-    hourly = Hourly(schedules)
-    store.store.unserved_ms = lambda _queue: 0
     with_slot(hourly, "old", concurrency_policy=policy)
-    schedules.send(TriggerScheduler("s", tick_at_ms=store.now_ms - HOUR))
+    backfill = schedules.send(TriggerScheduler("s", tick_at_ms=store.now_ms - HOUR)).run
     with_slot(hourly, "new", concurrency_policy=policy)
     schedules.after(2 * HOUR, HOUR)
     assert store.claim(9, "new") == []
-    store.store.unserved_ms = lambda _queue: math.inf
-    schedules.after(HOUR, HOUR)
+    store.send(CancelFlow(backfill))
     assert len(store.claim(9, "new")) == 1
 
 
-def test_next_holder_in_another_old_queue_gets_time_for_a_worker(schedules, store):
+def test_tick_replaces_a_stranded_run_that_holds_the_slot(schedules, store):
     hourly = Hourly(schedules)
-    store.store.unserved_ms = lambda _queue: math.inf
-    with_slot(hourly, "old")
+    with_slot(hourly, "old", concurrency_policy=Concurrency.FORBID)
     schedules.after(HOUR, HOUR)
-    with_slot(hourly, "on-demand")
-    schedules.trigger()
-    with_slot(hourly, "new")
+    with_slot(hourly, "new", concurrency_policy=Concurrency.FORBID)
     schedules.after(HOUR, HOUR)
-    assert len(store.claim(9, "on-demand")) == 1
+    assert hourly.ticks(Outcome.CANCELLED) == [1]
+    assert len(store.claim(9, "new")) == 1
 
 
 def test_run_that_leaves_a_slot_free_is_not_cancelled(schedules):
-    hourly = correct_queue(schedules, lambda hourly, queue: with_slot(hourly, queue, 2), math.inf)
+    hourly = correct_queue(schedules, lambda hourly, queue: with_slot(hourly, queue, 2))
     schedules.after(HOUR, HOUR)
     assert hourly.ticks(Outcome.CANCELLED) == []
 
 
 @pytest.mark.parametrize("policy", [Concurrency.FORBID, Concurrency.REPLACE])
 @pytest.mark.parametrize(("cleanup_queue", "count"), [("locks", 1), ("old", 0)])
-def test_clean_up_runs_unless_it_is_in_the_old_queue(
+def test_tick_waits_for_clean_up_unless_it_is_in_the_old_queue(
     schedules, store, policy, cleanup_queue, count
 ):
     def define(hourly, queue):
@@ -166,69 +136,57 @@ def test_clean_up_runs_unless_it_is_in_the_old_queue(
         graphs.store_template(store, "outer", load, finally_steps=[unlock])
         hourly.define("new", job=None, flow=FlowTarget("outer"), concurrency_policy=policy)
 
-    correct_queue(schedules, define, math.inf)
+    correct_queue(schedules, define)
     schedules.after(HOUR, HOUR)
-    cleanups = store.claim(9, cleanup_queue)
+    cleanups = store.claim(9, "locks")
     assert len(cleanups) == count
-    for delivery in cleanups:
-        store.settle(complete(delivery))
+    store.settle(*map(complete, cleanups))
     schedules.after(MINUTE, MINUTE)
     assert len(store.claim(9, "new")) == 1
-
-
-def test_job_that_has_only_just_become_due_may_still_get_a_worker(schedules, store):
-    hourly = Hourly(schedules)
-    store.store.unserved_ms = lambda _queue: math.inf
-    nested(hourly, "old")
-    schedules.after(HOUR + 59 * MINUTE, MINUTE)
-    store.settle(complete(store.start("first")))
-    nested(hourly, "new")
-    schedules.after(MINUTE, MINUTE)
-    assert hourly.ticks(Outcome.CANCELLED) == []
-
-
-@pytest.mark.parametrize("define", [nested, nested_first, with_slot])
-def test_run_in_a_paused_queue_is_not_cancelled(schedules, store, define):
-    hourly = correct_queue(schedules, define, math.inf)
-    store.send(ApplyQueue("old", QueueSettings(), paused=True))
-    schedules.after(HOUR, HOUR)
-    assert hourly.ticks(Outcome.CANCELLED) == []
 
 
 def repair_in_old_queue(schedules, policy):
     """Fail a run, move its template to another queue, and retry the run in a repair."""
     hourly = Hourly(schedules)
-    schedules.store.store.unserved_ms = lambda _queue: 0
     with_slot(hourly, "old", concurrency_policy=policy)
     schedules.after(HOUR, HOUR)
     schedules.store.settle(fail(schedules.store.start("old")))
     with_slot(hourly, "new", concurrency_policy=policy)
-    hourly.repair()
+    hourly.repair(include=(Inclusion.OLD_QUEUE,))
     return hourly
 
 
-@pytest.mark.parametrize("policy", [Concurrency.FORBID, Concurrency.REPLACE, Concurrency.ALLOW])
-def test_repair_whose_last_worker_returned_its_job_does_not_stop_the_schedule(
-    schedules, store, policy
-):
+@pytest.mark.parametrize("policy", [Concurrency.FORBID, Concurrency.REPLACE])
+def test_repair_that_no_old_worker_starts_does_not_stop_the_schedule(schedules, policy):
     hourly = repair_in_old_queue(schedules, policy)
-    store.settle(release(store.start("old")))
-    store.store.unserved_ms = lambda _queue: math.inf
     hourly.work(2.5)
     assert hourly.ticks(Outcome.CANCELLED) == [1]
     assert hourly.completed == [2, 3]
 
 
-def test_repair_in_an_old_queue_with_a_busy_worker_is_not_cancelled(schedules, store):
+def test_repair_whose_last_worker_returned_its_job_waits_to_be_cancelled(schedules, store):
     hourly = repair_in_old_queue(schedules, Concurrency.FORBID)
-    schedules.after(70 * MINUTE, 10 * MINUTE)
-    store.settle(complete(store.start("old")))
+    store.settle(release(store.start("old")))
+    hourly.work(1.5)
+    assert hourly.completed == []
+    cancel_tick(store, -1)
+    hourly.work(1)
+    assert hourly.completed == [2, 3]
+
+
+def test_old_worker_has_until_the_next_tick_to_start_a_repair(schedules, store):
+    hourly = repair_in_old_queue(schedules, Concurrency.FORBID)
+    schedules.after(50 * MINUTE, 10 * MINUTE)
+    delivery = store.start("old")
+    schedules.after(20 * MINUTE, 10 * MINUTE)
+    store.settle(complete(delivery))
     hourly.work(0.5)
     assert hourly.ticks(Outcome.COMPLETED) == [1, 2]
 
 
 def test_repair_whose_old_queue_lacks_the_handler_costs_no_tick(schedules, store):
     hourly = repair_in_old_queue(schedules, Concurrency.FORBID)
+    store.settle(release(store.start("old"), no_handler=True))
     schedules.after(HOUR, HOUR)
     while deliveries := store.claim(1, "old"):
         store.settle(release(deliveries[0], no_handler=True))
@@ -240,7 +198,6 @@ def test_repair_whose_old_queue_lacks_the_handler_costs_no_tick(schedules, store
 def test_backfill_of_a_completed_tick_keeps_its_slot(schedules, store):
     # The tick would still count as completed, so no repair could recover this work.
     hourly = Hourly(schedules)
-    store.store.unserved_ms = lambda _queue: math.inf
     with_slot(hourly, "old")
     schedules.after(HOUR, HOUR)
     store.settle(complete(store.start("old")))
