@@ -45,7 +45,8 @@ spec:
         type: object
         description: >-
           FlowRun runs a FlowTemplate once. Its Succeeded condition is Unknown until the flow finishes, and then becomes
-          True or False. It is Unknown again while a failed flow is retried.
+          True or False. It is Unknown again while a failed flow is retried. The annotation anvilmq.io/recreate-policy
+          says whether a FlowRun that is deleted and created again runs again (RunAgain) or not (KeepOutcome).
         required: [spec]
         properties:
           spec:

@@ -39,6 +39,10 @@ spec:
       type: boolean
       jsonPath: .spec.suspend
       description: Whether the schedule is suspended.
+    - name: Active
+      type: integer
+      jsonPath: .status.active
+      description: Number of runs that have not finished.
     - name: Last
       type: date
       jsonPath: .status.lastScheduleTime
@@ -72,6 +76,7 @@ spec:
       jsonPath: .metadata.creationTimestamp
     - name: Description
       type: string
+      priority: 1
       jsonPath: .status.description
       description: Human-readable description of the schedule.
     - name: Problem
@@ -642,6 +647,14 @@ spec:
                     type: string
                     description: Why the request failed. It is still pending if neither this nor jobId is set.
                     maxLength: 1024
+              active:
+                type: integer
+                format: int32
+                description: >-
+                  Number of runs that are running or waiting to run, other than backfills. It can be too low while they
+                  have over 1,000 unfinished jobs.
+                minimum: 0
+                maximum: 1000
               consecutiveFailures:
                 type: integer
                 format: int64

@@ -855,7 +855,7 @@ class JobLogLine(_message.Message):
     def __init__(self, at_ms: _Optional[int] = ..., level: _Optional[str] = ..., line: _Optional[str] = ..., attempt: _Optional[int] = ...) -> None: ...
 
 class RunHealth(_message.Message):
-    __slots__ = ("last_result", "last_message", "last_success_at_ms", "consecutive_failures", "unserved_queue", "blocked", "overdue_at_ms", "overdue", "failures", "backfill_failures", "repair", "undone")
+    __slots__ = ("last_result", "last_message", "last_success_at_ms", "consecutive_failures", "unserved_queue", "blocked", "overdue_at_ms", "overdue", "failures", "backfill_failures", "repair", "undone", "active_runs")
     LAST_RESULT_FIELD_NUMBER: _ClassVar[int]
     LAST_MESSAGE_FIELD_NUMBER: _ClassVar[int]
     LAST_SUCCESS_AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -868,6 +868,7 @@ class RunHealth(_message.Message):
     BACKFILL_FAILURES_FIELD_NUMBER: _ClassVar[int]
     REPAIR_FIELD_NUMBER: _ClassVar[int]
     UNDONE_FIELD_NUMBER: _ClassVar[int]
+    ACTIVE_RUNS_FIELD_NUMBER: _ClassVar[int]
     last_result: JobState
     last_message: str
     last_success_at_ms: int
@@ -880,7 +881,8 @@ class RunHealth(_message.Message):
     backfill_failures: FailedRuns
     repair: Repair
     undone: UndoneTicks
-    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ..., overdue_at_ms: _Optional[int] = ..., overdue: bool = ..., failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., backfill_failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., repair: _Optional[_Union[Repair, _Mapping]] = ..., undone: _Optional[_Union[UndoneTicks, _Mapping]] = ...) -> None: ...
+    active_runs: int
+    def __init__(self, last_result: _Optional[_Union[JobState, str]] = ..., last_message: _Optional[str] = ..., last_success_at_ms: _Optional[int] = ..., consecutive_failures: _Optional[int] = ..., unserved_queue: _Optional[str] = ..., blocked: _Optional[_Union[Blocked, _Mapping]] = ..., overdue_at_ms: _Optional[int] = ..., overdue: bool = ..., failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., backfill_failures: _Optional[_Union[FailedRuns, _Mapping]] = ..., repair: _Optional[_Union[Repair, _Mapping]] = ..., undone: _Optional[_Union[UndoneTicks, _Mapping]] = ..., active_runs: _Optional[int] = ...) -> None: ...
 
 class UndoneTicks(_message.Message):
     __slots__ = ("failed", "cancelled", "skipped", "missed", "first_date", "needs_attention")

@@ -296,7 +296,7 @@ _WAIT_MESSAGES: Final[dict[int, str]] = {
     types.WAIT_REASON_PARALLELISM: "its step is already running as many items as its parallelism allows",
     types.WAIT_REASON_SLOT: "{slot}",
     types.WAIT_REASON_APPROVAL: "waiting for the signal {steps} (send it with `anvilmq job signal {own_id} {steps}`)",
-    types.WAIT_REASON_NO_WORKER: "no worker serves this queue (start one for it)",
+    types.WAIT_REASON_NO_WORKER: "no worker serves this queue (start one, or wait for its WorkerPool to do so)",
     types.WAIT_REASON_NEXT: "ready to run when a worker has a free slot ({ahead} ahead of it)",
     types.WAIT_REASON_DEDUPLICATION: "job {job} with the same deduplication ID has not finished",
     types.WAIT_REASON_SUSPECT: (

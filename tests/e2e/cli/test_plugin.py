@@ -153,6 +153,12 @@ def test_read_only_token_is_used_if_no_other_secret_is_allowed(plugin):
     assert "using the read-only token" in plugin.run("job list")
 
 
+def test_user_who_cannot_read_any_token_is_told_which_role_to_ask_for(plugin):
+    forbidden = "Error from server (Forbidden): no access"
+    plugin.cluster |= {f"secret/anvilmq-{name}": forbidden for name in ("binding", "viewer")}
+    assert "the ClusterRole anvilmq-job-viewer" in plugin.run("job list", code=5)
+
+
 def test_doctor_gives_the_reason_why_the_broker_is_not_ready(plugin):
     ready = {
         "type": "Ready",

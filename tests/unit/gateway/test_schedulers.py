@@ -366,7 +366,7 @@ def test_scheduler_message_includes_all_stored_fields() -> None:
         problem_message="full",
     )
     assert scheduler_message(stored) == pb.Scheduler(
-        health=types_pb2.RunHealth(),
+        health=types_pb2.RunHealth(active_runs=0),
         name="nightly",
         spec=pb.SchedulerSpec(
             schedule=pb.Schedule(cron="@daily", time_zone="Europe/Berlin", limit=9),
@@ -566,7 +566,9 @@ async def test_list_definitions_filters_and_paginates(harness) -> None:
     )
 
     assert first == system_service_pb2.Definition(
-        health=types_pb2.RunHealth(unserved_queue="q", overdue_at_ms=START_MS + 3_601_000),
+        health=types_pb2.RunHealth(
+            active_runs=1, unserved_queue="q", overdue_at_ms=START_MS + 3_601_000
+        ),
         type="DEFINITION_TYPE_SCHEDULER",
         name="nightly",
         owner=OWNER_MESSAGE,

@@ -232,3 +232,13 @@ async def test_scheduler_that_replaces_runs_warns_until_the_template_limits_its_
     ] * is_warned
     await put(harness, "sales", LOAD, workspace=SIZED | {"keepFailedSeconds": 600})
     assert "warnings" not in harness.status("JobScheduler", "often")
+
+
+async def test_progress_counts_the_steps_without_the_job_that_collects_them(harness, admin):
+    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB}]))
+    await apply(harness, "FlowRun", make_run())
+    await poll(harness)
+    assert harness.status(*RUN)["progress"] == "0/1"
+    await work(admin, COMPLETE)
+    await poll(harness)
+    assert harness.status(*RUN)["progress"] == "1/1"

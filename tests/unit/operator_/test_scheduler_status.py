@@ -7,6 +7,7 @@ from anvilmq_operator import conditions
 from anvilmq_operator.clients.statuses import RETRY_MS
 from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2, types_pb2
 from tests.support.sample_shop import Shop
+from tests.unit.operator_ import runs
 from tests.unit.operator_.builders import make_template
 from tests.unit.operator_.harness import make_scheduler
 
@@ -137,3 +138,22 @@ async def test_template_shows_its_failed_run_and_stays_ready(harness):
         "Failed",
         before,
     )
+
+
+async def test_active_counts_unfinished_runs_and_not_their_jobs(harness):
+    steps = [{"name": name, "job": {"queue": "reports", "name": name}} for name in "ab"]
+    await runs.apply(harness, "FlowTemplate", runs.make_graph(steps))
+    scheduler = make_scheduler(concurrencyPolicy="Allow", flow={"templateRef": {"name": "import"}})
+    await runs.apply(harness, "JobScheduler", scheduler)
+    assert (await resync(harness))["active"] == 0
+
+    admin = Admin(harness.link._loopback)
+    for _ in range(2):
+        await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))
+    harness.clock.advance(60_000)
+    assert (await resync(harness))["active"] == 2
+
+    for _ in range(4):
+        await runs.work(admin, runs.COMPLETE)
+    harness.clock.advance(60_000)
+    assert (await resync(harness))["active"] == 0

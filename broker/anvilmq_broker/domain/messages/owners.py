@@ -108,6 +108,7 @@ class RunHealth(Value, frozen=True):
     backfill_failures: FailedRuns | None = None
     repair: Repair | None = None
     undone: UndoneTicks | None = None
+    active_runs: int = 0
 
 
 class LastRun(Value, frozen=True):

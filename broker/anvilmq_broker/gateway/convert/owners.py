@@ -90,6 +90,7 @@ def health_message(health: RunHealth) -> types_pb2.RunHealth:
         backfill_failures=asdict(health.backfill_failures) if health.backfill_failures else None,
         repair=repair_message(health.repair),
         undone=asdict(health.undone) if health.undone else None,
+        active_runs=health.active_runs,
     )
 
 

@@ -20,6 +20,8 @@ from anvilmq_broker.store.rows import scheduler_rows
 
 _MAX_NODES: Final = 200
 """Number of a flow's nodes to check for waiting jobs."""
+_MAX_OPEN_JOBS: Final = 1000
+"""Number of a scheduler's unfinished jobs to examine when counting its runs."""
 _MAX_MESSAGE: Final = 256
 
 
@@ -130,6 +132,7 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
     for name, queue in db.run_rows("last_run_waiting_items", rows, now_ms):
         if queue is not None:
             waiting[name].add(queue)
+    active = {name: count for name, count in db.run_rows("count_open_runs", rows, _MAX_OPEN_JOBS)}
     by_name = {}
     for row in db.run_rows("get_scheduler_results", rows, now_ms - retention.ENDED_SCHEDULER_MS):
         repair, name, result, message, success_ms, consecutive_failures, overdue_ms, *counters = row
@@ -145,6 +148,7 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
             failures=_failed_runs(*counters[:3]),
             backfill_failures=_failed_runs(*counters[3:]),
             repair=_current_repair(repair, now_ms),
+            active_runs=active[name],
         )
     return by_name
 

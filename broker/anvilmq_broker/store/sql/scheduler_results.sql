@@ -97,3 +97,15 @@ SELECT s.name, (
     WHERE g.flow_id = s.last_job_id AND g.job_id <> g.flow_id AND e.held = 1 AND j.state + 0 <= DELAYED
     AND j.run_at <= :now_ms LIMIT 1
 ) FROM rows CROSS JOIN schedulers AS s ON s.name = :name;
+
+-- name: count_open_runs
+-- Count the roots of runs in a page of each scheduler's unfinished jobs.
+-- params: page small
+-- rows: name text
+SELECT s.name, (
+    SELECT count(*) FROM (
+        SELECT j.id, j.flow_id FROM jobs AS j
+        WHERE j.scheduler_id = s.id AND j.scheduler_id IS NOT NULL AND j.state IN (WAITING, DELAYED, ACTIVE, WAITING_CHILDREN)
+        LIMIT :page
+    ) AS checked WHERE coalesce(checked.flow_id, checked.id) = checked.id
+) FROM rows CROSS JOIN schedulers AS s ON s.name = :name;

@@ -260,7 +260,7 @@ class FlowPoller:
             now - self._inspected_ms.get(entry.key, -math.inf)
             < self._ctx.settings.resync_seconds * 500
         )
-        if is_recent and not (reported and run.progress(summary.counts) != entry.progress):
+        if is_recent and not (reported and run.progress(summary) != entry.progress):
             return reported
         self._inspected_ms[entry.key] = now
         try:
@@ -322,8 +322,7 @@ class FlowPoller:
             reported = self._reported_ms.get(entry.key)
             throttled = reported is not None and now - reported < run.PROGRESS_EVERY_MS
             if throttled or (
-                run.progress(summary.counts) == entry.progress
-                and (graph is None or graph.is_reported)
+                run.progress(summary) == entry.progress and (graph is None or graph.is_reported)
             ):
                 return
         self._reported_ms[entry.key] = now

@@ -476,12 +476,17 @@ def finished(
     }
 
 
-def progress(counts: types_pb2.JobCounts) -> str:
+def progress(summary: flow_service_pb2.FlowSummary) -> str:
     """Format the finished and total job counts, such as "3/7"."""
+    counts = summary.counts
     done = counts.completed + counts.failed + counts.cancelled
-    return (
-        f"{done}/{done + counts.waiting + counts.delayed + counts.active + counts.waiting_children}"
-    )
+    total = done + counts.waiting + counts.delayed + counts.active + counts.waiting_children
+    if summary.is_graph and total:
+        # The root of a graph is not a step. It only collects the steps' outcomes.
+        total -= 1
+        if summary.state in TERMINAL_REASONS:
+            done -= 1
+    return f"{done}/{total}"
 
 
 TERMINAL_REASONS: Final = {
@@ -539,7 +544,7 @@ def _open(resource: model.Resource, reason: Reason, message: str, now_ms: int) -
 
 
 def _status_fields(summary: flow_service_pb2.FlowSummary) -> dict[str, Any]:
-    fields = {"progress": progress(summary.counts)}
+    fields = {"progress": progress(summary)}
     return fields | (
         {"startTime": conditions.rfc3339(summary.started_at_ms)} if summary.started_at_ms else {}
     )

@@ -14,7 +14,7 @@ from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Condition, Reason, Status
 from anvilmq_proto.v1 import types_pb2
 
-FIELDS: Final = ("lastResult", "lastSuccessfulTime", "consecutiveFailures", "overdueTime")
+FIELDS: Final = ("lastResult", "lastSuccessfulTime", "consecutiveFailures", "overdueTime", "active")
 _MAX_PROBLEM: Final = 240
 _PROBLEM_TAIL: Final = 60
 """A shortened message keeps this many of its last characters, which name the job."""
@@ -43,7 +43,9 @@ def values(health: types_pb2.RunHealth | None) -> tuple[Any, ...]:
         return ("",) * len(FIELDS)
     succeeded = conditions.rfc3339(health.last_success_at_ms) if health.last_success_at_ms else ""
     overdue_at = conditions.rfc3339(health.overdue_at_ms) if health.overdue_at_ms else ""
-    return _RESULTS.get(health.last_result, ""), succeeded, health.consecutive_failures, overdue_at
+    active = health.active_runs if health.HasField("active_runs") else ""
+    result = _RESULTS.get(health.last_result, "")
+    return result, succeeded, health.consecutive_failures, overdue_at, active
 
 
 def with_problem(status: dict[str, Any]) -> dict[str, Any]:

@@ -73,7 +73,7 @@ def test_payroll_follows_the_shared_holidays(site):
     commit(site, HOLIDAYS)
     # The last day of that month is a Saturday, and the Friday is a holiday.
     wait_for_next_run(site, "2140-12-29T17:00:00Z")
-    assert "up to 30 December 2140" in site.kubectl("get", "jobschedulers", "future")
+    assert "up to 30 December 2140" in site.kubectl("get", "jobschedulers", "future", "-o=wide")
 
     site.kubectl.wait("--for=condition=Ready", "flowtemplate/pay", "jobscheduler/past", timeout=300)
     with pools.connected(site.kubectl) as app:
