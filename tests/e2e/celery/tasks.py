@@ -236,6 +236,13 @@ def crash_once(journal):
     return "survived"
 
 
+@shared_task(name="lost_once", retry_on_worker_lost=True, default_retry_delay=0)
+def lost_once(journal, how):
+    if note(journal, "started") == 1:
+        os.kill(os.getpid(), signal.SIGKILL) if how == "process" else time.sleep(600)
+    return "survived"
+
+
 @shared_task(name="crash_always", acks_late=True, reject_on_worker_lost=True)
 def crash_always():
     os.kill(os.getpid(), signal.SIGKILL)

@@ -7,6 +7,7 @@ import random
 import time
 from collections import Counter
 
+import celery
 import pytest
 from celery import chord
 from celery.exceptions import ChordError, WorkerLostError
@@ -91,3 +92,22 @@ def test_a_stopped_worker_repeats_only_tasks_with_late_acknowledgement(tmp_path,
             ["WorkerLostError"],
         )
         assert (get(late), notes(late_journal)) == ("finished", ["started", "started"])
+
+
+@pytest.mark.parametrize("how", ["process", "worker"])
+def test_lost_task_leaves_a_failed_job_only_if_celery_does_not_retry_it(tmp_path, journal, how):
+    with System("anvilmq", tmp_path, broker_transport_options={"lease": "3s"}) as system:
+        worker = system.start_worker("-c", "1")
+        result = tasks.lost_once.delay(journal, how)
+        if how == "worker":
+            wait_until(lambda: notes(journal))
+            kill(worker)
+            system.start_worker("-c", "1")
+        outcome = get(result)
+        queue = system.anvil.queue("celery")
+        wait_until(lambda: not queue.jobs_sync(states=["active"]))
+        failed = queue.jobs_sync(states=["failed"])
+    if celery.VERSION >= (5, 7):
+        assert (outcome, len(notes(journal)), len(failed)) == ("survived", 2, 0)
+    else:
+        assert (type(outcome), len(notes(journal)), len(failed)) == (WorkerLostError, 1, 1)

@@ -146,6 +146,44 @@ def test_only_a_standalone_beat_with_a_schedule_deletes_and_the_others_stop_its_
     assert "scheduler_deleted: celery.pruned:a" in caplog.text
 
 
+def service(main, name, *entries):
+    """Return an app that has its own queue and task."""
+    app = app_with(main, **{entry: {"task": f"{name}.sweep"} for entry in entries})
+    app.conf.task_default_queue = name
+    return app
+
+
+def test_beat_keeps_the_schedulers_of_another_app_with_its_name(system, caplog):
+    for name in ("billing", "search"):
+        _schedules.hand_over(system.anvil, service("config", name, name), may_delete=True)
+    stored = payloads(system, "config")
+    assert {name: "call" in payload for name, payload in stored.items()} == {
+        "billing": True,
+        "search": True,
+    }
+    assert "run: anvilmq schedule rm celery.config:billing" in caplog.text
+
+
+def test_an_entry_whose_name_another_app_has_taken_stays_in_beat(system, caplog):
+    _schedules.declare(system.anvil, service("taken", "billing", "sweep"))
+    search = service("taken", "search", "sweep")
+    assert _schedules.declare(system.anvil, search) == []
+    assert _schedules.hand_over(system.anvil, search, may_delete=True) == ([], ["sweep"])
+    assert not _schedules.runs_in_workers(system.anvil, search, "sweep")
+    (scheduler,) = system.anvil.schedules_sync(prefix="celery.taken:")
+    assert scheduler.queue == "billing"
+    assert "scheduler_name_taken" in caplog.text
+
+
+def test_beat_still_retires_an_entry_after_its_app_moves_to_another_queue(system):
+    _schedules.hand_over(system.anvil, service("moved", "billing", "a", "b"), may_delete=True)
+    moved = service("moved", "billing", "a")
+    moved.conf.task_default_queue = "invoices"
+    _schedules.hand_over(system.anvil, moved, may_delete=True)
+    (scheduler,) = system.anvil.schedules_sync(prefix="celery.moved:")
+    assert (scheduler.name, scheduler.queue) == ("celery.moved:a", "invoices")
+
+
 def test_a_stored_call_keeps_its_arguments_route_and_weekdays(system):
     arguments = {"args": (Decimal("1.10"),), "kwargs": {"at": START}, "options": {"countdown": 5}}
     beat = app_with(

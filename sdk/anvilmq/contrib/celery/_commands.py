@@ -78,7 +78,7 @@ def replace_beat(sender: Any, **_: object) -> None:
             _apply_if_kept, anvil, celery, kept, sender.scheduler.apply_entry
         )
         output.write(
-            f"`celery beat` must keep running for {kept}, whose arguments or options cannot be stored.\n"
+            f"`celery beat` must keep running for {kept}, whose arguments, options or names cannot be stored.\n"
         )
     else:
         output.write(f"AnvilMQ runs the {len(stored)} schedules, so `celery beat` can exit.\n")

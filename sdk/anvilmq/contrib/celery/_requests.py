@@ -7,8 +7,8 @@ from __future__ import annotations
 import contextlib
 import logging
 import sys
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import Any, Final
 
 from billiard.einfo import ExceptionInfo, ExceptionWithTraceback
 from celery import exceptions, signals, states
@@ -25,6 +25,8 @@ from anvilmq.contrib.celery._messages import Payload
 from anvilmq.outcomes import Outcome, Release, Retry
 
 _log = logging.getLogger("anvilmq.celery")
+
+_ALREADY_STORED: Final = "the result was stored before the worker stopped"
 
 Ending = Exception | str | None
 """The exception that ends a job, or its result."""
@@ -73,7 +75,10 @@ def observe(
         )
         if is_stopping and request.task.acks_late and isinstance(error, exceptions.WorkerLostError):
             return Release("the worker's shutdown ended the task's process")
-        on_failure(info, *args, **options)
+        with _sent_events(request) as events:
+            on_failure(info, *args, **options)
+        if isinstance(error, exceptions.WorkerLostError) and (result := _recovery(events)):
+            return result
         if (
             isinstance(error, exceptions.Reject)
             and not is_requeued
@@ -177,10 +182,42 @@ def lose(consumer: Any, payload: Payload) -> Ending:
     request = _request(consumer, payload)
     error: Exception = exceptions.WorkerLostError("the worker stopped while the task was running")
     if (state := stored_state(request.task.backend, request.id)) == states.SUCCESS:
-        return "the result was stored before the worker stopped"
-    if state not in states.READY_STATES:
+        return _ALREADY_STORED
+    if state in states.READY_STATES:
+        return error
+    with _sent_events(request) as events:
         request.on_failure(_exception_info(error))
-    return error
+    return _recovery(events) or error
+
+
+@contextlib.contextmanager
+def _sent_events(request: Any) -> Iterator[list[str]]:
+    """Collect the types of the events that a request sends, even if events are disabled."""
+    events: list[str] = []
+    send_event = request.send_event
+
+    def record(kind: str, **fields: Any) -> None:
+        events.append(kind)
+        send_event(kind, **fields)
+
+    request.send_event = record
+    try:
+        yield events
+    finally:
+        request.send_event = send_event
+
+
+def _recovery(events: list[str]) -> str | None:
+    """Return the job's result if Celery did not fail a task that lost its worker.
+
+    Since version 5.7, `on_failure` can publish a retry, or accept a result that is already stored.
+    A failed job would then let a dead letter or a manual retry repeat the work.
+    """
+    if "task-retried" in events:
+        return "RETRY"
+    if "task-succeeded" in events:
+        return _ALREADY_STORED
+    return None
 
 
 def report(consumer: Any, ended: Any) -> None:

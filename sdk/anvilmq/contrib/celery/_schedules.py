@@ -9,6 +9,7 @@ new workers overlap during a deployment. These rules allow for that:
   from the workers' code.
 - A worker that has the entry in its own settings uses that version instead of the stored call.
 - A worker also stores its ID, so that another worker can take over the scheduler when it has gone.
+- Two apps can have the same name. Each changes a scheduler only if it has its queue or its task.
 """
 
 from __future__ import annotations
@@ -114,9 +115,12 @@ def declare(
         if only and name not in only:
             continue
         route = _route(celery, entry)
-        if queues is None or route.get("queue", celery.conf.task_default_queue) in queues:
-            _store(anvil, celery, name, entry, {_IN_WORKERS: worker or True})
-            names.append(name)
+        if queues is not None and route.get("queue", celery.conf.task_default_queue) not in queues:
+            continue
+        if _is_taken(anvil, celery, name, entry):
+            continue
+        _store(anvil, celery, name, entry, {_IN_WORKERS: worker or True})
+        names.append(name)
     return names
 
 
@@ -150,7 +154,9 @@ def hand_over(anvil: Anvil, celery: Any, *, may_delete: bool) -> tuple[list[str]
     kept_in_beat = []
     for name, entry in entries.items():
         encoded_call = _encode_call(celery, entry)  # None if the call cannot be stored as JSON.
-        if encoded_call:
+        if _is_taken(anvil, celery, name, entry):
+            kept_in_beat.append(entry.name)
+        elif encoded_call:
             payload: dict[str, Any] = {CALL: encoded_call}
             if not may_delete:
                 # This beat is embedded in a worker and stops with it. Mark the scheduler as stored
@@ -184,6 +190,14 @@ def _retire_others(
     for scheduler in anvil.schedules_sync(prefix=_prefix(celery)):
         if scheduler.owner is not None:
             continue  # A Kubernetes resource manages it.
+        if not _is_own(celery, scheduler.queue, scheduler.job_name):
+            _log.warning(
+                "scheduler_kept: %s, because this app has neither its queue nor its task. If no "
+                "other app uses it, run: anvilmq schedule rm %s",
+                scheduler.name,
+                scheduler.name,
+            )
+            continue
         if scheduler.name not in entries:
             # Do not delete it if beat's schedule is empty, because the schedule may be defined only
             # in the workers' settings.
@@ -191,6 +205,41 @@ def _retire_others(
             _retire(anvil, scheduler.name, is_obsolete)
         elif entries[scheduler.name].name in kept_in_beat:
             _retire(anvil, scheduler.name, is_obsolete=False)
+
+
+def _is_own(celery: Any, queue: str, task: str) -> bool:
+    """Return whether a scheduler with this queue and task belongs to the app, not to a namesake."""
+    # Every app has Celery's built-in tasks.
+    is_built_in = task.startswith("celery.")
+    if task in celery.tasks and not is_built_in:
+        return True
+    if queue == celery.conf.task_default_queue or queue in celery.amqp.queues:
+        return True
+    return any(
+        _route(celery, entry).get("queue") == queue or (entry.task == task and not is_built_in)
+        for entry in _entries(celery).values()
+    )
+
+
+def _is_taken(anvil: Anvil, celery: Any, name: str, entry: Any) -> bool:
+    """Return whether another app's scheduler has this name. If so, log the remedy."""
+    request = wire.GetSchedulerRequest(name=name)
+    try:
+        job = anvil.client.call(wire.GetSchedulerResponse, request).result().scheduler.spec.job
+    except (errors.NotFound, errors.PermissionDenied):
+        return False  # The broker itself refuses to overwrite a scheduler of a forbidden queue.
+    if _is_own(celery, job.queue, job.name):
+        return False
+    _log.error(
+        "scheduler_name_taken: only a running `celery beat` sends %r, because its scheduler runs "
+        "%s in the queue %s for another app. Rename this app, or if that one is gone, run: "
+        "anvilmq schedule rm %s",
+        entry.name,
+        job.name,
+        job.queue,
+        name,
+    )
+    return True
 
 
 def runs_in_workers(anvil: Anvil, celery: Any, name: str) -> bool:
@@ -204,7 +253,10 @@ def runs_in_workers(anvil: Anvil, celery: Any, name: str) -> bool:
         response = anvil.client.call(wire.GetSchedulerResponse, request).result()
     except errors.NotFound:
         return False
-    payload = json.loads(response.scheduler.spec.job.data or "{}")
+    job = response.scheduler.spec.job
+    if not _is_own(celery, job.queue, job.name):
+        return False
+    payload = json.loads(job.data or "{}")
     last = next((run for run in response.recent_runs if run.finished_at_ms), None)
     if last and last.created_at_ms >= response.scheduler.updated_at_ms and CALL not in payload:
         return _UNKNOWN not in last.finish_message
