@@ -573,42 +573,57 @@ async def test_write_that_cannot_be_repeated_is_not_resent_after_a_crash(shop):
 
 
 @pytest.mark.parametrize("name", ["ForeignJob.add", "Queue.info"])
-@pytest.mark.parametrize(
-    "policy", [{"lease_ms": 100_000}, {"lease_ms": LONG_LEASE_MS, "attempt_timeout_ms": 90_000}]
-)
-async def test_handler_with_a_fallback_runs_once_if_a_crash_outlasts_its_limits(shop, name, policy):
-    await shop.start(CALLS[name], **policy)
+@pytest.mark.parametrize("policy", [{}, {"attempt_timeout_ms": 60_000}])
+async def test_handler_with_a_fallback_finishes_once_if_a_crash_outlasts_its_limits(
+    shop, name, policy
+):
+    async def call_and_continue(shop):
+        with pytest.raises(errors.Unavailable):
+            await CALLS[name](shop)
+        await shop.site.clock.sleep(40)
+
+    await shop.start(call_and_continue, lease_ms=100_000, **policy)
     await shop.site.crash_broker()
-    await shop.site.advance(80)
-    assert shop.outcomes == []
-    await shop.site.advance(8)
-    assert shop.outcomes in (["Unavailable"], ["Unreachable"])
-    await shop.site.advance(60)
+    await shop.site.advance(150)
+    assert shop.outcomes == ["returned"]
     await shop.site.start_broker()
     await shop.site.advance(10)
     assert shop.jobs()["caller", types.JOB_STATE_COMPLETED, 1] == 1
 
 
-async def test_step_with_a_fallback_returns_if_a_crash_outlasts_its_timeout(shop):
-    fallbacks = []
+async def test_handler_outlives_its_lease_only_by_the_time_that_it_waited(shop):
+    async def call_and_hang(shop):
+        with pytest.raises(errors.Unavailable):
+            await shop.queue.info()
+        await shop.site.clock.sleep(3_600)
 
-    async def notify() -> None:
-        try:
-            await shop.idle.add(None)
-        except errors.Unavailable:
-            fallbacks.append("logged")
-
-    step = StepOptions("notify", timeout="90s", max_attempts=1)
-    await shop.start(lambda shop: shop.job.step(step, notify), lease_ms=LONG_LEASE_MS)
+    await shop.start(call_and_hang, lease_ms=100_000)
     await shop.site.crash_broker()
-    await shop.site.advance(85)
-    assert fallbacks == []
-    await shop.site.advance(8)
-    assert fallbacks == ["logged"]
-    await shop.site.advance(60)
-    await shop.site.start_broker()
+    await shop.site.advance(165)
+    assert shop.job.cause is None
     await shop.site.advance(10)
+    assert shop.job.cause == "lease_lost"
+
+
+async def test_waiting_after_a_crash_does_not_use_up_the_timeout_of_a_step(shop):
+    async def notify() -> None:
+        await shop.idle.add(None)
+        await shop.site.clock.sleep(20)
+
+    step = StepOptions("notify", timeout="30s", max_attempts=1)
+    await shop.start(lambda shop: shop.job.step(step, notify), lease_ms=LONG_LEASE_MS)
+    await crash(shop.site, 150)
+    await shop.site.advance(30)
     assert shop.outcomes == ["returned"]
+
+
+async def test_last_attempt_that_times_out_during_a_crash_does_not_run_again(shop):
+    await shop.start(
+        lambda shop: shop.site.clock.sleep(3_600), lease_ms=LONG_LEASE_MS, attempt_timeout_ms=20_000
+    )
+    await crash(shop.site, 60)
+    job = await shop.site.job(shop.job_id)
+    assert (job.finish_reason, job.starts) == (types.FINISH_REASON_ATTEMPT_TIMEOUT, 1)
 
 
 async def test_expiring_lease_does_not_shorten_the_timeout_of_a_call(shop):

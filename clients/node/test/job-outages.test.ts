@@ -37,11 +37,7 @@ function outcomeSoFar(outcome: Promise<string>): Promise<string> {
 }
 
 /** Starts a job whose worker connects through a proxy, and returns a way to make its calls. */
-async function startJob(
-  t: TestContext,
-  connection: WorkerOptions["connection"] & object = {},
-  jobOptions: { timeout?: number } = {},
-) {
+async function startJob(t: TestContext, connection: WorkerOptions["connection"] & object = {}) {
   let isRunning = true;
   // This must run before the proxy closes, or the worker would wait to report its job.
   t.after(async () => {
@@ -62,7 +58,7 @@ async function startJob(
     connection: { ...connection, url: proxy.url },
     lockDuration: LEASE_MS,
   });
-  await Promise.all([once(worker, "active"), queue.add("job", 1, jobOptions)]);
+  await Promise.all([once(worker, "active"), queue.add("job", 1)]);
   async function callInJob(call: (job: Job) => Promise<unknown>) {
     return new Promise<{ outcome: Promise<string> }>((resolve) => {
       calls.push((job) => resolve({ outcome: outcomeOf(call(job)) }));
@@ -156,44 +152,35 @@ test("a call from a shared limiter waits only if it is bound to the processor", 
   assert.equal(await other.getWaitingCount(), 1);
 });
 
-test("a call stops waiting in time for its processor to return within its timeout", async (t) => {
-  const skip = controlTimeouts(t);
-  const { other, callInJob, cutOff } = await startJob(t, {}, { timeout: 600_000 });
-  const startedAt = performance.now();
+test("waiting for the broker does not use up the timeout of a step", async (t) => {
+  const { proxy, other, callInJob, cutOff } = await startJob(t);
   await cutOff();
-  const { outcome } = await callInJob(() => other.add("added", 1));
-  await sleep(100);
-  skip(31_000);
-  assert.equal(await outcomeSoFar(outcome), "waiting");
-  // The clock stops three seconds before the timeout, and long before the lease expires.
-  const stopped = t.mock.method(performance, "now", () => startedAt + 597_000);
-  const result = await Promise.race([outcome, sleep(30_000, "waiting", { ref: false })]);
-  stopped.mock.restore();
-  assert.equal(result, "rejected");
+  const add = () => other.add("added", 1).then(() => "added");
+  const step = await callInJob((job) => job.step({ name: "add", timeout: 1000, attempts: 1 }, add));
+  await sleep(OUTAGE_MS);
+  proxy.reset();
+  assert.equal(await step.outcome, "returned");
 });
 
-test("a call stops waiting in time for its step to return within its timeout", async (t) => {
+test("a processor that falls back keeps the time that its call waited", async (t) => {
   const skip = controlTimeouts(t);
-  const { other, callInJob, cutOff } = await startJob(t);
-  const gate = new EventEmitter();
-  let added = Promise.resolve("not started");
-  const addLater = async () => {
-    await once(gate, "open");
-    added = outcomeOf(other.add("added", 1));
-    return added;
+  const proxy = await startProxy(t);
+  const { queue, work } = setup(t);
+  const other = closeAfter(t, new Queue(randomUUID(), { connection: proxy.url }));
+  const events = new EventEmitter();
+  const processor = async (_job: Job, _token: string, signal: AbortSignal) => {
+    const startedAt = performance.now();
+    proxy.refuse();
+    const outcome = outcomeOf(other.add("added", 1));
+    await sleep(OUTAGE_MS);
+    skip(31_000);
+    await Promise.all([outcome, once(signal, "abort")]);
+    events.emit("interrupted", performance.now() - startedAt);
   };
-  await callInJob((job) => job.step({ name: "notify", timeout: 600_000 }, addLater));
-  await until(() => gate.listenerCount("open") === 1);
-  const startedAt = performance.now();
-  await cutOff();
-  gate.emit("open");
-  await sleep(100);
-  skip(31_000);
-  assert.equal(await outcomeSoFar(added), "waiting");
-  const stopped = t.mock.method(performance, "now", () => startedAt + 597_000);
-  const result = await Promise.race([added, sleep(30_000, "waiting", { ref: false })]);
-  stopped.mock.restore();
-  assert.equal(result, "rejected");
+  work(processor, { connection: proxy.url, lockDuration: 12_000 }).on("error", () => {});
+  const [[ranMs]] = await Promise.all([once(events, "interrupted"), queue.add("job", 1)]);
+  // The call waits for about six seconds. A slow machine can only lengthen the run.
+  assert.ok(ranMs > 15_000, `the processor was interrupted after ${ranMs} ms`);
 });
 
 test("a worker replaces a connection that never completes its handshake", async (t) => {

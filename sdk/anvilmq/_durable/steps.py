@@ -25,7 +25,7 @@ from anvilmq._durable.branches import IN_STEP
 from anvilmq._durable.run import LAST_TRY_NEXT, Run
 from anvilmq._jobs import error_reports
 from anvilmq._jobs.attempts import Attempt
-from anvilmq._transport import restarts, threads
+from anvilmq._transport import threads
 from anvilmq._transport.clock import ManualClock
 from anvilmq._transport.iothread import Reply
 from anvilmq._transport.routines import Routine
@@ -167,8 +167,7 @@ class Step:
         )
         token = IN_STEP.set(IN_STEP.get()._replace(name=self._name) if self._is_nested else current)
         try:
-            with call.limiting_waits():
-                return (yield cast("Reply[Any]", call))
+            return (yield cast("Reply[Any]", call))
         finally:
             # A routine that is garbage collected is closed in another context.
             with contextlib.suppress(ValueError):
@@ -328,13 +327,6 @@ class _Try(NamedTuple):
                 stack.enter_context(middleware.step_try(self.run.job, self.name))
             return self._call_sync()
 
-    def limiting_waits(self) -> contextlib.AbstractContextManager[None]:
-        """Keep a call that waits for the broker from using up the step's timeout."""
-        if self.timeout_s is None:
-            return contextlib.nullcontext()
-        clock = self.run.attempt.definition.app.client.clock
-        return restarts.interrupted_at(clock.monotonic() + self.timeout_s)
-
     async def _with_middleware(self) -> Any:
         async with contextlib.AsyncExitStack() as stack:
             for middleware in self.run.middleware:
@@ -400,7 +392,7 @@ class _Try(NamedTuple):
 
 
 class _Extensions:
-    """Gives a try back the time that it has spent waiting for a restarting broker (rule 1.24)."""
+    """Gives a try back the time that it has spent waiting for the broker (rule 1.24)."""
 
     def __init__(self, attempt: Attempt) -> None:
         self._waiting_time = attempt.measure_waiting()

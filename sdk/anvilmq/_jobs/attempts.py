@@ -84,8 +84,8 @@ class Attempt(msgspec.Struct, eq=False):
         outage_until: Monotonic time at which the worker's latest outage ended. It is infinite
             during an outage, and 0 if there has been none.
         gives_up_at: Monotonic time from which an unplanned outage no longer makes calls wait.
-        pending_calls: One item for each call that is waiting for the broker, if the attempt or
-            a step has a timeout. Unlike a counter, a set needs no lock.
+        pending_calls: One item for each call that is waiting for the broker. Unlike a counter, a
+            set needs no lock.
         on_calls_changed: Called after each change of `pending_calls`.
         waiting_time: Set once a step with a timeout has started.
     """
@@ -137,27 +137,27 @@ class Attempt(msgspec.Struct, eq=False):
             return False
         return restarts.is_excused(self.restart_grace_until, error, sent_at, now)
 
-    def calling(self) -> contextlib.AbstractContextManager[None]:
-        """Mark the attempt as waiting for the broker, which pauses its timeout during a restart."""
-        if self.deadline_ms or self.waiting_time is not None:
-            return self._track_call()
-        return contextlib.nullcontext()
-
-    def measure_waiting(self) -> WaitingTime:
-        """Start to measure how long the calls wait for a restart, unless that has begun."""
-        if self.waiting_time is None:
-            clock = self.definition.app.client.clock
-            self.waiting_time = WaitingTime(clock.monotonic, lambda: self.restart_grace_until)
-        return self.waiting_time
+    @property
+    def away_until(self) -> float:
+        """When the latest restart grace period or outage ends or ended, or 0 if there was none."""
+        return max(self.restart_grace_until, self.outage_until)
 
     @contextlib.contextmanager
-    def _track_call(self) -> Iterator[None]:
+    def calling(self) -> Iterator[None]:
+        """Mark the attempt as waiting for the broker, which pauses its limits during an outage."""
         call = object()
         self.set_pending(call, is_pending=True)
         try:
             yield
         finally:
             self.set_pending(call, is_pending=False)
+
+    def measure_waiting(self) -> WaitingTime:
+        """Start to measure how long the calls wait for the broker, unless that has begun."""
+        if self.waiting_time is None:
+            clock = self.definition.app.client.clock
+            self.waiting_time = WaitingTime(clock.monotonic, lambda: self.away_until)
+        return self.waiting_time
 
     def set_pending(self, call: object, *, is_pending: bool) -> None:
         """Add an item to `pending_calls`, or remove it."""

@@ -1,4 +1,4 @@
-"""Measures how long an attempt's calls have waited for a restarting broker (rule 1.24)."""
+"""Measures how long an attempt's calls have waited for an absent broker (rule 1.24)."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from anvilmq._transport import restarts, threads
 
 
 class WaitingTime:
-    """Counts the time in which any call was pending, if a restart grace period overlapped it.
+    """Counts the time in which any call was pending, if an outage overlapped it.
 
     Its methods are thread-safe.
 
     Args:
-        grace_until: Returns when the latest period ends or ended, or 0 if there has been none.
+        away_until: Returns when the latest outage ends or ended, or 0 if there has been none.
     """
 
-    def __init__(self, monotonic: Callable[[], float], grace_until: Callable[[], float]) -> None:
+    def __init__(self, monotonic: Callable[[], float], away_until: Callable[[], float]) -> None:
         self._monotonic = monotonic
-        self._grace_until = grace_until
+        self._away_until = away_until
         self._began_at: dict[object, float] = {}
         self._counted_until = 0.0
         self._total_s = 0.0
@@ -41,8 +41,8 @@ class WaitingTime:
             return self._total_s
 
     def _excused_until(self) -> float:
-        grace_until = self._grace_until()
-        return grace_until + restarts.RECONNECT_S if grace_until else 0.0
+        away_until = self._away_until()
+        return away_until + restarts.RECONNECT_S if away_until else 0.0
 
     def _count(self) -> None:
         if not self._began_at:

@@ -16,7 +16,7 @@ from __future__ import annotations
 import contextlib
 import math
 import random
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextvars import ContextVar
 from typing import Final, Protocol
 
@@ -36,12 +36,6 @@ outage may be a network partition, during which the broker keeps running.
 """
 RECONNECT_S: Final = retry.UNAVAILABLE_WINDOW_S + 1.0
 """How long after the session a waiting call may reconnect."""
-FALLBACK_S: Final = 5.0
-"""In an unplanned outage, calls stop waiting this long before their job would be interrupted.
-
-A call notices within about two seconds. A handler that catches the error can then return in time,
-so that its result is kept.
-"""
 ANNOUNCEMENT_S: Final = 0.25
 """A call can fail this long before its job hears of the outage."""
 _READING_VERBS: Final = ("Get", "BatchGet", "List", "Wait", "Read", "Preview", "Plan")
@@ -76,25 +70,6 @@ class _CommandJob:
         return self._file.locked()
 
 
-class _LimitedCaller:
-    """A part of a job that stops waiting for an unplanned outage before the job does."""
-
-    def __init__(self, job: Caller, gives_up_at: float) -> None:
-        self._job = job
-        self.gives_up_at = gives_up_at
-
-    def waits_after(self, error: errors.CallError, sent_at: float, now: float) -> bool:
-        if now < self.gives_up_at:
-            return self._job.waits_after(error, sent_at, now)
-        return self._job.repeats_writes_after(error, sent_at, now)
-
-    def repeats_writes_after(self, error: errors.CallError, sent_at: float, now: float) -> bool:
-        return self._job.repeats_writes_after(error, sent_at, now)
-
-    def calling(self) -> contextlib.AbstractContextManager[None]:
-        return self._job.calling()
-
-
 _RESTART_FILE: Final = restart_file_path()
 _PROCESS_CALLER: Final = _CommandJob(_RESTART_FILE) if _RESTART_FILE else None
 CALLER: Final[ContextVar[Caller | None]] = ContextVar("anvilmq_caller", default=_PROCESS_CALLER)
@@ -118,25 +93,6 @@ def keep_timeouts() -> None:
     Call this only on the I/O loop, where each call has its own task.
     """
     CALLER.set(None)
-
-
-@contextlib.contextmanager
-def interrupted_at(deadline: float) -> Iterator[None]:
-    """In an unplanned outage, let the block's calls fail in time for it to catch the error."""
-    job = CALLER.get()
-    if job is None:
-        yield
-        return
-    caller = _LimitedCaller(job, deadline - FALLBACK_S)
-    token = CALLER.set(caller)
-    try:
-        yield
-    finally:
-        # A task that the block has created can outlive it.
-        caller.gives_up_at = math.inf
-        # A coroutine that is garbage collected is closed in another context.
-        with contextlib.suppress(ValueError):
-            CALLER.reset(token)
 
 
 def is_excused(until: float, error: errors.CallError, sent_at: float, now: float) -> bool:

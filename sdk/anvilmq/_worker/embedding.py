@@ -96,7 +96,7 @@ def share_restart_grace(job: Job) -> Iterator[dict[str, str]]:
             outage_until = min(attempt.outage_until, now) if now < attempt.gives_up_at else 0.0
             times = restart_file.Times(attempt.restart_grace_until, outage_until)
         file.set_times(times)
-        attempt.set_pending(file, is_pending=bool(times.grace_until) and file.has_pending_calls())
+        attempt.set_pending(file, is_pending=any(times) and file.has_pending_calls())
         timer = loop.call_later(_SHARE_EVERY_S, share)
 
     timer = loop.call_soon(share)

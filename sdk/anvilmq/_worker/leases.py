@@ -31,6 +31,8 @@ class Lease(msgspec.Struct, Generic[Owner], eq=False):
         settling: Whether the job's outcome is being reported. Such a lease is neither renewed nor
             expired locally.
         waives_restart_grace: Whether a planned restart of the broker leaves the lease as it is.
+        waited_s: How long the handler's calls have waited for the broker since the last renewal.
+            The handler may run for that long after `expires_at`.
     """
 
     job_id: str
@@ -42,6 +44,7 @@ class Lease(msgspec.Struct, Generic[Owner], eq=False):
     times_out_at: float
     settling: bool = False
     waives_restart_grace: bool = False
+    waited_s: float = 0.0
 
 
 class Due(msgspec.Struct, Generic[Owner], frozen=True):
@@ -114,7 +117,7 @@ class LeaseTable(Generic[Owner]):
         for lease in self._leases.values():
             if lease.settling:
                 continue
-            if now >= lease.expires_at:
+            if now >= lease.expires_at + lease.waited_s:
                 due.expired.append(lease)
             elif now >= lease.times_out_at:
                 due.timed_out.append(lease)
@@ -140,6 +143,7 @@ class LeaseTable(Generic[Owner]):
                 # The broker extends the lease from a later time than `sent_at`, so this estimate is
                 # safe.
                 lease.expires_at = max(lease.expires_at, sent_at + lease.lease_s)
+                lease.waited_s = 0.0
 
     def disconnected(self) -> None:
         """Discard unacknowledged renewals."""
@@ -177,6 +181,7 @@ class LeaseTable(Generic[Owner]):
         soonest = math.inf
         for lease in self._leases.values():
             if not lease.settling:
-                nearest = min(lease.renew_at, lease.expires_at) if connected else lease.expires_at
+                ends_at = lease.expires_at + lease.waited_s
+                nearest = min(lease.renew_at, ends_at) if connected else ends_at
                 soonest = min(soonest, nearest, lease.times_out_at)
         return soonest

@@ -7,9 +7,13 @@ from collections.abc import Callable
 from typing import Final
 
 from anvilmq._jobs.attempts import Attempt
-from anvilmq._transport.restarts import FALLBACK_S
 from anvilmq._worker.leases import LeaseTable
 
+FALLBACK_S: Final = 5.0
+"""In an unplanned outage, calls stop waiting this long before their job's lease would expire.
+
+A call notices within about two seconds, and a handler that catches the error then continues.
+"""
 MIN_OUTAGE_S: Final = 1.0
 """A quicker reconnection does not count as an outage.
 
@@ -25,7 +29,8 @@ class OutageTracker:
         on_change: Receives each new value of `until`.
     """
 
-    def __init__(self, leases: LeaseTable[Attempt]) -> None:
+    def __init__(self, leases: LeaseTable[Attempt], on_begin: Callable[[float], None]) -> None:
+        self._on_begin = on_begin
         self.until = 0.0
         self.on_change: Callable[[float], None] = lambda _: None
         self._leases = leases
@@ -42,6 +47,7 @@ class OutageTracker:
             self._began_at = now
             self._previous_until = self.until
         self._set(math.inf)
+        self._on_begin(now)
 
     def end(self, now: float) -> None:
         """Record that a session has opened or responded again."""
@@ -52,7 +58,6 @@ class OutageTracker:
     def _set(self, until: float) -> None:
         self.until = until
         for lease in self._leases.held():
-            interrupted_at = min(lease.expires_at, lease.times_out_at)
-            lease.owner.gives_up_at = interrupted_at - FALLBACK_S if self.is_active else math.inf
+            lease.owner.gives_up_at = lease.expires_at - FALLBACK_S if self.is_active else math.inf
             lease.owner.outage_until = until
         self.on_change(until)

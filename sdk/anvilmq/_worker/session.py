@@ -27,6 +27,7 @@ from anvilmq._worker.quiet_streams import QuietStreamWatch
 from anvilmq._worker.reconnect import Reconnect
 from anvilmq._worker.restart_grace import RestartGrace
 from anvilmq._worker.step_saves import PendingStep
+from anvilmq._worker.waiting_calls import WaitingCalls
 from anvilmq._worker.watchdog import Pauses
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
@@ -124,7 +125,8 @@ class Session:
         self.leases_lost = 0
         self.leases: LeaseTable[Attempt] = LeaseTable()
         self.restart_grace = RestartGrace(self.leases)
-        self.outage = OutageTracker(self.leases)
+        self.outage = OutageTracker(self.leases, on_begin=self._on_outage)
+        self._waiting_calls = WaitingCalls(self.leases)
         self.round_trip_s = 0.0
         """Moving average of the time that the broker takes to acknowledge a job outcome. It starts
         at 0.
@@ -149,9 +151,7 @@ class Session:
         self._has_urgent_outcome = False
         self._to_renew: list[Lease[Attempt]] = []
         self._timed_out_leases: dict[str, Lease[Attempt]] = {}
-        """The leases of steps that have timed out, until the broker knows that their handlers have
-        stopped.
-        """
+        """The leases of timed-out attempts, until the broker knows that their handlers stopped."""
         self._postponed: set[Timer] = set()
         self._timer: Timer | None = None
         self._timer_at = 0.0
@@ -560,11 +560,9 @@ class Session:
             self._buffer.steps.fail(errors.LeaseLost(), lease.token)
             if cause is Cause.LEASE_LOST:
                 self._record_lost(lease)
-        is_flow_step = bool(lease.owner.delivery.flow_id)
-        if cause is Cause.ATTEMPT_TIMEOUT and is_flow_step:
-            # The handler may keep running after its timeout. The broker counts the flow against its
-            # concurrency limit until `_report_stopped` says that the handler has ended, and that
-            # report needs the lease.
+        if cause is Cause.ATTEMPT_TIMEOUT:
+            # `_report_stopped` needs the lease. If a new session omitted it, a broker that had
+            # missed the timeout would run the job again without counting this attempt.
             self._timed_out_leases[lease.token] = lease
         self._listener.on_interrupt(lease.owner, cause, text)
 
@@ -583,6 +581,10 @@ class Session:
         stream.go_away_received = True
         if go_away.restart_grace_ms:
             self.restart_grace.begin(go_away.restart_grace_ms / 1000, now)
+
+    def _on_outage(self, now: float) -> None:
+        self._waiting_calls.start(now)
+        self._schedule_timer()
 
     def _flush(self) -> None:
         # Clear the flag first. A concurrent message then causes a spurious flush instead of a lost
@@ -618,8 +620,7 @@ class Session:
     def _report_stopped(self, attempt: Attempt) -> None:
         """If this attempt had timed out, tell the broker once that its handler has now ended.
 
-        Until then, the broker counts the job's flow as running, for the limit on concurrent flows
-        (rule 9.14). The report is encoded as a release of the lease with `timed_out` set.
+        The report is encoded as a release of the lease with `timed_out` set (rule 1.4).
         """
         lease = self._timed_out_leases.get(attempt.token)
         if lease is None:
@@ -664,7 +665,7 @@ class Session:
 
     def _schedule_timer(self, *, for_reports: bool = True) -> None:
         """Set a single timer for the next lease deadline, ping or report."""
-        at = min(self.leases.next_at, self.restart_grace.next_sample_at)
+        at = min(self.leases.next_at, self._waiting_calls.next_sample_at)
         if (stream := self._stream) is not None:
             if stream.ping_at < at:
                 at = stream.ping_at
@@ -703,9 +704,9 @@ class Session:
         """Interrupt attempts whose lease or timeout has expired, and queue the renewals that are
         due.
         """
-        if now < self.leases.next_at and now < self.restart_grace.next_sample_at:
+        if now < self.leases.next_at and now < self._waiting_calls.next_sample_at:
             return
-        self.restart_grace.exclude_waiting(now)
+        self._waiting_calls.sample(now)
         due = self.leases.due(now, connected=stream is not None and stream.opened)
         self._to_renew += due.renew
         for lease in due.expired:

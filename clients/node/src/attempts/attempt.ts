@@ -93,8 +93,10 @@ export class Attempt implements Sized {
   renewAt: number;
   expiresAt: number;
   readonly caller: JobCaller;
-  /** Time spent waiting for a restarting broker, which does not count toward the timeout. */
+  /** Time spent waiting for an absent broker, which does not count toward the timeout. */
   waitedMs = 0;
+  /** The part of that time since the last renewal. The processor may outlive its lease by this. */
+  waitedSinceRenewalMs = 0;
   /** The job that was passed to the processor, once it has started. */
   job: Untyped;
   scheduler: api.Scheduler | null | undefined;
@@ -143,7 +145,9 @@ export class Attempt implements Sized {
 
   /** Whether the lease has expired without a renewal. */
   hasExpired(now: number): boolean {
-    return now >= Math.max(this.expiresAt, this.caller.restartGraceUntil);
+    return (
+      now >= Math.max(this.expiresAt + this.waitedSinceRenewalMs, this.caller.restartGraceUntil)
+    );
   }
 
   /** Whether the user's code has ended, or has recorded an outcome itself. */

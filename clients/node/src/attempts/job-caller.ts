@@ -1,13 +1,13 @@
 import { performance } from "../common/timers";
-import { type Caller, callAs, currentCaller } from "../transport/restarts";
+import { type Caller, currentCaller } from "../transport/restarts";
 
 /** How long calls keep trying after an outage, because each connection returns separately. */
 const RECOVERY_MS = 30_000;
 /** How long after the session a waiting call may reconnect. */
 const RECONNECT_MS = 3000;
 /**
- * How long before a lease or a timeout expires calls stop waiting. They notice within two seconds.
- * A processor that catches the error can then return in time and keep its result.
+ * How long before a lease would expire calls stop waiting. They notice within two seconds, and a
+ * processor that catches the error then continues.
  */
 export const FALLBACK_MS = 5000;
 /** The session updates `cutOffAt` several times within this period. */
@@ -33,10 +33,11 @@ export class JobCaller implements Caller {
 
   constructor(readonly connection: object) {}
 
-  /** Whether a call is waiting for a restarting broker, which pauses the timeouts. */
-  get isWaitingForRestart(): boolean {
-    if (!this.#pendingCalls || !this.restartGraceUntil) return false;
-    return performance.now() < this.restartGraceUntil + RECONNECT_MS;
+  /** Whether a call is waiting for an absent broker, which pauses the attempt's limits. */
+  get isWaiting(): boolean {
+    const awayUntil = Math.max(this.restartGraceUntil, this.cutOffAt);
+    if (!this.#pendingCalls || !awayUntil) return false;
+    return performance.now() < awayUntil + RECONNECT_MS;
   }
 
   waitsForBroker(): boolean {
@@ -71,28 +72,6 @@ export class JobCaller implements Caller {
   #waitsAfter(moment: number, durationMs: number): boolean {
     if (!moment || this.isInterrupted) return false;
     return performance.now() < moment + durationMs;
-  }
-}
-
-/** In an unplanned outage, lets the calls of `run` fail in time for it to catch the error. */
-export async function callWithin(timeoutMs: number, run: () => unknown): Promise<unknown> {
-  const job = currentCaller();
-  if (!job) return run();
-  let givesUpAt = performance.now() + timeoutMs - FALLBACK_MS;
-  const caller: Caller = {
-    connection: job.connection,
-    despiteTimeout: job.despiteTimeout?.bind(job),
-    waitsForBroker: (error) =>
-      performance.now() < givesUpAt ? job.waitsForBroker(error) : job.waitsForRestart(),
-    waitsForRestart: () => job.waitsForRestart(),
-    isCutOff: () => job.isCutOff(),
-    countCall: (change) => job.countCall(change),
-  };
-  try {
-    return await callAs(caller, run);
-  } finally {
-    // A call that `run` has not awaited can outlive it.
-    givesUpAt = Infinity;
   }
 }
 

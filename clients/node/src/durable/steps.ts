@@ -1,7 +1,6 @@
 import { createHash } from "node:crypto";
 import { status } from "@grpc/grpc-js";
 import { describeError } from "../attempts/attempt";
-import { callWithin } from "../attempts/job-caller";
 import { AnvilError, UnrecoverableError } from "../common/errors";
 import { decodePayload, encodePayload, type Init } from "../common/payloads";
 import { sleep } from "../common/timers";
@@ -152,10 +151,7 @@ export class Steps {
         const expire = () => {
           // Time spent waiting for a restarting broker does not count.
           const waitedMs = attempt.waitedMs - grantedUntilMs;
-          const extensionMs = Math.max(
-            waitedMs,
-            attempt.caller.isWaitingForRestart ? MIN_EXTENSION_MS : 0,
-          );
+          const extensionMs = Math.max(waitedMs, attempt.caller.isWaiting ? MIN_EXTENSION_MS : 0);
           if (extensionMs > 0) {
             grantedUntilMs += extensionMs;
             timer = setTimeout(expire, Math.min(extensionMs, MAX_TIMER_MS));
@@ -167,7 +163,7 @@ export class Steps {
         };
         if (limitMs <= MAX_TIMER_MS) timer = setTimeout(expire, limitMs);
         const start = () => currentStep.run({ run: this.run, name }, call);
-        Promise.resolve(timeout ? callWithin(timeout, start) : start()).then(resolve, reject);
+        Promise.resolve(start()).then(resolve, reject);
       });
       const value = permanently(() => encodePayload(result, `the result of step "${name}"`));
       if (value.length <= MAX_VALUE_BYTES) return { value };

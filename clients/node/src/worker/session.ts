@@ -478,6 +478,7 @@ export class Session {
     if (request) {
       for (const attempt of request.attempts) {
         attempt.expiresAt = Math.max(attempt.expiresAt, request.sentAt + attempt.delivery.leaseMs);
+        attempt.waitedSinceRenewalMs = 0;
       }
     }
     this.#onInterrupts(interrupts);
@@ -521,13 +522,12 @@ export class Session {
     const due: Attempt[] = [];
     for (const attempt of this.held.values()) {
       attempt.expiresAt = Math.min(attempt.expiresAt + blockedMs, now + attempt.delivery.leaseMs);
-      if (attempt.caller.isWaitingForRestart) attempt.waitedMs += elapsedMs;
+      if (attempt.caller.isWaiting) postponeLimits(attempt, elapsedMs, now);
       // Only the broker knows whether the lease of a finished job has expired.
       const hasExpired = attempt.hasExpired(now) && !attempt.isFinished;
       if (isCutOff && !hasExpired) attempt.caller.cutOffAt = now;
       const mayExpire = (!this.#isOpen || isSilent) && !attempt.isFinished;
-      const interruptedAt = Math.min(attempt.expiresAt, timesOutAt(attempt));
-      attempt.caller.givesUpAt = mayExpire ? interruptedAt - FALLBACK_MS : Infinity;
+      attempt.caller.givesUpAt = mayExpire ? attempt.expiresAt - FALLBACK_MS : Infinity;
       if (hasExpired && this.options.renewsLeases) {
         this.#lose(attempt, "LEASE_LOST", "the lease expired before it could be renewed");
       } else if (timesOutDuringRestart(attempt, now)) {
@@ -549,6 +549,14 @@ export class Session {
     }
     this.listener.onActivity();
   }
+}
+
+/** Gives an attempt back the time that its calls have spent waiting for an absent broker. */
+function postponeLimits(attempt: Attempt, byMs: number, now: number): void {
+  attempt.waitedMs += byMs;
+  // Calls give up before the lease would expire, so this adds less than the lease's duration.
+  const { restartGraceUntil, givesUpAt } = attempt.caller;
+  if (restartGraceUntil <= now && now < givesUpAt) attempt.waitedSinceRenewalMs += byMs;
 }
 
 /** The broker normally enforces an attempt's timeout, but it cannot while it is restarting. */

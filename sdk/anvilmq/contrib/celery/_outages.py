@@ -1,8 +1,8 @@
 """Decides how long the calls of a running task wait for the broker.
 
-Like any job's calls, they wait while the worker cannot reach the broker. A task's retry and
-successors also ignore the app's timeout, because Celery fails the task permanently if it cannot
-publish them.
+Like any job's calls, they wait while the worker cannot reach the broker. Those of a task with a
+time limit wait only for a planned restart. A task's retry and successors always wait, and ignore
+the app's timeout, because Celery fails the task permanently if it cannot publish them.
 """
 
 from __future__ import annotations
@@ -127,7 +127,7 @@ class _Task:
 
     def __init__(self, outages: Outages, request: Any, time_limit_s: float) -> None:
         self.times = outages.times
-        self._gives_up_at = time.monotonic() + time_limit_s - restarts.FALLBACK_S
+        self._has_time_limit = time_limit_s < math.inf
         self.request = request
         self.has_ended = False
         self.soft_limit = SoftLimit(outages.is_restarting)
@@ -142,7 +142,8 @@ class _Task:
     def waits_after(self, error: errors.CallError, sent_at: float, now: float) -> bool:
         if self.repeats_writes_after(error, sent_at, now):
             return True
-        if not self.is_running or now >= min(self._gives_up_at, self.times.gives_up_at):
+        # Celery counts a wait toward the limit, which could then kill a task that has a fallback.
+        if self._has_time_limit or not self.is_running or now >= self.times.gives_up_at:
             return False
         return restarts.is_excused(self.times.outage_until, error, sent_at, now)
 

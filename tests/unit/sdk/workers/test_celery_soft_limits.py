@@ -76,7 +76,7 @@ def test_task_leaves_the_signal_handler_of_the_pool_in_place(outages, task):
         ((60, None), (600, None)),
     ],
 )
-def test_wait_after_a_crash_ends_before_a_time_limit(task, task_limits, message_limits):
+def test_task_with_a_time_limit_waits_only_for_a_planned_restart(task, task_limits, message_limits):
     task.time_limit, task.soft_time_limit = task_limits
     task.request.timelimit = message_limits
     outages = Outages("broker:50051")
@@ -87,8 +87,7 @@ def test_wait_after_a_crash_ends_before_a_time_limit(task, task_limits, message_
     after = time.monotonic()
     caller, error = CALLER.get(), errors.Unavailable()
     try:
-        assert caller.waits_after(error, before, before + 594)
-        assert not caller.waits_after(error, before, after + 596)
+        assert not caller.waits_after(error, before, after)
         outages.set_restart_grace(math.inf)
         assert caller.waits_after(error, before, after + 596)
     finally:
@@ -105,7 +104,7 @@ def test_wait_after_a_crash_ends_before_a_time_limit(task, task_limits, message_
         (("5m", 600), (None, None)),
     ],
 )
-def test_wait_after_a_crash_ends_before_the_workers_time_limit(task, worker_limits, task_limits):
+def test_workers_time_limit_also_prevents_a_wait_after_a_crash(task, worker_limits, task_limits):
     task.time_limit, task.soft_time_limit = task_limits
     outages = Outages("broker:50051")
     outages.times.gives_up_at = math.inf
@@ -116,8 +115,7 @@ def test_wait_after_a_crash_ends_before_the_workers_time_limit(task, worker_limi
     after = time.monotonic()
     caller, error = CALLER.get(), errors.Unavailable()
     try:
-        assert caller.waits_after(error, before, before + 594)
-        assert not caller.waits_after(error, before, after + 596)
+        assert not caller.waits_after(error, before, after)
     finally:
         outages.leave_task(task)
 
