@@ -70,10 +70,10 @@ class Procedures:
         database = world.store.database
         commit = database.commit
 
-        def commit_unless_full(*args):
+        def commit_unless_full(**options):
             if failures:
                 raise failures.pop()
-            commit(*args)
+            commit(**options)
 
         with _replaced(database, has_capacity=lambda: False, commit=commit_unless_full):
             # A settlement waits for space, so time must pass during the call.

@@ -115,9 +115,9 @@ class World:
             await self.restart()
             return
 
-        def lose_leadership(*args):
+        def lose_leadership(**options):
             if is_committed:
-                commit(*args)
+                commit(**options)
                 self.slots.check(database.execute)
             raise Fenced("another broker has taken over this database")
 
