@@ -371,7 +371,7 @@ async def test_restore_clears_the_periods(site):
 
 
 async def test_no_period_is_announced_if_it_cannot_be_stored(site, monkeypatch):
-    def fail(*_):
+    def fail(**_):
         raise StorageFull("the disk is full")
 
     await site.start_worker()

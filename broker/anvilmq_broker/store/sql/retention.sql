@@ -114,13 +114,16 @@ WHERE e.policy = BLOCK_PARENT AND coalesce(c.prune_at, c.keep_failed) IS NOT NUL
     WHERE g.queue_id = c.queue_id AND g.group_id = c.group_id AND g.halted_at IS NOT NULL AND g.halted_by = c.id
 );
 
--- name: attached_rows
--- Select the given jobs that have log lines or checkpoints, with their last line's number and their checkpoint count.
+-- name: large_jobs
+-- Select the given jobs that store more than `min_bytes`, or have log lines or checkpoints. Each comes with those bytes,
+-- the number of its last line and its number of checkpoints.
+-- params: min_bytes small
 -- each: id int
-SELECT k.id, coalesce((SELECT max(l.line) FROM job_logs AS l WHERE l.job_id = k.id), 0),
-    (SELECT count(*) FROM checkpoints AS c WHERE c.job_id = k.id)
-FROM (SELECT :id AS id FROM rows) AS k
-WHERE EXISTS (SELECT 1 FROM job_logs AS l WHERE l.job_id = k.id) OR EXISTS (SELECT 1 FROM checkpoints AS c WHERE c.job_id = k.id);
+SELECT jobs.id, STORED_BYTES, coalesce((SELECT max(l.line) FROM job_logs AS l WHERE l.job_id = jobs.id), 0),
+    (SELECT count(*) FROM checkpoints AS c WHERE c.job_id = jobs.id)
+FROM (SELECT :id AS id FROM rows) AS jobs
+WHERE STORED_BYTES > :min_bytes OR EXISTS (SELECT 1 FROM job_logs AS l WHERE l.job_id = jobs.id)
+OR EXISTS (SELECT 1 FROM checkpoints AS c WHERE c.job_id = jobs.id);
 
 -- name: delete_jobs
 -- Delete finished jobs. Foreign keys delete their related rows.

@@ -49,9 +49,17 @@ def test_count_keeps_every_recent_result_and_copies_them_in_several_transactions
         finish_with_a_count(store)
     trim = Trim([(QUEUE, int(State.COMPLETED), 1)])
     store.send(trim)
-    assert (copied_bytes(store), store.effects) == (8 * len(RESULT), [OverCount(trim)])
+    assert (copied_bytes(store), store.effects) == (6 * len(RESULT), [OverCount(trim)])
     store.send(trim)
     assert (copied_bytes(store), store.effects) == (10 * len(RESULT), [])
+
+
+def test_retention_reads_at_most_32_mib_of_payloads_in_one_pass(store):
+    for _ in range(34):
+        store.add_one(data=RESULT, policy=policy(retain_completed_ms=1_000))
+        store.settle(complete(store.start()))
+    store.clock.advance(2_000)
+    assert [store.prune().jobs, store.prune().jobs] == [32, 2]
 
 
 @pytest.mark.parametrize("route", ["clean", "retention"])

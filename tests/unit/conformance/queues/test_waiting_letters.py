@@ -114,7 +114,7 @@ def test_cleaning_moves_a_bounded_number_of_bytes_in_each_transaction(store):
         store.add_one(data=bytes(MIB))
     fail_all(store)
     batches = [one.changed for one in bulk_batches(store, "clean", states=[State.FAILED])]
-    assert batches == [8, 6, 6]
+    assert batches == [6, 6, 4, 4]
     assert len(reported(store)) == 20
 
 

@@ -1,7 +1,4 @@
-"""Limits a deletion by the bytes that it writes.
-
-Payloads and results do not count, because the database frees their pages without writing them.
-"""
+"""Limits a deletion by the bytes that it writes and reads."""
 
 from __future__ import annotations
 
@@ -16,6 +13,10 @@ from anvilmq_broker.store.transaction import Transaction
 
 _BYTES_PER_ROW: Final = 1 << 10
 """The estimate for a log line or a checkpoint. The largest ones change a page of 4 KiB each."""
+_READS_PER_WRITE: Final = 4
+"""The database frees a payload or a result without writing it, but has to read all of its pages."""
+_MIN_STORED_BYTES: Final = 16 << 10
+"""Smaller jobs are limited well enough by their number."""
 _MAX_LOG_LINES: Final = retention.FIRST_LOG_LINES_KEPT + retention.LOG_LINES_KEPT
 
 
@@ -27,8 +28,10 @@ def count_fitting(tx: Transaction, numbers: Sequence[int], copied: Mapping[int, 
     if len(numbers) <= 1:
         return len(numbers)
     sizes = Counter(copied)
-    for number, last_line, checkpoints in tx.db.run_each("attached_rows", numbers):
-        sizes[number] += (min(last_line, _MAX_LOG_LINES) + checkpoints) * _BYTES_PER_ROW
+    large_jobs = tx.db.run_each("large_jobs", numbers, _MIN_STORED_BYTES)
+    for number, stored_bytes, last_line, checkpoints in large_jobs:
+        rows = min(last_line, _MAX_LOG_LINES) + checkpoints
+        sizes[number] += rows * _BYTES_PER_ROW + stored_bytes // _READS_PER_WRITE
     for waiting in letters.waiting_for(tx, numbers):
         sizes[waiting.number] += waiting.size
     room = MAX_TRANSACTION_BYTES
