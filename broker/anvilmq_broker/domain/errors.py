@@ -36,6 +36,12 @@ OVERLOADED: Final = Rejection(
     "too many requests are in flight; retry after the suggested delay",
     retry_after_ms=OVERLOADED_RETRY_AFTER_MS,
 )
+STORAGE_FULL_RETRY_AFTER_MS: Final = 5_000
+DISK_FULL: Final = Rejection(
+    "STORAGE_FULL",
+    "the broker's disk is full; delete jobs or expand the volume",
+    retry_after_ms=STORAGE_FULL_RETRY_AFTER_MS,
+)
 
 
 class BrokerError(Exception):

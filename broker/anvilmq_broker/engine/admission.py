@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from anvilmq_broker.domain.commands import Command
-from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.errors import DISK_FULL, STORAGE_FULL_RETRY_AFTER_MS, Rejection
 from anvilmq_broker.domain.messages.adding import AddJobs
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch, UpdateJob
 from anvilmq_broker.domain.messages.attempts import Claim, Report, Settle
@@ -36,14 +36,10 @@ MAX_POSTPONED_BYTES: Final = 5 << 20
 
 It is below a gateway's limit on the bytes in flight, so that reads and deletions still arrive.
 """
-STORAGE_FULL_RETRY_AFTER_MS: Final = 5_000
 _LOW_SPACE: Final = Rejection(
     "STORAGE_FULL",
     "not enough disk space for new jobs; expand the volume, or wait for finished jobs to be pruned",
     retry_after_ms=STORAGE_FULL_RETRY_AFTER_MS,
-)
-_NO_SPACE: Final = msgspec.structs.replace(
-    _LOW_SPACE, message="the broker's disk is full; delete jobs or expand the volume"
 )
 _CREATES_JOBS: Final = (
     AddJobs,
@@ -87,7 +83,7 @@ def reject_writes(iteration: Iteration, items: list[Item]) -> list[Item]:
     instead.
     """
     return _reject(
-        iteration, items, lambda command: not isinstance(command, _MUST_NOT_BE_LOST), _NO_SPACE
+        iteration, items, lambda command: not isinstance(command, _MUST_NOT_BE_LOST), DISK_FULL
     )
 
 
@@ -171,7 +167,7 @@ class Postponed:
                 # Once one has been returned, a later one must not overtake it.
                 self._has_returned |= self.bytes + size > MAX_POSTPONED_BYTES
                 if self._has_returned:
-                    iteration.responses.append((item.peer, item.call, _NO_SPACE))
+                    iteration.responses.append((item.peer, item.call, DISK_FULL))
                     continue
             self.items.append(item)
             self.bytes += size

@@ -43,7 +43,8 @@ class Scheduler:
             scheduler's catch-up policy.
     """
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, count_fitting: Callable[[list[str]], int] = len) -> None:
+        self._count_fitting = count_fitting
         self._clock = clock
         self._timers: Timers[str] = Timers()
         self._states: dict[str, str] = {}
@@ -127,7 +128,10 @@ class Scheduler:
         if retried and has_capacity():
             pending.append(FireDue(retried, self.serving_since_ms))
         if self._may_fire(now_ms, has_capacity) and not self._should_yield(busy):
-            self._firing = self._timers.pop_due(now_ms, self._batch_limit)
+            due = self._timers.pop_due(now_ms, self._batch_limit)
+            self._firing = due[: self._count_fitting(due)]
+            for uid in due[len(self._firing) :]:
+                self._timers.set(uid, now_ms)
             pending.append(FireDue(self._firing, self.serving_since_ms))
         return pending
 
@@ -170,7 +174,10 @@ class Scheduler:
             self._retry_ms = self._clock.monotonic_ms() + RETRY_MS
             self._retrying = list(self._stopped)
             localtime.refresh_zone_names()
-        uids, self._retrying = self._retrying[:MAX_FIRED], self._retrying[MAX_FIRED:]
+        if not self._retrying:
+            return []
+        count = self._count_fitting(self._retrying[:MAX_FIRED])
+        uids, self._retrying = self._retrying[:count], self._retrying[count:]
         return uids
 
     def _check_free_space(self, now_ms: int, has_capacity: Callable[[], bool]) -> None:

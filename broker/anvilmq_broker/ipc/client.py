@@ -150,7 +150,7 @@ class FramedBroker:
         if kind not in _NEVER_REJECTED and not (
             self._adds.admits(source, size) if is_add else self._has_capacity(size)
         ):
-            future.set_result(errors.OVERLOADED)
+            future.set_result(errors.DISK_FULL if self._held else errors.OVERLOADED)
             return call
         self._calls[number] = call
         call.size = size

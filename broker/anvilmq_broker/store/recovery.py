@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from typing import Final
+
 from anvilmq_broker.domain.errors import StartupError
 from anvilmq_broker.domain.schedules import scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
@@ -17,6 +20,9 @@ from anvilmq_broker.store.rows import (
     transfer_marker,
 )
 from anvilmq_broker.store.schema import counter_of
+
+_SCHEDULERS_PER_PAGE: Final = 32
+"""Each definition can have a payload of the maximum size."""
 
 
 def recover(
@@ -55,11 +61,17 @@ def recover(
         counts=cache.job_counts(),
         restore_held_at_ms=cache.restore_held_at_ms,
         restart_graces_ms=restart_graces_ms,
-        ticks=[
-            _timer(due_ms, scheduler_rows.to_stored(tuple(row)).definition)
-            for due_ms, *row in db.run("all_due")
-        ],
+        ticks=list(_scheduler_timers(db)),
     )
+
+
+def _scheduler_timers(db: Database) -> Iterator[protocol.Ticks]:
+    after = 0
+    while rows := db.run("all_due", after, _SCHEDULERS_PER_PAGE):
+        for due_ms, *columns in rows:
+            stored = scheduler_rows.to_stored(tuple(columns))
+            after = stored.number
+            yield _timer(due_ms, stored.definition)
 
 
 def _timer(due_ms: int | None, definition: Scheduler) -> protocol.Ticks:

@@ -301,3 +301,9 @@ def test_expired_lease_is_still_recovered_after_a_full_disk_rollback(
         (bundles.QUEUE, State.COMPLETED): 1,
         (bundles.QUEUE, State.WAITING): 1,
     }
+
+
+def test_large_result_is_not_deferred() -> None:
+    harness = LingerHarness()
+    harness.settle(bundles.complete(harness.running, result=bytes(1 << 20)))
+    assert harness.is_acknowledged

@@ -258,3 +258,21 @@ async def test_ten_thousand_idle_schedulers_cause_no_transactions() -> None:
         began = store.began
         await rig.engine.advance(30 * MINUTE)
         assert store.began - began <= 31, "only pruning may open a transaction"
+
+
+async def test_schedulers_with_large_payloads_are_loaded_a_few_at_a_time() -> None:
+    spec = SchedulerSpec(every_ms=MINUTE, job=bundles.new_job(data=bytes(1_000_000)))
+    store = FailingStore()
+    loaded = []
+
+    def record(what: str, batch: Any) -> None:
+        if what == "apply":
+            loaded.extend(len(command.uids) for command in batch if isinstance(command, FireDue))
+
+    async with Rig(store) as rig:
+        for index in range(20):
+            await rig.send(UpsertScheduler(f"s{index}", spec))
+        store.fail = record
+        await rig.engine.advance(MINUTE + 100)
+        assert max(loaded) == 8
+        assert sum(store.counts().values()) == 20

@@ -5,7 +5,6 @@ from typing import Final
 COLD: Final = {
     "active_jobs",
     "all_counts",
-    "all_due",
     "all_queues",
     "all_restart_graces",
     "count_waiting_letters",

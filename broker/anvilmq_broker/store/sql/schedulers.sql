@@ -21,9 +21,16 @@ FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id
 WHERE s.uid > :after ORDER BY s.uid LIMIT :page;
 
 -- name: all_due
--- Load every scheduler at startup, each after its timer.
+-- Load a page of the schedulers at startup, each after its timer.
+-- params: after int, page small
 SELECT s.due_ms, SCHEDULER_COLUMNS
-FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id ORDER BY s.id;
+FROM schedulers AS s INNER JOIN scheduler_specs AS c ON c.scheduler_id = s.id WHERE s.id > :after ORDER BY s.id LIMIT :page;
+
+-- name: scheduler_sizes
+-- Get the size of each scheduler's definition, without loading it.
+-- rows: uid text
+SELECT s.uid, length(c.spec)
+FROM rows CROSS JOIN schedulers AS s ON s.uid = :uid CROSS JOIN scheduler_specs AS c ON c.scheduler_id = s.id;
 
 -- name: insert_scheduler
 -- Create a scheduler. `save_schedulers` then fills in its state.
