@@ -50,7 +50,7 @@ class LargeJobs:
         async def results(job: Job, payload: bytes) -> bytes:
             return run(job, payload)
 
-        @app.job(queue="kept", keep_completed=100_000, max_stalled=100)
+        @app.job(queue="kept", keep_completed=100_000, retain_completed="24h", max_stalled=100)
         async def kept(job: Job, payload: bytes) -> bytes:
             return run(job, payload)
 

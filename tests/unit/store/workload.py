@@ -628,6 +628,7 @@ def history_workload(store: StoreDriver) -> Iterator[str]:
     database.run_each("release_kept_runs", [delivery.number])
     database.run_each("oldest_kept_ticks", [99], 5)
     store.store.count_fitting_schedulers(["a", "b"])
+    database.run("names_of_template_schedulers", "absent", 5)
     database.run("last_waiting_letter")
     database.run_rows("insert_waiting_letters", [(1, delivery.number, b"")])
     database.run("oldest_waiting_letters", 5)
