@@ -154,7 +154,7 @@ spec:
                 format: int32
                 description: >-
                   Runs only in every Nth week. The first week starts on the date of startTime in timeZone, so startTime
-                  is required.
+                  is required. With several weekdays, it starts with their first match at or after startTime.
                 minimum: 1
                 maximum: 52
               excludeDates:
@@ -646,7 +646,8 @@ spec:
                     type: object
                     description: >-
                       Values for the template's parameters, keyed by name. Strings can contain $(run.id), $(run.time)
-                      and $(run.date), which are replaced with the ID, time and date of the scheduled run.
+                      and $(run.date), which are replaced with the ID, time and date of the scheduled run, and
+                      $(run.previousTime) and $(run.previousDate) for the previous tick.
                     maxProperties: 32
                     additionalProperties:
                       description: Parameter value. It must have the type that the template declares.

@@ -57,12 +57,13 @@ on-call:
   needs: [micromamba]
   run:
     - $BIN/python -m tests.support.postgres
+    - ANVILMQ_TEST_DATE_SEEDS=3000 make unit ARGS=tests/simulation/test_billed_dates.py
     - $BIN/python -m tests.support.shards tests.simulation.on_call --seeds 1000 --postgres-every 50
 
 sequences:
   tests: Every sequence of up to three actions on four schedules, judged by its effects
   run:
-    - $BIN/python -m tests.support.shards tests.simulation.on_call --sequences --seeds 2140
+    - $BIN/python -m tests.support.shards tests.simulation.on_call --sequences --seeds 4116
 
 soak:
   tests: Exact delivery and resource use over 20 minutes

@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 
 MAX_FIELDS: Final = 10
 """Maximum number of fields in the path of a reference."""
-RUN_NAMES: Final = ("run.id", "run.time", "run.date")
-"""Built-in placeholders: the flow ID, the run's ISO 8601 time, and its date in the schedule's time
-zone.
+RUN_NAMES: Final = ("run.id", "run.time", "run.date", "run.previousTime", "run.previousDate")
+"""Built-in placeholders: the flow ID, the run's ISO 8601 time, its date in the schedule's time
+zone, and the time and date of the schedule's previous tick.
 """
 ROOTS: Final = ("steps", "item", "item?", "flow")
 """The words that a reference can start with."""

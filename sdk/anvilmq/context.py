@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from functools import partial
 from typing import Any, Final, TypeVar, cast, overload
 
@@ -224,6 +224,21 @@ class Job(DurableCalls):
     def tick_at(self) -> datetime | None:
         """The scheduled fire time in UTC, if a scheduler added the job."""
         return proto_values.to_datetime(self._attempt.delivery.tick_at_ms)
+
+    @property
+    def tick_date(self) -> date | None:
+        """The date of `tick_at` in the schedule's time zone, if a scheduler added the job."""
+        return _to_date(self._attempt.delivery.tick_date)
+
+    @property
+    def previous_tick_at(self) -> datetime | None:
+        """The schedule's fire time before `tick_at`, in UTC, whether or not that tick ran."""
+        return proto_values.to_datetime(self._attempt.delivery.previous_tick_at_ms)
+
+    @property
+    def previous_tick_date(self) -> date | None:
+        """The date of `previous_tick_at` in the schedule's time zone."""
+        return _to_date(self._attempt.delivery.previous_tick_date)
 
     @property
     def deadline(self) -> datetime | None:
@@ -476,6 +491,10 @@ class Job(DurableCalls):
 
     def __repr__(self) -> str:
         return f"<Job {self.id} {self.queue}/{self.name} attempt {self.attempt} of {self.max_attempts}>"
+
+
+def _to_date(text: str) -> date | None:
+    return date.fromisoformat(text) if text else None
 
 
 def current_job() -> Job:

@@ -11,6 +11,8 @@ Attributes:
     run_id: In a template or a scheduled flow, the flow's ID.
     run_time: In a template or a scheduled flow, the time of the run in ISO 8601 format.
     run_date: In a template or a scheduled flow, the date of the run in the schedule's time zone.
+    run_previous_time: In a scheduled flow, the time of the previous tick, or "" if there is none.
+    run_previous_date: In a scheduled flow, the date of the previous tick, or "" if there is none.
     flow_state: In a clean-up step, "completed", "failed" or "cancelled".
     flow_error: In a clean-up step, a sentence that explains why the flow did not complete, or None.
     flow_errors: In a clean-up step, a list with the `step` and the `error` of each step that failed
@@ -48,6 +50,8 @@ item: Final = Reference("item")
 run_id: Final = Reference("run.id")
 run_time: Final = Reference("run.time")
 run_date: Final = Reference("run.date")
+run_previous_time: Final = Reference("run.previousTime")
+run_previous_date: Final = Reference("run.previousDate")
 flow_state: Final = Reference("flow.state")
 flow_error: Final = Reference("flow.error")
 flow_errors: Final = Reference("flow.errors")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import secrets
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from functools import partial
 from typing import Any, Final, Literal, TypedDict, cast
@@ -306,6 +306,8 @@ async def upsert(
     dry_run = options.get("dry_run", False)
     if root is None or not isinstance(spec, Spec):
         return _accept(await _upsert(client, name, build_spec(spec, options), dry_run=dry_run))
+    if isinstance(excluded := options.get("exclude_dates"), Iterator):
+        options = {**options, "exclude_dates": list(excluded)}  # Two specs are built from it.
     # Check the scheduler with only one job first, so that a rejected call does not replace the
     # stored flow.
     trial = build_spec(replace(spec, children={}), {**options, "history": None})
@@ -577,7 +579,8 @@ def build_schedule(options: TimingOptions) -> pb.Schedule:
     except (TypeError, ValueError) as error:
         raise option_values.option_error("cron", error) from error
     try:
-        message.exclude_dates.extend(_to_excluded_dates(options.get("exclude_dates") or ()))
+        if (excluded := options.get("exclude_dates")) is not None:
+            message.exclude_dates.extend(_to_excluded_dates(excluded))
     except (TypeError, ValueError) as error:
         raise option_values.option_error("exclude_dates", error) from error
     return message
@@ -595,6 +598,11 @@ def _to_excluded_dates(entries: Iterable[date | str]) -> list[str]:
     """Return the entries as sorted text, so that a set gives the same definition in every run."""
     if isinstance(entries, str | date):
         raise TypeError(f"must be a list, such as [{entries!r}]")
+    if isinstance(entries, Mapping) and not entries:
+        raise ValueError(
+            "is an empty mapping, as a calendar of holidays is until you name its years; "
+            "pass years=[...] to that calendar, or a list of dates"
+        )
     texts = set()
     for entry in entries:
         if isinstance(entry, datetime) or not isinstance(entry, str | date):

@@ -47,7 +47,7 @@ async def test_each_single_action_repeats_and_drops_nothing(number):
 
 def test_sequences_are_numbered_without_duplicates():
     scenarios = {repr(sequences.numbered(number)) for number in range(sequences.count(2))}
-    assert len(scenarios) == 4 * (7 + 8 * 7 + 1)
+    assert len(scenarios) == 4 * (9 + 10 * 9 + 1)
 
 
 async def test_histories_pass_on_a_persistent_database():

@@ -16,6 +16,14 @@ def scenario(period_s, kind, options, *incidents):
 
 
 HISTORIES = {
+    "later_hour": scenario(DAY, "plain", {}, Incident(1.5, "edit_hour", value=16)),
+    "later_hour_after_completed_steps": scenario(
+        DAY, "graph", {}, SECOND_RUN_FAILS, Incident(1.5, "edit_hour", value=16)
+    ),
+    "earlier_hour": scenario(DAY, "plain", {}, Incident(1.1, "edit_hour", value=1)),
+    "edit_during_a_catch_up": scenario(
+        DAY, "plain", CATCHES_UP, DOWNTIME, Incident(3.35, "edit_hour", value=1)
+    ),
     "retry_spans_a_tick": scenario(
         HOUR,
         "plain",

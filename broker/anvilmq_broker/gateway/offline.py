@@ -62,7 +62,7 @@ def check_scheduler(message: Scheduler) -> None:
     from anvilmq_broker.gateway.convert.schedulers import parse_scheduler
 
     if (target := parse_scheduler(message, Limits()).flow) is not None:
-        parameters = template.target_parameters(target, template.Run(template.DRY_RUN, 0))
+        parameters = template.target_parameters(target, template.Run(template.DRY_RUN, 0).after(0))
         if isinstance(parameters, Rejection):
             raise Rejected(replace(parameters, message=f"scheduler.spec.flow.{parameters.message}"))
 

@@ -89,6 +89,8 @@ OF_PARTS: Final = {
         Column("tick_ms"),
         Column("tick_date", type="text"),
         Column("has_other_inputs"),
+        Column("previous_tick_ms"),
+        Column("previous_tick_date", type="text"),
     ),
     "caused_by": (Column("caused_by"), Column("caused_by_created_ms")),
     "flow": (Column("flow_id"), Column("flow_created_ms")),

@@ -34,7 +34,7 @@ export type { GraphRetryOptions, PlannedStep } from "./graphs/retries";
 export type { GraphRun } from "./graphs/run";
 export type { TemplateConcurrency, TemplateOptions } from "./graphs/templates";
 export type { JobProgress, RetryOptions } from "./jobs/base";
-export { Job, type JobState } from "./jobs/job";
+export { Job, type JobState, type JobTick } from "./jobs/job";
 export type { FlowJob, FlowJobOptions, TemplateCall } from "./producer/flow-nodes";
 export type {
   BackoffOptions,

@@ -153,11 +153,21 @@ test("a scheduler creates jobs and cannot be changed through another queue", asy
   assert.deepEqual(await queue.getJobSchedulers(), []);
 });
 
-test("a trigger that leaves a tick undone emits the broker's warning", async (t) => {
+test("a scheduled job knows its tick and the previous one", async (t) => {
+  const { queue, work } = setup(t);
+  await queue.upsertJobScheduler(queue.name, { every: 100, limit: 1 });
+  const [tick, previous] = await new Promise<({ at: Date; date: string } | undefined)[]>((resolve) =>
+    work((job) => resolve([job.tick, job.previousTick])),
+  );
+  assert.equal(Number(tick?.at) - Number(previous?.at), 100);
+  assert.equal(tick?.date, tick?.at.toISOString().slice(0, 10));
+  assert.equal(previous?.date, previous?.at.toISOString().slice(0, 10));
+});
+
+test("a trigger that does not complete a tick emits the broker's warning", async (t) => {
   const { queue } = setup(t);
   const warn = t.mock.method(process, "emitWarning", () => {});
   await queue.upsertJobScheduler(queue.name, { every: 100, concurrencyPolicy: "forbid" });
-  // Before the first tick, a trigger can only warn about an earlier trigger.
   await until(async () => (await queue.getJobCounts("waiting")).waiting);
   await until(async () => {
     await queue.triggerJobScheduler(queue.name);

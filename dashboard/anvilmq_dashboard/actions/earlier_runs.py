@@ -13,13 +13,12 @@ import msgspec
 from anvilmq import errors
 from anvilmq.tooling import run_parameters, run_times
 from anvilmq_common import run_placeholders
-from anvilmq_common.references import RUN_NAMES
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest, GetFlowResponse, RunTime
 from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest, SchedulerSpec
 
-_PLACEHOLDER: Final = re.compile(rf"\$\$\(|\$\(({'|'.join(map(re.escape, RUN_NAMES))})\)")
-"""Matches a placeholder, or the escape `$$(`."""
+_PLACEHOLDER: Final = re.compile(r"\$\$\(|\$\((run\.id|run\.time|run\.date)\)")
+"""Matches a placeholder that needs no schedule, or the escape `$$(`."""
 _TIME_PLACEHOLDERS: Final = {"run.time", "run.date"}
 
 

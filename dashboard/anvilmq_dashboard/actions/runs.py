@@ -16,6 +16,7 @@ from anvilmq import errors
 from anvilmq.tooling import run_parameters, run_times
 from anvilmq_dashboard.actions import earlier_runs
 from anvilmq_dashboard.actions.earlier_runs import EarlierRun
+from anvilmq_dashboard.presentation import remedies
 from anvilmq_dashboard.presentation.formats import enum_field, shorten
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_template_service_pb2 as template_api
@@ -256,7 +257,7 @@ async def _check_ticks(
     if warnings in ("", form.get("seen_warnings")):
         return ""
     form["seen_warnings"] = warnings
-    return f"{warnings} Click Start again to run it anyway."
+    return f"{remedies.with_buttons(warnings)} Click Start again to run it anyway."
 
 
 def _check_old_dates(

@@ -232,7 +232,7 @@ class Credit(_message.Message):
     def __init__(self, pool: _Optional[int] = ..., jobs: _Optional[int] = ..., prefetch: _Optional[int] = ...) -> None: ...
 
 class Delivery(_message.Message):
-    __slots__ = ("job_id", "lease_token", "queue", "name", "data", "content_type", "attempt", "max_attempts", "lease_ms", "attempt_timeout_ms", "headers", "created_at_ms", "group_id", "pool", "flow_id", "node_key", "child_count", "failed_children", "priority", "labels", "order_key", "idempotency_key", "scheduler", "tick_at_ms", "starts", "stalled_count", "progress_json", "custom_id", "checkpoints", "tick_date")
+    __slots__ = ("job_id", "lease_token", "queue", "name", "data", "content_type", "attempt", "max_attempts", "lease_ms", "attempt_timeout_ms", "headers", "created_at_ms", "group_id", "pool", "flow_id", "node_key", "child_count", "failed_children", "priority", "labels", "order_key", "idempotency_key", "scheduler", "tick_at_ms", "starts", "stalled_count", "progress_json", "custom_id", "checkpoints", "tick_date", "previous_tick_at_ms", "previous_tick_date")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -277,6 +277,8 @@ class Delivery(_message.Message):
     CUSTOM_ID_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     TICK_DATE_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_TICK_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_TICK_DATE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     lease_token: str
     queue: str
@@ -307,7 +309,9 @@ class Delivery(_message.Message):
     custom_id: str
     checkpoints: _containers.RepeatedCompositeFieldContainer[_types_pb2.Checkpoint]
     tick_date: str
-    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., attempt: _Optional[int] = ..., max_attempts: _Optional[int] = ..., lease_ms: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ..., headers: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., group_id: _Optional[str] = ..., pool: _Optional[int] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., child_count: _Optional[int] = ..., failed_children: _Optional[int] = ..., priority: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., order_key: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., progress_json: _Optional[str] = ..., custom_id: _Optional[str] = ..., checkpoints: _Optional[_Iterable[_Union[_types_pb2.Checkpoint, _Mapping]]] = ..., tick_date: _Optional[str] = ...) -> None: ...
+    previous_tick_at_ms: int
+    previous_tick_date: str
+    def __init__(self, job_id: _Optional[str] = ..., lease_token: _Optional[str] = ..., queue: _Optional[str] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ..., content_type: _Optional[str] = ..., attempt: _Optional[int] = ..., max_attempts: _Optional[int] = ..., lease_ms: _Optional[int] = ..., attempt_timeout_ms: _Optional[int] = ..., headers: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., group_id: _Optional[str] = ..., pool: _Optional[int] = ..., flow_id: _Optional[str] = ..., node_key: _Optional[str] = ..., child_count: _Optional[int] = ..., failed_children: _Optional[int] = ..., priority: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., order_key: _Optional[int] = ..., idempotency_key: _Optional[str] = ..., scheduler: _Optional[str] = ..., tick_at_ms: _Optional[int] = ..., starts: _Optional[int] = ..., stalled_count: _Optional[int] = ..., progress_json: _Optional[str] = ..., custom_id: _Optional[str] = ..., checkpoints: _Optional[_Iterable[_Union[_types_pb2.Checkpoint, _Mapping]]] = ..., tick_date: _Optional[str] = ..., previous_tick_at_ms: _Optional[int] = ..., previous_tick_date: _Optional[str] = ...) -> None: ...
 
 class Interrupt(_message.Message):
     __slots__ = ("job_id", "lease_token", "cause", "reason")

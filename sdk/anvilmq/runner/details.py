@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import string
+from datetime import datetime
 from typing import Final
 from urllib.parse import quote
 
@@ -36,7 +37,13 @@ def _details(job: Job) -> dict[str, str]:
         "flow_id": job.flow_id,
         "node_key": job.node_key,
         "scheduler": job.scheduler,
-        "tick_at": job.tick_at and job.tick_at.isoformat().replace("+00:00", "Z"),
-        "tick_date": job._attempt.delivery.tick_date,  # noqa: SLF001
+        "tick_at": _format_time(job.tick_at),
+        "tick_date": job.tick_date,
+        "previous_tick_at": _format_time(job.previous_tick_at),
+        "previous_tick_date": job.previous_tick_date,
     }
     return {name: str(value) for name, value in details.items() if value}
+
+
+def _format_time(time: datetime | None) -> str | None:
+    return None if time is None else time.isoformat().replace("+00:00", "Z")

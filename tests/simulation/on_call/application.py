@@ -67,7 +67,8 @@ class Application:
         await self._save(job, period, "last")
 
     def _time_of(self, job):
-        return (job.tick_at or job.created_at).isoformat()
+        time = job.tick_date if self._scenario.period_s == DAY else job.tick_at
+        return time.isoformat()
 
     async def _save(self, job, period, step):
         async def work() -> int:

@@ -8,7 +8,7 @@ from anvilmq_broker.domain.schedules import decision
 from anvilmq_broker.domain.schedules.decision import Decision, Verb
 from anvilmq_broker.store.handlers.common import manual_runs
 from anvilmq_broker.store.handlers.managing import retried_ticks
-from anvilmq_broker.store.handlers.schedulers import repair_plans
+from anvilmq_broker.store.handlers.schedulers import next_ticks, repair_plans
 
 
 def _do_nothing(*_arguments, **_options):
@@ -74,3 +74,11 @@ def lose_results_of_children(monkeypatch):
         return {}
 
     monkeypatch.setattr(Job, "children", no_children)
+
+
+def fire_recorded_dates_again(monkeypatch):
+    monkeypatch.setattr(next_ticks, "pass_over_recorded_dates", lambda _history, after, *_: after)
+
+
+def drop_late_dates(monkeypatch):
+    monkeypatch.setattr(next_ticks, "find_late_tick", _do_nothing)

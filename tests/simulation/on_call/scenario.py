@@ -9,6 +9,7 @@ which the statements in `ledger` must hold:
 - A wrong queue is never in a nested template, so it stops a run before its first step.
 - A healthy run takes at most two thirds of its period.
 - Only the hour of a daily schedule is edited, because other schedules follow new times literally.
+- No two of the hours and time zones put different dates at the same instant.
 """
 
 import math
@@ -25,6 +26,8 @@ ITEMS = ["x", "y"]
 
 OUTAGES = ("dependency", "slowness", "workers", "broker", "suspension", "wrong_queue")
 EDITS = ("edit_data", "add_step")
+_HOURS = (0, 2, 10, 22)
+_ZONES = ("UTC", "Europe/Paris", "America/New_York", "Asia/Tokyo")
 _IN_LINE_COMMANDS = ("repair", "cancel_repair", "cancel", "mark_done", "promote")
 _IMMEDIATE_COMMANDS = (
     "retry_by_filter",
@@ -148,7 +151,7 @@ def generate(seed):
     incidents = [first_outage]
     for name in rng.choices([*OUTAGES, "slowness", "broker"], k=rng.randint(0, 3)):
         incidents.append(_outage(rng, name))
-    for _ in range(rng.randint(0, 4)):
+    for _ in range(rng.randint(0, 5)):
         incidents.append(_edit(rng, period_s, rng.choice(incidents)))
     incidents += _commands(rng, first_outage)
     incidents.sort(key=lambda incident: incident.at)
@@ -167,7 +170,11 @@ def _edit(rng, period_s, earlier):
     """Return an edit, which often comes soon after another incident."""
     soon = earlier.at + earlier.length + rng.choice([0.001, 0.05, 0.3])
     at = round(rng.choice([soon, rng.uniform(0.5, 5)]), 3)
-    return Incident(at, rng.choice(EDITS))
+    if period_s != DAY or rng.random() < 0.25:
+        return Incident(at, rng.choice(EDITS))
+    if rng.random() < 0.7:
+        return Incident(at, "edit_hour", value=rng.choice(_HOURS))
+    return Incident(at, "edit_zone", value=rng.choice(_ZONES))
 
 
 def _commands(rng, outage):

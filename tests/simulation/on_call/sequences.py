@@ -25,9 +25,12 @@ ACTIONS = {
     "run_now": 0,
     "broker": 1.6,
     "suspension": 0.01,
+    "later_hour": 0,
+    "earlier_hour": 0,
 }
 """Each action with its duration."""
 
+_HOURS = {"later_hour": 23, "earlier_hour": 1}
 _FAILURES = Incident(1, "dependency", length=1.8, value="last")
 _FIRST_ACTION = 2.9
 _PAUSE = 0.14
@@ -62,7 +65,9 @@ def numbered(number):
     incidents = [_FAILURES]
     at = _FIRST_ACTION
     for position, name in enumerate(actions):
-        if name != "wait":
+        if name in _HOURS:
+            incidents.append(Incident(round(at, 3), "edit_hour", value=_HOURS[name]))
+        elif name != "wait":
             incidents.append(Incident(round(at, 3), name, ACTIONS[name], seed=position))
         at += ACTIONS[name] + _PAUSE
     return Scenario(0, DAY, kind, options | {"run_length": 0.64}, tuple(incidents))

@@ -19,34 +19,41 @@ from anvilmq_broker.domain.messages.graphs import Step
 
 
 def mark(run: Run, *inputs: object) -> Run:
-    """Return a copy of `run` with markers in place of its ID and time.
+    """Return a copy of `run` with markers in place of its ID and times.
 
     `inputs` are the other values that go into the rendered template. An input cannot contain its
     own hash, so deriving the markers from that hash keeps `fill` from altering an input's text.
     """
     values = run.values()
-    encoded = msgspec.msgpack.encode((values["run.date"], run.id == DRY_RUN, inputs))
+    dates = (values["run.date"], run.previous_date, bool(run.previous_time))
+    encoded = msgspec.msgpack.encode((dates, run.id == DRY_RUN, inputs))
     digest = hashlib.sha256(encoded).hexdigest()
-    # Each marker starts with a letter ("I" or "T") that is not a hexadecimal digit, so two matches
+    # Each marker starts with a letter that is not a hexadecimal digit, so two matches
     # can never overlap when `fill` searches for the markers.
     run_id = DRY_RUN if run.id == DRY_RUN else f"I{digest}"[: len(run.id)]
-    return replace(run, id=run_id, time=f"T{digest}"[: len(values["run.time"])])
+    time = f"T{digest}"[: len(values["run.time"])]
+    previous_time = f"P{digest}"[: len(run.previous_time)]
+    return replace(run, id=run_id, time=time, previous_time=previous_time)
 
 
 def fill(nodes: list[NewNode], marked: Run, run: Run) -> list[NewNode]:
     """Replace the markers in nodes that were rendered for `marked` with the values of `run`."""
-    time = run.values()["run.time"]
+    replacements = {marked.id: run.id, marked.time: run.values()["run.time"]}
+    if run.previous_time:
+        replacements[marked.previous_time] = run.previous_time
 
     def fill_text(text: str) -> str:
-        return text.replace(marked.id, run.id).replace(marked.time, time)
+        for marker, value in replacements.items():
+            text = text.replace(marker, value)
+        return text
 
     def fill_values(texts: dict[str, str] | None) -> dict[str, str] | None:
         return texts and {key: fill_text(text) for key, text in texts.items()}
 
     def fill_data(data: bytes) -> bytes:
-        return data.replace(marked.id.encode(), run.id.encode()).replace(
-            marked.time.encode(), time.encode()
-        )
+        for marker, value in replacements.items():
+            data = data.replace(marker.encode(), value.encode())
+        return data
 
     def fill_step(node: NewNode) -> Step | None:
         if node.step is None:

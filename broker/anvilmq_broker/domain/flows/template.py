@@ -26,7 +26,7 @@ from anvilmq_broker.domain.flows import (
 )
 from anvilmq_broker.domain.messages.adding import NewJob, PolicyPatch
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.flows import NewNode, RunSource
 from anvilmq_broker.domain.messages.graphs import RunLimit
 from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.messages.schedulers import FlowTarget
@@ -98,13 +98,30 @@ class Run(msgspec.Struct, frozen=True):
     zone: str = ""
     time: str = ""
     """Overrides the value of `run.time`."""
+    previous_time: str = ""
+    """The value of `run.previousTime`, which is empty if the run has no previous tick."""
+    previous_date: str = ""
 
     def values(self) -> dict[str, Any]:
         """Return the values by placeholder name. Raises UnknownZone."""
         values = run_placeholders.by_name(self.id, self.at_ms, self.date())
         if self.time:
             values["run.time"] = self.time
+        values["run.previousTime"] = self.previous_time
+        values["run.previousDate"] = self.previous_date
         return values
+
+    def after(self, previous_ms: int | None) -> Run:
+        """Return the run with the time and date of its previous tick, if it has one."""
+        if previous_ms is None:
+            return self
+        time = run_placeholders.format_time(previous_ms)
+        date = known_date(previous_ms, self.zone) or ""
+        return replace(self, previous_time=time, previous_date=date)
+
+    def like(self, source: RunSource) -> Run:
+        """Return the run with the previous tick that a stored run has."""
+        return replace(self, previous_time=source.previous_time, previous_date=source.previous_date)
 
     def date(self) -> str:
         """Return the value of `run.date`."""
@@ -374,7 +391,8 @@ def check_target(target: FlowTarget, find: Callable[[str], Template | None]) -> 
     template = find(target.template)
     if template is None:
         return rejections.template_not_found(target.template, "scheduler.spec.flow.template")
-    given = target_parameters(target, Run(DRY_RUN, 0))
+    sample = Run(DRY_RUN, 0).after(0)
+    given = target_parameters(target, sample)
     if isinstance(given, Rejection):
         return replace(given, field="scheduler.spec.flow.parameters_json")
     bound = parameters.bind(template.spec.parameters, given, "scheduler.spec.flow.parameters_json")

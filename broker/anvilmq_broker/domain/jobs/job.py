@@ -78,6 +78,8 @@ class Origin(msgspec.Struct, frozen=True):
     Attributes:
         date: The run's `$(run.date)`, or None if it is unknown.
         has_other_inputs: 1 if the run has other data or parameters than its scheduler (rule 6.10).
+        previous_ms: The tick before this one, if there is one (rule 6.22).
+        previous_date: The date of that tick.
     """
 
     number: int
@@ -85,6 +87,8 @@ class Origin(msgspec.Struct, frozen=True):
     tick_ms: int
     date: str | None = None
     has_other_inputs: int | None = None
+    previous_ms: int | None = None
+    previous_date: str | None = None
 
 
 class FlowPosition(msgspec.Struct, frozen=True, gc=False):

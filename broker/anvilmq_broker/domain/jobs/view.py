@@ -232,5 +232,7 @@ def delivery(job: Job, body: Body) -> Delivery:
         scheduler=job.scheduler,
         tick_at_ms=job.origin.tick_ms if job.origin else 0,
         tick_date=job.origin.date if job.origin else None,
+        previous_tick_ms=job.origin.previous_ms if job.origin else None,
+        previous_tick_date=job.origin.previous_date if job.origin else None,
         custom_id=job.custom_id,
     )

@@ -35,6 +35,7 @@ class Delivery(Value, frozen=True):
         scheduler: Name of the scheduler that created the job.
         tick_at_ms: The scheduled time before jitter, or the time of a manual trigger.
         tick_date: The `$(run.date)` of a scheduled job, if it is known.
+        previous_tick_ms: The tick before that of a scheduled job, if there is one (rule 6.22).
     """
 
     number: int
@@ -65,6 +66,8 @@ class Delivery(Value, frozen=True):
     checkpoint_bytes: int = 0
     custom_id: str = ""
     tick_date: str | None = None
+    previous_tick_ms: int | None = None
+    previous_tick_date: str | None = None
 
 
 class LeaseOptions(Value, frozen=True):

@@ -223,6 +223,8 @@ class RunSource(Value, frozen=True):
     template_version: str = ""
     run_time_ms: int = 0
     time_zone: str = ""
+    previous_time: str = ""
+    previous_date: str = ""
 
 
 class FlowFound(msgspec.Struct, frozen=True, array_like=True, tag=161):

@@ -38,6 +38,8 @@ class FailedTick(Value, frozen=True):
     failed_ms: int
     date: str | None = None
     manual: ManualRun | None = None
+    previous_ms: int | None = None
+    previous_date: str | None = None
 
 
 class FailedJob(Value, frozen=True):

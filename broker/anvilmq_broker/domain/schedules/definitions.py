@@ -16,7 +16,7 @@ from anvilmq_broker.domain.messages.schedulers import (
     UpsertScheduler,
 )
 from anvilmq_broker.domain.ownership import check_upsert, is_left_behind, is_stale
-from anvilmq_broker.domain.schedules import scheduler
+from anvilmq_broker.domain.schedules import first_weeks, scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import UpsertOutcome
 
@@ -49,6 +49,7 @@ def upsert(
         return rejection
     if is_stale(stored.owner, command.owner):
         return Upserted(UpsertOutcome.STALE_GENERATION, stored)
+    command = replace(command, spec=first_weeks.with_stored_weeks(command.spec, stored.spec))
     suspended = stored.suspended if command.spec.suspended is None else command.spec.suspended
     after = stored if command.owner == stored.owner else replace(stored, owner=command.owner)
     if (_without_suspension(command.spec), suspended) != (stored.spec, stored.suspended):

@@ -14,6 +14,7 @@ from anvilmq_broker.domain.schedules import cron, localtime, schedule, timings
 from anvilmq_broker.domain.schedules.calendar_days import CalendarDays, fields_of
 from anvilmq_broker.domain.schedules.calendars import Calendar
 from anvilmq_broker.domain.schedules.excluded_dates import ExcludedDates
+from anvilmq_broker.domain.schedules.scheduler import ticks_between
 from anvilmq_broker.domain.schedules.wall_clock import WallClockTiming
 
 _MONTHS: Final = (
@@ -28,6 +29,8 @@ _NO_TICKS: Final = (
     "The calendar has no dates left to run on, so the scheduler runs only when it is triggered. "
     "Use @manual if that is intended."
 )
+_CHECKED_MS: Final = 2 * 366 * 86_400_000
+_MAX_CHECKED_TICKS: Final = 24
 _SPANS: Final = {"day": 86_400_000, "hour": 3_600_000, "minute": 60_000}
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - wall times have no time zone
 
@@ -58,7 +61,7 @@ def preview(spec: SchedulerSpec, after_ms: int, count: int) -> Preview:
     timing = timings.parse(spec)
     ticks: list[int] = []
     at = max(after_ms, spec.start_at_ms - 1)
-    warnings = _warnings(timing)
+    warnings = [*_warnings(timing), *_lost_month_warnings(spec, at)]
     if isinstance(timing, Calendar) and timing.next_after(at) is None:
         return Preview([], description(schedule.Manual(timing.zone_name)), [*warnings, _NO_TICKS])
     while len(ticks) < min(count, spec.limit or count):
@@ -157,6 +160,27 @@ def _warnings(timing: schedule.Schedule) -> list[str]:
         if not fields_of(text).matches_any_date:
             warnings.append(f"{text!r} matches no date. Write L for the last day of the month.")
     return warnings
+
+
+def _lost_month_warnings(spec: SchedulerSpec, after_ms: int) -> list[str]:
+    """Warn about the first excluded date that removes the only tick of its month."""
+    if spec.calendar is None or not spec.calendar.exclude_dates or spec.calendar.business_day:
+        return []
+    timing = timings.parse(spec)
+    calendar = msgspec.structs.replace(spec.calendar, exclude_dates=())
+    complete = timings.parse(msgspec.structs.replace(spec, calendar=calendar))
+    zone = localtime.get_zone(timing.zone_name)
+    until_ms = min(spec.end_at_ms or schedule.LAST_MS, after_ms + _CHECKED_MS)
+    for tick_ms in ticks_between(complete, after_ms, until_ms, _MAX_CHECKED_TICKS):
+        if timing.count(tick_ms - 1, tick_ms):
+            continue
+        day = localtime.to_local(tick_ms, zone).date()
+        neighbours = (complete.last_until(tick_ms - 1, 0), complete.next_after(tick_ms))
+        dates = [localtime.to_local(at_ms, zone).date() for at_ms in neighbours if at_ms]
+        if all(other.replace(day=1) != day.replace(day=1) for other in dates):
+            problem = f"{_date(day)} is excluded, so that month has no run."
+            return [f"{problem} To move the run instead, set businessDay to 1 or -1."]
+    return []
 
 
 def _dst_warnings(timing: schedule.Schedule, ticks: Sequence[int]) -> list[str]:

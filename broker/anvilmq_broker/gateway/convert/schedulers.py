@@ -16,7 +16,7 @@ from anvilmq_broker.domain.messages.schedulers import (
     SchedulerSpec,
 )
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.domain.schedules import describe, schedule, tick_records
+from anvilmq_broker.domain.schedules import calendars, describe, first_weeks, schedule, tick_records
 from anvilmq_broker.domain.state import CatchUp, Concurrency
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import enum_or_default, format_job_id, proto_enum
@@ -37,8 +37,6 @@ _MAX_PREVIEW: Final = 100
 DEFAULT_CATCH_UP_RUNS: Final = 100
 MAX_CATCH_UP_RUNS: Final = 1_000
 _CALENDAR_FIELDS: Final = ("extra_crons", "every_weeks", "exclude_dates", "business_day")
-_LAST_ANCHOR_MS: Final = schedule.LAST_MS - tick_records.DAY_MS
-"""A later time can have a local date beyond the year 9999."""
 
 
 def parse_scheduler_name(text: str, field: str = "name") -> str:
@@ -101,6 +99,9 @@ def parse_scheduler_spec(
 def preview_message(request: pb.PreviewScheduleRequest, now_ms: int) -> pb.PreviewScheduleResponse:
     """Return a schedule's next fire times, its description and any warnings. Raises Rejected."""
     spec = parse_schedule(request, "schedule")
+    if request.schedule.every_weeks and request.schedule.first_week_at_ms:
+        first_ms = validate.instant(request.schedule.first_week_at_ms, "schedule.first_week_at_ms")
+        spec = first_weeks.with_first_day(spec, first_ms // tick_records.DAY_MS)
     count = validate.number(request.count, "count", 0, _MAX_PREVIEW) or _DEFAULT_PREVIEW
     after_ms = validate.instant(request.after_at_ms, "after_at_ms") or now_ms
     preview = describe.preview(spec, after_ms, count)
@@ -137,13 +138,16 @@ def parse_schedule(
     except schedule.Invalid as error:
         path = f"{field}.{error.field}"
         raise Rejected(Rejection(error.reason, f"{path}: {error}", path)) from None
-    return msgspec.structs.replace(
+    spec = msgspec.structs.replace(
         spec,
         start_at_ms=requested.start_at_ms,
         end_at_ms=requested.end_at_ms,
         limit=requested.limit,
         jitter_ms=requested.jitter_ms,
     )
+    if requested.every_weeks:
+        return first_weeks.with_first_day(spec, first_weeks.first_day(spec))
+    return spec
 
 
 def _parse_cron(requested: pb.Schedule, field: str) -> SchedulerSpec:
@@ -157,24 +161,21 @@ def _parse_cron(requested: pb.Schedule, field: str) -> SchedulerSpec:
         parsed = schedule.parse_cron(requested.cron, requested.time_zone)
     else:
         parsed = schedule.parse_calendar(requested.cron, requested.time_zone, calendar)
+        if isinstance(parsed, calendars.Calendar):
+            calendars.check_business_day(parsed)
     return SchedulerSpec(cron=requested.cron.strip(), time_zone=parsed.zone_name, calendar=calendar)
 
 
 def _parse_calendar(requested: pb.Schedule, field: str) -> CalendarSpec | None:
     if not any(getattr(requested, name) for name in _CALENDAR_FIELDS):
         return None
-    anchor_day = 0
-    if requested.every_weeks:
-        if not requested.start_at_ms:
-            raise schedule_invalid(
-                f"{field}.every_weeks", "needs a first week; set start_at_ms to the first run"
-            )
-        start_ms = min(requested.start_at_ms, _LAST_ANCHOR_MS)
-        anchor_day = tick_records.day_of(start_ms, requested.time_zone)
+    if requested.every_weeks and not requested.start_at_ms:
+        raise schedule_invalid(
+            f"{field}.every_weeks", "needs a first week; set start_at_ms to the first run"
+        )
     return CalendarSpec(
         extra_crons=tuple(text.strip() for text in requested.extra_crons),
         every_weeks=requested.every_weeks,
-        anchor_day=anchor_day,
         exclude_dates=tuple(requested.exclude_dates),
         business_day=requested.business_day,
     )
@@ -334,4 +335,6 @@ def _schedule_message(spec: SchedulerSpec) -> pb.Schedule:
         message.every_weeks = spec.calendar.every_weeks
         message.exclude_dates.extend(spec.calendar.exclude_dates)
         message.business_day = spec.calendar.business_day
+        if spec.calendar.every_weeks and spec.calendar.anchor_day != first_weeks.first_day(spec):
+            message.first_week_at_ms = spec.calendar.anchor_day * tick_records.DAY_MS
     return message

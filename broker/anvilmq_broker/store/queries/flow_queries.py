@@ -8,7 +8,6 @@ from functools import partial
 from typing import Final
 
 import msgspec
-from msgspec.structs import astuple
 
 from anvilmq_broker.domain import filters, rejections
 from anvilmq_broker.domain.commands import FlowQuery, QueryResult
@@ -90,7 +89,16 @@ def _get(cache: Cache, db: Database, query: GetFlow, now_ms: int) -> FlowFound |
     else:
         tree = _detailed_tree(cache, db, query, job.flow, top.number, now_ms)
         counts = _progress(db, [job.flow], now_ms)[job.flow].counts
-    return FlowFound(tree, counts, *astuple(source))
+    return FlowFound(
+        tree,
+        counts,
+        source.template,
+        source.parameters_json,
+        source.defaults_json,
+        source.template_version,
+        source.run_time_ms,
+        source.time_zone,
+    )
 
 
 def _single_node(cache: Cache, db: Database, number: int) -> FlowTree:

@@ -352,6 +352,8 @@ class DeliveryRow(msgspec.Struct, gc=False):
     scheduler: str | None
     tick_ms: int | None
     tick_date: str | None
+    previous_tick_ms: int | None
+    previous_tick_date: str | None
     flags: int
     priority: int
     group_id: str | None
@@ -374,5 +376,5 @@ class DeliveryRow(msgspec.Struct, gc=False):
             self.priority, self.key or "", self.starts, self.stalled, self.progress or "",
             group_id=self.group_id or "", order_key=self.order_key or 0,
             scheduler=self.scheduler or "", tick_at_ms=self.tick_ms or 0, node=node, custom_id=self.custom_id or "",
-            tick_date=self.tick_date,
+            tick_date=self.tick_date, previous_tick_ms=self.previous_tick_ms, previous_tick_date=self.previous_tick_date,
         )  # fmt: skip

@@ -87,7 +87,7 @@ def render(
     zone_of_scheduler = cache(partial(_zone_of, db))
     limits = {}
     for row in db.run_each("run_inputs", runs):
-        number, created_ms, at_ms, zone, scheduler, parameters, defaults, payload = row
+        number, created_ms, at_ms, zone, scheduler, parameters, defaults, payload, *previous = row
         nested_call = graph.step_of(definitions[number]).template
         if nested_call is not None:
             # A run that is nested in another flow keeps its parameters in its payload.
@@ -98,7 +98,9 @@ def render(
         if zone is None:
             # Earlier releases did not record the time zone of a run.
             zone = zone_of_scheduler(scheduler) if scheduler else ""
-        run = template.Run(ids.encode(created_ms, number), at_ms, zone)
+        previous_time, previous_date = previous
+        run_id = ids.encode(created_ms, number)
+        run = template.Run(run_id, at_ms, zone, "", previous_time, previous_date)
         limits[number] = template.limit_for_run(spec, given, run)
     return limits
 

@@ -9,8 +9,10 @@ FROM rows WHERE true;
 -- name: insert_flows
 -- Register new flows.
 -- rows: root_id int, template text, parameters text, defaults text, template_version text, run_time_ms int, time_zone text
-INSERT INTO flows (root_id, template, parameters, defaults, template_version, run_time_ms, time_zone)
-SELECT :root_id, :template, :parameters, :defaults, :template_version, :run_time_ms, :time_zone FROM rows WHERE true;
+-- rows: previous_time text, previous_date text
+INSERT INTO flows (root_id, template, parameters, defaults, template_version, run_time_ms, time_zone, previous_time, previous_date)
+SELECT :root_id, :template, :parameters, :defaults, :template_version, :run_time_ms, :time_zone, :previous_time, :previous_date
+FROM rows WHERE true;
 
 -- name: nodes_of
 -- Get the position of each node in its flow. The last column has the number of children in its low 32 bits, and the
@@ -174,5 +176,5 @@ SELECT run_time_ms FROM flows WHERE root_id = :root_id;
 -- Get the inputs that a flow was started with. The time zone is empty if it is unknown.
 -- params: root_id int
 SELECT f.template, coalesce(f.parameters, ''), coalesce(f.defaults, ''), coalesce(f.template_version, ''),
-    f.run_time_ms, coalesce(f.time_zone, '')
+    f.run_time_ms, coalesce(f.time_zone, ''), coalesce(f.previous_time, ''), coalesce(f.previous_date, '')
 FROM flows AS f WHERE f.root_id = :root_id AND coalesce(f.template, '') <> '';

@@ -167,12 +167,15 @@ export const flowOutcome = {
 
 /**
  * In a template, the flow's ID, the time of the run in ISO 8601 format, and its date in the
- * schedule's time zone.
+ * schedule's time zone. A scheduled run also has the time and date of the previous tick, which are
+ * empty if there is none.
  */
 export const templateRun = {
   id: new Reference("run.id"),
   time: new Reference("run.time"),
   date: new Reference("run.date"),
+  previousTime: new Reference("run.previousTime"),
+  previousDate: new Reference("run.previousDate"),
 };
 
 /** Refers to a parameter of a template. See `FlowProducer.storeTemplate`. */

@@ -36,6 +36,17 @@ export function toStateName(state: api.JobState | undefined): JobState | undefin
 
 const checkRetry = shape<RetryOptions>({ resetAttemptsMade: boolean, restart: boolean });
 
+/** One of a schedule's times. */
+export interface JobTick {
+  at: Date;
+  /** The date in the schedule's time zone, such as "2030-01-31". */
+  date: string;
+}
+
+function toTick(atMs: number | undefined, date: string | undefined): JobTick | undefined {
+  return atMs && date ? { at: new Date(atMs), date } : undefined;
+}
+
 /** A snapshot of a job. Call `Queue.getJob` for its current values. */
 export class Job<Data = Untyped, Result = Untyped, Name extends string = string> extends JobBase<
   Data,
@@ -51,6 +62,10 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
   >;
   /** The broker's ID for the parent in a flow. Only `getJob` and `getJobs` load it. */
   readonly parentId: string | undefined;
+  /** The scheduled time of a job that a scheduler added. Only a processor's job has it. */
+  readonly tick: JobTick | undefined;
+  /** The schedule's time before `tick`, whether or not that ran. Only a processor's job has it. */
+  readonly previousTick: JobTick | undefined;
   /** The scheduled fire time, if a scheduler added the job. */
   readonly tickAt: Date | undefined;
 
@@ -65,6 +80,9 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
     this.opts = { attempts: maxAttempts ?? policy?.maxAttempts, priority, headers, labels };
     if (this.groupId) Object.assign(this.opts, { groupId: this.groupId, orderMs: orderKey });
     this.parentId = fields.parentIds?.[0];
+    const delivery = fields as Partial<api.Delivery>;
+    this.tick = toTick(delivery.tickAtMs, delivery.tickDate);
+    this.previousTick = toTick(delivery.previousTickAtMs, delivery.previousTickDate);
     this.tickAt = fields.tickAtMs ? new Date(fields.tickAtMs) : undefined;
   }
 

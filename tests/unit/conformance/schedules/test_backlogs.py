@@ -713,3 +713,15 @@ def test_advice_of_a_suspension_selects_only_the_ticks_that_were_waiting(hourly,
     schedules.send(SuspendScheduler("s", False))
     options = RepairOptions(from_ms, to_ms, include=(Inclusion.SKIPPED,))
     assert schedules.send(RepairScheduler("s", options)).selected == 3
+
+
+def test_second_outage_drops_no_waiting_tick(hourly, schedules, store):
+    hourly.define(**ALL)
+    schedules.down(HOUR + 50 * MINUTE)
+    delivery = store.start("old")
+    schedules.after(15 * MINUTE, 5 * MINUTE)
+    schedules.down(HOUR)
+    store.settle(complete(delivery))
+    hourly.work(5 / 6)
+    assert hourly.ticks(Outcome.SKIPPED) == []
+    assert hourly.completed == [2, 3]

@@ -170,7 +170,7 @@ class JobWriter:
         """Buffer the row for a new flow that has no template. The columns that describe a
         template's run are NULL.
         """
-        self._flows.append((root, None, None, None, None, None, None))
+        self._flows.append((root, None, None, None, None, None, None, None, None))
 
     def put_run(self, root: int, source: RunSource) -> None:
         """Buffer the row for a new run of a template."""
@@ -183,6 +183,8 @@ class JobWriter:
                 source.template_version or None,
                 source.run_time_ms,
                 source.time_zone,
+                source.previous_time or None,
+                source.previous_date or None,
             )
         )
 

@@ -138,6 +138,8 @@ class Shape:
                 scheduler=origin.scheduler,
                 tick_at_ms=origin.tick_ms,
                 tick_date=origin.date,
+                previous_tick_ms=origin.previous_ms,
+                previous_tick_date=origin.previous_date,
             )
         return protocol.Started(slot, delivery, active.timeout_at_ms, active.run_at_ms)
 

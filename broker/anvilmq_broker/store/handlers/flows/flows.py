@@ -195,7 +195,14 @@ def create(
         defaults = parameters.defaults_used(template.spec.parameters, parameters_json)
         zone = run.zone or localtime.DEFAULT_ZONE
         source = RunSource(
-            template.name, parameters_json, defaults, template.spec.version, run.at_ms, zone
+            template.name,
+            parameters_json,
+            defaults,
+            template.spec.version,
+            run.at_ms,
+            zone,
+            run.previous_time,
+            run.previous_date,
         )
         writer.put_run(root.number, source)
     # A root that has a step definition makes the flow a graph. Otherwise it is a tree of jobs.

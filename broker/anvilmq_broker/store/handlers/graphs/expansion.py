@@ -15,7 +15,7 @@ from anvilmq_broker.domain.flows import composition, flow, graph, template
 from anvilmq_broker.domain.flows.parameters import expects_string, is_null, without_nulls
 from anvilmq_broker.domain.flows.slots import with_header
 from anvilmq_broker.domain.jobs.job import HELD, IN_GRAPH, UNRESOLVED, FlowPosition, Job
-from anvilmq_broker.domain.messages.flows import NewNode
+from anvilmq_broker.domain.messages.flows import NewNode, RunSource
 from anvilmq_broker.domain.messages.graphs import Step, StepKind
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding import new_nodes
@@ -161,6 +161,8 @@ class Expander:
         else:
             at_ms = self._tx.db.scalar("flow_run_time", job.flow.number) or job.flow.created_ms
         run = template.Run(ids.encode(job.created_ms, job.number), at_ms, call.zone)
+        if sources := self._tx.db.run("flow_source", job.flow.number):
+            run = run.like(RunSource(*sources[0]))
         # Rendering reads only the spec, so the other fields are placeholders.
         stored = template.Template(call.name, spec, content_hash="", created_ms=0, updated_ms=0)
         # A null parameter is dropped if it has a default, so that the default applies.

@@ -64,7 +64,8 @@ class CurrentDefinition:
             return "template"
         run_id = ids.encode(run.created_ms, run.number)
         zone = source.time_zone or self._spec.time_zone
-        given = template.target_parameters(target, template.Run(run_id, source.run_time_ms, zone))
+        run_info = template.Run(run_id, source.run_time_ms, zone).like(source)
+        given = template.target_parameters(target, run_info)
         if self._template is None or not isinstance(given, str):
             return None
         declared = self._template.spec.parameters

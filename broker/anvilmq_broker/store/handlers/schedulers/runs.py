@@ -18,6 +18,7 @@ from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.schedulers import FlowTarget
 from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
+from anvilmq_broker.domain.schedules.timeline import previous_tick
 from anvilmq_broker.store import protocol
 from anvilmq_broker.store.handlers.adding import new_nodes
 from anvilmq_broker.store.handlers.adding.job_writer import JobWriter
@@ -63,12 +64,18 @@ class RunStarter:
     """Starts runs of the given schedulers, and collects the effects.
 
     Nested templates may use the queues of the token that stored the scheduler. If `caller_scope` is
-    set, they may use the queues that match those patterns instead.
+    set, they may use the queues that match those patterns instead. `is_manual` means Run now.
     """
 
     def __init__(
-        self, tx: Transaction, definitions: list[Scheduler], caller_scope: list[str] | None = None
+        self,
+        tx: Transaction,
+        definitions: list[Scheduler],
+        caller_scope: list[str] | None = None,
+        *,
+        is_manual: bool = False,
     ) -> None:
+        self._is_manual = is_manual
         self._caller_scope = caller_scope
         self.effects: list[Effect] = []
         self.passes_left = MAX_PASSES
@@ -137,7 +144,8 @@ class RunStarter:
         return outcomes
 
     def _run_info(self, definition: Scheduler, tick: int, number: int) -> template.Run:
-        return template.Run(ids.encode(self._tx.now_ms, number), tick, definition.spec.time_zone)
+        run = template.Run(ids.encode(self._tx.now_ms, number), tick, definition.spec.time_zone)
+        return run.after(previous_tick(definition.spec, tick, is_manual=self._is_manual))
 
     def _render_flow(
         self, scheduler: str, target: FlowTarget, run: template.Run
@@ -197,12 +205,16 @@ class RunStarter:
         # A backfill is a manual run for a past tick. It gets NO_SCHEDULER in place of the
         # scheduler's number, so that it does not count as one of the scheduler's regular runs.
         scheduler_number = NO_SCHEDULER if run.is_backfill else run.scheduler.number
+        zone = definition.spec.time_zone
+        previous_ms = previous_tick(definition.spec, run.tick, is_manual=self._is_manual)
         origin = Origin(
             scheduler_number,
             definition.name,
             run.tick,
-            template.known_date(run.tick, definition.spec.time_zone),
+            template.known_date(run.tick, zone),
             has_other_inputs=1 if run.has_other_inputs else None,
+            previous_ms=previous_ms,
+            previous_date=template.known_date(previous_ms, zone) if previous_ms else None,
         )
         if definition.spec.flow is None:
             return writer.add_run(run.nodes[0].job, origin, effects)

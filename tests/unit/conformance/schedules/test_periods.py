@@ -1,0 +1,141 @@
+"""A scheduled run knows the tick before its own."""
+
+import json
+
+import pytest
+
+from anvilmq_broker.domain.flows.parameters import Parameter
+from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
+from anvilmq_broker.domain.messages.flows import RetryFlow
+from anvilmq_broker.domain.messages.jobs import DeleteJob, JobFilter
+from anvilmq_broker.domain.messages.repairs import RepairOptions, RepairScheduler
+from anvilmq_broker.domain.messages.schedulers import CalendarSpec, FlowTarget
+from anvilmq_broker.domain.messages.templates import TemplateSpec, UpsertTemplate
+from tests.support import graphs
+from tests.support.bundles import complete, configure, fail, new_job, policy
+from tests.support.rules import rule
+from tests.unit.conformance.schedules.billing import NOT_RUN, Billing, at
+
+pytestmark = rule("6.22")
+
+WEEKDAYS = "0 2 * * MON-FRI"
+PERIOD = ["$(run.previousTime)", "$(run.previousDate)"]
+FRIDAY = ["2040-03-30T02:00:00.000Z", "2040-03-30"]
+FRIDAY_MS = at(2, 2) - 3 * 86_400_000
+
+
+@pytest.fixture
+def billing(schedules):
+    billing = Billing(schedules, WEEKDAYS)
+    billing.put_template(graphs.template_nodes(graphs.step("load", data=PERIOD)))
+    return billing
+
+
+def next_period(store):
+    delivery = store.start()
+    return json.loads(delivery.data)
+
+
+def test_monday_follows_friday_although_that_never_ran(billing, store):
+    billing.advance_to(at(2, 2))
+    delivery = store.start()
+    assert json.loads(delivery.data) == FRIDAY
+    assert (delivery.previous_tick_ms, delivery.previous_tick_date) == (FRIDAY_MS, "2040-03-30")
+
+
+def test_previous_tick_follows_holidays_and_the_time_zone(billing, store):
+    holiday = CalendarSpec(exclude_dates=("2040-04-02",))
+    billing.edit("30 0 * * MON-FRI", time_zone="Europe/Berlin", calendar=holiday)
+    billing.advance_to(at(2, 23))
+    assert next_period(store) == ["2040-03-29T22:30:00.000Z", "2040-03-30"]
+
+
+def test_first_tick_after_the_start_has_none(billing, store):
+    billing.edit(WEEKDAYS, start_at_ms=at(2))
+    billing.advance_to(at(2, 2))
+    delivery = store.start()
+    assert json.loads(delivery.data) == ["", ""]
+    assert (delivery.previous_tick_ms, delivery.previous_tick_date) == (None, None)
+
+
+def test_run_now_gets_the_latest_tick_and_a_direct_run_gets_none(billing, schedules, store):
+    billing.advance_to(at(2, 9))
+    store.settle(complete(store.start()))
+    schedules.trigger()
+    assert next_period(store) == ["2040-04-02T02:00:00.000Z", "2040-04-02"]
+    billing.run_template()
+    assert next_period(store) == ["", ""]
+
+
+def test_backfill_gets_the_tick_before_its_own(billing, store):
+    billing.miss_until(at(5, 9))
+    billing.backfill(at(4, 2))
+    assert next_period(store) == ["2040-04-03T02:00:00.000Z", "2040-04-03"]
+
+
+def test_repair_after_an_earlier_hour_gets_the_previous_date(billing, store):
+    billing.miss_until(at(2, 9))
+    billing.edit("0 1 * * MON-FRI")
+    billing.schedules.send(RepairScheduler("s", RepairOptions(0, include=NOT_RUN)))
+    billing.schedules.fire()
+    assert next_period(store) == ["2040-03-30T01:00:00.000Z", "2040-03-30"]
+
+
+@pytest.mark.parametrize("route", ["retry", "run again", "edited run again"])
+def test_period_survives_an_edit(billing, store, route):
+    billing.fail_until(at(2, 9))
+    billing.edit("0 2 * * *")
+    run = billing.history().ticks[0].run
+    if route == "retry":
+        store.send(RetryFlow(run))
+    else:
+        parameters = '{"batch":1}' if route == "edited run again" else ""
+        billing.run_template(repeats=run, run_time_ms=at(2, 2), parameters_json=parameters)
+    assert next_period(store) == FRIDAY
+
+
+def test_redrive_of_a_removed_job_keeps_its_period(billing, store):
+    store.send(configure(dead_letter_queue="dead"))
+    billing.edit(WEEKDAYS, flow=None, job=new_job(policy=policy(max_attempts=1)))
+    billing.advance_to(at(2, 9))
+    store.settle(fail(store.start()))
+    store.send(DeleteJob(billing.history().ticks[0].run))
+    store.send(BulkBatch(BulkAction.REDRIVE, JobFilter(queue="dead")))
+    delivery = store.start()
+    assert (delivery.previous_tick_ms, delivery.previous_tick_date) == (FRIDAY_MS, "2040-03-30")
+
+
+def test_parameters_and_later_nested_steps_get_the_period(billing, store):
+    graphs.store_template(store, "inner", graphs.step("load", data=PERIOD))
+    first = graphs.step("first", data="$(params.since)")
+    nodes = graphs.template_nodes(first, graphs.step("nested", "first", template="inner"))
+    store.send(UpsertTemplate("billing", TemplateSpec(nodes, [Parameter("since")])))
+    billing.edit(WEEKDAYS, flow=FlowTarget("billing", '{"since":"$(run.previousDate)"}'))
+    billing.advance_to(at(2, 2))
+    delivery = store.start()
+    assert json.loads(delivery.data) == "2040-03-30"
+    store.settle(complete(delivery))
+    graphs.run_deferred_work(store)
+    assert next_period(store) == FRIDAY
+
+
+def test_template_that_is_rendered_ahead_gets_each_period(billing, store):
+    class Renderer:
+        """Keeps each result by its key, as the engine's renderer does."""
+
+        def __init__(self):
+            self.results = {}
+
+        def result(self, key, compute):
+            return self.results.setdefault(key, compute())
+
+    step = graphs.step("load", data=[*PERIOD, "x" * 100_000])
+    billing.put_template(graphs.template_nodes(step))
+    billing.advance_to(at(2, 1, 30))
+    billing.edit("0 * * * *")
+    store.store.offload = Renderer()
+    periods = []
+    for hour in (2, 3):
+        billing.advance_to(at(2, hour))
+        periods.append(next_period(store)[0])
+    assert periods == ["2040-04-02T01:00:00.000Z", "2040-04-02T02:00:00.000Z"]
