@@ -328,7 +328,7 @@ async def _upsert(
     client: Client, name: str, spec: pb.SchedulerSpec, *, dry_run: bool
 ) -> pb.UpsertSchedulerResponse:
     request = pb.UpsertSchedulerRequest(
-        scheduler=pb.Scheduler(name=name, spec=spec), dry_run=dry_run
+        scheduler=pb.Scheduler(name=name, spec=spec), dry_run=dry_run, reject_mistakes=True
     )
     return await client.call(pb.UpsertSchedulerResponse, request)
 

@@ -59,9 +59,12 @@ def check_scheduler(message: Scheduler) -> None:
     Raises:
         ModuleNotFoundError: The `broker` extra, which parses cron expressions, is not installed.
     """
+    from anvilmq_broker.domain.schedules import mistakes
     from anvilmq_broker.gateway.convert.schedulers import parse_scheduler
 
-    if (target := parse_scheduler(message, Limits()).flow) is not None:
+    spec = parse_scheduler(message, Limits())
+    _unwrap(mistakes.check(spec))
+    if (target := spec.flow) is not None:
         parameters = template.target_parameters(target, template.Run(template.DRY_RUN, 0).after(0))
         if isinstance(parameters, Rejection):
             raise Rejected(replace(parameters, message=f"scheduler.spec.flow.{parameters.message}"))

@@ -36,7 +36,7 @@ async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
 
     async def upsert(admin: Admin, scheduler: pb.Scheduler) -> pb.UpsertSchedulerResponse:
         response = await admin.upsert_scheduler(
-            pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=dry_run)
+            pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=dry_run, reject_mistakes=True)
         )
         _print_warnings(cli, response)
         if response.scheduler.spec.suspended and not scheduler.spec.HasField("suspended"):
@@ -133,7 +133,7 @@ async def _check_on_server(
     warnings: dict[str, list[str]],
 ) -> None:
     warnings[entry.where] = []
-    request = pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=True)
+    request = pb.UpsertSchedulerRequest(scheduler=scheduler, dry_run=True, reject_mistakes=True)
     try:
         _print_warnings(cli, await admin.upsert_scheduler(request))
     except errors.OwnedByCrd as error:

@@ -214,6 +214,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     }
     const { scheduler, warnings } = await this[internal.connection].call("UpsertScheduler", {
       scheduler: { name: id, spec },
+      rejectMistakes: true,
     });
     for (const warning of warnings) process.emitWarning(warning);
     return fromScheduler(scheduler as api.Scheduler);

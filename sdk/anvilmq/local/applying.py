@@ -46,7 +46,9 @@ async def apply_scheduler(admin: Admin, scheduler: Resource, *, is_suspended: bo
     if is_suspended:
         message.spec.suspended = True
     with blamed_on(scheduler):
-        response = await admin.upsert_scheduler(UpsertSchedulerRequest(scheduler=message))
+        response = await admin.upsert_scheduler(
+            UpsertSchedulerRequest(scheduler=message, reject_mistakes=True)
+        )
     warnings = list(response.warnings)
     schedule = message.spec.schedule
     if not schedule.cron:

@@ -204,8 +204,9 @@ def test_broker_errors_use_the_field_names_in_the_file(shell, command, text, fie
         ("0 0 * * SAT-SUN", 0, False),
         ("@every 1h30m", 0, False),
         ("@manual", 0, False),
-        ("*/90 * * * *", 0, True),
-        ("0 12 * * ? *", 0, True),
+        ("*/45 * * * *", 0, True),
+        ("*/90 * * * *", 1, False),
+        ("0 12 * * ? *", 1, False),
         ("0 0 31 2 *", 0, True),
         ("61 * * * *", 1, False),
         ("@reboot", 1, False),
@@ -219,6 +220,6 @@ def test_lint_checks_cron_expressions_offline(shell, expression, code, warns):
 
 
 def test_apply_warns_about_a_misleading_expression(shell):
-    result = shell.run("schedule apply -", stdin=SCHEDULE.replace("@daily", "*/90 * * * *"))
+    result = shell.run("schedule apply -", stdin=SCHEDULE.replace("@daily", "*/45 * * * *"))
     assert result.code == 0
     assert result.err.startswith("warning: a: ")

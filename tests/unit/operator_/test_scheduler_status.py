@@ -74,7 +74,7 @@ async def test_failures_and_recovery_each_post_one_event(harness):
 
 
 async def test_description_and_warnings_follow_edits(harness):
-    assert "90" in (await apply(harness, schedule="*/90 * * * *"))["warnings"][0]
+    assert "45" in (await apply(harness, schedule="*/45 * * * *"))["warnings"][0]
     assert "ScheduleWarning" in harness.api.events()
     status = await apply(harness, schedule="*/5 * * * *")
     assert (status["description"], status.get("warnings")) == ("Every 5 minutes", None)
@@ -102,9 +102,9 @@ async def test_fields_that_the_crd_lacks_are_skipped_until_it_is_upgraded(harnes
 
 
 async def test_warnings_are_kept_if_they_cannot_be_refreshed(harness):
-    before = await apply(harness, schedule="*/90 * * * *")
+    before = await apply(harness, schedule="*/45 * * * *")
     harness.link.is_down = True
-    assert await apply(harness, schedule="*/90 * * * *") == before
+    assert await apply(harness, schedule="*/45 * * * *") == before
 
 
 @pytest.mark.parametrize(
@@ -157,3 +157,8 @@ async def test_active_counts_unfinished_runs_and_not_their_jobs(harness):
         await runs.work(admin, runs.COMPLETE)
     harness.clock.advance(60_000)
     assert (await resync(harness))["active"] == 0
+
+
+async def test_expression_that_misleads_is_rejected(harness):
+    await apply(harness, schedule="0 12 * * ? *")
+    assert harness.reason("JobScheduler", "nightly") == "InvalidSchedule"

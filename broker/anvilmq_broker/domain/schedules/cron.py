@@ -32,6 +32,11 @@ _AWS_ADVICE: Final = (
     "This looks like an AWS expression, which ends with a year, but six fields start with seconds here. "
     "Remove the last field, and write weekdays as names because AWS numbers them differently."
 )
+_QUARTZ_ADVICE: Final = (
+    "This looks like a Quartz expression, in which Sunday is 1, but Sunday is 0 here. "
+    "Write weekdays as names, such as MON-FRI or FRIL."
+)
+_NUMERIC_WEEKDAY: Final = re.compile(r"(?:^|[,L-])[0-9]")
 
 
 class Invalid(ValueError):
@@ -177,11 +182,13 @@ def parse(text: str) -> Fields:
         raise
 
 
-def warnings(text: str) -> list[str]:
-    """Return warnings about parts of a valid expression that probably do not mean what the author
-    intended.
-    """
-    messages = [_AWS_ADVICE] if _is_aws_style(text) else []
+def mistakes(text: str) -> list[str]:
+    """Describe the parts of a valid expression that fire at other times than they appear to."""
+    messages = []
+    if _is_aws_style(text):
+        messages.append(_AWS_ADVICE)
+    elif _has_quartz_weekday(text):
+        messages.append(_QUARTZ_ADVICE)
     messages += [
         f"The step in {item!r} is larger than the {field.label} field, so it matches only {field.label} "
         f"{_expand([item], field)[0]}.{_interval_advice(text, field)}"
@@ -189,6 +196,14 @@ def warnings(text: str) -> list[str]:
         for item in items
         if int(item.partition("/")[2] or 1) > field.size
     ]
+    return messages
+
+
+def warnings(text: str) -> list[str]:
+    """Return warnings about parts of a valid expression that probably do not mean what the author
+    intended.
+    """
+    messages = mistakes(text)
     _, minutes, hours, days, _, weekdays = _split(text)
     messages += _uneven_step_warnings(text, _MINUTE, smallest=31)
     messages += _uneven_step_warnings(text, _HOUR, smallest=13)
@@ -260,6 +275,12 @@ def _is_aws_style(text: str) -> bool:
     """
     fields = text.split()
     return len(fields) == 6 and "?" in (fields[2], fields[4])
+
+
+def _has_quartz_weekday(text: str) -> bool:
+    """Return whether the text has Quartz's six fields and its `?`, and a weekday as a number."""
+    fields = text.upper().split()
+    return len(fields) == 6 and "?" in fields and _NUMERIC_WEEKDAY.search(fields[5]) is not None
 
 
 def _split(text: str) -> list[list[str]]:

@@ -16,7 +16,7 @@ from anvilmq_broker.domain.messages.schedulers import (
     UpsertScheduler,
 )
 from anvilmq_broker.domain.ownership import check_upsert, is_left_behind, is_stale
-from anvilmq_broker.domain.schedules import first_weeks, scheduler
+from anvilmq_broker.domain.schedules import first_weeks, mistakes, scheduler
 from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import UpsertOutcome
 
@@ -39,6 +39,10 @@ def upsert(
     """Create or update a scheduler idempotently (rule 6.7). `new_uid` is called only if one is
     actually created.
     """
+    if command.reject_mistakes:
+        mistake = mistakes.check(command.spec, stored.spec if stored else None)
+        if mistake is not None:
+            return mistake
     if stored is None:
         uid = DRY_RUN_UID if command.dry_run else new_uid()
         return Upserted(UpsertOutcome.CREATED, _create(command, uid, now_ms))

@@ -31,6 +31,8 @@ class SchedulerKind(Kind):
     async def upsert(self) -> tuple[plan.Stored, types_pb2.UpsertOutcome]:
         ctx = self.ctx
         request = definitions.scheduler_request(self.resource, ctx.settings.manager)
+        # An unchanged resource stays Ready, even if its broker has lost it.
+        request.reject_mistakes = plan.is_changed(self.resource)
         response = await ctx.brokers.call(
             self.namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(request)
         )

@@ -39,7 +39,7 @@ from anvilmq.context import Job
 from anvilmq.contrib.celery import _beat_classes, _connection, _messages
 from anvilmq.contrib.celery._timing import timing, untranslated, weekday_check
 from anvilmq.outcomes import Fail, Release
-from anvilmq.schedules import ScheduleOptions, upsert
+from anvilmq.schedules import ScheduleOptions, build_spec
 from anvilmq_proto.v1 import scheduler_service_pb2 as wire
 
 _log = logging.getLogger("anvilmq.celery")
@@ -326,7 +326,10 @@ def _store(anvil: Anvil, celery: Any, name: str, entry: Any, payload: dict[str, 
     options = cast("ScheduleOptions", {**(timing(entry.schedule) or {})})
     options["description"] = repr(entry.schedule)[:1_000]
     # This skips the checks of `Anvil.schedule`, because a task's arguments can contain any text.
-    anvil.client.run(upsert, name, spec, options).result()
+    scheduler = wire.Scheduler(name=name, spec=build_spec(spec, options))
+    request = wire.UpsertSchedulerRequest(scheduler=scheduler)
+    for warning in anvil.client.call(wire.UpsertSchedulerResponse, request).result().warnings:
+        _log.warning("schedule_warning: %s", warning)
     for option in untranslated(celery, entry):
         _log.warning(
             "schedule_option_ignored: %s of %r. Set the transport option `schedulers` to False to run it in beat.",

@@ -22,8 +22,8 @@ CASES = {
         resource("JobScheduler", "a", schedule="@daily", concurrencyPolicy="Replace", flow=RUNS_INNER),
         WITH_VOLUME,
     ],
-    "is larger than the minute field": [
-        resource("JobScheduler", "a", schedule="*/90 * * * *", jobTemplate=step("a")["job"])
+    "starts over at the end of the minute field": [
+        resource("JobScheduler", "a", schedule="*/45 * * * *", jobTemplate=step("a")["job"])
     ],
     "kubectl reads y and n as booleans": [template(step("a", main={"env": env(ANSWER="y")}))],
 }  # fmt: skip

@@ -92,7 +92,7 @@ def lint(shell, cron, zone):
 def test_remedy_gives_the_intended_times(shell, mistake, zone, remedy, corrected, times):
     warned = lint(shell, mistake, zone)
     assert warned.code == 1
-    assert remedy in warned.out
+    assert remedy in warned.out + warned.err
     assert lint(shell, corrected, zone).lines == ["stdin: report: ok"]
     options = ("--cron", corrected, "--time-zone", zone, "--after", "2031-02-01T00:00:01Z")
     ticks = shell.run("schedule preview --count 2 -o json", *options).json.get("ticks", [])
@@ -106,11 +106,11 @@ def test_remedy_gives_the_intended_times(shell, mistake, zone, remedy, corrected
 def test_interval_is_not_advised_if_it_would_lose_a_field(shell, mistake):
     warned = lint(shell, mistake, "Pacific/Auckland")
     assert warned.code == 1
-    assert "@every" not in warned.out
+    assert "@every" not in warned.out + warned.err
 
 
 @pytest.mark.parametrize("interval", ["336h", "45m", "48h"])
 def test_cron_fields_are_not_advised_for_an_interval_that_they_cannot_keep(shell, interval):
     warned = lint(shell, f"@every {interval}", "Pacific/Auckland")
-    assert "Pacific/Auckland does not affect when it fires" in warned.out
-    assert "cron fields" not in warned.out
+    assert "Pacific/Auckland does not affect when it fires" in warned.out + warned.err
+    assert "cron fields" not in warned.out + warned.err
