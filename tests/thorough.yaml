@@ -83,6 +83,12 @@ small-broker:
     - $BIN/python -m tests.support.postgres
     - make libsql && make unit JOBS=0 ARGS="-s tests/e2e/disk/test_small_broker.py"
 
+sustained-load:
+  tests: The default retention and backups under 30 minutes of load on a volume of 1 GiB
+  needs: [root]
+  run:
+    - make unit JOBS=0 ARGS="-s tests/e2e/disk/test_sustained_load.py"
+
 postgres:
   tests: The whole store on PostgreSQL 18, and failover
   needs: [root, micromamba]

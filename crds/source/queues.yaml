@@ -252,7 +252,9 @@ spec:
                   maxCompleted:
                     type: integer
                     format: int64
-                    description: Maximum number of completed jobs to keep, or 0 for no limit. Defaults to 10,000.
+                    description: >-
+                      Maximum number of completed jobs to keep, or 0 for no limit. Defaults to 1,000,000, or to 10,000 if
+                      completedSeconds is set.
                     minimum: 0
                     maximum: 1000000000000
                   maxFailed:

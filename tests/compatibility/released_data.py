@@ -118,10 +118,24 @@ def with_unknown_ticks_merged(response):
     return response | {"ticks": merged}
 
 
+def with_larger_default_count(recorded):
+    """Apply rule 1.12 to a response. Before 0.11, every queue kept 10,000 jobs by default."""
+    if isinstance(recorded, list):
+        return [with_larger_default_count(value) for value in recorded]
+    if not isinstance(recorded, dict):
+        return recorded
+    corrected = {key: with_larger_default_count(value) for key, value in recorded.items()}
+    sets_time = "retain_completed_ms" in recorded.get("defaults", {})
+    if recorded.get("max_completed") == "10000" and not sets_time:
+        corrected["max_completed"] = "1000000"
+    return corrected
+
+
 def check_responses(client, transcript):
     served_queues = [job["queue"] for job in client.jobs() if job["state"] == "JOB_STATE_ACTIVE"]
     for method, request, recorded in transcript:
         expected = without_links_to_ticks(with_known_workers(recorded, served_queues))
+        expected = with_larger_default_count(expected)
         response = client.call(method, **request)
         if method == "Scheduler/ListTicks":
             expected = with_unknown_ticks_merged(expected)

@@ -103,6 +103,14 @@ def expendable_keys(cache: Cache, counts: Cache | Transaction) -> list[int]:
     return [key for key in _default_keys(cache) if prunable_count(counts, key) > 0]
 
 
+def surplus(cache: Cache, counts: Cache | Transaction) -> dict[int, int]:
+    """Return how many jobs under each of the `expendable_keys` may make room for a backup."""
+    spare = {
+        key: prunable_count(counts, key) - retention.SMALL_COUNT for key in _default_keys(cache)
+    }
+    return {key: jobs for key, jobs in spare.items() if jobs > 0}
+
+
 def expendable_pinned_keys(cache: Cache, counts: Cache | Transaction) -> list[int]:
     """Like `expendable_keys` for pinned jobs, some of which may be kept only for their graphs."""
     return [key for key in _default_keys(cache) if _has_pinned_jobs(counts, key)]

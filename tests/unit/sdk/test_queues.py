@@ -32,7 +32,7 @@ async def test_settings_round_trip_and_can_be_cleared(harness):
     await queue.update(**cleared)
     assert (await queue.info()).settings == settings | cleared
     await queue.reset()
-    assert (await queue.info()).settings["max_completed"] == 10_000
+    assert (await queue.info()).settings["max_completed"] == 1_000_000
 
 
 @pytest.mark.parametrize(

@@ -108,6 +108,15 @@ def job_defaults(settings: QueueSettings) -> PolicyPatch | None:
     return None if defaults == DEFAULT.settings.defaults else defaults
 
 
+def max_completed(settings: QueueSettings) -> int:
+    """Return how many completed jobs the queue keeps, or 0 if there is no limit."""
+    if settings.max_completed is not None:
+        return settings.max_completed
+    if settings.defaults.retain_completed_ms is not None:
+        return retention.SMALL_COUNT
+    return retention.DEFAULT_COUNT
+
+
 def retention_rules(settings: QueueSettings) -> retention.QueueRules:
     """Return the retention for jobs that do not set their own."""
     completed_ms, failed_ms = (
@@ -115,7 +124,7 @@ def retention_rules(settings: QueueSettings) -> retention.QueueRules:
         settings.defaults.retain_failed_ms,
     )
     return retention.QueueRules(
-        settings.max_completed,
+        max_completed(settings),
         settings.max_failed,
         retention.DEFAULT.completed_ms if completed_ms is None else completed_ms,
         retention.DEFAULT.failed_ms if failed_ms is None else failed_ms,

@@ -46,6 +46,14 @@ as indefinite.
 It is far above FOREVER_MS, so that the time at which a finished job expires also identifies such a
 root.
 """
+DEFAULT_COUNT: Final = 1_000_000
+"""How many completed jobs a queue keeps if it sets neither a time nor a count."""
+SMALL_COUNT: Final = 10_000
+"""How many completed jobs a queue keeps if it sets only a time.
+
+Such a queue is exempt from early pruning, so the default count could fill its volume. Any other
+queue keeps this many when jobs are pruned early to make room for a backup.
+"""
 MAX_COUNT: Final = 100_000
 """The largest retention count. Applying a count reads that many index entries."""
 SMALL_RESULT_BYTES: Final = 4 << 10
@@ -71,7 +79,7 @@ class QueueRules(msgspec.Struct, frozen=True):
         is_failed_ms_set: The same for failed jobs.
     """
 
-    max_completed: int = 10_000
+    max_completed: int = DEFAULT_COUNT
     max_failed: int = 0
     completed_ms: int = _DAY
     failed_ms: int = 7 * _DAY
@@ -91,8 +99,15 @@ class QueueRules(msgspec.Struct, frozen=True):
         return not (self.is_completed_ms_set if state == State.COMPLETED else self.is_failed_ms_set)
 
     def has_default_count(self, state: int) -> bool:
-        """Return whether the queue keeps the default number of jobs in `state`."""
-        return self.max_count(state) == DEFAULT.max_count(state)
+        """Return whether the queue keeps a default number of jobs in `state`.
+
+        A count that equals a default is one, because clients send back the settings that they read.
+        """
+        if state != State.COMPLETED:
+            return self.max_failed == DEFAULT.max_failed
+        if self.max_completed == DEFAULT_COUNT:
+            return not self.is_completed_ms_set
+        return self.max_completed == SMALL_COUNT
 
 
 DEFAULT: Final = QueueRules()

@@ -9,6 +9,7 @@ from msgspec.structs import asdict, replace
 from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.queues import QueueRecord, QueueSettings
 from anvilmq_broker.domain.queues import groups
+from anvilmq_broker.domain.queues.controls import max_completed
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import (
     blocked_message,
@@ -76,7 +77,8 @@ def _parse_defaults(defaults: types_pb2.JobPolicy) -> PolicyPatch:
 
 
 def queue_message(record: QueueRecord) -> pb.Queue:
-    controls, settings = record.controls, record.controls.settings
+    controls = record.controls
+    settings = replace(controls.settings, max_completed=max_completed(controls.settings))
     message = pb.Queue(
         queue=record.name,
         config=pb.QueueConfig(

@@ -162,6 +162,10 @@ class Database(ABC):
         """
         return 0
 
+    def take_backup_shortfall(self, *, refresh: bool = False) -> int:
+        """Return how much data to delete so that a backup fits, once for each measurement."""
+        return 0
+
     def metrics(self) -> Snapshot:
         """Return the metrics that are specific to this kind of database."""
         return []

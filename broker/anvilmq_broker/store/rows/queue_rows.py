@@ -46,10 +46,11 @@ def save(db: Database, queue_id: int, controls: QueueControls) -> None:
     """Overwrite a queue's settings, pauses, rate limit state and owner."""
     settings, encode = controls.settings, msgspec.msgpack.encode
     rate, group_rate = settings.rate_limit, settings.group_rate_limit
+    max_completed = -1 if settings.max_completed is None else settings.max_completed
     db.run(
         "save_queue", queue_id, controls.revision, settings.max_active, rate.max, rate.window_ms,
         settings.group_concurrency, group_rate.max, group_rate.window_ms, int(settings.on_group_failure),
-        settings.ordering_delay_ms, encode(settings.defaults), settings.max_completed, settings.max_failed,
+        settings.ordering_delay_ms, encode(settings.defaults), max_completed, settings.max_failed,
         settings.max_jobs, controls.paused_at_ms, controls.pause_reason, controls.declared_pause_at_ms,
         controls.limited_until_ms,
         encode(controls.owner) if controls.owner else None, int(controls.obliterated),

@@ -1,9 +1,10 @@
 -- name: all_queues
 -- Load the queues at startup. Stored revisions start at 0, which the API reserves for "any revision".
+-- A max_completed of -1 is unset.
 SELECT
     id, name, revision + 1, max_active, rate_max, rate_window_ms, group_concurrency, group_rate_max,
-    group_rate_window_ms, group_failure_policy, ordering_delay_ms, defaults, max_completed, max_failed, max_jobs,
-    paused_at, paused_reason, declared_pause_at, rate_level, rate_at, limited_until, owner, obliterated,
+    group_rate_window_ms, group_failure_policy, ordering_delay_ms, defaults, nullif(max_completed, -1), max_failed,
+    max_jobs, paused_at, paused_reason, declared_pause_at, rate_level, rate_at, limited_until, owner, obliterated,
     dead_letter_queue, dead_letter_job, rate_strict, recent_starts, dead_letter_expired, is_released
 FROM queues ORDER BY id;
 

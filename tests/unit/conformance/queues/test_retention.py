@@ -2,12 +2,12 @@
 
 import pytest
 
-from anvilmq_broker.domain.messages.adding import AddJobs
+from anvilmq_broker.domain.messages.adding import AddJobs, PolicyPatch
 from anvilmq_broker.domain.messages.attempts import LogLine, Report, Settle
 from anvilmq_broker.domain.messages.jobs import JobFilter, ListJobs
 from anvilmq_broker.domain.messages.maintenance import Pruned
 from anvilmq_broker.domain.state import State
-from tests.support.bundles import complete, lease, new_job, policy, slots
+from tests.support.bundles import complete, configure, lease, new_job, policy, slots
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 from tests.unit.conformance.queues.finishing import end
@@ -63,7 +63,22 @@ def test_unfinished_jobs_are_never_pruned(store: StoreDriver) -> None:
 
 
 @rule("1.12")
-def test_queue_keeps_its_newest_ten_thousand_completed_jobs(store: StoreDriver) -> None:
+def test_queue_keeps_more_than_ten_thousand_completed_jobs_by_default(store: StoreDriver) -> None:
+    for _ in range(11):
+        store.add(*[new_job()] * 1_000)
+        store.settle(*map(complete, store.claim(1_000)))
+    store.reopen()
+    assert store.prune_all() == 0
+
+
+@rule("1.12")
+@pytest.mark.parametrize(
+    "settings",
+    [{"max_completed": MAX_COMPLETED}, {"defaults": PolicyPatch(retain_completed_ms=7 * DAY)}],
+    ids=["count", "only a time"],
+)
+def test_queue_keeps_its_newest_ten_thousand_completed_jobs(store: StoreDriver, settings) -> None:
+    store.send(configure(**settings))
     store.send(AddJobs([new_job("other")]))
     store.settle_one(complete(store.start("other")))
     for _ in range(11):

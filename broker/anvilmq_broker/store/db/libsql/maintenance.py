@@ -30,6 +30,8 @@ HEADROOM_BYTES: Final = 2 * SPACE_EVERY_BYTES
 """History is deleted when free space comes this close to the minimum, so that adds do not reach it
 between checks.
 """
+BACKUP_HEADROOM_BYTES: Final = HEADROOM_BYTES + 2 * TRUNCATE_AT
+"""The free space above the minimum that a backup's copy must leave. The WAL grows meanwhile."""
 DELETION_RESERVE_BYTES: Final = 40 << 20
 """The free space that only deletions may use. It holds the WAL of the largest one."""
 _BYTES_PER_COMMIT: Final = 12 * 4096
@@ -66,6 +68,7 @@ class Maintenance:
         self._last_space_check = monotonic()
         self._has_space = True
         self._bytes_to_free = 0
+        self._backup_shortfall = 0
 
     def wrote(self, bound_bytes: int) -> None:
         """Record a commit that bound this many bytes."""
@@ -117,6 +120,16 @@ class Maintenance:
         self._check_space(connection, refresh)
         return self._bytes_to_free
 
+    def take_backup_shortfall(self, connection: Connection, refresh: bool) -> int:
+        """Return how much data to delete so that a copy of the database fits on the volume.
+
+        Each measurement is returned once, so that a volume on which nothing can be deleted does not
+        cause a search in every batch.
+        """
+        self._check_space(connection, refresh)
+        shortfall, self._backup_shortfall = self._backup_shortfall, 0
+        return shortfall
+
     def _check_space(self, connection: Connection, force: bool = False) -> None:
         now = self._monotonic()
         if (
@@ -134,6 +147,10 @@ class Maintenance:
             self._bytes_to_free = (
                 max(0, floor + HEADROOM_BYTES - free - reusable) if can_help else 0
             )
+            # A backup that is in progress uses the room that was kept for it.
+            in_use = self._wal_bytes() + volume.temporary_bytes(self._directory)
+            room = free + in_use - self._pending_growth(used + reusable)
+            self._backup_shortfall = max(0, used + floor + BACKUP_HEADROOM_BYTES - room)
             if free >= floor + volume.MIN_FREE_FOR_BALLAST:
                 self._ballast.create()
 

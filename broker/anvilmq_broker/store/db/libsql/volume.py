@@ -331,6 +331,15 @@ def space(directory: Path) -> tuple[int, int]:
     return stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize
 
 
+def temporary_bytes(directory: Path) -> int:
+    """Return the size of the copies that a backup, a verification or a compaction is using."""
+    copies = (path for name in (STAGING, DOWNLOADS) for path in (directory / name).glob("*"))
+    try:
+        return sum(map(_size, copies))
+    except FileNotFoundError:
+        return 0  # The copy has just been removed.
+
+
 def sizes(directory: Path) -> dict[str, int]:
     """Return the sizes of the database and WAL files in bytes. A missing file has size 0."""
     return {

@@ -14,9 +14,6 @@ default retention.
 
 from __future__ import annotations
 
-import heapq
-import math
-from operator import itemgetter
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -28,7 +25,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import retention_timers
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.handlers.common import deletion_sizes, letters, pins, removed_jobs, saving
-from anvilmq_broker.store.handlers.maintenance import kept_jobs, tick_retention
+from anvilmq_broker.store.handlers.maintenance import early_pruning, kept_jobs, tick_retention
 from anvilmq_broker.store.handlers.maintenance.kept_jobs import Expiry
 from anvilmq_broker.store.protocol import Applied, Contained, Effect, OverCount
 from anvilmq_broker.store.rows import bookkeeping, job_rows
@@ -37,14 +34,10 @@ from anvilmq_broker.store.transaction import Transaction
 
 MAX_KEYS_PER_PASS: Final = 50
 """Maximum number of (queue, state) pairs examined in one pass."""
-MAX_FREED_JOBS: Final = 1_000
-MAX_FREED_BYTES: Final = 16 << 20
-"""Limits the deletions that one pass makes to free space. It exceeds what a batch normally adds."""
 MAX_TRIMMED: Final = 500
 """Maximum number of jobs that one command deletes because of counts above 0."""
 EXPENDABLE_HEADER: Final = "anvilmq-expendable"
 """Lets a child's own retention remove it even though its failure blocks its parent."""
-_ROW_BYTES: Final = 512
 
 
 def prune(tx: Transaction, group: list[Prune]) -> list[Applied]:
@@ -53,7 +46,7 @@ def prune(tx: Transaction, group: list[Prune]) -> list[Applied]:
     for command in group:
         pruned, effects = _prune_one(tx, command.limit)
         if command.free_space:
-            early = _delete_or_pin(tx, _expendable_jobs(tx) or _expendable_kept_jobs(tx))
+            early = _delete_or_pin(tx, early_pruning.select(tx))
             # Measure again, so that the adds in this batch can use the space.
             is_low = tx.db.bytes_to_free(refresh=True) > 0
             pruned = replace(
@@ -237,52 +230,6 @@ def _delete_or_pin(tx: Transaction, rows: list[Row]) -> _Deleted:
     letters.add_before_deletion(tx, deleted)
     tx.db.run_each("delete_jobs", deleted, expect=len(deleted))
     return _Deleted(len(deleted), unpinned, is_partial)
-
-
-def _expendable_jobs(tx: Transaction) -> list[Row]:
-    """Return the oldest completed jobs with the default retention, across queues, until they free
-    enough space.
-    """
-    wanted = min(tx.db.bytes_to_free(refresh=True), MAX_FREED_BYTES)
-    keys = retention_timers.expendable_keys(tx.cache, tx) if wanted else []
-    firsts = tx.db.run_each("first_finished", keys) if keys else []
-    oldest = sorted((at_ms, key) for key, at_ms in firsts if at_ms is not None)
-    page = MAX_FREED_JOBS // max(1, min(len(oldest), MAX_KEYS_PER_PASS))
-    pages = [
-        tx.db.run("oldest_completed_sizes", queue_of(key), page)
-        for _, key in oldest[:MAX_KEYS_PER_PASS]
-    ]
-    # After this time, a job that was not read could be older than one that was.
-    unread = [rows[-1][0] for rows in pages if len(rows) == page] + [
-        at_ms for at_ms, _ in oldest[len(pages) :]
-    ]
-    horizon_ms, selected = min(unread, default=math.inf), list[Row]()
-    for finished_ms, size, *row in heapq.merge(*pages, key=itemgetter(0)):
-        if wanted <= 0 or finished_ms > horizon_ms:
-            break
-        wanted -= size + _ROW_BYTES
-        selected.append(tuple(row))
-    return selected
-
-
-def _expendable_kept_jobs(tx: Transaction) -> list[Row]:
-    """Unpin and return completed jobs that are kept for their graphs, until they free enough
-    space.
-    """
-    wanted = min(tx.db.bytes_to_free(refresh=True), MAX_FREED_BYTES)
-    selected: list[Row] = []
-    for key in retention_timers.expendable_pinned_keys(tx.cache, tx):
-        if wanted <= 0 or len(selected) == MAX_FREED_JOBS:
-            break
-        page = MAX_FREED_JOBS - len(selected)
-        for size, *row in tx.db.run("kept_completed_sizes", queue_of(key), page):
-            if wanted <= 0:
-                break
-            wanted -= size + _ROW_BYTES
-            selected.append(tuple(row))
-    if selected:
-        pins.unpin(tx, sorted(number for number, *_ in selected))
-    return selected
 
 
 class _Expired(NamedTuple):
