@@ -64,7 +64,7 @@ class BulkActions:
         self,
         *,
         reset_attempts: bool = False,
-        skip_compensated: bool = False,
+        skip_compensated: bool = True,
         **options: Unpack[FilterOptions],
     ) -> ActionResult:
         """Retry the matching jobs once each. `states` defaults to failed.
@@ -80,6 +80,7 @@ class BulkActions:
                 filter=job_filter(self.name, options),
                 reset_attempts=reset_attempts,
                 skip_compensated=skip_compensated,
+                include_compensated=not skip_compensated,
             ),
             options,
         )
@@ -88,7 +89,7 @@ class BulkActions:
         self,
         *,
         reset_attempts: bool = False,
-        skip_compensated: bool = False,
+        skip_compensated: bool = True,
         **options: Unpack[FilterOptions],
     ) -> ActionResult:
         """Blocking version of `retry_jobs`, for code that is not running in an event loop."""
@@ -98,6 +99,7 @@ class BulkActions:
                 filter=job_filter(self.name, options),
                 reset_attempts=reset_attempts,
                 skip_compensated=skip_compensated,
+                include_compensated=not skip_compensated,
             ),
             options,
         )
@@ -106,7 +108,7 @@ class BulkActions:
         self,
         *,
         failed_in: str = "",
-        skip_compensated: bool = False,
+        skip_compensated: bool = True,
         **options: Unpack[FilterOptions],
     ) -> ActionResult:
         """Send the matching dead letters back to the queues in which they failed.
@@ -126,6 +128,7 @@ class BulkActions:
             filter=job_filter(self.name, options),
             failed_in=failed_in,
             skip_compensated=skip_compensated,
+            include_compensated=not skip_compensated,
         )
         return await self._run_action(request, options)
 
@@ -133,7 +136,7 @@ class BulkActions:
         self,
         *,
         failed_in: str = "",
-        skip_compensated: bool = False,
+        skip_compensated: bool = True,
         **options: Unpack[FilterOptions],
     ) -> ActionResult:
         """Blocking version of `redrive_jobs`, for code that is not running in an event loop."""
@@ -142,6 +145,7 @@ class BulkActions:
             filter=job_filter(self.name, options),
             failed_in=failed_in,
             skip_compensated=skip_compensated,
+            include_compensated=not skip_compensated,
         )
         return self._run_action_sync(request, options)
 

@@ -232,6 +232,7 @@ class FlowHandle(Generic[R]):
         reset_attempts: bool = False,
         done: str | Sequence[str] | Mapping[str, object] = "",
         result: object = ...,
+        force: bool = False,
     ) -> int:
         """Retry every failed or cancelled job in the flow, children first.
 
@@ -245,6 +246,8 @@ class FlowHandle(Generic[R]):
                 `{"each.1": 5, "each.2": 6}`. If every one is already completed, nothing is retried.
             result: The result to record for the step in `done`, which must name only one. If it is
                 omitted, any later step that refers to that result fails.
+            force: Retry although a durable handler ran steps after its failure, or a child that
+                failed its parent has been removed.
 
         Returns:
             The number of jobs retried.
@@ -252,9 +255,12 @@ class FlowHandle(Generic[R]):
         Raises:
             FlowNotFound: The flow does not exist.
             KeyHeld: Another job now holds one of the idempotency keys.
-            JobStateConflict: The retry needs jobs or workspace files that have been removed.
+            JobStateConflict: The retry needs jobs or workspace files that have been removed, or it
+                needs `force`.
         """
-        return await self._client.run(flow_calls.retry, self.id, reset_attempts, done, result)
+        return await self._client.run(
+            flow_calls.retry, self.id, reset_attempts, done, result, force
+        )
 
     def retry_sync(
         self,
@@ -262,10 +268,13 @@ class FlowHandle(Generic[R]):
         reset_attempts: bool = False,
         done: str | Sequence[str] | Mapping[str, object] = "",
         result: object = ...,
+        force: bool = False,
     ) -> int:
         """Blocking version of `retry`, for code that is not running in an event loop."""
         forbid_on_loop("retry")
-        return self._client.run(flow_calls.retry, self.id, reset_attempts, done, result).result()
+        return self._client.run(
+            flow_calls.retry, self.id, reset_attempts, done, result, force
+        ).result()
 
     async def plan_retry(
         self, *, done: str | Sequence[str] | Mapping[str, object] = "", result: object = ...

@@ -206,28 +206,34 @@ class Handle(Generic[R]):
         forbid_on_loop("cancel")
         return self._ref.app.client.run(self._cancel, reason, force).result()
 
-    async def retry(self, *, reset_attempts: bool = False, restart: bool = False) -> State:
+    async def retry(
+        self, *, reset_attempts: bool = False, restart: bool = False, force: bool = False
+    ) -> State:
         """Run a finished job again.
 
         Args:
             reset_attempts: Restore the job's full number of attempts instead of granting one more.
             restart: Delete the job's saved steps, signals and called children, so that its handler
                 starts afresh.
+            force: Retry although the job has completed, ran steps after its failure, or lacks the
+                child that failed it.
 
         Returns:
             The job's new state.
 
         Raises:
             JobNotFound: The job does not exist.
-            JobStateConflict: The job has not finished.
+            JobStateConflict: The job has not finished, or the retry needs `force`.
             KeyHeld: Another job now holds its idempotency key or deduplication ID.
         """
-        return await self._ref.app.client.run(self._retry, reset_attempts, restart)
+        return await self._ref.app.client.run(self._retry, reset_attempts, restart, force)
 
-    def retry_sync(self, *, reset_attempts: bool = False, restart: bool = False) -> State:
+    def retry_sync(
+        self, *, reset_attempts: bool = False, restart: bool = False, force: bool = False
+    ) -> State:
         """Blocking version of `retry`, for code that is not running in an event loop."""
         forbid_on_loop("retry")
-        return self._ref.app.client.run(self._retry, reset_attempts, restart).result()
+        return self._ref.app.client.run(self._retry, reset_attempts, restart, force).result()
 
     async def update(self, **changes: Unpack[JobChanges]) -> State:
         """Change a job that is waiting to run.
@@ -338,21 +344,15 @@ class Handle(Generic[R]):
         request = job_service_pb2.CancelJobRequest(job_id=self.id, reason=reason, force=force)
         return state_of((await client.call(job_service_pb2.CancelJobResponse, request)).state)
 
-    async def _retry(self, client: Client, reset_attempts: bool, restart: bool) -> State:
+    async def _retry(
+        self, client: Client, reset_attempts: bool, restart: bool, force: bool
+    ) -> State:
         request = job_service_pb2.RetryJobRequest(
-            job_id=self.id, reset_attempts=reset_attempts, restart=restart
+            job_id=self.id, reset_attempts=reset_attempts, restart=restart, force=force
         )
         # Do not resend this request after a connection error. If the first one arrived, the job is
         # no longer finished, so the broker would reject the second.
         response = await Admin(client.transport()).retry_job(request)
-        # Warn about steps that ran after the failure, such as a refund. They may have undone
-        # earlier steps, which the retry does not repeat.
-        if response.later_steps:
-            _log.warning(
-                "retry_after_later_steps: job %s: %s",
-                self.id,
-                job_reasons.later_steps(response.later_steps),
-            )
         for warning in response.warnings:
             _log.warning("retry_warning: job %s: %s", self.id, warning)
         return state_of(response.state)

@@ -148,7 +148,7 @@ class Procedures:
                 await world.call("SaveSteps", steps=[lease | step for step in COMPENSATED_STEPS])
             await self._settle(lease, "FAIL", non_retryable=True, discarded_failures=["charge"])
         await self._meanwhile()
-        result = await self._call(method, skip_compensated=True, **fields)
+        result = await self._call(method, **fields)
         skipped = set(result.compensated_job_ids if result else ())
         states = {job.state for job in world.jobs.values() if job.id in skipped and not job.flow}
         assert states <= {State.FAILED, State.CANCELLED}

@@ -111,7 +111,7 @@ def builders(specs, world):
         ),
         "CancelJob": lambda: job(*UNFINISHED, **flags("cascade", "force", "handler_removed")),
         "RetryJob": lambda: job(
-            State.COMPLETED, *UNSUCCESSFUL, **flags("restart", "reset_attempts")
+            State.COMPLETED, *UNSUCCESSFUL, **flags("restart", "reset_attempts", "force")
         ),
         "RedriveJob": lambda: next(
             ({"job_id": one.id} for one in world.jobs.values() if one.name == "dead"), None
@@ -122,9 +122,9 @@ def builders(specs, world):
         ),
         "DeleteJob": lambda: job(**flags("force", "keep_for_parent")),
         "RetryJobs": lambda: bulk(
-            *UNSUCCESSFUL[: pick(1, 2)], dry_run=flip(0.1), **flags("skip_compensated")
+            *UNSUCCESSFUL[: pick(1, 2)], dry_run=flip(0.1), **flags("include_compensated")
         ),
-        "RedriveJobs": lambda: bulk(**flags("skip_compensated")),
+        "RedriveJobs": lambda: bulk(**flags("include_compensated")),
         "PromoteJobs": lambda: bulk(**flags("include_sleeping")),
         "CancelJobs": lambda: (
             bulk(**flags("force")) if flip(0.7) else {"filter": queue(custom_ids=KEYS[:2])}

@@ -193,7 +193,7 @@ class _Run:
             job = self.records().get(action.subject)
             if job is None:
                 return self.work(is_refused=True)
-            retry = RetryJob(bundles.ref(job))
+            retry = RetryJob(bundles.ref(job), force=True)
         else:
             retry = RetryFlow(
                 flow, done=DoneSteps((name,), {name: b"7"}) if action.kind == "done" else None

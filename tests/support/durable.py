@@ -80,12 +80,12 @@ def workload(store):
     store.clock.advance(5)
     store.settle(complete(store.start("durable")))
     yield "wake and resume"
-    store.send(RetryJob(job, restart=True))
+    store.send(RetryJob(job, restart=True, force=True))
     yield "restart"
     running = store.start("durable")
     fail_step(store, running, "charge")
     store.settle(fail(running, non_retryable=True, discarded_failures=("charge",)))
-    store.send(RetryJob(job))
+    store.send(RetryJob(job, force=True))
     store.settle(complete(store.start("durable")))
     yield "discard a failure"
     store.add_one(queue="durable")

@@ -217,7 +217,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.query(ListFlows(awaiting_approval=True))
     store.send(DecideApproval(graph.ref, "approve", True))
     yield "run a graph"
-    store.send(RetryJob(graph["list"]))
+    store.send(RetryJob(graph["list"], force=True))
     store.send(DeleteJob(graph.ref))
     yield "retry and delete a graph"
     report = step("report", data="$(flow.state)", job=job)
@@ -226,7 +226,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     for _ in range(2):
         store.settle(bundles.complete(store.start("graphs"), b"1"))
     yield "run a nested template"
-    store.send(RetryJob(graph["each"]))
+    store.send(RetryJob(graph["each"], force=True))
     store.send(CancelJob(graph["each"]))
     store.send(DeleteJob(graph.ref, force=True))
     store.send(DeleteTemplate("nested"))
@@ -249,7 +249,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
         replace(bundles.fail(store.start("graphs")), error=ErrorInfo("HandlerRemoved", ""))
     )
     store.send(BulkBatch(BulkAction.RETRY, JobFilter("graphs", [State.FAILED]), 10, dry_run=True))
-    store.send(RetryJob(graph["first"]))
+    store.send(RetryJob(graph["first"], force=True))
     store.send(DeleteJob(graph.ref))
     store.send(DeleteTemplate("pinned"))
     yield "run a pinned template"
@@ -276,7 +276,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.send(MergeFlow([extra], lease=bundles.lease(parent)))
     store.settle(bundles.fail(store.start("graphs"), non_retryable=True))
     store.settle(bundles.fail(parent, non_retryable=True))
-    store.send(RetryJob(bundles.ref(parent)))
+    store.send(RetryJob(bundles.ref(parent), force=True))
     store.settle(bundles.complete(store.start("graphs")))
     store.send(
         MergeFlow(

@@ -68,6 +68,12 @@ def children_pending(job: Job) -> Rejection:
     return _wrong_state("CHILDREN_PENDING", job, problem, "outcome")
 
 
+def retry_needs_force(job: Job, cause: str, problem: str) -> Rejection:
+    """Reject a retry that may repeat work or give a wrong result, until the user confirms it."""
+    rejection = _wrong_state("JOB_STATE", job, f"{problem}; to retry it anyway, use --force")
+    return replace(rejection, metadata={**rejection.metadata, "needs_force": cause})
+
+
 def job_state(job: Job, wanted: str) -> Rejection:
     """Reject an operation that the job's state does not allow. `wanted` describes the jobs that it
     applies to.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 from anvilmq_cli import exits
@@ -13,6 +14,7 @@ from anvilmq_cli.output.printer import Format
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
+    from anvilmq.tooling.retry_consent import Accepts
     from anvilmq_proto.v1.flow_service_pb2 import PlanRetryResponse, RetryFlowResponse
     from anvilmq_proto.v1.job_service_pb2 import RetryJobResponse
 
@@ -32,6 +34,8 @@ class _Options(NamedTuple):
     results: dict[str, str]
     reset_attempts: bool
     dry_run: bool
+    force: bool
+    accepts: Accepts
 
 
 async def retry(
@@ -61,6 +65,13 @@ async def retry(
             "Result of a --done step. Give one for each, in the same order. Without it, steps that use the result fail.",
         ),
     ] = None,
+    force: Annotated[
+        bool,
+        option(
+            "--force",
+            "Retry although a durable handler ran steps after its failure, or a failed child has been removed.",
+        ),
+    ] = False,
     dry_run: DryRun = False,
 ) -> int:
     """Retry the failed and cancelled jobs of one or more flows, children first.
@@ -75,6 +86,9 @@ async def retry(
     \b
     anvilmq flow retry ID --done pay.0 --result 5 --done pay.1 --result 6
     """
+    from anvilmq.tooling import retry_consent
+    from anvilmq_cli.calls import consent
+
     first_step = _only_value("--from", from_step, "retry from one step at a time")
     done_steps = list(dict.fromkeys(done or ()))
     has_empty_name = "" in done_steps
@@ -82,7 +96,9 @@ async def retry(
     if has_empty_name or is_combined_with_from:
         raise exits.UsageError("--done", "must name a step, and cannot be used with --from")
     results = _read_results(cli, done or [], result or [])
-    options = _Options(first_step, done_steps, results, reset_attempts, dry_run)
+    # Only --from names a single job, and it asks to repeat that step even if it has completed.
+    accepts = consent.of_user(cli.terminal, [retry_consent.COMPLETED], may_ask=not dry_run)
+    options = _Options(first_step, done_steps, results, reset_attempts, dry_run, force, accepts)
     distinct_ids = list(dict.fromkeys(flow_ids))
     async with cli.admin() as admin:
         if len(distinct_ids) > 1:
@@ -94,7 +110,7 @@ async def retry(
 
 async def _send(admin: Admin, flow_id: str, options: _Options) -> _Response:
     """Retry one flow, or fetch its plan in a dry run."""
-    from anvilmq.tooling import retry_plans
+    from anvilmq.tooling import retry_consent, retry_plans
     from anvilmq_cli.input import step_lookup
     from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
     from anvilmq_proto.v1.job_service_pb2 import RetryJobRequest
@@ -108,11 +124,12 @@ async def _send(admin: Admin, flow_id: str, options: _Options) -> _Response:
         root = (await step_lookup.fetch(admin, flow_id)).root
         request = RetryJobRequest(job_id=step_lookup.to_retry(root, options.first_step))
     request.reset_attempts = options.reset_attempts
+    request.force = options.force
     if options.dry_run:
-        return await retry_plans.fetch(admin, request)
+        return await retry_consent.send(partial(retry_plans.fetch, admin), request, options.accepts)
     if isinstance(request, RetryJobRequest):
-        return await admin.retry_job(request)
-    return await admin.retry_flow(request)
+        return await retry_consent.send(admin.retry_job, request, options.accepts)
+    return await retry_consent.send(admin.retry_flow, request, options.accepts)
 
 
 async def _retry_several(cli: Cli, admin: Admin, flow_ids: list[str], options: _Options) -> int:

@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from anvilmq import errors
-from anvilmq.tooling import job_reasons, retry_plans
+from anvilmq.tooling import job_reasons, retry_consent, retry_plans
 from anvilmq.tooling.action_pages import ActionResult, FilterRequest
 from anvilmq.tooling.flow_steps import RUNNING_STATES
 from anvilmq_cli import exits
@@ -116,7 +116,9 @@ def retry(
     *,
     reset_attempts: bool,
     restart: bool = False,
-    skip_compensated: bool = False,
+    force: bool = False,
+    skip_compensated: bool = True,
+    accepts: retry_consent.Accepts,
     warn: Callable[[str], None],
 ) -> Action:
     """Return the action that retries jobs. Children go first so that their parents wait for them
@@ -124,8 +126,10 @@ def retry(
     """
 
     async def plan(admin: Admin, job_id: str) -> str:
-        request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
-        response = await retry_plans.fetch(admin, request)
+        request = RetryJobRequest(
+            job_id=job_id, reset_attempts=reset_attempts, restart=restart, force=force
+        )
+        response = await retry_consent.send(partial(retry_plans.fetch, admin), request, accepts)
         if response.pinned_templates:
             repinned = job_reasons.repinned(response.pinned_templates, is_applied=False)
             warn(f"job {job_id}: {repinned}")
@@ -136,8 +140,10 @@ def retry(
         """Retry one job and pass on its warnings, and return its outcome and the number of jobs
         affected.
         """
-        request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
-        response = await admin.retry_job(request)
+        request = RetryJobRequest(
+            job_id=job_id, reset_attempts=reset_attempts, restart=restart, force=force
+        )
+        response = await retry_consent.send(admin.retry_job, request, accepts)
         if response.pinned_templates:
             warn(f"job {job_id}: {job_reasons.repinned(response.pinned_templates)}")
         _pass_on_warnings(response, job_id, warn)
@@ -145,13 +151,23 @@ def retry(
 
     outcomes = {"retried": "retried", SKIPPED: "skipped"}
     request = partial(
-        RetryJobsRequest, reset_attempts=reset_attempts, skip_compensated=skip_compensated
+        RetryJobsRequest,
+        reset_attempts=reset_attempts,
+        skip_compensated=skip_compensated,
+        include_compensated=not skip_compensated,
     )
     states = (types.JOB_STATE_FAILED,)
     return Action("retry", outcomes, states, act, request, children_first=True, plan=plan)
 
 
-def redrive(failed_in: str, *, skip_compensated: bool, warn: Callable[[str], None]) -> Action:
+def redrive(
+    failed_in: str,
+    *,
+    force: bool,
+    skip_compensated: bool,
+    accepts: retry_consent.Accepts,
+    warn: Callable[[str], None],
+) -> Action:
     """Return the action that runs failed jobs again from a dead-letter queue.
 
     It applies to dead letters, which are the jobs that the broker adds to that queue when other
@@ -163,12 +179,14 @@ def redrive(failed_in: str, *, skip_compensated: bool, warn: Callable[[str], Non
         """Redrive one dead letter and pass on its warnings, and return its outcome and the number
         of jobs affected.
         """
-        response = await admin.redrive_job(RedriveJobRequest(job_id=job_id))
+        request = RedriveJobRequest(job_id=job_id, force=force)
+        response = await retry_consent.send(admin.redrive_job, request, accepts)
         _pass_on_warnings(response, response.job_id, warn)
         return ALREADY_RETRIED if response.already_retried else "redriven", 1
 
     async def plan(admin: Admin, job_id: str) -> str:
-        response = await admin.redrive_job(RedriveJobRequest(job_id=job_id, dry_run=True))
+        request = RedriveJobRequest(job_id=job_id, dry_run=True, force=force)
+        response = await retry_consent.send(admin.redrive_job, request, accepts)
         _pass_on_warnings(response, job_id, warn)
         if response.already_retried:
             return "its job has already been retried, so the dead letter would only be deleted"
@@ -176,7 +194,12 @@ def redrive(failed_in: str, *, skip_compensated: bool, warn: Callable[[str], Non
 
     outcomes = {"redriven": "sent back", ALREADY_RETRIED: "already retried", SKIPPED: "skipped"}
     letter_states = (types.JOB_STATE_WAITING, types.JOB_STATE_DELAYED, types.JOB_STATE_FAILED)
-    request = partial(RedriveJobsRequest, failed_in=failed_in, skip_compensated=skip_compensated)
+    request = partial(
+        RedriveJobsRequest,
+        failed_in=failed_in,
+        skip_compensated=skip_compensated,
+        include_compensated=not skip_compensated,
+    )
     return Action("redrive", outcomes, letter_states, act, request, oldest_first=True, plan=plan)
 
 
@@ -335,9 +358,6 @@ class ActionRunner:
         The broker skips two kinds of job. A "compensated" job ran steps after its failure, such as
         a rollback. A "handled" job belongs to a workflow that has continued without it.
 
-        If the broker is too old for a preview, or the token is not allowed one, no jobs are skipped
-        and `request.skip_compensated` is turned off.
-
         Returns:
             The number of matching jobs. It is None if there was no preview, or if the output lists
             job IDs, because the CLI must then process the jobs one by one.
@@ -347,7 +367,6 @@ class ActionRunner:
         try:
             result = await preview(self._cli, self._admin, request)
         except errors.PermissionDenied:
-            request.skip_compensated = False
             return None
         if result.compensated:
             self._cli.terminal.error(

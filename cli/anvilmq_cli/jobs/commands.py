@@ -24,10 +24,19 @@ from anvilmq_cli.output.printer import Format
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
+    from anvilmq.tooling.retry_consent import Accepts
     from anvilmq_cli.jobs.actions import Action
     from anvilmq_proto.v1.types_pb2 import Job
 
 JobId = Annotated[str, argument("ID", "Job ID.")]
+ForceRetry = Annotated[
+    bool,
+    option(
+        "--force",
+        "Retry the jobs that you name by ID although they have completed, ran steps after their failure, "
+        "or lack the child that failed them.",
+    ),
+]
 IncludeCompensated = Annotated[
     bool,
     option(
@@ -230,6 +239,7 @@ async def retry(
             "Delete the saved steps, signals and called children of the jobs that you name by ID.",
         ),
     ] = False,
+    force: ForceRetry = False,
     include_compensated: IncludeCompensated = False,
     yes: Yes = False,
     dry_run: DryRun = False,
@@ -242,6 +252,9 @@ async def retry(
     a failure that its workflow has handled, such as an optional step of a completed flow, and a job
     whose durable handler ran steps after its failure, which may have undone earlier steps. The exit
     code is 4 if any job is skipped.
+
+    A job that you name by ID needs --force, or your confirmation on a terminal, if it has
+    completed, ran steps after its failure, or lacks the child that failed it.
 
     In a graph, --error and --error-group retry only the steps that had that error, and the steps
     after them. A filter never reopens a rejected approval. --dry-run lists each run with its time
@@ -264,7 +277,9 @@ async def retry(
     action = actions.retry(
         reset_attempts=reset_attempts,
         restart=restart,
+        force=force,
         skip_compensated=not include_compensated,
+        accepts=_consent(cli, job_ids, force, include_compensated, dry_run),
         warn=cli.terminal.error,
     )
     return await _run_action(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
@@ -282,6 +297,7 @@ async def redrive(
             "--failed-in QUEUE", "With filters, send back only the jobs that failed in this queue."
         ),
     ] = None,
+    force: ForceRetry = False,
     include_compensated: IncludeCompensated = False,
     yes: Yes = False,
     dry_run: DryRun = False,
@@ -303,9 +319,31 @@ async def redrive(
     if failed_in is not None and (job_ids or not failed_in):
         raise exits.UsageError("--failed-in", "must name a queue, and cannot be combined with IDs")
     action = actions.redrive(
-        failed_in or "", skip_compensated=not include_compensated, warn=cli.terminal.error
+        failed_in or "",
+        force=force,
+        skip_compensated=not include_compensated,
+        accepts=_consent(cli, job_ids, force, include_compensated, dry_run),
+        warn=cli.terminal.error,
     )
     return await _run_action(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
+
+
+def _consent(
+    cli: Cli, job_ids: list[str] | None, force: bool, include_compensated: bool, dry_run: bool
+) -> Accepts:
+    """Return the consent that the options of a retry or a redrive give."""
+    from anvilmq.tooling import retry_consent
+    from anvilmq_cli.calls import consent
+
+    if force and not job_ids:
+        raise exits.UsageError(
+            "--force", "needs job IDs; with filters, use --state completed or --include-compensated"
+        )
+    accepted = [retry_consent.LATER_STEPS] if include_compensated else []
+    if not job_ids:
+        # A filter matches a completed job only if --state names that state.
+        accepted.append(retry_consent.COMPLETED)
+    return consent.of_user(cli.terminal, accepted, may_ask=bool(job_ids) and not dry_run)
 
 
 async def promote(

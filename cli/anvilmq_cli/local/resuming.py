@@ -118,7 +118,7 @@ def _select(
 async def _retry(admin: Admin, root: types_pb2.Job, selected: list[types_pb2.Job]) -> list[str]:
     """Reset the selected jobs and the failed ones, and return the broker's warnings."""
     if not root.flow_id:
-        await admin.retry_job(RetryJobRequest(job_id=root.job_id, reset_attempts=True))
+        await admin.retry_job(RetryJobRequest(job_id=root.job_id, reset_attempts=True, force=True))
         return []
     flow = await admin.get_flow(flow_steps.whole_flow(root.job_id))
     clean_up_ids = {
@@ -135,7 +135,7 @@ async def _retry(admin: Admin, root: types_pb2.Job, selected: list[types_pb2.Job
         if job.state == types_pb2.JOB_STATE_COMPLETED and job.job_id not in clean_up_ids
     ]
     warnings = await _retry_jobs(admin, first)
-    request = RetryFlowRequest(flow_id=root.job_id, reset_attempts=True)
+    request = RetryFlowRequest(flow_id=root.job_id, reset_attempts=True, force=True)
     warnings += (await admin.retry_flow(request)).warnings
     return warnings + await _retry_jobs(admin, selected)
 
@@ -150,7 +150,7 @@ async def _retry_jobs(admin: Admin, jobs: Iterable[types_pb2.Job]) -> list[str]:
             continue
         is_skipped = job.finish_reason in flow_steps.SKIP_REASONS
         if current.finished_at_ms == job.finished_at_ms and not is_skipped:
-            request = RetryJobRequest(job_id=job.job_id, reset_attempts=True)
+            request = RetryJobRequest(job_id=job.job_id, reset_attempts=True, force=True)
             warnings += (await admin.retry_job(request)).warnings
     return warnings
 

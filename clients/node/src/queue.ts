@@ -214,16 +214,18 @@ export class Queue<
    * Runs the queue's failed jobs again, or its completed ones. It skips those whose deduplication
    * ID is in use.
    *
-   * @param options With `skipCompensated`, it also skips the jobs that ran steps after their
-   *   failure, which may have undone earlier steps, and lists their broker IDs in `compensated`.
+   * @param options Unless `skipCompensated` is false, it also skips the jobs that ran steps after
+   *   their failure, which may have undone earlier steps. `compensated` lists their broker IDs.
    */
   async retryJobs(
     options: RetryJobsOptions & { skipCompensated?: boolean } = {},
   ): Promise<{ skipped: number; compensated?: string[] }> {
-    const { skipCompensated = false, ...selection } = options;
+    const { skipCompensated = true, ...selection } = options;
     boolean(skipCompensated, "options.skipCompensated");
     const result = await this[internal.retryAll](selection, { skipCompensated });
-    return skipCompensated ? result : { skipped: result.skipped };
+    return options.skipCompensated || result.compensated.length
+      ? result
+      : { skipped: result.skipped };
   }
 
   /**
@@ -237,12 +239,13 @@ export class Queue<
     options: { failedIn?: string; name?: string; skipCompensated?: boolean } = {},
   ): Promise<{ redriven: number; skipped: number; compensated?: string[] }> {
     shape({ failedIn: text, name: text, skipCompensated: boolean })(options, "options");
-    const { name, skipCompensated = false } = options;
+    const { name, skipCompensated = true } = options;
     const failedIn = options.failedIn && toBrokerName(options.failedIn, this.opts.prefix);
     const request = {
       filter: { queue: this.brokerName, name },
       failedIn,
       skipCompensated,
+      includeCompensated: !skipCompensated,
       pageToken: "",
     };
     const totals = { redriven: 0, skipped: 0 };
@@ -261,7 +264,7 @@ export class Queue<
       request.pageToken = page?.nextPageToken ?? "";
     } while (request.pageToken);
     warnAboutRetry(`queue ${this.name}`, { warnings });
-    return skipCompensated ? { ...totals, compensated } : totals;
+    return options.skipCompensated || compensated.length ? { ...totals, compensated } : totals;
   }
 
   /**
@@ -316,11 +319,15 @@ export class Queue<
       throw new AnvilError({ code: status.ALREADY_EXISTS, reason: "NAME_CONFLICT", message });
     }
     const concurrencyPolicy = repeat.concurrencyPolicy && POLICIES[repeat.concurrencyPolicy];
-    const { scheduler } = await this[internal.storeScheduler](id, {
-      schedule,
-      job: { ...job, data: withoutReferences(job.data) },
-      concurrencyPolicy,
-    });
+    const { scheduler } = await this[internal.storeScheduler](
+      id,
+      {
+        schedule,
+        job: { ...job, data: withoutReferences(job.data) },
+        concurrencyPolicy,
+      },
+      { rejectMistakes: true },
+    );
     return fromScheduler(scheduler as api.Scheduler);
   }
 

@@ -55,7 +55,8 @@ test("retry, drain and obliterate keep their released meaning unless an option c
   assert.deepEqual(await job.waitUntilFinished(), { data: null });
   await worker.close();
   await assert.rejects(job.retry("failed"), { reason: "JOB_STATE" });
-  await job.retry();
+  await assert.rejects(job.retry(), /has completed, so a retry would repeat its work/);
+  await job.retry(undefined, { force: true });
   await queue.drain();
   assert.deepEqual(await queue.getJobCounts("wait", "paused", "prioritized"), {
     wait: 1,
@@ -244,4 +245,13 @@ test("a scheduler rejects a reference in its data, unless it is escaped", async 
   assert.equal(seen[0]?.[0], "$(run.date) $(date) $$");
   assert.ok(seen[0]?.[1] instanceof Date);
   await queue.removeJobScheduler(queueName);
+});
+
+test("only the BullMQ layer accepts Quartz's numeric weekdays", async (t) => {
+  const { queue, queueName } = setup(t);
+  const repeat = { pattern: "0 0 9 ? * 2-6" };
+  await assert.rejects(queue.upsertJobScheduler(queueName, repeat), /Write weekdays as names/);
+  const layer = closeAfter(t, new bullmq.Queue(queueName));
+  await layer.upsertJobScheduler("report", repeat, { data: "$(run.date)" });
+  assert.equal(await layer.removeJobScheduler("report"), true);
 });

@@ -99,7 +99,8 @@ def _job_pages(context: Context, *, dry_run: bool) -> ActionPages:
     if isinstance(request, job_api.CancelJobsRequest):
         request.reason = single.audit_reason(context, "Cancelled")
     if isinstance(request, job_api.RetryJobsRequest | job_api.RedriveJobsRequest):
-        request.skip_compensated = not context.param("include_compensated")
+        request.include_compensated = bool(context.param("include_compensated"))
+        request.skip_compensated = not request.include_compensated
     return ActionPages(request, dry_run=dry_run)
 
 

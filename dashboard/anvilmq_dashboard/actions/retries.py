@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from anvilmq import errors
-from anvilmq.tooling import retry_plans
+from anvilmq.tooling import retry_consent, retry_plans
 from anvilmq_dashboard.presentation import formats, remedies
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
@@ -41,9 +41,30 @@ def warnings(later_steps: Sequence[str], others: Sequence[str]) -> str:
     )
 
 
+def confirmed(context: Context, *, repeats_completed: bool = False) -> retry_consent.Accepts:
+    """Accept the broker's objections if the user has confirmed a dialog that showed them.
+
+    Repeating a completed job also needs `repeats_completed`, because the job may have completed
+    after the dialog was shown.
+    """
+
+    def accepts(error: errors.CallError) -> bool:
+        if retry_consent.cause(error) == retry_consent.COMPLETED and not repeats_completed:
+            return False
+        return bool(context.param("confirmed"))
+
+    return accepts
+
+
+def _was_shown_completed(context: Context) -> bool:
+    return context.param("state") == "completed"
+
+
 async def retry_job(context: Context, job_id: str) -> str:
     """Retry a job, and return the confirmation with any warnings from the broker."""
-    response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
+    accepts = confirmed(context, repeats_completed=_was_shown_completed(context))
+    request = job_api.RetryJobRequest(job_id=job_id)
+    response = await retry_consent.send(context.admin.retry_job, request, accepts)
     return f"The job will run again.{warnings(response.later_steps, response.warnings)}"
 
 
@@ -63,7 +84,8 @@ async def redrive_job(context: Context, job_id: str) -> str:
     `job_id` is its follow-up job in a dead-letter queue. The broker deletes the follow-up job and
     retries the failed job. If the failed job has been removed, the broker recreates it.
     """
-    job = await context.admin.redrive_job(job_api.RedriveJobRequest(job_id=job_id))
+    request = job_api.RedriveJobRequest(job_id=job_id)
+    job = await retry_consent.send(context.admin.redrive_job, request, confirmed(context))
     if job.already_retried:
         return "The job had already been retried, so only its dead letter was deleted."
     return f"Sent the job back to {job.queue}.{warnings(job.later_steps, job.warnings)}"
@@ -73,13 +95,16 @@ async def retry_flow(context: Context, flow_id: str) -> str:
     """Retry a flow's failed and cancelled jobs, and return the confirmation with any warnings from
     the broker.
     """
-    response = await context.admin.retry_flow(flow_api.RetryFlowRequest(flow_id=flow_id))
+    request = flow_api.RetryFlowRequest(flow_id=flow_id)
+    response = await retry_consent.send(context.admin.retry_flow, request, confirmed(context))
     return f"Retried {formats.plural(response.retried_count, 'job')}.{warnings(response.later_steps, response.warnings)}"
 
 
 async def retry_step(context: Context, job_id: str) -> str:
     """Retry a step and the steps after it, and return the confirmation."""
-    response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
+    accepts = confirmed(context, repeats_completed=_was_shown_completed(context))
+    request = job_api.RetryJobRequest(job_id=job_id)
+    response = await retry_consent.send(context.admin.retry_job, request, accepts)
     if response.state in (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED):
         return "The step was reset, but its conditions or inputs still keep it from running."
     return f"The step and the steps after it will run again.{warnings(response.later_steps, response.warnings)}"
@@ -92,7 +117,8 @@ async def mark_done(
 
     `results` has the JSON result of any of the steps.
     """
-    request = flow_api.RetryFlowRequest(flow_id=flow_id)
+    # The form has shown the plan with its warnings.
+    request = flow_api.RetryFlowRequest(flow_id=flow_id, force=True)
     retry_plans.set_done(request, steps, results)
     response = await context.admin.retry_flow(request)
     newly_done_count = len(set(steps)) - len(response.already_done_steps)
@@ -125,7 +151,10 @@ async def describe_flow_retry(context: Context) -> str:
 
 async def describe_job_retry(context: Context) -> str:
     """Return the warnings to confirm before the job in the URL is retried, or "" without any."""
-    return (await preview_job(context, "retry", context.param("id"))).lstrip()
+    text = await preview_job(context, "retry", context.param("id"))
+    if _was_shown_completed(context):
+        return f"This job has completed, so a retry repeats its work.{text}"
+    return text.lstrip()
 
 
 async def describe_redrive(context: Context) -> str:
@@ -138,10 +167,18 @@ async def preview_job(context: Context, verb: str, job_id: str) -> str:
     if verb == "retry":
         return await _preview_warnings(context, job_api.RetryJobRequest(job_id=job_id))
     with suppress(*_REJECTIONS):
-        request = job_api.RedriveJobRequest(job_id=job_id, dry_run=True)
+        request = job_api.RedriveJobRequest(job_id=job_id, dry_run=True, force=True)
         plan = await context.admin.redrive_job(request)
         return warnings(plan.later_steps, plan.warnings)
     return ""
+
+
+async def fetch_plan(
+    context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest
+) -> flow_api.PlanRetryResponse:
+    """Return what a retry will do once the user has confirmed it."""
+    request.force = True
+    return await retry_plans.fetch(context.admin, request)
 
 
 async def _preview_warnings(
@@ -149,7 +186,7 @@ async def _preview_warnings(
 ) -> str:
     """Return a retry's warnings, unless the broker would refuse it."""
     with suppress(*_REJECTIONS):
-        plan = await retry_plans.fetch(context.admin, request)
+        plan = await fetch_plan(context, request)
         return warnings(plan.later_steps, plan.warnings)
     return ""
 
@@ -168,7 +205,7 @@ async def _preview_retry(
     The text starts with a space, so that it can be appended to another sentence.
     """
     try:
-        return describe_plan(await retry_plans.fetch(context.admin, request))
+        return describe_plan(await fetch_plan(context, request))
     except errors.FailedPrecondition as error:
         return f" At the moment, the retry would be refused: {error.message}."
 
@@ -210,9 +247,10 @@ async def plan_done(context: Context, step: types.Job) -> tuple[str, list[flow_a
     )
     # If the retry is rejected, submitting the form shows the reason.
     with suppress(errors.FailedPrecondition):
-        steps = retry_plans.steps_to_run(await retry_plans.fetch(context.admin, request))
+        plan = await fetch_plan(context, request)
+        steps = retry_plans.steps_to_run(plan)
         failed = [
             other for other in steps if other.state == types.JOB_STATE_FAILED and other.can_be_done
         ]
-        return describe_steps(steps), failed[:_MAX_CHOICES]
+        return describe_steps(steps) + warnings(plan.later_steps, ()), failed[:_MAX_CHOICES]
     return "", []

@@ -10,7 +10,7 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq.tooling import retry_plans, run_parameters, run_times
+from anvilmq.tooling import run_parameters, run_times
 from anvilmq_dashboard.actions import retries
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
@@ -87,8 +87,8 @@ async def _apply(
 async def _describe(context: Context, job: types.Job) -> str:
     if job.flow_id:
         request = flow_api.RetryFlowRequest(flow_id=job.job_id)
-        return retries.describe_plan(await retry_plans.fetch(context.admin, request))
-    plan = await retry_plans.fetch(context.admin, job_api.RetryJobRequest(job_id=job.job_id))
+        return retries.describe_plan(await retries.fetch_plan(context, request))
+    plan = await retries.fetch_plan(context, job_api.RetryJobRequest(job_id=job.job_id))
     return f"The job will run again.{retries.warnings(plan.later_steps, plan.warnings)}"
 
 

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from anvilmq import errors
+from anvilmq.tooling import retry_consent
 from anvilmq_dashboard.actions import retries, single
 from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import job_service_pb2 as job_api
+from anvilmq_proto.v1 import types_pb2 as types
 
 _MAX_JOBS: Final = 200
 _PAST: Final = {
@@ -33,12 +36,22 @@ async def perform(context: Context) -> Response:
     """
     verb = context.param("verb")
     past_tense = context.choice("verb", _PAST)
-    ticked_ids = [value for name, value in await context.form() if name == "job"]
+    form = await context.form()
+    ticked_ids = [value for name, value in form if name == "job"]
     job_ids = list(dict.fromkeys(ticked_ids))
     if not 1 <= len(job_ids) <= _MAX_JOBS:
         raise HTTPException(400, f"Select from 1 to {_MAX_JOBS} jobs.")
-    if not context.param("confirmed") and (effect := await _describe(context, verb, job_ids)):
-        return context.render("selection.html", verb=verb, job_ids=job_ids, effect=effect)
+    if not context.param("confirmed"):
+        completed_ids = await _find_completed(context, job_ids) if verb == "retry" else []
+        if effect := await _describe(context, verb, job_ids, len(completed_ids)):
+            return context.render(
+                "selection.html",
+                verb=verb,
+                job_ids=job_ids,
+                completed_ids=completed_ids,
+                effect=effect,
+            )
+    confirmed_completed = {value for name, value in form if name == "completed"}
     # A parent waits only for the children that are unfinished when it is retried. A child is newer
     # than its parent, but its dead letter is older.
     if verb == "retry":
@@ -50,7 +63,7 @@ async def perform(context: Context) -> Response:
     for job_id in job_ids:
         try:
             # `_apply` returns the broker's warnings as text to append to the message, or "".
-            warning_text = await _apply(context, verb, job_id)
+            warning_text = await _apply(context, verb, job_id, job_id in confirmed_completed)
             warnings.append(warning_text)
         except errors.CallError as error:
             error_messages.append(error.message)
@@ -63,25 +76,41 @@ async def perform(context: Context) -> Response:
     return context.render("done.html", message=message)
 
 
-async def _describe(context: Context, verb: str, job_ids: list[str]) -> str:
+async def _find_completed(context: Context, job_ids: list[str]) -> list[str]:
+    completed_ids = []
+    for job_id in job_ids:
+        # The retry itself reports a job that cannot be read.
+        with suppress(errors.NotFound, errors.PermissionDenied, errors.InvalidArgument):
+            request = job_api.GetJobRequest(job_id=job_id, view=types.JOB_VIEW_BASIC)
+            if (await context.admin.get_job(request)).job.state == types.JOB_STATE_COMPLETED:
+                completed_ids.append(job_id)
+    return completed_ids
+
+
+async def _describe(context: Context, verb: str, job_ids: list[str], completed: int) -> str:
     """Return what the user must confirm first, or "" if the action can start at once."""
     if verb not in ("retry", "redrive"):
         return _EFFECTS.get(verb, "")
     warnings = [await retries.preview_job(context, verb, job_id) for job_id in job_ids]
+    if completed:
+        warnings.insert(0, f"This repeats the work of {plural(completed, 'completed job')}.")
     return "".join(dict.fromkeys(warnings)).lstrip()
 
 
-async def _apply(context: Context, verb: str, job_id: str) -> str:
+async def _apply(context: Context, verb: str, job_id: str, repeats_completed: bool) -> str:
     """Act on one job, and return the broker's warnings as sentences, or "" if there are none.
 
     Only a retry or a redrive can have warnings. They call the broker directly, because the actions
     in `single.ACTIONS` return a whole confirmation and not the warnings alone.
     """
+    accepts = retries.confirmed(context, repeats_completed=repeats_completed)
     if verb == "retry":
-        retried = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
+        retry = job_api.RetryJobRequest(job_id=job_id)
+        retried = await retry_consent.send(context.admin.retry_job, retry, accepts)
         return retries.warnings(retried.later_steps, retried.warnings)
     if verb == "redrive":
-        redriven = await context.admin.redrive_job(job_api.RedriveJobRequest(job_id=job_id))
+        redrive = job_api.RedriveJobRequest(job_id=job_id)
+        redriven = await retry_consent.send(context.admin.redrive_job, redrive, accepts)
         if redriven.already_retried:
             return " Jobs that had already been retried do not run again."
         return retries.warnings(redriven.later_steps, redriven.warnings)

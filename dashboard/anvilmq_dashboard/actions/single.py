@@ -10,7 +10,7 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq.tooling import proto_values
+from anvilmq.tooling import proto_values, retry_consent
 from anvilmq_dashboard.actions import retries
 from anvilmq_dashboard.presentation import formats
 from anvilmq_dashboard.web.context import Context
@@ -122,12 +122,16 @@ async def _retry_group(context: Context, group: str) -> str:
     """Retry the job that halted a group, resume the group, and return the confirmation."""
     if job_id := (await _load_group(context)).halted_by_job_id:
         # Retry before resuming, so that the group's later jobs cannot overtake this one.
-        # JobStateConflict means that the job has already been retried.
-        later_steps: list[str] = []
-        with suppress(errors.JobStateConflict):
-            response = await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
-            later_steps += response.later_steps
-        return await _resume_group(context, group) + formats.later_steps(later_steps)
+        try:
+            await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
+        except errors.JobStateConflict as error:
+            # Any other conflict means that the job has already been retried.
+            if retry_consent.cause(error) in (
+                retry_consent.LATER_STEPS,
+                retry_consent.FAILED_CHILD,
+            ):
+                raise
+        return await _resume_group(context, group)
     return f"{group} is no longer halted."
 
 

@@ -340,20 +340,22 @@ class CancelJobResponse(_message.Message):
     def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., signalled: bool = ..., ended_before: bool = ...) -> None: ...
 
 class RetryJobRequest(_message.Message):
-    __slots__ = ("job_id", "reset_attempts", "if_state", "keep_attempts", "lifo", "restart")
+    __slots__ = ("job_id", "reset_attempts", "if_state", "keep_attempts", "lifo", "restart", "force")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     RESET_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     IF_STATE_FIELD_NUMBER: _ClassVar[int]
     KEEP_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     LIFO_FIELD_NUMBER: _ClassVar[int]
     RESTART_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     reset_attempts: bool
     if_state: _types_pb2.JobState
     keep_attempts: bool
     lifo: bool
     restart: bool
-    def __init__(self, job_id: _Optional[str] = ..., reset_attempts: bool = ..., if_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., keep_attempts: bool = ..., lifo: bool = ..., restart: bool = ...) -> None: ...
+    force: bool
+    def __init__(self, job_id: _Optional[str] = ..., reset_attempts: bool = ..., if_state: _Optional[_Union[_types_pb2.JobState, str]] = ..., keep_attempts: bool = ..., lifo: bool = ..., restart: bool = ..., force: bool = ...) -> None: ...
 
 class RetryJobResponse(_message.Message):
     __slots__ = ("state", "later_steps", "pinned_templates", "warnings")
@@ -368,12 +370,14 @@ class RetryJobResponse(_message.Message):
     def __init__(self, state: _Optional[_Union[_types_pb2.JobState, str]] = ..., later_steps: _Optional[_Iterable[str]] = ..., pinned_templates: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RedriveJobRequest(_message.Message):
-    __slots__ = ("job_id", "dry_run")
+    __slots__ = ("job_id", "dry_run", "force")
     JOB_ID_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     job_id: str
     dry_run: bool
-    def __init__(self, job_id: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
+    force: bool
+    def __init__(self, job_id: _Optional[str] = ..., dry_run: bool = ..., force: bool = ...) -> None: ...
 
 class RedriveJobResponse(_message.Message):
     __slots__ = ("job_id", "queue", "state", "later_steps", "warnings", "already_retried")
@@ -461,7 +465,7 @@ class DeleteJobResponse(_message.Message):
     def __init__(self, deleted_count: _Optional[int] = ...) -> None: ...
 
 class RetryJobsRequest(_message.Message):
-    __slots__ = ("filter", "reset_attempts", "limit", "dry_run", "page_token", "all_queues", "keep_attempts", "skip_compensated")
+    __slots__ = ("filter", "reset_attempts", "limit", "dry_run", "page_token", "all_queues", "keep_attempts", "skip_compensated", "include_compensated")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     RESET_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -470,6 +474,7 @@ class RetryJobsRequest(_message.Message):
     ALL_QUEUES_FIELD_NUMBER: _ClassVar[int]
     KEEP_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     SKIP_COMPENSATED_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_COMPENSATED_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     reset_attempts: bool
     limit: int
@@ -478,7 +483,8 @@ class RetryJobsRequest(_message.Message):
     all_queues: bool
     keep_attempts: bool
     skip_compensated: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., keep_attempts: bool = ..., skip_compensated: bool = ...) -> None: ...
+    include_compensated: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., reset_attempts: bool = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., keep_attempts: bool = ..., skip_compensated: bool = ..., include_compensated: bool = ...) -> None: ...
 
 class PlannedRun(_message.Message):
     __slots__ = ("flow_id", "name", "run_time_ms", "steps", "step_count", "skip_reason", "time_zone")
@@ -528,7 +534,7 @@ class RetryJobsResponse(_message.Message):
     def __init__(self, retried_count: _Optional[int] = ..., skipped_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ..., skip_reasons: _Optional[_Mapping[str, str]] = ..., compensated_job_ids: _Optional[_Iterable[str]] = ..., handled_job_ids: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., planned_runs: _Optional[_Iterable[_Union[PlannedRun, _Mapping]]] = ...) -> None: ...
 
 class RedriveJobsRequest(_message.Message):
-    __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "failed_in", "skip_compensated")
+    __slots__ = ("filter", "limit", "dry_run", "page_token", "all_queues", "failed_in", "skip_compensated", "include_compensated")
     FILTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
@@ -536,6 +542,7 @@ class RedriveJobsRequest(_message.Message):
     ALL_QUEUES_FIELD_NUMBER: _ClassVar[int]
     FAILED_IN_FIELD_NUMBER: _ClassVar[int]
     SKIP_COMPENSATED_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_COMPENSATED_FIELD_NUMBER: _ClassVar[int]
     filter: JobFilter
     limit: int
     dry_run: bool
@@ -543,7 +550,8 @@ class RedriveJobsRequest(_message.Message):
     all_queues: bool
     failed_in: str
     skip_compensated: bool
-    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., failed_in: _Optional[str] = ..., skip_compensated: bool = ...) -> None: ...
+    include_compensated: bool
+    def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., limit: _Optional[int] = ..., dry_run: bool = ..., page_token: _Optional[str] = ..., all_queues: bool = ..., failed_in: _Optional[str] = ..., skip_compensated: bool = ..., include_compensated: bool = ...) -> None: ...
 
 class RedriveJobsResponse(_message.Message):
     __slots__ = ("redriven_count", "skipped_count", "more", "next_page_token", "skip_reasons", "compensated_job_ids", "handled_job_ids", "warnings", "already_retried_count")

@@ -19,7 +19,7 @@ from anvilmq._transport import restarts
 from anvilmq.admin import Admin
 from anvilmq.handles import get_job
 from anvilmq.options import check_run_key
-from anvilmq.tooling import job_reasons, proto_values, retry_plans, run_times
+from anvilmq.tooling import proto_values, retry_plans, run_times
 from anvilmq.tooling.paging import all_pages
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import flow_template_service_pb2 as templates
@@ -308,6 +308,7 @@ async def retry(
     reset_attempts: bool,
     done: str | Sequence[str] | Mapping[str, object] = "",
     result: object = ...,
+    force: bool = False,
 ) -> int:
     """Retry a flow's failed jobs and return their number.
 
@@ -317,13 +318,8 @@ async def retry(
     """
     request = _retry_request(flow_id, done, result)
     request.reset_attempts = reset_attempts
+    request.force = force
     response = await Admin(client.transport()).retry_flow(request)
-    if response.later_steps:  # These steps ran after the failure, and the retry does not undo them.
-        _log.warning(
-            "retry_after_later_steps: flow %s: %s",
-            flow_id,
-            job_reasons.later_steps(response.later_steps),
-        )
     for warning in response.warnings:
         _log.warning("retry_warning: flow %s: %s", flow_id, warning)
     return response.retried_count

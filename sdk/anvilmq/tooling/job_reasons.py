@@ -190,11 +190,7 @@ def explain_full_share(job: types.Job) -> str:
 
 def later_steps(names: Iterable[str]) -> str:
     """Warn that a retry goes back to a point before steps that have already run."""
-    return (
-        f"these steps ran after the failure or cancellation, and are not undone or repeated: {', '.join(names)}. "
-        "If they undid earlier steps, cancel the job. Then run `anvilmq job retry ID --restart` on the job that ran "
-        "them, not on a job that it called."
-    )
+    return f"these steps ran after the failure or cancellation, and are not undone or repeated: {', '.join(names)}"
 
 
 def edit_reaches_runs(count: int) -> str:

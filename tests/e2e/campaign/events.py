@@ -277,7 +277,7 @@ class Events:
             if way == "job" or pod.run == pod.job_id:
                 await self._call(
                     f"retry job {pod.job_id}",
-                    admin.retry_job(jobs.RetryJobRequest(job_id=pod.job_id)),
+                    admin.retry_job(jobs.RetryJobRequest(job_id=pod.job_id, force=True)),
                 )
             else:
                 if way == "done":

@@ -166,7 +166,7 @@ class FlowLoad:
             self._record(child, child_payload, unit, outcome)
 
     async def _merge(self, tree: Node, root: str) -> None:
-        children = {key: self._spec(_LEAF, f"{root}/{key}") for key in MERGED}
+        children = {key: self._spec(_LEAF, f"{root}/{key}", "ignore") for key in MERGED}
         try:
             await self._load.app.add_flow_merge(self._jobs[tree.handler], root, children)
         except (errors.FlowTargetTerminal, errors.FlowTargetActive):
@@ -184,7 +184,9 @@ class FlowLoad:
         keys = ("grown-1", "grown-2")
         outcome = AddOutcome.UNKNOWN
         try:
-            await job.add_children({key: self._spec(_LEAF, f"{payload}/{key}") for key in keys})
+            await job.add_children(
+                {key: self._spec(_LEAF, f"{payload}/{key}", "ignore") for key in keys}
+            )
             outcome = AddOutcome.ACKNOWLEDGED
         finally:
             self._record_late(payload, keys, f"children of {payload}", outcome)

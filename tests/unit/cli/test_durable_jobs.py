@@ -55,7 +55,13 @@ def test_get_lists_each_try_and_retry_names_the_steps_that_ran_after_the_failure
     details = shell.run(f"job get {job_id}").out
     assert "step charge (try 1)  retried  30ms  Declined: no" in details
     assert "step charge (try 2)  failed   20ms  Declined: no" in details
-    assert "are not undone or repeated: release." in shell.run(f"job retry {job_id}").err
+    refused = shell.run(f"job retry {job_id}")
+    assert refused.code == 4
+    assert "may have undone earlier ones: release." in refused.err
+    assert shell.run(f"job retry {job_id}", stdin="n\n", tty=True).code == 4
+    confirmed = shell.run(f"job retry {job_id}", stdin="y\n", tty=True)
+    assert confirmed.code == 0
+    assert "Retry it anyway?" in confirmed.err
 
 
 @pytest.mark.parametrize("output", ["", "-o name"])
@@ -94,7 +100,8 @@ def test_redrive_by_filter_skips_and_names_a_compensated_job_unless_it_is_includ
     assert f"job {compensated} is skipped" in result.err
     (letter,) = shell.run("job list --queue dead -o name").out.split()
     if override == "ID":
-        assert "are not undone or repeated: release." in shell.run(f"job redrive {letter}").err
+        assert "earlier ones: release." in shell.run(f"job redrive {letter}").err
+        assert shell.run(f"job redrive {letter} --force").code == 0
     else:
         assert shell.run(f"job redrive --queue dead --yes {override} {flags}").code == 0
     assert not shell.run("job list --queue mail --state failed -o name").out
@@ -194,4 +201,31 @@ def test_flow_retry_names_the_steps_that_ran_after_the_failure(shell, broker, fl
     )
     broker.call("SaveSteps", steps=[lease | step for step in durable.COMPENSATED_STEPS])
     broker.settle(lease, "FAIL", non_retryable=True, discarded_failures=["charge"])
-    assert "are not undone or repeated: release." in shell.run(f"flow retry {flow_id} {flags}").err
+    assert "earlier ones: release." in shell.run(f"flow retry {flow_id} {flags}").err
+    assert shell.run(f"flow retry {flow_id} {flags} --force").code == 0
+
+
+@pytest.mark.parametrize(
+    "command", ["{id} --force", "{id} --restart", "--state completed --yes -o name"]
+)
+def test_completed_job_is_retried_only_with_consent(shell, broker, command):
+    job_id = shell.run("add mail pay").out.strip()
+    broker.complete(broker.claim())
+    refused = shell.run(f"job retry {job_id}")
+    assert refused.code == 4
+    assert "has completed, so a retry would repeat its work" in refused.err
+    assert shell.run(f"job retry {command.format(id=job_id)}").code == 0
+    assert broker.claim()["job_id"] == job_id
+
+
+def test_consent_to_repeat_a_parent_does_not_cover_its_failed_child(shell, broker):
+    policy = "CHILD_FAILURE_POLICY_FAIL_PARENT"
+    child = {"job": {"queue": "parts", "name": "dump"}, "on_failure": policy}
+    root = {"job": {"queue": "mail", "name": "purge"}, "children": [child]}
+    parent = broker.call("AddFlow", root=root).flow_id
+    broker.settle(broker.claim("parts"), "FAIL", non_retryable=True)
+    assert shell.run(f"job retry {parent} --force").code == 0
+    broker.complete(broker.claim())
+    refused = shell.run("job retry --queue mail --state completed --yes -o name")
+    assert refused.code == 4
+    assert "would run without the result of the child that failed it" in refused.err

@@ -7,6 +7,7 @@ import pytest
 
 PAYROLL = """
 name: payroll
+updatePolicy: AllRuns
 steps:
 - {name: pay, forEach: [ada, bob, cy], job: {queue: mail, name: pay, maxAttempts: 1}}
 - {name: approve, dependsOn: [pay], signal: {}}

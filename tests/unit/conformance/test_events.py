@@ -187,7 +187,7 @@ def test_replay_has_each_progress_value_and_no_result_of_a_later_run(store):
     ] == values
     store.settle(complete(running, b"1"))
     store.clock.advance(1)
-    store.send(RetryJob(job))
+    store.send(RetryJob(job, force=True))
     store.settle(complete(store.start(), b"2"))
     assert [event.result for event in read(store, payload=True, kinds={Kind.COMPLETED})] == [
         None,

@@ -2,6 +2,7 @@
 
 import itertools
 import re
+from html import unescape
 
 from anvilmq.tooling.flow_steps import FlowStep
 from anvilmq_dashboard.presentation import step_graph
@@ -66,7 +67,7 @@ async def test_retry_without_the_files_of_a_deleted_workspace_is_refused(site):
         )
         await settle(site, job, "COMPLETE")
     page = await site.http.get(f"/flows/{flow_id}")
-    build, publish = re.findall(r'action="(/actions/retry-step\?[^"]+)"', page.text)
+    build, publish = re.findall(r'action="(/actions/retry-step\?[^"]+)"', unescape(page.text))
     refused = await site.http.post(f"{publish}&confirmed=1")
     assert refused.status_code == 409
     assert "start a new run, or retry from step 'build'" in text_of(refused)

@@ -303,9 +303,9 @@ async def test_cancel_and_retry_flow(harness) -> None:
 @rule("5.7")
 async def test_retry_and_delete_job(harness) -> None:
     await harness.settle(*await harness.start_jobs())
-    request = job_service_pb2.RetryJobRequest(job_id=JOB_ID, reset_attempts=True)
+    request = job_service_pb2.RetryJobRequest(job_id=JOB_ID, reset_attempts=True, force=True)
     assert (await harness.call("JobService/RetryJob", request)).state == State.WAITING
-    assert harness.link.one(RetryJob) == RetryJob(JOB_REF, True)
+    assert harness.link.one(RetryJob) == RetryJob(JOB_REF, True, force=True)
     delete = job_service_pb2.DeleteJobRequest(job_id=JOB_ID, force=True, allow_missing=True)
     assert (await harness.call("JobService/DeleteJob", delete)).deleted_count == 1
     assert harness.link.one(DeleteJob) == DeleteJob(JOB_REF, True, True)

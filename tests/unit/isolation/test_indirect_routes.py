@@ -91,7 +91,8 @@ async def test_name_of_a_deleted_template_is_reserved_while_a_running_flow_nests
     ]
     root = {"graph": {"steps": steps}}
     if origin == "deleted template":
-        await admin.call("UpsertFlowTemplate", template={"name": "release", "root": root})
+        template = {"name": "release", "root": root, "update_policy": "UPDATE_POLICY_ALL_RUNS"}
+        await admin.call("UpsertFlowTemplate", template=template)
         flow_id = (await admin.call("RunFlowTemplate", template="release")).flow_id
         await admin.call("DeleteFlowTemplate", name="release")
     elif origin == "called":

@@ -318,7 +318,7 @@ def admin_workload(store: StoreDriver) -> Iterator[str]:
     yield "retry by filter, obliterate"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(store.store.database, "bytes_to_free", lambda **_: 1)
-        patch.setattr("anvilmq_broker.store.handlers.maintenance.pruning.MAX_FREED_JOBS", 60)
+        patch.setattr("anvilmq_broker.store.handlers.maintenance.early_pruning.MAX_FREED_JOBS", 60)
         assert store.send(Prune(1, free_space=True)).early
     yield "free space"
     yield from group_workload(store)
@@ -437,10 +437,10 @@ def flow_workload(store: StoreDriver) -> Iterator[str]:
     store.send(RetryFlow(flow.ref))
     for retained in (store.add_one(queue="flows", key="s", singleton=True), flow["a"]):
         store.cancel(retained)
-        store.send(RetryJob(retained))
+        store.send(RetryJob(retained, force=True))
     store.cancel(flow.ref)
     store.send(CancelJob(flow.ref, "", cascade=True))
-    store.send(RetryJob(flow.ref))
+    store.send(RetryJob(flow.ref, force=True))
     yield "cancel, retry flows"
     store.send(DeleteJob(flow["parent"], force=True))
     store.send(DeleteJob(flow.ref, force=True))
@@ -610,7 +610,7 @@ def history_workload(store: StoreDriver) -> Iterator[str]:
     store.send(FireDue([uid], store.now_ms))
     delivery = store.start("kept")
     store.settle(fail(delivery, non_retryable=True))
-    store.send(RetryJob(JobRef(delivery.number, delivery.created_ms)))
+    store.send(RetryJob(JobRef(delivery.number, delivery.created_ms), force=True))
     store.settle(complete(store.start("kept")))
     store.query(ListTicks("kept", day_count=5))
     yield "record missed ticks, a failure and its retry"

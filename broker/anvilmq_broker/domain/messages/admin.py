@@ -44,6 +44,7 @@ class RedriveJob(msgspec.Struct, frozen=True, array_like=True, tag=403):
     ref: JobRef
     allowed: list[str] | None = None
     dry_run: bool = False
+    force: bool = False
 
 
 class RedrivenJob(msgspec.Struct, frozen=True, array_like=True, tag=412):

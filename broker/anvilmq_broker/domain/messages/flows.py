@@ -132,6 +132,7 @@ class RetryFlow(msgspec.Struct, frozen=True, array_like=True, tag=22):
     reset_attempts: bool = False
     allowed: list[str] | None = None
     done: DoneSteps | None = None
+    force: bool = False
 
 
 class RetriedFlow(msgspec.Struct, frozen=True, array_like=True, tag=119):

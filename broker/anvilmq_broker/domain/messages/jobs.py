@@ -66,6 +66,7 @@ class RetryJob(msgspec.Struct, frozen=True, array_like=True, tag=21):
     if_state: StateOrZero = 0
     keep_attempts: bool = False
     lifo: bool = False
+    force: bool = False
 
 
 class RetriedJob(msgspec.Struct, frozen=True, array_like=True, tag=118):

@@ -60,7 +60,7 @@ async def retry_jobs(
         _job_filter(call, request, states),
         reset_attempts=request.reset_attempts,
         keep_attempts=request.keep_attempts,
-        skip_compensated=request.skip_compensated,
+        skip_compensated=not request.include_compensated,
     )
     result, page = await _run(context, call, request, command)
     return job_pb.RetryJobsResponse(
@@ -95,7 +95,7 @@ async def redrive_jobs(
         BulkAction.REDRIVE,
         _job_filter(call, request, states),
         failed_in=failed_in,
-        skip_compensated=request.skip_compensated,
+        skip_compensated=not request.include_compensated,
     )
     result, page = await _run(context, call, request, command)
     return job_pb.RedriveJobsResponse(

@@ -61,7 +61,8 @@ async def redrive_job(
 ) -> pb.RedriveJobResponse:
     """Run a failed job again, given the ID of its follow-up job in a dead-letter queue."""
     follow_up = await find_ref(context, call, request.job_id)
-    job = await context.submit(RedriveJob(follow_up, call.allowed, request.dry_run), RedrivenJob)
+    command = RedriveJob(follow_up, call.allowed, request.dry_run, request.force)
+    job = await context.submit(command, RedrivenJob)
     await note_flow(context, call, job.ref)
     job_id = ids.encode(job.ref.created_ms, job.ref.number)
     return pb.RedriveJobResponse(

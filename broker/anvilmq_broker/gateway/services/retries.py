@@ -102,6 +102,7 @@ async def _parse_job_retry(
         if_state=proto_enum(request.if_state),
         keep_attempts=request.keep_attempts,
         lifo=request.lifo,
+        force=request.force,
     )
 
 
@@ -115,7 +116,7 @@ async def _parse_flow_retry(
     results = _parse_done_results(request, names)
     flow = await flows.find_flow(context, call, request.flow_id)
     done = DoneSteps(names, results, _actor(call)) if names else None
-    return RetryFlow(flow, request.reset_attempts, call.allowed, done)
+    return RetryFlow(flow, request.reset_attempts, call.allowed, done, request.force)
 
 
 def _parse_done_results(

@@ -106,7 +106,7 @@ export const WORKER_NAME_SEPARATOR = ":w:";
 /** How long an event can take to arrive after its job has been removed. */
 const EVENT_GRACE_MS = 1000;
 const checkRetry = shape<RetryOptions>(
-  { resetAttemptsMade: boolean, restart: boolean },
+  { resetAttemptsMade: boolean, restart: boolean, force: boolean },
   {
     hints: { resetAttemptsStarted: "The number of starts cannot be reset. Use resetAttemptsMade" },
   },
@@ -378,7 +378,7 @@ export class Job<
   async retry(state: FinishedState = "failed", options: RetryOptions = {}): Promise<void> {
     checkFinishedState(state, "state");
     checkRetry(options, "options");
-    const { resetAttemptsMade: resetAttempts, restart } = options;
+    const { resetAttemptsMade: resetAttempts, restart, force } = options;
     const isCancelled =
       state === "failed" &&
       (await this[internal.read](api.JobView.BASIC))?.state === STATES.cancelled;
@@ -389,16 +389,23 @@ export class Job<
       restart,
       keepAttempts: !resetAttempts,
       lifo: this.opts.lifo,
+      force,
     };
+    const requeue = () =>
+      this[internal.requeue](request).catch((error) => {
+        // BullMQ retries a parent without the child that failed it.
+        if (error.metadata?.needs_force !== "failed_child") throw error;
+        return this[internal.requeue]({ ...request, force: true });
+      });
     try {
       await retryDespiteDuplicate(
         this[internal.connection],
         this.#queue.brokerName,
         this.deduplicationId,
-        () => this[internal.requeue](request),
+        requeue,
       );
     } catch (error) {
-      if (hasReason(error, "JOB_STATE"))
+      if (hasReason(error, "JOB_STATE") && !error.metadata.needs_force)
         error.message = `Job ${this.id} is not in the ${state} state. reprocessJob`;
       throw error;
     }

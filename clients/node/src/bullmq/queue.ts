@@ -415,12 +415,21 @@ export class Queue<
 
   async retryJobs(options: RetryJobsOptions = {}): Promise<void> {
     const timestamp = options.timestamp ?? Date.now();
-    if (!(await this[internal.retryAll](options, { keepAttempts: true, cancelled: true })).skipped)
-      return;
-    // The broker skips the jobs whose deduplication IDs are in use, but `retry` does not.
+    const { skipped, compensated } = await this[internal.retryAll](options, {
+      keepAttempts: true,
+      cancelled: true,
+    });
+    if (skipped === compensated.length) return;
+    // The broker skips the jobs whose deduplication IDs are in use, and the parents that lack the
+    // child that failed them, but `retry` does not.
     const state = options.state ?? "failed";
     for (const job of await this.getJobs(state)) {
-      if (job.deduplicationId && (job.finishedOn ?? 0) <= timestamp) await job.retry(state);
+      if ((job.finishedOn ?? 0) > timestamp || compensated.includes(job[internal.brokerId]))
+        continue;
+      const failedByChild = async () =>
+        (await job[internal.read](api.JobView.BASIC))?.finishReason ===
+        api.FinishReason.CHILD_FAILED;
+      if (job.deduplicationId || (await failedByChild())) await job.retry(state);
     }
   }
 
@@ -589,7 +598,7 @@ export class Queue<
     // Replicas that start together use the same key, and so add only one run.
     const firstRunKey = runsNow ? `first-after-${existing?.updatedAtMs ?? 0}` : undefined;
     const spec = { schedule, job, concurrencyPolicy };
-    const { scheduler } = await this[internal.storeScheduler](name, spec, firstRunKey);
+    const { scheduler } = await this[internal.storeScheduler](name, spec, { runKey: firstRunKey });
     const wasRemoved =
       existing && (await removeOutdatedRun(this[internal.connection], existing, job));
     if (!runsNow && !(wasRemoved && schedulers.hasSameTiming(repeat, existing))) {

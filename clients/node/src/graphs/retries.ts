@@ -1,7 +1,7 @@
 import { status } from "@grpc/grpc-js";
 import { AnvilError } from "../common/errors";
 import { type Init, toJson } from "../common/payloads";
-import { anyObject, anything, shape, text } from "../common/validation";
+import { anyObject, anything, boolean, shape, text } from "../common/validation";
 import * as api from "../generated/api";
 import type { Connection } from "../transport/connection";
 
@@ -12,6 +12,8 @@ export interface GraphRetryOptions {
   result?: unknown;
   /** The results of several steps, by their paths. Each of these steps is recorded as completed. */
   results?: Readonly<Record<string, unknown>>;
+  /** Retry although a durable processor ran steps after its failure. */
+  force?: boolean;
 }
 
 /** A step that a retry would run, if its dependencies and its condition let it. */
@@ -28,13 +30,22 @@ export function retryRequest(
   flowId: string,
   options: GraphRetryOptions,
 ): Init<api.RetryFlowRequest> {
-  shape({ done: stepNames, result: anything, results: anyObject })(options, "options");
+  shape({ done: stepNames, result: anything, results: anyObject, force: boolean })(
+    options,
+    "options",
+  );
   const results = Object.entries(options.results ?? {});
   const steps = [...new Set([...[options.done ?? []].flat(), ...results.map(([path]) => path)])];
   const doneResultJson =
     options.result === undefined ? "" : toJson(options.result, "options.result");
   const encoded = results.map(([path, value]) => [path, toJson(value, `options.results.${path}`)]);
-  return { flowId, doneSteps: steps, doneResultJson, doneResultsJson: Object.fromEntries(encoded) };
+  return {
+    flowId,
+    force: options.force,
+    doneSteps: steps,
+    doneResultJson,
+    doneResultsJson: Object.fromEntries(encoded),
+  };
 }
 
 function stepNames(value: unknown, path: string): void {

@@ -84,12 +84,7 @@ export class GraphRun<Result = Untyped> {
    */
   async retry(options: GraphRetryOptions = {}): Promise<void> {
     const request = retryRequest(this.id, options);
-    const { laterSteps, warnings } = await this.#connection.callOnce("RetryFlow", request);
-    if (laterSteps.length) {
-      process.emitWarning(
-        `flow ${this.id}: these steps ran after a failure, and are not undone: ${laterSteps.join(", ")}`,
-      );
-    }
+    const { warnings } = await this.#connection.callOnce("RetryFlow", request);
     for (const warning of warnings) process.emitWarning(`flow ${this.id}: ${warning}`);
   }
 

@@ -45,6 +45,11 @@ export interface RetryOptions {
   resetAttemptsMade?: boolean;
   /** Delete the job's saved steps, signals and called jobs, so that it starts afresh. */
   restart?: boolean;
+  /**
+   * Retry although the job has completed, ran steps after its failure, or lacks the child that
+   * failed it.
+   */
+  force?: boolean;
 }
 
 /** The queue, worker or flow producer that created a job object. */

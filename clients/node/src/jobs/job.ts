@@ -34,7 +34,11 @@ export function toStateName(state: api.JobState | undefined): JobState | undefin
   return STATE_NAMES.find((name) => STATES[name] === state);
 }
 
-const checkRetry = shape<RetryOptions>({ resetAttemptsMade: boolean, restart: boolean });
+const checkRetry = shape<RetryOptions>({
+  resetAttemptsMade: boolean,
+  restart: boolean,
+  force: boolean,
+});
 
 /** One of a schedule's times. */
 export interface JobTick {
@@ -130,22 +134,30 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
   /**
    * Runs a finished job again.
    *
-   * @param state Fail unless the job is in this state, so that a repeated call cannot run a
-   *   successful job again.
+   * @param state Fail unless the job is in this state. Pass "completed" to repeat a completed job.
    */
   async retry(state?: FinishedState, options: RetryOptions = {}): Promise<void> {
     if (state !== undefined) checkFinishedState(state, "state");
     checkRetry(options, "options");
-    const { resetAttemptsMade: resetAttempts, restart } = options;
-    await this[internal.requeue]({ ifState: state && STATES[state], resetAttempts, restart });
+    const { resetAttemptsMade: resetAttempts, restart, force } = options;
+    await this[internal.requeue]({
+      ifState: state && STATES[state],
+      resetAttempts,
+      restart,
+      force,
+    });
   }
 
   /**
    * Sends a dead letter back to the queue in which it failed, and deletes it. Returns the job that
    * will run.
+   *
+   * @param options `force` works as in `retry`.
    */
-  async redrive(): Promise<{ id: string; queueName: string }> {
+  async redrive(options: { force?: boolean } = {}): Promise<{ id: string; queueName: string }> {
+    shape({ force: boolean })(options, "options");
     const response = await this[internal.connection].callOnce("RedriveJob", {
+      force: options.force,
       jobId: this[internal.brokerId],
     });
     if (response.alreadyRetried) response.warnings.push(ALREADY_RETRIED);

@@ -4,14 +4,6 @@ export const ALREADY_RETRIED =
   "A job that had already been retried does not run again. Only its dead letter was deleted.";
 
 /** Emits each distinct warning of a response. `subject` is text such as "job 7". */
-export function warnAboutRetry(
-  subject: string,
-  { laterSteps = [], warnings }: { laterSteps?: string[]; warnings: string[] },
-): void {
-  if (laterSteps.length) {
-    process.emitWarning(
-      `${subject}: these steps ran after its failure, and are not undone: ${laterSteps.join(", ")}`,
-    );
-  }
+export function warnAboutRetry(subject: string, { warnings }: { warnings: string[] }): void {
   for (const warning of new Set(warnings)) process.emitWarning(`${subject}: ${warning}`);
 }

@@ -232,7 +232,7 @@ export abstract class QueueBase<
    */
   protected async [internal.retryAll](
     options: RetryJobsOptions,
-    { keepAttempts = false, cancelled = false, skipCompensated = false } = {},
+    { keepAttempts = false, cancelled = false, skipCompensated = true } = {},
   ): Promise<{ skipped: number; compensated: string[] }> {
     checkRetryJobs(options, "options");
     const failed = cancelled
@@ -250,7 +250,13 @@ export abstract class QueueBase<
     const warnings: string[] = [];
     do {
       const page = await this[internal.connection]
-        .callOnce("RetryJobs", { filter, keepAttempts, skipCompensated, pageToken })
+        .callOnce("RetryJobs", {
+          filter,
+          keepAttempts,
+          skipCompensated,
+          includeCompensated: !skipCompensated,
+          pageToken,
+        })
         .catch(ignoreNotFound);
       pageToken = page?.nextPageToken ?? "";
       skipped += page?.skippedCount ?? 0;
@@ -332,9 +338,9 @@ export abstract class QueueBase<
   protected async [internal.storeScheduler](
     name: string,
     spec: Init<api.SchedulerSpec>,
-    runKey?: string,
+    options: { runKey?: string; rejectMistakes?: boolean },
   ): Promise<api.UpsertSchedulerResponse> {
-    const request = { scheduler: { name, spec }, runKey };
+    const request = { scheduler: { name, spec }, ...options };
     const response = await this[internal.connection].call("UpsertScheduler", request);
     for (const warning of response.warnings) process.emitWarning(warning);
     return response;

@@ -62,7 +62,7 @@ async def test_result_of_a_deleted_pod_is_unavailable_until_a_retry_runs_another
         rig.api.drop("Pod", pod_name(first))
         assert "was deleted before it was read" in (await outcome(handle)).message
         assert len(rig.jobs()) == 1
-        await handle.retry()
+        await handle.retry(force=True)
         rig.complete(await rig.next_job(first), "true")
         assert await outcome(handle) is True
 

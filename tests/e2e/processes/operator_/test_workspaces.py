@@ -454,8 +454,8 @@ async def test_lost_files_name_the_first_step_to_repeat_and_repeating_it_recover
         await until(lambda: not rig.jobs())
         rig.api.drop(CLAIM, claim_of(fetch))
         with pytest.raises(errors.JobStateConflict, match=r"use --from nested\.fetch"):
-            await rig.app.handle(publish["metadata"]["labels"][attempt.JOB_ID]).retry()
-        await rig.app.handle(fetch["metadata"]["labels"][attempt.JOB_ID]).retry()
+            await rig.app.handle(publish["metadata"]["labels"][attempt.JOB_ID]).retry(force=True)
+        await rig.app.handle(fetch["metadata"]["labels"][attempt.JOB_ID]).retry(force=True)
         for _ in range(3):
             await pipelines.complete_next()
         await run.result(timeout=WAIT)

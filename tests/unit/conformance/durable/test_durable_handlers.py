@@ -59,7 +59,7 @@ def test_first_value_of_each_step_reaches_later_runs(store, interruption):
         store.settle(fail(running, retry_after_ms=0))
     elif interruption == "manual retry":
         store.settle(complete(running))
-        store.send(RetryJob(ref(running)))
+        store.send(RetryJob(ref(running), force=True))
     else:
         if interruption == "restart":
             store.reopen()

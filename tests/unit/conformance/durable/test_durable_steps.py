@@ -77,7 +77,7 @@ def test_checkpoints_survive_a_retry_unless_the_step_restarts(store, retried, re
     running = graph.start("b")
     save(store, running, "saved")
     store.settle_one(fail(running))
-    store.send(RetryJob(graph[retried], restart=restart))
+    store.send(RetryJob(graph[retried], restart=restart, force=True))
     if retried == "a":
         graph.complete("a")
     assert (bool(graph.start("b").checkpoints), store.exists(child)) == (is_kept, is_kept)

@@ -327,7 +327,7 @@ async def compensate_and_fail(api, delivery):
 
 @rule("10.6")
 @pytest.mark.parametrize("shape", ["job", "tree", "graph"])
-async def test_retry_by_filter_skips_compensated_jobs_and_their_ancestors_on_request(api, shape):
+async def test_retry_by_filter_skips_compensated_jobs_and_their_ancestors_by_default(api, shape):
     job = {"job": {"queue": "q", "name": "order"}}
     if shape == "job":
         await api.call("AddJob", **job)
@@ -345,28 +345,24 @@ async def test_retry_by_filter_skips_compensated_jobs_and_their_ancestors_on_req
     compensated = sorted(one.job_id for one in await api.stored(queue="q"))
     await api.settle(*await api.start_jobs(), "FAIL", non_retryable=True)
     for dry_run in (True, False):
-        result = await api.call(
-            "RetryJobs", filter={"queue": "q"}, skip_compensated=True, dry_run=dry_run
-        )
+        result = await api.call("RetryJobs", filter={"queue": "q"}, dry_run=dry_run)
         assert (result.retried_count, result.skipped_count) == (1, 1 if shape == "job" else 2)
         assert (list(result.compensated_job_ids), dict(result.skip_reasons)) == (compensated, {})
     assert set(await api.states(compensated)) == {State.FAILED}
-    await api.call("RetryJobs", filter={"queue": "q"})
+    await api.call("RetryJobs", filter={"queue": "q"}, include_compensated=True)
     assert await api.states([delivery.job_id]) == [State.WAITING]
 
 
 @rule("10.6")
 @pytest.mark.parametrize("by_id", [True, False])
-async def test_redrive_by_filter_skips_compensated_jobs_on_request(api, by_id):
+async def test_redrive_by_filter_skips_compensated_jobs_by_default(api, by_id):
     await api.call("UpdateQueue", queue="q", config={"dead_letter_queue": "dead"})
     await api.call("AddJobBulk", jobs=[{"queue": "q", "name": "order"}] * 2)
     compensated, plain = await api.claim(2, "q")
     await compensate_and_fail(api, compensated)
     await api.settle(plain, "FAIL", non_retryable=True)
     for dry_run in (True, False):
-        result = await api.call(
-            "RedriveJobs", filter={"queue": "dead"}, skip_compensated=True, dry_run=dry_run
-        )
+        result = await api.call("RedriveJobs", filter={"queue": "dead"}, dry_run=dry_run)
         assert (result.redriven_count, result.skipped_count) == (1, 1)
         assert (list(result.compensated_job_ids), dict(result.skip_reasons)) == (
             [compensated.job_id],
@@ -375,9 +371,11 @@ async def test_redrive_by_filter_skips_compensated_jobs_on_request(api, by_id):
     assert await api.states([compensated.job_id, plain.job_id]) == [State.FAILED, State.WAITING]
     (letter,) = await api.stored(queue="dead")
     if by_id:
-        assert (await api.call("RedriveJob", job_id=letter.job_id)).later_steps == ["release"]
+        assert (await api.call("RedriveJob", job_id=letter.job_id, force=True)).later_steps == [
+            "release"
+        ]
     else:
-        await api.call("RedriveJobs", filter={"queue": "dead"})
+        await api.call("RedriveJobs", filter={"queue": "dead"}, include_compensated=True)
     assert await api.states([compensated.job_id]) == [State.WAITING]
 
 
@@ -407,8 +405,8 @@ async def test_retry_of_a_flow_names_the_later_steps_unless_their_job_restarts(a
     (delivery,) = await api.claim(1, "q")
     await compensate_and_fail(api, delivery)
     if retry == "flow":
-        response = await api.call("RetryFlow", flow_id=flow_id)
+        response = await api.call("RetryFlow", flow_id=flow_id, force=True)
     else:
         job_id = flow_id if retry == "root" else delivery.job_id
-        response = await api.call("RetryJob", job_id=job_id, restart=retry == "restart")
+        response = await api.call("RetryJob", job_id=job_id, restart=retry == "restart", force=True)
     assert response.later_steps == ([] if retry == "restart" else ["release"])

@@ -80,7 +80,7 @@ async def test_approval_cannot_be_bypassed(api):
     await api.work()
     await api.call("DecideApproval", job_id=flow_id, step="approve", approve_json="true")
     await api.work(fail=["apply"])
-    await api.call("RetryJob", job_id=(await job_named(api, "plan")).job_id)
+    await api.call("RetryJob", job_id=(await job_named(api, "plan")).job_id, force=True)
     await api.work()
     await api.call("CancelFlow", flow_id=flow_id)
     assert "no job of its own" in await rejection_for(api, flow_id, "approve")

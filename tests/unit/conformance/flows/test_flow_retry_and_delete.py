@@ -46,7 +46,7 @@ def test_retry_grants_an_attempt_and_clears_stalls_and_expiry(store: StoreDriver
 def test_retry_can_reset_attempts_and_clears_the_result(store: StoreDriver) -> None:
     added = store.add_one()
     store.settle(complete(store.start(), b"old"))
-    store.send(RetryJob(added, reset_attempts=True))
+    store.send(RetryJob(added, reset_attempts=True, force=True))
     assert store.job(added).result == b""
     assert store.start().attempt == 1
 
@@ -121,7 +121,7 @@ def test_retried_parent_waits_for_unfinished_children(store: StoreDriver) -> Non
     flow = add_flow(store, node("root", failing, node("b"), node("c")))
     running = {delivery.name: delivery for delivery in store.claim(9)}
     store.settle(fail(running["a"]), complete(running["c"]))
-    retried = store.send(RetryJob(flow.ref))
+    retried = store.send(RetryJob(flow.ref, force=True))
     assert retried.state == State.WAITING_CHILDREN
     (warning,) = retried.warnings
     assert "runs without the result of the child that failed it" in warning

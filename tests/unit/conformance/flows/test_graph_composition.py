@@ -102,7 +102,7 @@ def test_retrying_a_step_of_a_completed_flow_cleans_up_again(store):
         flow.complete("a", 1)
         assert flow.complete("report") == ["completed", None, []]
         assert flow.result() == {"a": 1}
-        store.send(RetryJob(flow["a"]))
+        store.send(RetryJob(flow["a"], force=True))
 
 
 @rule("9.11")
@@ -241,11 +241,11 @@ def test_a_template_that_was_deleted_fails_its_step_until_it_is_stored_again(sto
     flow.complete("first", 7)
     assert "flow template 'inner' not found" in flow.job("").finish_message
     store_template(store, "inner", step("work", data="$(params.n)"), params=["n"])
-    for retry in (RetryFlow(flow.ref), RetryJob(flow["call"])):
+    for retry in (RetryFlow(flow.ref), RetryJob(flow["call"], force=True)):
         store.send(retry)
         assert flow.complete("work", 8) == 7
         assert flow.result() == {"call": {"work": 8}}
-    store.send(RetryJob(flow["call/work"]))
+    store.send(RetryJob(flow["call/work"], force=True))
     flow.complete("work", 9)
     assert flow.result() == {"call": {"work": 9}}
 

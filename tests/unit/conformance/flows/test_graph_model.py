@@ -173,7 +173,7 @@ class Run:
 
     def retry_job(self):
         if path := self.pick(lambda path, node: path and node.status in FINISHED):
-            outcome = self.store.send(RetryJob(self.graph[path]))
+            outcome = self.store.send(RetryJob(self.graph[path], force=True))
             assert isinstance(outcome, Rejection) != self.model.retry(path), outcome
 
     def play(self):

@@ -154,8 +154,9 @@ def test_items_go_with_a_failed_root(store, removal):
 @rule("1.12")
 def test_default_count_applies_only_after_the_root_has_completed(store):
     graph, items = waiting_run(store)
+    store.send(bundles.configure(ITEMS, max_completed=retention.SMALL_COUNT))
     for _ in range(10):
-        add_completed(store, retention.DEFAULT.max_completed // 10)
+        add_completed(store, retention.SMALL_COUNT // 10)
     store.prune_all()
     assert count_stored(store, items) == 2
     graph.signal("approve")
@@ -265,8 +266,9 @@ def test_items_beyond_the_default_count_do_not_count_toward_the_size_limit(store
         step("publish", "approve", for_each=[1, 2, 3]),
     )
     run_until_approval(graph)
+    store.send(bundles.configure(ITEMS, max_completed=retention.SMALL_COUNT))
     for _ in range(10):
-        add_completed(store, retention.DEFAULT.max_completed // 10)
+        add_completed(store, retention.SMALL_COUNT // 10)
     store.prune_all()
     graph.signal("approve")
     assert graph.states()["publish/2"] == "waiting"

@@ -309,7 +309,7 @@ def test_a_retry_keeps_completed_items_and_waits_for_a_new_approval(store):
     assert graph.complete("convert", "B") == {"path": "b"}
     assert graph.complete("check", {"suspicious": True}) == {"tables": ["A", "B"]}
     assert graph.job("approve").wait.reason is WaitReason.APPROVAL
-    assert store.send(RetryJob(graph["list"])).state is State.WAITING
+    assert store.send(RetryJob(graph["list"], force=True)).state is State.WAITING
     assert "convert/0" not in graph.states()
 
 
@@ -351,7 +351,7 @@ def test_an_edited_payload_survives_a_retry_until_its_inputs_change(store):
     store.send(UpdateJob(graph["b"], data=b'"fixed"'))
     store.send(RetryFlow(graph.ref))
     assert graph.complete("b") == "fixed"
-    store.send(RetryJob(graph["a"]))
+    store.send(RetryJob(graph["a"], force=True))
     graph.complete("a", {"missing": "new"})
     assert graph.complete("b") == "new"
     assert store.send(UpdateJob(graph[""], data=b"1")).reason == "JOB_STATE"
@@ -363,7 +363,7 @@ def test_a_delay_starts_when_the_step_is_released_also_after_a_retry(store, cloc
         clock.advance(2_000)
         graph.complete("a")
         assert graph.job("b").due_at_ms == store.now_ms + 500
-        store.send(RetryJob(graph["a"]))
+        store.send(RetryJob(graph["a"], force=True))
 
 
 def test_a_running_step_can_add_children_but_a_held_one_cannot(store):

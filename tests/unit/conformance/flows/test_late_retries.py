@@ -57,7 +57,7 @@ async def test_retry_of_an_item_is_refused_once_its_siblings_are_gone_and_the_re
     assert message.endswith(
         "to run those jobs again, retry from step 'pay' (with `flow retry`, use --from pay)"
     )
-    response = await api.call("RetryJob", job_id=await job_at(api, flow_id, "pay"))
+    response = await api.call("RetryJob", job_id=await job_at(api, flow_id, "pay"), force=True)
     assert response.warnings == ["step 'pay' also repeats 2 of its jobs that have been removed"]
     assert await api.work() == ["pay", "pay", "pay", "report"]
 
@@ -100,7 +100,7 @@ async def test_retry_inside_a_template_that_has_lost_a_step_names_the_template(a
     await api.engine.advance(HOUR)
     message = await error_of(api, "RetryJob", job_id=await job_at(api, flow_id, "site.publish"))
     assert message.endswith("use --from site)")
-    await api.call("RetryJob", job_id=await job_at(api, flow_id, "site"))
+    await api.call("RetryJob", job_id=await job_at(api, flow_id, "site"), force=True)
     assert await api.work() == ["build", "publish"]
 
 
@@ -145,7 +145,7 @@ async def test_retry_is_refused_once_the_workspace_has_expired_and_its_remedy_wo
         "the retry needs files from a workspace that was kept for only 3600 seconds after its run ended; "
         "start a new run, or retry from step 'download' (with `flow retry`, use --from download)"
     )
-    await api.call("RetryJob", job_id=await job_at(api, flow_id, "download"))
+    await api.call("RetryJob", job_id=await job_at(api, flow_id, "download"), force=True)
     assert await api.work() == ["download", "connect", "load"]
 
 

@@ -17,7 +17,7 @@ OUTCOMES = {
     "none":      "warned   runs     runs     runs     runs     runs     runs",
     "slot":      "warned   refused  refused  refused  skipped  refused  refused",
     "key":       "refused  refused  refused  refused  skipped  refused  refused",
-    "undone":    "warned   warned   warned   warned   skipped  warned   warned",
+    "undone":    "refused  refused  refused  refused  skipped  refused  refused",
     "workspace": "warned   refused  runs     refused  runs     runs     runs",
     "token":     "refused  refused  refused  refused  skipped  refused  omitted",
     "version":   "warned   refused  refused  refused  skipped  refused  runs",
@@ -103,7 +103,7 @@ class FailedRun:
             "done": ("RetryFlow", {"flow_id": self.flow_id, "done_step": "side"}),
             "filter": (
                 "RetryJobs",
-                {"filter": {"queue": QUEUE, "name": "work"}, "skip_compensated": True},
+                {"filter": {"queue": QUEUE, "name": "work"}},
             ),
             "redrive": ("RedriveJob", {"job_id": letter.job_id}),
         }[route]

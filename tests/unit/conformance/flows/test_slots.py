@@ -208,7 +208,7 @@ async def test_waiting_template_leaves_the_line_when_its_dependency_is_retried(a
     outer = await api.add_graph(step("first"), step("inner", "first", template="migrate"))
     await api.work()
     last = await run(api)
-    await api.call("RetryJob", job_id=(await child(api, outer, "first")).job_id)
+    await api.call("RetryJob", job_id=(await child(api, outer, "first")).job_id, force=True)
     assert await places(api, last) == [1]
     await api.work()
     assert await places(api, last, (await child(api, outer, "inner")).job_id) == [1, 2]

@@ -112,7 +112,7 @@ def test_flow_still_omits_a_loop_whose_results_do_not_form_an_array(store, resul
 def test_retry_from_the_step_replaces_its_result(store):
     graph = add_graph(store, step("a"), step("b", data="$(steps.a.result)"))
     lose_result(store)
-    store.send(RetryJob(graph["a"]))
+    store.send(RetryJob(graph["a"], force=True))
     graph.complete("a", 7)
     assert graph.complete("b") == 7
 

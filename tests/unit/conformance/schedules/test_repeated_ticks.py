@@ -238,9 +238,9 @@ def test_filter_retries_a_failed_child_of_a_completed_run(store):
 
 @rule("6.16")
 def test_completed_job_of_a_deleted_scheduler_runs_again_on_request(store, orphan):
-    store.send(RetryJob(orphan.run))
+    store.send(RetryJob(orphan.run, force=True))
     store.settle(complete(store.start()))
-    [warning] = store.send(RetryJob(orphan.run)).warnings
+    [warning] = store.send(RetryJob(orphan.run, force=True)).warnings
     assert "may repeat ticks" in warning
     assert len(store.claim(5)) == 1
 

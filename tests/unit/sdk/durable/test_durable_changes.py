@@ -107,7 +107,7 @@ async def test_patch_on_a_discarded_path_holds_nothing(shop, cause):
             await handle.cancel()
             await shop.env.run_until_idle()
         if not isinstance(cause, Release):
-            await handle.retry()
+            await handle.retry(force=True)
         assert await shop.resume(handle, 1) == ""
         assert await handle.result() is True
 

@@ -247,10 +247,11 @@ async def test_manual_retry_discards_only_the_failure_that_ended_the_job(app, ef
     async with testing.env(app) as env:
         handle = await work.add(None)
         await env.run_until_idle()
-        await handle.retry()
+        with pytest.raises(errors.JobStateConflict, match="undone earlier ones: notify"):
+            await handle.retry()
+        await handle.retry(force=True)
         assert await handle.result() == "invoice"
     assert effects == ["card", "ship", "notify", "ship"]
-    assert "not undone or repeated: notify." in caplog.text
 
 
 @rule("10.6")
@@ -274,7 +275,7 @@ async def test_bulk_action_can_skip_a_caller_whose_call_has_compensated(
         await app.queue("q").update(dead_letter_queue="dead")
         handle = await work.add(None)
         await env.run_until_idle()
-        result = await getattr(app.queue(queue), action)(skip_compensated=True)
+        result = await getattr(app.queue(queue), action)()
         await env.run_until_idle()
     assert (result.changed, result.skipped, result.compensated) == (0, 1, [handle.id])
     assert effects == ["charge", "release"]
@@ -508,7 +509,7 @@ async def test_handler_that_has_not_opted_in_is_cancelled_at_once(app, effects):
 
 @rule("10.6")
 @pytest.mark.parametrize("reraises", [True, False])
-async def test_call_of_a_handler_that_has_compensated_is_skipped_or_warned_about(
+async def test_call_of_a_handler_that_has_compensated_is_skipped_or_refused(
     app, effects, caplog, reraises
 ):
     @app.job(queue="payments", max_attempts=1)
@@ -528,9 +529,9 @@ async def test_call_of_a_handler_that_has_compensated_is_skipped_or_warned_about
         await order.add(None)
         await env.run_until_idle()
         (payment,) = await env.jobs("payments")
-        result = await app.queue("payments").retry_jobs(skip_compensated=True)
+        result = await app.queue("payments").retry_jobs()
         await env.run_until_idle()
         assert (result.changed, result.skipped, effects) == (0, 1, ["charge", "release"])
         assert result.compensated == [payment.job_id] * reraises
-        await app.handle(payment.job_id).retry()
-    assert "not undone or repeated: release." in caplog.text
+        with pytest.raises(errors.JobStateConflict, match="undone earlier ones: release"):
+            await app.handle(payment.job_id).retry()

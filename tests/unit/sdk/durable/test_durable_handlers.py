@@ -240,7 +240,7 @@ async def test_retry_keeps_steps_unless_it_restarts(app, calls):
         handle = await work.add(None)
         for restart, runs in [(False, 1), (True, 2)]:
             await handle.result()
-            await handle.retry(restart=restart)
+            await handle.retry(restart=restart, force=True)
             await handle.result()
             assert calls["a"] == runs
 

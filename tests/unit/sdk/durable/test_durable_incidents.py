@@ -207,7 +207,7 @@ async def test_path_that_a_retry_has_discarded_holds_nothing(shop, cause):
         await shop.env.advance("2s")
         shop.version = 2
         if await handle.state() == "failed":
-            await handle.retry()
+            await handle.retry(force=True)
         await shop.env.run_until_idle()
         assert (await handle.state(), shop.effects) == ("completed", ["notify", "ship"])
 

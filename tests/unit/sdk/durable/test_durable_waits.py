@@ -364,5 +364,5 @@ async def test_retrying_a_completed_step_of_a_graph_restarts_its_handler(app, ef
     async with testing.env(app) as env:
         flow = await app.add_flow(graph)
         await flow.result()
-        await report.handle((await env.jobs(report))[0].job_id).retry()
+        await report.handle((await env.jobs(report))[0].job_id).retry(force=True)
         assert await flow.result() == {"report": 2}

@@ -52,7 +52,7 @@ async def test_graph_is_retried_from_a_step_through_the_handle_of_its_job():
         await flow.result()
         tree = await flow.tree()
         [step] = [node for node in tree.root.walk() if node.key == "download"]
-        await app.handle(step.id).retry()
+        await app.handle(step.id).retry(force=True)
         await flow.result()
     assert calls == ["download", "load", "download", "load"]
 

@@ -35,6 +35,7 @@ from anvilmq_broker.store.handlers.graphs import progress, slots
 from anvilmq_broker.store.handlers.managing import (
     done_steps,
     planned_steps,
+    retry_consent,
     retry_plans,
     retry_slots,
 )
@@ -49,10 +50,9 @@ _MAX_OTHER_FAILED: Final = 100
 
 def retry_job(tx: Transaction, command: RetryJob) -> Applied:
     """Queue a finished job to run again, and return its new state and any warnings."""
-    plan = retry_plans.for_job(tx, command)
+    plan = retry_consent.plan(tx, command)
     if isinstance(plan, Rejection):
         return Applied(plan, [])
-    # Warn about the steps that a durable handler ran after the failure, such as a rollback.
     later_steps = retry_plans.later_steps(tx, plan)
     effects = apply(
         tx,
@@ -74,7 +74,7 @@ def retry_job(tx: Transaction, command: RetryJob) -> Applied:
 
 def retry_flow(tx: Transaction, command: RetryFlow) -> Applied:
     """Atomically retry a flow's failed and cancelled nodes, children first."""
-    plan = retry_plans.for_flow(tx, command)
+    plan = retry_consent.plan(tx, command)
     if isinstance(plan, Rejection):
         return Applied(plan, [])
     summary = _summarize(tx, plan)
@@ -88,10 +88,7 @@ def describe(tx: Transaction, command: PlanRetry) -> Applied:
     """Return the jobs that a retry would reset, delete or mark as done, without changing
     anything.
     """
-    if isinstance(command.retry, RetryFlow):
-        plan = retry_plans.for_flow(tx, command.retry)
-    else:
-        plan = retry_plans.for_job(tx, command.retry)
+    plan = retry_consent.plan(tx, command.retry)
     if isinstance(plan, Rejection):
         return Applied(plan, [])
     steps, is_truncated = planned_steps.describe(tx, plan)

@@ -21,7 +21,7 @@ from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import DoneSteps, RetryFlow
 from anvilmq_broker.domain.messages.jobs import RetryJob
 from anvilmq_broker.domain.queues import queue_scope
-from anvilmq_broker.domain.state import ChildFailure, State
+from anvilmq_broker.domain.state import ChildFailure, FinishReason, State
 from anvilmq_broker.store.handlers.adding import custom_ids
 from anvilmq_broker.store.handlers.common import receipts, removals, reservations, subtrees
 from anvilmq_broker.store.handlers.common.ancestry import Ancestry
@@ -50,6 +50,7 @@ class Plan(NamedTuple):
         already_done: The names of the steps that the request marks as done again.
         done_results: The results of the steps in `done` that get one, by job number.
         tick_warnings: How the retry conflicts with a scheduler or with another run of its tick.
+        incomplete_parents: The chosen jobs that run without the child that failed them.
     """
 
     chosen: Sequence[Reset] = ()
@@ -59,13 +60,19 @@ class Plan(NamedTuple):
     already_done: tuple[str, ...] = ()
     done_results: Mapping[int, bytes] = {}
     tick_warnings: tuple[str, ...] = ()
+    incomplete_parents: Sequence[Job] = ()
 
     @property
     def warnings(self) -> tuple[str, ...]:
         """Sentences to show to the user."""
         of_resets = (warning for reset in self.resets for warning in reset.warnings)
         of_handlers = repeated_work.returned_handlers(self.resets, self.done)
-        return (*self.slots.warnings, *of_resets, *of_handlers, *self.tick_warnings)
+        of_parents = (
+            f"job {ids.encode(parent.created_ms, parent.number)} runs without the result of the "
+            "child that failed it; to run both, retry their flow"
+            for parent in self.incomplete_parents
+        )
+        return (*self.slots.warnings, *of_resets, *of_parents, *of_handlers, *self.tick_warnings)
 
     @property
     def resets(self) -> list[Reset]:
@@ -258,7 +265,6 @@ def build(
     chosen = [_warn_of_new_holders(tx, reset, done) for reset in chosen]
     call_resets = [_warn_of_new_holders(tx, reset, done) for reset in call_resets]
     retried = {job.number for reset in (*call_resets, *chosen) for job in reset.jobs}
-    chosen = [_warn_of_failed_children(tx, reset, retried) for reset in chosen]
     everything = [*call_resets, *chosen]
     conflicts = key_conflicts(tx, [job for reset in everything for job in reset.jobs])
     if conflicts:
@@ -267,7 +273,14 @@ def build(
     if isinstance(slots, Rejection):
         return slots
     jobs = [job for reset in chosen for job in reset.jobs]
-    return Plan(chosen, call_resets, slots, done, tick_warnings=retried_ticks.warnings(tx, jobs))
+    return Plan(
+        chosen,
+        call_resets,
+        slots,
+        done,
+        tick_warnings=retried_ticks.warnings(tx, jobs),
+        incomplete_parents=incomplete_parents(tx, jobs, retried),
+    )
 
 
 def _warn_of_new_holders(tx: Transaction, reset: Reset, done: Sequence[Job]) -> Reset:
@@ -277,25 +290,27 @@ def _warn_of_new_holders(tx: Transaction, reset: Reset, done: Sequence[Job]) -> 
     return reset._replace(warnings=(*reset.warnings, *custom_ids.retry_warnings(tx, repeated)))
 
 
-def _warn_of_failed_children(tx: Transaction, reset: Reset, retried: set[int]) -> Reset:
-    """Warn if a parent in a tree runs again without the child that failed it (rule 1.5)."""
-    parents = {job.number: job for job in reset.jobs if job.flow and not job.graph_flags}
+def incomplete_parents(tx: Transaction, jobs: Sequence[Job], retried: set[int]) -> list[Job]:
+    """Return the parents in trees that would run without a child whose failure must fail them.
+
+    That child has been removed, or is still unsuccessful and is not among the `retried` jobs.
+    """
+    parents = {job.number: job for job in jobs if job.flow and not job.graph_flags}
     if not parents:
-        return reset
+        return []
+    incomplete = set[int]()
+    children = set[int]()
     edges = tx.db.run_each("child_edges", sorted(parents), subtrees.NO_LIMIT)
-    incomplete = {
-        parent
-        for parent, child, failure_policy, state in edges
-        if failure_policy == ChildFailure.FAIL_PARENT
-        and state in (State.FAILED, State.CANCELLED)
-        and child not in retried
-    }
-    warnings = [
-        f"job {ids.encode(parents[number].created_ms, number)} runs without the result of the "
-        "child that failed it; to run both, retry their flow"
-        for number in sorted(incomplete)
-    ]
-    return reset._replace(warnings=(*reset.warnings, *warnings))
+    for parent, child, failure_policy, state in edges:
+        children.add(child)
+        stays_unsuccessful = state in (State.FAILED, State.CANCELLED) and child not in retried
+        if failure_policy == ChildFailure.FAIL_PARENT and stays_unsuccessful:
+            incomplete.add(parent)
+    for job in parents.values():
+        cause = job.caused_by if job.finish_reason == FinishReason.CHILD_FAILED else None
+        if cause is not None and cause.number not in children:
+            incomplete.add(job.number)
+    return [parents[number] for number in sorted(incomplete)]
 
 
 def _without_handled_calls(tx: Transaction, reset: Reset) -> Reset:
@@ -404,9 +419,9 @@ def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
 def later_steps(tx: Transaction, plan: Plan) -> tuple[str, ...]:
     """Return the steps that durable handlers completed after the retried failure (rule 10.6).
 
-    The user is warned about them. For example, a handler reserves stock, fails to charge, and
-    releases the stock. The retry charges again, but does not reserve again, because that step's
-    result is saved.
+    The user must confirm such a retry. For example, a handler reserves stock, fails to
+    charge, and releases the stock. The retry charges again, but does not reserve again, because
+    that step's result is saved.
     """
     if all(reset.is_plain_tree for reset in plan.chosen):
         return ()  # A plain tree has no durable handlers.

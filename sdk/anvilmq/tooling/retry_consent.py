@@ -1,0 +1,43 @@
+"""Sends a retry or a redrive, and forces it if the user accepts the broker's objection."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar, cast
+
+from anvilmq import errors
+from anvilmq_proto.v1 import types_pb2
+from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
+from anvilmq_proto.v1.job_service_pb2 import RedriveJobRequest, RetryJobRequest
+
+COMPLETED: Final = "completed"
+LATER_STEPS: Final = "later_steps"
+FAILED_CHILD: Final = "failed_child"
+
+Request = TypeVar("Request", bound=RetryJobRequest | RetryFlowRequest | RedriveJobRequest)
+Response = TypeVar("Response")
+Accepts = Callable[[errors.CallError], bool]
+
+
+def cause(error: errors.CallError) -> str:
+    """Return why a retry needs `force`, or "" if forcing it would not help."""
+    return error.metadata.get("needs_force", "")
+
+
+async def send(
+    call: Callable[[Request], Awaitable[Response]], request: Request, accepts: Accepts
+) -> Response:
+    """Make the call, and repeat it with `force` if it needs that and `accepts` agrees."""
+    try:
+        return await call(request)
+    except errors.JobStateConflict as error:
+        if not (cause(error) and accepts(error)):
+            raise
+        forced = copy.deepcopy(request)
+        forced.force = True
+        if isinstance(forced, RetryJobRequest):
+            # Someone else may retry and complete the job while this user decides.
+            state = types_pb2.JobState.Value(f"JOB_STATE_{error.metadata['state']}")
+            forced.if_state = cast("types_pb2.JobState", state)
+    return await call(forced)
