@@ -132,7 +132,7 @@ def load(db: Database, names: list[str], now_ms: int) -> dict[str, RunHealth]:
     for name, queue in db.run_rows("last_run_waiting_items", rows, now_ms):
         if queue is not None:
             waiting[name].add(queue)
-    active = dict(db.run_rows("count_open_runs", rows, _MAX_OPEN_JOBS))
+    active = dict[str, int](db.run_rows("count_open_runs", rows, _MAX_OPEN_JOBS))
     by_name = {}
     for row in db.run_rows("get_scheduler_results", rows, now_ms - retention.ENDED_SCHEDULER_MS):
         repair, name, result, message, success_ms, consecutive_failures, overdue_ms, *counters = row
