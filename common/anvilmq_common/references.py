@@ -19,6 +19,13 @@ RUN_NAMES: Final = ("run.id", "run.time", "run.date", "run.previousTime", "run.p
 """Built-in placeholders: the flow ID, the run's ISO 8601 time, its date in the schedule's time
 zone, and the time and date of the schedule's previous tick.
 """
+TICK_ATTRIBUTES: Final = {
+    "run.time": "tick_at",
+    "run.date": "tick_date",
+    "run.previousTime": "previous_tick_at",
+    "run.previousDate": "previous_tick_date",
+}
+"""The attribute of a scheduled job that has the value of each placeholder for a time or a date."""
 ROOTS: Final = ("steps", "item", "item?", "flow")
 """The words that a reference can start with."""
 FORMS: Final = (

@@ -237,7 +237,8 @@ test("a scheduler rejects a reference in its data, unless it is escaped", async 
   const { queue, queueName, work } = setup(t);
   const upsert = (day: string) =>
     queue.upsertJobScheduler(queueName, { every: 1000, limit: 1 }, { data: { day } });
-  await assert.rejects(upsert("$(run.date)"), /would stay as text.*job\.tickAt/);
+  await assert.rejects(upsert("$(run.date)"), /would stay as text.*job\.tick /);
+  await assert.rejects(upsert("$(run.previousDate)"), /would stay as text.*job\.previousTick /);
   const seen: [string, Date | undefined][] = [];
   work((job) => seen.push([job.data.day, job.tickAt]));
   await upsert("$$(run.date) $(date) $$");

@@ -359,9 +359,10 @@ def _without_references(spec: Spec[Any]) -> Spec[Any]:
         return spec
     payload = spec.job.data.decode(errors="surrogateescape")
     for name in filter(references.is_valid, references.names_in(payload)):
+        attribute = references.TICK_ATTRIBUTES.get(name, "tick_at")
         raise ValueError(
             f"payload: $({name}) would stay as text, because only a template can use it. "
-            f"Read job.tick_at in the handler, or write $$({name}) for the text itself."
+            f"Read job.{attribute} in the handler, or write $$({name}) for the text itself."
         )
     data = references.unescape(payload).encode(errors="surrogateescape")
     return msgspec.structs.replace(spec, job=EncodedJob(spec.job.spec, data))

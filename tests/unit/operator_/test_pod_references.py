@@ -726,7 +726,9 @@ async def test_reference_in_the_data_of_a_scheduler_must_be_escaped(harness):
         await apply(harness, "JobScheduler", {"metadata": {"name": "bill"}, "spec": spec})
         return conditions.find(harness.status("JobScheduler", "bill"), "Ready")
 
-    assert "read job.tick_at in the handler" in (await apply_with("$(run.date)"))["message"]
+    assert "read job.tick_date in the handler" in (await apply_with("$(run.date)"))["message"]
+    previous = await apply_with("$(run.previousTime)")
+    assert "read job.previous_tick_at in the handler" in previous["message"]
     assert (await apply_with("$$(run.date)"))["status"] == "True"
     assert json.loads((await harness.scheduler("bill")).spec.job.data) == {"day": "$(run.date)"}
 

@@ -160,9 +160,9 @@ spec:
                     job:
                       type: object
                       description: >-
-                        Job to create for this node. You can use $(params.NAME), $(run.id), $(run.time) and $(run.date)
-                        in data, dataJSON, groupId, customId, header values and label values. To include the literal
-                        text "$(", escape it as "$$(".
+                        Job to create for this node. You can use $(params.NAME), $(run.id), $(run.time), $(run.date),
+                        $(run.previousTime) and $(run.previousDate) in data, dataJSON, groupId, customId, header values
+                        and label values. To include the literal text "$(", escape it as "$$(".
                       required: [queue, name]
                       x-kubernetes-validations:
                       - rule: '!(has(self.data) && has(self.dataJSON))'

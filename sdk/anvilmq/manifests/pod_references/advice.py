@@ -20,9 +20,6 @@ from anvilmq_common import references as grammar
 _VARIABLE_REMEDY: Final = "put it in the value of a variable"
 _NEEDS_TEMPLATE: Final = "stays as text, because only the steps of a FlowTemplate can use it"
 _SCHEDULER_REMEDY: Final = "move the job into a template, and run that with flow.templateRef"
-_DATE_VARIABLE_REMEDY: Final = "read the variable ANVILMQ_JOB_TICK_DATE instead"
-_HANDLER_DATE_REMEDY: Final = "read job.tick_at in the handler instead"
-_DATE_HEADER_REMEDY: Final = "read the request's header AnvilMQ-Job-Tick-Date instead"
 _POOL_REMEDY: Final = "pass the value in the job's data, and write $(data.FIELD) in a variable"
 _GENERAL_REMEDY: Final = (
     "references work only in a pod's variables, image tags and resource quantities, and in the key of a secretKeyRef or "
@@ -43,10 +40,21 @@ class _Remedies(NamedTuple):
     """How a job that is not a step can get a value that only steps can refer to."""
 
     general: str
-    for_date: str
+    by_reference: Mapping[str, str]
 
     def of(self, reference: str) -> str:
-        return self.for_date if reference == "$(run.date)" else self.general
+        return self.by_reference.get(reference, self.general)
+
+
+def _tick_remedy(job: specs.JobTemplate, attribute: str) -> str:
+    """Say where a scheduled job finds one of its tick's values, such as `tick_date`."""
+    if job.http is not None:
+        return (
+            f"read the request's header AnvilMQ-Job-{attribute.title().replace('_', '-')} instead"
+        )
+    if job.pod is not None:
+        return f"read the variable ANVILMQ_JOB_{attribute.upper()} instead"
+    return f"read job.{attribute} in the handler instead"
 
 
 def scheduler_warnings(job: specs.JobTemplate) -> Iterator[str]:
@@ -57,12 +65,11 @@ def scheduler_warnings(job: specs.JobTemplate) -> Iterator[str]:
             "; a flow has no waitingRuns Latest, so Forbid then skips a run instead of delaying it"
         )
     field = f"jobTemplate.{'http' if job.http else 'pod'}"
-    date_remedy = f"{_HANDLER_DATE_REMEDY}, or {remedy}"
-    if job.http is not None:
-        date_remedy = f"{_DATE_HEADER_REMEDY}, or {remedy}"
-    elif job.pod is not None:
-        date_remedy = f"{_DATE_VARIABLE_REMEDY}, or {remedy}"
-    remedies = _Remedies(remedy, date_remedy)
+    tick_remedies = {
+        f"$({name})": f"{_tick_remedy(job, attribute)}, or {remedy}"
+        for name, attribute in grammar.TICK_ATTRIBUTES.items()
+    }
+    remedies = _Remedies(remedy, tick_remedies)
     yield from _outside_template(strings_in(job.http or job.pod), field, remedies)
     options = {
         "data": job.data,
@@ -83,7 +90,7 @@ def pool_warnings(handler: Mapping[str, Any], field: str) -> Iterator[str]:
     """Yield the references that stay as text in the handler at the path `field` of a WorkerPool."""
     form = "http" if handler.get("http") else "pod"
     strings = strings_in(handler.get(form), handler.get("allowedNames") or ())
-    return _outside_template(strings, f"{field}.{form}", _Remedies(_POOL_REMEDY, _POOL_REMEDY))
+    return _outside_template(strings, f"{field}.{form}", _Remedies(_POOL_REMEDY, {}))
 
 
 def _outside_template(

@@ -13,7 +13,7 @@ async def test_reference_in_a_payload_is_rejected_unless_it_is_escaped():
         days.append(day)
 
     async with testing.env(app) as env:
-        with pytest.raises(ValueError, match=r"would stay as text.*job\.tick_at"):
+        with pytest.raises(ValueError, match=r"would stay as text.*job\.tick_date"):
             await app.schedule("bill", bill.spec("$(run.date)"), every="1h")
         await app.schedule("bill", bill.spec("$$(run.date) $(date) $$"), every="1h", limit=1)
         await env.advance("1h")
