@@ -39,7 +39,7 @@ MAX_MESSAGE_BYTES: Final = 1 << 10
 
 
 class Interrupted(asyncio.CancelledError):
-    """Raised by `Job.check` when the handler should stop.
+    """Raised by `Job.check` when the handler should stop, and in a sync handler that times out.
 
     An async handler receives the base class, `asyncio.CancelledError`, at its current `await`.
 
@@ -333,12 +333,13 @@ class Job(DurableCalls):
     def check(self) -> None:
         """Stop the handler if the attempt has been interrupted.
 
-        Call this regularly in long sync handlers, because threads cannot be cancelled.
+        A sync handler that calls this regularly can be cancelled, and stops at a shutdown.
 
         Raises:
             Interrupted: The handler should stop.
         """
         if (cause := self._attempt.cause) is not None:
+            self._attempt.has_raised_interrupt = True
             raise Interrupted(cause, self._attempt.cause_text)
 
     def kill_after(self, timeout: Duration) -> None:

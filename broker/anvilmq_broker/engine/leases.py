@@ -43,8 +43,8 @@ class Lease(msgspec.Struct, eq=False, gc=False):
         overdue_ms: When the attempt exceeds its timeout. After an outage, the engine waits longer
             than this for a result.
         max_stalled: The stall limit that the worker declared, if any.
-        is_stopping: Whether the attempt has timed out, and only waits for its handler to stop. It
-            is not renewed.
+        is_stopping: Whether the attempt has timed out, and only waits for its handler to stop.
+        blocks_group: Whether such an attempt's job is in a group, so that renewals extend the wait.
         restart_grace_ms: The grace period that an earlier engine stored for this lease, until the
             worker renews it in a session (rule 1.24). Nothing shortens the lease while this is set.
         waives_restart_grace: Whether the worker has asked for no such period.
@@ -65,6 +65,7 @@ class Lease(msgspec.Struct, eq=False, gc=False):
     overdue_ms: float = math.inf
     max_stalled: int | None = None
     is_stopping: bool = False
+    blocks_group: bool = False
     restart_grace_ms: int = 0
     waives_restart_grace: bool = False
     deferred_timeout_ms: int = 0
@@ -224,8 +225,7 @@ class Leases:
         if lease is None or lease.number != ref.number:
             return None
         if lease.is_stopping:
-            # The attempt has timed out, and renewals must not extend the time that its handler has
-            # to stop.
+            # The attempt has timed out, and only `await_stop` extends its handler's time to stop.
             return lease
         if lease.restart_grace_ms:
             lease.expires_ms = max(lease.expires_ms, now_ms + lease.lease_ms)

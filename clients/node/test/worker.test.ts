@@ -124,6 +124,28 @@ test("cancellation and timeouts abort the signal", async (t) => {
   assert.deepEqual(reasons, ["CANCEL_REQUESTED", "ATTEMPT_TIMEOUT"]);
 });
 
+test("a timed-out processor blocks its group until it stops", async (t) => {
+  const { queue, work } = setup(t);
+  const trial = await queue.add("trial", null, { groupId: "a", timeout: 1000, attempts: 1 });
+  const paid = await queue.add("paid", null, { groupId: "a" });
+  const events: string[] = [];
+  work(
+    async (job, _token, signal) => {
+      if (job.name === "trial") {
+        await once(signal, "abort");
+        await sleep(1000);
+        events.push(await trial.getState());
+      }
+      events.push(job.name);
+    },
+    { concurrency: 2 },
+  );
+  // Without the worker's report, the broker would wait for 30 seconds.
+  await paid.waitUntilFinished({ timeout: 25_000 });
+  assert.deepEqual(events, ["active", "trial", "paid"]);
+  assert.equal(await trial.getState(), "failed");
+});
+
 for (const [description, wait] of [
   ["awaits", sleep],
   ["blocks the event loop", blockEventLoop],

@@ -41,18 +41,20 @@ SETTLE_OUTCOME_SUSPEND: SettleOutcome
 class WorkRequest(_message.Message):
     __slots__ = ("open", "settle", "credits", "renew", "progress", "logs", "drain", "ping", "save", "reports", "without_restart_grace")
     class Open(_message.Message):
-        __slots__ = ("worker", "pools", "resume", "max_frame_bytes", "supports_restart_grace")
+        __slots__ = ("worker", "pools", "resume", "max_frame_bytes", "supports_restart_grace", "reports_stopped_handlers")
         WORKER_FIELD_NUMBER: _ClassVar[int]
         POOLS_FIELD_NUMBER: _ClassVar[int]
         RESUME_FIELD_NUMBER: _ClassVar[int]
         MAX_FRAME_BYTES_FIELD_NUMBER: _ClassVar[int]
         SUPPORTS_RESTART_GRACE_FIELD_NUMBER: _ClassVar[int]
+        REPORTS_STOPPED_HANDLERS_FIELD_NUMBER: _ClassVar[int]
         worker: WorkerIdentity
         pools: _containers.RepeatedCompositeFieldContainer[Pool]
         resume: _containers.RepeatedCompositeFieldContainer[_types_pb2.Lease]
         max_frame_bytes: int
         supports_restart_grace: bool
-        def __init__(self, worker: _Optional[_Union[WorkerIdentity, _Mapping]] = ..., pools: _Optional[_Iterable[_Union[Pool, _Mapping]]] = ..., resume: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., max_frame_bytes: _Optional[int] = ..., supports_restart_grace: bool = ...) -> None: ...
+        reports_stopped_handlers: bool
+        def __init__(self, worker: _Optional[_Union[WorkerIdentity, _Mapping]] = ..., pools: _Optional[_Iterable[_Union[Pool, _Mapping]]] = ..., resume: _Optional[_Iterable[_Union[_types_pb2.Lease, _Mapping]]] = ..., max_frame_bytes: _Optional[int] = ..., supports_restart_grace: bool = ..., reports_stopped_handlers: bool = ...) -> None: ...
     class Drain(_message.Message):
         __slots__ = ("pools", "stopping", "stops_in_ms")
         POOLS_FIELD_NUMBER: _ClassVar[int]

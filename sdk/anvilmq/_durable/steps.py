@@ -25,6 +25,7 @@ from anvilmq._durable.branches import IN_STEP
 from anvilmq._durable.run import LAST_TRY_NEXT, Run
 from anvilmq._jobs import error_reports
 from anvilmq._jobs.attempts import Attempt
+from anvilmq._jobs.thread_interrupts import call_interruptibly
 from anvilmq._transport import threads
 from anvilmq._transport.clock import ManualClock
 from anvilmq._transport.iothread import Reply
@@ -335,7 +336,7 @@ class _Try(NamedTuple):
 
     def _call_sync(self) -> Any:
         if self.timeout_s is None:
-            return self.call()
+            return call_interruptibly(self.call)
         extensions = _Extensions(self.run.attempt)
         # A thread cannot be stopped, so the function continues in the background after a timeout.
         future = threads.call_in_thread(

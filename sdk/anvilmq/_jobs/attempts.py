@@ -76,6 +76,8 @@ class Attempt(msgspec.Struct, eq=False):
         codec_error: An error that a retry cannot fix, such as one from decoding the payload or
             encoding the result.
         thread_id: The thread that runs a sync handler.
+        has_raised_interrupt: Whether a sync handler has been given `Interrupted`. Raising it again
+            would break the handler's clean-up.
         coroutine: The coroutine of a suspended async handler.
         replay: Together with `run`, the state of the handler's steps and waits, once it has used
             one.
@@ -115,6 +117,7 @@ class Attempt(msgspec.Struct, eq=False):
     pending_calls: set[object] = msgspec.field(default_factory=set)
     on_calls_changed: Callable[[Attempt], None] | None = None
     waiting_time: WaitingTime | None = None
+    has_raised_interrupt: bool = False
 
     @property
     def failed_by_interrupt(self) -> bool:

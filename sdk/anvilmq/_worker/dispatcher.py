@@ -332,7 +332,7 @@ class Dispatcher:
         # A handler that blocks the loop must not delay the outcomes of jobs that have already
         # finished.
         self._session.schedule_flush()
-        if not self.running() and not self._is_recycling:
+        if not self.running() and not self.hung.count() and not self._is_recycling:
             return
         if self._handlers.loop is not self._io.loop:
             self.watchdog.check(now)

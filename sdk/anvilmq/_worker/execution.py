@@ -17,6 +17,7 @@ from typing import Any, Final, NoReturn, Protocol
 
 from anvilmq import _codec, context, errors
 from anvilmq._jobs.attempts import DONE, Attempt, AttemptResult
+from anvilmq._jobs.thread_interrupts import call_interruptibly
 from anvilmq._transport.restarts import CALLER
 from anvilmq._transport.routines import drive, drive_sync
 from anvilmq._worker import failure_callbacks
@@ -178,7 +179,7 @@ class AttemptExecutor:
         """Call a sync handler. A child process interrupts a handler only while this method is on
         the stack.
         """
-        return attempt.definition.fn(job, self._decode(attempt, job))
+        return call_interruptibly(attempt.definition.fn, job, self._decode(attempt, job))
 
     def _awaited(self, attempt: Attempt, value: object) -> object:
         """Return a sync handler's value. If it is awaitable, as from a decorated async function,

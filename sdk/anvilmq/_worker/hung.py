@@ -52,6 +52,8 @@ class HungHandlers:
         self._hung = [attempt for attempt in self._hung if not attempt.finished]
         self._replaced.intersection_update(self._hung)
         self._find_newly_hung(now)
+        for attempt in (*self._deadlines, *self._hung):
+            self._handlers.stop_if_timed_out(attempt)
         self._free_slots()
 
     def _find_newly_hung(self, now: float) -> None:

@@ -42,6 +42,8 @@ MAX_OPEN_TIMEOUT_S: Final = 40.0
 PING_EVERY_S: Final = 10.0
 """Ping interval to use if the broker does not specify one."""
 MISSED_PINGS: Final = 3
+HOLD_GROUP_EVERY_S: Final = 10.0
+"""The broker ends a timed-out attempt 30 seconds after its last renewal."""
 MAX_FRAME_BYTES: Final = 4 << 20
 _ROUND_TRIP_WEIGHT: Final = 1 / 8
 
@@ -366,6 +368,7 @@ class Session:
         frame.open.worker.CopyFrom(self._identity)
         frame.open.max_frame_bytes = MAX_FRAME_BYTES
         frame.open.supports_restart_grace = True
+        frame.open.reports_stopped_handlers = True
         for slots in self._pools.values():
             slots.open_credit = (
                 0  # Credit that was granted on an earlier stream does not carry over.
@@ -564,7 +567,18 @@ class Session:
             # `_report_stopped` needs the lease. If a new session omitted it, a broker that had
             # missed the timeout would run the job again without counting this attempt.
             self._timed_out_leases[lease.token] = lease
+            if lease.owner.delivery.group_id:
+                self._hold_group(lease)
         self._listener.on_interrupt(lease.owner, cause, text)
+
+    def _hold_group(self, lease: Lease[Attempt]) -> None:
+        """Renew a timed-out lease until its handler stops, so that its group's next job waits."""
+        if lease.owner.finished or self.has_ended:
+            return
+        if self._stream is not None and self._stream.opened:
+            self._to_renew.append(lease)
+            self.wake()
+        self._clock.call_later(HOLD_GROUP_EVERY_S, lambda: self._hold_group(lease))
 
     def _record_lost(self, lease: Lease[Attempt]) -> None:
         self.leases_lost += 1

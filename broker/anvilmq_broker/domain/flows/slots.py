@@ -21,10 +21,6 @@ from anvilmq_common.jobs import SLOT_DIGEST_LENGTH, SLOT_HEADER_PREFIX
 _NO_SLOT: Final = "no slot became free within the template's concurrency timeout"
 TIMED_OUT: Final = f"{_NO_SLOT}, so no step has run"
 RETRY_TIMED_OUT: Final = f"the retry did not start, because {_NO_SLOT}"
-HANDLER_STOP_MS: Final = 30_000
-"""How long an attempt that has timed out keeps its run's slot, unless its worker reports that it
-has stopped.
-"""
 
 
 def digest(limit: RunLimit) -> str:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from anvilmq_broker.domain import backoff, events
@@ -24,6 +26,9 @@ from anvilmq_broker.domain.jobs.transitions import (
 )
 from anvilmq_broker.domain.messages.attempts import ErrorInfo, Settlement
 from anvilmq_broker.domain.state import AttemptOutcome, FinishReason, SettleOutcome, State
+
+HANDLER_STOP_MS: Final = 30_000
+"""How long a timed-out attempt stays active, unless its worker reports that the handler stopped."""
 
 
 def start(job: Job, token: str, worker_id: str, claim_id: str, now_ms: int) -> Job:

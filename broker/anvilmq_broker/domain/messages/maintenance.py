@@ -20,6 +20,7 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
         abandoned: Leases that a worker did not resume when it reconnected (rule 1.7).
         stall_limits: By lease token, the stall limits that the workers declared (rule 1.19).
         restored: Leases that were active in a restored backup.
+        stoppable: The tokens in `timed_out` whose workers will report that the handler has stopped.
     """
 
     stalled: list[LeaseRef] = []
@@ -30,6 +31,7 @@ class Reap(msgspec.Struct, frozen=True, array_like=True, tag=6):
     abandoned: list[LeaseRef] = []
     stall_limits: dict[str, int] = {}
     restored: list[LeaseRef] = []
+    stoppable: list[str] = []
 
 
 class Trim(msgspec.Struct, frozen=True, array_like=True, tag=1_101):

@@ -77,6 +77,8 @@ class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=70):
         session: A number that is unique within the gateway's connection.
         resume: The leases that the worker still holds. Its other session leases are released.
         supports_restart_grace: Whether the worker can keep its leases during a restart (rule 1.24).
+        reports_stopped_handlers: Whether the worker reports the end of a timed-out handler (rule
+            1.4).
     """
 
     session: int
@@ -84,6 +86,7 @@ class OpenSession(msgspec.Struct, frozen=True, array_like=True, tag=70):
     pools: list[Pool]
     resume: list[LeaseRef] = []
     supports_restart_grace: bool = False
+    reports_stopped_handlers: bool = False
 
 
 class AddCredit(msgspec.Struct, frozen=True, array_like=True, tag=71):

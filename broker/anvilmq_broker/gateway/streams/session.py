@@ -235,6 +235,7 @@ class Session:
                 list(self._pools.values()),
                 leases,
                 opening.supports_restart_grace,
+                opening.reports_stopped_handlers,
             ),
             self._on_notice,
         )

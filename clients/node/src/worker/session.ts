@@ -84,8 +84,8 @@ export class Session {
   maxFrameBytes = 4 << 20;
   readonly #settling: InFlight = new Map();
   readonly #renewing: InFlight = new Map();
-  /** Steps that have timed out while their processors are still running. */
-  readonly #stopping = new WeakSet<Attempt>();
+  /** Attempts that have timed out while their processors are still running. */
+  readonly #stopping = new Set<Attempt>();
   readonly #pacing = new Pacing();
   readonly #silence: SilenceWatch;
   #unsent: Attempt[] = [];
@@ -221,8 +221,9 @@ export class Session {
     this.#openSentAt = performance.now();
     const supportsRestartGrace = this.options.renewsLeases;
     // The broker releases every lease that is missing from `resume`.
+    const resume = [...this.held.values(), ...this.#stopping];
     this.#send({
-      open: { ...this.options.opening, supportsRestartGrace, resume: [...this.held.values()] },
+      open: { ...this.options.opening, supportsRestartGrace, reportsStoppedHandlers: true, resume },
     });
     const error = await this.#stream.ended;
     this.#stream = undefined;
@@ -241,7 +242,7 @@ export class Session {
   }
 
   /**
-   * A run keeps its concurrency slot until this report. If it is lost, reconnecting has the same
+   * A timed-out job stays active until this report. If it is lost, reconnecting has the same
    * effect.
    */
   #reportStopped({ jobId, leaseToken }: Attempt): void {
@@ -494,8 +495,7 @@ export class Session {
       // After a lease has expired, the broker sends nothing more until a renewal or credit shows
       // that the worker is alive.
       if (cause === api.InterruptCause.LEASE_LOST) this.#send({ renew: { leases: [attempt] } });
-      if (cause === api.InterruptCause.ATTEMPT_TIMEOUT && attempt.delivery.flowId)
-        this.#stopping.add(attempt);
+      if (cause === api.InterruptCause.ATTEMPT_TIMEOUT) this.#stopping.add(attempt);
       if (cause === api.InterruptCause.CANCEL_REQUESTED)
         attempt.interrupt("CANCEL_REQUESTED", reason);
       else this.#lose(attempt, api.InterruptCause[cause] ?? "LEASE_LOST", reason);
@@ -506,6 +506,12 @@ export class Session {
     this.held.delete(attempt.leaseToken);
     attempt.interrupt(reason, message);
     this.listener.onLeaseLost(attempt);
+  }
+
+  /** Renews timed-out leases until their processors stop, so that their groups' next jobs wait. */
+  #holdGroups(): void {
+    const grouped = [...this.#stopping].filter(({ delivery }) => delivery.groupId);
+    for (const leases of chunks(grouped)) this.#send({ renew: { leases } });
   }
 
   /** One timer serves all leases, because most jobs finish long before they need a renewal. */
@@ -531,7 +537,7 @@ export class Session {
       if (hasExpired && this.options.renewsLeases) {
         this.#lose(attempt, "LEASE_LOST", "the lease expired before it could be renewed");
       } else if (timesOutDuringRestart(attempt, now)) {
-        if (attempt.delivery.flowId) this.#stopping.add(attempt);
+        this.#stopping.add(attempt);
         this.#lose(attempt, "ATTEMPT_TIMEOUT", "the attempt took longer than its timeout");
       } else if (now >= attempt.renewAt) {
         due.push(attempt);
@@ -545,6 +551,7 @@ export class Session {
       if (now >= this.#pingAt) {
         this.#pingAt = now + this.#pingEveryMs;
         this.#send({ ping: { atMs: Date.now() } });
+        this.#holdGroups();
       }
     }
     this.listener.onActivity();

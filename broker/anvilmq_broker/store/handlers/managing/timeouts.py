@@ -6,10 +6,9 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from anvilmq_broker.domain.flows.slots import HANDLER_STOP_MS
 from anvilmq_broker.domain.jobs import execution, lifecycle
 from anvilmq_broker.domain.jobs.job import OWNER, Change, Context, Job
-from anvilmq_broker.domain.messages.common import Done, JobRef, LeaseRef
+from anvilmq_broker.domain.messages.common import Done, JobRef
 from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.store.handlers.common import saving
 from anvilmq_broker.store.handlers.common.saving import ChangeBuffer
@@ -38,7 +37,12 @@ def split(command: Reap) -> Iterator[tuple[int, Reap]]:
         "parked",
     ):
         for ref in getattr(command, kind):
-            yield ref.number, Reap(**{kind: [ref]}, stall_limits=command.stall_limits)
+            yield (
+                ref.number,
+                Reap(
+                    **{kind: [ref]}, stall_limits=command.stall_limits, stoppable=command.stoppable
+                ),
+            )
 
 
 def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
@@ -54,7 +58,7 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
     numbers += [ref.number for ref in (*command.expired, *command.parked)]
     jobs = {job.number: job for job in tx.load_many(numbers)}
     # These attempts have timed out, but stay active for now so that their handlers can stop.
-    stopping = _postpone_timeouts(tx, jobs, command.timed_out)
+    stopping = _postpone_timeouts(tx, jobs, command)
     jobs |= stopping
     changes = ChangeBuffer(tx, list(jobs.values()))
     _end_attempts(tx, changes, command, skipped_jobs=stopping)
@@ -62,7 +66,9 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
     _requeue_after_delay(tx, changes, command.parked)
     # Overdue tells the engine how much longer each of those handlers has to stop.
     effects: list[Effect] = [
-        Overdue(job.token, HANDLER_STOP_MS) for job in stopping.values() if job.token
+        Overdue(job.token, execution.HANDLER_STOP_MS, is_grouped=bool(job.group_id))
+        for job in stopping.values()
+        if job.token
     ]
     effects += changes.write()
     # `expire_graph` loads and saves jobs itself, so it must run after the buffer is written.
@@ -138,23 +144,26 @@ def _requeue_after_delay(tx: Transaction, changes: ChangeBuffer, refs: Sequence[
             changes.apply(change)
 
 
-def _postpone_timeouts(
-    tx: Transaction, jobs: Mapping[int, Job], timed_out: Sequence[LeaseRef]
-) -> dict[int, Job]:
-    """Keep timed-out attempts active if their runs hold a concurrency slot.
+def _postpone_timeouts(tx: Transaction, jobs: Mapping[int, Job], command: Reap) -> dict[int, Job]:
+    """Keep timed-out attempts active, so that no other work starts beside their handlers.
 
-    Their jobs are marked as `timed_out`, and returned by job number.
-
-    Ending such an attempt could free the slot for another run while the handler is still running
-    (rule 9.14).
+    That applies if the worker will report that the handler has stopped (rule 1.4), and with any
+    worker if the run holds a concurrency slot (rule 9.14). The jobs are marked as `timed_out`, and
+    returned by job number.
     """
-    overdue = []
-    for lease in timed_out:
+    stoppable = set(command.stoppable)
+    numbers = set()
+    others = []
+    for lease in command.timed_out:
         job = jobs.get(lease.number)
-        if job is not None and job.token == lease.token and not job.timed_out:
-            overdue.append(job)
-    limited = slots.jobs_in_held_slots(tx, overdue)
-    stopping = {number: replace(jobs[number], timed_out=True) for number in sorted(limited)}
+        if job is None or job.token != lease.token:
+            continue
+        if lease.token in stoppable:
+            numbers.add(job.number)
+        elif not job.timed_out:
+            others.append(job)
+    numbers |= slots.jobs_in_held_slots(tx, others)
+    stopping = {number: replace(jobs[number], timed_out=True) for number in sorted(numbers)}
     if stopping:
         saving.save_without_events(tx, [(jobs[number], job) for number, job in stopping.items()])
     return stopping
