@@ -37,6 +37,8 @@ under overload.
 """
 _ADDING: Final = frozenset({AddJobs, AddFlows})
 _NEVER_REJECTED: Final = link.WORKER_WRITES | {Renew, Reap}
+_MAX_RESENT_BYTES: Final = link.MAX_IN_FLIGHT_BYTES // 4
+"""Held writes are resent a few at a time, because the disk may soon be full again."""
 _HELLO_TIMEOUT_S: Final = 10.0
 
 OnNotice = Callable[[Notice], None]
@@ -72,9 +74,13 @@ class FramedBroker:
         self._out: list[bytes] = []
         self._adds = FairShare(MAX_IN_FLIGHT_ADD_BYTES)
         self._others = 0
+        self._worker_bytes = 0
+        """The part of `_others` that is workers' writes."""
         self._large_call = 0
         self._held: dict[int, _Call] = {}
         """The workers' writes that wait here for disk space. They do not count as in flight."""
+        self._may_resend = False
+        """Whether the engine has reported space since it last returned a worker's write."""
         self.lost: asyncio.Future[None] = loop.create_future()
         """Resolves when the connection is lost. The caller is responsible for reconnecting."""
         self._handshake: asyncio.Future[link.Hello] = loop.create_future()
@@ -159,6 +165,8 @@ class FramedBroker:
             self._adds.take(source, size)
         else:
             self._others += size
+            if call.worker_write is not None:
+                self._worker_bytes += size
         self._write(frame)
         return call
 
@@ -180,7 +188,11 @@ class FramedBroker:
         """Return whether a request other than an add fits within the in-flight limit."""
         # Fair sharing lets adds exceed their limit. Do not count the excess against other requests.
         adds = min(self._adds.total, MAX_IN_FLIGHT_ADD_BYTES)
-        return self._others + adds + size <= link.MAX_IN_FLIGHT_BYTES
+        others = self._others
+        if self._held:
+            # The disk is full. The workers' writes must not keep out a request that frees space.
+            others -= self._worker_bytes
+        return others + adds + size <= link.MAX_IN_FLIGHT_BYTES
 
     def _write(self, frame: bytes) -> None:
         if not self._out:
@@ -215,6 +227,7 @@ class FramedBroker:
         elif isinstance(reply, link.Probe):
             self._write(link.encode(0, reply))
         elif isinstance(reply, link.Writable):
+            self._may_resend = True
             self._resend_held()
         else:
             notice = cast("Notice", reply)
@@ -234,6 +247,8 @@ class FramedBroker:
             return
         if call.source is None:
             self._others -= call.size
+            if call.worker_write is not None:
+                self._worker_bytes -= call.size
         else:
             self._adds.release(call.source, call.size)
         is_full = isinstance(reply, errors.Rejection) and reply.reason == "STORAGE_FULL"
@@ -241,15 +256,21 @@ class FramedBroker:
             self._discard_response(call, reply)
         elif is_full and call.worker_write is not None:
             self._held[number] = call
+            self._may_resend = False
         else:
             call.future.set_result(reply)
+        if self._held and self._may_resend:
+            self._resend_held()
 
     def _resend_held(self) -> None:
-        held, self._held = self._held, {}
-        for number, call in sorted(held.items()):
+        """Resend the oldest held writes. Their responses make room for the next ones."""
+        for number in sorted(self._held):
+            if self._worker_bytes >= _MAX_RESENT_BYTES:
+                break
+            call = self._calls[number] = self._held.pop(number)
             assert call.worker_write is not None
-            self._calls[number] = call
             self._others += call.size
+            self._worker_bytes += call.size
             self._write(link.encode(number, call.worker_write))
 
     def _discard_response(self, call: _Call, reply: link.Reply) -> None:
