@@ -107,13 +107,11 @@ class DrainSession(msgspec.Struct, frozen=True, array_like=True, tag=72):
     response is Drained.
 
     Attributes:
-        is_stopping: Unused. It keeps its position for the replicas of the previous release.
         stops_in_ms: The time within which the worker exits, or 0 if that is unknown.
     """
 
     session: int
     pools: list[int] = []
-    is_stopping: bool = False
     stops_in_ms: int = 0
 
 
