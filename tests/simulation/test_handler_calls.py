@@ -605,6 +605,13 @@ async def test_handler_outlives_its_lease_only_by_the_time_that_it_waited(shop):
     assert shop.job.cause == "lease_lost"
 
 
+async def test_handler_that_waits_to_save_a_step_does_not_outlive_its_lease(shop):
+    await shop.start(CALLS["Job.step"], lease_ms=100_000)
+    await shop.site.crash_broker()
+    await shop.site.advance(101)
+    assert shop.job.cause == "lease_lost"
+
+
 async def test_waiting_after_a_crash_does_not_use_up_the_timeout_of_a_step(shop):
     async def notify() -> None:
         await shop.idle.add(None)

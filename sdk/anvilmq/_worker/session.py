@@ -128,7 +128,6 @@ class Session:
         self.leases: LeaseTable[Attempt] = LeaseTable()
         self.restart_grace = RestartGrace(self.leases)
         self.outage = OutageTracker(self.leases, on_begin=self._on_outage)
-        self._waiting_calls = WaitingCalls(self.leases)
         self.round_trip_s = 0.0
         """Moving average of the time that the broker takes to acknowledge a job outcome. It starts
         at 0.
@@ -140,6 +139,7 @@ class Session:
         self._pools = {slots.pool_id: slots for slots in pools}
         self._listener = listener
         self._buffer = FrameBuffer()
+        self._waiting_calls = WaitingCalls(self.leases, self._buffer.steps)
         self._stream: _StreamState | None = None
         self._open_timeout_s = OPEN_TIMEOUT_S
         self._silence = SilenceWatch(
