@@ -12,6 +12,8 @@ from pydantic import BaseModel
 from anvilmq import Anvil, Graph, Job, Middleware, exponential
 from anvilmq.middleware import Enqueue
 
+BATCH_SIZE = 100
+
 app = Anvil()
 request_id = ContextVar("request_id", default="none")
 crm = ContextVar[sqlite3.Connection]("crm")
@@ -60,26 +62,21 @@ async def record_event(job: Job, event: Event) -> None:
 
 
 @app.job(queue="reports")
-async def list_customers() -> list[str]:
-    return [
-        customer
-        for (customer,) in crm.get().execute(
-            "SELECT DISTINCT customer FROM events ORDER BY customer"
-        )
-    ]
+async def list_customers() -> list[list[str]]:
+    """Return the customers in batches, because a flow can have at most 1,000 jobs."""
+    rows = crm.get().execute("SELECT DISTINCT customer FROM events ORDER BY customer")
+    customers = [customer for (customer,) in rows]
+    return [customers[start : start + BATCH_SIZE] for start in range(0, len(customers), BATCH_SIZE)]
 
 
 @app.job(queue="reports")
-async def count_events(customer: str) -> int:
-    return int(
-        crm.get()
-        .execute("SELECT count(*) FROM events WHERE customer = ?", (customer,))
-        .fetchone()[0]
-    )
+async def count_events(customers: list[str]) -> int:
+    query = "SELECT count(*) FROM events WHERE customer = ?"
+    return sum(crm.get().execute(query, (customer,)).fetchone()[0] for customer in customers)
 
 
 def nightly_report() -> Graph:
     graph = Graph("nightly-report")
-    customers = graph.step("customers", list_customers)
-    graph.step("counts", count_events, for_each=customers.result)
+    batches = graph.step("customers", list_customers)
+    graph.step("counts", count_events, for_each=batches.result)
     return graph

@@ -481,7 +481,9 @@ class Job(DurableCalls):
                 message, such as `queue`, `attempt` and `labels`. `children` maps each child's key
                 to its result, or to the exception that it failed with. It also supplies the
                 outcomes of `call`. `signals` maps each signal's name to its value, and `messages`
-                maps each message name to a list of values.
+                maps each message name to a list of values. `tick_at`, `previous_tick_at` and
+                `created_at` take a datetime with a time zone, in which `tick_date` and
+                `previous_tick_date` default to its date.
 
         Returns:
             A job that records progress, log lines and step results. Read them with

@@ -115,11 +115,11 @@ class Step:
 
 
 class Template:
-    """A stored template with its parameters. Pass it to `Graph.step` or `Job.call`.
+    """A stored template with its parameters. Use it as a step, a call or a schedule.
 
     Args:
         name: The template's name. See `Anvil.store_template`.
-        params: Its parameters. In a step, they can contain references.
+        params: Its parameters. In `Graph.step` and `Anvil.schedule`, they can contain references.
     """
 
     def __init__(self, name: str, params: Mapping[str, Any] | None = None) -> None:

@@ -12,9 +12,9 @@ from typing import Any, Final, Literal, TypedDict, cast
 import msgspec
 from msgspec.structs import replace
 
-from anvilmq import durations
+from anvilmq import _codec, durations
 from anvilmq._codec import option_values
-from anvilmq._jobs import flow_templates, scheduled_flows
+from anvilmq._jobs import flow_templates, references, scheduled_flows
 from anvilmq._jobs.specs import Spec, not_a_spec_error
 from anvilmq._producer.client import Client
 from anvilmq.admin import BULK_S
@@ -98,8 +98,8 @@ class ScheduleOptions(TimingOptions, total=False):
         suspended: Whether the scheduler is paused. None keeps the stored value, so a deployment
             does not resume a scheduler that was paused manually.
         description: A description of up to 1 KiB.
-        parameters: Values for the parameters of a stored template. They can contain placeholders
-            such as `$(run.date)`.
+        parameters: Values for the parameters of a stored template. They can contain references
+            such as `run_date`, and text with placeholders such as "sales-$(run.date).csv".
         history: For a flow or a template, how many completed and how many failed runs to keep
             whole, such as `(10, 30)`. It replaces the retention of their queues.
         dry_run: Validate and return the scheduler without storing it.
@@ -378,11 +378,32 @@ async def prune(client: Client, prefix: str, keep: Collection[str]) -> list[str]
     return names
 
 
-async def trigger(client: Client, name: str, run_key: str | None) -> tuple[types_pb2.Job, bool]:
+async def set_suspended(client: Client, name: str, suspended: bool) -> Scheduler:
+    """Suspend or resume a scheduler, and return it."""
+    request = pb.SetSchedulerSuspendedRequest(name=name, suspended=suspended)
+    response = await client.call(pb.SetSchedulerSuspendedResponse, request)
+    _log_warnings(response.warnings)
+    return read(response.scheduler)
+
+
+async def trigger(
+    client: Client,
+    name: str,
+    run_key: str | None,
+    payload: Any = msgspec.UNSET,
+    parameters: Mapping[str, Any] | None = None,
+) -> tuple[types_pb2.Job, bool]:
     """Run a scheduler now. Return the job and whether the run already existed."""
     check_run_key(run_key)
     # Generate a key if there is none, so that a retry cannot start a second run.
     request = pb.TriggerSchedulerRequest(name=name, run_key=run_key or secrets.token_hex(16))
+    if payload is not msgspec.UNSET:
+        data, content_type = _codec.encode(payload)
+        if content_type != _codec.JSON:
+            raise TypeError(f"payload must be a JSON value, got {type(payload).__name__}")
+        request.data_json = data.decode()
+    if parameters:
+        request.parameters_json = msgspec.json.encode(dict(parameters)).decode()
     response = await client.call(pb.TriggerSchedulerResponse, request)
     _log_warnings(response.warnings)
     # A generated key can only match this call's own earlier request, which does not count as an
@@ -527,9 +548,8 @@ def build_spec(spec: Spec[Any] | str, options: ScheduleOptions) -> pb.SchedulerS
     message, parameters = pb.SchedulerSpec(), options.get("parameters")
     if isinstance(spec, str):
         message.flow.template = spec
-        message.flow.parameters_json = (
-            msgspec.json.encode(dict(parameters)).decode() if parameters else ""
-        )
+        if parameters:
+            message.flow.parameters_json = references.encode_parameters(parameters)
         if (history := _to_history(options.get("history"))) is not None:
             message.flow.history.CopyFrom(history)
     elif not isinstance(spec, Spec):

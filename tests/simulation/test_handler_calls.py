@@ -117,6 +117,8 @@ CALLS = {
     "Anvil.signal": lambda shop: shop.app.signal(shop.delayed.id, "paid"),
     "Anvil.store_template": lambda shop: shop.app.store_template("other", shop.graph),
     "Anvil.ticks": lambda shop: shop.app.ticks("shop:daily"),
+    "Anvil.suspend_schedule": lambda shop: shop.app.suspend_schedule("shop:daily"),
+    "Anvil.resume_schedule": lambda shop: shop.app.resume_schedule("shop:daily"),
     "Anvil.trigger": lambda shop: shop.app.trigger("shop:daily"),
     "Anvil.unschedule": lambda shop: shop.app.unschedule("shop:daily"),
     "Approval.approve": lambda shop: shop.approval.approve(),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from datetime import date
 from typing import Any, Unpack
 
@@ -14,7 +14,7 @@ from anvilmq._app.connection import AppConnection
 from anvilmq._app.flow_plans import Flow
 from anvilmq._producer.entries import EncodedJob
 from anvilmq._transport.iothread import Reply, forbid_on_loop
-from anvilmq.graphs import Graph, Pipeline
+from anvilmq.graphs import Graph, Pipeline, Template
 from anvilmq.handles import Handle
 from anvilmq.jobs import Spec
 from anvilmq.schedules import (
@@ -37,7 +37,7 @@ from anvilmq_proto.v1 import types_pb2
 
 class ScheduleCalls(AppConnection):
     async def schedule(
-        self, name: str, spec: Flow | str, **options: Unpack[ScheduleOptions]
+        self, name: str, spec: Flow | Template | str, **options: Unpack[ScheduleOptions]
     ) -> Scheduler:
         """Create or update a scheduler, which adds a job or a flow on a recurring schedule.
 
@@ -46,9 +46,10 @@ class ScheduleCalls(AppConnection):
 
         Args:
             name: The scheduler name, 1 to 128 characters from `A-Z a-z 0-9 _ . : -`.
-            spec: The job or flow to add, or the name of a stored template. It cannot set
-                `idempotency_key`, `run_at` or `expires_at`. A flow is stored as the template
-                `schedule:NAME`.
+            spec: The job or flow to add, or a stored template, such as
+                `Template("billing", {"day": run_date})`. A template can also be given by its name.
+                A job cannot set `idempotency_key`, `run_at` or `expires_at`. A flow is stored as
+                the template `schedule:NAME`.
             **options: The schedule and its policies, such as `cron="0 2 * * *"`. See
                 `ScheduleOptions`.
 
@@ -68,13 +69,20 @@ class ScheduleCalls(AppConnection):
         return await self._schedule(name, spec, options)
 
     def schedule_sync(
-        self, name: str, spec: Flow | str, **options: Unpack[ScheduleOptions]
+        self, name: str, spec: Flow | Template | str, **options: Unpack[ScheduleOptions]
     ) -> Scheduler:
         """Blocking version of `schedule`, for code that is not running in an event loop."""
         forbid_on_loop("schedule")
         return self._schedule(name, spec, options).result()
 
-    def _schedule(self, name: str, flow: Flow | str, options: ScheduleOptions) -> Reply[Scheduler]:
+    def _schedule(
+        self, name: str, flow: Flow | Template | str, options: ScheduleOptions
+    ) -> Reply[Scheduler]:
+        if isinstance(flow, Template):
+            if options.get("parameters") is not None:
+                raise TypeError("pass the parameters to Template(...), and omit `parameters`")
+            options = {**options, "parameters": flow.params}
+            flow = flow.name
         if isinstance(flow, Graph | Pipeline):
             # The scheduler is checked with a plain job in the flow's queue, because a step has more
             # options.
@@ -110,6 +118,46 @@ class ScheduleCalls(AppConnection):
         """Blocking version of `unschedule`, for code that is not running in an event loop."""
         forbid_on_loop("unschedule")
         return self.client.run(schedules.delete, name).result()
+
+    async def suspend_schedule(self, name: str) -> Scheduler:
+        """Stop a scheduler from adding runs until `resume_schedule`. Started runs continue.
+
+        Args:
+            name: The scheduler name.
+
+        Returns:
+            The scheduler.
+
+        Raises:
+            SchedulerNotFound: The scheduler does not exist.
+            OwnedByCrd: A Kubernetes resource manages this scheduler.
+        """
+        return await self.client.run(schedules.set_suspended, name, True)
+
+    def suspend_schedule_sync(self, name: str) -> Scheduler:
+        """Blocking version of `suspend_schedule`, for code that is not running in an event loop."""
+        forbid_on_loop("suspend_schedule")
+        return self.client.run(schedules.set_suspended, name, True).result()
+
+    async def resume_schedule(self, name: str) -> Scheduler:
+        """Let a suspended scheduler add runs again, starting with its next tick.
+
+        Args:
+            name: The scheduler name.
+
+        Returns:
+            The scheduler.
+
+        Raises:
+            SchedulerNotFound: The scheduler does not exist.
+            OwnedByCrd: A Kubernetes resource manages this scheduler.
+        """
+        return await self.client.run(schedules.set_suspended, name, False)
+
+    def resume_schedule_sync(self, name: str) -> Scheduler:
+        """Blocking version of `resume_schedule`, for code that is not running in an event loop."""
+        forbid_on_loop("resume_schedule")
+        return self.client.run(schedules.set_suspended, name, False).result()
 
     async def prune_schedules(self, *, prefix: str, keep: Collection[str]) -> list[str]:
         """Delete the schedulers that the application no longer declares, such as renamed ones.
@@ -148,13 +196,22 @@ class ScheduleCalls(AppConnection):
         forbid_on_loop("schedules")
         return self.client.run(schedules.list_all, prefix, queue).result()
 
-    async def trigger(self, name: str, *, run_key: str | None = None) -> Handle[Any]:
+    async def trigger(
+        self,
+        name: str,
+        *,
+        payload: Any = msgspec.UNSET,
+        parameters: Mapping[str, Any] | None = None,
+        run_key: str | None = None,
+    ) -> Handle[Any]:
         """Run a scheduler once now, without changing its schedule.
 
         This works even if the scheduler is suspended or past its end time.
 
         Args:
             name: The scheduler name.
+            payload: If the scheduler adds a single job, a JSON payload to use in this run.
+            parameters: If it runs a template, the parameters to replace in this run.
             run_key: An idempotency key of up to 120 bytes. Reusing it within 24 hours returns the
                 existing run.
 
@@ -163,13 +220,23 @@ class ScheduleCalls(AppConnection):
 
         Raises:
             SchedulerNotFound: The scheduler does not exist.
+            InvalidArgument: The scheduler takes no such payload or parameters.
         """
-        return self._handle_of(*await self.client.run(schedules.trigger, name, run_key))
+        reply = self.client.run(schedules.trigger, name, run_key, payload, parameters)
+        return self._handle_of(*await reply)
 
-    def trigger_sync(self, name: str, *, run_key: str | None = None) -> Handle[Any]:
+    def trigger_sync(
+        self,
+        name: str,
+        *,
+        payload: Any = msgspec.UNSET,
+        parameters: Mapping[str, Any] | None = None,
+        run_key: str | None = None,
+    ) -> Handle[Any]:
         """Blocking version of `trigger`, for code that is not running in an event loop."""
         forbid_on_loop("trigger")
-        return self._handle_of(*self.client.run(schedules.trigger, name, run_key).result())
+        reply = self.client.run(schedules.trigger, name, run_key, payload, parameters)
+        return self._handle_of(*reply.result())
 
     async def backfill(
         self, name: str, start: date, end: date | None = None, **options: Unpack[BackfillOptions]

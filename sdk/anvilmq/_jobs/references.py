@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import re
 import warnings
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
@@ -150,6 +151,17 @@ def encode(value: Any) -> tuple[bytes, bool]:
     pieces[::2] = map(escape, pieces[::2])
     pieces[1::2] = [b'"$(%s)"' % name for name in pieces[1::2]]
     return b"".join(pieces), len(pieces) > 1
+
+
+def encode_parameters(parameters: Mapping[str, Any]) -> str:
+    """Return a scheduler's parameters as JSON. Unlike `encode`, this keeps placeholders in text."""
+
+    def to_placeholder(custom: object) -> object:
+        if isinstance(custom, Reference):
+            return f"$({custom._name})"  # noqa: SLF001
+        return _codec.encode_custom(custom)
+
+    return msgspec.json.encode(dict(parameters), enc_hook=to_placeholder).decode()
 
 
 def escape(data: bytes) -> bytes:

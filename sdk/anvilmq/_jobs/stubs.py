@@ -6,10 +6,12 @@ import asyncio
 import json
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
 from concurrent import futures
+from datetime import date, datetime
 from types import SimpleNamespace
 from typing import Any, cast
 
 from anvilmq import _codec
+from anvilmq._codec import option_values
 from anvilmq._codec.checked import CheckedEncoder
 from anvilmq._durable.replay import Replay
 from anvilmq._jobs.attempts import Attempt, Cause
@@ -157,6 +159,23 @@ def _child(key: str, outcome: object) -> flow.ChildValue:
     return child
 
 
+def _to_delivery_fields(attributes: dict[str, Any]) -> dict[str, Any]:
+    """Convert the times and dates of a `Job` to the fields of a `Delivery`."""
+    fields = dict(attributes)
+    for tick in ("tick", "previous_tick"):
+        if isinstance(tick_at := fields.get(f"{tick}_at"), datetime):
+            fields.setdefault(f"{tick}_date", tick_at.date())
+        if isinstance(day := fields.get(f"{tick}_date"), date):
+            fields[f"{tick}_date"] = day.strftime("%Y-%m-%d")
+    for name in ("tick_at", "previous_tick_at", "created_at"):
+        if (value := fields.pop(name, None)) is not None:
+            try:
+                fields[f"{name}_ms"] = option_values.instant_ms(value)
+            except (TypeError, ValueError) as error:
+                raise option_values.option_error(name, error) from error
+    return fields
+
+
 def stub_attempt(
     *,
     id: str = "stub",
@@ -175,7 +194,9 @@ def stub_attempt(
         "max_attempts": max(3, attempt_number),
         "starts": attempt_number,
     }
-    delivery = work.Delivery(**cast("Any", defaults | fields), job_id=id, lease_token="stub")
+    delivery = work.Delivery(
+        **_to_delivery_fields(defaults | fields), job_id=id, lease_token="stub"
+    )
     if last_progress is not None:
         delivery.progress_json = json.dumps(last_progress)
     encoder = CheckedEncoder("payload", delivery.name, lambda: Any, strict=False)

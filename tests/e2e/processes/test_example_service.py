@@ -206,7 +206,7 @@ def test_job_is_renamed_and_rolled_back_under_load(tmp_path, capfd):
                 ]
         counts = [len(service.responses[customer]) for customer in CUSTOMERS]
         assert app.trigger_sync("crm-nightly").result_sync(timeout=f"{TIMEOUT_S}s") == {
-            "counts": counts
+            "counts": [sum(counts)]
         }
 
         # Jobs with a name that no release has would use up this quota for an hour, if they counted.

@@ -216,6 +216,7 @@ def test_a_loop_limits_parallelism_and_orders_its_results(store):
     ("items", "problem"),
     [
         ([1, 2, 3], "the flow would have 5 nodes, but the limit is 4"),
+        ([1, 2, 3], "To loop over batches instead, return a list of lists"),
         ({}, "but '$(steps.a.result)' is not"),
     ],
 )

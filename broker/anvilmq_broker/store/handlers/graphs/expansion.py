@@ -31,6 +31,10 @@ from anvilmq_common.references import SubstitutionError
 _NEW_ITEMS_PER_UNIT: Final = 4
 _TEMPLATE_UNITS: Final = 4
 """The cost of the statements that expand one template."""
+_BATCH_REMEDY: Final = (
+    ". To loop over batches instead, return a list of lists, such as "
+    "[items[i:i + 100] for i in range(0, len(items), 100)]"
+)
 _TEXT_REMEDY: Final = (
     "; to keep a pod's result such as 1.10 as text, set resultFrom: Fields on its step"
 )
@@ -63,7 +67,8 @@ class Expander:
             tx, loop, [NewNode(node.job)]
         )
         if (rejection := rejection or self._grow(loop, count, 1)) is not None:
-            raise SubstitutionError(f"cannot add {count} items: {rejection.message}")
+            remedy = _BATCH_REMEDY if rejection.reason == "FLOW_TOO_LARGE" else ""
+            raise SubstitutionError(f"cannot add {count} items: {rejection.message}{remedy}")
         if call is None:
             items = [
                 NewNode(replace(node.job, data=bytes(value)), key=str(index))
