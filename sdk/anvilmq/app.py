@@ -188,7 +188,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
                 f"aliases must be a list of job names, such as ['old_name'], got {aliases!r}"
             )
         if callable(on_final_failure):
-            hooks.warn_if_never_run(on_final_failure, "on_final_failure", stacklevel=4)
+            hooks.require_runnable(on_final_failure, "on_final_failure")
         final_errors = exception_types("no_retry_on", no_retry_on)
         retried_errors = None if retry_on is None else exception_types("retry_on", retry_on)
 
@@ -377,7 +377,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         Returns:
             The hook, so that this method works as a decorator.
         """
-        hooks.warn_if_never_run(hook, "on_startup", allow_lifespan=True)
+        hooks.require_runnable(hook, "on_startup", allow_lifespan=True)
         takes_app = inspect.isroutine(hook) and any(
             item.default is item.empty for item in signatures.positional(hook)
         )
@@ -399,7 +399,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         Returns:
             The hook, so that this method works as a decorator.
         """
-        hooks.warn_if_never_run(hook, "on_shutdown")
+        hooks.require_runnable(hook, "on_shutdown")
         self.shutdown_hooks.append(hook)
         return hook
 

@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { createRequire } from "node:module";
 import { test } from "node:test";
 import {
@@ -369,9 +368,7 @@ test("a property of a reference or a step throws, instead of omitting an option"
     /deploy.when: must be a condition/,
   );
   assert.equal(await Promise.resolve(item), item);
-  const warned = once(process, "warning");
-  assert.equal(check.result.path, "steps.check.result");
-  assert.match((await warned)[0].message, /Use .at\("path"\)/);
+  assert.throws(() => check.result.path, /Use .at\("path"\)/);
 });
 
 test("a tool that inspects the package's exports, such as an automatic mock, can probe a reference", () => {

@@ -25,7 +25,7 @@ from anvilmq._durable.branches import IN_STEP
 from anvilmq._durable.run import LAST_TRY_NEXT, Run
 from anvilmq._jobs import error_reports
 from anvilmq._jobs.attempts import Attempt
-from anvilmq._jobs.thread_interrupts import call_interruptibly
+from anvilmq._jobs.thread_interrupts import InterruptibleCall, call_interruptibly
 from anvilmq._transport import threads
 from anvilmq._transport.clock import ManualClock
 from anvilmq._transport.iothread import Reply
@@ -338,10 +338,8 @@ class _Try(NamedTuple):
         if self.timeout_s is None:
             return call_interruptibly(self.call)
         extensions = _Extensions(self.run.attempt)
-        # A thread cannot be stopped, so the function continues in the background after a timeout.
-        future = threads.call_in_thread(
-            functools.partial(contextvars.copy_context().run, self.call)
-        )
+        call = InterruptibleCall(self.call)
+        future = threads.call_in_thread(functools.partial(contextvars.copy_context().run, call.run))
         wait_s = self.timeout_s
         while wait_s and not future.done():
             with contextlib.suppress(futures.TimeoutError):
@@ -349,6 +347,7 @@ class _Try(NamedTuple):
             wait_s = extensions.take_s()
         if future.done():
             return future.result()
+        call.interrupt(asyncio.CancelledError)
         raise self._timed_out()
 
     async def _call_async(self) -> Any:

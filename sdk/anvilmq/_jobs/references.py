@@ -5,7 +5,6 @@ references.
 from __future__ import annotations
 
 import re
-import warnings
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, NoReturn
 
@@ -21,20 +20,12 @@ _MARK: Final = b"\x00"
 Scalar = str | int | float | bool | None
 
 
-def _warn_of_boolean_use() -> bool:
-    """Warn that a condition was used as a Python boolean, and return True, as any non-empty tuple
-    would.
-
-    Raising would break working programs that write `if condition:` to mean
-    `if condition is not None:`.
-    """
-    warnings.warn(
-        "a condition is always true in Python, so `and`, `or`, `not` and `if` do not evaluate it. "
-        "Use when=[first, second] or when=AnyOf(first, second), and compare with None to test for an absent condition.",
-        RuntimeWarning,
-        stacklevel=3,
+def _reject_boolean_use(_condition: object) -> NoReturn:
+    """Otherwise `first and second` would silently keep only one condition."""
+    raise TypeError(
+        "a condition has no value until the flow runs, so `and`, `or`, `not` and `if` cannot evaluate it. "
+        "Use when=[first, second] or when=AnyOf(first, second), and compare with None to test for an absent condition."
     )
-    return True
 
 
 class Condition(NamedTuple):
@@ -44,8 +35,7 @@ class Condition(NamedTuple):
     options: tuple[Scalar, ...]
     negated: bool
 
-    def __bool__(self) -> bool:
-        return _warn_of_boolean_use()
+    __bool__ = _reject_boolean_use
 
 
 class Bound(NamedTuple):
@@ -57,8 +47,7 @@ class Bound(NamedTuple):
     limit: float | Reference
     is_upper: bool
 
-    def __bool__(self) -> bool:
-        return _warn_of_boolean_use()
+    __bool__ = _reject_boolean_use
 
 
 class Reference:

@@ -11,7 +11,9 @@ import itertools
 import sys
 from collections.abc import Callable
 from types import FrameType
-from typing import Final, TypeVar
+from typing import Final, Generic, TypeVar
+
+from anvilmq._transport import threads
 
 T = TypeVar("T")
 
@@ -54,6 +56,27 @@ def interrupt(thread_id: int, error: type[BaseException], is_wanted: Callable[[]
         return False
     set_exception(thread, exception)
     return True
+
+
+class InterruptibleCall(Generic[T]):
+    """A call in a thread of its own, which another thread may abandon."""
+
+    def __init__(self, fn: Callable[[], T]) -> None:
+        self._fn = fn
+        self._thread_id = 0
+        self._is_running = False
+
+    def run(self) -> T:
+        self._thread_id = threads.native_id()
+        self._is_running = True
+        try:
+            return call_interruptibly(self._fn)
+        finally:
+            self._is_running = False
+
+    def interrupt(self, error: type[BaseException]) -> None:
+        """Raise the error in the call, unless that is unsafe at this moment."""
+        interrupt(self._thread_id, error, lambda: self._is_running)
 
 
 def _is_in_user_code(innermost: FrameType) -> bool:

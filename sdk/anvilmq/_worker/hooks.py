@@ -8,7 +8,6 @@ import contextvars
 import functools
 import inspect
 import logging
-import warnings
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, Final
@@ -86,10 +85,8 @@ def is_lifespan(hook: Any) -> bool:
     )
 
 
-def warn_if_never_run(
-    hook: object, option: str, *, allow_lifespan: bool = False, stacklevel: int = 3
-) -> None:
-    """Warn about a hook whose body does not run when it is called."""
+def require_runnable(hook: object, option: str, *, allow_lifespan: bool = False) -> None:
+    """Raise TypeError for a hook whose body does not run when it is called."""
     if is_lifespan(hook) and not allow_lifespan:
         problem = "is a generator or a context manager. Pass a plain function, or use on_startup for a lifespan"
     elif not is_lifespan(hook) and not callable(hook):
@@ -97,11 +94,7 @@ def warn_if_never_run(
     else:
         return
     name = getattr(hook, "__qualname__", repr(hook))
-    warnings.warn(
-        f"{option}: {name} will never run, because it {problem}.",
-        RuntimeWarning,
-        stacklevel=stacklevel,
-    )
+    raise TypeError(f"{option}: {name} would never run, because it {problem}.")
 
 
 async def _start(hook: Any) -> Any:

@@ -75,13 +75,9 @@ export class Reference {
     this[PATH] = path;
   }
 
-  /** @deprecated This is the reference's own name. For a field called "path", use `at("path")`. */
+  /** @deprecated For a field called "path", use `at("path")`. */
   get path(): string {
-    process.emitWarning(
-      `${this[PATH]}: .path is not a field of the value. Use .at("path").`,
-      "AnvilMQWarning",
-    );
-    return this[PATH];
+    throw new TypeError(`${this[PATH]}: .path is not a field of the value. Use .at("path").`);
   }
 
   /**

@@ -168,10 +168,20 @@ async def test_fields_of_a_parameter_are_selected_and_a_missing_one_rejects_the_
 @pytest.mark.parametrize(
     "condition", [Step("count").result.is_in(1), Step("count").result.less_than(9)]
 )
-def test_condition_used_as_a_boolean_is_true_and_warns_at_the_caller(condition):
-    with pytest.warns(RuntimeWarning, match=r"Use when=\[first, second\]") as caught:
-        assert (condition and "second") == "second"
-    assert [warning.filename for warning in caught] == [__file__]
+def test_condition_cannot_be_used_as_a_boolean(condition):
+    with pytest.raises(TypeError, match=r"Use when=\[first, second\]"):
+        _ = condition and "second"
+
+
+async def test_optional_condition_is_compared_with_none(jobs):
+    graph = Graph()
+    count = graph.step("count", jobs.echo, 5)
+    for name, condition in (("always", None), ("never", count.result.is_in(1))):
+        options = {} if condition is None else {"when": condition}
+        graph.step(name, jobs.echo, name, **options)
+    async with testing.env(jobs.app):
+        flow = await jobs.app.add_flow(graph)
+        assert await flow.result() == {"count": 5, "always": "always"}
 
 
 async def test_a_template_runs_for_a_chosen_day(jobs):

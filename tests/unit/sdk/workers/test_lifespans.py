@@ -193,18 +193,23 @@ async def test_connection_that_a_plain_hook_returns_is_left_alone(app):
 @pytest.mark.parametrize(
     "hook", [generator, async_generator, contextlib.contextmanager(generator), Manager(), 7]
 )
-def test_shutdown_hook_that_would_never_run_gets_a_warning(app, hook):
-    with pytest.warns(RuntimeWarning, match="on_shutdown: .* will never run") as caught:
+def test_shutdown_hook_that_would_never_run_is_rejected(app, hook):
+    with pytest.raises(TypeError, match=r"on_shutdown: .* would never run"):
         app.on_shutdown(hook)
-    assert caught[0].filename == __file__
 
 
-def test_other_hooks_that_would_never_run_get_a_warning(app):
+async def test_app_runs_without_its_rejected_hook(app):
+    with pytest.raises(TypeError, match="use on_startup for a lifespan"):
+        app.on_shutdown(generator)
+    await run_job(app)
+    assert events == ["job"]
+
+
+def test_other_hooks_that_would_never_run_are_rejected(app):
     def report(job, args, error):
         yield
 
-    with pytest.warns(RuntimeWarning, match="on_final_failure: .*report will never run") as caught:
+    with pytest.raises(TypeError, match=r"on_final_failure: .*report would never run"):
         app.job(queue="q", on_final_failure=report)
-    assert caught[0].filename == __file__
-    with pytest.warns(RuntimeWarning, match="on_startup: None will never run.*without calling it"):
+    with pytest.raises(TypeError, match=r"on_startup: None would never run.*without calling it"):
         app.on_startup(None)

@@ -11,6 +11,7 @@ import pytest
 from anvilmq._jobs import thread_interrupts
 from anvilmq._worker import embedding
 from anvilmq.context import Interrupted
+from anvilmq.options import StepOptions
 from anvilmq_proto.v1.worker_service_pb2 import RenewLeasesRequest, RenewLeasesResponse
 from tests.support.rules import rule
 from tests.unit.sdk.harness import WorkHarness
@@ -172,6 +173,44 @@ async def test_clean_up_after_check_is_not_interrupted_again(harness):
         may_end.put(None)
         await account.wait_for(account.trial, "failed")
     assert steps == ["cleaned up"]
+
+
+async def test_sync_step_stops_after_its_own_timeout(harness):
+    may_return, ending = queue.SimpleQueue(), queue.SimpleQueue()
+
+    def charge():
+        try:
+            may_return.get()
+        except asyncio.CancelledError:
+            ending.put("interrupted")
+            raise
+        ending.put("charged")
+
+    step = StepOptions("charge", timeout="100ms", max_attempts=1)
+    account = Account(harness, lambda job: job.step_sync(step, charge))
+    async with harness.app.worker():
+        await account.start()
+        await account.wait_for(account.trial, "failed")
+    may_return.put(None)
+    assert await asyncio.to_thread(ending.get, timeout=60) == "interrupted"
+
+
+async def test_handler_without_a_timeout_finishes_its_slow_work(harness):
+    """The changelog recommends this to users whose handlers finished after their timeout."""
+    gate = Gate()
+
+    @harness.app.job(queue="images")
+    def export(job):
+        gate.wait()
+        return "exported"
+
+    async with harness.app.worker():
+        handle = await export.add()
+        await gate.reached()
+        for _ in range(60):
+            await harness.advance(1)
+        gate.open()
+        assert await handle.result() == "exported"
 
 
 def run_in_thread(fn):
