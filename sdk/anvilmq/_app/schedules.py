@@ -222,8 +222,7 @@ class ScheduleCalls(AppConnection):
             SchedulerNotFound: The scheduler does not exist.
             InvalidArgument: The scheduler takes no such payload or parameters.
         """
-        reply = self.client.run(schedules.trigger, name, run_key, payload, parameters)
-        return self._handle_of(*await reply)
+        return self._handle_of(*await self._trigger(name, run_key, payload, parameters))
 
     def trigger_sync(
         self,
@@ -235,8 +234,14 @@ class ScheduleCalls(AppConnection):
     ) -> Handle[Any]:
         """Blocking version of `trigger`, for code that is not running in an event loop."""
         forbid_on_loop("trigger")
-        reply = self.client.run(schedules.trigger, name, run_key, payload, parameters)
-        return self._handle_of(*reply.result())
+        return self._handle_of(*self._trigger(name, run_key, payload, parameters).result())
+
+    def _trigger(
+        self, name: str, run_key: str | None, payload: Any, parameters: Mapping[str, Any] | None
+    ) -> Reply[tuple[types_pb2.Job, bool]]:
+        if payload is not msgspec.UNSET and self.codec is not None:
+            raise TypeError("a trigger's payload cannot use the app's codec. Add the job instead.")
+        return self.client.run(schedules.trigger, name, run_key, payload, parameters)
 
     async def backfill(
         self, name: str, start: date, end: date | None = None, **options: Unpack[BackfillOptions]

@@ -58,6 +58,17 @@ async def test_trigger_rejects_inputs_that_the_scheduler_cannot_use(billing):
             await billing.app.trigger("bill", payload=b"\xff")
 
 
+async def test_trigger_does_not_send_a_payload_past_the_codec():
+    class Reversal:
+        def encode(self, data, content_type):
+            return data[::-1], content_type
+
+        decode = encode
+
+    with pytest.raises(TypeError, match="cannot use the app's codec"):
+        await Anvil(codec=Reversal()).trigger("bill", payload="secret")
+
+
 async def test_suspended_scheduler_adds_nothing_until_it_is_resumed(billing):
     async with testing.env(billing.app) as env:
         await billing.app.schedule("bill", billing.bill.spec("today"), every="1h")
