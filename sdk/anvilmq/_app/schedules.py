@@ -12,6 +12,7 @@ from anvilmq import schedules
 from anvilmq._app import flow_plans
 from anvilmq._app.connection import AppConnection
 from anvilmq._app.flow_plans import Flow
+from anvilmq._codec import Codec
 from anvilmq._producer.entries import EncodedJob
 from anvilmq._transport.iothread import Reply, forbid_on_loop
 from anvilmq.graphs import Graph, Pipeline, Template
@@ -36,6 +37,8 @@ from anvilmq_proto.v1 import types_pb2
 
 
 class ScheduleCalls(AppConnection):
+    codec: Codec | None
+
     async def schedule(
         self, name: str, spec: Flow | Template | str, **options: Unpack[ScheduleOptions]
     ) -> Scheduler:

@@ -19,13 +19,10 @@ _MARK: Final = b"\x00"
 
 Scalar = str | int | float | bool | None
 
-
-def _reject_boolean_use(_condition: object) -> NoReturn:
-    """Otherwise `first and second` would silently keep only one condition."""
-    raise TypeError(
-        "a condition has no value until the flow runs, so `and`, `or`, `not` and `if` cannot evaluate it. "
-        "Use when=[first, second] or when=AnyOf(first, second), and compare with None to test for an absent condition."
-    )
+_BOOLEAN_USE: Final = (
+    "a condition has no value until the flow runs, so `and`, `or`, `not` and `if` cannot evaluate it. "
+    "Use when=[first, second] or when=AnyOf(first, second), and compare with None to test for an absent condition."
+)
 
 
 class Condition(NamedTuple):
@@ -35,7 +32,8 @@ class Condition(NamedTuple):
     options: tuple[Scalar, ...]
     negated: bool
 
-    __bool__ = _reject_boolean_use
+    def __bool__(self) -> bool:
+        raise TypeError(_BOOLEAN_USE)
 
 
 class Bound(NamedTuple):
@@ -47,7 +45,8 @@ class Bound(NamedTuple):
     limit: float | Reference
     is_upper: bool
 
-    __bool__ = _reject_boolean_use
+    def __bool__(self) -> bool:
+        raise TypeError(_BOOLEAN_USE)
 
 
 class Reference:
