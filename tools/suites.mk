@@ -68,6 +68,7 @@ e2e-postgres: $(STAMP) ## Test the store on PostgreSQL 18, and migration between
 		$(PYTEST) tests/e2e/postgres tests/unit/conformance $(RELEASED_DATA_TESTS) \
 		$(if $(filter 1,$(ANVILMQ_TEST_THOROUGH)),tests/e2e/processes/durable/test_message_kills.py,$(POSTGRES_SAMPLE)) \
 		tests/compatibility/test_repair_upgrade.py::test_catch_up_continues_after_the_upgrade \
+		tests/compatibility/test_repair_upgrade.py::test_dates_with_linked_runs_or_a_moved_tick_are_billed_once \
 		tests/simulation/test_on_call.py::test_histories_pass_on_a_persistent_database \
 		tests/simulation/test_simulation.py::test_random_histories_on_a_persistent_database $(ARGS)
 

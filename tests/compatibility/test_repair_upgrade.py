@@ -1,6 +1,8 @@
-"""A repair or a catch-up that version 0.8.0 started finishes after the upgrade."""
+"""The ticks that an earlier release left unfinished run once after the upgrade."""
 
 import asyncio
+import base64
+import json
 import os
 from datetime import UTC, datetime, timedelta
 
@@ -8,15 +10,18 @@ import pytest
 
 from anvilmq import Anvil, Job
 from tests.compatibility import released_brokers
-from tests.compatibility.broker import HOUR_MS, RECORDED_AT_MS, frozen_clock, running
+from tests.compatibility.broker import HOUR_MS, RECORDED_AT_MS, encode, frozen_clock, running
 from tests.compatibility.released_data import drain
-from tests.compatibility.stored_schedules import OUTAGE_MS
+from tests.compatibility.stored_schedules import DAY_MS, JANUARY_MS, OUTAGE_MS
 from tests.support import databases, postgres
 from tests.support.broker_process import BrokerProcess
 from tests.support.rules import rule
 from tests.support.waiting import until, wait_until
 
 RELEASE = "1c729800"
+"""Version 0.8.0."""
+LAST_RELEASE_WITH_LINKS = "bb9142bb"
+"""Version 0.10.0, which matched manual runs with ticks, and moved ticks after an edit."""
 
 
 @rule("6.17")
@@ -115,3 +120,77 @@ def test_catch_up_continues_after_the_upgrade(
         ticks = client.call("Scheduler/ListTicks", name="s")["ticks"]
         assert [tick["outcome"].removeprefix("TICK_OUTCOME_") for tick in ticks] == outcomes
         assert len(client.jobs()) == len(expected_ticks)
+
+
+def january(day, hour):
+    return JANUARY_MS[0] + (day - 1) * DAY_MS + hour * HOUR_MS
+
+
+def schedule_billing(client, cron):
+    step = {"name": "bill", "job": {"queue": "q", "name": "bill", "data": encode("$(run.date)")}}
+    template = {"name": "billing", "root": {"graph": {"steps": [step]}}}
+    client.call("FlowTemplate/UpsertFlowTemplate", template=template)
+    spec = {"schedule": {"cron": cron}, "flow": {"template": "billing"}}
+    client.call("Scheduler/UpsertScheduler", scheduler={"name": "s", "spec": spec})
+
+
+def fail_next(client):
+    [delivery] = wait_until(lambda: client.claim("q"))
+    client.settle(delivery, "FAIL", non_retryable=True)
+    return delivery
+
+
+def bill_next(client):
+    """Complete the next step, and return the date that it billed."""
+    [delivery] = wait_until(lambda: client.claim("q"))
+    client.settle(delivery)
+    return json.loads(base64.b64decode(delivery["data"]))
+
+
+@rule("6.19")
+@pytest.mark.parametrize("has_second_record", [False, True])
+def test_dates_with_linked_runs_or_a_moved_tick_are_billed_once(
+    tmp_path, store_settings, has_second_record
+):
+    release = released_brokers.extract(LAST_RELEASE_WITH_LINKS, tmp_path)
+    paths = [frozen_clock(0)["PYTHONPATH"], release]
+    old_settings = store_settings | {"PYTHONPATH": os.pathsep.join(paths)}
+    billed = []
+    with running(tmp_path, january(1, 0), **old_settings) as client:
+        schedule_billing(client, "0 2 * * *")
+    with running(tmp_path, january(1, 3), **old_settings) as client:
+        fail_next(client)
+        client.call("FlowTemplate/RunFlowTemplate", template="billing", run_time_ms=january(1, 2))
+        billed.append(bill_next(client))
+    with running(tmp_path, january(2, 3), **old_settings) as client:
+        fail_next(client)
+        client.call("FlowTemplate/RunFlowTemplate", template="billing")
+        fail_next(client)
+    with running(tmp_path, january(3, 3), **old_settings) as client:
+        fail_next(client)
+        schedule_billing(client, "0 22 * * *")
+        history = client.call("Scheduler/ListTicks", name="s", include_moves=True)
+        assert int(history["ticks"][0]["moved_at_ms"]) == january(3, 22)
+        maybe, same = history["manual_runs"]
+        assert int(same["tick_at_ms"]) == january(1, 2)
+        assert int(maybe["possible_tick_at_ms"]) == january(2, 2)
+    if has_second_record:
+        with running(tmp_path, january(3, 23), **old_settings) as client:
+            billed.append(bill_next(client))
+
+    with running(tmp_path, january(4, 0), **store_settings) as client:
+        repair = {"name": "s", "from_at_ms": january(1, 0)}
+        plan = client.call("Scheduler/RepairScheduler", **repair, dry_run=True)
+        assert plan["selected_count"] == ("0" if has_second_record else "1")
+        client.call("Scheduler/MarkTicksDone", **repair, to_at_ms=january(2, 0))
+        client.call("Scheduler/RepairScheduler", **repair, include=["REPAIR_INCLUSION_MANUAL"])
+        billed.append(bill_next(client))
+    if not has_second_record:
+        # A repair polls by the wall clock, which only a restart moves here.
+        with running(tmp_path, january(4, 1), **store_settings) as client:
+            billed.append(bill_next(client))
+    with running(tmp_path, january(4, 23), **store_settings) as client:
+        billed.append(bill_next(client))
+        client.call("Job/RetryJobs", filter={"queue": "q", "scheduler": "s"})
+        assert client.claim("q") == []
+    assert sorted(billed) == ["2026-01-01", "2026-01-02", "2026-01-03", "2026-01-04"]
