@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, NamedTuple
 
@@ -78,7 +79,8 @@ async def retry(
 
     In a graph, this resets the failed steps and every step after them. Other steps keep their
     results. The count includes everything that was reset, such as later steps, loops and the flow's
-    root.
+    root. Without --force, a terminal asks first about any warning, for example that another run has
+    completed the same tick.
 
     Each flow is retried separately. If one is refused, the others are still retried, and the exit
     code is that of the first error.
@@ -104,8 +106,26 @@ async def retry(
         if len(distinct_ids) > 1:
             return await _retry_several(cli, admin, distinct_ids, options)
         (flow_id,) = distinct_ids
+        await _confirm_warnings(cli, admin, flow_id, options)
         _print_response(cli, await _send(admin, flow_id, options), flow_id, options)
     return exits.SUCCESS
+
+
+async def _confirm_warnings(cli: Cli, admin: Admin, flow_id: str, options: _Options) -> None:
+    """Ask a terminal about the warnings of a flow's retry. Raises CommandExit if it declines."""
+    from anvilmq.tooling import retry_consent
+    from anvilmq_cli.calls import consent
+
+    if options.dry_run or options.force:
+        return
+    accepts = consent.of_user(cli.terminal, [retry_consent.COMPLETED], may_ask=False)
+
+    async def fetch_warnings() -> Sequence[str]:
+        plan = await _send(admin, flow_id, options._replace(dry_run=True, accepts=accepts))
+        return plan.warnings
+
+    if not await consent.to_warnings(cli.terminal, f"flow {flow_id}", fetch_warnings):
+        raise exits.CommandExit(exits.CONFLICT, "the flow was not retried")
 
 
 async def _send(admin: Admin, flow_id: str, options: _Options) -> _Response:
@@ -149,12 +169,13 @@ async def _retry_several(cli: Cli, admin: Admin, flow_ids: list[str], options: _
     try:
         for flow_id in flow_ids:
             try:
+                await _confirm_warnings(cli, admin, flow_id, options)
                 response = await _send(admin, flow_id, options)
             except errors_of_one_flow as error:
                 cli.terminal.error(f"error: skipped flow {flow_id}: {describe_error(error)}")
                 codes.append(exits.for_error(error))
                 continue
-            except exits.CommandExit as error:  # This flow has no such step.
+            except exits.CommandExit as error:  # It has no such step, or the user declined.
                 problem = str(error).removeprefix("error: ")
                 cli.terminal.error(f"error: skipped flow {flow_id}: {problem}")
                 codes.append(error.exit_code)

@@ -19,6 +19,7 @@ from anvilmq.tooling import job_reasons, retry_consent, retry_plans
 from anvilmq.tooling.action_pages import ActionResult, FilterRequest
 from anvilmq.tooling.flow_steps import RUNNING_STATES
 from anvilmq_cli import exits
+from anvilmq_cli.calls import consent
 from anvilmq_cli.calls.bulk_actions import (
     ALREADY_RETRIED,
     REMOVAL_OUTCOMES,
@@ -74,6 +75,7 @@ class Action(NamedTuple):
         oldest_first: Whether the jobs must be processed in order. A child's dead letter is older
             than its parent's, and a parent that is redriven first does not wait for the child.
         plan: Describes what the action would do to one job, or raises the error that it would.
+        warnings: Returns the warnings that the action would have for one job.
     """
 
     name: str
@@ -84,6 +86,7 @@ class Action(NamedTuple):
     children_first: bool = False
     oldest_first: bool = False
     plan: Callable[[Admin, str], Awaitable[str]] | None = None
+    warnings: Callable[[Admin, str], Awaitable[Sequence[str]]] | None = None
 
 
 def cancel(reason: str, *, force: bool = False) -> Action:
@@ -149,6 +152,10 @@ def retry(
         _pass_on_warnings(response, job_id, warn)
         return "retried", 1
 
+    async def warnings(admin: Admin, job_id: str) -> Sequence[str]:
+        request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
+        return (await retry_plans.fetch(admin, request)).warnings
+
     outcomes = {"retried": "retried", SKIPPED: "skipped"}
     request = partial(
         RetryJobsRequest,
@@ -157,7 +164,9 @@ def retry(
         include_compensated=not skip_compensated,
     )
     states = (types.JOB_STATE_FAILED,)
-    return Action("retry", outcomes, states, act, request, children_first=True, plan=plan)
+    return Action(
+        "retry", outcomes, states, act, request, children_first=True, plan=plan, warnings=warnings
+    )
 
 
 def redrive(
@@ -192,6 +201,9 @@ def redrive(
             return "its job has already been retried, so the dead letter would only be deleted"
         return f"its job would be sent back to {response.queue}"
 
+    async def warnings(admin: Admin, job_id: str) -> Sequence[str]:
+        return (await admin.redrive_job(RedriveJobRequest(job_id=job_id, dry_run=True))).warnings
+
     outcomes = {"redriven": "sent back", ALREADY_RETRIED: "already retried", SKIPPED: "skipped"}
     letter_states = (types.JOB_STATE_WAITING, types.JOB_STATE_DELAYED, types.JOB_STATE_FAILED)
     request = partial(
@@ -200,7 +212,16 @@ def redrive(
         skip_compensated=skip_compensated,
         include_compensated=not skip_compensated,
     )
-    return Action("redrive", outcomes, letter_states, act, request, oldest_first=True, plan=plan)
+    return Action(
+        "redrive",
+        outcomes,
+        letter_states,
+        act,
+        request,
+        oldest_first=True,
+        plan=plan,
+        warnings=warnings,
+    )
 
 
 def _pass_on_warnings(
@@ -284,7 +305,7 @@ class ActionRunner:
         self._reported_reasons: set[str] = set()
         self._preview = ActionResult()
 
-    async def by_id(self, job_ids: Iterable[str], *, dry_run: bool) -> int:
+    async def by_id(self, job_ids: Iterable[str], *, ask: bool, dry_run: bool) -> int:
         """Process the given jobs and return the exit code. Missing and skipped jobs do not stop the
         others.
         """
@@ -293,6 +314,8 @@ class ActionRunner:
             count = await self._print_plans(unique_ids)
             self._cli.terminal.note(f"up to {count_text(count)} would be {self._report.success}")
             return exits.SUCCESS
+        if ask:
+            unique_ids = await self._confirm_warnings(unique_ids)
         # IDs increase over time and parents are created first, so descending order puts children
         # before parents.
         if self._action.children_first:
@@ -305,6 +328,19 @@ class ActionRunner:
             await self._process(batch, report_all=True)
         code = self._report.finish()
         return exits.NOT_FOUND if self._missing else code
+
+    async def _confirm_warnings(self, job_ids: list[str]) -> list[str]:
+        """Ask a terminal about each job that has warnings, and return the jobs to process."""
+        if self._action.warnings is None:
+            return job_ids
+        confirmed = []
+        for job_id in job_ids:
+            fetch_warnings = partial(self._action.warnings, self._admin, job_id)
+            if await consent.to_warnings(self._cli.terminal, f"job {job_id}", fetch_warnings):
+                confirmed.append(job_id)
+            else:
+                self._report.counts[SKIPPED] += 1
+        return confirmed
 
     async def _print_plans(self, job_ids: list[str]) -> int:
         """Print what the action would do to each job, if it can tell, and return the number that it

@@ -254,7 +254,8 @@ async def retry(
     code is 4 if any job is skipped.
 
     A job that you name by ID needs --force, or your confirmation on a terminal, if it has
-    completed, ran steps after its failure, or lacks the child that failed it.
+    completed, ran steps after its failure, or lacks the child that failed it. A terminal also asks
+    about any warning, for example that another run has completed the same tick.
 
     In a graph, --error and --error-group retry only the steps that had that error, and the steps
     after them. A filter never reopens a rejected approval. --dry-run lists each run with its time
@@ -282,7 +283,7 @@ async def retry(
         accepts=_consent(cli, job_ids, force, include_compensated, dry_run),
         warn=cli.terminal.error,
     )
-    return await _run_action(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
+    return await _run_action(cli, action, job_ids, flags, ask=not (yes or force), dry_run=dry_run)
 
 
 async def redrive(
@@ -325,7 +326,7 @@ async def redrive(
         accepts=_consent(cli, job_ids, force, include_compensated, dry_run),
         warn=cli.terminal.error,
     )
-    return await _run_action(cli, action, job_ids, flags, ask=not yes, dry_run=dry_run)
+    return await _run_action(cli, action, job_ids, flags, ask=not (yes or force), dry_run=dry_run)
 
 
 def _consent(
@@ -436,7 +437,7 @@ async def _run_action(
     async with cli.admin() as admin:
         runner = ActionRunner(cli, admin, action)
         return await (
-            runner.by_id(job_ids, dry_run=dry_run)
+            runner.by_id(job_ids, ask=ask, dry_run=dry_run)
             if job_ids
             else runner.by_filter(flags, ask=ask, dry_run=dry_run)
         )
