@@ -1,11 +1,13 @@
-"""With the default retention, a broker on a volume of 1 GiB accepts every job and every backup.
+"""A broker on a volume of 1 GiB accepts every job and every backup under sustained load.
 
-The test needs root. ANVILMQ_TEST_LOAD_SECONDS sets its duration.
+The tests need root. ANVILMQ_TEST_LOAD_SECONDS sets the duration of the first, and the others take a
+tenth of it. ANVILMQ_TEST_LOAD_RATE limits the jobs per second.
 """
 
 import asyncio
 import os
 import time
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -15,18 +17,21 @@ from tests.e2e.disk.confinement import volume
 from tests.support.broker_process import BrokerProcess
 
 SECONDS = int(os.environ.get("ANVILMQ_TEST_LOAD_SECONDS", "1800"))
+MAX_RATE = float(os.environ.get("ANVILMQ_TEST_LOAD_RATE", "inf"))
 BACKUPS = 6
-BATCH = 1_000
-PAYLOAD_BYTES = 4_000
+BATCH = 500
+PAYLOAD_BYTES = 8_000
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(SECONDS + 900)]
 
 
 class Load:
-    """Adds batches of jobs as fast as a worker completes them."""
+    """Adds a batch of jobs whenever a worker has completed the previous one."""
 
-    def __init__(self, broker):
+    def __init__(self, broker, backups):
         self.broker = broker
+        self.backups = backups
+        self.commands = Commands(broker.url, broker.directory)
         self.app = Anvil(broker.url)
         self.jobs = 0
 
@@ -37,14 +42,31 @@ class Load:
         self.work = work
 
     async def run_batch(self):
+        earliest_end = time.monotonic() + BATCH / MAX_RATE
         payload = os.urandom(PAYLOAD_BYTES // 2).hex()
         added = await self.app.add_bulk(self.work.spec(payload) for _ in range(BATCH))
         await list(added)[-1].result(timeout="5m")
         self.jobs += BATCH
+        await asyncio.sleep(earliest_end - time.monotonic())
 
     async def run_until(self, is_done):
         while not is_done():
             await self.run_batch()
+
+    async def run_with_backups(self, seconds):
+        began = time.monotonic()
+        for number in range(1, BACKUPS + 1):
+            backup = asyncio.create_task(
+                asyncio.to_thread(self.commands.run, "admin", "backup", "--timeout", "5m")
+            )
+            await self.run_until(backup.done)
+            assert backup.result().code == 0, backup.result().err
+            # The broker removes only scheduled backups, so keep the last two here.
+            for old in sorted(self.backups.glob("*.db"))[:-2]:
+                old.unlink()
+            ends = began + seconds * number / BACKUPS
+            await self.run_until(lambda ends=ends: time.monotonic() >= ends)
+        print(f"{self.jobs} jobs, of which {self.pruned_early():.0f} were pruned early")
 
     def pruned_early(self):
         lines = self.broker.get("/metrics").splitlines()
@@ -52,29 +74,46 @@ class Load:
         return sum(float(line.removeprefix(name)) for line in lines if line.startswith(name))
 
 
-async def test_sustained_load_never_refuses_an_add_or_fails_a_backup(tmp_path):
-    with volume(tmp_path / "volume", 1024) as mount:
-        # Backups on the same volume need the most room.
-        settings = {
-            "ANVILMQ_DATA_DIR": str(mount / "data"),
-            "ANVILMQ_BACKUP_LOCATION": str(mount / "backups"),
-        }
-        with BrokerProcess(tmp_path, settings=settings) as broker:
-            load = Load(broker)
-            commands = Commands(broker.url, tmp_path)
-            async with load.app, load.app.worker(concurrency=200):
-                # The first backup is taken when the history is at its largest.
-                await load.run_until(load.pruned_early)
-                began = time.monotonic()
-                for number in range(1, BACKUPS + 1):
-                    backup = asyncio.create_task(
-                        asyncio.to_thread(commands.run, "admin", "backup", "--timeout", "5m")
-                    )
-                    await load.run_until(backup.done)
-                    assert backup.result().code == 0, backup.result().err
-                    # The broker removes only scheduled backups, so keep the last two here.
-                    for old in sorted((mount / "backups").glob("*.db"))[:-2]:
-                        old.unlink()
-                    ends = began + SECONDS * number / BACKUPS
-                    await load.run_until(lambda ends=ends: time.monotonic() >= ends)
-            print(f"{load.jobs} jobs, of which {load.pruned_early():.0f} were pruned early")
+@pytest.fixture
+def mount(tmp_path):
+    with volume(tmp_path / "volume", 1024) as directory:
+        yield directory
+
+
+@asynccontextmanager
+async def start_load(mount, backups):
+    settings = {"ANVILMQ_DATA_DIR": str(mount / "data"), "ANVILMQ_BACKUP_LOCATION": str(backups)}
+    with BrokerProcess(mount.parent, settings=settings) as broker:
+        load = Load(broker, backups)
+        async with load.app, load.app.worker(concurrency=200):
+            yield load
+
+
+async def test_default_retention_never_refuses_an_add_or_fails_a_backup(mount, tmp_path):
+    async with start_load(mount, tmp_path / "backups") as load:
+        # The backups start when the history is at its largest.
+        await load.run_until(load.pruned_early)
+        await load.run_with_backups(SECONDS)
+
+
+async def test_backups_can_stay_on_the_same_volume(mount):
+    async with start_load(mount, mount / "backups") as load:
+        await load.run_until(load.pruned_early)
+        await load.run_with_backups(SECONDS / 10)
+
+
+async def test_other_files_can_fill_half_of_the_volume(mount, tmp_path):
+    with (mount / "other").open("wb") as other:
+        os.posix_fallocate(other.fileno(), 0, 512 << 20)
+    async with start_load(mount, tmp_path / "backups") as load:
+        await load.run_until(load.pruned_early)
+        await load.run_with_backups(SECONDS / 10)
+
+
+async def test_seven_days_of_retention_do_not_fill_the_volume(mount, tmp_path):
+    async with start_load(mount, tmp_path / "backups") as load:
+        configured = load.commands.run("queue", "set", "load", "--retain-completed", "7d")
+        assert configured.code == 0, configured.err
+        await load.run_until(lambda: load.jobs * PAYLOAD_BYTES > 1 << 30)
+        await load.run_with_backups(SECONDS / 10)
+        assert load.pruned_early() == 0
