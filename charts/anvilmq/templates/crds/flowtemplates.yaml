@@ -82,7 +82,7 @@ spec:
               message: podDefaults applies only to the pods of steps; use steps instead of nodes
             - rule: has(self.steps) || !has(self.concurrency)
               message: concurrency applies only to a graph; use steps instead of nodes
-            - rule: "!has(self.version) || (has(self.updatePolicy) && self.updatePolicy == 'NewRuns')"
+            - rule: "!has(self.version) || !has(self.updatePolicy) || self.updatePolicy == 'NewRuns'"
               message: a version needs updatePolicy NewRuns, so that an edit cannot change the version of a run
             properties:
               params:
@@ -325,7 +325,7 @@ spec:
                         Controls what happens to the parent when this job fails. Ignore runs the parent after its other
                         children finish. FailParent fails the parent. ContinueParent runs the parent immediately.
                         BlockParent keeps the parent waiting until this job is retried successfully or removed. Defaults
-                        to Ignore.
+                        to FailParent.
                       enum: [Ignore, FailParent, ContinueParent, BlockParent]
               steps:
                 type: array
@@ -972,14 +972,14 @@ spec:
               updatePolicy:
                 type: string
                 description: >-
-                  Which runs an edit applies to. With NewRuns, a run keeps the pods and nested templates that it started
-                  with. With AllRuns, the default, each attempt uses the current ones.
+                  Which runs an edit applies to. With NewRuns, the default, a run keeps the pods and nested templates
+                  that it started with. With AllRuns, each attempt uses the current ones.
                 enum: [AllRuns, NewRuns]
               version:
                 type: string
                 description: >-
                   Any short text that changes with each release, such as an image tag. A FlowRun can wait for it with
-                  templateRef.version. It needs updatePolicy NewRuns, and does not cover nested templates.
+                  templateRef.version. It cannot be used with AllRuns, and does not cover nested templates.
                 minLength: 1
                 maxLength: 128
                 pattern: ^[ -~]*$
