@@ -4,7 +4,7 @@ import { status } from "@grpc/grpc-js";
 import { AnvilError, ignoreNotFound } from "./common/errors";
 import * as internal from "./common/internal";
 import { toBrokerName } from "./common/names";
-import { toJson, type Untyped } from "./common/payloads";
+import { rejectLosses, toJson, type Untyped } from "./common/payloads";
 import { checkTelemetry, injectContext, type Telemetry } from "./common/telemetry";
 import {
   anyObject,
@@ -179,7 +179,7 @@ export class FlowProducer extends EventEmitter<{ error: [error: Error] }> {
     const runKey = options.runKey ?? `anvilmq:${randomUUID()}`;
     const request = {
       template: name,
-      parametersJson: toJson(params, "params"),
+      parametersJson: toJson(params, "params", rejectLosses),
       runKey,
       headers: options.headers,
     };

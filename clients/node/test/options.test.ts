@@ -6,9 +6,11 @@ import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import { hostname } from "node:os";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { inspect } from "node:util";
 import { FlowProducer, Queue, QueueEvents, Worker } from "@anvilmq/client";
 import * as bullmq from "@anvilmq/client/bullmq";
+import * as groupmq from "@anvilmq/client/groupmq";
 import { closeAfter, numberedJobs, setup, until } from "./support";
 
 const HOUR = 3_600_000;
@@ -215,10 +217,10 @@ test("the BullMQ layer rejects what it cannot honour, and names the alternative"
   );
 });
 
-test("the BullMQ layer generates long IDs, enforces timeout and warns about unknown options", async (t) => {
+test("the BullMQ layer generates long IDs, enforces attemptTimeout and warns about unknown options", async (t) => {
   const warn = t.mock.method(process, "emitWarning", () => {});
   const queue = closeAfter(t, new bullmq.Queue(setup(t).queueName, {}));
-  const job = await queue.add("job", {}, { timeout: 1000, colour: "red" } as object);
+  const job = await queue.add("job", {}, { attemptTimeout: 1000, colour: "red" } as object);
   assert.match(job.id ?? "", /^\w{26}$/);
   assert.match(String(warn.mock.calls[0]?.arguments[0]), /colour/);
   closeAfter(
@@ -255,4 +257,38 @@ test("only the BullMQ layer accepts Quartz's numeric weekdays", async (t) => {
   const layer = closeAfter(t, new bullmq.Queue(queueName));
   await layer.upsertJobScheduler("report", repeat, { data: "$(run.date)" });
   assert.equal(await layer.removeJobScheduler("report"), true);
+});
+
+test("a payload is rejected if JSON would lose its contents, until it is converted", async (t) => {
+  const { queue, queueName } = setup(t);
+  const ids = new Set([1, 2]);
+  await assert.rejects(queue.add("job", { ids }), /"ids" is a Set, which would arrive as \{\}/);
+  await assert.rejects(queue.addBulk([{ name: "job", data: new Map() }]), /the value is a Map/);
+  const flows = closeAfter(t, new FlowProducer());
+  const data = { amount: Number.NaN };
+  await assert.rejects(flows.add({ name: "job", queueName, data }), /"amount" is NaN/);
+  const job = await queue.add("job", { ids: Array.from(ids), amount: null, rest: {} });
+  await assert.rejects(job.updateData({ ids }), /is a Set/);
+  await assert.rejects(job.sendSignal("paid", Infinity), /the value is Infinity/);
+  assert.deepEqual((await queue.getJob(job.id))?.data, { ids: [1, 2], amount: null, rest: {} });
+});
+
+test("the layers store a Set and NaN as their originals do", async (t) => {
+  const { queueName } = setup(t);
+  const data = { ids: new Set([1]), amount: Number.NaN };
+  const layer = closeAfter(t, new bullmq.Queue(queueName));
+  const job = await layer.add("job", data);
+  await job.updateData(data);
+  assert.deepEqual((await layer.getJob(job.id ?? ""))?.data, { ids: {}, amount: null });
+  const groups = closeAfter(t, new groupmq.Queue({ namespace: queueName }));
+  const grouped = await groups.add({ groupId: "a", data });
+  assert.deepEqual((await groups.getJob(grouped.id)).data, { ids: {}, amount: null });
+});
+
+test("the BullMQ layer ignores the timeout option of Bull", async (t) => {
+  const layer = closeAfter(t, new bullmq.Queue(setup(t).queueName));
+  const job = await layer.add("job", {}, { timeout: 1 });
+  closeAfter(t, new bullmq.Worker(layer.name, () => sleep(300), {}));
+  await until(async () => ["completed", "failed"].includes(await job.getState()));
+  assert.equal(await job.getState(), "completed");
 });

@@ -156,8 +156,8 @@ test("a scheduler creates jobs and cannot be changed through another queue", asy
 test("a scheduled job knows its tick and the previous one", async (t) => {
   const { queue, work } = setup(t);
   await queue.upsertJobScheduler(queue.name, { every: 100, limit: 1 });
-  const [tick, previous] = await new Promise<({ at: Date; date: string } | undefined)[]>((resolve) =>
-    work((job) => resolve([job.tick, job.previousTick])),
+  const [tick, previous] = await new Promise<({ at: Date; date: string } | undefined)[]>(
+    (resolve) => work((job) => resolve([job.tick, job.previousTick])),
   );
   assert.equal(Number(tick?.at) - Number(previous?.at), 100);
   assert.equal(tick?.date, tick?.at.toISOString().slice(0, 10));

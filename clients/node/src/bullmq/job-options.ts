@@ -1,5 +1,5 @@
 import { randomUUID } from "node:crypto";
-import type { Untyped } from "../common/payloads";
+import { encodePayload, type Untyped } from "../common/payloads";
 import {
   anything,
   boolean,
@@ -49,8 +49,12 @@ export interface ParentOptions {
   queue: string;
 }
 
-/** BullMQ's job options, and the client's own, such as `groupId` and `timeout`. */
+/** BullMQ's job options, and the client's own, such as `groupId`. */
 export interface JobsOptions extends Omit<client.JobsOptions, "removeOnComplete" | "removeOnFail"> {
+  /** Maximum duration of one attempt. */
+  attemptTimeout?: number;
+  /** An option of Bull, which has no effect here or in BullMQ. See `attemptTimeout`. */
+  timeout?: number;
   removeOnComplete?: boolean | number | KeepJobs;
   removeOnFail?: boolean | number | KeepJobs;
   /**
@@ -101,7 +105,8 @@ const checkOptions = openShape<JobsOptions>(
     ...client.JOB_FIELDS,
     // These are checked after they have been converted.
     ...ignored("jobId", "removeOnComplete", "removeOnFail"),
-    ...ignored("repeatJobKey", "prevMillis", "repeat", "debounce"),
+    ...ignored("repeatJobKey", "prevMillis", "repeat", "debounce", "timeout"),
+    attemptTimeout: milliseconds,
     removeDependencyOnFailure: boolean,
     timestamp: milliseconds,
     keepLogs: integer(0),
@@ -119,7 +124,7 @@ const CONVERSIONS = new Map<string, (value: Untyped) => unknown>(
     attempts: (value: unknown) => toCount(value, 0, MAX_ATTEMPTS),
     delay: toNumber,
     timestamp: toWholeMs,
-    timeout: toWholeMs,
+    attemptTimeout: toWholeMs,
     // In BullMQ, a job with a negative priority runs after those without one, and before all
     // others.
     priority: (value: unknown) => (Number(value) < 0 ? 1 : toNumber(value)),
@@ -218,8 +223,9 @@ export function toSpec(
     timestamp && delay ? timestamp + delay - Date.now() : (delay ?? 0),
   );
   const brokerName = isStorable ? name : escapeName(name) || UNNAMED;
-  const spec = client.toSpec(queue.brokerName, brokerName, data === undefined ? {} : data, {
+  const converted: client.JobsOptions = {
     ...options,
+    timeout: options.attemptTimeout,
     jobId: jobId || undefined,
     attempts: attempts ?? 1,
     backoff: backoff ?? (attempts ? 0 : undefined),
@@ -232,7 +238,9 @@ export function toSpec(
     removeOnComplete: toRetention(options.removeOnComplete, `${path}.removeOnComplete`),
     removeOnFail: toRetention(options.removeOnFail, `${path}.removeOnFail`),
     headers,
-  });
+  };
+  const payload = data === undefined ? {} : data;
+  const spec = client.toSpec(queue.brokerName, brokerName, payload, converted, encodePayload);
   if (sizeLimit && spec.data.length > sizeLimit) {
     throw new RangeError(`The size of job ${name} exceeds the limit ${sizeLimit} bytes`);
   }

@@ -42,6 +42,26 @@ export function encodePayload(value: unknown, path: string, replacer?: Replacer)
   return Buffer.from(toJson(value, path, replacer));
 }
 
+/** A replacer that throws for a value whose contents JSON would lose. */
+export function rejectLosses(key: string, value: unknown): unknown {
+  const subject = key ? `"${key}"` : "the value";
+  if (value instanceof Set)
+    throw new TypeError(`${subject} is a Set, which would arrive as {}. Use Array.from()`);
+  if (value instanceof Map)
+    throw new TypeError(`${subject} is a Map, which would arrive as {}. Use Object.fromEntries()`);
+  if (typeof value === "number" && !Number.isFinite(value))
+    throw new TypeError(`${subject} is ${value}, which would arrive as null`);
+  return value;
+}
+
+/** Like `encodePayload`, but throws for a Set, a Map or a number that is not finite. */
+export function encodeWithoutLosses(value: unknown, path: string): Buffer {
+  const json = toJson(value, path);
+  // A replacer is slow, and each value that this one rejects leaves one of these marks.
+  if (json.includes("{}") || json.includes("null")) toJson(value, path, rejectLosses);
+  return Buffer.from(json);
+}
+
 /** Parses JSON. Other content types, which other clients can send, are returned as a Buffer. */
 export function decodePayload(bytes?: Buffer, contentType?: string): unknown {
   if (contentType === UNAVAILABLE) throw new Error(`the result is not available, because ${bytes}`);

@@ -27,8 +27,6 @@ export interface Copy {
  */
 const RECEIPT_TTL_MS = 30 * 86_400_000;
 const JOBS_PER_READ = 250;
-export const TIMEOUT_WARNING =
-  "BullMQ ignores the timeout option, but AnvilMQ fails an attempt that exceeds it";
 
 /** Copies the queue's jobs, except those in `excludedIds`. */
 export async function copyJobs(copy: Copy, excludedIds: Set<string>): Promise<void> {
@@ -97,7 +95,6 @@ async function readJob(copy: Copy, id: string, list: List): Promise<Spec | undef
   }
   if (logLines) report.omit("logs", id);
   if (job.progress) report.omit("progress", id);
-  if (spec.policy?.attemptTimeoutMs) report.warn(TIMEOUT_WARNING, id);
   return { ...spec, runAtMs };
 }
 

@@ -27,11 +27,6 @@ export class Report {
     this.#record(`Not copied: ${part}`, id);
   }
 
-  /** Records that a copy behaves differently from its original. */
-  warn(difference: string, id: string): void {
-    this.#record(`Warning: ${difference}`, id);
-  }
-
   showProgress(done: number, total: number): void {
     if (done < total && Date.now() - this.#progressAt < PROGRESS_INTERVAL_MS) return;
     this.#progressAt = Date.now();

@@ -9,7 +9,7 @@ import { normalize, toSchedule, toSchedulerName } from "../bullmq/schedulers";
 import { AnvilError, ignoreNotFound } from "../common/errors";
 import type { Init } from "../common/payloads";
 import { ConcurrencyPolicy, type SchedulerSpec } from "../generated/api";
-import { type Copy, TIMEOUT_WARNING, toOptions } from "./jobs";
+import { type Copy, toOptions } from "./jobs";
 
 /** A scheduler or a repeatable job. */
 interface Stored {
@@ -54,7 +54,6 @@ export async function copySchedulers(copy: Copy): Promise<Set<string>> {
         : fromRepeatable(key, upcoming.name, given, next);
       const spec = convert(copy, stored, upcoming);
       await addScheduler(copy, stored, spec);
-      if (spec.job?.policy?.attemptTimeoutMs) report.warn(TIMEOUT_WARNING, key);
     } catch (error) {
       if (error instanceof AnvilError && error.code !== status.INVALID_ARGUMENT) throw error;
       report.skip("schedulers", key, (error as Error).message);

@@ -1,6 +1,6 @@
 import { status } from "@grpc/grpc-js";
 import { AnvilError, describeReason, isTransient, UnrecoverableError } from "../common/errors";
-import { decodePayload, type Init, toJson, truncate } from "../common/payloads";
+import { decodePayload, type Init, rejectLosses, toJson, truncate } from "../common/payloads";
 import * as api from "../generated/api";
 import { Batcher } from "../producer/batcher";
 import { checkTemplateCall, type FlowJob, type TemplateCall, toNode } from "../producer/flow-nodes";
@@ -165,7 +165,9 @@ function toCallNode(callee: Callee): CallNode {
   if (!(callee as TemplateCall)?.template) return toNode(callee as FlowJob, "job");
   checkTemplateCall(callee, "job");
   const { template, params } = callee as TemplateCall;
-  return { template: { name: template, parametersJson: toJson(params ?? {}, "job.params") } };
+  return {
+    template: { name: template, parametersJson: toJson(params ?? {}, "job.params", rejectLosses) },
+  };
 }
 
 function specsOf({ job, graph, children = [] }: CallNode): Init<api.JobSpec>[] {

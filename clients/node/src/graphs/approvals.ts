@@ -1,4 +1,4 @@
-import { decodeLeniently, toJson, type Untyped } from "../common/payloads";
+import { decodeLeniently, rejectLosses, toJson, type Untyped } from "../common/payloads";
 import { check } from "../common/validation";
 import * as api from "../generated/api";
 import type { Request } from "../transport/codec";
@@ -56,7 +56,7 @@ export class Approval {
    *   retried since it was listed.
    */
   async approve(value: unknown = true): Promise<Decision> {
-    const approveJson = toJson(value, "value");
+    const approveJson = toJson(value, "value", rejectLosses);
     return decide(this.#connection, { jobId: this.id, ifStartedAtMs: this.startedAt, approveJson });
   }
 

@@ -1,4 +1,4 @@
-import { encodePayload, type Init, toJson } from "../common/payloads";
+import { encodePayload, type Init, rejectLosses, toJson } from "../common/payloads";
 import { check } from "../common/validation";
 import type { StepCondition } from "../generated/api";
 
@@ -187,9 +187,11 @@ export function param(name: string): Reference {
 export function encodeWithReferences(value: unknown, path: string): Buffer {
   encodingStep = true;
   try {
-    return encodePayload(value, path, (_, part) => {
+    return encodePayload(value, path, (key, part) => {
       if (part instanceof Reference) return `$(${part[PATH]})`;
-      return typeof part === "string" ? part.replaceAll("$(", () => "$$(") : part;
+      return typeof part === "string"
+        ? part.replaceAll("$(", () => "$$(")
+        : rejectLosses(key, part);
     });
   } finally {
     encodingStep = false;

@@ -1,6 +1,12 @@
 import { status } from "@grpc/grpc-js";
 import { AnvilError } from "../common/errors";
-import { decodePayload, encodePayload, toJson, type Untyped } from "../common/payloads";
+import {
+  decodePayload,
+  encodeWithoutLosses,
+  rejectLosses,
+  toJson,
+  type Untyped,
+} from "../common/payloads";
 import { boolean, shape, text } from "../common/validation";
 import type { Job } from "../jobs/job";
 import { readChildren } from "../queries/lookup";
@@ -57,12 +63,16 @@ export class GraphRun<Result = Untyped> {
   async approve(step: string, value: unknown = true): Promise<void> {
     text(step, "step");
     if (step.includes("."))
-      await decide(this.#connection, { jobId: this.id, step, approveJson: toJson(value, "value") });
+      await decide(this.#connection, {
+        jobId: this.id,
+        step,
+        approveJson: toJson(value, "value", rejectLosses),
+      });
     else
       await this.#connection.call("SignalJob", {
         jobId: this.id,
         name: step,
-        value: encodePayload(value, "value"),
+        value: encodeWithoutLosses(value, "value"),
       });
   }
 

@@ -3,7 +3,7 @@ import { escapeName } from "../bullmq/client";
 import { hasReason, ignoreNotFound } from "../common/errors";
 import * as internal from "../common/internal";
 import { toBrokerName } from "../common/names";
-import type { Untyped } from "../common/payloads";
+import { toJson, type Untyped } from "../common/payloads";
 import { sleep } from "../common/timers";
 import { delayMs, oneOf } from "../common/validation";
 import * as api from "../generated/api";
@@ -94,7 +94,7 @@ export class Queue<T = Untyped> {
     if (repeat) return this.#addRepeating(data, shared, repeat);
     const orderMs = Math.min(Math.max(Math.floor(options.orderMs ?? Date.now()), 0), MAX_ORDER_MS);
     const delay = this.#delayOf(options, orderMs);
-    const added = await this.#client.add(JOB_NAME, data, {
+    const added = await this.#client.add(JOB_NAME, asStored(data), {
       ...shared,
       jobId,
       orderMs: groupId ? orderMs : undefined,
@@ -269,7 +269,7 @@ export class Queue<T = Untyped> {
   }
 
   async updateData(id: string, data: T): Promise<void> {
-    await ((await this.#client.getJob(id)) ?? notFound(id)).updateData(data);
+    await ((await this.#client.getJob(id)) ?? notFound(id)).updateData(asStored(data));
   }
 
   /** Deletes a job in any state, and returns whether it existed. */
@@ -415,7 +415,7 @@ export class Queue<T = Untyped> {
     await this.#client.upsertJobScheduler(
       id,
       { ...timing, concurrencyPolicy: "coalesce" },
-      { name: JOB_NAME, data, opts },
+      { name: JOB_NAME, data: asStored(data), opts },
     );
     const placeholder = {
       id: `repeat:${id}`,
@@ -505,3 +505,8 @@ function notFound(id: string): never {
 
 /** A snapshot of a job. */
 export class Job<T = Untyped> extends JobSnapshot<T, Queue<T>> {}
+
+/** GroupMQ accepts the values that JSON changes, such as a Set, which the client would reject. */
+function asStored<T>(data: T): T {
+  return JSON.parse(toJson(data, "data"));
+}

@@ -9,6 +9,7 @@ import {
   decodeLeniently,
   decodePayload,
   encodePayload,
+  encodeWithoutLosses,
   type Saved,
   toJson,
   type Untyped,
@@ -377,7 +378,11 @@ export abstract class JobBase<
    */
   async sendSignal(name: string, value: unknown = true): Promise<{ late: boolean }> {
     checkCheckpointName(name, "name");
-    const request = { jobId: this[internal.brokerId], name, value: encodePayload(value, "value") };
+    const request = {
+      jobId: this[internal.brokerId],
+      name,
+      value: encodeWithoutLosses(value, "value"),
+    };
     return { late: (await this[internal.connection].call("SignalJob", request)).late };
   }
 
@@ -392,7 +397,7 @@ export abstract class JobBase<
     const request = {
       jobId: this[internal.brokerId],
       name,
-      value: encodePayload(value, "value"),
+      value: encodeWithoutLosses(value, "value"),
       messageId,
     };
     await this[internal.connection].call("SignalJob", request);

@@ -2,7 +2,7 @@ import { status } from "@grpc/grpc-js";
 import type { Attempt } from "../attempts/attempt";
 import { AnvilError } from "../common/errors";
 import * as internal from "../common/internal";
-import { decodePayload, type Untyped } from "../common/payloads";
+import { decodePayload, encodeWithoutLosses, type Untyped } from "../common/payloads";
 import { boolean, shape } from "../common/validation";
 import * as api from "../generated/api";
 import type { JobsOptions } from "../producer/job-options";
@@ -129,6 +129,11 @@ export class Job<Data = Untyped, Result = Untyped, Name extends string = string>
     return this[internal.describeChildFailures](
       children.filter((child) => isFinished(child) && child.state !== STATES.completed),
     );
+  }
+
+  override async updateData(data: Data): Promise<void> {
+    encodeWithoutLosses(data, "data");
+    await super.updateData(data);
   }
 
   /**

@@ -1,5 +1,5 @@
 import type { Init } from "../common/payloads";
-import { encodePayload } from "../common/payloads";
+import { encodeWithoutLosses } from "../common/payloads";
 import {
   boolean,
   type Check,
@@ -216,7 +216,13 @@ export function toDelay(delay: number): number {
 }
 
 /** Builds the message for a job. The options must have been checked. */
-export function toSpec(queue: string, name: string, data: unknown, options: JobsOptions): Spec {
+export function toSpec(
+  queue: string,
+  name: string,
+  data: unknown,
+  options: JobsOptions,
+  encode = encodeWithoutLosses,
+): Spec {
   text(name, "name");
   const strategy = customStrategy(options.backoff);
   const headers = strategy ? { ...options.headers, [BACKOFF_HEADER]: strategy } : options.headers;
@@ -224,7 +230,7 @@ export function toSpec(queue: string, name: string, data: unknown, options: Jobs
     queue,
     name,
     customId: options.jobId,
-    data: encodePayload(data, "data"),
+    data: encode(data, "data"),
     headers: headers && { ...headers },
     labels: options.labels && { ...options.labels },
     priority: options.priority,

@@ -129,7 +129,6 @@ test("whatever cannot be copied is reported", async (t) => {
     /Skipped jobs: the stored JSON is invalid \(corrupt\)/,
     /Skipped jobs: the payload exceeds 1048576 bytes \(large\)/,
     /Skipped jobs: .*backoff.* \(patient\)/,
-    /Warning: BullMQ ignores the timeout option.* \(limited\)/,
     /Not copied: deduplication \(noted\)\n.*logs \(noted\)\n.*progress \(noted\)/,
     /Not copied: completed jobs.*runs again\n.*the pause.*\n.*global concurrency of 3/,
   ]) {
