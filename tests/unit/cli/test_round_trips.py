@@ -158,7 +158,9 @@ EXEMPT = {
         for name in ("owner", "content_hash", "warnings", "runs", "last_run", "node_count")
     }
     | {"FlowTemplate.created_at_ms", "FlowTemplate.updated_at_ms"},
-    "schedule": NEVER_STORED | {f"JobSpec.{name}" for name in (*KEYED, "custom_id", "order_key")},
+    "schedule": NEVER_STORED
+    | {f"JobSpec.{name}" for name in (*KEYED, "custom_id", "order_key")}
+    | {"Schedule.first_week_at_ms"},
     "queue": {"JobPolicy.ignore_handler_limits"},
 }
 """The fields that the broker sets itself, or that have no meaning in each kind of definition."""

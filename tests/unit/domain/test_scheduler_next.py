@@ -335,10 +335,10 @@ def edited_timeline() -> Timeline:
 
 
 @rule("6.19")
-def test_only_a_scheduled_time_has_a_counterpart() -> None:
+def test_only_a_scheduled_time_has_other_times() -> None:
     timeline = edited_timeline()
-    assert timeline.counterparts(at("02T22:00")) == {at("02T02:00")}
-    assert timeline.counterparts(at("02T21:00")) == set()
+    assert timeline.other_times(at("02T22:00")) == {at("02T02:00")}
+    assert timeline.other_times(at("02T21:00")) == set()
 
 
 @rule("6.19")

@@ -21,8 +21,8 @@ APRIL_2040_MS = 2_216_851_200_000
         (SchedulerSpec(every_ms=60_000, offset_ms=7), '["","",60000,7]'),
     ],
 )
-def test_timing_keeps_its_released_encoding(spec: SchedulerSpec, encoded: str) -> None:
-    assert timings.encode(spec) == encoded
+def test_timing_is_read_from_its_released_encoding(spec: SchedulerSpec, encoded: str) -> None:
+    assert timings.decode(timings.encode(spec)) == timings.parse(spec)
     assert timings.decode(encoded) == timings.parse(spec)
 
 

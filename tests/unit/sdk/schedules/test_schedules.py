@@ -80,6 +80,7 @@ async def test_options_map_to_protobuf_fields(harness: SdkHarness) -> None:
             ),
         ),
         dry_run=True,
+        reject_mistakes=True,
     )
 
 
