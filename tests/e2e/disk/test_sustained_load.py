@@ -82,7 +82,12 @@ def mount(tmp_path):
 
 @asynccontextmanager
 async def start_load(mount, backups):
-    settings = {"ANVILMQ_DATA_DIR": str(mount / "data"), "ANVILMQ_BACKUP_LOCATION": str(backups)}
+    settings = {
+        "ANVILMQ_DATA_DIR": str(mount / "data"),
+        "ANVILMQ_BACKUP_LOCATION": str(backups),
+        "ANVILMQ_BACKUP_SCHEDULE": "0 0 1 1 *",
+        "ANVILMQ_BACKUP_KEEP": "2",
+    }
     with BrokerProcess(mount.parent, settings=settings) as broker:
         load = Load(broker, backups)
         async with load.app, load.app.worker(concurrency=200):
@@ -96,7 +101,7 @@ async def test_default_retention_never_refuses_an_add_or_fails_a_backup(mount, t
         await load.run_with_backups(SECONDS)
 
 
-async def test_backups_can_stay_on_the_same_volume(mount):
+async def test_scheduled_backups_can_stay_on_the_same_volume(mount):
     async with start_load(mount, mount / "backups") as load:
         await load.run_until(load.pruned_early)
         await load.run_with_backups(SECONDS / 10)

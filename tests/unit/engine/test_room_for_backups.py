@@ -23,11 +23,11 @@ SPARED = 20
 class Disk:
     """A store on a volume of 1 GiB, which other files may share."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, **options):
         self.directory = directory
         self.other_mib = 0
         self.seconds = 0
-        options = {"free_space": self.space, "monotonic": lambda: self.seconds}
+        options |= {"free_space": self.space, "monotonic": lambda: self.seconds}
         self.store = StoreDriver(
             lambda: file_store(directory, rng=SeededRandom(), durability="relaxed", **options),
             FakeClock(),
@@ -70,6 +70,16 @@ def test_half_full_disk_keeps_as_many_jobs_as_leave_room_for_a_backup(disk):
     assert 60 < disk.completed() < 120
     free, _ = disk.space(None)
     assert free - disk.completed() * MIB > 128 * MIB
+
+
+def test_history_leaves_room_for_every_backup_that_stays_on_the_volume(tmp_path, monkeypatch):
+    monkeypatch.setattr(retention, "SMALL_COUNT", SPARED)
+    disk = Disk(tmp_path, kept_backups=7)
+    disk.other_mib = 400
+    disk.complete(60)
+    kept = disk.completed()
+    disk.store.store.stop()
+    assert 20 < kept < 40
 
 
 def test_copy_of_a_running_backup_does_not_cause_more_deletions(disk):

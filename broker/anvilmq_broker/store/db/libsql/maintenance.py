@@ -46,12 +46,14 @@ class Maintenance:
         directory: Path,
         *,
         ballast: volume.Ballast,
+        kept_backups: int,
         monotonic: Callable[[], float],
         free_space: Callable[[Path], tuple[int, int]],
         warn: Callable[[str], None],
     ) -> None:
         self._directory = directory
         self._ballast = ballast
+        self._copies = kept_backups + 1
         self._monotonic = monotonic
         self._free_space = free_space
         self._warn = warn
@@ -121,7 +123,7 @@ class Maintenance:
         return self._bytes_to_free
 
     def take_backup_shortfall(self, connection: Connection, refresh: bool) -> int:
-        """Return how much data to delete so that a copy of the database fits on the volume.
+        """Return how much data to delete so that the copies of the database fit on the volume.
 
         Each measurement is returned once, so that a volume on which nothing can be deleted does not
         cause a search in every batch.
@@ -150,7 +152,8 @@ class Maintenance:
             # A backup that is in progress uses the room that was kept for it.
             in_use = self._wal_bytes() + volume.temporary_bytes(self._directory)
             room = free + in_use - self._pending_growth(used + reusable)
-            self._backup_shortfall = max(0, used + floor + BACKUP_HEADROOM_BYTES - room)
+            room_per_copy = (room - floor - BACKUP_HEADROOM_BYTES) // self._copies
+            self._backup_shortfall = max(0, used - room_per_copy)
             if free >= floor + volume.MIN_FREE_FOR_BALLAST:
                 self._ballast.create()
 

@@ -331,6 +331,18 @@ def space(directory: Path) -> tuple[int, int]:
     return stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize
 
 
+def is_same(first: Path, second: Path) -> bool:
+    """Return whether two directories, which need not exist yet, are on the same volume."""
+    return _device(first) == _device(second)
+
+
+def _device(directory: Path) -> int | None:
+    for path in (directory.absolute(), *directory.absolute().parents):
+        with suppress(OSError):
+            return path.stat().st_dev
+    return None
+
+
 def temporary_bytes(directory: Path) -> int:
     """Return the size of the copies that a backup, a verification or a compaction is using."""
     copies = (path for name in (STAGING, DOWNLOADS) for path in (directory / name).glob("*"))
