@@ -17,6 +17,7 @@ from anvilmq._durable.replay import Replay
 from anvilmq._jobs.attempts import Attempt
 from anvilmq._transport.routines import Routine
 from anvilmq.outcomes import CancelRequested, HandlerFailed, Release, Retry, Suspended
+from anvilmq_common.jobs import UNAVAILABLE
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1 import worker_service_pb2 as wire
 
@@ -218,7 +219,8 @@ class Run:
                 storable_text(f"decode {subject}", MAX_NAME_BYTES),
             )
             if self.replay.find(kind, name) is None:
-                if not is_first:
+                # No deployment can decode an unavailable result, so a hold would never end.
+                if not is_first and content_type != UNAVAILABLE:
                     return self.decode_again(subject, data, content_type, value_type)
                 if self.saves_outcomes:
                     with self.replay.paused():
