@@ -83,3 +83,13 @@ def test_record_without_a_date_is_counted_and_repaired(billing):
     assert daily_counts(billing) == [(0, 0, 1, 0)]
     billing.repair(include=(Inclusion.MISSED,))
     assert daily_counts(billing) == [(0, 1, 0, 0)]
+
+
+def test_ticks_of_a_damaged_backlog_are_caught_up(schedules):
+    billing = Billing(schedules)
+    billing.edit(**IN_TURN)
+    billing.store.clock.advance(at(4, 9) - billing.store.now_ms)
+    upgrade(billing, "UPDATE schedulers SET backlog = 'damaged'")
+    for minute in range(1, 4):
+        billing.live_until(at(4, 9, minute))
+    assert billing.invoiced == [2, 3, 4]

@@ -87,8 +87,7 @@ def convert(db: Database) -> None:
         scheduler = _Scheduler(db, number, spec)
         scheduler.count_undated_ticks()
         if backlog is not None:
-            decoded = msgspec.json.decode(backlog, type=_Backlog)
-            scheduler.convert_backlog(decoded, last_ms, repair)
+            scheduler.convert_backlog(_decode_backlog(backlog), last_ms, repair)
             next_ms = db.execute("SELECT next_tick FROM schedulers WHERE id = ?", number)[0][0]
         scheduler.skip_ticks_done_by_hand()
         if next_ms is not None:
@@ -96,6 +95,14 @@ def convert(db: Database) -> None:
     db.execute("DROP INDEX ticks_uncounted")
     db.execute("ALTER TABLE schedulers DROP COLUMN backlog")
     db.execute("ALTER TABLE manual_runs DROP COLUMN link")
+
+
+def _decode_backlog(stored: str) -> _Backlog:
+    try:
+        return msgspec.json.decode(stored, type=_Backlog)
+    except msgspec.DecodeError:
+        # The cursor is still at the first waiting tick, so the catch-up policy decides again.
+        return _Backlog()
 
 
 class _Scheduler:
