@@ -131,11 +131,22 @@ def with_larger_default_count(recorded):
     return corrected
 
 
+def with_earlier_update_policy(message):
+    """Name the policy that a template had by default before 0.11, in a request or a response."""
+    for template in message.get("templates", [message.get("template")]):
+        if isinstance(template, dict) and template.get("update_policy") != "UPDATE_POLICY_NEW_RUNS":
+            template["update_policy"] = "UPDATE_POLICY_ALL_RUNS"
+    return message
+
+
 def check_responses(client, transcript):
     served_queues = [job["queue"] for job in client.jobs() if job["state"] == "JOB_STATE_ACTIVE"]
     for method, request, recorded in transcript:
         expected = without_links_to_ticks(with_known_workers(recorded, served_queues))
         expected = with_larger_default_count(expected)
+        if method.startswith("FlowTemplate/"):
+            request = with_earlier_update_policy(request)
+            expected = with_earlier_update_policy(expected)
         response = client.call(method, **request)
         if method == "Scheduler/ListTicks":
             expected = with_unknown_ticks_merged(expected)
