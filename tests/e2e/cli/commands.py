@@ -61,11 +61,11 @@ class Commands:
         inherited = without_settings()
         self.environment = inherited | {"ANVILMQ_URL": url}
 
-    def run(self, *arguments: str, stdin: str = "") -> Result:
+    def run(self, *arguments: str, stdin: str = "", timeout_s: float = TIMEOUT_S) -> Result:
         """Run a command and wait for it to exit."""
         result = subprocess.run(
             [sys.executable, "-m", "anvilmq_cli", *arguments],
-            cwd=self.directory, env=self.environment, input=stdin, capture_output=True, text=True, timeout=TIMEOUT_S,
+            cwd=self.directory, env=self.environment, input=stdin, capture_output=True, text=True, timeout=timeout_s,
         )  # fmt: skip
         return Result(result.returncode, result.stdout, result.stderr)
 

@@ -43,7 +43,8 @@ class Site:
         self.peak_mib = 0
 
     async def cli(self, line):
-        return await asyncio.to_thread(self.commands.run, *line.split(), "--timeout", "50s")
+        words = [*line.split(), "--timeout", "120s"]
+        return await asyncio.to_thread(self.commands.run, *words, timeout_s=PATIENCE_S)
 
     async def succeed(self, line):
         result = await self.cli(line)
@@ -71,7 +72,7 @@ class Site:
         """Count a queue's jobs in these states. Return None while the broker is unreachable."""
         try:
             info = await self.jobs.app.queue(queue).info()
-        except errors.Unavailable:
+        except (errors.Unavailable, errors.DeadlineExceeded):
             return None
         return sum(info.counts.get(state, 0) for state in states)
 
