@@ -211,7 +211,7 @@ test("every run sees a saved error with its class and its properties", async (t)
   assert.deepEqual(seen, ["charge", "charge", [...error, false], [...error, true]]);
 });
 
-test("a retry or redrive of all failed jobs can skip those that ran a step after their failure", async (t) => {
+test("a retry or redrive of all failed jobs skips those that ran a step after their failure", async (t) => {
   const { queue, work } = setup(t);
   const dead = setup(t).queue;
   await queue.configure({ deadLetterQueue: dead.name });
@@ -226,13 +226,14 @@ test("a retry or redrive of all failed jobs can skip those that ran a step after
   const job = await queue.add("order", {}, { attempts: 1 });
 
   await assert.rejects(job.waitUntilFinished(), /declined/);
-  assert.deepEqual(await queue.retryJobs({ skipCompensated: true }), {
+  await assert.rejects(job.retry(), /may have undone earlier ones: release/);
+  assert.deepEqual(await queue.retryJobs(), {
     skipped: 1,
     compensated: [job.id],
   });
-  const redriven = await dead.redriveJobs({ skipCompensated: true });
+  const redriven = await dead.redriveJobs();
   assert.deepEqual(redriven, { redriven: 0, skipped: 1, compensated: [job.id] });
-  assert.deepEqual(await queue.retryJobs(), { skipped: 0 });
+  assert.deepEqual(await queue.retryJobs({ skipCompensated: false }), { skipped: 0 });
 });
 
 test("an uncaught failure ends the job after its siblings, and a manual retry repeats only that step", async (t) => {

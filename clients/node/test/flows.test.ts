@@ -74,3 +74,16 @@ for (const [opts, state] of [
     assert.equal(await job.getState(), state);
   });
 }
+
+test("a parent is retried without the child that failed it only by force", async (t) => {
+  const { queueName, flows, work } = setup(t);
+  work((job) =>
+    job.name === "bad" ? Promise.reject(new UnrecoverableError("broken")) : "partial",
+  );
+  const children = [{ queueName, name: "bad" }];
+  const { job } = await flows.add({ queueName, name: "parent", children });
+  await assert.rejects(job.waitUntilFinished());
+  await assert.rejects(job.retry(), /without the result of the child that failed it/);
+  await job.retry("failed", { force: true });
+  assert.equal(await job.waitUntilFinished(), "partial");
+});

@@ -29,6 +29,7 @@ echo) cat ;;
 details) echo "$ANVILMQ_JOB_ID $ANVILMQ_JOB_ATTEMPT/$ANVILMQ_JOB_MAX_ATTEMPTS $ANVILMQ_JOB_GROUP_ID token=$ANVILMQ_TOKEN" ;;
 exit) echo first >&2; printf 'attempt %s' $ANVILMQ_JOB_ATTEMPT >&2; exit $(cat) ;;
 flood) head -c 50000000 /dev/zero; head -c 50000000 /dev/zero >&2; echo >&2; seq 100000 >&2 ;;
+shortened) seq 100000 | head -c 200000 ;;
 orphan) sleep 600 & echo $! ;;
 stubborn) trap '' TERM; sleep 600 & echo $! >&2; wait ;;
 esac
@@ -179,6 +180,12 @@ def test_huge_output_completes_the_job_but_fails_its_reader(app, queue, name):
     if queue == "exec":
         assert (output[1:100], output[-1]) == ([str(number) for number in range(1, 100)], "100000")
         assert "lines were omitted" in output[100]
+
+
+def test_command_that_shortens_its_own_output_has_a_result(app):
+    result = app.ref("exec", "shortened").add_sync(None).result_sync(timeout=WAIT)
+    assert result.startswith("1\n2\n3\n")
+    assert len(result) == 200_000
 
 
 def test_process_that_outlives_its_command_does_not_hold_up_the_job(app):

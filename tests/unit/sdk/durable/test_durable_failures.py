@@ -256,7 +256,7 @@ async def test_manual_retry_discards_only_the_failure_that_ended_the_job(app, ef
 
 @rule("10.6")
 @pytest.mark.parametrize(("queue", "action"), [("q", "retry_jobs"), ("dead", "redrive_jobs")])
-async def test_bulk_action_can_skip_a_caller_whose_call_has_compensated(
+async def test_bulk_action_skips_a_caller_whose_call_has_compensated(
     app, effects, queue, action
 ):
     @app.job(queue="payments", max_attempts=1)
@@ -277,8 +277,10 @@ async def test_bulk_action_can_skip_a_caller_whose_call_has_compensated(
         await env.run_until_idle()
         result = await getattr(app.queue(queue), action)()
         await env.run_until_idle()
-    assert (result.changed, result.skipped, result.compensated) == (0, 1, [handle.id])
-    assert effects == ["charge", "release"]
+        assert (result.changed, result.skipped, result.compensated) == (0, 1, [handle.id])
+        assert effects == ["charge", "release"]
+        included = await getattr(app.queue(queue), action)(skip_compensated=False)
+    assert (included.changed, included.skipped) == (1, 0)
 
 
 @rule("10.6")
