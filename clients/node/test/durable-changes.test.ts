@@ -23,8 +23,13 @@ async function deploy(
   await until(() => job.isDelayed());
   version = versions[1];
   await job.sendSignal("go");
-  await until(async () => ["delayed", "completed", "failed"].includes(await job.getState()));
-  const wasHeld = await job.isDelayed();
+  // A held job is tried again after a moment, so a second read could find it active.
+  let wasHeld = false;
+  await until(async () => {
+    const state = await job.getState();
+    wasHeld = state === "delayed";
+    return wasHeld || state === "completed" || state === "failed";
+  });
   version = versions[2] ?? versions[0];
   return {
     wasHeld,
