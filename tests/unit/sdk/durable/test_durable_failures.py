@@ -256,9 +256,7 @@ async def test_manual_retry_discards_only_the_failure_that_ended_the_job(app, ef
 
 @rule("10.6")
 @pytest.mark.parametrize(("queue", "action"), [("q", "retry_jobs"), ("dead", "redrive_jobs")])
-async def test_bulk_action_skips_a_caller_whose_call_has_compensated(
-    app, effects, queue, action
-):
+async def test_bulk_action_skips_a_caller_whose_call_has_compensated(app, effects, queue, action):
     @app.job(queue="payments", max_attempts=1)
     async def pay(job: Job, args: None) -> None:
         try:
