@@ -56,10 +56,8 @@ def test_backup_on_the_data_volume_is_restored_and_the_previous_database_returns
     assert [path.name for path in (data / "replaced").iterdir()] == ["r2"]
 
 
-@pytest.mark.parametrize(("flags", "is_held"), [([], False), (["--hold"], True)])
-def test_return_to_a_replaced_database_skips_the_ticks_that_its_replacement_ran(
-    tmp_path, flags, is_held
-):
+@pytest.mark.parametrize("flags", [[], ["--hold"]])
+def test_return_to_a_replaced_database_skips_the_ticks_that_its_replacement_ran(tmp_path, flags):
     def open_store(directory):
         return StoreDriver(
             lambda: file_store(directory, rng=SeededRandom(), connect=drivers.connect), clock
@@ -77,7 +75,7 @@ def test_return_to_a_replaced_database_skips_the_ticks_that_its_replacement_ran(
     returned.store.stop()
     (tick,) = returned.opening.ticks
     assert tick.due_ms > returned_at_ms
-    assert bool(returned.opening.restore_held_at_ms) == is_held
+    assert returned.opening.restore_held_at_ms
 
 
 def test_broker_starts_empty_only_if_its_location_has_been_listed_and_has_no_backup(

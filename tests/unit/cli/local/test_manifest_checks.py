@@ -90,7 +90,9 @@ def test_valid_pod_is_not_rejected(tmp_path, case):
 
 def test_value_that_the_run_chooses_is_not_rejected(tmp_path):
     manifest = template(
-        step("a", spec={"nodeSelector": {"disk": "$(params.disk)"}}), params=[{"name": "disk"}]
+        step("a", spec={"nodeSelector": {"disk": "$(params.disk)"}}),
+        params=[{"name": "disk"}],
+        allowedNames={"nodes": ["ssd"]},
     )
     assert bundle.load([write(tmp_path, manifest)]).rejections == []
 

@@ -46,8 +46,12 @@ async def new_cluster(original, directory, *, backup=None):
             await place.stop()
 
 
-async def test_schedulers_and_templates_wait_but_queues_are_reset(original, tmp_path):
-    await original.apply(TEMPLATE, SCHEDULER, in_git("Queue", "mail", paused=True))
+@pytest.mark.parametrize(("policy", "is_paused"), [("Retain", True), ("Delete", False)])
+async def test_schedulers_and_templates_wait_but_queues_follow_their_deletion_policy(
+    original, tmp_path, policy, is_paused
+):
+    mail = in_git("Queue", "mail", paused=True, deletionPolicy=policy)
+    await original.apply(TEMPLATE, SCHEDULER, mail)
     await original.advance(MINUTE_MS)
     async with new_cluster(original, tmp_path) as place:
         await place.cluster.start()
@@ -56,7 +60,7 @@ async def test_schedulers_and_templates_wait_but_queues_are_reset(original, tmp_
         assert await place.waiting() == {"billing": True, "refund": True}
         assert (await place.harness.scheduler("billing")).run_count == 1
         queue = await place.admin.get_queue(queue_service_pb2.GetQueueRequest(queue="mail"))
-        assert not queue.queue.config.paused
+        assert queue.queue.config.paused is is_paused
 
         await place.apply(TEMPLATE, SCHEDULER)
         await place.advance(1)
