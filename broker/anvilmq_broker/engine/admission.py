@@ -34,7 +34,7 @@ RETRY_AFTER_DELETION_MS: Final = 20
 MAX_POSTPONED_BYTES: Final = 5 << 20
 """Limits the workers' commands that the engine keeps while the volume is full.
 
-It is below a gateway's limit on the bytes in flight, so that reads and deletions still arrive.
+It is below an iteration's input limit, so that reads and deletions still arrive.
 """
 _LOW_SPACE: Final = Rejection(
     "STORAGE_FULL",

@@ -75,7 +75,7 @@ class FramedBroker:
         self._adds = FairShare(MAX_IN_FLIGHT_ADD_BYTES)
         self._others = 0
         self._worker_bytes = 0
-        """The part of `_others` that is workers' writes."""
+        """The size of the workers' writes in flight. The workers' slots limit it."""
         self._large_call = 0
         self._held: dict[int, _Call] = {}
         """The workers' writes that wait here for disk space. They do not count as in flight."""
@@ -163,10 +163,10 @@ class FramedBroker:
         if is_add:
             call.source = source
             self._adds.take(source, size)
+        elif call.worker_write is not None:
+            self._worker_bytes += size
         else:
             self._others += size
-            if call.worker_write is not None:
-                self._worker_bytes += size
         self._write(frame)
         return call
 
@@ -185,14 +185,13 @@ class FramedBroker:
             raise
 
     def _has_capacity(self, size: int) -> bool:
-        """Return whether a request other than an add fits within the in-flight limit."""
+        """Return whether a request other than an add fits within the in-flight limit.
+
+        Workers' writes do not count, or a few large results would keep out every other request.
+        """
         # Fair sharing lets adds exceed their limit. Do not count the excess against other requests.
         adds = min(self._adds.total, MAX_IN_FLIGHT_ADD_BYTES)
-        others = self._others
-        if self._held:
-            # The disk is full. The workers' writes must not keep out a request that frees space.
-            others -= self._worker_bytes
-        return others + adds + size <= link.MAX_IN_FLIGHT_BYTES
+        return self._others + adds + size <= link.MAX_IN_FLIGHT_BYTES
 
     def _write(self, frame: bytes) -> None:
         if not self._out:
@@ -245,12 +244,12 @@ class FramedBroker:
         call = self._calls.pop(number, None)
         if call is None:
             return
-        if call.source is None:
-            self._others -= call.size
-            if call.worker_write is not None:
-                self._worker_bytes -= call.size
-        else:
+        if call.source is not None:
             self._adds.release(call.source, call.size)
+        elif call.worker_write is not None:
+            self._worker_bytes -= call.size
+        else:
+            self._others -= call.size
         is_full = isinstance(reply, errors.Rejection) and reply.reason == "STORAGE_FULL"
         if call.future.done():
             self._discard_response(call, reply)
@@ -269,7 +268,6 @@ class FramedBroker:
                 break
             call = self._calls[number] = self._held.pop(number)
             assert call.worker_write is not None
-            self._others += call.size
             self._worker_bytes += call.size
             self._write(link.encode(number, call.worker_write))
 

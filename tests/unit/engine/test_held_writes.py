@@ -52,6 +52,13 @@ async def engine():
     return engine
 
 
+@rule("7")
+async def test_deletion_is_sent_behind_large_results(engine):
+    engine.complete(20)
+    engine.broker.ask(CLEAN)
+    assert CLEAN in (await engine.receive()).values()
+
+
 @rule("8.4")
 async def test_deletion_is_sent_while_the_engine_is_still_returning_results(engine):
     engine.complete(20)
