@@ -15,7 +15,7 @@ pytestmark = pytest.mark.xdist_group("bridge")
 
 
 @pytest.mark.parametrize("broker", ["current", "released"])
-def test_a_list_of_tasks_is_revoked_in_a_few_requests_if_the_broker_allows_it(tmp_path, broker):
+def test_a_list_of_tasks_is_revoked_in_a_few_requests(tmp_path, broker):
     settings = {"PYTHONPATH": released_path(tmp_path)} if broker == "released" else None
     with System("anvilmq", tmp_path, settings, result_backend="cache+memory://") as system:
         kept = tasks.add.delay(1, 1)
@@ -34,7 +34,7 @@ def test_a_list_of_tasks_is_revoked_in_a_few_requests_if_the_broker_allows_it(tm
         assert {result.state for result in results} == {"REVOKED"}
         assert (kept.state, foreign.info_sync().state) == ("PENDING", "waiting")
         assert [queue.counts["cancelled"] for queue in system.anvil.queues_sync()] == [41, 40]
-        assert (call.call_count < 10) == (broker == "current"), call.call_count
+        assert call.call_count < 10
 
 
 def test_revoke_keeps_the_state_of_a_started_task_that_has_no_job(tmp_path):
