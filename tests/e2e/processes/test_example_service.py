@@ -15,7 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 
-from anvilmq import Anvil
+from anvilmq import Anvil, testing
+from examples.service import jobs as service_jobs
 from tests.e2e.docs import snippets
 from tests.support.broker_process import BrokerProcess, free_ports
 from tests.support.waiting import TIMEOUT_S, wait_until
@@ -228,3 +229,16 @@ def test_guide_quotes_the_example():
     ]
     assert len(quotes) > 1
     assert [quote for quote in (*quotes, ORIGINAL) if quote not in source] == []
+
+
+async def test_nightly_report_covers_more_customers_than_a_flow_has_jobs(tmp_path, monkeypatch):
+    crm_file = tmp_path / "crm.db"
+    monkeypatch.setenv("CRM_FILE", str(crm_file))
+    with contextlib.closing(sqlite3.connect(crm_file)) as crm, crm:
+        crm.execute("CREATE TABLE events (id TEXT UNIQUE, customer TEXT, request_id TEXT)")
+        crm.executemany(
+            "INSERT INTO events VALUES (?1, ?1, '')", [(str(number),) for number in range(1_200)]
+        )
+    async with testing.env(service_jobs.app):
+        flow = await service_jobs.app.add_flow(service_jobs.nightly_report())
+        assert await flow.result() == {"counts": [100] * 12}
