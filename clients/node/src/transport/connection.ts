@@ -9,7 +9,7 @@ import {
   isTransient,
   rethrowInCaller,
 } from "../common/errors";
-import { sleep } from "../common/timers";
+import { clearInterval, setInterval, sleep } from "../common/timers";
 import { describeMethod, type Method, messageType, type Request, type Response } from "./codec";
 import { toError } from "./failures";
 import { HandshakeWatch } from "./handshakes";
@@ -191,7 +191,11 @@ export class Connection {
   /** Rejects if the broker is too old. It asks again first, in case of an upgrade. */
   async checkVersion(newFields: string[], deadline: number): Promise<void> {
     if (this.#brokerVersion !== undefined && !versionError(this.#brokerVersion, newFields)) return;
-    const { version } = await this.#sendUnchecked("GetServerInfo", {}, deadline);
+    // While grpc-js connects, only a global timer keeps the process alive, and tests may fake it.
+    const keepAlive = setInterval(() => {}, 60_000);
+    const { version } = await this.#sendUnchecked("GetServerInfo", {}, deadline).finally(() =>
+      clearInterval(keepAlive),
+    );
     this.#brokerVersion = version;
     this.#hasCurrentBroker = isCurrent(version);
     const error = versionError(version, newFields);
