@@ -22,7 +22,10 @@ def define(url, effects, *, upgraded=False):
         return f"label-{order}"
 
     # This handler reads an attribute that is not saved, so it needs the changelog's strict=False.
-    @app.job(queue="q", backoff=fixed("1h"), no_retry_on=(DeclinedError,), strict=False)
+    # That was the default in earlier releases, and version 0.2 lacks the option.
+    options = {"strict": False} if upgraded else {}
+
+    @app.job(queue="q", backoff=fixed("1h"), no_retry_on=(DeclinedError,), **options)
     async def fulfil(job: Job, order: str) -> list:
         def effect(name):
             if name == "ship" and order == "retrying" and job.attempt == 1:

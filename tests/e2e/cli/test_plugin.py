@@ -126,7 +126,7 @@ def test_audit_log_names_the_kubernetes_user_of_an_approval_and_a_denied_deletio
     assert [
         (line["token"], line["unverified_user"], line["method"], line["outcome"]) for line in lines
     ] == [
-        ("produce", "ada@example.com", "JobService/SignalJob", "OK"),
+        ("produce", "ada@example.com", "FlowService/DecideApproval", "OK"),
         ("produce", "ada@example.com", "JobService/DeleteJob", "SCOPE_MISSING"),
     ]
 

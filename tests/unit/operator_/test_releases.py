@@ -512,7 +512,8 @@ async def test_events_report_an_outcome_and_a_retry_without_waiting_for_a_poll(
         await until(is_succeeded_run_checked)
         assert harness.link.calls.count("WatchEvents") == 2
         tree = (await admin.get_flow(flow_service_pb2.GetFlowRequest(job_id=flow_id))).root
-        await admin.retry_job(job_service_pb2.RetryJobRequest(job_id=tree.children[0].job.job_id))
+        step_id = tree.children[0].job.job_id
+        await admin.retry_job(job_service_pb2.RetryJobRequest(job_id=step_id, force=True))
         await until(reason, "Running")
         await work(admin, FAIL)
         await until(reason, "Failed")
