@@ -1,6 +1,8 @@
 """A volume for backups, and the guide that restores them."""
 
-from pathlib import PurePosixPath
+import re
+import sys
+from pathlib import Path, PurePosixPath
 
 from tests.e2e.kubernetes import plugin
 from tools.cluster import settings
@@ -18,8 +20,11 @@ BACKUP_CLAIM = {
 
 def follow(kubectl, script):
     """Run commands from the guide in the test's namespace, and return their output."""
-    command = f"kubectl --context=kind-{settings.CLUSTER_NAME} --namespace={kubectl.namespace} "
-    return run("bash", "-ec", script.replace("kubectl ", command), timeout=300)
+    flags = f"--context=kind-{settings.CLUSTER_NAME} --namespace={kubectl.namespace} "
+    # A plugin's flags must follow its name.
+    script = re.sub("kubectl (anvilmq )?", rf"\g<0>{flags}", script)
+    path = f"PATH={Path(sys.executable).parent}:$PATH"
+    return run("bash", "-ec", f"{path}\n{script}", timeout=300)
 
 
 def back_up(kubectl):
