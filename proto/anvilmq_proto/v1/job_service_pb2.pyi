@@ -210,7 +210,7 @@ class ListJobsRequest(_message.Message):
     def __init__(self, filter: _Optional[_Union[JobFilter, _Mapping]] = ..., oldest_first: bool = ..., view: _Optional[_Union[_types_pb2.JobView, str]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., skip_total: bool = ..., scan_limit: _Optional[int] = ..., by_finish_time: bool = ..., include_previews: bool = ..., group_errors: bool = ..., skip: _Optional[int] = ..., omit_payloads: bool = ...) -> None: ...
 
 class ErrorGroup(_message.Message):
-    __slots__ = ("pattern", "failed_count", "retrying_count", "first_at_ms", "last_at_ms", "last_error", "last_job_id", "queues", "names")
+    __slots__ = ("pattern", "failed_count", "retrying_count", "first_at_ms", "last_at_ms", "last_error", "last_job_id", "queues", "names", "messages")
     PATTERN_FIELD_NUMBER: _ClassVar[int]
     FAILED_COUNT_FIELD_NUMBER: _ClassVar[int]
     RETRYING_COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -220,6 +220,7 @@ class ErrorGroup(_message.Message):
     LAST_JOB_ID_FIELD_NUMBER: _ClassVar[int]
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     NAMES_FIELD_NUMBER: _ClassVar[int]
+    MESSAGES_FIELD_NUMBER: _ClassVar[int]
     pattern: str
     failed_count: int
     retrying_count: int
@@ -229,7 +230,8 @@ class ErrorGroup(_message.Message):
     last_job_id: str
     queues: _containers.RepeatedScalarFieldContainer[str]
     names: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, pattern: _Optional[str] = ..., failed_count: _Optional[int] = ..., retrying_count: _Optional[int] = ..., first_at_ms: _Optional[int] = ..., last_at_ms: _Optional[int] = ..., last_error: _Optional[str] = ..., last_job_id: _Optional[str] = ..., queues: _Optional[_Iterable[str]] = ..., names: _Optional[_Iterable[str]] = ...) -> None: ...
+    messages: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, pattern: _Optional[str] = ..., failed_count: _Optional[int] = ..., retrying_count: _Optional[int] = ..., first_at_ms: _Optional[int] = ..., last_at_ms: _Optional[int] = ..., last_error: _Optional[str] = ..., last_job_id: _Optional[str] = ..., queues: _Optional[_Iterable[str]] = ..., names: _Optional[_Iterable[str]] = ..., messages: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListJobsResponse(_message.Message):
     __slots__ = ("jobs", "next_page_token", "total", "total_is_capped", "error_groups", "skipped")

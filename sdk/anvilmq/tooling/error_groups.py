@@ -67,4 +67,5 @@ def _merge(first: ErrorGroup | None, second: ErrorGroup) -> ErrorGroup:
     later.first_at_ms = min(later.first_at_ms, earlier.first_at_ms)
     later.queues[:] = sorted({*earlier.queues, *later.queues})[:10]
     later.names[:] = sorted({*earlier.names, *later.names})[:10]
+    later.messages[:] = sorted({*earlier.messages, *later.messages})[:10]
     return later

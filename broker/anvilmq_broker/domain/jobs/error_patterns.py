@@ -24,6 +24,8 @@ _VARYING: Final = re.compile(
 _CODE_PREFIX: Final = re.compile(
     r"(?:http|status|code|errno|error|occurred)\W{0,3}$", re.IGNORECASE
 )
+_HTTP_ERROR: Final = re.compile(r"[45]\d\d")
+_RESPONSE_PREFIX: Final = re.compile(r"\b(?:returned|responded|replied|answered|got|with):? $")
 _CODE_TUPLE: Final = re.compile(r"\(\d{3,4}, b?['\"]")
 """The start of an SMTP reply or a MySQL error."""
 _CODE_SUFFIX: Final = re.compile(r",| [A-Z]")
@@ -48,13 +50,17 @@ _INHERITED: Final = re.compile(
     r"""(?:(?:clean-up step|step|item|child) (?:'[^']*+'|"[^"]*+")(?: \([^\n]*?\))? failed(?: \(and \d+ more\))?: )*"""
 )
 """The prefixes that a flow puts before the error of the job that made it fail."""
+_MISSING_KEY: Final = re.compile(r"KeyError: ['\"]([A-Za-z_][A-Za-z_.-]{0,49})['\"]$")
+_COLOUR_CODE: Final = re.compile(r"\x1b\[[0-9;]*m")
 _TIMEOUT: Final = re.compile(r"time(?:d ?)?out", re.IGNORECASE)
 
 
 @lru_cache(maxsize=256)
 def group_of(error: str, job_name: str) -> str:
-    """Return the error's pattern, followed by " @" and the service that failed if that is known."""
+    """Return the error's pattern, followed by " @" and the service or key that caused it."""
     pattern, service = pattern_of(error), ""
+    if key := _MISSING_KEY.match(_cause(error)):
+        return f"{pattern} @key:{key[1]}"
     if address := _ADDRESS.search(_cause(error)):
         # The replicas of a service differ in their numbers and IP addresses.
         service = re.sub(r"\d+(?:\.\d+)*", "*", address["host"].lower())
@@ -86,7 +92,8 @@ def pattern_of(error: str) -> str:
 
 def _cause(error: str) -> str:
     """Return the first line of an error, or of the one that it was inherited from."""
-    return _INHERITED.sub("", error, count=1)[:_MAX_READ].partition("\n")[0]
+    line = _INHERITED.sub("", error, count=1)[:_MAX_READ].partition("\n")[0]
+    return _COLOUR_CODE.sub("", line)
 
 
 def _generalize(part: re.Match[str]) -> str:
@@ -100,6 +107,8 @@ def _generalize(part: re.Match[str]) -> str:
     if not text.lstrip("-").isdecimal():
         return text if _CLASS_PATH.fullmatch(text) else "*"
     if start and _CODE_TUPLE.match(message, start - 1):
+        return text
+    if _HTTP_ERROR.fullmatch(text) and _RESPONSE_PREFIX.search(message, max(0, start - 12), start):
         return text
     is_http_status = start == 0 and len(text) == 3 and _CODE_SUFFIX.match(message, 3)
     return (

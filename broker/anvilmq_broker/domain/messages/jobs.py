@@ -350,6 +350,7 @@ class ErrorGroup(msgspec.Struct, array_like=True):
     retrying: int = 0
     queues: set[str] = set()
     names: set[str] = set()
+    messages: set[str] = set()
 
 
 class JobPage(msgspec.Struct, frozen=True, array_like=True, tag=152):

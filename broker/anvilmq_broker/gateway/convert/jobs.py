@@ -105,6 +105,7 @@ def error_group_message(group: ErrorGroup) -> job_service_pb2.ErrorGroup:
         last_job_id=format_job_id(group.last_job),
         queues=sorted(group.queues),
         names=sorted(group.names),
+        messages=sorted(group.messages),
     )
 
 

@@ -22,6 +22,7 @@ from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import enum_or_default, format_job_id, proto_enum
 from anvilmq_broker.gateway.convert.job_specs import job_spec_message, parse_job_spec
 from anvilmq_broker.gateway.convert.owners import health_message, owner_message
+from anvilmq_broker.gateway.convert.repairs import repair_request_message
 from anvilmq_broker.gateway.errors import (
     Rejected,
     invalid,
@@ -295,6 +296,7 @@ def scheduler_message(record: SchedulerRecord) -> pb.Scheduler:
         created_at_ms=record.created_at_ms,
         updated_at_ms=record.updated_at_ms,
         health=health_message(record.health),
+        repair_request=repair_request_message(record.name, record.health.repair),
     )
     if record.owner is not None:
         message.owner.CopyFrom(owner_message(record.owner))
