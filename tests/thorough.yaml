@@ -211,6 +211,7 @@ deployments:
       celery==5.7.0 django-celery-beat==2.9.0 django-celery-results==2.6.0 sentry-sdk
     - npm ci --prefix clients/node --ignore-scripts --no-audit --no-fund && npm run build --prefix clients/node
     - $BIN/python -m tests.support.alertmanager
+    - $BIN/python -m tests.support.chromium
     - ANVILMQ_TEST_THOROUGH=only make e2e-cluster ARGS="$(echo tests/e2e/kubernetes/test_*.py)"
 
 pipelines:

@@ -50,6 +50,7 @@ e2e-node: $(STAMP) ## Lint all JavaScript, and type-check and test the Node.js c
 e2e-dashboard: $(STAMP) ## Test the dashboard in Chromium, and its accessibility with axe-core (needs npm)
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.chromium
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.nginx
+	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.oauth2_proxy
 	@cd clients/node && { test -d node_modules/axe-core || npm ci --ignore-scripts --no-audit --no-fund; }
 	@$(BIN)/pytest $(call tests_in,tests/e2e/dashboard) $(JUNIT) $(ARGS)
 

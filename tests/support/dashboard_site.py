@@ -21,6 +21,8 @@ from tests.support.sample_shop import Shop
 GRANTS = {
     "admin": {scope: ["*"] for scope in SCOPES},
     "viewer": {"read": ["*"]},
+    "operator": {"read": ["*"], "admin": ["*"]},
+    "submitter": {"read": ["*"], "produce": ["*"]},
     "mailer": {"read": ["mail*"], "admin": ["mail*"]},
     "producer": {"produce": ["*"]},
 }

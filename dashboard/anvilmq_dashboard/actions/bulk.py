@@ -12,7 +12,6 @@ import secrets
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from msgspec.structs import replace
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
@@ -62,13 +61,9 @@ class _PausePages:
             try:
                 if not self._dry_run:
                     await self._action.run(self._context, name)
-                self.result = replace(self.result, changed=self.result.changed + 1)
+                self.result += ActionResult(changed=1)
             except errors.OwnedByCrd as error:
-                self.result = replace(
-                    self.result,
-                    skipped=self.result.skipped + 1,
-                    skip_reasons={error.reason: error.message},
-                )
+                self.result += ActionResult(skipped=1, skip_reasons={error.reason: error.message})
         self._request.page_token, self.more = next_page, bool(next_page)
 
     async def _list_targets(self, admin: Admin) -> tuple[list[str], str]:
@@ -97,7 +92,7 @@ def _job_pages(context: Context, *, dry_run: bool) -> ActionPages:
         filter=job_filter, all_queues=not job_filter.queue
     )
     if isinstance(request, job_api.CancelJobsRequest):
-        request.reason = single.audit_reason(context, "Cancelled")
+        request.reason = context.reason("Cancelled")
     if isinstance(request, job_api.RetryJobsRequest | job_api.RedriveJobsRequest):
         request.include_compensated = bool(context.param("include_compensated"))
         request.skip_compensated = not request.include_compensated
@@ -134,6 +129,7 @@ class _Operation:
         self.applying = create_pages(context, dry_run=False)
         self.confirmed = False
         self.error = ""
+        self.halted_queues: list[str] = []
         self._lock = asyncio.Lock()
 
     async def advance(self, admin: Admin, *, confirmed: bool) -> None:
@@ -144,9 +140,22 @@ class _Operation:
                 self.confirmed = True
                 try:
                     await self.applying.send(admin)
+                    if self.verb == "retry" and not self.applying.more:
+                        self.halted_queues = await self._find_halted_queues(admin)
                 except errors.CallError as error:
                     # The user needs the totals so far, which an error page would not show.
                     self.error = str(error)
+
+    async def _find_halted_queues(self, admin: Admin) -> list[str]:
+        """Return the selected queues in which a retried job may wait for its halted group."""
+        name = self.filters.get("queue", "")
+        request = queue_api.ListQueuesRequest(name_prefix=name, page_size=1_000)
+        queues = (await admin.list_queues(request)).queues
+        return [
+            queue.queue
+            for queue in queues
+            if queue.halted_group_count and name in ("", queue.queue)
+        ]
 
     @property
     def shown_runs(self) -> list[job_api.PlannedRun]:

@@ -29,12 +29,14 @@ class EarlierRun(NamedTuple):
         time: The time that it was for. It has the scheduler's zone if the run recorded none.
         values: The JSON value of each parameter, including the defaults that it used.
         expressions: The scheduler's JSON for each parameter that it derived from that time.
+        from_previous_tick: The parameters that the scheduler derives from the previous tick.
     """
 
     flow: GetFlowResponse
     time: RunTime
     values: dict[str, str]
     expressions: dict[str, str]
+    from_previous_tick: set[str]
 
     def unchanged(self, submitted: Mapping[str, msgspec.Raw]) -> list[str]:
         """Return the names of the submitted parameters that have the same values as in this run."""
@@ -68,14 +70,16 @@ async def load(context: Context) -> EarlierRun | None:
     )
     values = run_parameters.split(flow.defaults_json) | run_parameters.split(flow.parameters_json)
     expressions = {}
-    for name, expression in run_parameters.split(spec.flow.parameters_json).items():
+    scheduled = run_parameters.split(spec.flow.parameters_json)
+    for name, expression in scheduled.items():
         if name not in values or _TIME_PLACEHOLDERS.isdisjoint(_PLACEHOLDER.findall(expression)):
             continue
         # The scheduler may have been edited since, so check that this is the source of the value.
         rendered = _render(expression, flow.root.job.job_id, time)
         if json.loads(rendered) == json.loads(values[name]):
             expressions[name] = expression
-    return EarlierRun(flow, time, values, expressions)
+    from_previous_tick = {name for name, text in scheduled.items() if "$(run.previous" in text}
+    return EarlierRun(flow, time, values, expressions, from_previous_tick)
 
 
 def date_of(time: RunTime) -> str:

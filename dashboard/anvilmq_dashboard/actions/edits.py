@@ -8,13 +8,13 @@ import secrets
 from collections.abc import Mapping
 from typing import Final
 
-import msgspec
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
-from anvilmq import durations
-from anvilmq.tooling import flow_steps
-from anvilmq_dashboard.actions import retries
+from anvilmq import errors
+from anvilmq.tooling import flow_steps, run_parameters, run_times
+from anvilmq_dashboard.actions import inputs, jobs, retries
+from anvilmq_dashboard.presentation import offers, outcomes
 from anvilmq_dashboard.web.context import Context
 from anvilmq_dashboard.web.step_paths import step_path
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
@@ -22,13 +22,16 @@ from anvilmq_proto.v1 import job_service_pb2 as job_api
 from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 from anvilmq_proto.v1 import types_pb2 as types
 
-MAX_EDITABLE_BYTES: Final = 256 << 10
 _LIMITS: Final = {
     "max_active": "Active jobs",
     "max_jobs": "Unfinished jobs",
     "group_concurrency": "Active jobs per group",
-    "rate": "Starts per interval",
+    "rate_limit.max": "Starts per interval",
 }
+_CHANGED: Final = (
+    "This has changed since the form was opened, so nothing was saved. "
+    "Submit the form again to save it anyway."
+)
 
 
 async def show_form(context: Context) -> Response:
@@ -61,12 +64,24 @@ async def _approval_form(context: Context) -> Response:
     )
     if not (approvals := (await context.admin.list_approvals(request)).approvals):
         raise HTTPException(409, "This step is no longer waiting for a decision.")
-    return context.render("edit_approval.html", approval=approvals[0])
+    flows = await run_parameters.fetch(context.admin, [approvals[0].flow_id])
+    return context.render(
+        "edit_approval.html",
+        approval=approvals[0],
+        parameters={**flows[0].defaults, **flows[0].parameters} if flows else {},
+        time=run_times.by_flow(flows).get(approvals[0].flow_id, ""),
+    )
 
 
-async def _limits_form(context: Context) -> Response:
+async def _limits_form(context: Context, warning: str = "") -> Response:
     response = await context.admin.get_queue(queue_api.GetQueueRequest(queue=context.param("id")))
-    return context.render("edit_queue.html", queue=response.queue, limits=_LIMITS)
+    return context.render(
+        "edit_queue.html",
+        queue=response.queue,
+        limits=_LIMITS,
+        warning=warning,
+        status=409 if warning else 200,
+    )
 
 
 async def _signal_form(context: Context) -> Response:
@@ -79,13 +94,16 @@ async def _signal_form(context: Context) -> Response:
     return context.render("edit_signal.html", job_id=context.param("id"), **fields)
 
 
-async def _payload_form(context: Context) -> Response:
+async def _payload_form(context: Context, warning: str = "", edited: str = "") -> Response:
     job = (await context.admin.get_job(job_api.GetJobRequest(job_id=context.param("id")))).job
-    if job.content_type != "application/json" or len(job.data) > MAX_EDITABLE_BYTES:
+    if not offers.has_editable_payload(job):
         raise HTTPException(
             409, "Only JSON payloads of up to 256 KiB can be edited here. Use `anvilmq job edit`."
         )
-    return context.render("edit_job.html", job=job, payload=job.data.decode(errors="replace"))
+    payload = edited or job.data.decode(errors="replace")
+    return context.render(
+        "edit_job.html", job=job, payload=payload, warning=warning, status=409 if warning else 200
+    )
 
 
 async def save(context: Context) -> Response:
@@ -98,47 +116,75 @@ async def save(context: Context) -> Response:
     apply = context.choice(
         "subject", {**actions, "approval": _decide, "rejection": _decide, "done": _mark_done}
     )
-    return context.render("done.html", message=await apply(context, dict(await context.form())))
+    form = dict(await context.form())
+    if form_with_warning := await _check_revision(context, form):
+        return form_with_warning
+    return context.render("done.html", message=await apply(context, form))
+
+
+async def _check_revision(context: Context, form: Mapping[str, str]) -> Response | None:
+    """Return the form with the current revision if someone else has saved an edit.
+
+    The broker's own check is not enough, because it ignores revision 0.
+    """
+    if context.param("subject") == "job":
+        job = await jobs.load(context, context.param("id"))
+        if str(job.revision) != form.get("revision"):
+            return await _payload_form(context, _CHANGED, form.get("payload", ""))
+    elif context.param("subject") == "queue":
+        request = queue_api.GetQueueRequest(queue=context.param("id"))
+        if str((await context.admin.get_queue(request)).queue.revision) != form.get("revision"):
+            return await _limits_form(context, _CHANGED)
+    return None
 
 
 async def _save_limits(context: Context, form: Mapping[str, str]) -> str:
-    numbers = {name: _whole_number(form, name, label) for name, label in _LIMITS.items()}
-    try:
-        window_ms = durations.parse_ms(form.get("window", ""))
-    except ValueError as error:
-        raise HTTPException(400, f"Interval: {error}.") from None
+    numbers = {
+        name: inputs.whole_number(form.get(name, ""), label) for name, label in _LIMITS.items()
+    }
+    window_ms = inputs.duration_ms(form.get("window", ""), "Interval")
+    rate = numbers["rate_limit.max"]
     config = queue_api.QueueConfig(
         max_active=numbers["max_active"],
         max_jobs=numbers["max_jobs"],
         group_concurrency=numbers["group_concurrency"],
-        rate_limit=types.RateLimit(
-            max=numbers["rate"],
-            window_ms=window_ms if numbers["rate"] else 0,
-        ),
+        rate_limit=types.RateLimit(max=rate, window_ms=window_ms if rate else 0),
     )
-    revision = _whole_number(form, "revision", "The revision")
-    await context.admin.update_queue(
-        queue_api.UpdateQueueRequest(queue=context.param("id"), config=config, if_revision=revision)
+    revision = inputs.whole_number(form.get("revision", ""), "The revision")
+    request = queue_api.UpdateQueueRequest(
+        queue=context.param("id"), config=config, if_revision=revision
     )
+    try:
+        await context.admin.update_queue(request)
+    except errors.InvalidArgument as error:
+        labels = _LIMITS | {"rate_limit.window_ms": "Interval"}
+        raise inputs.with_label(error, labels, prefix="config.") from None
     return f"Saved the limits of {context.param('id')}."
 
 
 async def _save_payload(context: Context, form: Mapping[str, str]) -> str:
     """Replace a job's payload, and retry the job if it has finished. Return the confirmation."""
-    job_id = context.param("id")
-    data = _json(form, "payload")
-    revision = _whole_number(form, "revision", "The revision")
-    request = job_api.UpdateJobRequest(job_id=job_id, data=data, if_revision=revision)
-    response = await context.admin.update_job(request)
-    if not response.job.finished_at_ms:
+    request = job_api.UpdateJobRequest(
+        job_id=context.param("id"),
+        data=inputs.json_text(form.get("payload", ""), "payload"),
+        if_revision=inputs.whole_number(form.get("revision", ""), "The revision"),
+    )
+    job = (await context.admin.update_job(request)).job
+    if not job.finished_at_ms:
         return "Saved the payload."
-    return f"Saved the payload. {await retries.retry_job(context, job_id)}"
+    try:
+        result = await jobs.VERBS["retry"](context, job)
+    except (errors.FailedPrecondition, errors.AlreadyExists) as error:
+        return f"Saved the payload, but did not retry the job: {error.message}."
+    return f"Saved the payload. {outcomes.describe('retry', result)}"
 
 
 async def _send_signal(context: Context, form: Mapping[str, str]) -> str:
     name = form.get("signal", "")
     request = job_api.SignalJobRequest(
-        job_id=context.param("id"), name=name, value=_json(form, "value")
+        job_id=context.param("id"),
+        name=name,
+        value=inputs.json_text(form.get("value", ""), "value"),
     )
     if (kind := context.param("subject")) == "message":
         request.message_id = form.get("message_id") or secrets.token_hex(12)
@@ -148,12 +194,10 @@ async def _send_signal(context: Context, form: Mapping[str, str]) -> str:
 
 
 async def _decide(context: Context, form: Mapping[str, str]) -> str:
-    since_ms = _whole_number(
-        {"since": context.param("since")}, "since", "The start time", digits=15
-    )
+    since_ms = inputs.whole_number(context.param("since"), "The start time", digits=15)
     request = flow_api.DecideApprovalRequest(job_id=context.param("id"), if_started_at_ms=since_ms)
     if context.param("subject") == "approval":
-        request.approve_json = _json(form, "value").decode()
+        request.approve_json = inputs.json_text(form.get("value", ""), "value").decode()
     else:
         request.reject_reason = form.get("reason", "").strip()
     response = await context.admin.decide_approval(request)
@@ -177,27 +221,9 @@ async def _mark_done(context: Context, form: Mapping[str, str]) -> str:
         if not form.get(name, "").strip():
             continue
         try:
-            results[job_id] = _json(form, name, label="result").decode()
+            results[job_id] = inputs.json_text(form[name], "result").decode()
         except HTTPException as error:
             job = (await context.admin.get_job(job_api.GetJobRequest(job_id=job_id))).job
             path = await step_path(context, job, {})
             raise HTTPException(400, f"Step {path or job.name}: {error.detail}") from None
     return await retries.mark_done(context, context.param("flow"), list(result_inputs), results)
-
-
-def _json(form: Mapping[str, str], name: str, *, label: str = "") -> bytes:
-    data = form.get(name, "").encode()
-    try:
-        msgspec.json.decode(data, type=msgspec.Raw)
-    except (msgspec.DecodeError, RecursionError) as error:
-        raise HTTPException(400, f"The {label or name} is not valid JSON: {error}.") from None
-    return data
-
-
-def _whole_number(form: Mapping[str, str], name: str, label: str, digits: int = 9) -> int:
-    text = form.get(name, "").strip()
-    if not (text.isascii() and text.isdecimal() and len(text) <= digits):
-        raise HTTPException(
-            400, f"{label} must be a whole number of up to {digits} digits, got {text!r}."
-        )
-    return int(text)

@@ -10,7 +10,7 @@ from starlette.responses import Response
 
 from anvilmq.tooling import repairing, tick_history
 from anvilmq_dashboard.actions import tick_ranges
-from anvilmq_dashboard.presentation import tick_calendar
+from anvilmq_dashboard.presentation import remedies, tick_calendar
 from anvilmq_dashboard.presentation.formats import plural
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
@@ -24,6 +24,8 @@ async def show_form(context: Context) -> Response:
     calendar, time_zone = await _load_calendar(context)
     form = {name: context.param(name) for name in _FIELDS}
     form |= tick_ranges.selected_day(context)
+    if context.param("again"):
+        form |= await _latest_repair(context, time_zone)
     form["start"] = form["start"] or tick_ranges.midnight(calendar.repair_start)
     return context.render("repair.html", form=form, labels=tick_ranges.LABELS, time_zone=time_zone)
 
@@ -36,7 +38,14 @@ async def preview(context: Context) -> Response:
     request.dry_run = True
     plan = await context.admin.repair_scheduler(request)
     expired_days = [] if plan.existing else await _expired_days(context, request, plan)
-    return context.render("repair_plan.html", form=form, plan=plan, expired_days=expired_days)
+    stored = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=request.name))
+    return context.render(
+        "repair_plan.html",
+        form=form,
+        plan=plan,
+        expired_days=expired_days,
+        created_at_ms=stored.scheduler.created_at_ms,
+    )
 
 
 async def start(context: Context) -> Response:
@@ -51,6 +60,21 @@ async def start(context: Context) -> Response:
     else:
         message = f"{request.name} no longer has anything to repair in this range."
     return context.render("done.html", message=message)
+
+
+async def _latest_repair(context: Context, time_zone: str) -> dict[str, str]:
+    """Return the form's fields for the scheduler's latest repair."""
+    request = scheduler_api.GetSchedulerRequest(name=context.param("name"))
+    repair = (await context.admin.get_scheduler(request)).scheduler.repair_request
+    chosen = [name for name in _OPTIONS if getattr(repair, name)]
+    chosen += [remedies.inclusion_name(inclusion) for inclusion in repair.include]
+    form = dict.fromkeys(chosen, "1")
+    if repair.from_at_ms:
+        form["start"] = tick_ranges.to_input(repair.from_at_ms, time_zone)
+    if repair.to_at_ms:
+        # The end is excluded, so it is rounded up.
+        form["end"] = tick_ranges.to_input(repair.to_at_ms + 999, time_zone)
+    return form
 
 
 async def _load_calendar(context: Context) -> tuple[tick_calendar.Calendar, str]:

@@ -10,7 +10,8 @@ from typing import Final
 
 from anvilmq import errors
 from anvilmq.tooling import retry_consent, retry_plans
-from anvilmq_dashboard.presentation import formats, remedies
+from anvilmq.tooling.action_pages import ActionResult
+from anvilmq_dashboard.presentation import formats, outcomes
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
@@ -28,44 +29,40 @@ _REJECTIONS: Final = (
 """The errors of a preview that the action itself will report."""
 
 
-def warnings(later_steps: Sequence[str], others: Sequence[str]) -> str:
-    """Return the sentences to append to the confirmation of a retry, each with a leading space.
+def list_warnings(later_steps: Sequence[str], others: Sequence[str]) -> list[str]:
+    """Return the warnings of a retry.
 
     Args:
         later_steps: The steps that ran after the failure that is being retried. The retry does not
             undo their effects.
         others: The broker's other warnings.
     """
-    return formats.later_steps(later_steps) + "".join(
-        f" Warning: {remedies.with_buttons(text).removesuffix('.')}." for text in others
-    )
+    if not later_steps:
+        return list(others)
+    names = ", ".join(later_steps)
+    return [f"these later steps had already run, and are not undone: {names}", *others]
 
 
-def confirmed(context: Context, *, repeats_completed: bool = False) -> retry_consent.Accepts:
+def warnings(later_steps: Sequence[str], others: Sequence[str]) -> str:
+    """Return the warnings of a retry as sentences, each with a leading space."""
+    result = ActionResult(warnings=list_warnings(later_steps, others))
+    return "".join(f" {sentence}" for sentence in outcomes.details(result))
+
+
+def confirmed(context: Context, shown: types.Job | None = None) -> retry_consent.Accepts:
     """Accept the broker's objections if the user has confirmed a dialog that showed them.
 
-    Repeating a completed job also needs `repeats_completed`, because the job may have completed
-    after the dialog was shown.
+    A completed job is repeated only if `shown` has completed, because the job may have completed
+    since it was read.
     """
+    was_completed = shown is not None and shown.state == types.JOB_STATE_COMPLETED
 
     def accepts(error: errors.CallError) -> bool:
-        if retry_consent.cause(error) == retry_consent.COMPLETED and not repeats_completed:
+        if retry_consent.cause(error) == retry_consent.COMPLETED and not was_completed:
             return False
         return bool(context.param("confirmed"))
 
     return accepts
-
-
-def _was_shown_completed(context: Context) -> bool:
-    return context.param("state") == "completed"
-
-
-async def retry_job(context: Context, job_id: str) -> str:
-    """Retry a job, and return the confirmation with any warnings from the broker."""
-    accepts = confirmed(context, repeats_completed=_was_shown_completed(context))
-    request = job_api.RetryJobRequest(job_id=job_id)
-    response = await retry_consent.send(context.admin.retry_job, request, accepts)
-    return f"The job will run again.{warnings(response.later_steps, response.warnings)}"
 
 
 async def restart_job(context: Context, job_id: str) -> str:
@@ -78,19 +75,6 @@ async def restart_job(context: Context, job_id: str) -> str:
     return f"The job will run again from its first step.{warnings(response.later_steps, response.warnings)}"
 
 
-async def redrive_job(context: Context, job_id: str) -> str:
-    """Run a failed job again, and return the confirmation with any warnings.
-
-    `job_id` is its follow-up job in a dead-letter queue. The broker deletes the follow-up job and
-    retries the failed job. If the failed job has been removed, the broker recreates it.
-    """
-    request = job_api.RedriveJobRequest(job_id=job_id)
-    job = await retry_consent.send(context.admin.redrive_job, request, confirmed(context))
-    if job.already_retried:
-        return "The job had already been retried, so only its dead letter was deleted."
-    return f"Sent the job back to {job.queue}.{warnings(job.later_steps, job.warnings)}"
-
-
 async def retry_flow(context: Context, flow_id: str) -> str:
     """Retry a flow's failed and cancelled jobs, and return the confirmation with any warnings from
     the broker.
@@ -100,11 +84,10 @@ async def retry_flow(context: Context, flow_id: str) -> str:
     return f"Retried {formats.plural(response.retried_count, 'job')}.{warnings(response.later_steps, response.warnings)}"
 
 
-async def retry_step(context: Context, job_id: str) -> str:
+async def retry_step(context: Context, step: types.Job) -> str:
     """Retry a step and the steps after it, and return the confirmation."""
-    accepts = confirmed(context, repeats_completed=_was_shown_completed(context))
-    request = job_api.RetryJobRequest(job_id=job_id)
-    response = await retry_consent.send(context.admin.retry_job, request, accepts)
+    request = job_api.RetryJobRequest(job_id=step.job_id)
+    response = await retry_consent.send(context.admin.retry_job, request, confirmed(context, step))
     if response.state in (types.JOB_STATE_FAILED, types.JOB_STATE_CANCELLED):
         return "The step was reset, but its conditions or inputs still keep it from running."
     return f"The step and the steps after it will run again.{warnings(response.later_steps, response.warnings)}"
@@ -147,14 +130,6 @@ async def describe_flow_retry(context: Context) -> str:
         "The failed steps and every step after them will run again. Other steps keep their results."
     )
     return rule + await _preview_retry(context, flow_api.RetryFlowRequest(flow_id=flow_id))
-
-
-async def describe_job_retry(context: Context) -> str:
-    """Return the warnings to confirm before the job in the URL is retried, or "" without any."""
-    text = await preview_job(context, "retry", context.param("id"))
-    if _was_shown_completed(context):
-        return f"This job has completed, so a retry repeats its work.{text}"
-    return text.lstrip()
 
 
 async def describe_redrive(context: Context) -> str:

@@ -39,10 +39,17 @@ async def perform(context: Context) -> Response:
             return await _ask(context, name, warnings)
     # The broker finds recent manual runs by sorting their keys.
     run_key = f"dashboard-{context.info.now_at_ms}-{secrets.token_hex(4)}"
-    await context.admin.trigger_scheduler(
+    stored = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=name))
+    time_zone = stored.scheduler.spec.schedule.time_zone or "UTC"
+    run = await context.admin.trigger_scheduler(
         scheduler_api.TriggerSchedulerRequest(name=name, run_key=run_key)
     )
-    return context.render("done.html", message=f"Started a run of {name}.")
+    day = tick_history.local_time(context.info.now_at_ms, time_zone).date()
+    return context.render(
+        "done.html",
+        message=f"Started a run of {name} for {day} in {time_zone}.",
+        link=f"/flows/{run.flow_id}" if run.flow_id else f"/jobs/{run.job_id}",
+    )
 
 
 async def _ask(context: Context, name: str, warnings: list[str]) -> Response:

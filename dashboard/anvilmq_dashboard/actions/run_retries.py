@@ -11,7 +11,8 @@ from starlette.responses import Response
 
 from anvilmq import errors
 from anvilmq.tooling import run_parameters, run_times
-from anvilmq_dashboard.actions import retries
+from anvilmq_dashboard.actions import jobs, retries
+from anvilmq_dashboard.presentation import outcomes
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
@@ -57,9 +58,8 @@ async def perform(context: Context) -> Response:
 
 
 async def _load(context: Context, job_id: str) -> Run:
-    request = job_api.GetJobRequest(job_id=job_id, view=types.JOB_VIEW_BASIC)
     try:
-        job = (await context.admin.get_job(request)).job
+        job = await jobs.load(context, job_id)
     except (errors.NotFound, errors.PermissionDenied) as error:
         return Run(job_id, problem=error.message)
     if not context.can("admin", job.queue):
@@ -95,4 +95,4 @@ async def _describe(context: Context, job: types.Job) -> str:
 async def _retry(context: Context, job: types.Job) -> str:
     if job.flow_id:
         return await retries.retry_flow(context, job.job_id)
-    return await retries.retry_job(context, job.job_id)
+    return outcomes.describe("retry", await jobs.VERBS["retry"](context, job))

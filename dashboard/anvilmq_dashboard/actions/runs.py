@@ -24,6 +24,7 @@ from anvilmq_proto.v1.flow_service_pb2 import RunTime
 
 _TIME_INPUTS: Final = {"run_time_ms": "at", "time_zone": "time_zone"}
 """The form's input for each field of the request."""
+_EXAMPLES: Final = {"integer": "a whole number, such as 12", "number": "a number, such as 1.5"}
 
 
 class Field(NamedTuple):
@@ -66,7 +67,10 @@ class Field(NamedTuple):
         try:
             msgspec.json.decode(encoded)
         except (msgspec.DecodeError, RecursionError) as error:
-            raise ValueError(f"Enter a JSON {self.type}. {error}.") from None
+            if self.type in _EXAMPLES:
+                raise ValueError(f"Enter {_EXAMPLES[self.type]}.") from None
+            problem = str(error).removeprefix("JSON is malformed: ")
+            raise ValueError(f"Enter a JSON {self.type}: {problem}.") from None
         return msgspec.Raw(encoded)
 
 
@@ -136,8 +140,6 @@ def _repeat_time(earlier: EarlierRun) -> tuple[dict[str, str], str]:
     the run starts.
     """
     run_time = earlier.time
-    if not run_time.at_ms:
-        return {}, "This broker is too old to repeat a run's time, so the new run is for today."
     warning = ""
     if not earlier.flow.run_time.time_zone:
         warning = " That run did not record its time zone, so check the one below."
@@ -275,13 +277,14 @@ def _check_old_dates(
         return {}
     form["checked_date"] = new_date
     message = (
-        f"This still has the date {old_date}, but the new run is for {new_date}. "
+        f"This still has its value for {old_date}, but the new run is for {new_date}. "
         "Change it, or click Start again to keep it."
     )
     return {
         f"param-{name}": message
         for name in earlier.unchanged(values)
-        if old_date in earlier.values[name] and name not in earlier.expressions
+        if name not in earlier.expressions
+        and (old_date in earlier.values[name] or name in earlier.from_previous_tick)
     }
 
 

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from anvilmq import errors
-from anvilmq.tooling import proto_values, retry_consent
-from anvilmq_dashboard.actions import retries
-from anvilmq_dashboard.presentation import formats
+from anvilmq.tooling import proto_values
+from anvilmq.tooling.action_pages import ActionResult
+from anvilmq_dashboard.actions import jobs, retries
+from anvilmq_dashboard.presentation import formats, outcomes
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import job_service_pb2 as job_api
@@ -22,79 +24,63 @@ from anvilmq_proto.v1 import types_pb2 as types
 
 
 async def perform(context: Context) -> Response:
+    """Ask for confirmation if the action needs it, and otherwise apply it."""
     action = context.choice("action", ACTIONS)
-    if action.describe and not context.param("confirmed"):
-        verb, subject = context.param("action").split("-")
-        if effect := await action.describe(context):
-            return context.render("confirm.html", verb=verb, subject=subject, effect=effect)
+    verb, subject = context.param("action").split("-")
+    version = await action.version(context) if action.version else ""
+    if version and context.param("seen") not in ("", version):
+        raise HTTPException(
+            409, "This has changed since the page showed it, so nothing was done. Check it again."
+        )
+    describe = None if context.param("confirmed") else action.describe
+    if describe and (effect := await describe(context)):
+        return context.render(
+            "confirm.html", verb=verb, subject=subject, effect=effect, version=version
+        )
     return context.render("done.html", message=await action.run(context, context.param("id")))
 
 
-def audit_reason(context: Context, verb: str) -> str:
-    """Return the reason that the broker stores with a pause or cancellation."""
-    name = context.info.caller.name
-    return f"{verb} in the dashboard{f' by {name}' if name else ''}."
+async def _act_on_job(verb: str, context: Context, job_id: str) -> str:
+    result = await jobs.VERBS[verb](context, await jobs.load(context, job_id))
+    return outcomes.describe(verb, result)
 
 
-async def _promote_job(context: Context, job_id: str) -> str:
-    await context.admin.promote_job(job_api.PromoteJobRequest(job_id=job_id))
-    return "The job is now due."
-
-
-async def _cancel_job(context: Context, job_id: str) -> str:
-    response = await context.admin.cancel_job(
-        job_api.CancelJobRequest(job_id=job_id, reason=audit_reason(context, "Cancelled"))
-    )
-    if response.ended_before:
-        return "The job had already finished."
-    if response.signalled and response.state != types.JOB_STATE_ACTIVE:
-        return "The job will be cancelled when its compensation or clean-up has finished."
-    return "Asked the worker to stop the job." if response.signalled else "Cancelled the job."
+async def _retry_step(context: Context, job_id: str) -> str:
+    return await retries.retry_step(context, await jobs.load(context, job_id))
 
 
 async def _stop_job(context: Context, job_id: str) -> str:
-    reason = audit_reason(context, "Cancelled")
-    await context.admin.cancel_job(
-        job_api.CancelJobRequest(job_id=job_id, reason=reason, force=True)
+    request = job_api.CancelJobRequest(
+        job_id=job_id, reason=context.reason("Cancelled"), force=True
     )
+    response = await context.admin.cancel_job(request)
+    if response.ended_before:
+        return "The job had already finished."
+    if response.signalled:
+        return "Asked the job to stop without its compensation or clean-up."
     return "Cancelled the job without waiting for its compensation or clean-up."
 
 
-async def _delete_job(context: Context, job_id: str) -> str:
-    response = await context.admin.delete_job(job_api.DeleteJobRequest(job_id=job_id))
-    return f"Deleted {formats.plural(response.deleted_count, 'job')}."
-
-
-async def _approve_step(context: Context, job_id: str) -> str:
-    await context.admin.signal_job(
-        job_api.SignalJobRequest(job_id=job_id, name=context.param("signal"))
+async def _cancel_flow(context: Context, flow_id: str, *, force: bool = False) -> str:
+    root = await jobs.load(context, flow_id)
+    request = flow_api.CancelFlowRequest(
+        flow_id=flow_id, reason=context.reason("Cancelled"), force=force
     )
-    return f"Approved {context.param('signal')}."
-
-
-async def _cancel_flow(context: Context, flow_id: str) -> str:
-    response = await context.admin.cancel_flow(
-        flow_api.CancelFlowRequest(flow_id=flow_id, reason=audit_reason(context, "Cancelled"))
-    )
-    stopping = (
-        f" Asked workers to stop {response.signalled_count:,} more."
-        if response.signalled_count
-        else ""
-    )
-    return f"Cancelled {formats.plural(response.cancelled_count, 'job')}.{stopping}"
-
-
-async def _stop_flow(context: Context, flow_id: str) -> str:
-    reason = audit_reason(context, "Cancelled")
-    await context.admin.cancel_flow(
-        flow_api.CancelFlowRequest(flow_id=flow_id, reason=reason, force=True)
-    )
-    return "Cancelled the flow without waiting for its clean-up."
+    response = await context.admin.cancel_flow(request)
+    result = ActionResult(changed=response.cancelled_count, signalled=response.signalled_count)
+    if not result.processed:
+        return "The flow had already finished."
+    if not root.jobless:
+        return outcomes.describe("cancel", result)
+    # The counts of a graph include its root and its loops, which users do not see as jobs.
+    if result.signalled:
+        return "Asked the flow to stop. It is cancelled when its running steps have ended."
+    return "Cancelled the flow."
 
 
 async def _pause_queue(context: Context, queue: str) -> str:
     await context.admin.pause_queue(
-        queue_api.PauseQueueRequest(queue=queue, reason=audit_reason(context, "Paused"))
+        queue_api.PauseQueueRequest(queue=queue, reason=context.reason("Paused"))
     )
     return f"Paused {queue}."
 
@@ -118,23 +104,6 @@ async def _resume_group(context: Context, group: str) -> str:
     return f"Resumed {group}."
 
 
-async def _retry_group(context: Context, group: str) -> str:
-    """Retry the job that halted a group, resume the group, and return the confirmation."""
-    if job_id := (await _load_group(context)).halted_by_job_id:
-        # Retry before resuming, so that the group's later jobs cannot overtake this one.
-        try:
-            await context.admin.retry_job(job_api.RetryJobRequest(job_id=job_id))
-        except errors.JobStateConflict as error:
-            # Any other conflict means that the job has already been retried.
-            if retry_consent.cause(error) in (
-                retry_consent.LATER_STEPS,
-                retry_consent.FAILED_CHILD,
-            ):
-                raise
-        return await _resume_group(context, group)
-    return f"{group} is no longer halted."
-
-
 async def _suspend_scheduler(context: Context, name: str) -> str:
     response = await context.admin.set_scheduler_suspended(
         scheduler_api.SetSchedulerSuspendedRequest(name=name, suspended=True)
@@ -146,7 +115,10 @@ async def _resume_scheduler(context: Context, name: str) -> str:
     await context.admin.set_scheduler_suspended(
         scheduler_api.SetSchedulerSuspendedRequest(name=name, suspended=False)
     )
-    return f"Resumed {name}."
+    return (
+        f"Resumed {name}. Any ticks of its suspension were skipped. "
+        "To run them, click “Repair” and select “Were skipped”."
+    )
 
 
 async def _cancel_repair(context: Context, name: str) -> str:
@@ -158,8 +130,7 @@ async def _cancel_repair(context: Context, name: str) -> str:
 
 async def _dismiss_repair(context: Context, name: str) -> str:
     # The same call cancels a running repair, which someone may have started since the page loaded.
-    response = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=name))
-    if response.scheduler.health.repair.state == types.REPAIR_STATE_RUNNING:
+    if (await _load_repair(context)).state == types.REPAIR_STATE_RUNNING:
         raise HTTPException(409, f"Another repair of {name} has been started.")
     await context.admin.cancel_repair(scheduler_api.CancelRepairRequest(name=name))
     return f"Dismissed the repair of {name}."
@@ -168,14 +139,15 @@ async def _dismiss_repair(context: Context, name: str) -> str:
 async def _describe_suspension(context: Context) -> str:
     """Preview a suspension as an edit, because only an edit has a dry run."""
     name = context.param("id")
+    sentences = [f"The ticks of {name} are skipped until you resume it. They do not run later."]
     # The suspension itself reports any error, and needs fewer scopes than an edit.
     with suppress(errors.CallError):
         stored = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=name))
         edited = scheduler_api.Scheduler(name=name, spec=stored.scheduler.spec)
         edited.spec.suspended = True
         request = scheduler_api.UpsertSchedulerRequest(scheduler=edited, dry_run=True)
-        return " ".join((await context.admin.upsert_scheduler(request)).warnings)
-    return ""
+        sentences += (await context.admin.upsert_scheduler(request)).warnings
+    return " ".join(sentences)
 
 
 async def _describe_repair_cancellation(_context: Context) -> str:
@@ -186,45 +158,67 @@ async def _describe_repair_cancellation(_context: Context) -> str:
     )
 
 
+async def _describe_job_retry(context: Context) -> str:
+    """Return what to confirm before the job in the URL is retried, or "" if there is nothing."""
+    job = await jobs.load(context, context.param("id"))
+    warnings = await retries.preview_job(context, "retry", job.job_id)
+    if job.state == types.JOB_STATE_COMPLETED:
+        return (
+            f"Job {jobs.name_of(job)} has completed, "
+            f"so a retry repeats its work and replaces its result.{warnings}"
+        )
+    return warnings.lstrip()
+
+
+async def _name_job(context: Context) -> str:
+    return jobs.name_of(await jobs.load(context, context.param("id")))
+
+
 async def _describe_job_restart(context: Context) -> str:
-    return f"The saved steps, signals and called jobs of {context.param('id')} will be deleted. Every step will run again."
+    return f"The saved steps, signals and called jobs of {await _name_job(context)} will be deleted. Every step will run again."
 
 
 async def _describe_job_cancellation(context: Context) -> str:
-    return f"Job {context.param('id')} will not run. If it is running, its worker will be asked to stop."
+    return f"Job {await _name_job(context)} will not run. If it is running, its worker will be asked to stop."
 
 
 async def _describe_job_stop(context: Context) -> str:
-    return f"Job {context.param('id')} will be cancelled now. The rest of its compensation or clean-up will not run."
+    return f"Job {await _name_job(context)} will be cancelled now. The rest of its compensation or clean-up will not run."
 
 
 async def _describe_job_deletion(context: Context) -> str:
     descendants = ""
     with suppress(errors.FlowNotFound):
-        request = flow_api.GetFlowRequest(job_id=context.param("id"), depth=30, max_children=1_000)
-        nodes = list(proto_values.walk((await context.admin.get_flow(request)).root))
+        nodes = await _load_nodes(context)
         bound = "more than " if any(node.truncated for node in nodes) else ""
         if bound or len(nodes) > 1:
             descendants = f" and {bound}{formats.plural(len(nodes) - 1, 'descendant')}"
-    return f"Job {context.param('id')}{descendants} will be deleted. This cannot be undone."
-
-
-async def _describe_approval(context: Context) -> str:
-    return f"The step {context.param('signal')} will complete, and the steps that wait for it can start."
+    return f"Job {await _name_job(context)}{descendants} will be deleted. This cannot be undone."
 
 
 async def _describe_flow_cancellation(context: Context) -> str:
+    nodes = await _load_nodes(context)
+    flow = jobs.name_of(nodes[0].job)
+    if any(node.step.cleanup for node in nodes):
+        return (
+            f"The unfinished steps of {flow} will be cancelled, "
+            "and then the clean-up steps will run."
+        )
+    # A graph or a loop is not a job of its own, unless it is waiting to start its steps.
+    unfinished = [
+        node
+        for node in nodes
+        if not node.job.finished_at_ms and not (node.job.jobless and node.children)
+    ]
+    noun = "unfinished step" if nodes[0].job.jobless else "unfinished job"
+    bound = "At least " if any(node.truncated for node in nodes) else ""
+    return f"{bound}{formats.plural(len(unfinished), noun)} of {flow} will be cancelled."
+
+
+async def _load_nodes(context: Context) -> list[flow_api.FlowTree]:
+    """Return the job in the URL, followed by its descendants."""
     request = flow_api.GetFlowRequest(job_id=context.param("id"), depth=30, max_children=1_000)
-    flow = await context.admin.get_flow(request)
-    if any(node.step.cleanup for node in proto_values.walk(flow.root)):
-        return "The unfinished steps will be cancelled, and then the clean-up steps will run."
-    unfinished = (
-        flow.counts.waiting
-        + flow.counts.delayed
-        + flow.counts.active
-        + flow.counts.waiting_children
-    )
-    return f"{formats.plural(unfinished, 'unfinished job')} will be cancelled."
+    return list(proto_values.walk((await context.admin.get_flow(request)).root))
 
 
 async def _describe_flow_stop(_context: Context) -> str:
@@ -240,7 +234,10 @@ async def _describe_queue_pause(context: Context) -> str:
 
 async def _describe_group_skip(context: Context) -> str:
     group = await _load_group(context)
-    return f"{group.group_id} will continue with {formats.plural(group.pending, 'job')}, without the job that failed."
+    if not group.halted_by_job_id:
+        raise HTTPException(409, f"{group.group_id} is no longer halted.")
+    pending = formats.plural(group.pending, "job")
+    return f"{group.group_id} will continue with {pending}, without job {group.halted_by_job_id}."
 
 
 async def _load_group(context: Context) -> queue_api.Group:
@@ -248,36 +245,59 @@ async def _load_group(context: Context) -> queue_api.Group:
     return (await context.admin.get_group(request)).group
 
 
+async def _load_repair(context: Context) -> types.Repair:
+    request = scheduler_api.GetSchedulerRequest(name=context.param("id"))
+    return (await context.admin.get_scheduler(request)).scheduler.health.repair
+
+
+async def _job_version(context: Context) -> str:
+    return jobs.version_of(await jobs.load(context, context.param("id")))
+
+
+async def _group_version(context: Context) -> str:
+    with suppress(errors.NotFound):
+        return (await _load_group(context)).halted_by_job_id or "none"
+    return "none"
+
+
+async def _repair_version(context: Context) -> str:
+    return str((await _load_repair(context)).started_at_ms)
+
+
 class Action(NamedTuple):
-    """`run` returns a message for the user. If `describe` is set, the user must confirm its
-    description first, unless that is empty.
+    """An action on the item in the URL.
+
+    Attributes:
+        run: Applies the action, and returns a message for the user.
+        describe: Returns what the user must confirm first, or "" if there is nothing.
+        version: Identifies the state of the item. The action is refused if the page or the
+            confirmation has shown another one, which the URL has as `seen`.
     """
 
     run: Callable[[Context, str], Awaitable[str]]
     describe: Callable[[Context], Awaitable[str]] | None = None
+    version: Callable[[Context], Awaitable[str]] | None = None
 
 
 ACTIONS: Final = {
-    "retry-job": Action(retries.retry_job, retries.describe_job_retry),
-    "restart-job": Action(retries.restart_job, _describe_job_restart),
-    "redrive-job": Action(retries.redrive_job, retries.describe_redrive),
-    "promote-job": Action(_promote_job),
-    "cancel-job": Action(_cancel_job, _describe_job_cancellation),
+    "retry-job": Action(partial(_act_on_job, "retry"), _describe_job_retry, _job_version),
+    "restart-job": Action(retries.restart_job, _describe_job_restart, _job_version),
+    "redrive-job": Action(partial(_act_on_job, "redrive"), retries.describe_redrive),
+    "promote-job": Action(partial(_act_on_job, "promote")),
+    "cancel-job": Action(partial(_act_on_job, "cancel"), _describe_job_cancellation),
     "stop-job": Action(_stop_job, _describe_job_stop),
-    "delete-job": Action(_delete_job, _describe_job_deletion),
-    "retry-flow": Action(retries.retry_flow, retries.describe_flow_retry),
-    "retry-step": Action(retries.retry_step, retries.describe_step_retry),
-    "approve-step": Action(_approve_step, _describe_approval),
+    "delete-job": Action(partial(_act_on_job, "delete"), _describe_job_deletion, _job_version),
+    "retry-flow": Action(retries.retry_flow, retries.describe_flow_retry, _job_version),
+    "retry-step": Action(_retry_step, retries.describe_step_retry, _job_version),
     "cancel-flow": Action(_cancel_flow, _describe_flow_cancellation),
-    "stop-flow": Action(_stop_flow, _describe_flow_stop),
+    "stop-flow": Action(partial(_cancel_flow, force=True), _describe_flow_stop),
     "pause-queue": Action(_pause_queue, _describe_queue_pause),
     "resume-queue": Action(_resume_queue),
     "pause-group": Action(_pause_group),
-    "resume-group": Action(_resume_group),
-    "retry-group": Action(_retry_group),
-    "skip-job": Action(_resume_group, _describe_group_skip),
+    "resume-group": Action(_resume_group, version=_group_version),
+    "skip-job": Action(_resume_group, _describe_group_skip, _group_version),
     "suspend-scheduler": Action(_suspend_scheduler, _describe_suspension),
     "resume-scheduler": Action(_resume_scheduler),
-    "cancel-repair": Action(_cancel_repair, _describe_repair_cancellation),
+    "cancel-repair": Action(_cancel_repair, _describe_repair_cancellation, _repair_version),
     "dismiss-repair": Action(_dismiss_repair),
 }

@@ -68,3 +68,9 @@ def _parse_time(option: str, text: str) -> date:
 
 def midnight(day: date) -> str:
     return f"{day.isoformat()}T00:00"
+
+
+def to_input(at_ms: int, time_zone: str) -> str:
+    """Return a time as the value of an input, rounded down to a second."""
+    local = tick_history.local_time(at_ms, time_zone)
+    return local.replace(tzinfo=None).isoformat(timespec="seconds")

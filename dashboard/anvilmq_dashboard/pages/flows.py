@@ -65,7 +65,15 @@ async def approvals(context: Context) -> Response:
     page, queues = await asyncio.gather(
         context.admin.list_approvals(request), lookups.list_queues(context)
     )
-    return context.render("approvals.html", page=page, queues=queues.queues)
+    flow_ids = list({approval.flow_id for approval in page.approvals})
+    flows = await run_parameters.fetch(context.admin, flow_ids)
+    return context.render(
+        "approvals.html",
+        page=page,
+        queues=queues.queues,
+        labels=run_parameters.labels(flows),
+        times=run_times.by_flow(flows),
+    )
 
 
 async def show(context: Context) -> Response:

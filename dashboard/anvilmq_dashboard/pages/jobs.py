@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
+from starlette.exceptions import HTTPException
 from starlette.responses import RedirectResponse, Response
 
 from anvilmq.tooling import timeline
@@ -25,8 +26,11 @@ _LATER_SCAN: Final = 5_000
 
 async def index(context: Context) -> Response:
     """List the jobs that match the filters, or redirect to a job if the search text is its ID."""
-    job_filter = filters.jobs(context)
-    job = await lookups.find_job(context, job_filter.search)
+    try:
+        job_filter = filters.jobs(context)
+    except HTTPException as error:
+        return await _show_invalid_filter(context, error.detail)
+    job = await lookups.find_job(context, job_filter.search.upper())
     if not job:
         job = await lookups.find_by_custom_id(context, job_filter)
     if job:
@@ -61,6 +65,20 @@ async def index(context: Context) -> Response:
         counts=counts,
         selected=selected,
         has_dead_letters=job_filter.queue in dead_letter_queues,
+    )
+
+
+async def _show_invalid_filter(context: Context, problem: str) -> Response:
+    """Show the filters without a list, so that the user can correct them."""
+    return context.render(
+        "jobs.html",
+        status=400,
+        page=job_api.ListJobsResponse(),
+        listing=job_api.ListJobsRequest(),
+        queues=(await lookups.list_queues(context)).queues,
+        counts=None,
+        selected=filters.selected(context, "job"),
+        problem=problem,
     )
 
 

@@ -17,7 +17,7 @@ from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 from anvilmq_proto.v1 import types_pb2 as types
 
 MAX_QUEUES: Final = 1_000
-ERROR_SCAN: Final = 1_000
+_RECENT_ERROR_SCAN: Final = 200
 _RECENT_MS: Final = 5 * 60_000
 _MAX_CHARTED_QUEUES: Final = 20
 
@@ -90,23 +90,13 @@ async def report_on(context: Context, queue: queue_api.Queue) -> QueueReport:
                 finished_after_at_ms=context.info.now_at_ms - _RECENT_MS,
             )
         )
-    pages = [await group_errors(context, job_filter, scan_limit=200) for job_filter in filters]
-    recent_errors = error_groups.combine(chain.from_iterable(page.error_groups for page in pages))
-    return QueueReport(queue, latest_failure, halting_job, recent_errors)
-
-
-async def group_errors(
-    context: Context, job_filter: job_api.JobFilter, scan_limit: int = ERROR_SCAN
-) -> job_api.ListJobsResponse:
-    request = job_api.ListJobsRequest(
-        filter=job_filter,
-        group_errors=True,
-        scan_limit=scan_limit,
-        page_token=context.param("page"),
-    )
-    page = await context.admin.list_jobs(request)
-    groups = error_groups.combine(page.error_groups)
-    return job_api.ListJobsResponse(error_groups=groups, next_page_token=page.next_page_token)
+    parts: list[job_api.ErrorGroup] = []
+    for job_filter in filters:
+        listing = job_api.ListJobsRequest(
+            filter=job_filter, group_errors=True, scan_limit=_RECENT_ERROR_SCAN
+        )
+        parts += (await context.admin.list_jobs(listing)).error_groups
+    return QueueReport(queue, latest_failure, halting_job, error_groups.combine(parts))
 
 
 async def load_activity(context: Context, queues: Sequence[queue_api.Queue]) -> Activity:

@@ -31,9 +31,11 @@ async def show(context: Context) -> Response:
         ),
         _list_approvals(context),
     )
-    queues = sorted(page.queues, key=health.urgency)[:_SHOWN_QUEUES]
+    queues = sorted(page.queues, key=health.urgency)
     troubled = [queue for queue in queues if health.queue_problems(queue) or queue.counts.failed]
-    reports = await asyncio.gather(*(lookups.report_on(context, queue) for queue in troubled))
+    reports = await asyncio.gather(
+        *(lookups.report_on(context, queue) for queue in troubled[:_SHOWN_QUEUES])
+    )
     old = [
         report
         for report in reports
@@ -46,7 +48,8 @@ async def show(context: Context) -> Response:
     return context.render(
         "overview.html",
         page=page,
-        queues=queues,
+        queues=queues[:_SHOWN_QUEUES],
+        other_queues=sorted(troubled[_SHOWN_QUEUES:], key=lambda queue: -queue.counts.failed),
         workers=workers,
         schedulers=schedulers,
         failing_schedulers=groups["failing"],

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from anvilmq import errors
 from anvilmq.tooling import failed_steps, proto_values, run_parameters, run_times, workspace_expiry
-from anvilmq_dashboard.pages import flow_templates
+from anvilmq_dashboard.pages import flow_templates, lookups
 from anvilmq_dashboard.web.context import Context
 from anvilmq_dashboard.web.step_paths import step_path
 from anvilmq_proto.v1 import job_service_pb2 as job_api
@@ -16,6 +16,7 @@ from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.flow_service_pb2 import GetFlowResponse
 
 _MAX_FAILED_LOGS: Final = 3
+_MAX_WAITING_QUEUES: Final = 5
 
 
 class Log(NamedTuple):
@@ -32,6 +33,7 @@ class RunDetails(NamedTuple):
         time: The time that the run is for, as text.
         logs: The logs of the first failed jobs.
         files_expire_ms: When the workspace of an unsuccessful run expires, or 0.
+        waiting: One waiting job from each of the run's first queues, with its reason.
     """
 
     root: types.Job
@@ -44,6 +46,7 @@ class RunDetails(NamedTuple):
     lacks_defaults: bool
     logs: list[Log]
     files_expire_ms: int
+    waiting: list[types.Job]
 
 
 async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
@@ -75,7 +78,19 @@ async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
         lacks_defaults=lacks_defaults,
         logs=failed_logs,
         files_expire_ms=await workspace_expiry.fetch_ms(context.admin, flow.root),
+        waiting=await _load_waiting(context, jobs),
     )
+
+
+async def _load_waiting(context: Context, jobs: Sequence[types.Job]) -> list[types.Job]:
+    """Read some waiting jobs again, because the jobs of a tree do not say why they wait."""
+    by_queue: dict[str, str] = {}
+    for job in jobs:
+        if job.state == types.JOB_STATE_WAITING and not job.jobless:
+            by_queue.setdefault(job.queue, job.job_id)
+    job_ids = list(by_queue.values())[:_MAX_WAITING_QUEUES]
+    loaded = await asyncio.gather(*(lookups.find_job(context, job_id) for job_id in job_ids))
+    return [job for job in loaded if job is not None and job.wait.reason]
 
 
 def _failed_jobs_by_relevance(flow: GetFlowResponse, *, cause_id: str) -> list[types.Job]:

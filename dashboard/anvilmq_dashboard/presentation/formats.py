@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cache, partial
 from itertools import accumulate
@@ -24,6 +24,7 @@ _MAX_INDENTED_DEPTH: Final = 20
 _END_OF_YEAR_9999_MS: Final = 253_402_300_799_999
 _OUTCOME_LENGTH: Final = 160
 _FAILED_CHILDREN: Final = re.compile(r"^(child .*?\) failed: )+")
+_PARTIAL_WORD: Final = re.compile(r"\s\S{0,30}$|\S$")
 _COLOUR_CODE: Final = re.compile(r"\x1b\[[0-9;]*m")
 _LABELS: Final = {
     "awaiting_signal": "Awaiting approval",
@@ -31,6 +32,7 @@ _LABELS: Final = {
     "internal_error": "Internal error",
     "non_retryable": "Not retryable",
     "max_starts": "Started too many times",
+    "waiting_children": "Waiting for children",
 }
 
 
@@ -82,7 +84,14 @@ def outcome(job: types.Job) -> str:
 
 def shorten(text: str) -> str:
     text = strip_colours(text)
-    return text if len(text) <= _OUTCOME_LENGTH else f"{text[:_OUTCOME_LENGTH]}…"
+    if len(text) <= _OUTCOME_LENGTH:
+        return text
+    return f"{_PARTIAL_WORD.sub('', text[: _OUTCOME_LENGTH + 1])}…"
+
+
+def step_status(step: flow_steps.FlowStep) -> str:
+    is_rejected = step.node.HasField("decision") and not step.node.decision.approved
+    return "rejected" if is_rejected else step.status
 
 
 def payload_start(data: bytes) -> str:
@@ -163,18 +172,8 @@ FILTERS: Final[dict[str, Callable[..., Any]]] = {
     "preview": preview,
     "relative": relative,
     "state": state_name,
+    "step_status": step_status,
     "strip_colours": strip_colours,
     "sum_counts": sum_counts,
     "tick": lambda job: run_times.describe(RunTime(at_ms=job.tick_at_ms)),
 }
-
-
-def later_steps(names: Sequence[str]) -> str:
-    """Return the warning to append to the confirmation of a retry, or "" if no step ran after the
-    failure.
-    """
-    return (
-        f" These later steps had already run, and are not undone: {', '.join(names)}."
-        if names
-        else ""
-    )

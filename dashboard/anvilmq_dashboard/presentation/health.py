@@ -65,7 +65,10 @@ def of_queue(queue: Queue) -> Status:
         return problems[-1]
     if limits := health.queue_conditions(queue):
         return Status(limits[0], "neutral")
-    return Status("running", "success") if queue.connected_workers else Status("idle", "neutral")
+    if queue.connected_workers:
+        return Status("running", "success")
+    # This is no problem yet, because a pool may start a worker when the jobs are due.
+    return Status("no_worker" if queue.counts.delayed else "idle", "neutral")
 
 
 def urgency(queue: Queue) -> tuple[bool, bool, bool]:

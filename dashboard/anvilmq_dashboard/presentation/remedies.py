@@ -63,7 +63,7 @@ def notes_of(planned: scheduler_api.PlannedTick) -> list[str]:
 def describe_note(note: scheduler_api.PlanNote) -> str:
     """Return a note's text, followed by its remedy."""
     parts = [with_buttons(note.text).removesuffix(".")] if note.text else []
-    if button := REPAIR_OPTIONS.get(_inclusion(note)):
+    if button := REPAIR_OPTIONS.get(inclusion_name(note.include)):
         parts.append(f"click “{button}” to run it")
     if note.from_start:
         parts.append(_FROM_START)
@@ -80,5 +80,6 @@ def options_of(plan: scheduler_api.RepairSchedulerResponse) -> dict[str, str]:
     }
 
 
-def _inclusion(note: scheduler_api.PlanNote) -> str:
-    return proto_values.enum_name(scheduler_api.RepairInclusion, note.include).replace("_", "-")
+def inclusion_name(inclusion: int) -> str:
+    """Return the field of the repair's form for a RepairInclusion."""
+    return proto_values.enum_name(scheduler_api.RepairInclusion, inclusion).replace("_", "-")

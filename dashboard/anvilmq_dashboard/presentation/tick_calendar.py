@@ -16,7 +16,6 @@ DAY_COUNT: Final = 400
 OUTCOMES: Final = ("failed", "missed", "cancelled", "skipped", "unfinished", "completed")
 """The outcomes that a day counts, worst first."""
 _RECENT_DAYS: Final = 31
-_MONTHS_PER_ROW: Final = 6
 _MONTHS: Final = 12
 _MIN_SHARE: Final = 0.15
 
@@ -109,11 +108,11 @@ class Calendar:
 
     @property
     def months(self) -> list[Month]:
-        """The last twelve months, or the last six if they hold the whole history."""
+        """The months since the first tick, up to twelve."""
         # A tick can be dated after today if the schedule's time zone has been changed.
         last = _month_number(max([self.today, *self._days]))
         first = _month_number(min([self.today, *self._days]))
-        count = _MONTHS_PER_ROW if last - first < _MONTHS_PER_ROW else _MONTHS
+        count = min(last - first + 1, _MONTHS)
         return [self._month(number) for number in range(last - count + 1, last + 1)]
 
     @property

@@ -1,19 +1,22 @@
 // Submits actions without leaving the page. The server responds with either a dialog or a short message.
 
-import { fetchPage, patch, resolve } from "./dom.js";
+import { fetchPage, patch, resolve, SessionEnded } from "./dom.js";
 import { refresh } from "./live.js";
 
-const TOAST_MS = 6_000;
+const MIN_TOAST_MS = 6_000;
+const TOAST_MS_PER_CHARACTER = 100;
+const NO_RESPONSE = "There was no response, so the action may have been applied.";
 
 const dialog = document.querySelector("dialog");
 const toast = document.querySelector("#toast");
 const pending = new Set();
 let toastTimer;
 
-function notify(message) {
-  toast.textContent = message;
+function notify(...content) {
+  toast.replaceChildren(...content);
   clearTimeout(toastTimer);
-  toastTimer = setTimeout(() => toast.replaceChildren(), TOAST_MS);
+  const duration = Math.max(MIN_TOAST_MS, TOAST_MS_PER_CHARACTER * toast.textContent.length);
+  toastTimer = setTimeout(() => toast.replaceChildren(), duration);
 }
 
 async function submit(form, button) {
@@ -22,42 +25,68 @@ async function submit(form, button) {
   form.ariaBusy = "true";
   const fromDialog = dialog.contains(form);
   const action = button?.hasAttribute("formaction") ? button.formAction : form.action;
-  const { status, page } = await fetchPage(action, "POST", new URLSearchParams(new FormData(form))).catch(() => ({}));
+  const body = new URLSearchParams(new FormData(form));
+  const { page, error } = await fetchPage(action, "POST", body).catch((error) => ({ error }));
   pending.delete(form);
   form.ariaBusy = null;
+  const isDismissed = fromDialog && !(dialog.open && form.isConnected);
   const problem = form.querySelector("[data-problem]");
-  if (problem && (!page || (status >= 400 && !page.querySelector("[aria-invalid]")))) {
+  if (problem && !isDismissed && (!page || page.querySelector("#failure"))) {
     // Keep the form open, so that the user does not lose the input.
-    problem.textContent = page?.querySelector("#failure p")?.textContent ?? "The request failed.";
+    problem.replaceChildren(...describeFailure(form, page, error));
     problem.hidden = false;
+    reveal(problem);
     return;
   }
   const prompt = page?.querySelector("[data-dialog]");
   if (prompt) {
     if (prompt.matches("[data-clears-selection]")) document.querySelector("#selection")?.reset();
-    const dismissed = fromDialog && !(dialog.open && form.isConnected);
-    if (!dismissed) showDialog(prompt);
+    if (!isDismissed || prompt.matches("#failure")) showDialog(prompt);
     return;
   }
   if (page) document.querySelector("#selection")?.reset();
-  const message = page?.querySelector("[data-toast]").textContent;
+  const message = page?.querySelector("[data-toast]");
   const destination = new URL(form.action).searchParams.get("then");
   if (message && destination) {
-    sessionStorage.setItem("toast", message);
+    sessionStorage.setItem("toast", message.textContent);
     location.assign(resolve(destination));
     return;
   }
-  notify(message ?? "The request failed. Check whether the action was applied before you repeat it.");
+  notify(...(message?.childNodes ?? describeFailure(form, page, error)));
   if (dialog.open) dialog.close();
   else refresh();
+}
+
+/** Return the text and links that explain why a request failed. */
+function describeFailure(form, page, error) {
+  if (page) return [[...page.querySelectorAll("#failure p")].map((part) => part.textContent).join(" ")];
+  if (error instanceof SessionEnded) {
+    const link = Object.assign(document.createElement("a"), { href: location.href, target: "_blank" });
+    link.textContent = "Sign in in a new tab";
+    return ["Your session has ended. ", link, ", and then submit this form again."];
+  }
+  if (form.matches("[data-idempotent]")) return [`${NO_RESPONSE} Submit the form again, which will not repeat it.`];
+  return [`${NO_RESPONSE} Check before you repeat it.`];
+}
+
+function reveal(element) {
+  if (element.tabIndex < 0) element.tabIndex = -1;
+  element.focus({ preventScroll: true });
+  element.scrollIntoView({ block: "center" });
 }
 
 function showDialog(prompt) {
   if (dialog.open && dialog.firstElementChild.tagName === prompt.tagName) patch(dialog.firstElementChild, prompt);
   else dialog.replaceChildren(prompt);
   if (!dialog.open) dialog.showModal();
-  const field = dialog.querySelector("[aria-invalid]") ?? dialog.querySelector("[autofocus]");
-  (field ?? dialog.querySelector("[data-close]")).focus({ preventScroll: !field });
+  const urgent = dialog.querySelector("[aria-invalid]") ?? dialog.querySelector("[data-warning]");
+  const first = dialog.querySelector("[autofocus]") ?? dialog.querySelector("[data-close]");
+  if (urgent) {
+    reveal(urgent);
+  } else {
+    first.focus({ preventScroll: true });
+    dialog.scrollTop = 0;
+  }
   const nextStep = dialog.querySelector("[data-continue] form");
   if (nextStep) submit(nextStep);
 }
@@ -82,6 +111,7 @@ export function handleActions() {
     dialog.close();
   });
   dialog.addEventListener("close", refresh);
-  notify(sessionStorage.getItem("toast"));
+  const message = sessionStorage.getItem("toast");
+  if (message) notify(message);
   sessionStorage.removeItem("toast");
 }

@@ -2,6 +2,9 @@
 
 const TIMEOUT_MS = 40_000;
 
+/** Thrown instead of leaving a page that has an open form. */
+export class SessionEnded extends Error {}
+
 /** Return the status and parsed document of a URL. If the session has ended, go to the sign-in form instead. */
 export async function fetchPage(url, method = "GET", body = undefined) {
   const signal = AbortSignal.timeout(TIMEOUT_MS);
@@ -9,20 +12,22 @@ export async function fetchPage(url, method = "GET", body = undefined) {
     // A proxy whose session has ended redirects to another origin, which only a navigation can follow.
     const probe = await fetch(location.href, { redirect: "manual", signal });
     if (probe.type !== "opaqueredirect") throw error;
-    return reload();
+    return signIn();
   });
-  if (response.redirected) {
+  const html = await response.text();
+  const isDashboardPage = html.includes('<main id="main"');
+  if (response.redirected && isDashboardPage) {
     location.assign(response.url);
     return new Promise(() => {});
   }
-  const page = new DOMParser().parseFromString(await response.text(), "text/html");
-  if (page.querySelector("#main")) return { status: response.status, page };
-  if ([401, 403].includes(response.status)) return reload();
+  if (isDashboardPage) return { status: response.status, page: new DOMParser().parseFromString(html, "text/html") };
+  if (response.redirected || [401, 403].includes(response.status)) return signIn();
   throw new Error(`Unexpected response with status ${response.status}`);
 }
 
-/** Let the browser show a proxy's own sign-in page. */
-function reload() {
+/** Reload the page, which leads to the sign-in form of the dashboard or of a proxy. */
+function signIn() {
+  if (document.querySelector("dialog[open] :is(textarea, select, input:not([type=hidden]))")) throw new SessionEnded();
   location.reload();
   return new Promise(() => {});
 }

@@ -2,6 +2,7 @@
 
 const STEP = 1.5;
 const MAX_SCALE = 2;
+const READABLE_SCALE = 0.85;
 const WHEEL_PIXELS_PER_DOUBLING = 250;
 const DRAG_THRESHOLD_PIXELS = 4;
 const KEYS = { "+": "in", "=": "in", "-": "out", 0: "fit" };
@@ -53,7 +54,7 @@ function visibleCentre(viewport) {
 function runCommand(command) {
   const viewport = document.querySelector("div.graph");
   const { scale } = measure(viewport);
-  const scales = { in: scale * STEP, out: scale / STEP, full: 1, fit: 0 };
+  const scales = { in: scale * STEP, out: scale / STEP, full: 1, fit: 0, readable: READABLE_SCALE };
   const wasFitted = !("zoomed" in root.dataset);
   zoomTo(viewport, scales[command], visibleCentre(viewport));
   const failedStep = viewport.querySelector("a.failed");
@@ -125,7 +126,16 @@ function handleTouch(event) {
   zoomTo(viewport, (pinch.scale * distance) / pinch.distance, centre);
 }
 
+/** On a phone, the text of a fitted graph would be too small to read. */
+function startReadable() {
+  const viewport = document.querySelector("div.graph");
+  if (!viewport || !matchMedia("(width < 800px)").matches) return;
+  runCommand("readable");
+  if (!viewport.querySelector("a.failed")) viewport.scrollTo(0, 0);
+}
+
 export function handleGraphGestures() {
+  startReadable();
   const main = document.querySelector("#main");
   main.addEventListener("click", handleClick);
   main.addEventListener("keydown", handleKey);

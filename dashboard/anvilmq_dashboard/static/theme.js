@@ -11,9 +11,16 @@ document.addEventListener("click", ({ target }) => {
 
 document.documentElement.dataset.times = localStorage.getItem("times") ?? "";
 
+function showTimeFormat() {
+  document.querySelector("#times")?.setAttribute("aria-pressed", Boolean(document.documentElement.dataset.times));
+}
+
+document.addEventListener("DOMContentLoaded", showTimeFormat);
+
 document.addEventListener("click", ({ target }) => {
   if (!target.closest("#times")) return;
   const { dataset } = document.documentElement;
   dataset.times = dataset.times ? "" : "absolute";
   localStorage.setItem("times", dataset.times);
+  showTimeFormat();
 });

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from fnmatch import fnmatchcase
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -67,13 +67,20 @@ class Context:
             for pattern in grant.queues
         )
 
+    def can_any(self, scope: str, queues: Iterable[str]) -> bool:
+        return any(self.can(scope, queue) for queue in queues)
+
+    def reason(self, verb: str) -> str:
+        """Return the reason that the broker stores with a pause or cancellation."""
+        name = self.info.caller.name
+        return f"{verb} in the dashboard{f' by {name}' if name else ''}."
+
     def render(self, template: str, **values: Any) -> Response:
         values["log_link"] = partial(
             log_links.for_job, self.request.app.state.log_url, self.info.now_at_ms
         )
-        return render(
-            self.request, template, info=self.info, now=self.info.now_at_ms, can=self.can, **values
-        )
+        values |= {"can": self.can, "can_any": self.can_any}
+        return render(self.request, template, info=self.info, now=self.info.now_at_ms, **values)
 
 
 def route(

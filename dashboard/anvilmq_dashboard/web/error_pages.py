@@ -10,6 +10,7 @@ from starlette.responses import RedirectResponse, Response
 
 from anvilmq import errors
 from anvilmq_dashboard.presentation.formats import url
+from anvilmq_dashboard.web import sign_in
 from anvilmq_dashboard.web.rendering import render
 
 _STATUSES: Final = (
@@ -41,7 +42,9 @@ async def show(request: Request, error: Exception) -> Response:
         destination = (
             url(request.url.path, **request.query_params) if request.method == "GET" else "/"
         )
-        return RedirectResponse(url("/login", next="" if destination == "/" else destination), 303)
+        next_path = "" if destination == "/" else destination
+        has_expired = bool(sign_in.session_id(request))
+        return RedirectResponse(url("/login", next=next_path, expired=int(has_expired)), 303)
     if isinstance(error, HTTPException):
         status, message = error.status_code, error.detail
     else:

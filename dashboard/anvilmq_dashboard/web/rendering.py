@@ -9,7 +9,16 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
 from anvilmq_common.jobs import UNAVAILABLE
-from anvilmq_dashboard.presentation import charts, formats, health, remedies, tick_calendar, ticks
+from anvilmq_dashboard.presentation import (
+    charts,
+    formats,
+    health,
+    offers,
+    outcomes,
+    remedies,
+    tick_calendar,
+    ticks,
+)
 from anvilmq_dashboard.web.base_path import prefix_links
 
 _TEMPLATES: Final = jinja2.Environment(
@@ -25,6 +34,8 @@ _TEMPLATES.filters["with_buttons"] = remedies.with_buttons
 _TEMPLATES.globals.update(
     url=formats.url,
     health=health,
+    offers=offers,
+    outcomes=outcomes,
     STATES=formats.STATES,
     TICK_OUTCOMES=tick_calendar.OUTCOMES,
     WINDOWS=charts.WINDOWS,

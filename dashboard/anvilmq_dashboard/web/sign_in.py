@@ -18,6 +18,9 @@ from anvilmq_dashboard.web.sessions import Sessions
 _MAX_FORM_BYTES: Final = 6_000
 _LOCAL_PATH: Final = re.compile(r"/[a-z][!-~]*")
 _INVALID_TOKEN: Final = "This token is not valid. Check that you copied all of it."
+_SESSION_ENDED: Final = (
+    "Your session has ended, because it expired, its token was revoked or the dashboard restarted."
+)
 
 
 class LinkKeyMiddleware:
@@ -51,7 +54,8 @@ async def show_form(request: Request) -> Response:
     """Show the form, or accept the link that the command printed."""
     key = request.scope.get("link_key")
     if key is None:
-        return render(request, "login.html", problem="")
+        has_expired = bool(request.query_params.get("expired"))
+        return render(request, "login.html", problem=_SESSION_ENDED if has_expired else "")
     if not sessions_of(request).is_link_key(key):
         return _reject(
             request, "This link has expired. Use the one that the running dashboard printed."

@@ -71,6 +71,19 @@ class ActionResult(msgspec.Struct, frozen=True):
         """The sum of the changed, signalled and skipped jobs."""
         return self.changed + self.signalled + self.skipped
 
+    def __add__(self, later: ActionResult) -> ActionResult:
+        return ActionResult(
+            changed=self.changed + later.changed,
+            signalled=self.signalled + later.signalled,
+            skipped=self.skipped + later.skipped,
+            skip_reasons=later.skip_reasons | self.skip_reasons,
+            compensated=self.compensated + later.compensated,
+            handled=self.handled + later.handled,
+            warnings=list(dict.fromkeys(self.warnings + later.warnings)),
+            runs=self.runs + later.runs,
+            already_retried=self.already_retried + later.already_retried,
+        )
+
 
 class ActionPages:
     """One bulk action. Call `send` while `more` is true. `result` holds the totals so far."""
@@ -88,17 +101,14 @@ class ActionPages:
         self._request.page_token = response.next_page_token
         self.more = response.more
         # Each type of response has only some of these fields.
-        self.result = ActionResult(
-            changed=self.result.changed + getattr(response, count_field),
-            signalled=self.result.signalled + getattr(response, "signalled_count", 0),
-            skipped=self.result.skipped + getattr(response, "skipped_count", 0),
-            skip_reasons={**getattr(response, "skip_reasons", {}), **self.result.skip_reasons},
-            compensated=[*self.result.compensated, *getattr(response, "compensated_job_ids", ())],
-            handled=[*self.result.handled, *getattr(response, "handled_job_ids", ())],
-            warnings=list(
-                dict.fromkeys([*self.result.warnings, *getattr(response, "warnings", ())])
-            ),
-            runs=[*self.result.runs, *getattr(response, "planned_runs", ())],
-            already_retried=self.result.already_retried
-            + getattr(response, "already_retried_count", 0),
+        self.result += ActionResult(
+            changed=getattr(response, count_field),
+            signalled=getattr(response, "signalled_count", 0),
+            skipped=getattr(response, "skipped_count", 0),
+            skip_reasons=dict(getattr(response, "skip_reasons", {})),
+            compensated=list(getattr(response, "compensated_job_ids", ())),
+            handled=list(getattr(response, "handled_job_ids", ())),
+            warnings=list(getattr(response, "warnings", ())),
+            runs=list(getattr(response, "planned_runs", ())),
+            already_retried=getattr(response, "already_retried_count", 0),
         )

@@ -17,6 +17,7 @@ from anvilmq_broker.store.memory import MemoryStore
 from anvilmq_dashboard import server
 from anvilmq_dashboard.web.sessions import Sessions
 from anvilmq_proto.v1.worker_service_pb2 import SettleJobsRequest
+from tests.e2e.dashboard import layout
 from tests.support import chromium, schedule_year
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
@@ -25,7 +26,6 @@ from tests.support.sample_shop import Shop
 YEAR_PAGES = {
     "calendar": "/scheduler?name=billing",
     "calendar-day": "/scheduler?name=billing&day=2030-12-21",
-    "repair": "/scheduler?name=billing",
     "monthly-calendar": "/scheduler?name=close-books",
     "frequent-calendar": "/scheduler?name=sync-stock",
     "scheduler-strips": "/schedulers",
@@ -98,21 +98,12 @@ async def capture_hour(names):
     await simulate_reports(shop, engine)
     await simulate_hour(shop, engine)
     paths = await shop.populate() | {"sign-in": "/login", "not-found": "/queue?name=missing"}
-    paths["confirmation"] = "/jobs?state=failed&queue=stock"
-    paths["run"] = paths["template"]
-    paths["review"] = paths["nested-graph"]
     paths["scheduler"] = "/scheduler?name=sync-stock"
     await engine.advance(4_000)
     await capture_pages(broker, {name: paths[name] for name in names or paths})
 
 
 async def capture_pages(broker, paths):
-    buttons = {
-        "confirmation": "Delete all…",
-        "review": "Review…",
-        "run": "Run…",
-        "repair": "Repair…",
-    }
     sessions = Sessions(lambda _: Loopback(broker), allow_anonymous=True)
     async with (
         server.serve_sessions(server.listen(port=0), sessions) as url,
@@ -122,20 +113,23 @@ async def capture_pages(broker, paths):
         page.set_default_timeout(120_000)
         for name, path in paths.items():
             await page.goto(path)
-            if button := buttons.get(name):
-                await page.get_by_role("button", name=button).click()
-                await page.wait_for_selector("dialog[open]")
             await capture(page, name)
+            for number, buttons in enumerate(layout.DIALOGS.get(name, ()), 1):
+                await layout.open_dialog(page, path, buttons)
+                await capture(page, f"{name}-dialog-{number}")
     await broker.stop()
 
 
 async def capture(page, name):
-    for device, width in (("phone", 390), ("desktop", 1280)):
-        await page.set_viewport_size({"width": width, "height": 860})
+    has_dialog = "-dialog-" in name
+    for device, size in layout.SCREENS.items():
+        await page.set_viewport_size(size)
+        if not has_dialog:
+            await page.reload()
         for theme in ("dark", "light"):
             await page.emulate_media(color_scheme=theme)
             await page.screenshot(
-                path=f"build/screenshots/{name}-{device}-{theme}.png", full_page=True
+                path=f"build/screenshots/{name}-{device}-{theme}.png", full_page=not has_dialog
             )
     if name == "overview":
         await page.set_viewport_size(

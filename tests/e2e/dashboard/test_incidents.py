@@ -68,7 +68,7 @@ async def test_selection_and_payload_editing(site, page):
     await shows(page, "dialog", "not valid JSON")
     await page.get_by_role("textbox", name="Payload").fill('{"order": 2}')
     await press(page, "Save and retry")
-    await shows(page, "#toast", "The job will run again.")
+    await shows(page, "#toast", "Saved the payload. Retried 1 job.")
     assert (await site.job(third)).data == b'{"order": 2}'
 
 

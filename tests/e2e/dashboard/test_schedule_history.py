@@ -189,3 +189,32 @@ async def test_retry_of_a_cancelled_job_whose_handler_returned_asks_first(site, 
     await press(page, "Retry")
     await shows(page, "dialog", "returned")
     assert await site.claim("mail") == []
+
+
+async def test_run_for_a_completed_day_starts_after_its_warning(site, page):
+    await sign_in(page, "/template?name=billing")
+    await press(page, "Run…")
+    await page.get_by_label("Run for").fill("2030-12-18")
+    await press(page, "Start")
+    await shows(page, "dialog #notice", "Click Start again to run it anyway.")
+    await expect(page.locator("dialog #notice")).to_be_focused()
+    await press(page, "Start")
+    await shows(page, ".run-for", "For 2030-12-18")
+
+
+async def test_repair_again_keeps_the_range_and_the_choices(site, page):
+    await sign_in(page, PAGE)
+    await press(page, "Repair…")
+    await page.get_by_label("From", exact=True).fill("2030-12-15T01:00")
+    await page.get_by_label("Until").fill("2030-12-24T00:00")
+    await page.get_by_label("Were missed").check()
+    await press(page, "Show plan")
+    await page.locator("dialog button.primary", has_text="Repair").click()
+    await shows(page, "#repair", "Repair running")
+    await site.engine.advance(3_000)
+    await site.work("billing", error="OSError: the disk is full")
+    await site.engine.advance(3_000)
+    await press(page, "Repair again…")
+    await expect(page.get_by_label("From", exact=True)).to_have_value("2030-12-15T01:00")
+    await expect(page.get_by_label("Until")).to_have_value("2030-12-24T00:00")
+    await expect(page.get_by_label("Were missed")).to_be_checked()

@@ -45,18 +45,19 @@ async def test_signing_out_invalidates_the_cookie(site):
     cookies = dict(site.http.cookies)
     await site.http.post("/logout")
     site.http.cookies.update(cookies)
-    assert (await site.http.get("/")).headers["location"] == "/login"
+    assert (await site.http.get("/")).headers["location"] == "/login?expired=1"
 
 
 async def test_revoking_a_token_ends_its_session(site):
     site.callers.clear()
-    assert (await site.http.get("/")).headers["location"] == "/login"
+    assert (await site.http.get("/")).headers["location"] == "/login?expired=1"
 
 
 async def test_sessions_expire(site, monkeypatch):
     monkeypatch.setattr(sessions, "LIFETIME_S", 0)
     await site.sign_in()
-    assert (await site.http.get("/")).headers["location"] == "/login"
+    assert (await site.http.get("/")).headers["location"] == "/login?expired=1"
+    assert "Your session has ended" in await site.read("/login?expired=1")
 
 
 async def test_session_limit_evicts_the_user_with_the_most_sessions(site, monkeypatch):

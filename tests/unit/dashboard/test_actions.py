@@ -97,9 +97,13 @@ async def test_skipping_a_failed_job_starts_the_next_one_in_its_group(site):
 
 async def test_scheduler_can_be_suspended_and_resumed(site):
     await site.schedule("digest", "mail")
-    for verb, status in (("suspend", "Suspended"), ("resume", "Scheduled")):
-        await post(site, f"/actions/{verb}-scheduler?id=digest")
-        assert f"digest {status}" in await site.read("/scheduler?name=digest")
+    prompt = await post(site, "/actions/suspend-scheduler?id=digest")
+    assert "The ticks of digest are skipped until you resume it." in text_of(prompt)
+    await confirm(site, prompt)
+    assert "digest Suspended" in await site.read("/scheduler?name=digest")
+    resumed = await post(site, "/actions/resume-scheduler?id=digest")
+    assert "Any ticks of its suspension were skipped." in text_of(resumed)
+    assert "digest Scheduled" in await site.read("/scheduler?name=digest")
 
 
 async def test_confirmation_lists_only_the_filters_that_apply(site):
@@ -122,7 +126,7 @@ async def test_dead_letters_can_be_sent_back(site):
         .job_id
     )
     assert "Redrive" in await site.read(f"/jobs/{letter}")
-    assert "back to mail" in text_of(await post(site, f"/actions/redrive-job?id={letter}"))
+    assert "Sent back 1 job." in text_of(await post(site, f"/actions/redrive-job?id={letter}"))
     done = await confirm(site, await post(site, "/bulk/job/redrive?queue=dead&state=waiting"))
     assert "Sent back 2 jobs" in text_of(done)
     assert (await site.queue("mail")).counts == types.JobCounts(waiting=3)

@@ -125,12 +125,6 @@ async def test_nested_steps_are_listed_and_clean_up_can_be_stopped(site):
     assert await site.claim("deploys") == []
 
 
-async def test_the_earlier_approval_route_still_works(site):
-    flow_id = await site.add_graph()
-    await confirm(site, await post(site, f"/actions/approve-step?id={flow_id}&signal=approve"))
-    assert [job.name for job in await site.claim("sales")] == ["publish"]
-
-
 async def test_job_pages_explain_waiting_and_skipped_steps(site):
     flow = await site.admin.get_flow(flow_api.GetFlowRequest(job_id=await site.add_graph()))
     pages = {

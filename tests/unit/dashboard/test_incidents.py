@@ -100,7 +100,7 @@ async def test_queue_limits_are_edited(site):
     rejected = await site.http.post("/save/queue?id=mail", data=form | {"max_active": "-1"})
     assert "Active jobs must be a whole number" in text_of(rejected)
     await site.http.post(
-        "/save/queue?id=mail", data=form | {"max_active": 4, "rate": 10, "window": "1m"}
+        "/save/queue?id=mail", data=form | {"max_active": 4, "rate_limit.max": 10, "window": "1m"}
     )
     config = (await site.queue("mail")).config
     assert (config.max_active, config.rate_limit.max, config.rate_limit.window_ms) == (
@@ -188,7 +188,7 @@ async def test_rate_limit_is_set_and_shown(site):
             r'name="(\w+)" value="(\w+)"', (await site.http.post("/edit/queue?id=mail")).text
         )
     )
-    await site.http.post("/save/queue?id=mail", data=form | {"rate": 10, "window": "1m"})
+    await site.http.post("/save/queue?id=mail", data=form | {"rate_limit.max": 10, "window": "1m"})
     assert (await site.queue("mail")).config.rate_limit.max == 10
     assert "10 per 1m" in text_of(await site.http.get("/queue?name=mail"))
 

@@ -1,7 +1,6 @@
 """The dialogs that retry a flow and mark its steps as done."""
 
 import re
-from html import unescape
 
 import pytest
 
@@ -16,7 +15,7 @@ from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED
 from anvilmq_proto.v1.worker_service_pb2 import SettleJobsRequest
 from tests.support.dashboard_site import text_of
 from tests.support.sample_shop import spec
-from tests.unit.dashboard.forms import confirm
+from tests.unit.dashboard.forms import confirm, post, submit
 
 ONCE = {"max_attempts": 1}
 
@@ -174,25 +173,20 @@ async def test_selected_parent_waits_for_its_selected_child(site, verb, queue, n
 async def test_completed_job_is_repeated_only_after_a_dialog_has_said_so(site):
     job_id = await site.add("mail")
     await site.work("mail")
-    # This is the button of a page that was loaded while the job was still failed.
-    stale = await site.http.post(f"/actions/retry-job?id={job_id}&confirmed=1")
-    assert stale.status_code == 409
+    dialog = await post(site, f"/actions/retry-job?id={job_id}")
+    assert f"Job task ({job_id}) has completed, so a retry repeats its work" in text_of(dialog)
     assert await site.claim("mail") == []
-    page = await site.http.get(f"/jobs/{job_id}")
-    [button] = re.findall(r'action="(/actions/retry-job\?[^"]+)"', unescape(page.text))
-    dialog = await site.http.post(button)
-    assert "This job has completed, so a retry repeats its work." in text_of(dialog)
     await confirm(site, dialog)
     assert len(await site.claim("mail")) == 1
 
 
 async def test_selection_repeats_only_the_completed_jobs_that_its_dialog_counted(site):
-    job_id = await site.add("mail")
+    completed = await site.add("mail")
     await site.work("mail")
-    dialog = await site.http.post("/selection/retry", data={"job": job_id})
+    failed = await site.add_failed("mail")
+    dialog = await site.http.post("/selection/retry", data={"job": [completed, failed]})
     assert "This repeats the work of 1 completed job." in text_of(dialog)
-    assert f'name="completed" value="{job_id}"' in dialog.text
-    await site.http.post("/selection/retry?confirmed=1", data={"job": job_id})
-    assert await site.claim("mail") == []
-    await site.http.post("/selection/retry?confirmed=1", data={"job": job_id, "completed": job_id})
-    assert len(await site.claim("mail")) == 1
+    await post(site, f"/actions/retry-job?id={failed}")
+    await site.work("mail")
+    assert "Retried 1 job. Skipped 1 job." in text_of(await submit(site, dialog))
+    assert [job.job_id for job in await site.claim("mail", 2)] == [completed]

@@ -93,9 +93,19 @@ async def test_old_date_of_unknown_origin_must_be_confirmed(site, flow_id, is_de
     else:
         await put_scheduler(site, PARAMETERS | {"day": "day-$(run.date)"})
     dialog = await run_again(site, flow_id, {"at": "2019-12-20"})
-    assert "This still has the date 2019-12-25, but the new run is for 2019-12-20." in text_of(
+    assert "This still has its value for 2019-12-25, but the new run is for 2019-12-20." in text_of(
         dialog
     )
     assert await payloads(site) == []
     assert (await submit(site, dialog, {})).status_code == 303
     assert [payload[0] for payload in await payloads(site)] == ["2019-12-25"]
+
+
+async def test_previous_date_must_be_checked_for_another_day(site, flow_id):
+    await put_scheduler(site, PARAMETERS | {"day": "$(run.previousDate)"})
+    request = TriggerSchedulerRequest(name="daily", run_key="p", tick_at_ms=1_577_835_000_000)
+    run = await site.admin.trigger_scheduler(request)
+    await site.work("etl")
+    dialog = await run_again(site, run.flow_id, {"at": "2019-12-20"})
+    assert "This still has its value for 2020-01-01, but the new run is for" in text_of(dialog)
+    assert await payloads(site) == []

@@ -258,7 +258,7 @@ async def test_redrive_of_a_backfilled_tick_asks_first(site):
     prompt = await post(site, f"/actions/redrive-job?id={letter.job_id}")
     assert "already completed this tick" in text_of(prompt)
     assert await site.claim("mail") == []
-    assert "back to mail" in text_of(await confirm(site, prompt))
+    assert "Sent back 1 job." in text_of(await confirm(site, prompt))
 
 
 async def test_backfill_preview_warns_about_unfinished_and_manual_runs(site):

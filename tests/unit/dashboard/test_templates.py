@@ -120,7 +120,7 @@ async def test_submitting_twice_starts_one_run_and_the_flows_are_filtered_by_tem
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("1e999", "Enter a JSON integer"),
+        ("1e999", "Enter a whole number"),
         (str(2**53), "must be between"),
         ("2", "already started a run"),
     ],
