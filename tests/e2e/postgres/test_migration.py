@@ -9,6 +9,7 @@ import threading
 import time
 from contextlib import closing, contextmanager
 from pathlib import Path
+from unittest import mock
 
 import psycopg
 import pytest
@@ -135,6 +136,15 @@ def keep_scheduled_run(driver, name):
         driver.settle(complete(driver.start(name)))
 
 
+def leave_waiting_letter(driver, name):
+    """Fail a job while the disk has no space for its dead letter."""
+    driver.send(configure(name, dead_letter_queue="dead"))
+    driver.add(new_job(name))
+    delivery = driver.start(name)
+    with mock.patch.object(type(driver.store.database), "has_capacity", return_value=False):
+        driver.settle(fail(delivery, non_retryable=True))
+
+
 def use_every_feature(store, name):
     keep_scheduled_run(store, f"kept-{name}")
     store.send(configure(name, group_concurrency=2))
@@ -175,6 +185,7 @@ def use_every_feature(store, name):
     store.send(TriggerScheduler(name, "manual"))
     store.send(UpsertScheduler(name, spec(every_ms=2_000)))
     store.send(DeleteScheduler("deleted"))
+    leave_waiting_letter(store, f"{name}-failing")
     store.store.cache.deferred.add(store.store.database, RecomputeGroups(name))
     return active
 
