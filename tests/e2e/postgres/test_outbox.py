@@ -82,7 +82,8 @@ def test_each_committed_row_becomes_one_job_in_group_order(engine, url, broker):
             or waiting_rows() == TRANSACTIONS // 2
         ):
             with relay_process(broker, url):
-                time.sleep(rng.uniform(0, 1))
+                # Each relay lives longer, so that one gets past its startup on a slow machine too.
+                time.sleep(rng.uniform(0, 1 + kills))
             kills += 1
 
     with Anvil(broker.url) as app, ThreadPoolExecutor(PRODUCERS + RELAYS) as pool:
