@@ -38,17 +38,18 @@ def insert(job, first_statement=None) -> int:
 DISCONNECT = "SELECT pg_terminate_backend(pg_backend_pid())"
 
 
-@app.job(queue="audits", max_attempts=1)
+# Only a handler that is not strict retries a step within the same run, on the same connection.
+@app.job(queue="audits", max_attempts=1, strict=False)
 def reconnect(job, args: None) -> int:
     return job.step_sync(TWO_TRIES, insert, job, DISCONNECT)
 
 
-@app.job(queue="audits", max_attempts=1)
+@app.job(queue="audits", max_attempts=1, strict=False)
 async def reconnect_async(job, args: None) -> int:
     return await job.step(TWO_TRIES, sync_to_async(insert), job, DISCONNECT)
 
 
-@app.job(queue="audits", max_attempts=1)
+@app.job(queue="audits", max_attempts=1, strict=False)
 def two_steps(job, first_statement: str) -> int:
     with transaction.atomic():
         job.step_sync("first", insert, job)
