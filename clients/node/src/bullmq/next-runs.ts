@@ -63,6 +63,19 @@ function isFromTick({ tickAtMs }: api.Job, { spec, lastTickAtMs }: api.Scheduler
 }
 
 /**
+ * Returns whether an edit has left out the new schedule's first time. The broker does that if the
+ * date already has a run (rule 6.19), even one that is removed before it starts.
+ */
+export async function passesOverDate(
+  connection: Connection,
+  { spec, updatedAtMs, nextTickAtMs }: api.Scheduler,
+): Promise<boolean> {
+  const request = { schedule: spec?.schedule, afterAtMs: updatedAtMs, count: 1 };
+  const [first] = (await connection.call("PreviewSchedule", request)).ticks;
+  return first !== undefined && first.atMs < nextTickAtMs;
+}
+
+/**
  * Removes the waiting runs that were created in an inclusive period, and returns whether there were
  * any.
  */

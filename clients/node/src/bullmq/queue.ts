@@ -34,7 +34,7 @@ import { Job, type JobJson, type JobState, toJobState } from "./job";
 import { type JobType, readRange, toFilter, toTypes } from "./job-lists";
 import type { RepeatOptions } from "./job-options";
 import { type JobsOptions, readName, readOptions, toRequest, toSpec } from "./job-options";
-import { NextRun, removeDueRun, removeOutdatedRun } from "./next-runs";
+import { NextRun, passesOverDate, removeDueRun, removeOutdatedRun } from "./next-runs";
 import { toPrometheusText } from "./prometheus";
 import { defineRedisMembers } from "./redis";
 import { type RepeatableJob, toRepeatableJob, toRepeatKey, toRepeatSchedule } from "./repeatables";
@@ -601,7 +601,11 @@ export class Queue<
     const { scheduler } = await this[internal.storeScheduler](name, spec, { runKey: firstRunKey });
     const wasRemoved =
       existing && (await removeOutdatedRun(this[internal.connection], existing, job));
-    if (!runsNow && !(wasRemoved && schedulers.hasSameTiming(repeat, existing))) {
+    const needsReplacement =
+      wasRemoved &&
+      (schedulers.hasSameTiming(repeat, existing) ||
+        (await passesOverDate(this[internal.connection], scheduler as api.Scheduler)));
+    if (!runsNow && !needsReplacement) {
       return new NextRun(this, scheduler as api.Scheduler);
     }
     const runKey = firstRunKey ?? `instead-of-${existing?.lastJobId}`;

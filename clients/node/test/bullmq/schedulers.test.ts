@@ -242,3 +242,22 @@ test("only one of two concurrent removals reports that it removed the scheduler"
   ]);
   assert.deepEqual(results.sort(), [false, true]);
 });
+
+test("a new interval does not lose the run that is waiting today", async (t) => {
+  const { queue } = setup(t);
+  const upsert = (days: number, data: string) =>
+    queue.upsertJobScheduler(
+      "report",
+      { every: days * 24 * HOUR, startDate: Date.now() + 1000 },
+      { data },
+    );
+  const waitingData = async () =>
+    (await queue.getJobs(["waiting", "delayed"])).map((job) => job.data);
+  await upsert(1, "old");
+  await sleep(1500);
+  await upsert(2, "new");
+  await sleep(1500);
+  const { next = 0 } = (await queue.getJobScheduler("report")) ?? {};
+  const isDueToday = next < Date.now() || (await queue.getWaitingCount()) === 1;
+  assert.deepEqual([isDueToday, (await waitingData()).includes("old")], [true, false]);
+});

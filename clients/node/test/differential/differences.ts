@@ -125,6 +125,15 @@ export const DIFFERENCES: Difference[] = [
     },
   },
   {
+    statement: "If a scheduler runs at most once a day, new times do not repeat a date.",
+    async skips(call, bullmq) {
+      if (call.kind !== "upsert" || call.start !== "soon") return false;
+      const before = Number((await bullmq.queue.getJobScheduler(call.id))?.every ?? 0);
+      const after = "every" in call.repeat ? call.repeat.every : 0;
+      return before !== after && Math.min(before, after) >= 86_400_000;
+    },
+  },
+  {
     statement:
       "The parent fails at once, even if it has a `delay`, and it has no `waiting` or `active` event.",
     skips(call) {
