@@ -42,8 +42,8 @@ MAX_OPEN_TIMEOUT_S: Final = 40.0
 PING_EVERY_S: Final = 10.0
 """Ping interval to use if the broker does not specify one."""
 MISSED_PINGS: Final = 3
-HOLD_GROUP_EVERY_S: Final = 10.0
-"""The broker ends a timed-out attempt 30 seconds after its last renewal."""
+RENEW_TIMED_OUT_EVERY_S: Final = 10.0
+"""In a group, the broker ends a timed-out attempt 30 seconds after its last renewal."""
 MAX_FRAME_BYTES: Final = 4 << 20
 _ROUND_TRIP_WEIGHT: Final = 1 / 8
 
@@ -567,18 +567,17 @@ class Session:
             # `_report_stopped` needs the lease. If a new session omitted it, a broker that had
             # missed the timeout would run the job again without counting this attempt.
             self._timed_out_leases[lease.token] = lease
-            if lease.owner.delivery.group_id:
-                self._hold_group(lease)
+            self._renew_timed_out(lease)
         self._listener.on_interrupt(lease.owner, cause, text)
 
-    def _hold_group(self, lease: Lease[Attempt]) -> None:
-        """Renew a timed-out lease until its handler stops, so that its group's next job waits."""
+    def _renew_timed_out(self, lease: Lease[Attempt]) -> None:
+        """Renew until the handler stops, which blocks its group and ends a restart grace period."""
         if lease.owner.finished or self.has_ended:
             return
         if self._stream is not None and self._stream.opened:
             self._to_renew.append(lease)
             self.wake()
-        self._clock.call_later(HOLD_GROUP_EVERY_S, lambda: self._hold_group(lease))
+        self._clock.call_later(RENEW_TIMED_OUT_EVERY_S, lambda: self._renew_timed_out(lease))
 
     def _record_lost(self, lease: Lease[Attempt]) -> None:
         self.leases_lost += 1

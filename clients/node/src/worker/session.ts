@@ -508,10 +508,9 @@ export class Session {
     this.listener.onLeaseLost(attempt);
   }
 
-  /** Renews timed-out leases until their processors stop, so that their groups' next jobs wait. */
-  #holdGroups(): void {
-    const grouped = [...this.#stopping].filter(({ delivery }) => delivery.groupId);
-    for (const leases of chunks(grouped)) this.#send({ renew: { leases } });
+  /** A renewal of a timed-out lease keeps its group blocked, and ends its restart grace period. */
+  #renewTimedOut(): void {
+    for (const leases of chunks([...this.#stopping])) this.#send({ renew: { leases } });
   }
 
   /** One timer serves all leases, because most jobs finish long before they need a renewal. */
@@ -551,7 +550,7 @@ export class Session {
       if (now >= this.#pingAt) {
         this.#pingAt = now + this.#pingEveryMs;
         this.#send({ ping: { atMs: Date.now() } });
-        this.#holdGroups();
+        this.#renewTimedOut();
       }
     }
     this.listener.onActivity();
