@@ -129,7 +129,8 @@ async def describe_flow_retry(context: Context) -> str:
     rule = (
         "The failed steps and every step after them will run again. Other steps keep their results."
     )
-    return rule + await _preview_retry(context, flow_api.RetryFlowRequest(flow_id=flow_id))
+    plan = await fetch_plan(context, flow_api.RetryFlowRequest(flow_id=flow_id))
+    return rule + describe_plan(plan)
 
 
 async def describe_redrive(context: Context) -> str:
@@ -169,20 +170,8 @@ async def _preview_warnings(
 async def describe_step_retry(context: Context) -> str:
     """Say what a retry of the step in the URL would run again, before the user confirms it."""
     rule = "This step and every step after it will run again. Their results and approvals will be deleted."
-    return rule + await _preview_retry(context, job_api.RetryJobRequest(job_id=context.param("id")))
-
-
-async def _preview_retry(
-    context: Context, request: flow_api.RetryFlowRequest | job_api.RetryJobRequest
-) -> str:
-    """Return sentences that name the steps that a retry would run, or say why it would be refused.
-
-    The text starts with a space, so that it can be appended to another sentence.
-    """
-    try:
-        return describe_plan(await fetch_plan(context, request))
-    except errors.FailedPrecondition as error:
-        return f" At the moment, the retry would be refused: {error.message}."
+    plan = await fetch_plan(context, job_api.RetryJobRequest(job_id=context.param("id")))
+    return rule + describe_plan(plan)
 
 
 def describe_plan(plan: flow_api.PlanRetryResponse) -> str:

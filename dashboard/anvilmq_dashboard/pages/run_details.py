@@ -47,6 +47,7 @@ class RunDetails(NamedTuple):
     logs: list[Log]
     files_expire_ms: int
     waiting: list[types.Job]
+    has_active_job: bool
 
 
 async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
@@ -79,6 +80,7 @@ async def load(context: Context, flow: GetFlowResponse) -> RunDetails:
         logs=failed_logs,
         files_expire_ms=await workspace_expiry.fetch_ms(context.admin, flow.root),
         waiting=await _load_waiting(context, jobs),
+        has_active_job=flow.counts.active > 0,
     )
 
 

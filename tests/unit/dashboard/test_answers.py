@@ -121,3 +121,15 @@ async def test_run_now_names_the_local_date_and_links_to_the_run(site):
     [job] = await site.claim("mail")
     assert f'<a href="/jobs/{job.job_id}">Open the run</a>' in unescape(answer.text)
     assert "in Europe/Berlin." in text_of(answer)
+
+
+async def test_nothing_is_offered_that_a_running_step_would_prevent(site):
+    flow_id = await add_chain(site)
+    await site.work("etl")
+    await site.claim("etl")
+    urls = actions_of(await site.http.get(f"/flows/{flow_id}"))
+    assert [url for url in urls if "delete" in url] == []
+    [retry] = [url for url in urls if "retry-step" in url]
+    refusal = await site.http.post(retry)
+    assert refusal.status_code == 409
+    assert actions_of(refusal) == []
