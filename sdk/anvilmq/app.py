@@ -162,8 +162,8 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
             ignore_result: Discard whatever the handler returns, so that the job completes without a
                 result.
             strict: Hold a durable job whose handler no longer matches its saved steps. Pass False
-                to let held jobs continue, at the risk of repeating a renamed step. A step can then
-                also be retried within one run, and a cancellation does not stop called jobs.
+                to let held jobs continue, at the risk of repeating a renamed step. A cancellation
+                then does not stop called jobs.
             on_final_failure: A sync or async function that the worker calls with
                 `(job, args, error)` when an attempt has failed and the job will not be retried. Its
                 exceptions are logged.

@@ -107,7 +107,7 @@ class Job(DurableCalls):
 
         A durable handler can retry a step without using an attempt. Inside a step, this is
         therefore the step's try number, if that is higher. Unless `strict` is False, the try number
-        also applies outside the step, for the whole run that retries the step.
+        also applies outside the step, in a run that starts after the step's backoff.
         """
         step, number = IN_STEP.get(), self._attempt.delivery.attempt
         if step is not None and step.attempt is self._attempt:

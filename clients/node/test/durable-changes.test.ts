@@ -219,7 +219,7 @@ for (const strict of [false, true]) {
   });
 }
 
-test("a strict step is retried like a processor, and each run can release what it holds", async (t) => {
+test("with a timeout, each try of a step gets a new run, which can release what it holds", async (t) => {
   for (const inStep of [false, true]) {
     const { queue, work } = setup(t);
     const released: number[] = [];
@@ -240,7 +240,8 @@ test("a strict step is retried like a processor, and each run can release what i
       },
       { strict: true },
     );
-    await (await queue.add("order", {}, { attempts: 3, backoff: 1 })).waitUntilFinished();
+    const options = { attempts: 3, backoff: 10, timeout: 60_000 };
+    await (await queue.add("order", {}, options)).waitUntilFinished();
     await until(() => retries === 2);
     assert.deepEqual(released, [0, 1, 2]);
   }

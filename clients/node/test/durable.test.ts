@@ -6,19 +6,16 @@ import { closeAfter, range, setup, until } from "./support";
 
 const HOUR = 3_600_000;
 
-test("without strict, a failed step is retried in place, and a restart runs every step again", async (t) => {
+test("a failed step is retried in place, and a restart runs every step again", async (t) => {
   const { queue, work } = setup(t);
   const ran: string[] = [];
   const seen: unknown[] = [];
-  work(
-    async (job) => {
-      seen.push(await job.step("first", (ms) => ran.push("first") && { at: new Date(ms) }, 0));
-      return job.step("second", async () => {
-        if (ran.push("second") === 2) throw new Error("declined");
-      });
-    },
-    { strict: false },
-  );
+  work(async (job) => {
+    seen.push(await job.step("first", (ms) => ran.push("first") && { at: new Date(ms) }, 0));
+    return job.step("second", async () => {
+      if (ran.push("second") === 2) throw new Error("declined");
+    });
+  });
   const job = await queue.add("order", {}, { attempts: 2, backoff: 1 });
 
   assert.equal(await job.waitUntilFinished(), null);

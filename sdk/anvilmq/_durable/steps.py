@@ -297,7 +297,7 @@ class Step:
         can_hold = not attempt.delivery.attempt_timeout_ms and not isinstance(
             attempt.definition.app.client.clock, ManualClock
         )
-        if attempt.definition.strict or delay_ms > (MAX_HELD_BACKOFF_MS if can_hold else 0):
+        if delay_ms > (MAX_HELD_BACKOFF_MS if can_hold else 0):
             self._replay.failed_try = error
             yield from self._suspend()
         with self._replay.running():

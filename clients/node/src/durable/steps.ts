@@ -125,7 +125,6 @@ export class Steps {
         throw this.#failed(name, failureName, turn, thrown);
       }
       const delayMs = await run.save({ ...record, status: PENDING, ...retry });
-      if (run.attempt.isStrict) return backOff();
       // The job's timeout must not have to cover all of the tries.
       if (delayMs > (run.attempt.delivery.attemptTimeoutMs ? 0 : MAX_HELD_BACKOFF_MS))
         return backOff();

@@ -46,8 +46,8 @@ export interface WorkerOptions extends BaseOptions {
   maxStartedAttempts?: number;
   /**
    * Holds a durable job whose processor no longer matches its saved steps, which is the default.
-   * Pass false to let held jobs continue, at the risk of repeating a renamed step. A step can then
-   * also be retried within one run, and a cancellation stops neither called jobs nor new steps.
+   * Pass false to let held jobs continue, at the risk of repeating a renamed step. A cancellation
+   * then stops neither called jobs nor new steps.
    */
   strict?: boolean;
   /** Let leases expire unless the processor calls `job.extendLock`. */

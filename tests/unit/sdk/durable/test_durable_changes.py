@@ -5,6 +5,7 @@ import contextlib
 import dataclasses
 import logging
 import pickle
+import sqlite3
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 
@@ -323,7 +324,7 @@ async def test_tries_within_one_run_are_visible_and_the_final_failure_is_the_las
             shop.effects.append((job.starts, job.is_last))
 
     shop.app.add_middleware(Observer())
-    async with shop.started(work, strict=False, max_attempts=3, backoff=fixed("0"), **options):
+    async with shop.started(work, max_attempts=3, backoff=fixed("0"), **options):
         assert shop.effects == [*["charge"] * tries, (1, True)]
         async with shop.app.events(kinds=["retrying", "failed"], cursor="oldest") as events:
             assert [(await anext(events)).kind for _ in range(tries)] == [
@@ -380,3 +381,22 @@ async def test_result_that_never_decoded_raises_in_every_run(shop, source):
     async with shop.started(order, strict=False) as handle:
         assert await shop.resume(handle, 1) == ""
         assert await handle.result() == "priced manually"
+
+
+@rule("10.7")
+async def test_transaction_around_a_retried_step_keeps_the_write_of_an_earlier_step(shop):
+    charge = failing([], "charge", OSError(), times=1)
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        database.execute("CREATE TABLE orders (id)")
+
+        def insert() -> None:
+            database.execute("INSERT INTO orders VALUES (17)")
+
+        async def work(job: Job) -> None:
+            with database:
+                await job.step("insert", insert)
+                await job.step("charge", charge)
+
+        async with shop.started(work, max_attempts=2, backoff=fixed("0")) as handle:
+            assert await handle.state() == "completed"
+        assert database.execute("SELECT id FROM orders").fetchall() == [(17,)]

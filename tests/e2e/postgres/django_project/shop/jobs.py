@@ -38,18 +38,17 @@ def insert(job, first_statement=None) -> int:
 DISCONNECT = "SELECT pg_terminate_backend(pg_backend_pid())"
 
 
-# Only a handler that is not strict retries a step within the same run, on the same connection.
-@app.job(queue="audits", max_attempts=1, strict=False)
+@app.job(queue="audits", max_attempts=1)
 def reconnect(job, args: None) -> int:
     return job.step_sync(TWO_TRIES, insert, job, DISCONNECT)
 
 
-@app.job(queue="audits", max_attempts=1, strict=False)
+@app.job(queue="audits", max_attempts=1)
 async def reconnect_async(job, args: None) -> int:
     return await job.step(TWO_TRIES, sync_to_async(insert), job, DISCONNECT)
 
 
-@app.job(queue="audits", max_attempts=1, strict=False)
+@app.job(queue="audits", max_attempts=1)
 def two_steps(job, first_statement: str) -> int:
     with transaction.atomic():
         job.step_sync("first", insert, job)
