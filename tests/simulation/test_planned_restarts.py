@@ -2,6 +2,8 @@
 clock.
 """
 
+import asyncio
+
 import pytest
 
 from anvilmq._worker import embedding
@@ -356,6 +358,29 @@ async def test_attempt_times_out_during_the_period(site):
     await site.advance(21)
     assert (await site.job(job_id)).state == types.JOB_STATE_FAILED
     assert len(site.starts) == 1
+
+
+@rule("1.4")
+async def test_job_of_a_handler_that_hangs_after_its_timeout_is_freed_before_the_period_ends(site):
+    may_return = asyncio.Event()
+
+    async def hang(job: Job, seconds: int) -> None:
+        try:
+            await may_return.wait()
+        except asyncio.CancelledError:
+            await may_return.wait()
+            raise
+
+    site.period_s = 600
+    await site.start_worker(define=lambda app: app.job(queue=QUEUE)(hang))
+    job_id = await site.add(name="hang", attempt_timeout_ms=50_000, max_attempts=1)
+    try:
+        await site.restart(60)
+        assert (await site.job(job_id)).state == types.JOB_STATE_ACTIVE
+        await site.advance(120)
+        assert (await site.job(job_id)).state == types.JOB_STATE_FAILED
+    finally:
+        may_return.set()
 
 
 async def test_restore_clears_the_periods(site):

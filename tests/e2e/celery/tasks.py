@@ -197,6 +197,16 @@ def hold_and_try_to_delay(journal):
     return "sent"
 
 
+@shared_task(
+    name="hold_and_delay_with_retries",
+    autoretry_for=(OperationalError,),
+    default_retry_delay=0.1,
+    time_limit=45,
+)
+def hold_and_delay_with_retries(journal):
+    hold_and_delay(journal)
+
+
 @shared_task(name="hold_and_crash")
 def hold_and_crash(journal):
     hold(journal)

@@ -163,6 +163,20 @@ def test_task_with_a_fallback_returns_within_the_time_limit_of_its_worker(tmp_pa
 
 
 @pytest.mark.thorough
+def test_task_with_a_time_limit_and_autoretry_publishes_after_a_crash(tmp_path, journal):
+    """The changelog recommends `autoretry_for` to tasks that relied on the wait."""
+    with System("anvilmq", tmp_path) as system:
+        system.start_worker("-c", "1")
+        result = tasks.hold_and_delay_with_retries.delay(journal)
+        wait_until(lambda: notes(journal))
+        with system.outage():
+            note(journal, "open")
+            time.sleep(OUTAGE_S)
+        assert get(result) is None
+        wait_until(lambda: notes(journal), ["started", "open", "started", "followed"])
+
+
+@pytest.mark.thorough
 def test_only_retries_and_successors_outlast_the_timeout_option(tmp_path, journal):
     with System("anvilmq", tmp_path) as system:
         system.start_worker("-c", "9", broker_transport_options={"timeout": "10s"})
