@@ -268,7 +268,7 @@ spec:
                   completedSeconds:
                     type: integer
                     format: int64
-                    description: Number of seconds to keep a completed job. Defaults to one day.
+                    description: Number of seconds to keep a completed job. Defaults to one day. Setting it lowers the default of maxCompleted to 10,000.
                     minimum: 0
                     maximum: 315360000
                   failedSeconds:
