@@ -29,6 +29,8 @@ apiVersion: v1
 kind: Pod
 metadata: {name: provisioner}
 spec:
+  # Nothing would replace this pod if a test of node pressure evicted it.
+  priorityClassName: system-cluster-critical
   serviceAccountName: provisioner
   nodeSelector: {node-role.kubernetes.io/control-plane: ""}
   tolerations: [{operator: Exists}]
