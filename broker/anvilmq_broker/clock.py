@@ -46,7 +46,8 @@ class BrokerTime:
     def __init__(self, clock: Clock, last_ms: int = 0) -> None:
         self._clock = clock
         self._now_ms = last_ms
-        self._back_ms = 0
+        self.back_ms = 0
+        """The size of the steps that `stepped_back` has yet to report."""
 
     def now_ms(self) -> int:
         """Return the Unix time in milliseconds. It decreases only after a large backward step."""
@@ -54,7 +55,7 @@ class BrokerTime:
         if wall >= self._now_ms:
             self._now_ms = wall
         elif self._now_ms - wall > MAX_STANDSTILL_MS:
-            self._back_ms += self._now_ms - wall
+            self.back_ms += self._now_ms - wall
             self._now_ms = wall
         return self._now_ms
 
@@ -66,5 +67,5 @@ class BrokerTime:
         """Return the total size of the large backward steps since the previous call, in
         milliseconds.
         """
-        back, self._back_ms = self._back_ms, 0
+        back, self.back_ms = self.back_ms, 0
         return back

@@ -363,8 +363,10 @@ class Engine:
 
     def _transact(self, iteration: Iteration, chunks: Iterable[list[Item]]) -> None:
         now_ms = iteration.now_ms = self._time.now_ms()
-        if back_ms := self._time.stepped_back():
-            follow = [Item(None, 0, FollowClock(back_ms))]
+        if self._time.back_ms:
+            # If the volume is full, this raises, and the next transaction continues the work.
+            self._store.rewind_times(now_ms, self._time.back_ms)
+            follow = [Item(None, 0, FollowClock(self._time.stepped_back()))]
             iteration.items, chunks = follow + iteration.items, chain([follow], chunks)
             self._telemetry.stepped_back()
             self.memory.dispatcher.invalidate_hints()

@@ -63,7 +63,16 @@ class ReviewSlots(msgspec.Struct, frozen=True, tag="review_slots"):
     after: int = 0
 
 
-Task = InsertFlows | RecomputeGroups | AdvanceGraphs | ReleaseHistory | ReviewSlots
+class EndHold(msgspec.Struct, frozen=True, tag="end_hold"):
+    """Restart a page of the time limits that began during a restore's hold, from the expiry time
+    `from_ms` on. Then add a task for the next page, or end the hold.
+    """
+
+    resumed_at_ms: int
+    from_ms: int = 0
+
+
+Task = InsertFlows | RecomputeGroups | AdvanceGraphs | ReleaseHistory | ReviewSlots | EndHold
 _decode: Final = msgspec.msgpack.Decoder(Task).decode
 
 

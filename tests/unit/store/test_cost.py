@@ -76,13 +76,13 @@ def test_cost_is_the_same_with_1000_and_100000_jobs(steps: tuple[Steps, Steps]) 
         for what in small
         if small[what] != large[what]
     }
-    # Setting the clock far back is rare, and has to visit every delayed and finished job.
+    # Setting the clock far back is rare, and has to visit every job and receipt.
     followed = {small[0] for small, _ in differing.pop("set the clock back")}
     assert followed <= {
-        "rewind_delays",
-        "rewind_finish_times",
+        "future_deadlines",
+        "future_finish_times",
+        "future_receipts",
         "rewind_ready_times",
-        "rewind_waiting_jobs",
     }
     assert differing == {}
 

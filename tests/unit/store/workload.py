@@ -20,7 +20,7 @@ from anvilmq_broker.domain.messages.admin import (
 )
 from anvilmq_broker.domain.messages.attempts import Claim, LogLine, Report, Retention, Settle
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.deduplication import Deduplication
+from anvilmq_broker.domain.messages.deduplication import Deduplication, Mode
 from anvilmq_broker.domain.messages.demand import GetDemand
 from anvilmq_broker.domain.messages.events import Position, ReadEvents, SeekEvents
 from anvilmq_broker.domain.messages.flows import (
@@ -204,7 +204,9 @@ def workload(store: StoreDriver) -> Iterator[str]:
     )
     store.store.database.run("set_restore_hold", "1")
     store.store.database.run("clear_restore_hold")
-    store.store.database.run("restart_held_expiries", store.now_ms, store.now_ms)
+    store.store.database.run("held_expiries", store.now_ms + 1_000 * HOUR, 1, store.now_ms, 10)
+    store.store.database.run_each("restart_held_expiries", [0], store.now_ms)
+    store.store.database.run_each("delete_logs", [0])
     yield "hold a restore"
     for _ in range(2):
         opened = store.store.begin(store.now_ms)
@@ -247,8 +249,12 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.clock.advance(9_000_000_000)
     assert store.prune(20).more
     yield "prune part of a large backlog"
+    window = Deduplication("shifted", Mode.THROTTLE, HOUR)
+    store.add(new_job("shifted", key="shifted"), new_job("shifted", deduplication=window))
+    store.settle(complete(store.start("shifted")))
     store.clock.set_wall(store.now_ms - HOUR)
     store.next_ready_at()
+    store.store.rewind_times(store.now_ms, HOUR)
     store.send(FollowClock(HOUR))
     yield "set the clock back"
     store.add(new_job("soon"), new_job("soon", delay_ms=HOUR))
@@ -339,7 +345,8 @@ def group_workload(store: StoreDriver) -> Iterator[str]:
     store.batch(groups.ResumeGroup("grouped", "a"), groups.ResumeGroup("grouped", "b"))
     batch = store.store.begin(store.now_ms)
     queue = batch.find_queue("grouped")
-    gate.follow_clock(batch, queue, HOUR)
+    batch.db.run_rows("rewind_groups", [(queue.id, "a")], HOUR, store.now_ms)
+    gate.recompute_all(batch, queue)
     previous = QueueSettings(group_concurrency=2, group_rate_limit=RateLimit(1, HOUR))
     gate.apply_settings(batch, queue, previous, queue.controls.settings)
     batch.rollback()

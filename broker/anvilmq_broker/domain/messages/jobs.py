@@ -95,9 +95,13 @@ class DeleteJob(msgspec.Struct, frozen=True, array_like=True, tag=23):
 
 
 class DeletedJobs(msgspec.Struct, frozen=True, array_like=True, tag=120):
-    """The number of jobs that were deleted."""
+    """The number of jobs that were deleted.
+
+    With `must_repeat`, the command has deleted only some of their logs, and must be sent again.
+    """
 
     count: int
+    must_repeat: bool = False
 
 
 class Policy(Value, frozen=True):

@@ -113,6 +113,11 @@ INSERT INTO job_logs (job_id, line, at_ms, level, attempt, text)
 SELECT :job_id, :line, :at_ms, :level, :attempt, :text
 FROM rows WHERE true;
 
+-- name: delete_logs
+-- Delete the logs of these jobs.
+-- each: id int
+DELETE FROM job_logs WHERE job_id IN (SELECT :id FROM rows);
+
 -- name: trim_log
 -- Delete a range of a job's log lines.
 -- params: job_id int, after int, up_to int

@@ -78,12 +78,6 @@ SELECT c.job_id FROM rows CROSS JOIN checkpoints AS c ON c.child_id = :child_id 
 -- params: job_id int
 DELETE FROM checkpoints WHERE job_id = :job_id;
 
--- name: rewind_waits
--- After the clock is set back, shift the sleeps and timeouts that began in what is now the future.
--- params: back_ms int, now_ms int
-UPDATE checkpoints SET at_ms = at_ms - :back_ms, due_at = due_at - :back_ms WHERE at_ms > :now_ms
-RETURNING job_id, kind, name;
-
 -- name: export_checkpoints
 -- Export all checkpoints.
 SELECT job_id, kind, name, position, status, size, at_ms, due_at, signal, child_id, content_type, value, details

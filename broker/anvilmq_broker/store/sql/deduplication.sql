@@ -29,11 +29,6 @@ DELETE FROM dedup WHERE rowid IN (
 -- params: now_ms int, page small
 SELECT queue_id, dedup_id FROM dedup WHERE expires_at IS NOT NULL AND expires_at <= :now_ms ORDER BY expires_at LIMIT :page;
 
--- name: rewind_reservations
--- After the clock is set back, shift the windows that began in what is now the future.
--- params: back_ms int, now_ms int
-UPDATE dedup SET expires_at = expires_at - :back_ms WHERE expires_at > :now_ms AND expires_at - ttl_ms > :now_ms;
-
 -- name: put_duplicate_receipts
 -- Store the receipts of adds that matched an existing job by its deduplication ID, replacing expired ones.
 -- params: created_ms int

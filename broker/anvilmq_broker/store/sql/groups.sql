@@ -196,21 +196,6 @@ ON CONFLICT (id) DO UPDATE SET total = excluded.total;
 -- Load the group counts at startup.
 SELECT id, total FROM group_counts WHERE id > 0 ORDER BY id;
 
--- name: rewind_groups
--- After the clock is set back, shift the times that would hold a queue's groups back.
--- params: queue_id small, back_ms int, now_ms int
-UPDATE groups SET
-    served_at = CASE WHEN served_at > :now_ms THEN :now_ms ELSE served_at END,
-    rate_at = CASE WHEN rate_at > :now_ms THEN rate_at - :back_ms ELSE rate_at END,
-    limited_until = limited_until - :back_ms
-WHERE queue_id = :queue_id;
-
--- name: rewind_order_keys
--- After the clock is set back, cap default order keys at the current time, so that new jobs still sort after them.
--- params: queue_id small, now_ms int
-UPDATE jobs SET order_key = :now_ms, order_rewound = 1
-WHERE queue_id = :queue_id AND order_key > :now_ms AND (order_key = created_ms OR order_rewound = 1);
-
 -- name: export_groups
 -- Export all groups.
 SELECT

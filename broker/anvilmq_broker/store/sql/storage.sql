@@ -30,10 +30,18 @@ INSERT INTO meta (key, value) VALUES ('restore_hold', :value) ON CONFLICT (key) 
 -- End the hold.
 DELETE FROM meta WHERE key = 'restore_hold';
 
+-- name: held_expiries
+-- List a page of the jobs whose relative time limits began during a restore's hold.
+-- params: from_ms int, held_at_ms int, resumed_at_ms int, page small
+SELECT expires_at, id FROM jobs INDEXED BY jobs_expiring
+WHERE CAN_EXPIRE AND expires_at >= :from_ms AND traits & (FLAG_DATED | FLAG_RELATIVE_EXPIRY) <> FLAG_DATED
+AND coalesce(expiry_started_at, created_ms) >= :held_at_ms AND coalesce(expiry_started_at, created_ms) < :resumed_at_ms
+ORDER BY expires_at LIMIT :page;
+
 -- name: restart_held_expiries
--- Restart the relative time limits that began during a restore's hold.
--- params: held_at_ms int, now_ms int
-UPDATE jobs SET expires_at = expires_at + :now_ms - coalesce(expiry_started_at, created_ms), expiry_started_at = :now_ms
-WHERE expires_at IS NOT NULL AND starts = 0 AND state IN (WAITING, DELAYED, WAITING_CHILDREN)
-AND traits & (FLAG_DATED | FLAG_RELATIVE_EXPIRY) <> FLAG_DATED
-AND coalesce(expiry_started_at, created_ms) BETWEEN :held_at_ms AND :now_ms;
+-- Restart those time limits.
+-- params: resumed_at_ms int
+-- each: id int
+UPDATE jobs SET
+    expires_at = expires_at + :resumed_at_ms - coalesce(expiry_started_at, created_ms), expiry_started_at = :resumed_at_ms
+WHERE id IN (SELECT :id FROM rows);

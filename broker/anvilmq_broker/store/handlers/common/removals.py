@@ -13,6 +13,7 @@ from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import InterruptCause
 from anvilmq_broker.store import protocol, schema
 from anvilmq_broker.store.handlers.common import (
+    deletion_sizes,
     letters,
     pins,
     receipts,
@@ -26,8 +27,11 @@ from anvilmq_broker.store.rows import letter_rows
 from anvilmq_broker.store.transaction import Transaction
 
 
-def delete_job(tx: Transaction, command: DeleteJob) -> Applied:
-    """Delete a job and all of its descendants atomically."""
+def delete_job(tx: Transaction, command: DeleteJob, *, can_repeat: bool = True) -> Applied:
+    """Delete a job and all of its descendants atomically.
+
+    With `can_repeat`, delete only some of their logs if there are too many for one transaction.
+    """
     target = tx.load(command.ref)
     if target is None:
         missing = DeletedJobs(0)
@@ -39,6 +43,8 @@ def delete_job(tx: Transaction, command: DeleteJob) -> Applied:
     deleted = subtrees.load(tx, [target]).jobs
     if (rejection := check(deleted, command.allowed, force=command.force)) is not None:
         return Applied(rejection, [])
+    if can_repeat and deletion_sizes.delete_excess_logs(tx, [job.number for job in deleted]):
+        return Applied(DeletedJobs(0, must_repeat=True), [])
     effects = delete_all(tx, deleted) + protocol.administered("delete", deleted)
     return Applied(DeletedJobs(len(deleted)), effects)
 

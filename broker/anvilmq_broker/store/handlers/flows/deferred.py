@@ -7,6 +7,7 @@ from anvilmq_broker.domain.messages.common import Done
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.store.deferred_work import (
     AdvanceGraphs,
+    EndHold,
     InsertFlows,
     ReleaseHistory,
     ReviewSlots,
@@ -15,7 +16,7 @@ from anvilmq_broker.store.handlers.common import damage
 from anvilmq_broker.store.handlers.flows import flows
 from anvilmq_broker.store.handlers.graphs import progress, slots
 from anvilmq_broker.store.handlers.groups import gate
-from anvilmq_broker.store.handlers.maintenance import run_history
+from anvilmq_broker.store.handlers.maintenance import restore_hold, run_history
 from anvilmq_broker.store.protocol import Applied, Contained, Effect
 from anvilmq_broker.store.transaction import Transaction
 
@@ -31,6 +32,8 @@ def run_next(tx: Transaction, _command: RunDeferred) -> Applied:
     if isinstance(task, AdvanceGraphs):
         return progress.resume(tx, task)
     # The other tasks each handle one page of rows, and add a new task if more remain.
+    if isinstance(task, EndHold):
+        return Applied(Done(), restore_hold.restart_page(tx, task))
     if isinstance(task, ReleaseHistory):
         run_history.release_page(tx)
     elif isinstance(task, ReviewSlots):

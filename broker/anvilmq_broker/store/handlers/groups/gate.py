@@ -149,15 +149,6 @@ def delete_empty(tx: Transaction, queue: Queue, limit: int) -> bool:
     return len(deleted) == limit
 
 
-def follow_clock(tx: Transaction, queue: Queue, back_ms: int) -> None:
-    """Keep a queue's groups running and in order after the clock was set back."""
-    tx.db.run("rewind_groups", queue.id, back_ms, tx.now_ms)
-    if tx.has_groups(queue.id):
-        tx.db.run("rewind_order_keys", queue.id, tx.now_ms)
-    refresh(tx)
-    recompute_all(tx, queue)
-
-
 def recompute_page(tx: Transaction, task: RecomputeGroups) -> None:
     """Recompute one page of a queue's groups, and leave the rest to a later transaction."""
     refresh(tx)

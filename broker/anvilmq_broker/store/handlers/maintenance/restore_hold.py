@@ -2,18 +2,50 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from anvilmq_broker.domain.messages.maintenance import ResumeBroker, ResumedBroker
-from anvilmq_broker.store.protocol import Applied, Resumed, TimersMoved
+from anvilmq_broker.store.deferred_work import EndHold
+from anvilmq_broker.store.protocol import Applied, Effect, Resumed, TimersMoved
 from anvilmq_broker.store.transaction import Transaction
+
+_PAGE_SIZE: Final = 2_000
 
 
 def resume(tx: Transaction, _command: ResumeBroker) -> Applied:
-    """Let jobs start and timers fire once this transaction has committed. Time limits that began
-    during the hold restart.
+    """Restart the time limits that began during the hold, and then let jobs start and timers fire.
+
+    If one transaction cannot restart them all, the hold lasts until deferred tasks have done so.
     """
     if not tx.staged.restore_held_at_ms:
         return Applied(ResumedBroker(False), [])
+    if _pending_tasks(tx):
+        return Applied(ResumedBroker(True), [])
+    return Applied(ResumedBroker(True), restart_page(tx, EndHold(tx.now_ms)))
+
+
+def restart_page(tx: Transaction, task: EndHold) -> list[Effect]:
+    """Restart a page of time limits, and end the hold after the last one."""
+    held_at_ms = tx.staged.restore_held_at_ms
+    rows = tx.db.run("held_expiries", task.from_ms, held_at_ms, task.resumed_at_ms, _PAGE_SIZE)
+    if rows:
+        tx.db.run_each("restart_held_expiries", [number for _, number in rows], task.resumed_at_ms)
+    if len(rows) == _PAGE_SIZE:
+        last_expiry_ms, _ = rows[-1]
+        next_page = EndHold(task.resumed_at_ms, last_expiry_ms)
+        tx.staged.deferred = tx.staged.deferred.add(tx.db, next_page)
+        return []
     tx.db.run("clear_restore_hold")
-    tx.db.run("restart_held_expiries", tx.staged.restore_held_at_ms, tx.now_ms)
     tx.staged.restore_held_at_ms = 0
-    return Applied(ResumedBroker(True), [TimersMoved(), Resumed()])
+    return [TimersMoved(), Resumed()]
+
+
+def forget_resumption(tx: Transaction) -> None:
+    """Keep restored data on hold, although its backup was made while the hold was ending."""
+    for task_id in _pending_tasks(tx):
+        tx.staged.deferred, _ = tx.staged.deferred.take(tx.db, task_id)
+
+
+def _pending_tasks(tx: Transaction) -> list[int]:
+    tasks = tx.staged.deferred.by_id
+    return [task_id for task_id, task in tasks.items() if isinstance(task, EndHold)]

@@ -16,7 +16,7 @@ from anvilmq_broker.domain.messages.admin import (
     BulkResult,
 )
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.handlers.common import removals, reservations, subtrees
+from anvilmq_broker.store.handlers.common import deletion_sizes, removals, reservations, subtrees
 from anvilmq_broker.store.handlers.common.subtrees import Subtrees
 from anvilmq_broker.store.handlers.durable import suspensions
 from anvilmq_broker.store.handlers.managing import (
@@ -172,6 +172,8 @@ def _delete(tx: Transaction, command: BulkBatch, selection: Selection) -> Applie
         needed | blocked,
     )
     jobs = trees.without(blocked)
+    if deletion_sizes.delete_excess_logs(tx, [job.number for job in jobs]):
+        return Applied(BulkResult(next=selection.start), [])
     effects: list[Effect] = []
     removed: list[Job] = []
     while jobs:
