@@ -52,6 +52,8 @@ class Run:
         calls: The state of the run's calls, once it has made one.
         decisions: The decision of each patch that the run has reached.
         saved_patches: Those that it has saved, each with the exception that was being handled.
+        uncommitted_step: Returns the name of a saved step whose transaction is still open, if
+            any. A database's integration sets it.
     """
 
     def __init__(self, attempt: Attempt, job: Any) -> None:
@@ -70,6 +72,7 @@ class Run:
         self._required: dict[str, int] = {}
         self.decisions: dict[str, bytes] = {}
         self.saved_patches: dict[str, BaseException | None] = {}
+        self.uncommitted_step: Callable[[], str | None] = lambda: None
         self.reach = self.replay.history.reach
         self._warnings: set[str] = set()
 
@@ -261,6 +264,8 @@ class Run:
             self._stop_calls(replay.compensation)
         if wait is not None:
             self._mark_required(wait)
+            if not replay.cancelling:
+                self._check_committed()
         yield from replay.park(wait)
         if replay.compensation is not None and not replay.compensation.turn:
             record = wire.StepResult(
@@ -269,6 +274,17 @@ class Run:
             with replay.running():
                 yield from self.save(record)
         raise CancelRequested
+
+    def _check_committed(self) -> None:
+        """Fail the job if a suspension would undo a step that the next run skips."""
+        name = self.uncommitted_step()
+        if name is not None:
+            error = RuntimeError(
+                f"the job cannot suspend here, because that rolls back the transaction of step {name!r}. "
+                "Move the transaction inside one step. This job's steps are saved although their writes "
+                "are lost, so repeat all of them with `anvilmq job retry ID --restart`."
+            )
+            self.replay.abort(error, permanent=True)
 
     def save(self, record: wire.StepResult) -> Routine[int]:
         """Save an outcome, and return the backoff in milliseconds if it is a failed try."""

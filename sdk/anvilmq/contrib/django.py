@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Iterator
-from typing import Any, Final, TypeVar, Unpack
+from collections.abc import AsyncIterator, Callable, Iterator
+from typing import Any, Final, NamedTuple, TypeVar, Unpack
 
 import django
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
@@ -94,7 +94,8 @@ def require_job(job: object) -> None:
 class DjangoMiddleware(Middleware):
     """Replaces broken and expired database connections around each attempt.
 
-    Django does the same around each request.
+    Django does the same around each request. This also fails a durable job whose suspension would
+    roll back the queries of a saved step.
     """
 
     @contextlib.contextmanager
@@ -118,12 +119,50 @@ class DjangoMiddleware(Middleware):
     @contextlib.contextmanager
     def step_try(self, job: Job, name: str) -> Iterator[None]:
         _close_broken_connections()
-        yield
+        job._run.uncommitted_step = _uncommitted_step  # noqa: SLF001
+        with contextlib.ExitStack() as stack:
+            for connection in db.connections.all(initialized_only=True):
+                if connection.in_atomic_block and not _in_test_transaction(connection):
+                    stack.enter_context(_marking_transaction(connection, name))
+            yield
 
     @contextlib.asynccontextmanager
     async def step_try_async(self, job: Job, name: str) -> AsyncIterator[None]:
         await sync_to_async(_close_broken_connections)()
         yield
+
+
+class _StepMarker(NamedTuple):
+    """A commit hook that does nothing. Django drops it when the step's transaction ends."""
+
+    step_name: str
+
+    def __call__(self) -> None:
+        pass
+
+
+@contextlib.contextmanager
+def _marking_transaction(connection: Any, step_name: str) -> Iterator[None]:
+    """Mark the open transaction if the step uses it and succeeds."""
+    has_queried = False
+
+    def note_query(execute: Callable[..., object], *arguments: object) -> object:
+        nonlocal has_queried
+        has_queried = True
+        return execute(*arguments)
+
+    with connection.execute_wrapper(note_query):
+        yield
+    if has_queried:
+        connection.on_commit(_StepMarker(step_name))
+
+
+def _uncommitted_step() -> str | None:
+    for connection in db.connections.all(initialized_only=True):
+        for _savepoints, hook, _is_robust in connection.run_on_commit:
+            if isinstance(hook, _StepMarker):
+                return hook.step_name
+    return None
 
 
 def _close_broken_connections() -> None:

@@ -110,3 +110,14 @@ def test_step_gets_a_new_connection_unless_a_transaction_is_open(shell, app):
     with pytest.raises(JobFailed):
         run("two_steps", "SELECT pg_terminate_backend(pg_backend_pid())")
     assert run("reconnect_async") == 4
+
+
+def test_job_fails_if_its_suspension_would_roll_back_a_saved_step(shell, app):
+    def run(handler, payload=None):
+        return app.ref("audits", handler).add_sync(payload).result_sync(timeout="90s")
+
+    shell.leave_running("anvilmq worker run shop.worker:app")
+    for cause in ("backoff", "sleep"):
+        with pytest.raises(JobFailed, match="rolls back the transaction of step 'first'"):
+            run("suspend_in_transaction", cause)
+    assert run("suspend_without_loss") == 2

@@ -55,6 +55,29 @@ def two_steps(job, first_statement: str) -> int:
         return job.step_sync(TWO_TRIES, transaction.atomic(insert), job, first_statement)
 
 
+@app.job(queue="audits", attempt_timeout="5m")
+def suspend_in_transaction(job, cause: str) -> None:
+    with transaction.atomic():
+        job.step_sync("first", insert, job)
+        if cause == "backoff":
+            job.step_sync(TWO_TRIES, transaction.atomic(insert), job, "SELECT 1 / 0")
+        else:
+            job.sleep_sync("pause", "10ms")
+
+
+@app.job(queue="audits", max_attempts=1)
+def suspend_without_loss(job, args: None) -> int:
+    for rolled_back in (True, False):
+        with transaction.atomic():
+            job.step_sync(f"insert-{rolled_back}", insert, job)
+            transaction.set_rollback(rolled_back)
+    job.step_sync("own transaction", transaction.atomic(insert), job)
+    with transaction.atomic():
+        job.step_sync("no query", str)
+        job.sleep_sync("pause", "10ms")
+    return Order.objects.count()
+
+
 def place_orders():
     """Commit one order with its job, and roll another one back."""
     for rolled_back in (True, False):
