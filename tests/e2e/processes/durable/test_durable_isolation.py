@@ -83,9 +83,7 @@ async def test_isolated_handlers_keep_their_path_across_a_crash_and_compensate(b
                 with pytest.raises(errors.JobCancelled):
                     await handle.result()
                 assert journal.read_text().splitlines() == [
-                    "charge in start 1",
-                    "charge in start 2",
-                    "charge in start 3",
+                    *["charge in start 1"] * 3,
                     "crash",
                     "hold visa",
                     "release",
