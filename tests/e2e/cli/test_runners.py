@@ -29,7 +29,7 @@ echo) cat ;;
 details) echo "$ANVILMQ_JOB_ID $ANVILMQ_JOB_ATTEMPT/$ANVILMQ_JOB_MAX_ATTEMPTS $ANVILMQ_JOB_GROUP_ID token=$ANVILMQ_TOKEN" ;;
 exit) echo first >&2; printf 'attempt %s' $ANVILMQ_JOB_ATTEMPT >&2; exit $(cat) ;;
 flood) head -c 50000000 /dev/zero; head -c 50000000 /dev/zero >&2; echo >&2; seq 100000 >&2 ;;
-shortened) seq 100000 | head -c 200000 ;;
+shortened) output=$(seq 100000 && exit $(cat)) && printf %.200000s "$output" ;;
 orphan) sleep 600 & echo $! ;;
 stubborn) trap '' TERM; sleep 600 & echo $! >&2; wait ;;
 esac
@@ -183,9 +183,16 @@ def test_huge_output_completes_the_job_but_fails_its_reader(app, queue, name):
 
 
 def test_command_that_shortens_its_own_output_has_a_result(app):
-    result = app.ref("exec", "shortened").add_sync(None).result_sync(timeout=WAIT)
+    result = app.ref("exec", "shortened").add_sync(0).result_sync(timeout=WAIT)
     assert result.startswith("1\n2\n3\n")
     assert len(result) == 200_000
+
+
+def test_command_that_shortens_its_own_output_runs_to_its_end_and_keeps_its_exit_code(app):
+    """A pipe to `head` would kill the command early, and complete the job."""
+    handle = app.ref("exec", "shortened").add_sync(3, max_attempts=1)
+    with pytest.raises(JobFailed, match="sh exited with code 3"):
+        handle.result_sync(timeout=WAIT)
 
 
 def test_process_that_outlives_its_command_does_not_hold_up_the_job(app):
