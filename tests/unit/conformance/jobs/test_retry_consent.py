@@ -45,6 +45,7 @@ async def test_parent_is_retried_without_its_failed_child_only_by_force(api, is_
     assert needs_force(await api.rejection("RetryJob", job_id=parent)) == "failed_child"
     result = await api.call("RetryJobs", filter={"queue": "parents"})
     assert (result.retried_count, result.skipped_count) == (0, 2)
+    assert result.skip_reasons["JOB_STATE"].endswith("to retry it anyway, name it by its ID")
     assert (await api.call("RetryJob", job_id=parent, force=True)).state == State.WAITING
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from anvilmq_broker.domain import rejections
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
@@ -11,6 +13,8 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.handlers.managing import retry_plans
 from anvilmq_broker.store.handlers.managing.retry_plans import Plan
 from anvilmq_broker.store.transaction import Transaction
+
+_WITHOUT_CHILD: Final = "would run without the result of the child that failed it. Retry that child first, or their flow"
 
 
 def plan(tx: Transaction, command: RetryJob | RetryFlow) -> Plan | Rejection:
@@ -44,7 +48,8 @@ def _check(tx: Transaction, command: RetryJob | RetryFlow, planned: Plan) -> Rej
         )
         return rejections.retry_needs_force(named, "later_steps", problem)
     if planned.incomplete_parents:
-        return _without_child(planned.incomplete_parents[0])
+        parent = planned.incomplete_parents[0]
+        return rejections.retry_needs_force(parent, "failed_child", _WITHOUT_CHILD)
     return None
 
 
@@ -55,11 +60,12 @@ def refused_parents(tx: Transaction, jobs: list[Job]) -> dict[int, Rejection]:
     """
     refused: dict[int, Rejection] = {}
     while parents := retry_plans.incomplete_parents(tx, jobs, {job.number for job in jobs}):
-        refused |= {parent.number: _without_child(parent) for parent in parents}
+        refused |= {parent.number: _skipped(parent) for parent in parents}
         jobs = [job for job in jobs if job.number not in refused]
     return refused
 
 
-def _without_child(parent: Job) -> Rejection:
-    problem = "would run without the result of the child that failed it. Retry that child first, or their flow"
-    return rejections.retry_needs_force(parent, "failed_child", problem)
+def _skipped(parent: Job) -> Rejection:
+    # A filter cannot be forced.
+    remedy = "name it by its ID"
+    return rejections.retry_needs_force(parent, "failed_child", _WITHOUT_CHILD, remedy)
