@@ -5,11 +5,12 @@ from __future__ import annotations
 import secrets
 from typing import Final, NamedTuple
 
+from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 from anvilmq import errors
 from anvilmq.tooling import proto_values, repairing, tick_history
-from anvilmq_dashboard.presentation import remedies
+from anvilmq_dashboard.actions import inputs
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
 
@@ -35,8 +36,10 @@ async def perform(context: Context) -> Response:
     name = context.param("id")
     if not context.param("confirmed"):
         preview = scheduler_api.TriggerSchedulerRequest(name=name, dry_run=True)
-        if warnings := list((await context.admin.trigger_scheduler(preview)).warnings):
-            return await _ask(context, name, warnings)
+        response = await context.admin.trigger_scheduler(preview)
+        if response.warnings:
+            return await _ask(context, name, response)
+    await _check_shown_tick(context, name)
     # The broker finds recent manual runs by sorting their keys.
     run_key = f"dashboard-{context.info.now_at_ms}-{secrets.token_hex(4)}"
     stored = await context.admin.get_scheduler(scheduler_api.GetSchedulerRequest(name=name))
@@ -52,13 +55,28 @@ async def perform(context: Context) -> Response:
     )
 
 
-async def _ask(context: Context, name: str, warnings: list[str]) -> Response:
+async def _check_shown_tick(context: Context, name: str) -> None:
+    """Refuse the run if the tick that the question showed now has another outcome."""
+    if not (tick := context.param("tick")):
+        return
+    to_ms = inputs.whole_number(tick, "tick", digits=15) + 1
+    request = scheduler_api.ListTicksRequest(name=name, to_at_ms=to_ms, page_size=1)
+    ticks = (await context.admin.list_ticks(request)).ticks
+    if not ticks or _outcome(ticks[0]) != context.param("seen"):
+        raise HTTPException(
+            409, "The tick has changed since it was shown, so no run was started. Check it again."
+        )
+
+
+async def _ask(
+    context: Context, name: str, preview: scheduler_api.TriggerSchedulerResponse
+) -> Response:
     """Offer both choices if the latest tick is not done, and otherwise ask for confirmation."""
     now_ms = context.info.now_at_ms
     request = scheduler_api.ListTicksRequest(name=name, to_at_ms=now_ms + 1, page_size=1)
     page = await context.admin.list_ticks(request)
     if not page.ticks or _outcome(page.ticks[0]) not in _UNDONE:
-        effect = " ".join(warnings)
+        effect = " ".join(preview.warnings)
         return context.render("confirm.html", verb="run", subject="scheduler", effect=effect)
     tick = page.ticks[0]
     return context.render(
@@ -67,7 +85,7 @@ async def _ask(context: Context, name: str, warnings: list[str]) -> Response:
         tick=tick,
         time_zone=page.time_zone,
         finish=await _plan_finish(context, name, tick),
-        warnings=remedies.without_undone_tick(warnings),
+        warnings=[text for text in preview.warnings if text not in preview.latest_tick_warnings],
     )
 
 

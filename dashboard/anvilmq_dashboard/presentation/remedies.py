@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from typing import Final
 
 from anvilmq.tooling import proto_values, repairing
@@ -48,11 +47,6 @@ def with_buttons(message: object) -> str:
     for pattern, replacement in _PHRASES.items():
         text = re.sub(pattern, replacement, text)
     return text
-
-
-def without_undone_tick(warnings: Iterable[str]) -> list[str]:
-    """Omit the broker's advice to repair the latest tick, for a page that offers that repair."""
-    return [warning for warning in warnings if not warning.startswith("The latest tick ")]
 
 
 def notes_of(planned: scheduler_api.PlannedTick) -> list[str]:

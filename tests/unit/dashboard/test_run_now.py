@@ -5,10 +5,10 @@ from html import unescape
 
 import pytest
 
-from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest
+from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest, TriggerSchedulerRequest
 from tests.support import schedule_year
 from tests.support.dashboard_site import running_site, text_of
-from tests.unit.dashboard.forms import confirm, post
+from tests.unit.dashboard.forms import actions_of, confirm, post
 
 RUN_NOW = "/actions/run-scheduler?id=close-books"
 
@@ -82,3 +82,27 @@ async def test_suspension_asks_first_if_it_skips_waiting_ticks(site):
     stored = await site.admin.get_scheduler(GetSchedulerRequest(name="sync"))
     assert not stored.scheduler.spec.suspended
     assert "Suspended sync. Suspending sync skips 1" in text_of(await confirm(site, prompt))
+
+
+async def test_extra_run_is_refused_if_another_tab_has_finished_the_tick(site):
+    prompt = await post(site, RUN_NOW)
+    await click(site, prompt, "Finish this tick")
+    await site.work("close-books")
+    [extra_run] = [url for url in actions_of(prompt) if "run-scheduler" in url]
+    assert (await site.http.post(extra_run)).status_code == 409
+    assert await site.claim("close-books") == []
+
+
+async def test_question_names_no_button_that_it_lacks(site):
+    await click(site, await post(site, RUN_NOW), "Start an extra run")
+    text = text_of(await post(site, RUN_NOW))
+    assert "may have done its work, so it runs only on request. Repair this day…" in text
+    assert "Include manually run" not in text
+
+
+async def test_warnings_about_the_latest_tick_are_marked_as_such(site):
+    request = TriggerSchedulerRequest(name="close-books", dry_run=True)
+    response = await site.admin.trigger_scheduler(request)
+    not_done, repeats, objection = response.warnings
+    assert repeats.startswith("This run may repeat the work")
+    assert response.latest_tick_warnings == [not_done, objection]
