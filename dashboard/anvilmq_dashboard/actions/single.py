@@ -74,7 +74,7 @@ async def _cancel_flow(context: Context, flow_id: str, *, force: bool = False) -
         return outcomes.describe("cancel", result)
     # The counts of a graph include its root and its loops, which users do not see as jobs.
     if result.signalled:
-        return "Asked the flow to stop. It is cancelled when its running steps have ended."
+        return "Asked the flow to stop. Its running steps continue until their handlers have ended."
     return "Cancelled the flow."
 
 

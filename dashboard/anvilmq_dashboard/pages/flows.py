@@ -10,7 +10,7 @@ from starlette.responses import Response
 
 from anvilmq.tooling import flow_steps, proto_values, run_parameters, run_times
 from anvilmq_dashboard.pages import lookups, run_details
-from anvilmq_dashboard.presentation import flow_graph, step_graph
+from anvilmq_dashboard.presentation import flow_graph, formats, step_graph
 from anvilmq_dashboard.web import filters
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
@@ -46,7 +46,7 @@ async def index(context: Context) -> Response:
         context.admin.list_flows(request), lookups.list_queues(context)
     )
     flows = await run_parameters.fetch(context.admin, [root.job_id for root in page.roots])
-    counts = {flow.flow_id: flow.counts for flow in flows}
+    counts = {flow.flow_id: _counts_of_steps(flow) for flow in flows}
     labels = run_parameters.labels(flows)
     return context.render(
         "flows.html",
@@ -56,6 +56,16 @@ async def index(context: Context) -> Response:
         times=run_times.by_flow(flows),
         queues=queues.queues,
     )
+
+
+def _counts_of_steps(flow: flow_api.FlowSummary) -> types.JobCounts:
+    """Count a flow's jobs by state, without the root of a graph, which is not a step."""
+    counts = types.JobCounts()
+    counts.CopyFrom(flow.counts)
+    if flow.is_graph:
+        state = formats.state_name(flow.state)
+        setattr(counts, state, getattr(counts, state) - 1)
+    return counts
 
 
 async def approvals(context: Context) -> Response:

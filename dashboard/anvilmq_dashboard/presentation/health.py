@@ -6,7 +6,7 @@ from typing import Final, Literal, NamedTuple
 
 from anvilmq.tooling import health, job_reasons, repairing
 from anvilmq_dashboard.presentation import remedies
-from anvilmq_dashboard.presentation.formats import plural
+from anvilmq_dashboard.presentation.formats import plural, strip_colours
 from anvilmq_proto.v1 import types_pb2 as types
 from anvilmq_proto.v1.queue_service_pb2 import Group, Queue
 from anvilmq_proto.v1.scheduler_service_pb2 import Scheduler
@@ -107,6 +107,7 @@ def of_group(group: Group) -> Status:
 def of_scheduler(scheduler: Scheduler) -> Status:
     results = scheduler.health
     advice = remedies.with_buttons(health.old_queue_advice(scheduler))
+    last_message = strip_colours(results.last_message)
     match health.scheduler_conditions(scheduler)[:1]:
         case ["cannot_run"]:
             return Status("cannot_run", "danger", scheduler.problem_message)
@@ -123,7 +124,7 @@ def of_scheduler(scheduler: Scheduler) -> Status:
                 if results.consecutive_failures == 1
                 else plural(results.consecutive_failures, "run")
             )
-            return Status("failing", "danger", f"The last {runs} failed. {results.last_message}")
+            return Status("failing", "danger", f"The last {runs} failed. {last_message}")
         case ["overdue"]:
             detail = "No run has succeeded within the expected time."
             return Status("overdue", "danger", f"{detail} {advice}".strip())
@@ -131,9 +132,7 @@ def of_scheduler(scheduler: Scheduler) -> Status:
             progress = repairing.describe(results.repair, scheduler.spec.schedule.time_zone)
             return Status("repair_stopped", "warning", f"Its repair has {progress}.")
         case ["cancelled"]:
-            return Status(
-                "cancelled", "warning", f"The last run was cancelled. {results.last_message}"
-            )
+            return Status("cancelled", "warning", f"The last run was cancelled. {last_message}")
     if scheduler.next_tick_at_ms:
         return Status("scheduled", "success")
     return Status("ended" if has_ended(scheduler) else "not_scheduled", "neutral")

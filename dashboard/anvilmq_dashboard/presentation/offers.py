@@ -23,7 +23,7 @@ def can_copy(job: types.Job) -> bool:
 
 def retryable_steps(steps: Sequence[FlowStep]) -> set[str]:
     """Return the job IDs of the steps that would run if the user retried from them."""
-    cancelled = {(step.parents, step.name) for step in steps if step.phase == "cancelled"}
+    cancelled = {(step.parents, step.name) for step in steps if _ends_cancelled(step)}
     job_ids = set()
     for step in steps:
         lacks_input = any((step.parents, name) in cancelled for name in step.after)
@@ -31,3 +31,8 @@ def retryable_steps(steps: Sequence[FlowStep]) -> set[str]:
         if step.job.finished_at_ms and step.phase != "skipped" and not was_never_reached:
             job_ids.add(step.job.job_id)
     return job_ids
+
+
+def _ends_cancelled(step: FlowStep) -> bool:
+    is_stopping = step.job.cancel_requested and not step.job.finished_at_ms
+    return is_stopping or step.phase == "cancelled"

@@ -133,3 +133,29 @@ async def test_nothing_is_offered_that_a_running_step_would_prevent(site):
     refusal = await site.http.post(retry)
     assert refusal.status_code == 409
     assert actions_of(refusal) == []
+
+
+async def test_no_retry_is_offered_after_a_step_that_is_still_stopping(site):
+    flow_id = await add_chain(site)
+    await site.work("etl")
+    await site.claim("etl")
+    await confirm(site, await post(site, f"/actions/cancel-flow?id={flow_id}"))
+    page = await site.http.get(f"/flows/{flow_id}")
+    steps = [url.partition("id=")[2] for url in actions_of(page) if "retry-step" in url]
+    assert [(await site.job(job_id)).name for job_id in steps] == ["prepare"]
+
+
+async def test_cancellation_says_that_running_steps_may_outlast_the_flow(site):
+    flow_id = await add_chain(site)
+    await site.claim("etl")
+    answer = await confirm(site, await post(site, f"/actions/cancel-flow?id={flow_id}"))
+    assert (await site.job(flow_id)).state == types.JOB_STATE_CANCELLED
+    assert "Its running steps continue until their handlers have ended." in text_of(answer)
+
+
+async def test_progress_of_a_graph_does_not_count_its_root(site):
+    await add_chain(site)
+    await site.work("etl")
+    assert "1 of 3 finished" in await site.read("/flows")
+    await site.work("etl", error="Refused: the bank is down")
+    assert "3 of 3 finished, 1 failed" in await site.read("/flows")

@@ -114,3 +114,17 @@ async def test_error_about_a_limit_uses_its_label(site):
     await site.add("mail")
     form = await post(site, "/edit/queue?id=mail")
     assert "Active jobs per group: must" in text_of(await submit(site, form, group_concurrency="0"))
+
+
+async def test_search_says_that_it_matches_the_stored_text(site):
+    await site.add("mail")
+    page = await site.read("/jobs?search=ORD-1")
+    assert "as it is stored, with its letter case, spaces and escapes such as \\u00fc" in page
+
+
+async def test_colour_codes_of_a_scheduled_run_appear_on_no_page(site):
+    await site.schedule("digest", "mail")
+    await post(site, "/actions/run-scheduler?id=digest")
+    await site.work("mail", error="Error: \x1b[31mbuild failed\x1b[0m")
+    paths = ["/", "/schedulers", "/scheduler?name=digest", "/queue?name=mail", "/jobs", "/errors"]
+    assert [path for path in paths if "[31m" in await site.read(path)] == []
