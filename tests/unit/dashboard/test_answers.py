@@ -148,9 +148,9 @@ async def test_no_retry_is_offered_after_a_step_that_is_still_stopping(site):
 async def test_cancellation_says_that_running_steps_may_outlast_the_flow(site):
     flow_id = await add_chain(site)
     await site.claim("etl")
-    answer = await confirm(site, await post(site, f"/actions/cancel-flow?id={flow_id}"))
+    response = await confirm(site, await post(site, f"/actions/cancel-flow?id={flow_id}"))
     assert (await site.job(flow_id)).state == types.JOB_STATE_CANCELLED
-    assert "Its running steps continue until their handlers have ended." in text_of(answer)
+    assert "Its running steps continue until their handlers have ended." in text_of(response)
 
 
 async def test_progress_of_a_graph_does_not_count_its_root(site):

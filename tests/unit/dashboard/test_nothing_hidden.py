@@ -128,3 +128,12 @@ async def test_colour_codes_of_a_scheduled_run_appear_on_no_page(site):
     await site.work("mail", error="Error: \x1b[31mbuild failed\x1b[0m")
     paths = ["/", "/schedulers", "/scheduler?name=digest", "/queue?name=mail", "/jobs", "/errors"]
     assert [path for path in paths if "[31m" in await site.read(path)] == []
+
+
+async def test_search_says_that_it_omits_the_errors_of_completed_jobs(site):
+    job_id = await site.add_failed("mail", error="Refused: no such mailbox")
+    await post(site, f"/actions/retry-job?id={job_id}")
+    await site.work("mail")
+    page = await site.read("/jobs?search=mailbox")
+    assert "No jobs match" in page
+    assert "the errors of completed jobs" in page
