@@ -72,7 +72,7 @@ def test_each_date_runs_once_when_commits_move_the_hour(site):
     commit(site, script, earlier)
     [run] = wait_until(lambda: runs(site.kubectl), "today's late run has started", WAIT_S)
     with pools.connected(site.kubectl) as app:
-        result = app.handle(run).result_sync(timeout=WAIT_S)
+        result = app.handle(run).result_sync(timeout=pools.WAIT)
     assert result == f"{today} after {today - timedelta(days=1)}"
 
     later = datetime.now(zone).replace(microsecond=0) + timedelta(seconds=45)
