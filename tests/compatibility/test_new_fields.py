@@ -1,26 +1,68 @@
-"""The tables of the version check name real fields that the previous release lacks."""
+"""The version check accounts for every request field that the previous release lacks."""
 
+import importlib
 import re
 
 from google.protobuf import descriptor_pb2, descriptor_pool
 
 from anvilmq import __version__
 from anvilmq._transport import versions
+from anvilmq_proto.v1.scheduler_service_pb2 import RepairSchedulerRequest
 from tests.support.git_history import PREVIOUS_VERSION, ROOT
 
 NODE_SOURCE = (ROOT / "clients/node/src/transport/versions.ts").read_text()
 
+SAFE_TO_IGNORE = {
+    # The previous broker has none of the refusals that these fields lift.
+    "RetryJobRequest.force",
+    "RetryFlowRequest.force",
+    "RedriveJobRequest.force",
+    # Clients also send skip_compensated, which means the opposite.
+    "RetryJobsRequest.include_compensated",
+    "RedriveJobsRequest.include_compensated",
+    # Clients set these unasked, and without them the previous broker applies its own rules.
+    "UpsertSchedulerRequest.reject_mistakes",
+    "TriggerSchedulerRequest.strict",
+    "WorkRequest.Open.reports_stopped_handlers",
+    # Clients only send back what the broker has set.
+    "Schedule.first_week_at_ms",
+    "Scheduler.repair_request",
+    "RunHealth.active_runs",
+}
+"""The new request fields that the previous broker may ignore."""
 
-def fields(pool, names):
-    """Return the names that are fields in a pool of descriptors."""
-    known = []
-    for name in names:
-        try:
-            pool.FindFieldByName(f"anvilmq.v1.{name}")
-        except KeyError:
-            continue
-        known.append(name)
-    return known
+
+def request_fields(pool):
+    """Return the name of every field and enum value that a request can contain."""
+    pending = [
+        method.input_type
+        for file in baseline().file
+        for service in pool.FindFileByName(file.name).services_by_name.values()
+        for method in service.methods
+    ]
+    names = set()
+    while pending:
+        for field in pending.pop().fields:
+            if field.full_name in names:
+                continue
+            names.add(field.full_name)
+            if field.message_type:
+                pending.append(field.message_type)
+            if enum := field.enum_type:
+                names.update(f"{enum.full_name}.{value.name}" for value in enum.values)
+    return {name.removeprefix("anvilmq.v1.") for name in names}
+
+
+def baseline():
+    return descriptor_pb2.FileDescriptorSet.FromString((ROOT / "proto/baseline.binpb").read_bytes())
+
+
+def new_request_fields():
+    released = descriptor_pool.DescriptorPool()
+    for file in baseline().file:
+        released.Add(file)
+        importlib.import_module(file.name.replace(".proto", "_pb2").replace("/", "."))
+    return request_fields(descriptor_pool.Default()) - request_fields(released)
 
 
 def node_fields():
@@ -35,13 +77,13 @@ def test_both_clients_support_this_release_and_the_previous_one():
     assert f'const CURRENT = "{current}";\nconst PREVIOUS = "{previous}";' in NODE_SOURCE
 
 
-def test_each_entry_is_a_field_that_the_previous_release_lacks():
-    released = descriptor_pool.DescriptorPool()
-    baseline = (ROOT / "proto/baseline.binpb").read_bytes()
-    for file in descriptor_pb2.FileDescriptorSet.FromString(baseline).file:
-        released.Add(file)
-    assert fields(released, ["JobSpec.custom_id"]) == ["JobSpec.custom_id"]
+def test_each_new_field_is_refused_or_known_to_be_safe():
+    assert new_request_fields() - SAFE_TO_IGNORE == set(versions.NEW_FIELDS)
+    assert set(node_fields()) <= set(versions.NEW_FIELDS)
 
-    names = [*versions.NEW_FIELDS, *node_fields()]
-    assert fields(descriptor_pool.Default(), names) == names
-    assert fields(released, names) == []
+
+def test_only_the_new_value_of_an_enum_is_refused():
+    request = RepairSchedulerRequest(include=["REPAIR_INCLUSION_MISSED"])
+    assert versions.new_fields_of(request) == set()
+    request.include.append("REPAIR_INCLUSION_OLD_QUEUE")
+    assert versions.new_fields_of(request) == {"including old-queue in a repair"}

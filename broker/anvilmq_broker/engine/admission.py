@@ -38,7 +38,7 @@ It is below an iteration's input limit, so that reads and deletions still arrive
 """
 _LOW_SPACE: Final = Rejection(
     "STORAGE_FULL",
-    "not enough disk space for new jobs; expand the volume, or wait for finished jobs to be pruned",
+    "not enough disk space for new jobs; delete jobs or expand the volume",
     retry_after_ms=STORAGE_FULL_RETRY_AFTER_MS,
 )
 _CREATES_JOBS: Final = (

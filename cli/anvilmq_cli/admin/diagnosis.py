@@ -265,6 +265,10 @@ async def _check_storage(
     if storage.disk_full:
         sizes = f" ({detail})" if storage.database_bytes else ""
         remedy = "Expand the volume, or delete jobs with `anvilmq queue clean` or `anvilmq job rm`."
+        if storage.waiting_dead_letters:
+            remedy += (
+                " A deleted job's dead letter takes its space, so also empty the dead-letter queue."
+            )
         yield Finding("storage", "failed", f"the disk is full, so adds fail{sizes}", remedy)
     elif not storage.database_bytes:
         yield Finding("storage", "skipped", "this store does not use a data volume")

@@ -17,10 +17,13 @@ from anvilmq import errors
 CURRENT: Final = (0, 11)
 PREVIOUS: Final = (0, 10)
 
-NEW_FIELDS: Final[dict[str, str]] = {}
+NEW_FIELDS: Final[dict[str, str]] = {
+    "RepairInclusion.REPAIR_INCLUSION_OLD_QUEUE": "including old-queue in a repair",
+}
 """The request fields that are new in the current release, with the name that an error gives each.
 
-An entry has the form `"JobSpec.custom_id": "a custom ID"`. Empty the table after a release.
+An entry has the form `"JobSpec.custom_id": "a custom ID"`, or names an enum and its value. Empty
+the table after a release.
 """
 
 UPGRADE_CALLS: Final = frozenset(
@@ -67,6 +70,10 @@ def new_fields_of(message: Message) -> set[str]:
     for field, value in message.ListFields():
         if name := NEW_FIELDS.get(field.full_name.removeprefix("anvilmq.v1.")):
             names.add(name)
+        if (enum := field.enum_type) is not None:
+            numbers = [value] if isinstance(value, int) else value
+            keys = [f"{enum.name}.{known.name}" for known in enum.values if known.number in numbers]
+            names.update(NEW_FIELDS[key] for key in keys if key in NEW_FIELDS)
         if field.message_type is None:
             continue
         if isinstance(value, Message):

@@ -145,6 +145,7 @@ def test_full_disk_and_waiting_dead_letters_are_reported(shell, monkeypatch):
     found = problems(shell)
     assert found["storage"] == "the disk is full, so adds fail (900 MiB used, 100 MiB free)"
     assert found["letters"] == "failed jobs that wait for their dead letters: 1,200"
+    assert "also empty the dead-letter queue" in shell.run("doctor").out
 
 
 def test_writes_that_a_damaged_log_lost_are_reported(shell, broker, monkeypatch):

@@ -2,6 +2,7 @@
 
 import pytest
 
+from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.errors import StorageFull
 from anvilmq_broker.domain.messages.admin import BulkAction
 from anvilmq_broker.domain.messages.attempts import LogLine, Report
@@ -15,6 +16,7 @@ from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver, file_store
 from tests.support.trees import add_flow, node
+from tests.unit.conformance.api import Api
 from tests.unit.engine.rig import Rig
 
 MIB = 1 << 20
@@ -156,6 +158,17 @@ def test_deleting_a_flow_by_its_id_deletes_its_logs_in_parts(store):
         assert log_lines(store) == remaining
         assert deleted.must_repeat
     assert store.send(DeleteJob(flow.ref)) == DeletedJobs(21)
+
+
+async def test_one_request_deletes_a_flow_with_long_logs(store, tmp_path):
+    flow = add_flow_with_long_logs(store)
+    store.store.stop()
+    api = Api(lambda: open_store(tmp_path))
+    await api.start()
+    job_id = ids.encode(flow.ref.created_ms, flow.ref.number)
+    response = await api.call("DeleteJob", job_id=job_id)
+    await api.engine.stop()
+    assert response.deleted_count == 21
 
 
 def test_refused_deletion_keeps_the_logs(store):

@@ -99,6 +99,7 @@ async def test_adds_are_rejected_when_only_chosen_retention_remains(tmp_path):
     async with SmallVolume(tmp_path) as rig:
         jobs = [await rig.run(policy=bundles.policy(retain_completed_ms=60_000)) for _ in range(85)]
         assert jobs[-1].reason == "STORAGE_FULL"
+        assert "delete jobs" in jobs[-1].message
         assert await rig.exists(jobs[0])
 
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 
 import msgspec
 
 from anvilmq_broker.domain.messages.adding import PolicyPatch
 from anvilmq_broker.domain.messages.queues import QueueControls, QueueSettings
-from anvilmq_broker.domain.queues.sliding_window import ENTRIES_PER_WINDOW, Window
+from anvilmq_broker.domain.queues.sliding_window import Window
 from anvilmq_broker.domain.queues.token_bucket import RateLimit
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows.job_rows import unpack_policy_patch
@@ -23,7 +22,7 @@ def load_all(db: Database) -> Iterator[tuple[int, str, QueueControls]]:
     for (
         queue_id, name, revision, max_active, rate_max, rate_window_ms, group_concurrency, group_rate_max,
         group_rate_window_ms, on_group_failure, ordering_delay_ms, defaults, max_completed, max_failed, max_jobs,
-        paused_at, pause_reason, declared_pause_at, rate_level, rate_at, limited_until, owner, obliterated,
+        paused_at, pause_reason, declared_pause_at, limited_until, owner, obliterated,
         dead_letter_queue, dead_letter_job, rate_strict, recent_starts, dead_letter_expired, is_released,
     ) in db.run("all_queues"):  # fmt: skip
         settings = QueueSettings(
@@ -33,8 +32,6 @@ def load_all(db: Database) -> Iterator[tuple[int, str, QueueControls]]:
             dead_letter_queue, dead_letter_job, bool(dead_letter_expired),
         )  # fmt: skip
         windows = _unpack_starts(recent_starts) if recent_starts else ()
-        if rate_level:
-            windows += (_bucket_as_window(settings.rate_limit, rate_level, rate_at),)
         controls = QueueControls(
             settings, revision, decode_owner(owner) if owner else None, paused_at, pause_reason or "",
             declared_pause_at, limited_until or 0, bool(obliterated), windows, bool(is_released),
@@ -62,21 +59,6 @@ def save(db: Database, queue_id: int, controls: QueueControls) -> None:
 def save_rate_state(db: Database, queue_id: int, controls: QueueControls) -> None:
     """Store only the values that change when jobs start."""
     db.run("save_recent_starts", queue_id, _pack_starts(controls))
-
-
-def _bucket_as_window(limit: RateLimit, level: int, at_ms: int) -> Window:
-    """Convert the token bucket that versions before 0.11 stored for a queue.
-
-    Each missing token becomes a start that leaves the window when the token would have returned.
-    """
-    missing = math.ceil(level / limit.window_ms)
-    step = math.ceil(missing / ENTRIES_PER_WINDOW)
-    starts = []
-    for returned in range(0, missing, step):
-        jobs = min(step, missing - returned)
-        returns_at_ms = at_ms + math.ceil((returned + jobs) * limit.window_ms / limit.max)
-        starts.append((returns_at_ms - limit.window_ms, jobs))
-    return Window(limit.window_ms, tuple(starts))
 
 
 def _pack_starts(controls: QueueControls) -> bytes | None:

@@ -4,7 +4,7 @@
 SELECT
     id, name, revision + 1, max_active, rate_max, rate_window_ms, group_concurrency, group_rate_max,
     group_rate_window_ms, group_failure_policy, ordering_delay_ms, defaults, nullif(max_completed, -1), max_failed,
-    max_jobs, paused_at, paused_reason, declared_pause_at, rate_level, rate_at, limited_until, owner, obliterated,
+    max_jobs, paused_at, paused_reason, declared_pause_at, limited_until, owner, obliterated,
     dead_letter_queue, dead_letter_job, rate_strict, recent_starts, dead_letter_expired, is_released
 FROM queues ORDER BY id;
 
@@ -17,7 +17,7 @@ UPDATE queues SET
     group_rate_window_ms = :group_rate_window_ms, group_failure_policy = :group_failure_policy,
     ordering_delay_ms = :ordering_delay_ms, defaults = :defaults, max_completed = :max_completed,
     max_failed = :max_failed, max_jobs = :max_jobs, paused_at = :paused_at, paused_reason = :paused_reason,
-    declared_pause_at = :declared_pause_at, rate_level = 0,
+    declared_pause_at = :declared_pause_at,
     limited_until = :limited_until, owner = :owner, obliterated = :obliterated,
     dead_letter_queue = :dead_letter_queue, dead_letter_job = :dead_letter_job, rate_strict = :rate_strict,
     recent_starts = :recent_starts, dead_letter_expired = :dead_letter_expired, is_released = :is_released
@@ -26,7 +26,7 @@ WHERE id = :id;
 -- name: save_recent_starts
 -- Store a queue's recent starts with each claim, so that a restart does not reset them.
 -- params: id small, recent_starts blob
-UPDATE queues SET rate_level = 0, recent_starts = :recent_starts WHERE id = :id;
+UPDATE queues SET recent_starts = :recent_starts WHERE id = :id;
 
 -- name: count_due_delayed_jobs
 -- For each queue, count the jobs that are due among its oldest delayed jobs.

@@ -34,8 +34,7 @@ async def may_be_from_backup(ctx: Context, namespace: str) -> bool:
 async def is_kept_by_hold(ctx: Context, namespace: str) -> bool:
     """Return whether a hold protects definitions that are not marked as restored.
 
-    An earlier release marks none, and cannot keep a scheduler from firing after the hold. Raises
-    AnvilError.
+    A hold that version 0.8 or earlier stored has no such marks. Raises AnvilError.
     """
     broker = ctx.registry.brokers[namespace]
     if broker.is_on_hold:

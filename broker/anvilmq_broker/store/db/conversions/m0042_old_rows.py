@@ -1,11 +1,12 @@
-"""Gives each dead letter the chain of its failures, and the number of its failed job.
+"""Completes the records of dead letters, and converts the token buckets of queues.
 
-Up to schema 15, only a letter's headers described that job. Up to schema 35, `failed_id` was
-missing.
+Each letter gets the chain of its failures, and the number of its failed job. Up to schema 15, only
+its headers described that job. Up to schema 35, `failed_id` was missing.
 """
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 import msgspec
@@ -27,6 +28,10 @@ _CROCKFORD_TO_PYTHON: Final = str.maketrans(
 _NUMBER_BITS: Final = 80
 _MAX_NUMBER: Final = 1 << 53
 
+_USED_BUCKETS: Final = """SELECT id, rate_max, rate_window_ms, rate_level, rate_at, recent_starts FROM queues
+    WHERE rate_level > 0 AND rate_max > 0 AND rate_window_ms > 0 AND id > ? ORDER BY id LIMIT ?"""
+_ENTRIES_PER_WINDOW: Final = 100
+
 
 class _Failure(msgspec.Struct, array_like=True):
     """The first field of a chain's entry: the failed job's number and creation time."""
@@ -35,6 +40,39 @@ class _Failure(msgspec.Struct, array_like=True):
 
 
 def convert(db: Database) -> None:
+    _convert_letters(db)
+    _convert_buckets(db)
+
+
+def _convert_buckets(db: Database) -> None:
+    for queue_id, limit, window_ms, level, at_ms, stored in paging.rows(
+        db, _USED_BUCKETS, page=100
+    ):
+        try:
+            windows = msgspec.msgpack.decode(stored, type=list[object]) if stored else []
+        except msgspec.DecodeError:
+            continue
+        windows.append([window_ms, _bucket_as_starts(limit, window_ms, level, at_ms)])
+        db.execute(
+            "UPDATE queues SET rate_level = 0, recent_starts = ? WHERE id = ?",
+            msgspec.msgpack.encode(windows),
+            queue_id,
+        )
+
+
+def _bucket_as_starts(limit: int, window_ms: int, level: int, at_ms: int) -> list[tuple[int, int]]:
+    """Turn each missing token into a start that leaves the window when the token would return."""
+    missing = math.ceil(level / window_ms)
+    step = math.ceil(missing / _ENTRIES_PER_WINDOW)
+    starts = []
+    for returned in range(0, missing, step):
+        jobs = min(step, missing - returned)
+        returns_at_ms = at_ms + math.ceil((returned + jobs) * window_ms / limit)
+        starts.append((returns_at_ms - window_ms, jobs))
+    return starts
+
+
+def _convert_letters(db: Database) -> None:
     for number, stored, headers, failed_id in paging.rows(db, _INCOMPLETE_LETTERS, page=100):
         chain = stored or _chain_from_headers(headers)
         if not stored:

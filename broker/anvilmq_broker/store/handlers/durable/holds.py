@@ -21,7 +21,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 _MIN_DELAY_MS: Final = 1_000
 _MAX_DELAY_MS: Final = 300_000
-_OLD_WORKERS: Final = "the job has taken a patch, and the free workers do not support patches. Upgrade them to 0.4 or later."
+_NO_SUITABLE_WORKER: Final = "the job has taken a patch, and the free workers do not support patches. Start a worker that does."
 
 
 def record(tx: Transaction, jobs: Sequence[Job], reason: str) -> dict[int, int]:
@@ -65,7 +65,7 @@ def assign(tx: Transaction, heads: Sequence[DeliveryRow], slots: list[Slot]) -> 
                 unserved.append(head.number)
     if unserved:
         jobs = tx.load_many(unserved)
-        delays_ms = record(tx, jobs, _OLD_WORKERS)
+        delays_ms = record(tx, jobs, _NO_SUITABLE_WORKER)
         held = [
             (job, requeue(replace(job, on_hold=True), delays_ms[job.number], tx.context))
             for job in jobs
