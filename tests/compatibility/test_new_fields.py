@@ -13,7 +13,7 @@ from tests.support.git_history import PREVIOUS_VERSION, ROOT
 NODE_SOURCE = (ROOT / "clients/node/src/transport/versions.ts").read_text()
 
 SAFE_TO_IGNORE = {
-    # The previous broker has none of the refusals that these fields lift.
+    # These fields override refusals, and the previous broker has no such refusals.
     "RetryJobRequest.force",
     "RetryFlowRequest.force",
     "RedriveJobRequest.force",
