@@ -150,7 +150,7 @@ def lint(cli: Cli, files: Files, *, strict: Strict = False) -> int:
     from anvilmq_cli.input import documents, pool_lint, queue_lint, run_lint
     from anvilmq_cli.output import lint_report
 
-    all_entries = _entries(cli, files)
+    all_entries = documents.read(files, cli.terminal, flow_files.to_template, skim_foreign=True)
     entries = documents.skip_other_resources(all_entries, "FlowTemplate", cli.terminal)
     entries, pool_verdicts = pool_lint.check_pools(entries)
     # An entry's value is its template, or the error that made it invalid. An outline summarizes a

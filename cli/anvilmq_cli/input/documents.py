@@ -4,6 +4,7 @@ them.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from typing import Any, Final, Generic, TypeVar
 
@@ -22,6 +23,10 @@ _CHECKING_COMMANDS: Final = {
     "FlowTemplate": "anvilmq flow template lint",
     "JobScheduler": "anvilmq schedule lint",
 }
+_SEPARATOR: Final = re.compile(rb"(^---(?=\s))", re.MULTILINE)
+_API_VERSION: Final = re.compile(r"""^apiVersion:[ \t]*["']?([\w./-]*)""", re.MULTILINE)
+_KIND: Final = re.compile(r"""^kind:[ \t]*["']?(\w*)""", re.MULTILINE)
+_NAME: Final = re.compile(r"""(?:^  |^metadata: \{)name: ["']?([\w.:-]+)""", re.MULTILINE)
 
 
 class Entry(msgspec.Struct, Generic[T], frozen=True):
@@ -49,16 +54,27 @@ class Entry(msgspec.Struct, Generic[T], frozen=True):
         return field_paths.translate(message, self.document)
 
 
-def read(paths: Iterable[str], terminal: Terminal, convert: Callable[[Any], T]) -> list[Entry[T]]:
+def read(
+    paths: Iterable[str],
+    terminal: Terminal,
+    convert: Callable[[Any], T],
+    *,
+    skim_foreign: bool = False,
+) -> list[Entry[T]]:
     """Read and convert every document in the files.
 
     A document that cannot be converted gets an entry with a ManifestError as its value. Raises
     UsageError if a file cannot be parsed or is empty.
+
+    With `skim_foreign`, only the kind and name of a resource from another API group are read. Helm
+    accepts YAML that our parser rejects, and the user may not own the chart that produced it.
     """
     entries: list[Entry[T]] = []
     for path in paths:
         source = files.display_name(path)
         data = files.read(flag="", path=path, terminal=terminal)
+        if skim_foreign:
+            data = b"".join(_skim_if_foreign(part) for part in _SEPARATOR.split(data))
         documents = parse(data, source)
         if not documents:
             raise UsageError("", f"{source} contains no definitions")
@@ -132,6 +148,24 @@ def skip_other_resources(entries: list[Entry[T]], kind: str, terminal: Terminal)
         command = _CHECKING_COMMANDS.get(other, "kubectl apply --dry-run=server")
         terminal.note(f"{entries[index].where}: the {other} was not checked; use `{command}`")
     return [entry for index, entry in enumerate(entries) if index not in others]
+
+
+def _skim_if_foreign(document: bytes) -> bytes:
+    """Reduce a foreign resource's YAML to its kind and name, and keep its number of lines."""
+    text = document.decode(errors="replace")
+    versions = _API_VERSION.findall(text)
+    kinds = _KIND.findall(text)
+    # A missing separator or a list could hide one of our resources.
+    if len(versions) != 1 or len(kinds) != 1 or kinds[0].endswith("List"):
+        return document
+    outline = {"apiVersion": versions[0], "kind": kinds[0]}
+    if not versions[0] or not _foreign_kind(outline):
+        return document
+    _, _, from_metadata = text.partition("\nmetadata:")
+    if name := _NAME.search(f"metadata:{from_metadata}"):
+        outline["metadata"] = {"name": name[1]}
+    # The space separates the outline from a `---` on the same line.
+    return b" " + msgspec.json.encode(outline) + b"\n" * document.count(b"\n")
 
 
 def _kind(document: Any) -> str:

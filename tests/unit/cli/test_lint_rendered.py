@@ -66,3 +66,63 @@ def test_misspelled_resource_is_not_skipped(lint, misspelled):
 
 def test_file_without_any_of_our_resources_fails(lint):
     assert lint("schedule lint", *OTHERS).code == 1
+
+
+CONFIG_MAP = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: settings\n"
+SCHEDULER = yaml.safe_dump(scheduler())
+
+
+@pytest.fixture
+def lint_text(shell, tmp_path):
+    def run(command, text):
+        path = tmp_path / "rendered.yaml"
+        path.write_bytes(text.encode())
+        return shell.run(command, "--strict", str(path))
+
+    return run
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.parametrize(
+    "ending",
+    [
+        pytest.param("  labels:\n    app: shop\n    app: shop\n", id="duplicate-label"),
+        pytest.param("data: {}\ndata: {}\n", id="duplicate-section"),
+        pytest.param("position: {x: 0, y: 0}\nanswer: n\n", id="y-and-n"),
+        pytest.param("data:\n  color:\tred\t\n", id="tabs"),
+        pytest.param("data:\n  a: &port '80'\n  b: &port '81'\n", id="duplicate-anchor"),
+        pytest.param("operators: [=, <<]\n", id="operators"),
+    ],
+)
+def test_yaml_that_helm_accepts_in_another_resource_passes(lint_text, command, ending):
+    result = lint_text(command, f"---\n# Source: shop\n{CONFIG_MAP}{ending}---\n{SCHEDULER}")
+    assert result.code == 0
+    assert "(1): settings: the ConfigMap was not checked" in result.err
+
+
+def test_other_resource_may_have_windows_line_endings(lint_text):
+    text = f"{CONFIG_MAP}answer: n\n---\n{SCHEDULER}"
+    assert lint_text("schedule lint", text.replace("\n", "\r\n")).code == 0
+
+
+@pytest.mark.parametrize(
+    ("ending", "message"),
+    [
+        ("  schedule: 0 3 * * *\n", "line 16: duplicate key 'schedule'"),
+        ("  description: n\n", "line 16: kubectl reads y and n as booleans"),
+    ],
+)
+def test_mistake_in_our_resource_fails_with_its_line(lint_text, ending, message):
+    result = lint_text("schedule lint", f"{CONFIG_MAP}answer: n\n---\n{SCHEDULER}{ending}")
+    assert result.code != 0
+    assert message in result.err
+
+
+def test_missing_separator_does_not_hide_our_resource(lint_text):
+    result = lint_text("schedule lint", f"{SCHEDULER}---\n{CONFIG_MAP}{SCHEDULER}")
+    assert "duplicate key 'apiVersion'" in result.err
+
+
+def test_our_resource_in_a_list_is_checked(lint):
+    listed = {"apiVersion": "v1", "kind": "List", "items": [scheduler("0 25 * * *")]}
+    assert lint("schedule lint", listed, TEMPLATE, *OTHERS).code == 1
