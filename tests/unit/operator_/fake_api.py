@@ -373,6 +373,8 @@ class FakeApi:
             live["metadata"]["generation"] += 1
         for name, value in body.items():
             if name == "metadata":
+                # Server-side apply removes an owner that the manifest no longer lists.
+                live["metadata"].pop("ownerReferences", None)
                 live["metadata"].update(copy.deepcopy(value))
             else:
                 live[name] = copy.deepcopy(value)

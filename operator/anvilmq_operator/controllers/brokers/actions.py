@@ -87,8 +87,9 @@ def _plan(
     if restore is not None and restore.stops_broker:
         return plan.scale_down(observed)
     now_ms = state.ctx.clock.wall_ms()
-    is_issued = tls.is_issued(observed, state.broker.spec.tls)
-    if is_issued and (certificate := tls.update(observed, now_ms)) is not None:
+    spec = state.broker.spec
+    is_issued = tls.is_issued(observed, spec.tls)
+    if is_issued and (certificate := tls.update(observed, spec.storage, now_ms)) is not None:
         return [plan.Apply(certificate)]  # The next pass publishes its CA.
     broker = msgspec.structs.replace(state.broker, has_issued_certificate=is_issued)
     if migration.is_needed(observed, broker):

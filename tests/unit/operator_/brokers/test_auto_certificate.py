@@ -1,5 +1,7 @@
 """The operator issues and renews the certificate of a Broker's gRPC port."""
 
+import json
+import re
 from datetime import UTC, datetime
 
 import pytest
@@ -8,7 +10,9 @@ from cryptography.x509 import verification
 
 from anvilmq_operator import certificates
 from anvilmq_operator.render import tokens
+from tests.e2e.docs import snippets
 from tests.unit.operator_.harness import running
+from tests.unit.operator_.test_user_settings import delete_broker
 
 DAY_MS = 86_400_000
 AUTO = {"autoCertificate": True}
@@ -85,3 +89,31 @@ async def test_secret_from_another_namespace_is_issued_again(harness):
     )
     await harness.set_broker(tls=AUTO)
     verify(harness)
+
+
+async def test_recreated_broker_keeps_its_authority(harness):
+    await harness.set_broker(tls=AUTO)
+    authority = read(harness, "anvilmq-binding", "ca.crt")
+    await delete_broker(harness)
+    await harness.set_broker(tls=AUTO)
+    assert read(harness, "anvilmq-binding", "ca.crt") == authority
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "is_kept"),
+    [("Delete", "Delete", False), ("Retain", "Delete", False), ("Delete", "Retain", True)],
+)
+async def test_authority_is_deleted_together_with_the_data(harness, first, last, is_kept):
+    await harness.set_broker(tls=AUTO, storage={"deletionPolicy": first})
+    await harness.set_broker(tls=AUTO, storage={"deletionPolicy": last})
+    await delete_broker(harness)
+    assert harness.api.has("Secret", "anvilmq-auto-tls") is is_kept
+
+
+async def test_documented_switch_works_for_a_broker_that_had_declined_tls(harness):
+    guide = "docs/howto/secure-the-broker.md"
+    (commands,) = snippets.read(guide, "### Switch a running broker", "## See who changed")
+    patch = json.loads(re.search(r"--type merge -p '(.*)'", commands.text)[1])
+    await harness.set_broker(tls={"enabled": False})
+    await harness.set_broker(tls={"enabled": False} | patch["spec"]["tls"])
+    assert read(harness, "anvilmq-binding", "uri") == "anvilmqs://anvilmq.shop.svc:50051"
