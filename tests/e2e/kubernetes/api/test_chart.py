@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from pathlib import Path
 from typing import Any, Final
@@ -16,6 +17,7 @@ from tests.support import production_values, quiet_namespaces
 from tools.cluster import chart
 from tools.cluster.commands import CommandError, run
 from tools.cluster.kubectl import Kubectl
+from tools.cluster.settings import ROOT
 
 VALUES: Final = sorted((chart.DIRECTORY / "ci").glob("*-values.yaml"))
 RULES: Final = {
@@ -394,6 +396,15 @@ def test_production_values_turn_on_restores_and_notices():
     pod = rendered["Deployment"]["spec"]["template"]["spec"]
     assert "--notice-secret=/etc/anvilmq-notices" in pod["containers"][0]["args"]
     assert {"name": "notices", "secret": {"secretName": "chat", "optional": True}} in pod["volumes"]
+
+
+def test_documented_flag_postpones_the_tls_of_the_production_values():
+    page = (ROOT / "docs/howto/production.md").read_text()
+    (value,) = re.findall(r"--set (brokerDefaults\.tls[^`]*)`", page)
+    output = chart.render(f"--values={production_values.PATH}", f"--set={value}")
+    rendered = {manifest["kind"]: manifest for manifest in objects(output)}
+    defaults = yaml.safe_load(rendered["ConfigMap"]["data"]["broker-defaults.yaml"])
+    assert defaults["tls"] == {"autoCertificate": False}
 
 
 def test_operator_lets_the_autoscaler_remove_its_node():
