@@ -114,16 +114,21 @@ def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list
 
 
 def reject_duplicates(
-    entries: list[Entry[T]], kind: str, name_of: Callable[[T], str]
+    entries: list[Entry[T]], kind: str, name_of: Callable[[T], str], *, per_namespace: bool = False
 ) -> list[Entry[T]]:
-    """Replace each definition that repeats an earlier name with an error."""
+    """Replace each definition that repeats an earlier name with an error.
+
+    With `per_namespace`, resources in different namespaces may have the same name.
+    """
     checked, seen = list(entries), set()
     for index, entry in enumerate(entries):
         if not isinstance(entry.value, ManifestError):
-            if (name := name_of(entry.value)) in seen:
+            name = name_of(entry.value)
+            namespace = _namespace(entry.document) if per_namespace else ""
+            if (namespace, name) in seen:
                 error = ManifestError(f"name: duplicate {kind} name {name!r}")
                 checked[index] = Entry(entry.where, error, entry.document)
-            seen.add(name)
+            seen.add((namespace, name))
     return checked
 
 
@@ -190,4 +195,11 @@ def _name(document: Any) -> str:
     match document:
         case {"name": str(name)} | {"metadata": {"name": str(name)}}:
             return name
+    return ""
+
+
+def _namespace(document: Any) -> str:
+    match document:
+        case {"metadata": {"namespace": str(namespace)}}:
+            return namespace
     return ""

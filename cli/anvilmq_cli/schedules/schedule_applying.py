@@ -65,7 +65,7 @@ async def lint(cli: Cli, files: list[str], *, server: bool, strict: bool) -> int
     and `where` is its location. The checks add their findings to `problems` and `warnings`, by
     location. With `server`, the broker does the checking.
     """
-    all_entries = _entries(cli, files, skim_foreign=True)
+    all_entries = _entries(cli, files, for_lint=True)
     entries = documents.skip_other_resources(all_entries, "JobScheduler", cli.terminal)
     entries, pool_verdicts = pool_lint.check_pools(entries)
     problems = {
@@ -190,10 +190,10 @@ def _print_report(cli: Cli, verdicts: list[Verdict]) -> None:
     cli.printer.value({"items": items})
 
 
-def _entries(
-    cli: Cli, files: list[str], *, skim_foreign: bool = False
-) -> list[Entry[pb.Scheduler]]:
+def _entries(cli: Cli, files: list[str], *, for_lint: bool = False) -> list[Entry[pb.Scheduler]]:
     entries = documents.read(
-        files, cli.terminal, schedule_files.to_scheduler, skim_foreign=skim_foreign
+        files, cli.terminal, schedule_files.to_scheduler, skim_foreign=for_lint
     )
-    return documents.reject_duplicates(entries, "schedule", lambda scheduler: scheduler.name)
+    return documents.reject_duplicates(
+        entries, "schedule", lambda scheduler: scheduler.name, per_namespace=for_lint
+    )

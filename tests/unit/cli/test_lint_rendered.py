@@ -88,7 +88,7 @@ def lint_text(shell, tmp_path):
     [
         pytest.param("  labels:\n    app: shop\n    app: shop\n", id="duplicate-label"),
         pytest.param("data: {}\ndata: {}\n", id="duplicate-section"),
-        pytest.param("position: {x: 0, y: 0}\nanswer: n\n", id="y-and-n"),
+        pytest.param("position: {x: 0, y: 0}\ndebug: n\n", id="y-and-n"),
         pytest.param("data:\n  color:\tred\t\n", id="tabs"),
         pytest.param("data:\n  a: &port '80'\n  b: &port '81'\n", id="duplicate-anchor"),
         pytest.param("operators: [=, <<]\n", id="operators"),
@@ -101,7 +101,7 @@ def test_yaml_that_helm_accepts_in_another_resource_passes(lint_text, command, e
 
 
 def test_other_resource_may_have_windows_line_endings(lint_text):
-    text = f"{CONFIG_MAP}answer: n\n---\n{SCHEDULER}"
+    text = f"{CONFIG_MAP}debug: n\n---\n{SCHEDULER}"
     assert lint_text("schedule lint", text.replace("\n", "\r\n")).code == 0
 
 
@@ -113,7 +113,7 @@ def test_other_resource_may_have_windows_line_endings(lint_text):
     ],
 )
 def test_mistake_in_our_resource_fails_with_its_line(lint_text, ending, message):
-    result = lint_text("schedule lint", f"{CONFIG_MAP}answer: n\n---\n{SCHEDULER}{ending}")
+    result = lint_text("schedule lint", f"{CONFIG_MAP}debug: n\n---\n{SCHEDULER}{ending}")
     assert result.code != 0
     assert message in result.err
 
@@ -126,3 +126,18 @@ def test_missing_separator_does_not_hide_our_resource(lint_text):
 def test_our_resource_in_a_list_is_checked(lint):
     listed = {"apiVersion": "v1", "kind": "List", "items": [scheduler("0 25 * * *")]}
     assert lint("schedule lint", listed, TEMPLATE, *OTHERS).code == 1
+
+
+def scheduler_in(namespace):
+    return scheduler() | {"metadata": {"name": "report", "namespace": namespace}}
+
+
+@pytest.mark.parametrize(("namespace", "code"), [("staging", 0), ("shop", 1)])
+def test_name_may_repeat_only_in_another_namespace(lint, namespace, code):
+    assert lint("schedule lint", scheduler_in("shop"), scheduler_in(namespace)).code == code
+
+
+def test_apply_rejects_a_name_from_two_namespaces_because_it_has_one_broker(shell, tmp_path):
+    path = tmp_path / "rendered.yaml"
+    path.write_text(yaml.safe_dump_all([scheduler_in("shop"), scheduler_in("staging")]))
+    assert "duplicate schedule name 'report'" in shell.run("schedule apply", str(path)).err
