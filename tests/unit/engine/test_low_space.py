@@ -150,3 +150,24 @@ async def test_results_that_do_not_fit_leave_room_for_reads_and_for_a_deletion(t
         assert draining.result().changed == 16
         assert [one.rejected for one in await asyncio.gather(*settling)] == [[]] * 12
         assert rig.store.counts() == {(bundles.QUEUE, State.COMPLETED): 12}
+
+
+@rule("8.4")
+async def test_deletion_leaves_the_reserve_alone_while_a_backup_pins_the_log(tmp_path):
+    async with SmallVolume(tmp_path) as rig:
+        await rig.add(*[bundles.new_job("old", data=PAYLOAD)] * 16)
+        _, total = rig.space(tmp_path)
+        used = sum(volume.sizes(tmp_path).values())
+        rig.other_files = total - used - maintenance.DELETION_RESERVE_BYTES // 2
+        rig.store.database.is_being_copied = True
+        rig.store.maintain(idle=False)
+        rig.seconds += 1
+        rig.store.database.has_capacity()
+        refused = rig.broker.ask(BulkBatch(BulkAction.DRAIN, JobFilter("old")))
+        await rig.engine.advance(3_000)
+        assert refused.result().reason == "STORAGE_FULL"
+
+        rig.store.database.is_being_copied = False
+        draining = rig.broker.ask(BulkBatch(BulkAction.DRAIN, JobFilter("old")))
+        await rig.engine.advance(3_000)
+        assert draining.result().changed == 16

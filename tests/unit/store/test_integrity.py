@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from anvilmq_broker.domain.errors import Corrupt, StartupError
+from anvilmq_broker.domain.errors import Corrupt, StartupError, StorageFull
 from anvilmq_broker.store.db.libsql import database as file_database
 from anvilmq_broker.store.db.libsql import drivers, integrity, volume
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
@@ -122,3 +122,19 @@ def test_corruption_is_found_when_the_path_needs_uri_escaping(
     assert integrity.find_damage(tmp_path / name / volume.DATABASE) == []
     damage(tmp_path / name)
     assert integrity.find_damage(tmp_path / name / volume.DATABASE)
+
+
+def test_full_disk_postpones_the_background_check_to_the_next_start(
+    crashed: Path, open_store: OpenStore
+) -> None:
+    store = open_store(background_check=True, free_space=lambda _: (1 << 20, 1 << 30))
+    store.start()
+    os.kill(store.database._checker._child.pid, signal.SIGSTOP)
+    assert store.maintain(idle=True) is True
+    assert not store.database.has_capacity()
+    batch = store.begin(10)
+    with pytest.raises(StorageFull):
+        batch.commit()
+    batch.rollback()
+    assert store.maintain(idle=True) is False
+    assert (crashed / file_database.CHECK_NEEDED).exists()

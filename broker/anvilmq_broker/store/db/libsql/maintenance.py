@@ -13,6 +13,7 @@ from typing import Final
 
 from anvilmq_broker.domain.errors import StorageFull
 from anvilmq_broker.store.db.libsql import volume
+from anvilmq_broker.store.db.protocol import MAX_TRANSACTION_BYTES
 from anvilmq_broker.store.db.sqlite.connection import Connection
 
 PASSIVE_AT: Final = 4 << 20
@@ -82,7 +83,7 @@ class Maintenance:
         self._since_checkpoint += written
         self._since_space_check += written
 
-    def protect_reserve(self, connection: Connection) -> None:
+    def protect_reserve(self, connection: Connection, *, is_deletion: bool) -> None:
         """Raise StorageFull if the open transaction would leave too little space for a deletion.
 
         A commit writes only the WAL. Without this check, it could succeed although the checkpoint
@@ -92,8 +93,12 @@ class Maintenance:
         # While another process reads, the WAL cannot be reused, so every commit takes space.
         if not (growth or self.has_reader):
             return
+        reserve = DELETION_RESERVE_BYTES
+        if is_deletion and not self.has_reader:
+            # A deletion that copies payloads must leave room for one that does not.
+            reserve = min(connection.bound_bytes, MAX_TRANSACTION_BYTES)
         free, _ = self._free_space(self._directory)
-        if free - growth - connection.bound_bytes < DELETION_RESERVE_BYTES:
+        if free - growth - connection.bound_bytes < reserve:
             connection.was_full = True
             raise StorageFull("the remaining free space is reserved for deletions")
 
