@@ -24,7 +24,7 @@ _EFFECTS: Final = {
 
 
 async def perform(context: Context) -> Response:
-    """Apply the action in the URL to each selected job, and report the broker's answers."""
+    """Apply the action in the URL to each selected job, and report what the broker did."""
     verb = context.param("verb")
     context.choice("verb", jobs.VERBS)
     form = await context.form()

@@ -1,4 +1,4 @@
-"""Words the broker's answer to an action, whether it was for one job, a selection or a filter."""
+"""Describes the result of an action, whether it was for one job, a selection or a filter."""
 
 from __future__ import annotations
 

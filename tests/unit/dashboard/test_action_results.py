@@ -1,4 +1,4 @@
-"""Each action reports the broker's answer, and applies only to the target that the user saw."""
+"""Each action reports what the broker did, and applies only to the target that the user saw."""
 
 from html import unescape
 
