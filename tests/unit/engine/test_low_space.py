@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from anvilmq_broker.domain.errors import Rejection
+from anvilmq_broker.domain.errors import Rejection, StorageFull
 from anvilmq_broker.domain.messages.adding import AddJobs, PolicyPatch
 from anvilmq_broker.domain.messages.admin import BulkAction, BulkBatch
 from anvilmq_broker.domain.messages.attempts import Claim, Settle
@@ -153,21 +153,25 @@ async def test_results_that_do_not_fit_leave_room_for_reads_and_for_a_deletion(t
 
 
 @rule("8.4")
-async def test_deletion_leaves_the_reserve_alone_while_a_backup_pins_the_log(tmp_path):
+async def test_deletion_works_during_a_backup_unless_its_checkpoint_would_not_fit(tmp_path):
     async with SmallVolume(tmp_path) as rig:
         await rig.add(*[bundles.new_job("old", data=PAYLOAD)] * 16)
+        database = rig.store.database
+        database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         _, total = rig.space(tmp_path)
-        used = sum(volume.sizes(tmp_path).values())
-        rig.other_files = total - used - maintenance.DELETION_RESERVE_BYTES // 2
-        rig.store.database.is_being_copied = True
+        rig.other_files = total - volume.sizes(tmp_path)["db"] - 6 * MIB
+        database.is_being_copied = True
         rig.store.maintain(idle=False)
         rig.seconds += 1
-        rig.store.database.has_capacity()
-        refused = rig.broker.ask(BulkBatch(BulkAction.DRAIN, JobFilter("old")))
-        await rig.engine.advance(3_000)
-        assert refused.result().reason == "STORAGE_FULL"
+        assert not database.has_capacity()
 
-        rig.store.database.is_being_copied = False
+        # This stands for the payloads that a deletion copies into dead letters.
+        database.execute("BEGIN")
+        database.execute(f"INSERT INTO meta VALUES ('copy', hex(zeroblob({2 * MIB})))")
+        with pytest.raises(StorageFull):
+            database.commit(use_reserve=True)
+        database.rollback()
+
         draining = rig.broker.ask(BulkBatch(BulkAction.DRAIN, JobFilter("old")))
         await rig.engine.advance(3_000)
         assert draining.result().changed == 16

@@ -91,12 +91,11 @@ class Maintenance:
         """
         growth = self._pending_growth(sum(page_usage(connection)))
         # While another process reads, the WAL cannot be reused, so every commit takes space.
-        if not (growth or self.has_reader):
+        takes_space = growth > 0 or (self.has_reader and not is_deletion)
+        if not takes_space:
             return
-        reserve = DELETION_RESERVE_BYTES
-        if is_deletion and not self.has_reader:
-            # A deletion that copies payloads must leave room for one that does not.
-            reserve = min(connection.bound_bytes, MAX_TRANSACTION_BYTES)
+        # A deletion may use the reserve, but its changed pages and its checkpoint must both fit.
+        reserve = MAX_TRANSACTION_BYTES if is_deletion else DELETION_RESERVE_BYTES
         free, _ = self._free_space(self._directory)
         if free - growth - connection.bound_bytes < reserve:
             connection.was_full = True
