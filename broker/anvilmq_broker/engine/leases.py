@@ -18,7 +18,7 @@ import msgspec
 from anvilmq_broker.clock import Clock
 from anvilmq_broker.domain.jobs import policies
 from anvilmq_broker.domain.messages.attempts import LeaseOptions
-from anvilmq_broker.domain.messages.common import LeaseRef
+from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.store import protocol
 
@@ -110,6 +110,13 @@ class Leases:
     def find(self, token: str) -> Lease | None:
         """Return the current lease with this token, if any."""
         return self._by_token.get(token)
+
+    def of_job(self, ref: JobRef) -> Lease | None:
+        """Return the job's current lease, if any."""
+        lease = self._by_job.get(ref.number)
+        if lease is None or lease.created_ms != ref.created_ms:
+            return None
+        return lease
 
     def held_by(self, worker_id: str) -> Iterable[Lease]:
         """Return the leases that a worker holds."""

@@ -446,8 +446,9 @@ class Engine:
                 break  # There was nothing left to read.
             # Set aside the commands that are expensive or must wait.
             chunk = self._long_calls.divert(self._admit(iteration, chunk))
-            iteration.items += chunk
-            yield chunk
+            if chunk:
+                iteration.items += chunk
+                yield chunk
         self._previous_batch_size = iteration.size
         # A command that needs a template rendered may now be able to continue.
         if unrendered := self._long_calls.take_unrendered():
@@ -457,9 +458,11 @@ class Engine:
         # If the disk turns out to be full, the commands in `iteration.items` are retried. Add both
         # lists before applying either, so that a failure in `deferred` does not lose `due`.
         iteration.items += deferred + due
-        yield deferred
+        if deferred:
+            yield deferred
         began = self._clock.monotonic_ms()
-        yield due
+        if due:
+            yield due
         self.memory.scheduler.record_duration(self._clock.monotonic_ms() - began)
         for item in self._long_calls.take_expensive(
             lambda: self._in_time(began) and iteration.bytes < MAX_BYTES
@@ -631,6 +634,9 @@ class Engine:
                 continue
             if isinstance(query, StorageQuery):
                 self._storage.execute(peer, call, query, now_ms)
+                continue
+            if isinstance(query, WaitJob) and self._reader.waits_for_active_job(query):
+                memory.watches.open(Watch(peer, call, query), self._clock.monotonic_ms())
                 continue
             if isinstance(query, GetJob | WaitJob):
                 self._get_jobs(peer, {call: query}, now_ms)

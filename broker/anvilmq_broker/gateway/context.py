@@ -20,7 +20,14 @@ from anvilmq_broker.domain.messages.workers import DrainWorker
 from anvilmq_broker.gateway.auth.tokens import Authenticator, Caller
 from anvilmq_broker.gateway.certificates import Certificates
 from anvilmq_broker.gateway.cpu_load import CpuLoad
-from anvilmq_broker.gateway.errors import Rejected, draining, not_ready, token_invalid
+from anvilmq_broker.gateway.errors import (
+    QueuesChanged,
+    Rejected,
+    draining,
+    not_ready,
+    scope_missing,
+    token_invalid,
+)
 from anvilmq_broker.gateway.internal_errors import InternalErrors
 from anvilmq_broker.gateway.limits import Limits
 from anvilmq_broker.gateway.overload.usage import Usage
@@ -291,6 +298,12 @@ class Call:
             self.caller = caller
         for queue in queues:
             self.caller.require(self.scopes, queue)
+
+    def require_same_queues(self, allowed: list[str] | None) -> None:
+        """Like `reauthorize`, and raise QueuesChanged if the patterns are no longer `allowed`."""
+        self.reauthorize()
+        if self.allowed != allowed:
+            raise QueuesChanged(scope_missing(self.caller.name, self.scopes, "").rejection)
 
     def wait_ms(self, requested_ms: int, now_ms: float) -> int:
         """Shorten the requested wait so that the response can be sent before the call's

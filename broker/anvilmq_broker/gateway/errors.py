@@ -21,6 +21,10 @@ class Rejected(Exception):
         self.rejection = rejection
 
 
+class QueuesChanged(Rejected):
+    """The queue patterns of a waiting call's token changed, so the call must be checked again."""
+
+
 def drop_tracebacks(error: BaseException | None) -> None:
     """Detach an exception and its causes from their stack frames, which reference the request.
 

@@ -333,6 +333,14 @@ async def test_wait_job_returns_immediately_for_a_finished_or_missing_job() -> N
         assert rejection(missing).reason == "JOB_NOT_FOUND"
 
 
+async def test_wait_job_does_not_wait_for_an_active_job_with_another_creation_time() -> None:
+    async with Rig() as rig:
+        await rig.working()
+        ref = await rig.add_one()
+        missing = await rig.broker.query(WaitJob(JobRef(ref.number, ref.created_ms + 1), 60_000))
+        assert rejection(missing).reason == "JOB_NOT_FOUND"
+
+
 async def test_all_waiters_except_cancelled_ones_receive_the_result() -> None:
     async with Rig() as rig:
         ref = await rig.add_one()

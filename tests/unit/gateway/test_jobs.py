@@ -9,7 +9,7 @@ import pytest
 from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import AddJobs
-from anvilmq_broker.domain.messages.jobs import CancelJob, JobFilter, ListJobs, WaitJob
+from anvilmq_broker.domain.messages.jobs import CancelJob, GetJob, JobFilter, ListJobs, WaitJob
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.gateway.convert.digests import request_digest
 from anvilmq_proto.v1 import job_service_pb2, receipt_service_pb2, types_pb2
@@ -166,7 +166,16 @@ async def test_wait_returns_immediately_for_finished_job(harness) -> None:
         "JobService/WaitJob", job_service_pb2.WaitJobRequest(job_id=JOB_ID, wait_ms=9)
     )
     assert (response.finished, response.job.state) == (True, types_pb2.JOB_STATE_FAILED)
-    assert not harness.link.of(WaitJob)
+
+
+async def test_wait_sends_one_query_to_the_engine(harness) -> None:
+    (running,) = await harness.start_jobs()
+    waiting = asyncio.ensure_future(harness.call("WaitJob", job_id=JOB_ID, wait_ms=9_000))
+    await harness.engine.settle()
+    await harness.settle(running)
+    assert (await waiting).finished
+    assert len(harness.link.of(WaitJob)) == 1
+    assert not harness.link.of(GetJob)
 
 
 async def test_wait_reports_whether_job_finished_in_time(harness) -> None:

@@ -95,6 +95,33 @@ async def test_waiting_for_a_result_ends(secured, change, reason):
     assert (await wait).reason == reason
 
 
+@CHANGES
+@pytest.mark.parametrize("is_active", [False, True])
+async def test_waiting_for_a_result_ends_before_the_job_does(secured, change, reason, is_active):
+    (job_id,) = await secured.add()
+    if is_active:
+        await secured.claim()
+    wait = await waiting(
+        secured.rejection("WaitJob", job_id=job_id, wait_ms=50_000, metadata=BEARER)
+    )
+    secured.grant(**change)
+    await run_until_idle()
+    assert wait.result().reason == reason
+
+
+async def test_reload_that_still_covers_the_queue_keeps_the_deadline_of_a_wait(secured):
+    (job_id,) = await secured.add()
+    wait = await waiting(secured.call("WaitJob", job_id=job_id, wait_ms=5_000, metadata=BEARER))
+    await secured.engine.advance(3_000)
+    secured.grant(queue="q*")
+    await run_until_idle()
+    await secured.engine.advance(1_999)
+    assert not wait.done()
+    await secured.engine.advance(1)
+    await run_until_idle()
+    assert not wait.result().finished
+
+
 async def test_request_that_is_sent_after_the_revocation_is_rejected(secured):
     request = asyncio.get_running_loop().create_future()
     call = await waiting(secured.gateway.unary(PATHS["AddJob"], lambda: request, BEARER, None))

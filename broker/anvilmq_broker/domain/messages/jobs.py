@@ -274,11 +274,16 @@ class JobFound(msgspec.Struct, frozen=True, array_like=True, tag=150):
 class WaitJob(msgspec.Struct, frozen=True, array_like=True, tag=51):
     """Return JobFound when the job finishes or after `wait_ms` (at most 60,000), whichever comes
     first.
+
+    Attributes:
+        allowed: The caller's queue patterns. A job in any other queue is returned at once, so that
+            the gateway can reject the call.
     """
 
     ref: JobRef
     wait_ms: int
     full: bool = True
+    allowed: list[str] | None = None
 
 
 class JobFilter(Value, frozen=True):

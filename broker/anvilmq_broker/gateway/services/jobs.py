@@ -38,6 +38,7 @@ from anvilmq_broker.gateway.convert.job_specs import parse_job_spec
 from anvilmq_broker.gateway.convert.jobs import error_group_message, job_message, parse_job_filter
 from anvilmq_broker.gateway.convert.reports import log_line_message
 from anvilmq_broker.gateway.errors import (
+    QueuesChanged,
     Rejected,
     batch_too_large,
     invalid,
@@ -253,17 +254,10 @@ async def wait_job(context: Context, call: Call, request: pb.WaitJobRequest) -> 
     """Return a job when it finishes or when `wait_ms` has elapsed, whichever comes first."""
     requested_ms = validate.number(request.wait_ms, "wait_ms", 0, limits.MAX_WAIT_MS)
     full = request.view != types_pb2.JOB_VIEW_BASIC
-    # Most calls wait, so this first read serves only to find the queue and omits the payload.
-    record = await _find(context, call, request.job_id, full=full and not requested_ms)
-    if requested_ms and full and record.state >= State.COMPLETED:
-        record = await _find(context, call, request.job_id, full=True)
-    elif requested_ms and record.state < State.COMPLETED:
-        wait_ms = call.wait_ms(requested_ms, context.clock.monotonic_ms())
-        ref = JobRef(record.number, record.created_ms)
-        wait = WaitJob(ref, wait_ms, full)
-        authorize = partial(call.reauthorize, [record.queue])
-        record = (await context.long_poll(context.query(wait, JobFound), authorize)).job
-        authorize()
+    created_ms, number = validate.job_id(request.job_id)
+    wait_ms = call.wait_ms(requested_ms, context.clock.monotonic_ms())
+    record = await _wait(context, call, JobRef(number, created_ms), wait_ms, full=full)
+    call.reauthorize([record.queue])
     finished = record.state >= State.COMPLETED
     return pb.WaitJobResponse(
         job=job_message(record, context.clock.wall_ms(), full=full), finished=finished
@@ -424,6 +418,21 @@ async def _find(
     record = (await context.query(query, JobFound)).job
     call.caller.require(call.scopes, record.queue)
     return record
+
+
+async def _wait(
+    context: Context, call: Call, ref: JobRef, wait_ms: int, *, full: bool
+) -> JobRecord:
+    """Wait for a job to finish. The caller must check that the token covers the job's queue."""
+    deadline_ms = context.clock.monotonic_ms() + wait_ms
+    while True:
+        query = WaitJob(ref, wait_ms, full, call.allowed)
+        authorize = partial(call.require_same_queues, query.allowed)
+        try:
+            return (await context.long_poll(context.query(query, JobFound), authorize)).job
+        except QueuesChanged:
+            # Only the engine knows the job's queue, so it must check the new patterns.
+            wait_ms = max(0, int(deadline_ms - context.clock.monotonic_ms()))
 
 
 async def _send(context: Context, call: Call, batch: Batch) -> AddedJobs:
