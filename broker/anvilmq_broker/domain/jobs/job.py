@@ -209,6 +209,15 @@ class Job(msgspec.Struct, frozen=True):
         return self.scheduler, self.origin.tick_ms if self.origin else 0, self.group_id, self.flow
 
     @property
+    def completed_on_first_start(self) -> bool:
+        """Whether the job's only attempt completed it. Such an attempt is not in the history."""
+        return (
+            self.starts == 1
+            and self.last_outcome == SettleOutcome.COMPLETE
+            and self.last_state == State.COMPLETED
+        )
+
+    @property
     def starts_exhausted(self) -> bool:
         """Whether the job has reached `max_starts` (rule 1.7)."""
         return self.starts - self.past_starts >= self.policy.max_starts

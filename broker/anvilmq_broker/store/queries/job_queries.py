@@ -42,11 +42,14 @@ def get_jobs(
     loaded = records.load_jobs(cache, db, sorted({query.ref.number for query in queries}))
     found = {job.ref: (job, labels, node) for job, labels, node in loaded}
     full = sorted({query.ref.number for query in queries if query.full and query.ref in found})
-    detailed = sorted(
-        {query.ref.number for query in queries if (query.full or query.wait) and query.ref in found}
+    detailed = {query.ref for query in queries if query.full or query.wait}
+    with_history = sorted(
+        job.number
+        for job, _, _ in loaded
+        if job.ref in detailed and not job.completed_on_first_start
     )
     bodies = records.bodies_of(db, full) if full else {}
-    attempts = records.attempts_of(db, detailed) if detailed else {}
+    attempts = records.attempts_of(db, with_history) if with_history else {}
 
     def respond(query: GetJob) -> JobFound:
         job, labels, node = found[query.ref]
