@@ -371,3 +371,15 @@ def write_kubeconfig(directory: Path, server: str) -> Path:
     path = directory / "kubeconfig"
     path.write_text(json.dumps(config))
     return path
+
+
+async def delete_broker(harness):
+    """Delete the Broker and the objects that it owns, and give the operator time to create a
+    default one.
+    """
+    for (kind, _, name), live in list(harness.api.objects.items()):
+        if live["metadata"].get("ownerReferences"):
+            harness.api.drop(kind, name)
+    await harness.delete("Broker", "default")
+    await harness.settle()
+    await harness.settle(within_s=6)

@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from tests.unit.operator_.builders import make_claim, secret
-from tests.unit.operator_.harness import make_scheduler, running
+from tests.unit.operator_.harness import delete_broker, make_scheduler, running
 from tests.unit.operator_.replicas import STORAGE
 
 ADMIN = ("Secret", "anvilmq-admin")
@@ -32,18 +32,6 @@ async def rotate(harness):
         "anvilmq.io/rotate-token": "1"
     }
     return await harness.broker_status()
-
-
-async def delete_broker(harness):
-    """Delete the Broker and the objects that it owns, and give the operator time to create a
-    default one.
-    """
-    for (kind, _, name), live in list(harness.api.objects.items()):
-        if live["metadata"].get("ownerReferences"):
-            harness.api.drop(kind, name)
-    await harness.delete("Broker", "default")
-    await harness.settle()
-    await harness.settle(within_s=6)
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,7 @@ from cryptography.x509 import verification
 from anvilmq_operator import certificates
 from anvilmq_operator.render import tokens
 from tests.e2e.docs import snippets
-from tests.unit.operator_.harness import running
-from tests.unit.operator_.test_user_settings import delete_broker
+from tests.unit.operator_.harness import delete_broker, running
 
 DAY_MS = 86_400_000
 AUTO = {"autoCertificate": True}
