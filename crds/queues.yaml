@@ -99,23 +99,23 @@ spec:
               deadLetter:
                 type: object
                 description: >-
-                  Adds a follow-up job with the same payload whenever a job fails permanently. Set at least one of its
+                  Adds a dead letter with the same payload whenever a job fails permanently. Set at least one of its
                   fields.
                 minProperties: 1
                 properties:
                   queue:
                     type: string
-                    description: Queue of the follow-up job. Defaults to this queue.
+                    description: Queue of the dead letter. Defaults to this queue.
                     maxLength: 128
                     pattern: ^[A-Za-z0-9_][A-Za-z0-9_.:-]{0,127}$
                   job:
                     type: string
-                    description: Name of the follow-up job. Defaults to the failed job's name.
+                    description: Name of the dead letter. Defaults to the failed job's name.
                     minLength: 1
                     maxLength: 128
                   expired:
                     type: boolean
-                    description: Also add a follow-up job when a job expires before it starts. Requires queue or job.
+                    description: Also add a dead letter when a job expires before it starts. Requires queue or job.
               rateLimit:
                 type: object
                 description: Maximum rate at which jobs start across all workers. Defaults to no limit.

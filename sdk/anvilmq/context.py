@@ -53,7 +53,7 @@ class Interrupted(asyncio.CancelledError):
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """The permanent failure for which a queue added a follow-up job.
+    """The permanent failure for which a queue added a dead letter.
 
     Attributes:
         id: The ID of the failed job.

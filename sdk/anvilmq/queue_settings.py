@@ -40,11 +40,11 @@ class QueueSettings(TypedDict, total=False):
             fails permanently.
         ordering_delay: How long a grouped job waits after the time in its `order_key`, so that late
             arrivals can go first.
-        dead_letter_queue: Queue that receives a follow-up job whenever a job fails permanently. The
-            follow-up job has the same payload, and `Job.failure` describes the failure.
-        dead_letter_job: Name of the follow-up job. Each of these two settings defaults to the
-            failed job's value. Set both to an empty string, the default, to add no follow-up jobs.
-        dead_letter_expired: Also add a follow-up job when a job expires before it starts.
+        dead_letter_queue: Queue that receives a dead letter whenever a job fails permanently. The
+            dead letter has the same payload, and `Job.failure` describes the failure.
+        dead_letter_job: Name of the dead letter. Each of these two settings defaults to the
+            failed job's value. Set both to an empty string, the default, to add no dead letters.
+        dead_letter_expired: Also add a dead letter when a job expires before it starts.
     """
 
     max_active: int

@@ -190,8 +190,8 @@ async def wait(
 ) -> int:
     """Wait for a job to finish and print its result.
 
-    The exit code is 0 if the job completed, 1 if it failed or was cancelled, and 5 if --timeout
-    expired. The job keeps running after a timeout.
+    The exit code is 0 if the job completed, 1 if it failed, was cancelled or has an unavailable
+    result, and 5 if --timeout expired. The job keeps running after a timeout.
     """
     from anvilmq_cli.calls.results import wait_and_print
 

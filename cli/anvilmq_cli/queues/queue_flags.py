@@ -76,21 +76,21 @@ class _SettingFlags(TypedDict):
         str | None,
         option(
             "--dead-letter-queue QUEUE",
-            "Add a follow-up job to this queue whenever a job fails permanently. Use an empty value to unset it.",
+            "Add a dead letter to this queue whenever a job fails permanently. Use an empty value to unset it.",
         ),
     ]
     dead_letter_job: Annotated[
         str | None,
         option(
             "--dead-letter-job NAME",
-            "Add a follow-up job with this name whenever a job fails permanently. Use an empty value to unset it.",
+            "Add a dead letter with this name whenever a job fails permanently. Use an empty value to unset it.",
         ),
     ]
     dead_letter_expired: Annotated[
         bool | None,
         option(
             "--dead-letter-expired/--no-dead-letter-expired",
-            "Also add a follow-up job when a job expires before it starts.",
+            "Also add a dead letter when a job expires before it starts.",
         ),
     ]
 

@@ -296,7 +296,7 @@ class Retention(_Spec, frozen=True):
 
 
 class DeadLetter(_Spec, frozen=True):
-    """The follow-up job that a queue adds when a job fails permanently."""
+    """The dead letter that a queue adds when a job fails permanently."""
 
     queue: str | None = None
     job: str | None = None

@@ -31,11 +31,11 @@ export interface QueueSettings {
   /** Maximum number of active jobs per group. */
   groupConcurrency?: number;
   /**
-   * The queue that receives a follow-up job with the same payload whenever a job fails permanently.
+   * The queue that receives a dead letter with the same payload whenever a job fails permanently.
    */
   deadLetterQueue?: string;
   /**
-   * Name of the follow-up job. Each of the two defaults to the failed job's value. Set both to ""
+   * Name of the dead letter. Each of the two defaults to the failed job's value. Set both to ""
    * to stop follow-ups.
    */
   deadLetterJob?: string;

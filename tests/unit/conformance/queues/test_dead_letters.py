@@ -256,7 +256,7 @@ def test_bulk_redrive_sends_back_only_the_matching_follow_up_jobs(store, consist
     store.add(*(new_job(name="ab"[number % 2], data=b"%d" % number) for number in range(60)))
     store.settle(*(fail(job, non_retryable=True) for job in store.claim(60)))
     ordinary = store.add_one(queue="dead", name="a", headers=store.job(letters(store)[0]).headers)
-    assert "is not a follow-up job" in store.send(RedriveJob(ordinary)).message
+    assert "is not a dead letter" in store.send(RedriveJob(ordinary)).message
     assert run_bulk(store, "redrive", "dead", failed_in="other") == BulkResult(0)
     assert run_bulk(store, "redrive", "dead", name="a", dry_run=True).changed == 30
     assert run_bulk(store, "redrive", "dead", name="a", failed_in=QUEUE) == BulkResult(30)
