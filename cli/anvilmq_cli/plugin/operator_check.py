@@ -4,6 +4,7 @@ however outdated.
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
@@ -21,10 +22,11 @@ def operator_problem(kubectl: Kubectl) -> str | None:
     """Return why no operator serves the namespace, an empty string if one does, or None if the user
     cannot tell.
     """
-    resources = kubectl.get("brokers.anvilmq.io,jobschedulers.anvilmq.io", optional=True).get(
-        "items", []
-    )
-    if not kubectl.can("list", *_DEPLOYMENTS):
+    with ThreadPoolExecutor() as executor:
+        can_list = executor.submit(kubectl.can, "list", *_DEPLOYMENTS)
+        served = kubectl.get("brokers.anvilmq.io,jobschedulers.anvilmq.io", optional=True)
+    resources = served.get("items", [])
+    if not can_list.result():
         return _neglect(resources)
     listing = kubectl.get(*_DEPLOYMENTS, "--selector=app.kubernetes.io/name=anvilmq-operator")
     namespaces = {resource["metadata"]["namespace"] for resource in resources}

@@ -4,6 +4,7 @@ broker is down.
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from anvilmq_cli import exits
@@ -31,13 +32,21 @@ _UNKNOWN: Final = "unknown, because you cannot list Deployments in all namespace
 
 def print_status(cli: Cli, kubectl: Kubectl) -> int:
     """Print the state of the Broker and its objects, and return the exit code."""
+    # This request may show a login prompt, so the others wait for it.
     broker = kubectl.get("brokers.anvilmq.io/default")
-    problem = operator_problem(kubectl)
     if not broker:
-        raise kubectl.no_broker(problem)
+        raise kubectl.no_broker(operator_problem(kubectl))
+    with ThreadPoolExecutor() as executor:
+        problem_future = executor.submit(operator_problem, kubectl)
+        pods_future = executor.submit(_find_pods, kubectl)
+        pools_future = executor.submit(pool_reports, kubectl)
+        claim_future = executor.submit(kubectl.get, _CLAIM, optional=True)
+        events = kubectl.get("events", "--field-selector=type=Warning", optional=True)
+    problem = problem_future.result()
+    pods = pods_future.result()
+    pools = pools_future.result()
     status = broker.get("status", {})
     conditions = status.get("conditions", [])
-    pods, pools = _find_pods(kubectl), pool_reports(kubectl)
     notice_error = status.get("notice", {}).get("error", "")
     fields = [
         ("Namespace", broker["metadata"]["namespace"]),
@@ -55,9 +64,9 @@ def print_status(cli: Cli, kubectl: Kubectl) -> int:
         ("Store", status.get("store", "")),
         ("Leader", f"{status['leader']} (epoch {status['epoch']})" if "leader" in status else ""),
         *(("Pod", _describe_pod(pod)) for pod in pods),
-        ("Volume", _describe_claim(kubectl.get(_CLAIM, optional=True))),
+        ("Volume", _describe_claim(claim_future.result())),
         *(("Pool", f"{pool.name}: {pool.summary}") for pool in pools),
-        ("Warnings", _recent_warnings(kubectl, pods)),
+        ("Warnings", _recent_warnings(events.get("items", []), pods)),
     ]
     tables.print_details(cli.terminal, fields)
     states = {condition["type"]: condition["status"] for condition in conditions}
@@ -123,10 +132,9 @@ def _ready_since(pod: dict[str, Any]) -> str:
     return ""
 
 
-def _recent_warnings(kubectl: Kubectl, pods: list[dict[str, Any]]) -> str:
+def _recent_warnings(events: list[dict[str, Any]], pods: list[dict[str, Any]]) -> str:
     ready_since = {f"pod/{pod['metadata']['name']}": _ready_since(pod) for pod in pods}
     subjects = _EVENT_SUBJECTS | ready_since.keys()
-    events = kubectl.get("events", "--field-selector=type=Warning", optional=True).get("items", [])
     lines = []
     for event in events:
         target = event["involvedObject"]

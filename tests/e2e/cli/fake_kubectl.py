@@ -9,6 +9,24 @@ import signal
 import sys
 from pathlib import Path
 
+
+def print_secrets(resources):
+    """Print the readable Secrets, and then fail if any other was refused, as kubectl does."""
+    items = []
+    errors = []
+    for resource in resources:
+        values = cluster.get(resource)
+        if isinstance(values, str):
+            errors.append(values)
+        elif values:
+            data = {key: base64.b64encode(text.encode()).decode() for key, text in values.items()}
+            items.append({"metadata": {"name": resource.removeprefix("secret/")}, "data": data})
+    if items:
+        print(json.dumps({"items": items}))
+    if errors:
+        sys.exit("\n".join(errors))
+
+
 cluster = json.loads(Path("cluster.json").read_text())
 with Path("calls.jsonl").open("a") as calls:
     print(json.dumps({"pid": os.getpid(), "arguments": sys.argv[1:]}), file=calls)
@@ -18,6 +36,8 @@ if resource == "whoami":
     print("ada@example.com")
 elif verb == "auth":
     print("no" if "Forbidden" in str(cluster.get(others[-1])) else "")
+elif resource.startswith("secret/"):
+    print_secrets([resource, *others])
 elif isinstance(value, str):
     sys.exit(value)
 elif verb == "port-forward":
@@ -25,11 +45,5 @@ elif verb == "port-forward":
     signal.pause()
 elif isinstance(value, list):
     print(json.dumps({"items": value}))
-elif value and "status" in value:
-    print(json.dumps(value))
 elif value:
-    print(
-        json.dumps(
-            {"data": {key: base64.b64encode(text.encode()).decode() for key, text in value.items()}}
-        )
-    )
+    print(json.dumps(value))

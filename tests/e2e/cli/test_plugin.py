@@ -151,6 +151,18 @@ def test_read_only_token_is_used_if_no_other_secret_is_allowed(plugin):
     plugin.cluster |= {"secret/anvilmq-admin": forbidden, "secret/anvilmq-binding": forbidden}
     plugin.cluster["secret/anvilmq-viewer"] = BINDING | {"token": ADMIN_TOKEN}
     assert "using the read-only token" in plugin.run("job list")
+    assert len(plugin.calls()) == 3
+
+
+def test_command_runs_kubectl_three_times(plugin):
+    plugin.run("job list")
+    assert [call["arguments"][0] for call in plugin.calls()] == ["auth", "get", "port-forward"]
+
+
+def test_admin_secret_is_not_read_if_a_token_is_given(plugin):
+    (plugin.directory / "token").write_text(ADMIN_TOKEN)
+    plugin.run("job list --token-file token")
+    assert "secret/anvilmq-admin" not in str(plugin.calls())
 
 
 def test_user_who_cannot_read_any_token_is_told_which_role_to_ask_for(plugin):

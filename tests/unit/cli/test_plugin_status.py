@@ -1,5 +1,6 @@
 """The warnings, operator check and exit code of `kubectl anvilmq status`."""
 
+import threading
 from types import SimpleNamespace
 
 import pytest
@@ -32,8 +33,24 @@ def test_only_startup_warnings_from_before_the_pod_became_ready_are_hidden(
         "reason": reason,
         "lastTimestamp": time,
     }
-    kubectl = SimpleNamespace(get=lambda *_, **__: {"items": [event]})
-    assert ("pod/anvilmq-0" in _recent_warnings(kubectl, [pod])) is listed
+    assert ("pod/anvilmq-0" in _recent_warnings([event], [pod])) is listed
+
+
+def test_requests_after_the_first_are_made_together():
+    conditions = [{"type": "Ready", "status": "True", "reason": "Available"}]
+    broker = {"metadata": {"namespace": "shop"}, "status": {"conditions": conditions}}
+    # None of the six requests returns until all have started.
+    barrier = threading.Barrier(6, timeout=60)
+
+    def request(name, *_, **__):
+        if name == "brokers.anvilmq.io/default":
+            return broker
+        if name != "pod/anvilmq-0":  # This is read only if the list of pods is empty.
+            barrier.wait()
+        return {}
+
+    kubectl = SimpleNamespace(get=request, can=request)
+    assert print_status(SimpleNamespace(terminal=Terminal()), kubectl) == 0
 
 
 def operator(*arguments, ready=1):
