@@ -75,12 +75,13 @@ def read(
         data = files.read(flag="", path=path, terminal=terminal)
         if skim_foreign:
             data = b"".join(_skim_if_foreign(part) for part in _SEPARATOR.split(data))
-        documents = parse(data, source)
+        boolean_lines: set[int] = set()
+        documents = parse(data, source, boolean_lines=boolean_lines)
         if not documents:
             raise UsageError("", f"{source} contains no definitions")
         # Only manifests are also applied with kubectl, which reads an unquoted y or n as a boolean.
         has_manifests = any(_kind(document) for document in documents)
-        file_warning = yaml_loader.boolean_warning(data, source) if has_manifests else None
+        file_warning = yaml_loader.boolean_warning(boolean_lines, source) if has_manifests else None
         if file_warning is not None:
             terminal.error(f"warning: {file_warning}")
         for position, document in enumerate(documents, start=1):
@@ -100,15 +101,15 @@ def read(
     return entries
 
 
-def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list[Any]:
-    """Return the documents in a file, with lists expanded and empty documents omitted. Raises
-    UsageError if invalid.
-
-    If `duplicates` is given, a repeated YAML key below the top level adds a warning to that list
-    instead of raising.
-    """
+def parse(
+    data: bytes,
+    source: str,
+    duplicates: list[str] | None = None,
+    boolean_lines: set[int] | None = None,
+) -> list[Any]:
+    """Call `parsing.parse`, but raise UsageError if the file is invalid."""
     try:
-        return parsing.parse(data, source, duplicates)
+        return parsing.parse(data, source, duplicates, boolean_lines)
     except ManifestError as error:
         raise UsageError("", str(error)) from None
 

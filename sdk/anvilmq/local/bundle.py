@@ -66,7 +66,9 @@ class Bundle:
 
     def add(self, data: bytes, source: str) -> None:
         """Add the documents of a file. Raises ManifestError."""
-        for position, document in enumerate(parsing.parse(data, source), start=1):
+        boolean_lines: set[int] = set()
+        documents = parsing.parse(data, source, boolean_lines=boolean_lines)
+        for position, document in enumerate(documents, start=1):
             if not isinstance(document, dict) or not isinstance(document.get("kind"), str):
                 raise ManifestError(
                     f"{source}: document {position}: kind: is required; {_kind_remedy(document)}"
@@ -85,7 +87,7 @@ class Bundle:
                 self.rejections.append(str(resource.error(problem)))
             if resource.kind == FLOW_TEMPLATE:
                 self._outlines[resource.name] = workspaces.outline(resource.spec)
-        file_warning = yaml_loader.boolean_warning(data, source)
+        file_warning = yaml_loader.boolean_warning(boolean_lines, source)
         if file_warning is not None:
             self.file_warnings.append(file_warning)
 
@@ -236,12 +238,7 @@ def _data(document: Mapping[str, Any]) -> dict[str, bytes]:
                 )
             if not isinstance(text, str | None):
                 raise ManifestError(f"{field}.{key}: must be a string; put it in quotes")
-            try:
-                values[key] = (text or "").encode()
-            except UnicodeEncodeError:
-                raise ManifestError(
-                    f"{field}.{key}: is not valid Unicode; correct its escapes"
-                ) from None
+            values[key] = (text or "").encode()
             if field == encoded_field:
                 values[key] = _from_base64(values[key], f"{field}.{key}", text_field)
     return values

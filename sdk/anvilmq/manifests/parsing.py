@@ -35,13 +35,19 @@ def check_size(data: bytes, source: str) -> bytes:
     return data
 
 
-def parse(data: bytes, source: str, duplicates: list[str] | None = None) -> list[Any]:
+def parse(
+    data: bytes,
+    source: str,
+    duplicates: list[str] | None = None,
+    boolean_lines: set[int] | None = None,
+) -> list[Any]:
     """Return a file's non-empty documents, with lists expanded. Raises ManifestError.
 
     `source` names the file in errors. If `duplicates` is given, a repeated YAML key below the top
-    level adds a warning to that list instead of raising.
+    level adds a warning to that list instead of raising. If `boolean_lines` is given, the numbers
+    of the lines with an unquoted y or n are added to it.
     """
-    return list(_flatten(_parse(data, source, duplicates)))
+    return list(_flatten(_parse(data, source, duplicates, boolean_lines)))
 
 
 def encoding_problem(data: bytes) -> str:
@@ -66,7 +72,12 @@ def _flatten(document: Any) -> Iterator[Any]:
         yield document
 
 
-def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any:
+def _parse(
+    data: bytes,
+    source: str,
+    duplicates: list[str] | None = None,
+    boolean_lines: set[int] | None = None,
+) -> Any:
     """Parse a file as JSON, or else as YAML, or else as a series of JSON objects.
 
     A duplicate key is an error. If `duplicates` is given, a nested one in YAML only adds a warning
@@ -79,7 +90,7 @@ def _parse(data: bytes, source: str, duplicates: list[str] | None = None) -> Any
         raise  # The file is JSON with a duplicate key, so do not try it as YAML.
     except (msgspec.DecodeError, ValueError, RecursionError):
         try:
-            return yaml_loader.load_all(utf8_data, duplicates)
+            return yaml_loader.load_all(utf8_data, duplicates, boolean_lines)
         except ValueError as yaml_error:
             json_objects = _split_json(utf8_data.decode())
             if len(json_objects) > 1:

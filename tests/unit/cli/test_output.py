@@ -37,6 +37,28 @@ def test_yaml_round_trips(value):
     assert yaml_loader.load_all(text.encode()) == [value]
 
 
+@given(JSON, st.booleans())
+def test_manifests_round_trip(value, allow_unicode):
+    manifests = [{"a": value}, {"b": value}]
+    text = yaml_text.dump_manifests(manifests, allow_unicode=allow_unicode)
+    assert yaml_loader.load_all(text.encode()) == manifests
+
+
+@pytest.mark.parametrize(
+    ("value", "allow_unicode", "expected"),
+    [
+        ("echo 🚀\necho é\n", True, "a: |\n  echo 🚀\n  echo é\n"),
+        ("🚀 done", True, "a: 🚀 done\n"),
+        ("🚀", False, 'a: "\\U0001F680"\n'),
+        ("\ue00001f680", True, 'a: "\ue00001f680"\n'),
+        ("\U000e0041", True, 'a: "\\U000E0041"\n'),
+    ],
+    ids=["script", "one line", "ASCII", "resembles a placeholder", "invisible"],
+)
+def test_manifests_keep_emoji_readable(value, allow_unicode, expected):
+    assert yaml_text.dump_manifests([{"a": value}], allow_unicode=allow_unicode) == expected
+
+
 def test_yaml_uses_block_style_and_quotes_ambiguous_strings():
     assert yaml_text.dump({"items": [{"id": "1e3", "a": "y"}]}) == 'items:\n- id: "1e3"\n  a: "y"\n'
 

@@ -169,7 +169,7 @@ BAD_INPUT = [
         "has an unknown field; indent its values under stringData",
     ),
     (SECRET_HEADER + "stringData: {null: x}", (), "stringData: a key is invalid"),
-    (SECRET_HEADER + 'stringData: {p: "\\ud800"}', (), "stringData.p: is not valid Unicode"),
+    (SECRET_HEADER + 'stringData: {p: "\\ud800"}', (), "Line 4 has an escaped surrogate"),
     (
         pod(main={"comand": ["true"]}),
         (),

@@ -103,12 +103,16 @@ def strings_in(
         elif isinstance(value, dict):
             container = value if _is_container_path(location.path) else location.container
             for key, item in reversed(value.items()):
+                if isinstance(item, str) and containing not in item:
+                    continue  # Most strings end here, and recording their locations is slow.
                 path = (*location.path, key)
                 field = f"{location.field}.{key}"
                 child = PodString(path, holder=value, container=container, field=field)
                 stack.append((item, child))
         elif isinstance(value, list):
             for index, item in reversed(list(enumerate(value))):
+                if isinstance(item, str) and containing not in item:
+                    continue
                 label = item.get("name", index) if isinstance(item, dict) else index
                 path = (*location.path, index)
                 field = f"{location.field}[{label}]"

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import PurePosixPath
 from typing import Any, Final, NamedTuple
 
 from anvilmq.manifests.pod_references.locating import PodString, strings_in
@@ -68,8 +67,10 @@ def find(container: Mapping[str, Any]) -> Script | None:
     """Return the script that a container passes to a known interpreter, if it has one."""
     words = _words_of(container)
     for position, word in enumerate(words[:_MAX_LEADING_WORDS]):
+        if word.startswith(("-", "+")):
+            continue
         interpreter = _interpreter_of(words[:position])
-        if interpreter is not None and not word.startswith(("-", "+")):
+        if interpreter is not None:
             return Script(word, words[position + 1 :], is_shell=interpreter is _SHELL)
     return None
 
@@ -121,8 +122,9 @@ def _interpreter_of(earlier_words: Sequence[str]) -> _Interpreter | None:
     """Return the interpreter that takes the word after these as its script, if there is one."""
     # The interpreter need not come first, as in `timeout 60 sh -c SCRIPT`.
     for position, word in enumerate(earlier_words):
+        _, _, file_name = word.rpartition("/")
         for interpreter in _INTERPRETERS:
-            is_program = re.fullmatch(interpreter.program, PurePosixPath(word).name)
+            is_program = re.fullmatch(interpreter.program, file_name)
             if is_program and _expects_script(interpreter, earlier_words[position + 1 :]):
                 return interpreter
     return None
