@@ -136,7 +136,7 @@ class DevManifests:
 
     async def _apply(self, admin: Admin, state: _State, state_path: Path) -> None:
         """Store the manifests' definitions and schedulers in the broker, and start new FlowRuns."""
-        await applying.apply_definitions(admin, self._plan.bundle)
+        await applying.Definitions(self._plan.bundle).apply(admin)
         await self._sync_schedulers(admin, state, state_path)
         await self._start_new_runs(admin, state, state_path)
 

@@ -120,7 +120,7 @@ class _Command:
         cli = self._cli
         plan = self._plan
         request = self._request
-        await applying.apply_definitions(broker.admin, plan.bundle, only=self._entry)
+        await applying.Definitions(plan.bundle, only=self._entry).apply(broker.admin)
         start_request = None
         if request.resume:
             kept = await resuming.reset(cli, broker.admin, plan, self._record, request.from_steps)

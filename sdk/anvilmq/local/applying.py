@@ -18,26 +18,35 @@ from anvilmq_proto.v1.flow_template_service_pb2 import (
 from anvilmq_proto.v1.scheduler_service_pb2 import UpsertSchedulerRequest
 
 
-async def apply_definitions(admin: Admin, bundle: Bundle, only: Resource | None = None) -> None:
-    """Store the queues and templates in the broker. Raises ManifestError.
+class Definitions:
+    """The requests that store the queues and templates of a bundle. Several brokers can get them.
 
     If `only` is set, just the template that this resource runs, if any, and those nested in it are
-    stored. All the queues are stored in either case.
+    included. All the queues are included in either case. Creating this raises ManifestError.
     """
-    templates = bundle.of(FLOW_TEMPLATE)
-    if only is not None:
-        outermost = steps.template_of(bundle, only)
-        templates = [] if outermost is None else [outermost]
-    for queue in bundle.of(QUEUE):
-        with blamed_on(queue):
-            await admin.apply_queue(definitions.queue(queue.name, queue.spec))
-    # Store each nested template before the templates that run it.
-    for template in _inner_first(bundle, templates):
-        request = UpsertFlowTemplateRequest(
-            template=definitions.template(template.name, template.spec)
-        )
-        with blamed_on(template):
-            await admin.upsert_flow_template(request)
+
+    def __init__(self, bundle: Bundle, only: Resource | None = None) -> None:
+        templates = bundle.of(FLOW_TEMPLATE)
+        if only is not None:
+            outermost = steps.template_of(bundle, only)
+            templates = [] if outermost is None else [outermost]
+        self._queues = [
+            (queue, definitions.queue(queue.name, queue.spec)) for queue in bundle.of(QUEUE)
+        ]
+        # Each nested template is stored before the templates that run it.
+        self._templates = [
+            (template, definitions.template(template.name, template.spec))
+            for template in _inner_first(bundle, templates)
+        ]
+
+    async def apply(self, admin: Admin) -> None:
+        """Store the queues and templates in the broker. Raises ManifestError."""
+        for queue, request in self._queues:
+            with blamed_on(queue):
+                await admin.apply_queue(request)
+        for template, message in self._templates:
+            with blamed_on(template):
+                await admin.upsert_flow_template(UpsertFlowTemplateRequest(template=message))
 
 
 async def apply_scheduler(admin: Admin, scheduler: Resource, *, is_suspended: bool) -> list[str]:

@@ -20,6 +20,9 @@ CONCURRENCY: Final = 100
 """The number of jobs that run at once, which is the default of a cluster's runner for each queue.
 """
 
+_Options = tuple[tuple[str, Any], ...]
+"""The names and values of a handler's job options."""
+
 
 def define_handlers(
     app: Anvil, runner: Runner, handlers: Mapping[Target, DefinedHandler | None]
@@ -29,13 +32,26 @@ def define_handlers(
     A value of None means that the manifests define no pod or request for the job, so it needs a
     stub.
     """
+
+    async def run(job: Job, payload: bytes) -> object:
+        return await runner.run(handlers[job.queue, job.name], job, payload)
+
+    # Defining a handler is slow, so the jobs of a queue that have equal options share a definition.
+    groups: dict[tuple[str, _Options], list[str]] = {}
     for (queue, name), defined in handlers.items():
-        options: dict[str, Any] = {}
-        if defined is not None:
-            timeout_s = defined.handler.attempt_timeout_seconds
-            options["max_attempts"] = defined.handler.max_attempts
-            options["attempt_timeout"] = timedelta(seconds=timeout_s) if timeout_s else None
-        app.job(queue=queue, name=name, **options)(_handler(runner, defined))
+        groups.setdefault((queue, _options(defined)), []).append(name)
+    for (queue, options), (name, *aliases) in groups.items():
+        app.job(queue=queue, name=name, aliases=aliases, **dict(options))(run)
+
+
+def _options(defined: DefinedHandler | None) -> _Options:
+    if defined is None:
+        return ()
+    timeout_s = defined.handler.attempt_timeout_seconds
+    return (
+        ("max_attempts", defined.handler.max_attempts),
+        ("attempt_timeout", timedelta(seconds=timeout_s) if timeout_s else None),
+    )
 
 
 def pools(app: Anvil, concurrency: int) -> list[Pool]:
@@ -134,16 +150,14 @@ class _StubbedRegistry(Registry):
         needs_stub = own is None or any(self._stubs.matches_any_job(step) for step in steps)
         if not needs_stub:
             return own
-        run_stub = _handler(self._runner, defined=None)
+        run_stub = _stub_handler(self._runner)
         return JobDef(self._app, queue, name, defaults={}, fn=run_stub, no_retry_on=())
 
 
-def _handler(runner: Runner, defined: DefinedHandler | None) -> catch_all.Handler:
-    """Return a job handler that has the runner run the `defined` pod or request, or a stub if that
-    is None.
-    """
+def _stub_handler(runner: Runner) -> catch_all.Handler:
+    """Return a job handler that has the runner run a stub."""
 
     async def run(job: Job, payload: bytes) -> object:
-        return await runner.run(defined, job, payload)
+        return await runner.run(None, job, payload)
 
     return run

@@ -37,6 +37,35 @@ def environment(tmp_path):
     )
 
 
+async def test_environments_with_the_same_manifest_share_no_stubs_or_runs(environment):
+    for result in (1, 2):
+        async with environment(template(step("a"), name="daily")) as env:
+            stub = env.stub("a", result=result)
+            run = await env.app.run_template("daily")
+            await env.run_until_idle()
+            assert await run.state() == "completed"
+            assert len(stub.calls) == 1
+
+
+async def test_edited_manifest_is_loaded_again(tmp_path):
+    path = tmp_path / "daily.json"
+    for name in ("a", "b"):
+        path.write_text(json.dumps(template(step(name), name="daily")))
+        async with testing.env(manifests=path) as env:
+            stub = env.stub(name)
+            await env.app.run_template("daily")
+            await env.run_until_idle()
+            assert len(stub.calls) == 1
+
+
+def test_every_environment_repeats_the_warnings_of_its_manifests(tmp_path):
+    path = tmp_path / "settings.yaml"
+    path.write_text("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\ndata: {debug: y}\n")
+    for _ in range(2):
+        with pytest.warns(UserWarning, match="kubectl reads y and n as booleans"):
+            testing.env(manifests=path)
+
+
 async def test_failed_load_is_retried_with_backoff_and_sends_the_alert(environment):
     async with environment(IMPORT) as env:
         env.stub("download", result={"files": ["a.csv", "b.csv"]})
