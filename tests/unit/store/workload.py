@@ -133,6 +133,12 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.store.database.begin()
     store.store.database.run("delete_history", 1)
     store.store.database.commit()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("anvilmq_broker.store.queries.queued_jobs.MAX_SORTED_JOBS", 20)
+        for state, priority in ((State.WAITING, None), (State.WAITING, 1), (State.DELAYED, None)):
+            wanted = JobFilter(queue="mail", states=[state], priority=priority)
+            store.query(ListJobs(wanted, 5, 0, oldest_first=True))
+    yield "list waiting and delayed jobs"
     post = new_job("post")
     store.add(
         *(new_job() for _ in range(10)),

@@ -1,0 +1,88 @@
+"""Finds the few waiting or delayed jobs that a listing wants among the many that it does not.
+
+A listing is ordered by job number, but a job's reported state depends on its due time, and no index
+has both orders. If a range of due times or a priority has few jobs, the listing reads all of their
+numbers and sorts them. If it has many, the listing scans by number as usual.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from anvilmq_broker.domain.messages.jobs import JobFilter
+from anvilmq_broker.domain.state import State
+from anvilmq_broker.store.cache import Cache
+from anvilmq_broker.store.db.protocol import Database
+from anvilmq_broker.store.queries.merged_scans import Scope
+
+MAX_SORTED_JOBS: Final = 5_000
+"""Maximum number of jobs to sort for one listing. The queues share it."""
+_MAX_SHARES: Final = 100
+END_OF_TIME_MS: Final = 2**53 - 1
+
+
+class Narrowed(NamedTuple):
+    """The numbers of the jobs that can match in some scopes, and the scopes that need a scan."""
+
+    numbers: set[int]
+    scopes: list[Scope]
+
+
+class _TimeRange(NamedTuple):
+    queue_id: int
+    state: int
+    after_ms: int
+    until_ms: int
+
+
+def narrow(
+    cache: Cache, db: Database, job_filter: JobFilter, scopes: list[Scope], now_ms: int
+) -> Narrowed:
+    """Replace each scope in which few jobs can match with the numbers of those jobs."""
+    ranges = [
+        time_range
+        for scope in scopes
+        if (time_range := _time_range(cache, job_filter, scope, now_ms))
+    ]
+    if not ranges:
+        return Narrowed(set(), scopes)
+    limit = MAX_SORTED_JOBS // min(len(ranges), _MAX_SHARES)
+    counts = db.run_rows("count_jobs_by_run_at", ranges, limit + 1)
+    small = {(queue_id, state) for queue_id, state, jobs in counts if jobs <= limit}
+    numbers: set[int] = set()
+
+    # The index of due times has only some of the waiting jobs. The ready queue has the others.
+    if queue_ids := [queue_id for queue_id, state in small if state == State.WAITING]:
+        args = (_only_priority(job_filter), now_ms, limit + 1)
+        counts = db.run_each("count_ready_jobs_of_priority", queue_ids, *args)
+        small -= {(queue_id, State.WAITING) for queue_id, jobs in counts if jobs > limit}
+        if queue_ids := [queue_id for queue_id, jobs in counts if jobs <= limit]:
+            rows = db.run_each("list_ready_jobs_of_priority", queue_ids, *args)
+            numbers.update(number for (number,) in rows)
+    if ranges := [one for one in ranges if (one.queue_id, one.state) in small]:
+        numbers.update(number for (number,) in db.run_rows("list_jobs_by_run_at", ranges, limit))
+    return Narrowed(numbers, [scope for scope in scopes if scope not in small])
+
+
+def _time_range(
+    cache: Cache, job_filter: JobFilter, scope: Scope, now_ms: int
+) -> _TimeRange | None:
+    """Return the due times of a scope's matching jobs, or None if the scope needs a scan."""
+    queue_id, state = scope
+    wants_waiting = State.WAITING in job_filter.states
+    wants_delayed = State.DELAYED in job_filter.states
+    if wants_waiting and not wants_delayed:
+        has_priority = _only_priority(job_filter) is not None
+        if state == State.DELAYED or (state == State.WAITING and has_priority):
+            return _TimeRange(queue_id, state, -END_OF_TIME_MS, now_ms)
+    if wants_delayed and not wants_waiting and state == State.DELAYED:
+        # An ordering delay can keep a job delayed after its stored due time.
+        queue = cache.queues[cache.queue_names[queue_id]]
+        if not queue.controls.settings.ordering_delay_ms:
+            return _TimeRange(queue_id, state, now_ms, END_OF_TIME_MS)
+    return None
+
+
+def _only_priority(job_filter: JobFilter) -> int | None:
+    """Return the priority that every matching job has, if there is one."""
+    return 0 if job_filter.prioritized is False else job_filter.priority

@@ -1,0 +1,45 @@
+-- name: count_jobs_by_run_at
+-- For each queue and state, count the jobs of the jobs_by_run_at index in a range of times, up to a limit.
+-- params: max_rows small
+-- rows: queue_id small, state small, after_ms int, until_ms int
+SELECT q.queue_id, q.state, (
+    SELECT count(*) FROM (
+        SELECT 1 FROM jobs AS j INDEXED BY jobs_by_run_at
+        WHERE j.queue_id IN (q.queue_id) AND j.state = q.state AND IN_RUN_AT_INDEX
+        AND j.run_at > q.after_ms AND j.run_at <= q.until_ms
+        ORDER BY j.queue_id, j.run_at LIMIT :max_rows
+    ) AS checked
+) FROM (SELECT :queue_id AS queue_id, :state AS state, :after_ms AS after_ms, :until_ms AS until_ms FROM rows) AS q;
+
+-- name: list_jobs_by_run_at
+-- List the jobs that count_jobs_by_run_at counts.
+-- params: max_rows small
+-- rows: queue_id small, state small, after_ms int, until_ms int
+SELECT k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
+    SELECT j.id FROM jobs AS j INDEXED BY jobs_by_run_at
+    WHERE j.queue_id IN (:queue_id) AND j.state = :state AND IN_RUN_AT_INDEX
+    AND j.run_at > :after_ms AND j.run_at <= :until_ms
+    ORDER BY j.queue_id, j.run_at LIMIT :max_rows
+);
+
+-- name: count_ready_jobs_of_priority
+-- For each queue, count the jobs with one priority that are ready to start, up to a limit.
+-- params: priority small, now_ms int, max_rows small
+-- each: queue_id small
+SELECT q.queue_id, (
+    SELECT count(*) FROM (
+        SELECT 1 FROM jobs AS j INDEXED BY jobs_line
+        WHERE j.queue_id IN (q.queue_id) AND j.priority = :priority AND j.ready_at IS NOT NULL AND j.ready_at <= :now_ms
+        ORDER BY j.queue_id, j.ready_at LIMIT :max_rows
+    ) AS checked
+) FROM (SELECT :queue_id AS queue_id FROM rows) AS q;
+
+-- name: list_ready_jobs_of_priority
+-- List the jobs that count_ready_jobs_of_priority counts, except for those that are stored as delayed.
+-- params: priority small, now_ms int, max_rows small
+-- each: queue_id small
+SELECT k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
+    SELECT j.id FROM jobs AS j INDEXED BY jobs_line
+    WHERE j.queue_id IN (:queue_id) AND j.priority = :priority AND j.ready_at IS NOT NULL AND j.ready_at <= :now_ms
+    ORDER BY j.queue_id, j.ready_at LIMIT :max_rows
+) WHERE k.state + 0 = WAITING;
