@@ -267,7 +267,7 @@ class ListOptions(JobConditions, total=False):
         oldest_first: Start with the job that was added first instead of last.
         by_finish_time: Order by finish time instead. `states` must then list only finished states.
         search: Match jobs whose ID, custom ID, name, idempotency key, last error or payload
-            contains this text. Payloads over 8 KiB are not searched.
+            contains this text, in any letter case. Payloads over 8 KiB are not searched.
     """
 
     limit: int | None

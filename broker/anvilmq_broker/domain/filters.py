@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple, Protocol
 
-from anvilmq_broker.domain import ids
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.jobs.error_patterns import group_of, pattern_of
 from anvilmq_broker.domain.jobs.view import (
@@ -26,14 +25,16 @@ MAX_SCANNED_ROWS: Final = 10_000
 
 
 class Details(NamedTuple):
-    """The details of a job that only some filters need. `payload` is loaded only if the query needs
-    it.
+    """The details of a job that only some filters need.
+
+    Attributes:
+        passes_sieve: False if the job lacks the filter's search text (`search.py`) or a label.
     """
 
     last_error: str = ""
     worker_id: str = ""
-    payload: bytes = b""
     priority: int = 0
+    passes_sieve: bool = True
 
 
 _NO_DETAILS: Final = Details()
@@ -83,7 +84,7 @@ def matches(
         and query.prioritized in (None, details.priority > 0)
         and query.priority in (None, details.priority)
         and (not query.due_before_ms or job.run_at_ms < query.due_before_ms)
-        and (not query.search or _matches_search(query, job, details))
+        and details.passes_sieve
         and (not query.worker_id or query.worker_id == unscoped(details.worker_id))
         and _matches_error(query, job, details.last_error)
         and queue_scope.allowed(job.queue, query.allowed)
@@ -129,16 +130,6 @@ def _in_time_range(query: JobFilter, job: Listed) -> bool:
             not query.finished_after_ms
             or (job.terminal and job.finished_at_ms > query.finished_after_ms)
         )
-    )
-
-
-def _matches_search(query: JobFilter, job: Listed, details: Details) -> bool:
-    text = query.search
-    if query.search_contents and (text in details.last_error or text.encode() in details.payload):
-        return True
-    return any(
-        text in field
-        for field in (job.name, job.key, job.custom_id, ids.encode(job.created_ms, job.number))
     )
 
 

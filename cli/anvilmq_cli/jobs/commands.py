@@ -57,7 +57,8 @@ async def list_jobs(
         str | None,
         option(
             "--search TEXT",
-            "Match jobs whose ID, custom ID, name or idempotency key contains this text.",
+            "Match jobs whose ID, custom ID, name or idempotency key contains this text, in any "
+            "letter case. A part of an ID needs at least six characters.",
         ),
     ] = None,
     in_contents: Annotated[

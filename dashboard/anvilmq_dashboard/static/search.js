@@ -8,7 +8,7 @@ export async function continueSearch(isCurrent) {
   const next = document.querySelector("[rel=next]");
   let scanned = Number(note.dataset.scanned);
   while (next.isConnected && results.rows.length < Number(note.dataset.pageSize)) {
-    note.textContent = `Searching… ${scanned.toLocaleString("en")} jobs examined.`;
+    note.textContent = `Searching… up to ${scanned.toLocaleString("en")} jobs examined.`;
     const { status, page } = await fetchPage(next.href).catch(() => ({}));
     if (!isCurrent()) return;
     if (status !== 200) {

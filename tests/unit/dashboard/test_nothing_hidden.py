@@ -116,10 +116,11 @@ async def test_error_about_a_limit_uses_its_label(site):
     assert "Active jobs per group: must" in text_of(await submit(site, form, group_concurrency="0"))
 
 
-async def test_search_says_that_it_matches_the_stored_text(site):
+async def test_search_says_what_it_ignores_and_leaves_out(site):
     await site.add("mail")
     page = await site.read("/jobs?search=ORD-1")
-    assert "as it is stored, with its letter case, spaces and escapes such as \\u00fc" in page
+    assert "ignores letter case and, in payloads, whitespace and JSON escapes" in page
+    assert "payloads over 8 KiB" in page
 
 
 async def test_colour_codes_of_a_scheduled_run_appear_on_no_page(site):

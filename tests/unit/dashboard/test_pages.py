@@ -69,7 +69,7 @@ async def test_backlog_does_not_hide_an_old_job(site):
     await site.add("mail", count=1_100)
     assert job_id in await site.read("/jobs?state=failed")
     assert (await site.http.get(f"/jobs?search={job_id}")).headers["location"] == f"/jobs/{job_id}"
-    assert "Searched 1,000 jobs" in await site.read("/jobs?search=missing")
+    assert "Searched up to 1,000 jobs" in await site.read("/jobs?search=missing")
 
 
 async def test_halted_filter_omits_other_blocked_groups(site):

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 import pytest
+from msgspec.structs import replace
 
 from anvilmq_broker.domain.commands import Query
 from anvilmq_broker.domain.flows.parameters import Parameter
@@ -560,6 +561,8 @@ def flow_queries(flow: JobRef) -> Iterator[Query]:
     yield GetJob(flow, wait=True)
     yield ListJobs(JobFilter(flow=flow), 5, 0, oldest_first=True)
     yield ListJobs(JobFilter(flow=flow), 5, 1 << 50)
+    yield ListJobs(JobFilter(flow=flow, search="missing"), 5, 0, oldest_first=True)
+    yield ListJobs(JobFilter(flow=flow, search="missing"), 5, 1 << 50)
 
 
 def scheduler_workload(store: StoreDriver) -> Iterator[str]:
@@ -693,6 +696,8 @@ def queries(job: JobRef) -> Iterator[Query]:
             JobFilter(queue="mail", states=[5]),
         ):
             yield ListJobs(wanted, 5, after, oldest_first)
+            searching = replace(wanted, search="missing", search_contents=True)
+            yield ListJobs(searching, 5, after, oldest_first, scan_limit=5)
         finished = JobFilter(queue="mail", states=[State.COMPLETED, State.FAILED])
         yield ListJobs(
             finished, 5, None, oldest_first, skip_total=True, by_finish_time=True, previews=True

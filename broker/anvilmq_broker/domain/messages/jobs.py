@@ -291,7 +291,7 @@ class JobFilter(Value, frozen=True):
 
     Attributes:
         states: States as reported to clients, so a delayed job that is due counts as waiting.
-        search: A substring of the job's ID, custom ID, name or idempotency key.
+        search: Text to find in a job, as `domain/search.py` defines it. Only listings apply it.
         scheduler: The exact scheduler name. Jobs from a deleted scheduler with that name also
             match.
     """

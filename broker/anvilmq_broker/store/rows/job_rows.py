@@ -76,6 +76,11 @@ def pack_strings(texts: dict[str, str] | None) -> bytes | None:
     return _pack(texts) if texts else None
 
 
+def pack_entry(key: str, value: str) -> bytes:
+    """Return the bytes that `pack_strings` writes for one header or label."""
+    return _pack(key) + _pack(value)
+
+
 def unpack_strings(blob: bytes | None) -> dict[str, str] | None:
     """Decode headers or labels."""
     return _unpack_texts(blob) if blob else None

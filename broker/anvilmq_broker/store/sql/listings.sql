@@ -43,3 +43,64 @@ SELECT k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
     WHERE j.queue_id IN (:queue_id) AND j.priority = :priority AND j.ready_at IS NOT NULL AND j.ready_at <= :now_ms
     ORDER BY j.queue_id, j.ready_at LIMIT :max_rows
 ) WHERE k.state + 0 = WAITING;
+
+-- name: get_searched_columns
+-- Get the columns that a search or a label filter needs, by job ID.
+-- params: max_payload_bytes int, label_count small
+-- each: id int
+SELECT SEARCHED_COLUMNS
+FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id;
+
+-- name: search_newest_jobs
+-- Like newest_jobs, as one row with the joined text of all jobs.
+-- params: before int, page small, max_payload_bytes int, label_count small
+SELECT JOINED_COLUMNS FROM (
+    SELECT SEARCHED_COLUMNS
+    FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
+    WHERE j.id < :before ORDER BY j.id DESC LIMIT :page
+) AS checked;
+
+-- name: search_oldest_jobs
+-- Like oldest_jobs, as one row with the joined text of all jobs.
+-- params: after int, page small, max_payload_bytes int, label_count small
+SELECT JOINED_COLUMNS FROM (
+    SELECT SEARCHED_COLUMNS
+    FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
+    WHERE j.id > :after ORDER BY j.id LIMIT :page
+) AS checked;
+
+-- name: search_newest_jobs_in_state
+-- Like newest_jobs_in_state, as one row with the joined text of all jobs.
+-- params: queue_id small, state small, before int, page small, max_payload_bytes int, label_count small
+SELECT JOINED_COLUMNS FROM (
+    SELECT SEARCHED_COLUMNS
+    FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
+    WHERE j.queue_id IN (:queue_id) AND j.state = :state AND j.id < :before ORDER BY j.queue_id DESC, j.id DESC LIMIT :page
+) AS checked;
+
+-- name: search_oldest_jobs_in_state
+-- Like oldest_jobs_in_state, as one row with the joined text of all jobs.
+-- params: queue_id small, state small, after int, page small, max_payload_bytes int, label_count small
+SELECT JOINED_COLUMNS FROM (
+    SELECT SEARCHED_COLUMNS
+    FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
+    WHERE j.queue_id IN (:queue_id) AND j.state = :state AND j.id > :after ORDER BY j.queue_id, j.id LIMIT :page
+) AS checked;
+
+-- name: search_newest_jobs_of_flow
+-- Like newest_jobs_of_flow, as one row with the joined text of all jobs.
+-- params: flow_id int, before int, page small, max_payload_bytes int, label_count small
+SELECT JOINED_COLUMNS FROM (
+    SELECT SEARCHED_COLUMNS
+    FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
+    WHERE j.flow_id IN (:flow_id) AND j.flow_id IS NOT NULL AND j.id < :before ORDER BY j.flow_id DESC, j.id DESC LIMIT :page
+) AS checked;
+
+-- name: search_oldest_jobs_of_flow
+-- Like oldest_jobs_of_flow, as one row with the joined text of all jobs.
+-- params: flow_id int, after int, page small, max_payload_bytes int, label_count small
+SELECT JOINED_COLUMNS FROM (
+    SELECT SEARCHED_COLUMNS
+    FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
+    WHERE j.flow_id IN (:flow_id) AND j.flow_id IS NOT NULL AND j.id > :after ORDER BY j.flow_id, j.id LIMIT :page
+) AS checked;
