@@ -43,6 +43,7 @@ DEMAND: Final = "Demand"
 HEALTH: Final = "Health"
 HANDLERS: Final = "Handlers"
 CRONJOBS: Final = "CronJobs"
+DEADLINE: Final = "Deadline"
 """Values of `Key.kind` for queued tasks that do not reconcile a resource. The values also appear as
 metric labels.
 """
@@ -126,7 +127,10 @@ class Context:
         now_ms = self.clock.wall_ms()
         # A Broker has its own deadline, and is polled until then.
         if resource.key.kind != model.BROKER and due_ms is not None and due_ms > now_ms:
-            self.queue.add(resource.key, (due_ms - now_ms) / 1_000)
+            # The timer has its own key, because a resync skips a resource that is already queued.
+            key = resource.key
+            timer = model.Key(DEADLINE, key.namespace, f"{key.kind}/{key.name}")
+            self.queue.add(timer, (due_ms - now_ms) / 1_000)
 
     def _queue_broker_dependents(self, namespace: str, before: BrokerView | None) -> None:
         """Queue the resources affected by the change from `before` to the cached Broker."""

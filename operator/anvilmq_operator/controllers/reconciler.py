@@ -184,6 +184,9 @@ class Reconciler:
                 await self.resync.check_health(key.namespace)
             case context.CRONJOBS:
                 await cronjobs.refresh(ctx, key.namespace)
+            case context.DEADLINE:
+                kind, name = key.name.split("/")
+                ctx.queue.add(model.Key(kind, key.namespace, name))
             case context.HANDLERS:
                 await ctx.managed_pools.sync(key.namespace)
             case upgrade_backups.BACKUP:

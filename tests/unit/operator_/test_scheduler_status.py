@@ -162,3 +162,16 @@ async def test_active_counts_unfinished_runs_and_not_their_jobs(harness):
 async def test_expression_that_misleads_is_rejected(harness):
     await apply(harness, schedule="0 12 * * ? *")
     assert harness.reason("JobScheduler", "nightly") == "InvalidSchedule"
+
+
+async def test_scheduler_that_had_to_wait_for_its_broker_reports_runs_at_once(harness):
+    harness.pod_ready(ready=False)
+    await harness.converge("StatefulSet", "anvilmq")
+    await apply(harness)
+    harness.pod_ready()
+    await harness.converge("StatefulSet", "anvilmq")
+    assert harness.reason(*NIGHTLY) == "Applied"
+    await Admin(harness.link._loopback).trigger_scheduler(
+        scheduler_service_pb2.TriggerSchedulerRequest(name="nightly")
+    )
+    assert conditions.find(await resync(harness), "RunsHealthy")["reason"] == "NoWorker"
