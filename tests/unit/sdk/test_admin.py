@@ -53,7 +53,7 @@ RPCS = [(module, name) for module, names in IMPLEMENTED.items() for name in name
 LONG_TIMEOUTS = dict.fromkeys(
     """AddJobBulk ListJobs SettleJobs SaveSteps UpsertFlowTemplate RunFlowTemplate AddFlow AddFlowBulk AddFlowMerge GetFlow
     ListApprovals BatchGetFlows ListFlows RetryFlow CancelFlow RedriveJobs RetryJobs PromoteJobs CancelJobs DeleteJobs DrainQueue CleanQueue
-    ObliterateQueue PlanRetry""".split(),
+    ObliterateQueue PlanRetry DeleteJob""".split(),
     30,
 ) | dict.fromkeys(["CreateBackup", "CompactStorage", "ListBackups", "VerifyBackup"], STORAGE_S)
 
