@@ -126,13 +126,13 @@ async def test_run_now_names_the_local_date_and_links_to_the_run(site):
 async def test_nothing_is_offered_that_a_running_step_would_prevent(site):
     flow_id = await add_chain(site)
     await site.work("etl")
+    [retry] = [url for url in actions_of(await site.http.get(f"/flows/{flow_id}")) if "step" in url]
     await site.claim("etl")
     urls = actions_of(await site.http.get(f"/flows/{flow_id}"))
-    assert [url for url in urls if "delete" in url] == []
-    [retry] = [url for url in urls if "retry-step" in url]
-    refusal = await site.http.post(retry)
-    assert refusal.status_code == 409
-    assert actions_of(refusal) == []
+    assert urls == [f"/actions/cancel-flow?id={flow_id}"]
+    stale = await site.http.post(retry)
+    assert stale.status_code == 409
+    assert actions_of(stale) == []
 
 
 async def test_no_retry_is_offered_after_a_step_that_is_still_stopping(site):
@@ -141,8 +141,7 @@ async def test_no_retry_is_offered_after_a_step_that_is_still_stopping(site):
     await site.claim("etl")
     await confirm(site, await post(site, f"/actions/cancel-flow?id={flow_id}"))
     page = await site.http.get(f"/flows/{flow_id}")
-    steps = [url.partition("id=")[2] for url in actions_of(page) if "retry-step" in url]
-    assert [(await site.job(job_id)).name for job_id in steps] == ["prepare"]
+    assert [url for url in actions_of(page) if "retry" in url] == []
 
 
 async def test_cancellation_says_that_running_steps_may_outlast_the_flow(site):
