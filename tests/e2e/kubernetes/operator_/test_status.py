@@ -31,7 +31,8 @@ def test_run_health_follows_a_misspelled_queue_a_failure_and_a_success(kubectl, 
     kubectl.wait_for_reason(SCHEDULER, "RunFailed", type="RunsHealthy")
     row = " ".join(kubectl("get", SCHEDULER, "--no-headers").split())
     assert "True Completed RunFailed 1" in row
-    assert "Every second the last run failed" in row
+    assert row.endswith("the last run failed")
+    assert "Every second" in kubectl("get", SCHEDULER, "--output=wide")
     kubectl.apply(scheduler(**spec, limit=3))
     wait_until(lambda: rpc.process_jobs(broker), "a run has succeeded")
     kubectl.wait_for_reason(SCHEDULER, "RunSucceeded", type="RunsHealthy")
