@@ -15,6 +15,7 @@ _BENCHMARKS = [
     "peers",
     "disks",
     "releases",
+    "survey",
     "open_loop",
     "commit_interval",
     "http_api",

@@ -1,18 +1,16 @@
-"""Reads the CPU time and the memory of a process from /proc."""
+"""Reads the CPU time and the memory of a process on Linux."""
 
 from __future__ import annotations
 
-import os
+import time
 from pathlib import Path
-from typing import Final
-
-_TICKS: Final = os.sysconf("SC_CLK_TCK")
 
 
 def cpu_s(pid: int) -> float:
     """Return the user and system CPU seconds that a process has used."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / _TICKS
+    # This is the clock that clock_getcpuclockid(3) returns. /proc rounds to 10 ms.
+    clock_id = (~pid << 3) | 2
+    return time.clock_gettime(clock_id)
 
 
 def memory_mib(pid: int) -> dict[str, float]:

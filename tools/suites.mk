@@ -43,7 +43,7 @@ e2e-celery: $(STAMP) ## Run the same scenarios on Celery with Redis and on Anvil
 e2e-node: $(STAMP) ## Lint all JavaScript, and type-check and test the Node.js client (needs Node.js 20 or newer)
 	@command -v npm >/dev/null || { echo "error: npm was not found; install Node.js 20 or newer" >&2; exit 1; }
 	@cd clients/node && npm ci --ignore-scripts --no-audit --no-fund && npm run lint && npm run build && npm run build:tests
-	@clients/node/node_modules/.bin/biome lint --error-on-warnings dashboard/anvilmq_dashboard/static/*.js bench/peers/*.mjs
+	@clients/node/node_modules/.bin/biome lint --error-on-warnings dashboard/anvilmq_dashboard/static/*.js bench/*/*.mjs
 	@PYTHONSAFEPATH= $(BIN)/python -m tests.support.redis_server
 	@$(PYTEST) $(call tests_in,tests/e2e/node) $(ARGS)
 
