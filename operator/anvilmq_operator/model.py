@@ -72,6 +72,11 @@ class Key(msgspec.Struct, frozen=True, order=True):
     name: str
 
 
+def broker_key(namespace: str) -> Key:
+    """Return the key of the namespace's Broker."""
+    return Key(BROKER, namespace, BROKER_NAME)
+
+
 class Resource(msgspec.Struct, frozen=True):
     """Snapshot of a custom resource. Do not mutate `spec` or `status`."""
 

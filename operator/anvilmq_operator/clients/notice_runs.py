@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq.tooling import flow_steps, workspace_expiry
 from anvilmq.tooling.paging import all_pages
 from anvilmq_operator import model
@@ -59,8 +60,8 @@ async def _describe(brokers: Brokers, namespace: str, run_id: str) -> notice_bod
         return notice_bodies.describe_job(job)
     request = flow_steps.whole_flow(run_id)
     request.include_source = True  # Also return the run's template and parameters.
-    flow = await brokers.call(namespace, "GetFlow", lambda admin: admin.get_flow(request))
-    files_expire_ms = await brokers.call(
+    flow = await brokers.call(namespace, Admin.get_flow, request)
+    files_expire_ms = await brokers.run(
         namespace, "GetJob", lambda admin: workspace_expiry.fetch_ms(admin, flow.root)
     )
     return notice_bodies.describe_flow(flow, files_expire_ms)
@@ -100,9 +101,7 @@ async def find_unsuccessful(brokers: Brokers, namespace: str, flow_ids: set[str]
     if not flow_ids:
         return set()
     request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=flow_ids)
-    response = await brokers.call(
-        namespace, "BatchGetFlows", lambda admin: admin.batch_get_flows(request)
-    )
+    response = await brokers.call(namespace, Admin.batch_get_flows, request)
     states = (types_pb2.JOB_STATE_FAILED, types_pb2.JOB_STATE_CANCELLED)
     return {flow.flow_id for flow in response.flows if flow.state in states}
 
@@ -133,7 +132,7 @@ async def _troubled_queues(brokers: Brokers, namespace: str) -> list[queue_servi
     reports as stuck.
     """
     request = queue_service_pb2.ListQueuesRequest(page_size=1_000, count_due_as_waiting=True)
-    fetch = partial(brokers.call, namespace, "ListQueues", lambda admin: admin.list_queues(request))
+    fetch = partial(brokers.call, namespace, Admin.list_queues, request)
     queues = [queue async for page in all_pages(request, fetch) for queue in page.queues]
     return [queue for queue in queues if queue.blocked.job_id or _is_unserved(queue)][:_MAX_QUEUES]
 
@@ -154,7 +153,7 @@ async def _oldest_jobs(
         page_size=_JOBS_PER_QUEUE,
         skip_total=True,
     )
-    page = await brokers.call(namespace, "ListJobs", lambda admin: admin.list_jobs(request))
+    page = await brokers.call(namespace, Admin.list_jobs, request)
     return [
         job for job in page.jobs if job.blocked.reason or job.state == types_pb2.JOB_STATE_WAITING
     ]
@@ -168,9 +167,7 @@ async def _template_keys_by_flow(
         return {}
     # `include_source` adds the name of each flow's template to the response.
     request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=flow_ids, include_source=True)
-    response = await brokers.call(
-        namespace, "BatchGetFlows", lambda admin: admin.batch_get_flows(request)
-    )
+    response = await brokers.call(namespace, Admin.batch_get_flows, request)
     flows = [flow for flow in response.flows if flow.template]
     return {
         flow.flow_id: model.Key(model.FLOW_TEMPLATE, namespace, flow.template) for flow in flows
@@ -179,4 +176,4 @@ async def _template_keys_by_flow(
 
 async def _get_job(brokers: Brokers, namespace: str, job_id: str) -> types_pb2.Job:
     request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_BASIC)
-    return (await brokers.call(namespace, "GetJob", lambda admin: admin.get_job(request))).job
+    return (await brokers.call(namespace, Admin.get_job, request)).job

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
+from google.protobuf.message import Message
 
 from anvilmq import errors
 from anvilmq.admin import Admin
@@ -27,6 +28,7 @@ AUDIT_USER: Final = "anvilmq-operator"
 DEADLINE_S: Final = 5.0
 PAGE: Final = 1_000
 T = TypeVar("T")
+Request = TypeVar("Request", bound=Message)
 
 
 class Endpoint(msgspec.Struct, frozen=True):
@@ -68,7 +70,14 @@ class Brokers:
         self._open: dict[str, tuple[Endpoint, Transport]] = {}
         self._opening: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
-    async def call(self, namespace: str, method: str, use: Callable[[Admin], Awaitable[T]]) -> T:
+    async def call(
+        self, namespace: str, method: Callable[[Admin, Request], Awaitable[T]], request: Request
+    ) -> T:
+        """Make one call to the namespace's broker. `method` is a method of Admin."""
+        label = request.DESCRIPTOR.name.removesuffix("Request")
+        return await self.run(namespace, label, lambda admin: method(admin, request))
+
+    async def run(self, namespace: str, method: str, use: Callable[[Admin], Awaitable[T]]) -> T:
         """Call `use` with the namespace's client and return the result. `method` is the metric
         label.
         """
@@ -88,9 +97,7 @@ class Brokers:
     async def template(self, namespace: str, name: str) -> flow_template_service_pb2.FlowTemplate:
         """Return the broker's copy of a template. Raises AnvilError."""
         request = flow_template_service_pb2.GetFlowTemplateRequest(name=name)
-        response = await self.call(
-            namespace, "GetFlowTemplate", lambda admin: admin.get_flow_template(request)
-        )
+        response = await self.call(namespace, Admin.get_flow_template, request)
         return response.template
 
     async def definitions(
@@ -100,9 +107,7 @@ class Brokers:
         ListDefinitionsRequest.
         """
         request = system_service_pb2.ListDefinitionsRequest(page_size=PAGE, **filters)
-        fetch = partial(
-            self.call, namespace, "ListDefinitions", lambda admin: admin.list_definitions(request)
-        )
+        fetch = partial(self.call, namespace, Admin.list_definitions, request)
         return [
             definition
             async for page in all_pages(request, fetch)

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.plan import blockers
 from anvilmq_operator.plan.runs import steps
@@ -36,9 +37,7 @@ async def summaries(
 ) -> dict[str, flow_service_pb2.FlowSummary]:
     """Return the summaries of those flows that exist. Raises AnvilError."""
     request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=ids)
-    response = await brokers.call(
-        namespace, "BatchGetFlows", lambda admin: admin.batch_get_flows(request)
-    )
+    response = await brokers.call(namespace, Admin.batch_get_flows, request)
     return {flow.flow_id: flow for flow in response.flows}
 
 
@@ -50,7 +49,7 @@ async def unfinished_flow(
     """
     request = flow_service_pb2.GetFlowRequest(job_id=flow_id, max_children=max_children)
     try:
-        response = await brokers.call(namespace, "GetFlow", lambda admin: admin.get_flow(request))
+        response = await brokers.call(namespace, Admin.get_flow, request)
     except errors.NotFound:
         return None
     return None if response.root.job.finished_at_ms else response.root
@@ -62,7 +61,7 @@ async def inspect_job(
     """Inspect a single job. Raises AnvilError."""
     request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_FULL)
     try:
-        job = (await brokers.call(namespace, "GetJob", lambda admin: admin.get_job(request))).job
+        job = (await brokers.call(namespace, Admin.get_job, request)).job
     except errors.NotFound:
         return Inspection(is_finished=True)
     return Inspection(bool(job.finished_at_ms), blockers.of(job, pooled), queue=job.queue)
@@ -92,6 +91,6 @@ async def flow_warnings(
     if not can_have_warnings:
         return []
     request = job_service_pb2.ListJobLogsRequest(job_id=root.job.job_id)
-    log = await brokers.call(namespace, "ListJobLogs", lambda admin: admin.list_job_logs(request))
+    log = await brokers.call(namespace, Admin.list_job_logs, request)
     warnings = dict.fromkeys(line.line for line in log.lines if line.level == "warning")
     return list(warnings)[:MAX_WARNINGS]

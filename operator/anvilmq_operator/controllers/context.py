@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 import structlog
 
+from anvilmq.admin import Admin
 from anvilmq_operator import commands, conditions, model
 from anvilmq_operator.clients import kube, observe
 from anvilmq_operator.clients.events import Events
@@ -203,7 +204,7 @@ class Context:
             checked_ms = self._checked_ms.get(namespace, -BROKER_LOOKUP_INTERVAL_MS)
             if now - checked_ms >= BROKER_LOOKUP_INTERVAL_MS:
                 with kube.broker_lane():  # Use the API threads that are reserved for Brokers.
-                    resource = await observe.resource(self.kube, broker_key(namespace))
+                    resource = await observe.resource(self.kube, model.broker_key(namespace))
                 self._checked_ms[namespace] = now
                 if resource is None:
                     # This caches a view whose state is MISSING.
@@ -231,9 +232,7 @@ class Context:
     async def preview(self, namespace: str, schedule: Schedule) -> PreviewScheduleResponse:
         """Ask the broker to validate and describe a schedule. Raises AnvilError."""
         request = PreviewScheduleRequest(schedule=schedule, count=1)
-        return await self.brokers.call(
-            namespace, "PreviewSchedule", lambda admin: admin.preview_schedule(request)
-        )
+        return await self.brokers.call(namespace, Admin.preview_schedule, request)
 
     def needs_broker(self, namespace: str) -> None:
         """Schedule creation of a default Broker. The delay lets a Broker from the same
@@ -334,8 +333,3 @@ class Context:
             # Only the Broker gets this Event, rather than each of the resources that depend on it.
             message = str(conditions.find(status, main).get("message", ""))
             await self.events.post(resource, "BrokerUnavailable", message, warning=True)
-
-
-def broker_key(namespace: str) -> model.Key:
-    """Return the key of the namespace's Broker."""
-    return model.Key(model.BROKER, namespace, model.BROKER_NAME)

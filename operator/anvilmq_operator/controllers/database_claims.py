@@ -6,6 +6,7 @@ from typing import Final
 
 import structlog
 
+from anvilmq.admin import Admin
 from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.controllers.registry import Registry
 from anvilmq_proto.v1.system_service_pb2 import ClaimDatabaseRequest
@@ -25,9 +26,7 @@ async def claim(brokers: Brokers, registry: Registry, namespace: str) -> None:
     if registry.claims.get(namespace) == broker.uid:
         return
     request = ClaimDatabaseRequest(broker_uid=broker.uid)
-    response = await brokers.call(
-        namespace, "ClaimDatabase", lambda admin: admin.claim_database(request)
-    )
+    response = await brokers.call(namespace, Admin.claim_database, request)
     if response.changed:
         _log.info("database_outlived_broker", namespace=namespace)
     registry.claims[namespace] = broker.uid

@@ -12,7 +12,7 @@ from anvilmq_operator import model
 from anvilmq_operator.controllers import context, slow_calls
 from anvilmq_operator.controllers.brokers import broker as broker_controller
 from anvilmq_operator.controllers.brokers import default_broker
-from anvilmq_operator.controllers.context import Context, broker_key
+from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.definitions import definition as definition_controller
 from anvilmq_operator.controllers.pools.pool import PoolController
 from anvilmq_operator.controllers.registry import Removal
@@ -73,7 +73,7 @@ class Reconciler:
         namespace = workload.key.namespace
         belongs_to_broker = workload.key.name in (NAME, DASHBOARD)
         if belongs_to_broker:
-            self._ctx.queue.add(broker_key(namespace))
+            self._ctx.queue.add(model.broker_key(namespace))
         elif POOL_LABEL in workload.labels and model.WORKER_POOL in self._ctx.settings.kinds:
             pool_name = workload.labels[POOL_LABEL]
             self._ctx.queue.add(model.Key(model.WORKER_POOL, namespace, pool_name))

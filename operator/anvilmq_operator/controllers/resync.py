@@ -27,7 +27,6 @@ from anvilmq_operator.controllers.context import (
     HEALTH,
     RESYNC,
     Context,
-    broker_key,
 )
 from anvilmq_operator.controllers.definitions import definition as definition_controller
 from anvilmq_operator.controllers.definitions import restored
@@ -119,7 +118,7 @@ class Resync:
             if ctx.registry.wants_broker(namespace):
                 ctx.queue.add(model.Key(CREATE_BROKER, namespace, ""))
             return
-        ctx.queue.add(broker_key(namespace))
+        ctx.queue.add(model.broker_key(namespace))
         self._queue_outdated_outage_messages(namespace, broker)
         self._enqueue(ctx.registry.of(namespace, model.WORKER_POOL))
         if ctx.managed_pools.is_used(namespace):
@@ -145,7 +144,7 @@ class Resync:
         if database is not None and not database.is_applied:
             database.is_applied = is_applied
             if is_applied:
-                ctx.queue.add(broker_key(namespace))  # A restore may be waiting for this.
+                ctx.queue.add(model.broker_key(namespace))  # A restore may be waiting for this.
             else:
                 ctx.retry_resync(namespace)
 

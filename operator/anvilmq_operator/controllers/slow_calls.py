@@ -57,10 +57,10 @@ class SlowCalls:
         if call is None or call.result is not None:
             return
         try:
-            call.result = await self._brokers.call(key.namespace, key.name, call.use)
+            call.result = await self._brokers.run(key.namespace, key.name, call.use)
         except errors.AnvilError as error:
             call.result = error
-        self._queue(model.Key(model.BROKER, key.namespace, model.BROKER_NAME))
+        self._queue(model.broker_key(key.namespace))
 
     def forget(self, namespace: str) -> None:
         """Drop the calls of a deleted Broker."""

@@ -15,7 +15,7 @@ from anvilmq_operator.clients.kube import Kube
 from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.clock import SystemClock
 from anvilmq_operator.controllers.brokers import broker
-from anvilmq_operator.controllers.context import Context, broker_key
+from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.pools.pool import PoolController
 from anvilmq_operator.plan.upgrades import runner_upgrade
 from anvilmq_operator.settings import Access, Settings
@@ -85,7 +85,7 @@ class Namespace:
         reconciler = manual_reconciler(ctx)
         try:
             await reconciler.load_brokers()
-            await broker.reconcile(ctx, broker_key(self._name))
+            await broker.reconcile(ctx, model.broker_key(self._name))
             await PoolController(ctx).reconcile(model.Key(model.WORKER_POOL, self._name, "reports"))
         finally:
             await ctx.queue.stop()

@@ -6,7 +6,7 @@ from anvilmq import errors
 from anvilmq_broker.app import settings as broker_settings
 from anvilmq_common.settings import SettingsInvalid
 from anvilmq_operator import conditions
-from anvilmq_operator.controllers.context import broker_key
+from anvilmq_operator.model import broker_key
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse, GetStorageInfoResponse
 from tests.unit.operator_.harness import NAMESPACE
 from tests.unit.operator_.rendering import rendered

@@ -7,7 +7,6 @@ import pytest
 
 from anvilmq_operator import model
 from anvilmq_operator.clients import kube
-from anvilmq_operator.controllers.context import broker_key
 from anvilmq_operator.controllers.workqueue import MAX_CONCURRENCY, Workqueue
 from anvilmq_proto.v1 import system_service_pb2
 from tests.support.waiting import TIMEOUT_S
@@ -255,9 +254,9 @@ async def test_priority_key_bypasses_a_busy_namespace() -> None:
     for number in range(MAX_CONCURRENCY + 1):
         queue.add(model.Key("JobScheduler", "shop", f"s{number}"))
     await run_event_loop()
-    queue.add(broker_key("shop"))
+    queue.add(model.broker_key("shop"))
     await run_event_loop()
-    assert work.started[MAX_CONCURRENCY:] == [broker_key("shop")]
+    assert work.started[MAX_CONCURRENCY:] == [model.broker_key("shop")]
     await queue.stop()
 
 

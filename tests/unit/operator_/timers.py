@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from anvilmq_operator.controllers import context
+from anvilmq_operator.model import broker_key
 from tests.unit.operator_.harness import OperatorHarness
 
 
 def next_check_s(harness: OperatorHarness) -> int:
     """Return the number of seconds until the Broker is next reconciled."""
-    return round(harness.ctx.queue.delays[context.broker_key("shop")])
+    return round(harness.ctx.queue.delays[broker_key("shop")])

@@ -8,7 +8,7 @@ from typing import Final
 
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients import kube, observe
-from anvilmq_operator.controllers.context import Context, broker_key
+from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.errors import KubeError
 from anvilmq_operator.plan.runs import policy
 from anvilmq_operator.plan.runs.run import recreated_by
@@ -35,7 +35,7 @@ async def ensure(ctx: Context, namespace: str) -> None:
     with kube.broker_lane():
         if not await observe.namespace_is_active(ctx.kube, namespace):
             return
-        resource = await observe.resource(ctx.kube, broker_key(namespace))
+        resource = await observe.resource(ctx.kube, model.broker_key(namespace))
         if resource is not None:
             ctx.remember(resource)
             return

@@ -7,6 +7,7 @@ import secrets
 import msgspec
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.brokers.restores import Restorer
 from anvilmq_operator.controllers.context import Context
@@ -54,9 +55,7 @@ class Reconciliation:
         """Return the broker's version, or an empty string if it does not respond."""
         request = system_service_pb2.GetServerInfoRequest()
         try:
-            info = await self.ctx.brokers.call(
-                self.namespace, "GetServerInfo", lambda admin: admin.get_server_info(request)
-            )
+            info = await self.ctx.brokers.call(self.namespace, Admin.get_server_info, request)
         except errors.AnvilError as error:
             self.ctx.log.info("broker_silent", namespace=self.namespace, error=str(error))
             self.connection_error = f"the pod is ready, but the operator cannot reach it; check DNS and network policies: {error}"
@@ -69,9 +68,7 @@ class Reconciliation:
     async def fetch_storage(self) -> system_service_pb2.GetStorageInfoResponse | None:
         request = system_service_pb2.GetStorageInfoRequest(skip_counts=True)
         try:
-            return await self.ctx.brokers.call(
-                self.namespace, "GetStorageInfo", lambda admin: admin.get_storage_info(request)
-            )
+            return await self.ctx.brokers.call(self.namespace, Admin.get_storage_info, request)
         except errors.AnvilError as error:
             self.ctx.log.info("broker_silent", namespace=self.namespace, error=str(error))
             return None

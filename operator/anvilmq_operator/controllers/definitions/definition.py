@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import definitions, model
 from anvilmq_operator.clients import observe
@@ -118,9 +119,7 @@ async def delete_or_release(
         release = system_service_pb2.ReleaseDefinitionRequest(
             type=definitions.TYPES[key.kind], name=name, owner=owner
         )
-        await ctx.brokers.call(
-            namespace, "ReleaseDefinition", lambda admin: admin.release_definition(release)
-        )
+        await ctx.brokers.call(namespace, Admin.release_definition, release)
     else:
         await KINDS[key.kind].delete(ctx, namespace, name, owner)
         if key.kind == model.FLOW_TEMPLATE:

@@ -6,6 +6,7 @@ The same holds for the schedulers and templates of a database that has outlived 
 
 from __future__ import annotations
 
+from anvilmq.admin import Admin
 from anvilmq_operator.controllers.context import Context
 from anvilmq_proto.v1 import system_service_pb2 as pb
 
@@ -17,9 +18,7 @@ async def make_wait(ctx: Context, namespace: str, stored: pb.Definition) -> None
     request = pb.ReleaseDefinitionRequest(
         type=stored.type, name=stored.name, owner=stored.owner, await_resource=True
     )
-    await ctx.brokers.call(
-        namespace, "ReleaseDefinition", lambda admin: admin.release_definition(request)
-    )
+    await ctx.brokers.call(namespace, Admin.release_definition, request)
     ctx.log.info(
         "definition_waiting", kind=stored.owner.kind, namespace=namespace, name=stored.name
     )
@@ -48,6 +47,4 @@ async def is_kept_by_hold(ctx: Context, namespace: str) -> bool:
 async def _server_info(ctx: Context, namespace: str) -> pb.GetServerInfoResponse:
     """Ask the broker, because the Broker's status may predate a restore."""
     request = pb.GetServerInfoRequest()
-    return await ctx.brokers.call(
-        namespace, "GetServerInfo", lambda admin: admin.get_server_info(request)
-    )
+    return await ctx.brokers.call(namespace, Admin.get_server_info, request)

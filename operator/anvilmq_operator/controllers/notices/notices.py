@@ -214,7 +214,7 @@ class Notices:
         conditions already report stuck runs. If a stuck run has failed or been cancelled, it is
         removed from the resource's record, so that it is not reported as recovered.
         """
-        broker = state.resources.get(_broker_key(namespace))
+        broker = state.resources.get(model.broker_key(namespace))
         is_up = broker is not None and broker.subject.reading.health is Health.HEALTHY
         if not is_up or self._clock.monotonic_ms() < state.next_search_ms:
             return
@@ -261,7 +261,7 @@ class Notices:
         each topic.
         """
         subject = followed.subject
-        broker = state.resources.get(_broker_key(subject.key.namespace))
+        broker = state.resources.get(model.broker_key(subject.key.namespace))
         situation = plan.Situation(
             broker.subject if broker else None,
             self._clock.wall_ms(),
@@ -364,7 +364,7 @@ class Notices:
             log.warning("notice_not_sent", namespace=namespace, error=error)
         else:
             self._telemetry.notices_failing.remove(namespace)
-        broker = state.resources.get(_broker_key(namespace))
+        broker = state.resources.get(model.broker_key(namespace))
         if broker is not None:
             broker.record = replace(broker.record, error=error)
 
@@ -438,7 +438,3 @@ def _stuck_problem(
     return Problem(
         str(run.cause.reason), since_ms, run.cause.message, must_settle=True, run_id=run.flow_id
     )
-
-
-def _broker_key(namespace: str) -> model.Key:
-    return model.Key(model.BROKER, namespace, model.BROKER_NAME)

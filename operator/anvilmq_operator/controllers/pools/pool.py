@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq.manifests import inline, pitfalls
 from anvilmq.manifests.specs import ManifestError
 from anvilmq.pods import attempt, parts
@@ -267,9 +268,7 @@ class PoolController:
 
         async def fetch(queue: str) -> GetQueueDemandResponse:
             request = GetQueueDemandRequest(queue=queue)
-            return await ctx.brokers.call(
-                namespace, "GetQueueDemand", lambda admin: admin.get_queue_demand(request)
-            )
+            return await ctx.brokers.call(namespace, Admin.get_queue_demand, request)
 
         try:
             queues = [await fetch(queue) for queue in state.spec.queues]

@@ -12,6 +12,7 @@ from typing import Any, Final
 import structlog
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq.manifests import inline
 from anvilmq.pods import attempt
 from anvilmq.tooling.paging import all_pages
@@ -111,9 +112,7 @@ class RemovedHandlers:
             filter={"queue": queue, "name": owner["name"]}, reason=_reason(owner)
         )
         while True:
-            page = await self._brokers.call(
-                namespace, "CancelJobs", lambda admin: admin.cancel_jobs(request)
-            )
+            page = await self._brokers.call(namespace, Admin.cancel_jobs, request)
             if not page.more:
                 return
             request.page_token = page.next_page_token
@@ -204,9 +203,7 @@ class RemovedHandlers:
             queue=queue, name=job_name, search=prefix, states=_UNFINISHED
         )
         request = job_service_pb2.ListJobsRequest(filter=wanted, page_size=PAGE, skip_total=True)
-        fetch = partial(
-            self._brokers.call, namespace, "ListJobs", lambda admin: admin.list_jobs(request)
-        )
+        fetch = partial(self._brokers.call, namespace, Admin.list_jobs, request)
         async for page in all_pages(request, fetch):
             for job in (job for job in page.jobs if job.name.startswith(prefix)):
                 await self._cancel_step(namespace, job.job_id, reason)
@@ -266,9 +263,7 @@ class RemovedHandlers:
         """
         request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_FULL)
         try:
-            response = await self._brokers.call(
-                namespace, "GetJob", lambda admin: admin.get_job(request)
-            )
+            response = await self._brokers.call(namespace, Admin.get_job, request)
         except errors.NotFound:
             return False
         return bool(attempt.slot_labels(response.job.headers))
@@ -277,9 +272,7 @@ class RemovedHandlers:
         self, namespace: str, templates: set[str]
     ) -> AsyncIterator[flow_service_pb2.FlowTree]:
         request = flow_service_pb2.ListFlowsRequest(root_states=_UNFINISHED)
-        fetch = partial(
-            self._brokers.call, namespace, "ListFlows", lambda admin: admin.list_flows(request)
-        )
+        fetch = partial(self._brokers.call, namespace, Admin.list_flows, request)
         for template in sorted(templates):
             request.template = template
             async for page in all_pages(request, fetch):
@@ -295,9 +288,7 @@ class RemovedHandlers:
             job_id=job_id, reason=reason, handler_removed=True
         )
         with contextlib.suppress(errors.NotFound):
-            await self._brokers.call(
-                namespace, "CancelJob", lambda admin: admin.cancel_job(request)
-            )
+            await self._brokers.call(namespace, Admin.cancel_job, request)
 
 
 def _reason(owner: Mapping[str, str]) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from anvilmq.admin import Admin
 from anvilmq_operator import definitions
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.definitions.base import Kind
@@ -12,13 +13,11 @@ from anvilmq_proto.v1 import queue_service_pb2, types_pb2
 class QueueKind(Kind):
     async def upsert(self) -> tuple[Stored, types_pb2.UpsertOutcome]:
         request = definitions.queue_request(self.resource, self.ctx.settings.manager)
-        response = await self.ctx.brokers.call(
-            self.namespace, "ApplyQueue", lambda admin: admin.apply_queue(request)
-        )
+        response = await self.ctx.brokers.call(self.namespace, Admin.apply_queue, request)
         owner = response.queue.owner
         return Stored(owner.uid, owner.generation, owner.spec_hash), response.outcome
 
     @staticmethod
     async def delete(ctx: Context, namespace: str, name: str, owner: types_pb2.Owner) -> None:
         request = queue_service_pb2.ResetQueueRequest(queue=name, owner=owner)
-        await ctx.brokers.call(namespace, "ResetQueue", lambda admin: admin.reset_queue(request))
+        await ctx.brokers.call(namespace, Admin.reset_queue, request)

@@ -130,6 +130,6 @@ class FlowEvents:
                         self._has_changes.set()
 
         try:
-            await self._ctx.brokers.call(namespace, "WatchEvents", read)
+            await self._ctx.brokers.run(namespace, "WatchEvents", read)
         except (errors.AnvilError, KubeError) as error:
             self._ctx.log.info("follow_failed", namespace=namespace, error=str(error))

@@ -17,6 +17,7 @@ from functools import partial
 from typing import Final
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq.manifests import inline
 from anvilmq_operator import model
 from anvilmq_operator.clients import runs
@@ -222,9 +223,7 @@ class FlowPoller:
             job_id=entry.flow_id, depth=2, max_children=steps.MAX_STEPS
         )
         try:
-            flow = await self._ctx.brokers.call(
-                entry.key.namespace, "GetFlow", lambda admin: admin.get_flow(request)
-            )
+            flow = await self._ctx.brokers.call(entry.key.namespace, Admin.get_flow, request)
             warnings = await runs.flow_warnings(self._ctx.brokers, entry.key.namespace, flow.root)
         except errors.NotFound:
             return

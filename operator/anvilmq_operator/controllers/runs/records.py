@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq.manifests.recreate_policy import value_problem
 from anvilmq.tooling.paging import all_pages
 from anvilmq_operator import conditions, model
@@ -272,12 +273,8 @@ async def _remove_if_deleted(ctx: Context, key: model.Key, uid: str) -> None:
 
 
 async def _list(ctx: Context, request: ListRunRecordsRequest) -> ListRunRecordsResponse:
-    return await ctx.brokers.call(
-        request.namespace, "ListRunRecords", lambda admin: admin.list_run_records(request)
-    )
+    return await ctx.brokers.call(request.namespace, Admin.list_run_records, request)
 
 
 async def _update(ctx: Context, namespace: str, request: UpdateRunRecordsRequest) -> None:
-    await ctx.brokers.call(
-        namespace, "UpdateRunRecords", lambda admin: admin.update_run_records(request)
-    )
+    await ctx.brokers.call(namespace, Admin.update_run_records, request)

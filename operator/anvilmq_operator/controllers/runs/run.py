@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq.manifests import recreate_policy
 from anvilmq.pods import attempt
 from anvilmq_operator import conditions, definitions, model
@@ -320,9 +321,7 @@ async def _cancel(ctx: Context, resource: model.Resource) -> str | None:
     try:
         flow_id = plan.flow_id(resource) or await _run(ctx, resource)
         request = definitions.cancel_request(flow_id, resource.key)
-        await ctx.brokers.call(
-            resource.key.namespace, "CancelFlow", lambda admin: admin.cancel_flow(request)
-        )
+        await ctx.brokers.call(resource.key.namespace, Admin.cancel_flow, request)
     except (errors.NotFound, model.Malformed):
         return None
     except errors.AnvilError as error:
@@ -413,9 +412,7 @@ async def _run(ctx: Context, resource: model.Resource) -> str:
     flow.
     """
     request = definitions.run_request(resource, str(resource.status.get("templateHash", "")))
-    response = await ctx.brokers.call(
-        resource.key.namespace, "RunFlowTemplate", lambda admin: admin.run_flow_template(request)
-    )
+    response = await ctx.brokers.call(resource.key.namespace, Admin.run_flow_template, request)
     return str(response.flow_id)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq.manifests import pitfalls
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.controllers.context import Context
@@ -33,9 +34,7 @@ class SchedulerKind(Kind):
         request = definitions.scheduler_request(self.resource, ctx.settings.manager)
         # An unchanged resource stays Ready, even if its broker has lost it.
         request.reject_mistakes = plan.is_changed(self.resource)
-        response = await ctx.brokers.call(
-            self.namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(request)
-        )
+        response = await ctx.brokers.call(self.namespace, Admin.upsert_scheduler, request)
         await tick_warnings.post(ctx, self.resource, response.warnings)
         return plan.stored_of(
             response.scheduler, ctx.registry.pooled_queues(self.namespace)
@@ -44,9 +43,7 @@ class SchedulerKind(Kind):
     @staticmethod
     async def delete(ctx: Context, namespace: str, name: str, owner: types_pb2.Owner) -> None:
         request = pb.DeleteSchedulerRequest(name=name, owner=owner, allow_missing=True)
-        await ctx.brokers.call(
-            namespace, "DeleteScheduler", lambda admin: admin.delete_scheduler(request)
-        )
+        await ctx.brokers.call(namespace, Admin.delete_scheduler, request)
 
     async def complete_status(
         self, status: dict[str, Any] | None, stored: plan.Stored | None
@@ -184,18 +181,14 @@ async def _sync_previous(
     suspend = bool(resource.spec.get("suspend"))
     get = pb.GetSchedulerRequest(name=resource.key.name)
     try:
-        get_response = await ctx.brokers.call(
-            namespace, "GetScheduler", lambda admin: admin.get_scheduler(get)
-        )
+        get_response = await ctx.brokers.call(namespace, Admin.get_scheduler, get)
         stored = get_response.scheduler
         if stored.owner.uid != resource.uid or stored.owner.generation >= resource.generation:
             return status
         if stored.spec.suspended != suspend or stored.owner.restored:
             stored.spec.suspended = suspend
             upsert = pb.UpsertSchedulerRequest(scheduler=stored)
-            response = await ctx.brokers.call(
-                namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(upsert)
-            )
+            response = await ctx.brokers.call(namespace, Admin.upsert_scheduler, upsert)
             await tick_warnings.post(ctx, resource, response.warnings)
             stored = response.scheduler
     except (errors.NotFound, errors.InvalidArgument):
@@ -216,9 +209,7 @@ async def _suspend_restored_copy(ctx: Context, resource: model.Resource) -> bool
     key = resource.key
     get = pb.GetSchedulerRequest(name=key.name)
     try:
-        get_response = await ctx.brokers.call(
-            key.namespace, "GetScheduler", lambda admin: admin.get_scheduler(get)
-        )
+        get_response = await ctx.brokers.call(key.namespace, Admin.get_scheduler, get)
         stored = get_response.scheduler
         owner = stored.owner
         if not owner.restored or model.Key(owner.kind, owner.namespace, owner.name) != key:
@@ -226,9 +217,7 @@ async def _suspend_restored_copy(ctx: Context, resource: model.Resource) -> bool
         if not stored.spec.suspended:
             stored.spec.suspended = True
             upsert = pb.UpsertSchedulerRequest(scheduler=stored)
-            response = await ctx.brokers.call(
-                key.namespace, "UpsertScheduler", lambda admin: admin.upsert_scheduler(upsert)
-            )
+            response = await ctx.brokers.call(key.namespace, Admin.upsert_scheduler, upsert)
             await tick_warnings.post(ctx, resource, response.warnings)
     except errors.NotFound:
         return False

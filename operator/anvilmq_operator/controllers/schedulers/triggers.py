@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.schedulers import tick_warnings
@@ -87,11 +88,7 @@ async def _send(ctx: Context, resource: model.Resource, request_id: str) -> dict
         name=resource.key.name, run_key=f"trigger:{resource.uid}:{request_id}"
     )
     try:
-        run = await ctx.brokers.call(
-            resource.key.namespace,
-            "TriggerScheduler",
-            lambda admin: admin.trigger_scheduler(request),
-        )
+        run = await ctx.brokers.call(resource.key.namespace, Admin.trigger_scheduler, request)
     except (errors.InvalidArgument, errors.FailedPrecondition, errors.AlreadyExists) as error:
         return {"message": error.message[: conditions.MAX_MESSAGE]}
     except errors.AnvilError as error:

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable
 from typing import Any, Final
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq.manifests import pitfalls
 from anvilmq.manifests.specs import TemplateSpec
 from anvilmq.tooling import job_reasons
@@ -44,9 +45,7 @@ class TemplateKind(Kind):
         resource = self.resource
         await revisions.save(ctx, resource)
         request = definitions.template_request(resource, ctx.settings.manager)
-        response = await ctx.brokers.call(
-            self.namespace, "UpsertFlowTemplate", lambda admin: admin.upsert_flow_template(request)
-        )
+        response = await ctx.brokers.call(self.namespace, Admin.upsert_flow_template, request)
         owner = response.template.owner
         runs = response.template.runs
         await self._adopt_restored_revisions(runs.outdated_spec_hashes)
@@ -131,9 +130,7 @@ class TemplateKind(Kind):
         request = flow_template_service_pb2.DeleteFlowTemplateRequest(
             name=name, owner=owner, allow_missing=True
         )
-        await ctx.brokers.call(
-            namespace, "DeleteFlowTemplate", lambda admin: admin.delete_flow_template(request)
-        )
+        await ctx.brokers.call(namespace, Admin.delete_flow_template, request)
 
     async def complete_status(
         self, status: dict[str, Any] | None, stored: Stored | None

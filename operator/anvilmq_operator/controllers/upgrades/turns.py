@@ -215,7 +215,7 @@ class Upgrades:
                 # This decides whether the Brokers with a later schema can get the default image.
                 for namespace, other in self._followed.items():
                     if other.member.schema > (known or self._policy.schema):
-                        self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
+                        self._queue(model.broker_key(namespace))
 
     def advance(self, observed: Observed, spec: model.BrokerSpec, *, is_running: bool) -> Step:
         """Move a Broker's upgrade forward, and return what it must use now.
@@ -449,7 +449,7 @@ class Upgrades:
             # was left unfinished. Queue it, because its turn can now succeed.
             affected |= {name for name, one in self._followed.items() if one.member.has_new_volume}
         for namespace in affected:
-            self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
+            self._queue(model.broker_key(namespace))
         return state
 
 

@@ -13,6 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from anvilmq import errors
+from anvilmq.admin import Admin
 from anvilmq_operator import conditions, model
 from anvilmq_operator.clients.rpc import Brokers
 from anvilmq_operator.clock import Clock
@@ -85,7 +86,7 @@ class UpgradeBackups:
         backup = self._backups.get(namespace)
         if backup is not None and backup.change.is_pending:
             backup.change = backup.change.with_failed_backup(cause)
-            self._queue(model.Key(model.BROKER, namespace, model.BROKER_NAME))
+            self._queue(model.broker_key(namespace))
 
     def forget(self, namespace: str) -> None:
         """Discard the record of a namespace's backup. A call that is in progress is not
@@ -114,7 +115,7 @@ class UpgradeBackups:
             backup.change = backup.change.with_failed_backup(f"it failed: {error}")
         finally:
             backup.is_calling = False
-        self._queue(model.Key(model.BROKER, key.namespace, model.BROKER_NAME))
+        self._queue(model.broker_key(key.namespace))
 
     async def _find_earlier(self, namespace: str, change: ImageChange) -> str:
         """Return the path of a backup that was already made for this change, or "" if there is
@@ -123,9 +124,7 @@ class UpgradeBackups:
         There can be one if the response to an earlier CreateBackup call was lost.
         """
         request = GetStorageInfoRequest(skip_counts=True)
-        info = await self._brokers.call(
-            namespace, "GetStorageInfo", lambda admin: admin.get_storage_info(request)
-        )
+        info = await self._brokers.call(namespace, Admin.get_storage_info, request)
         is_recent = info.last_backup_at_ms >= (conditions.parse_ms(change.time) or 0)
         return (
             info.last_backup_path
@@ -136,7 +135,7 @@ class UpgradeBackups:
     async def _create(self, namespace: str) -> str:
         """Make a backup and return its path, truncated for the Broker's status."""
         request = CreateBackupRequest(label=LABEL)
-        response = await self._brokers.call(
+        response = await self._brokers.run(
             namespace,
             "CreateBackup",
             lambda admin: admin.create_backup(request, timeout_s=self._timeout_s),

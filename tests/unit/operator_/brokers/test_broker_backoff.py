@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from anvilmq_operator.controllers import context
+from anvilmq_operator.model import broker_key
 from tests.unit.operator_.builders import make_broker, make_claim
 from tests.unit.operator_.harness import OperatorHarness
 from tests.unit.operator_.timers import next_check_s
@@ -67,7 +67,7 @@ async def test_checks_of_an_unresponsive_broker_back_off_and_reset_on_recovery(
     assert pauses == [5, 10, 20, 40, 60, 60]
     harness.link.is_down = False
     await harness.settle(within_s=61)
-    assert context.broker_key("shop") not in harness.waiting()
+    assert broker_key("shop") not in harness.waiting()
     harness.link.is_down = True
     await harness.deliver("Broker", "default")
     assert next_check_s(harness) == 5

@@ -9,8 +9,7 @@ import pytest
 import yaml
 from structlog.testing import capture_logs
 
-from anvilmq_operator.controllers import context
-from anvilmq_operator.controllers.context import broker_key
+from anvilmq_operator.model import broker_key
 from tests.support.certificates import self_signed
 from tests.unit.operator_.builders import make_broker, make_claim, message, secret
 from tests.unit.operator_.harness import OperatorHarness, make_scheduler, running
@@ -447,7 +446,7 @@ async def test_rbac_denial_during_expansion_is_retried(harness: OperatorHarness)
         403, "cannot patch persistentvolumeclaims", kind="PersistentVolumeClaim", method="PATCH"
     )
     await harness.deliver("Broker", "default")
-    assert context.broker_key("shop") in harness.waiting()
+    assert broker_key("shop") in harness.waiting()
     await harness.settle(within_s=5)
     assert (
         harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["spec"]["resources"]["requests"][

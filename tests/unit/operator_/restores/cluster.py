@@ -3,8 +3,8 @@
 import json
 
 from anvilmq_operator import conditions
-from anvilmq_operator.controllers.context import broker_key
 from anvilmq_operator.controllers.slow_calls import SlowCalls
+from anvilmq_operator.model import broker_key
 from anvilmq_proto.v1 import system_service_pb2 as pb
 from tests.unit.operator_.harness import NAMESPACE
 

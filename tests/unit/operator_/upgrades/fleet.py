@@ -7,7 +7,7 @@ import asyncio
 from msgspec.structs import replace
 
 from anvilmq_operator import model
-from anvilmq_operator.controllers.context import Context, broker_key
+from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.render.names import DEFAULTS, IMAGE, SPEC_HASH
 from tests.unit.operator_.harness import OperatorHarness, manual_reconciler
 
@@ -32,9 +32,9 @@ class Fleet:
             self.namespaces.append(namespace)
             self.api.put("Namespace", {"metadata": {"name": namespace}})
             self.api.put("Broker", {"metadata": {"name": "default"}, "spec": spec}, namespace)
-            await self.harness.work(broker_key(namespace))
+            await self.harness.work(model.broker_key(namespace))
             self._replace_pods(namespace)
-            await self.harness.work(broker_key(namespace))
+            await self.harness.work(model.broker_key(namespace))
 
     async def edit(self, namespace, annotations=None, **spec):
         self.api.put(
@@ -92,7 +92,7 @@ class Fleet:
 
     async def reconcile(self, *namespaces):
         for namespace in namespaces:
-            await self.harness.work(broker_key(namespace))
+            await self.harness.work(model.broker_key(namespace))
         await self.settle()
 
     async def roll_out(self, namespace, **counts):

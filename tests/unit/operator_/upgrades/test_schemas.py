@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from anvilmq.admin import Admin
 from anvilmq_operator.render.names import POD
 from tests.unit.operator_.upgrades.fleet import BAD, NEW, OLD
 
@@ -16,9 +17,9 @@ def _schemas_of_images(fleet, monkeypatch):
     brokers = fleet.harness.ctx.brokers
     call = brokers.call
 
-    async def call_with_schema(namespace, method, use):
-        response = await call(namespace, method, use)
-        if method == "GetServerInfo":
+    async def call_with_schema(namespace, method, request):
+        response = await call(namespace, method, request)
+        if method is Admin.get_server_info:
             response.schema_version = SCHEMAS[fleet.image(namespace)]
         return response
 
