@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 import urllib3
 from kubernetes.client.exceptions import ApiException
-from kubernetes.dynamic import DynamicClient, Resource
+from kubernetes.dynamic import DynamicClient
 
 from anvilmq_operator import model
 from anvilmq_operator.clients import credentials
@@ -37,6 +37,13 @@ T = TypeVar("T")
 
 _METADATA_ONLY: Final = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 _STRICT: Final = ("fieldValidation", "Strict")
+_HTTP_METHODS: Final = {
+    "get": "get",
+    "create": "post",
+    "patch": "patch",
+    "server_side_apply": "patch",
+    "delete": "delete",
+}
 _LANE: Final[contextvars.ContextVar[str]] = contextvars.ContextVar("lane", default="bulk")
 _TABLE: Final[Mapping[str, tuple[str, str, str]]] = {
     **{kind: (model.GROUP, model.VERSION, plural) for kind, plural in model.PLURALS.items()},
@@ -76,8 +83,8 @@ class Kube:
         self._telemetry = telemetry
         self._api = credentials.api_client(access, BULK_LANE + BROKER_LANE)
         # API discovery is unnecessary because the resource paths are fixed.
-        self._client: Any = _untyped(DynamicClient)(self._api, discoverer=lambda *_: None)
-        self._resources = {kind: _resource(kind, self._client) for kind in _TABLE}
+        untyped_client: Any = DynamicClient
+        self._client = untyped_client(self._api, discoverer=lambda *_: None)
         self._executor = ThreadPoolExecutor(BULK_LANE + BROKER_LANE, thread_name_prefix="kube")
         self._lanes = {
             "bulk": asyncio.Semaphore(BULK_LANE),
@@ -87,7 +94,7 @@ class Kube:
     async def find(self, kind: str, namespace: str, name: str) -> dict[str, Any] | None:
         """Return the object, or None if it does not exist."""
         try:
-            return await self._call("get", self._resources[kind], name=name, namespace=namespace)
+            return await self._call("get", _path(kind, namespace, name))
         except KubeError as error:
             if error.is_not_found:
                 return None
@@ -105,13 +112,12 @@ class Kube:
         """Yield all objects of a kind, following pagination. A namespace of None lists the whole
         cluster.
         """
-        resource, continuation = self._resources[kind], ""
+        continuation = ""
         headers = {"Accept": _METADATA_ONLY} if metadata_only else {}
         while True:
             page = await self._call(
                 "get",
-                resource,
-                namespace=namespace,
+                _path(kind, namespace),
                 limit=PAGE,
                 field_selector=field_selector,
                 label_selector=label_selector,
@@ -139,13 +145,11 @@ class Kube:
         fails if the bytes change. `canonical` sends the object as YAML, so that the server stores
         its own encoding from the start.
         """
-        namespace = manifest["metadata"]["namespace"]
         return await self._call(
             "create",
-            self._resources[kind],
+            _path(kind, manifest["metadata"]["namespace"]),
             body=_as_yaml(manifest) if canonical else manifest,
             content_type="application/yaml" if canonical else "application/json",
-            namespace=namespace,
             field_manager=MANAGER,
             dry_run="All" if dry_run else None,
             query_params=[_STRICT],
@@ -156,13 +160,9 @@ class Kube:
         conflicting fields.
         """
         meta = manifest["metadata"]
-        resource = self._resources[manifest["kind"]]
+        path = _path(manifest["kind"], meta["namespace"], meta["name"])
         return await self._apply(
-            resource,
-            manifest,
-            name=meta["name"],
-            dry_run="All" if dry_run else None,
-            query_params=[_STRICT],
+            path, manifest, dry_run="All" if dry_run else None, query_params=[_STRICT]
         )
 
     async def apply_status(
@@ -178,9 +178,7 @@ class Kube:
             "metadata": {"name": key.name, "namespace": key.namespace, "uid": resource.uid},
             "status": dict(status),
         }
-        return await self._apply(
-            _status_of(self._resources[key.kind], key.name), body, name="status"
-        )
+        return await self._apply(_status_path(key), body)
 
     async def save_notice(self, key: model.Key, uid: str, notice: Mapping[str, Any]) -> None:
         """Write `status.notice`. It has its own field manager, so that `apply_status` leaves it
@@ -188,13 +186,11 @@ class Kube:
         """
         await self._call(
             "patch",
-            _status_of(self._resources[key.kind], key.name),
+            _status_path(key),
             body={
                 "metadata": {"uid": uid},
                 "status": {"notice": {name: one or None for name, one in notice.items()}},
             },
-            name="status",
-            namespace=key.namespace,
             content_type="application/merge-patch+json",
             field_manager=f"{MANAGER}-notices",
         )
@@ -207,10 +203,8 @@ class Kube:
         """
         return await self._call(
             "patch",
-            self._resources[kind],
+            _path(kind, namespace, name),
             body=patch,
-            name=name,
-            namespace=namespace,
             content_type="application/merge-patch+json",
             field_manager=MANAGER,
         )
@@ -229,31 +223,23 @@ class Kube:
         if cascade:
             body["propagationPolicy"] = cascade
         try:
-            await self._call(
-                "delete", self._resources[kind], name=name, namespace=namespace, body=body
-            )
+            await self._call("delete", _path(kind, namespace, name), body=body)
         except KubeError as error:
             if not (error.is_not_found or error.is_conflict):
                 raise
 
     async def log_tail(self, namespace: str, pod: str, container: str) -> str:
         """Return the last few lines of a container's log."""
-        path = f"/api/v1/namespaces/{namespace}/pods/{pod}/log"
+        path = f"{_path('Pod', namespace, pod)}/log"
         query = [("container", container), ("tailLines", 5), ("limitBytes", 16_384)]
-        return await self._run(
-            "get",
-            lambda: self._client.request("get", path, query_params=query, **_OPTIONS),
-            lambda data: data.decode(errors="replace"),
+        return await self._request(
+            "get", path, lambda data: data.decode(errors="replace"), query_params=query
         )
 
     async def served_kinds(self) -> set[str]:
         """Return the AnvilMQ kinds whose CRDs are installed."""
         try:
-            response = await self._run(
-                "get",
-                lambda: self._client.request("get", f"/apis/{model.API_VERSION}", **_OPTIONS),
-                _decoded,
-            )
+            response = await self._call("get", f"/apis/{model.API_VERSION}")
         except KubeError as error:
             if error.is_not_found:
                 return set()
@@ -266,31 +252,32 @@ class Kube:
         self._api.rest_client.pool_manager.clear()
 
     async def _apply(
-        self, resource: Any, manifest: Mapping[str, Any], **arguments: Any
+        self, path: str, manifest: Mapping[str, Any], **arguments: Any
     ) -> dict[str, Any]:
-        arguments |= {
-            "body": _as_yaml(manifest),
-            "namespace": manifest["metadata"]["namespace"],
+        return await self._call(
+            "server_side_apply",
+            path,
+            body=_as_yaml(manifest),
             # Without the charset, version 36 of the client would encode the text again, as a JSON
             # string.
-            "content_type": "application/apply-patch+yaml; charset=utf-8",
-            "field_manager": MANAGER,
-            "force_conflicts": "true",
-        }
-        return await self._run(
-            "server_side_apply",
-            lambda: self._client.patch(resource, **_OPTIONS, **arguments),
-            _decoded,
+            content_type="application/apply-patch+yaml; charset=utf-8",
+            field_manager=MANAGER,
+            force_conflicts="true",
+            **arguments,
         )
 
-    async def _call(self, verb: str, resource: Any, **arguments: Any) -> dict[str, Any]:
-        function = getattr(self._client, verb)
-        return await self._run(verb, lambda: function(resource, **_OPTIONS, **arguments), _decoded)
+    async def _call(self, verb: str, path: str, **arguments: Any) -> dict[str, Any]:
+        return await self._request(verb, path, _decoded, **arguments)
 
-    async def _run(self, verb: str, call: Callable[[], Any], decode: Callable[[bytes], T]) -> T:
+    async def _request(
+        self, verb: str, path: str, decode: Callable[[bytes], T], **arguments: Any
+    ) -> T:
         def blocking() -> T:
+            response = self._client.request(
+                _HTTP_METHODS[verb], path, _request_timeout=TIMEOUT_S, serialize=False, **arguments
+            )
             # Reading the whole body returns the connection to the pool for reuse.
-            return decode(call().data)
+            return decode(response.data)
 
         async with self._lanes[_LANE.get()]:
             try:
@@ -307,38 +294,16 @@ class Kube:
         return response
 
 
-_OPTIONS: Final[dict[str, Any]] = {"_request_timeout": TIMEOUT_S, "serialize": False}
-
-
-def _resource(kind: str, client: Any) -> Any:
+def _path(kind: str, namespace: str | None, name: str = "") -> str:
+    """Return the URL path of an object, or of its collection if it has no name."""
     group, version, plural = _TABLE[kind]
-    return _untyped(Resource)(
-        prefix="apis" if group else "api",
-        group=group,
-        api_version=version,
-        kind=kind,
-        name=plural,
-        namespaced=kind != "Namespace",
-        client=client,
-    )
+    root = f"/apis/{group}/{version}" if group else f"/api/{version}"
+    collection = f"{root}/namespaces/{namespace}/{plural}" if namespace else f"{root}/{plural}"
+    return f"{collection}/{name}" if name else collection
 
 
-def _status_of(resource: Any, name: str) -> Any:
-    """Address an object's status subresource as if it were an object named `status`."""
-    return _untyped(Resource)(
-        prefix=resource.prefix,
-        group=resource.group,
-        api_version=resource.api_version,
-        kind=resource.kind,
-        name=f"{resource.name}/{name}",
-        namespaced=True,
-        client=resource.client,
-    )
-
-
-def _untyped(function: Any) -> Any:
-    """Let mypy accept a call to an unannotated function."""
-    return function
+def _status_path(key: model.Key) -> str:
+    return f"{_path(key.kind, key.namespace, key.name)}/status"
 
 
 def _as_yaml(manifest: Mapping[str, Any]) -> str:
