@@ -7,8 +7,7 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
-from aiohttp import web
-
+from anvilmq_common.probes import ProbeServer, Response
 from anvilmq_operator.clock import Clock
 from anvilmq_operator.telemetry import Telemetry
 
@@ -37,35 +36,27 @@ class Probes:
         self._why_unready = why_unready
         self._why_unhealthy = why_unhealthy
         self.lag = Lag(telemetry, clock)
-        self._runner: web.AppRunner | None = None
+        self._server = ProbeServer(
+            {"/healthz": self._healthz, "/readyz": self._readyz, "/metrics": self._metrics}
+        )
 
     async def start(self) -> int:
         """Start listening and return the bound port."""
-        app = web.Application()
-        app.router.add_get("/healthz", self._healthz)
-        app.router.add_get("/readyz", self._readyz)
-        app.router.add_get("/metrics", self._metrics)
-        self._runner = web.AppRunner(app, access_log=None)
-        await self._runner.setup()
-        await web.SockSite(self._runner, _listener(*self._address)).start()
-        return int(self._runner.addresses[0][1])
+        host, port = self._address
+        return await self._server.start(_host_to_bind(host), port)
 
-    async def stop(self) -> None:
+    def stop(self) -> None:
         """Stop the server if it is running."""
-        runner, self._runner = self._runner, None
-        if runner is not None:
-            await runner.cleanup()
+        self._server.stop()
 
-    async def _healthz(self, _: web.Request) -> web.Response:
+    async def _healthz(self, _query: str) -> Response:
         return _probe_response(self.lag.why_unhealthy() or self._why_unhealthy())
 
-    async def _readyz(self, _: web.Request) -> web.Response:
+    async def _readyz(self, _query: str) -> Response:
         return _probe_response(self._why_unready())
 
-    async def _metrics(self, _: web.Request) -> web.Response:
-        return web.Response(
-            body=self._telemetry.text(), headers={"Content-Type": "text/plain; version=0.0.4"}
-        )
+    async def _metrics(self, _query: str) -> Response:
+        return 200, self._telemetry.text()
 
 
 class Lag:
@@ -98,14 +89,12 @@ class Lag:
         return "the event loop has been lagging for 30 seconds" if late else ""
 
 
-def _probe_response(why: str) -> web.Response:
-    return web.Response(text=f"{why or 'ok'}\n", status=503 if why else 200)
+def _probe_response(why: str) -> Response:
+    return (503, f"{why}\n") if why else (200, "ok\n")
 
 
-def _listener(host: str, port: int) -> socket.socket:
-    if host == "::" and not socket.has_dualstack_ipv6():
-        host = ""
-    if ":" in host or (not host and socket.has_dualstack_ipv6()):
-        # asyncio binds [::] as IPv6-only, but the kubelet probes the pod's IPv4 address.
-        return socket.create_server((host, port), family=socket.AF_INET6, dualstack_ipv6=True)
-    return socket.create_server((host, port))
+def _host_to_bind(host: str) -> str:
+    """Make a wildcard include IPv6 only where that is available."""
+    if host not in ("", "::"):
+        return host
+    return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104 - the kubelet probes it

@@ -242,4 +242,4 @@ class Program:
         await self._brokers.close()
         await self._kube.close()
         self._connect.close()
-        await self._probes.stop()
+        self._probes.stop()

@@ -74,8 +74,7 @@ def test_operator_waits_without_a_required_crd_or_any_namespace():
 @pytest.mark.parametrize("has_ipv6", [True, False])
 def test_wildcard_addresses_use_ipv6_only_where_it_is_available(monkeypatch, has_ipv6):
     monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: has_ipv6)
-    with probes._listener("::", 0) as listener:
-        host = listener.getsockname()[0]
+    host = probes._host_to_bind("::")
     assert (host == "::") == has_ipv6
     assert broker_settings._parse_address("[::]:1").host == host
     assert worker_probes._split(":1") == (host, 1)

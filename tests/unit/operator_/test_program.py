@@ -141,8 +141,8 @@ async def test_probes_return_503_while_their_check_fails() -> None:
         assert await asyncio.to_thread(status_of, port, "/healthz") == 503
         assert await asyncio.to_thread(status_of, port, "/metrics") == 200
     finally:
-        await probes.stop()
-    await probes.stop()
+        probes.stop()
+    probes.stop()
 
 
 @pytest.mark.parametrize("host", ["", "::"])
@@ -153,7 +153,7 @@ async def test_wildcard_listener_accepts_ipv4(host: str) -> None:
         assert await asyncio.to_thread(status_of, port, "/readyz") == 200
         assert await asyncio.to_thread(status_of, port, "/healthz") == 200
     finally:
-        await probes.stop()
+        probes.stop()
 
 
 def test_sustained_event_loop_lag_is_unhealthy() -> None:
