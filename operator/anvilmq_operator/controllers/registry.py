@@ -44,7 +44,6 @@ class Entry(msgspec.Struct, frozen=True):
     reason: str
     deleting: bool
     paused: bool
-    retains: bool
     template: str
     times: tuple[str, ...]
     health_reason: str = ""
@@ -533,7 +532,6 @@ def entry_of(resource: model.Resource) -> Entry:
         reason=conditions.reason_of(resource.status, main_condition),
         deleting=resource.deleting,
         paused=resource.is_paused,
-        retains=resource.retains,
         template=template_ref.get("name", ""),
         times=tuple(str(resource.status.get(name, "")) for name in definition.SCHEDULE_FIELDS),
         health_reason=conditions.reason_of(resource.status, Condition.RUNS_HEALTHY),

@@ -32,21 +32,6 @@ def with_spec_hash(manifest: Mapping[str, Any]) -> dict[str, Any]:
     return {**manifest, "metadata": manifest["metadata"] | {"annotations": annotations}}
 
 
-def is_equivalent(first: Mapping[str, Any], second: Mapping[str, Any]) -> bool:
-    """Return whether two maps are equal, apart from empty values and the units of quantities."""
-    return not (_mismatches(first, second) or _mismatches(second, first))
-
-
-def own_annotations(live: Mapping[str, Any]) -> dict[str, str]:
-    """Return an object's annotations, except those that another manager has added."""
-    annotations: dict[str, str] = live.get("metadata", {}).get("annotations") or {}
-    fields = _own_fields(live)
-    if fields is None:
-        return annotations
-    owned = fields.get("f:metadata", {}).get("f:annotations", {})
-    return {name: value for name, value in annotations.items() if f"f:{name}" in owned}
-
-
 def is_unchanged(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
     """Return whether a write had no effect, which happens when a mutating webhook overrides the
     same fields again.

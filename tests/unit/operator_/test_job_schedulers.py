@@ -456,7 +456,7 @@ async def test_resync_updates_schedule_times(harness: OperatorHarness) -> None:
     status = harness.status("JobScheduler", "nightly")
     assert (status["lastScheduleTime"], status["lastJobId"]) == ("2027-01-15T08:00:00Z", "job-7")
     assert harness.api.writes() == ["PATCH JobScheduler/nightly/status"]
-    assert times_of(Stored("", 0, "", 1_800_000_000_000))[0] == "2027-01-15T08:00:00Z"
+    assert times_of(Stored("", "", 1_800_000_000_000))[0] == "2027-01-15T08:00:00Z"
 
 
 async def test_scheduler_is_stalled_while_the_broker_reports_a_problem(

@@ -15,7 +15,7 @@ class QueueKind(Kind):
         request = definitions.queue_request(self.resource, self.ctx.settings.manager)
         response = await self.ctx.brokers.call(self.namespace, Admin.apply_queue, request)
         owner = response.queue.owner
-        return Stored(owner.uid, owner.generation, owner.spec_hash), response.outcome
+        return Stored(owner.uid, owner.spec_hash), response.outcome
 
     @staticmethod
     async def delete(ctx: Context, namespace: str, name: str, owner: types_pb2.Owner) -> None:

@@ -57,7 +57,6 @@ class TemplateKind(Kind):
         )
         stored = Stored(
             owner.uid,
-            owner.generation,
             owner.spec_hash,
             warnings=tuple(warnings),
             outdated_runs=runs.outdated,

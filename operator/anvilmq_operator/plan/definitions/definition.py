@@ -37,7 +37,6 @@ class Stored(msgspec.Struct, frozen=True):
     """The broker's state for a definition. Times are in Unix milliseconds, or 0 if unset."""
 
     uid: str
-    generation: int
     spec_hash: str
     last_tick_ms: int = 0
     next_tick_ms: int = 0
@@ -74,7 +73,6 @@ def stored_of(
         definition.health.unserved_queue = ""
     return Stored(
         uid=definition.owner.uid,
-        generation=definition.owner.generation,
         spec_hash=definition.owner.spec_hash,
         is_restored=definition.owner.restored,
         last_tick_ms=definition.last_tick_at_ms,

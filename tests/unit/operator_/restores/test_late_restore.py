@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from anvilmq import errors
+from anvilmq_operator.model import broker_key
 from anvilmq_proto.v1 import system_service_pb2 as pb
 from tests.unit.operator_.harness import NAMESPACE
 from tests.unit.operator_.restores.cluster import Cluster
