@@ -4,7 +4,7 @@ import argparse
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import typer
 
@@ -13,7 +13,16 @@ from anvilmq_cli.main import build_app
 from anvilmq_cli.registration import shared_options
 
 TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "reference" / "cli.md"
-PAGING: Final = {"limit", "all", "page_token"}
+PLAIN_ARGUMENTS: Final = {
+    "Group ID.",
+    "Job ID.",
+    "Queue name.",
+    "Schedule name.",
+    "Schedule names.",
+    "Template name.",
+    "Worker ID.",
+}
+"""Descriptions that add nothing to a command's usage line."""
 HEAD: Final = """\
 # CLI reference
 
@@ -65,6 +74,36 @@ The broker applies its own payload limit as well.
 """
 
 
+class OptionSet(NamedTuple):
+    """Options that several commands share, and that the page describes once.
+
+    The set consists of the options from `first` to `last` in the help of `command`.
+    """
+
+    title: str
+    command: str
+    first: str
+    last: str
+    introduction: str = ""
+
+
+OPTION_SETS: Final = (
+    OptionSet(
+        "job filters",
+        "job errors",
+        "--queue",
+        "--worker",
+        "A job must match every filter that you set.",
+    ),
+    OptionSet("paging options", "queue list", "--limit", "--page-token"),
+    OptionSet("confirmation options", "job cancel", "--yes", "--dry-run"),
+    OptionSet("job policy options", "add", "--max-attempts", "--receipt-ttl"),
+    OptionSet("parameter options", "flow run", "--param", "--params"),
+    OptionSet("worker options", "worker exec", "--job", "--log-format"),
+    OptionSet("local run options", "try", "--stub", "--parallel"),
+)
+
+
 def reference() -> str:
     """Render the whole page."""
     app: Any = typer.main.get_command(build_app())
@@ -72,17 +111,24 @@ def reference() -> str:
     parts = [HEAD, "## Exit codes\n", exit_codes(), "\n## Shared options\n"]
     parts.append(table([parameter for parameter in app.params if parameter.name in shared]))
     by_name = dict(commands(app))
-    # This command has no options other than the filters.
-    filters = [
-        parameter for parameter in by_name["job errors"].params if parameter.name not in shared
-    ]
-    parts += ["\n## Job filters\n", "A job must match every filter that you set.\n", table(filters)]
-    paging = [parameter for parameter in by_name["queue list"].params if parameter.name in PAGING]
-    parts += ["\n## Paging options\n", table(paging)]
+    set_rows = {}
+    for option_set in OPTION_SETS:
+        options = options_in(option_set, by_name[option_set.command])
+        set_rows[option_set.title] = {row(option) for option in options}
+        parts.append(f"\n## {option_set.title.capitalize()}\n")
+        if option_set.introduction:
+            parts.append(f"{option_set.introduction}\n")
+        parts.append(table(options))
     for words, command in by_name.items():
         parts.append(f"\n## anvilmq {words}\n")
-        parts.append(section(words, command, shared, {parameter.name for parameter in filters}))
+        parts.append(section(words, command, shared, set_rows))
     return "\n".join(parts).rstrip() + "\n"
+
+
+def options_in(option_set: OptionSet, command: Any) -> list[Any]:
+    """Return the options that belong to a set."""
+    names = [max(parameter.opts, key=len) for parameter in command.params]
+    return list(command.params[names.index(option_set.first) : names.index(option_set.last) + 1])
 
 
 def exit_codes() -> str:
@@ -101,21 +147,39 @@ def commands(group: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[str, Any]
             yield " ".join(words), command
 
 
-def section(words: str, command: Any, shared: set[str], filters: set[str]) -> str:
-    """Render a command's usage, description and options."""
+def section(words: str, command: Any, shared: set[str], set_rows: dict[str, set[str]]) -> str:
+    """Render a command's usage, description and options. `set_rows` has each option set's rows."""
     own = [parameter for parameter in command.params if parameter.name not in shared]
     arguments = " ".join(argument(parameter) for parameter in own if is_argument(parameter))
     usage = " ".join(part for part in ("anvilmq", words, arguments, "[OPTIONS]") if part)
-    parts = [f"```\n{usage}\n```\n", text(command.help)]
-    if filters <= {parameter.name for parameter in own}:
-        own = [parameter for parameter in own if parameter.name not in filters]
-        parts += ["", "The command accepts the [job filters](#job-filters)."]
-    if {parameter.name for parameter in own} >= PAGING:
-        own = [parameter for parameter in own if parameter.name not in PAGING]
-        parts += ["", "The command accepts the [paging options](#paging-options)."]
+    parts = [f"```\n{usage}\n```", text(command.help)]
+    own = [parameter for parameter in own if parameter.help not in PLAIN_ARGUMENTS]
+    links = []
+    for title, rows in set_rows.items():
+        accepted = [parameter for parameter in own if row(parameter) in rows]
+        if accepted:
+            links += links_to_set(title, accepted, is_whole_set=len(accepted) == len(rows))
+            own = [parameter for parameter in own if parameter not in accepted]
+    if links:
+        parts.append(f"The command accepts {enumeration(links)}.")
     if own:
-        parts += ["", table(own)]
-    return "\n".join(parts)
+        parts.append(table(own))
+    return "\n\n".join(parts)
+
+
+def links_to_set(title: str, options: list[Any], *, is_whole_set: bool) -> list[str]:
+    """Link to an option set. The options are named, unless they are the whole of a large set."""
+    anchor = "#" + title.replace(" ", "-")
+    if is_whole_set and len(options) > 2:
+        return [f"the [{title}]({anchor})"]
+    return [f"[`{max(option.opts, key=len)}`]({anchor})" for option in options]
+
+
+def enumeration(items: list[str]) -> str:
+    """Join items as in "a, b and c"."""
+    if len(items) == 1:
+        return items[0]
+    return f"{', '.join(items[:-1])} and {items[-1]}"
 
 
 def text(help_text: str) -> str:
@@ -131,8 +195,12 @@ def text(help_text: str) -> str:
 
 def table(parameters: list[Any]) -> str:
     """Render a table of arguments and options."""
-    rows = [f"| {parameter_names(parameter)} | {cell(parameter)} |" for parameter in parameters]
-    return "\n".join(["| Option | Description |", "|---|---|", *rows])
+    return "\n".join(["| Option | Description |", "|---|---|", *map(row, parameters)])
+
+
+def row(parameter: Any) -> str:
+    """Render the table row of an argument or option."""
+    return f"| {parameter_names(parameter)} | {cell(parameter)} |"
 
 
 def parameter_names(parameter: Any) -> str:

@@ -54,9 +54,10 @@ def _section(definition: dict[str, Any], listed: dict[str, str]) -> str:
         schema["description"],
         f"Columns of `kubectl get`: {columns}.",
     ]
-    rules = [
-        f"- `{path or 'metadata.name'}`: {message}" for path, message in sorted(_rules(schema))
-    ]
+    paths_by_message: dict[str, list[str]] = {}
+    for path, message in sorted(_rules(schema)):
+        paths_by_message.setdefault(message, []).append(f"`{path or 'metadata.name'}`")
+    rules = [f"- {', '.join(paths)}: {message}" for message, paths in paths_by_message.items()]
     if rules:
         parts.append(
             "The API server also enforces validation rules, which report these errors:\n\n"
@@ -88,23 +89,45 @@ def _rules(schema: dict[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def _rows(kind: str, schema: dict[str, Any], listed: dict[str, str]) -> Iterator[str]:
-    """Yield the table rows. `listed` maps each set of nested fields to its first place, so that it
-    appears only once.
+    """Yield the table rows, without the fields that an earlier object has in the same form.
+
+    `listed` maps each field, and each whole set of nested fields, to the first object that has it.
     """
-    omitted: tuple[str, ...] = ()
+    omitted: set[str] = set()
     for field in _fields(schema):
-        if field.path.partition(".")[0] not in ("spec", "status") or field.path.startswith(omitted):
+        if field.path.partition(".")[0] not in ("spec", "status") or field.path in omitted:
             continue
-        nested, place = (
-            list(_fields(field.schema)),
-            f"`{field.path}` of a [{kind}](#{kind.lower()})",
-        )
-        first_place = listed.setdefault(repr(nested), place) if len(nested) > 2 else place
-        if first_place == place:
-            yield _row(field)
-        else:
-            omitted = (f"{field.path}.", f"{field.path}[]", f"{field.path}{{}}")
+        place = f"`{field.path}` of a [{kind}](#{kind.lower()})"
+        nested = list(_fields(field.schema))
+        first_place = listed.setdefault(repr(nested), place) if len(nested) > 1 else place
+        if first_place != place:
+            omitted.update(each.path for each in _fields(field.schema, field.path))
             yield _row(field, f"It has the same fields as {first_place}.")
+            continue
+        notes = []
+        for other_place, children in _repeated_children(field, place, listed).items():
+            names = ", ".join(f"`{child.path.rpartition('.')[2]}`" for child in children)
+            notes.append(f"It also has these fields of {other_place}: {names}.")
+            for child in children:
+                omitted.add(child.path)
+                omitted.update(each.path for each in _fields(child.schema, child.path))
+        yield _row(field, " ".join(notes))
+
+
+def _repeated_children(field: Field, place: str, listed: dict[str, str]) -> dict[str, list[Field]]:
+    """Return the optional children that `field` shares with each earlier object.
+
+    An object that shares fewer than three is left out, because repeating those is easier to read.
+    """
+    shared: dict[str, list[Field]] = {}
+    for child in _fields(field.schema, field.path):
+        parent, _, name = child.path.rpartition(".")
+        if parent.removesuffix("[]") != field.path or child.required:
+            continue
+        first_place = listed.setdefault(f"{name}: {child.schema!r}", place)
+        if first_place != place:
+            shared.setdefault(first_place, []).append(child)
+    return {other: children for other, children in shared.items() if len(children) >= 3}
 
 
 def _row(field: Field, note: str = "") -> str:

@@ -30,12 +30,14 @@ Definition = ast.Module | ast.ClassDef | Function
 
 def page() -> str:
     """Return the page's text."""
+    titles: dict[Definition, str] = {}
 
     def expand(directive: re.Match[str]) -> str:
         module, node = find(directive[1])
-        return "\n\n".join(
-            filter(None, describe(directive[1], module, node, "###", inherited=bool(directive[2])))
+        paragraphs = describe(
+            directive[1], module, node, "###", titles, inherited=bool(directive[2])
         )
+        return "\n\n".join(filter(None, paragraphs))
 
     return re.sub(
         r"(?m)^::: (\S+)( with inherited members)?$", expand, OUTLINE.read_text(encoding="utf-8")
@@ -76,36 +78,81 @@ def find(path: str) -> tuple[str, Definition]:
 
 
 def describe(
-    title: str, module: str, node: Definition, heading: str, *, inherited: bool = False
+    title: str,
+    module: str,
+    node: Definition,
+    heading: str,
+    titles: dict[Definition, str],
+    *,
+    inherited: bool = False,
 ) -> Iterator[str]:
-    """Yield the paragraphs for a definition and its public members."""
+    """Yield the paragraphs for a definition and its public members.
+
+    `titles` has the definitions that the page has already described, which get only a link.
+    """
+    titles[node] = title
     yield f"{heading} `{title}`"
-    if messages := rpc_messages(node):
-        yield messages
+    if request := rpc_request(node):
+        yield f"Takes `{request}`."
     elif not isinstance(node, ast.Module):
         yield f"```python\n{declaration(node, with_bases=not inherited)}\n```"
     yield prose(ast.get_docstring(node) or "")
     if isinstance(node, Function):
         return
     members = dict(public_members(module, node, inherited=inherited))
+    prefix = f"{node.name}." if isinstance(node, ast.ClassDef) else ""
+    links = []
+    items = []
+    sections = {}
     for name, member in members.items():
         if name.endswith("_sync") and name.removesuffix("_sync") in members:
             continue
-        prefix = f"{node.name}." if isinstance(node, ast.ClassDef) else ""
-        yield from describe(prefix + name, module, member, f"{heading}#")
+        if member in titles:
+            links.append(link(titles[member]))
+        elif item := list_item(prefix + name, member):
+            items.append(item)
+        else:
+            sections[name] = member
+    if links:
+        yield f"See {', '.join(links)}."
+    yield "\n".join(items)
+    for name, member in sections.items():
+        yield from describe(prefix + name, module, member, f"{heading}#", titles)
         if f"{name}_sync" in members:
             yield f"The blocking version is `{name}_sync`."
 
 
-def rpc_messages(node: Definition) -> str | None:
-    """Name the messages of a unary RPC's method, whose signature is otherwise always the same."""
+def link(title: str) -> str:
+    """Link to the section that has this title."""
+    return f"[`{title}`](#{title.replace('.', '').lower()})"
+
+
+def list_item(title: str, node: ast.ClassDef | Function) -> str | None:
+    """Describe a property or an empty subclass in one line, if it needs no section of its own."""
+    docstring = ast.get_docstring(node) or ""
+    if _SECTION.search(docstring):
+        return None
+    text = " ".join(docstring.split())
+    if isinstance(node, ast.ClassDef):
+        has_members = any(isinstance(item, ast.AnnAssign | Function) for item in node.body)
+        if has_members:
+            return None
+        return f"- `{declaration(node).removeprefix('class ')}`: {text}"
+    is_property = any("property" in ast.unparse(each) for each in node.decorator_list)
+    if not is_property or node.returns is None:
+        return None
+    return f"- `{title}` (`{ast.unparse(node.returns)}`): {text}"
+
+
+def rpc_request(node: Definition) -> str | None:
+    """Name the request of a unary RPC's method, if the rest of its signature follows from that."""
     if not isinstance(node, ast.AsyncFunctionDef) or node.returns is None:
         return None
     signature = ", ".join(parameters(node.args))
-    request = re.fullmatch(r"request: (\S+), \*, timeout_s: float \| None = None", signature)
-    if request is None:
+    rpc = re.fullmatch(r"request: (\S+)Request, \*, timeout_s: float \| None = None", signature)
+    if rpc is None or ast.unparse(node.returns) != f"{rpc[1]}Response":
         return None
-    return f"Takes `{request[1]}`, and returns `{ast.unparse(node.returns)}`."
+    return f"{rpc[1]}Request"
 
 
 def public_members(
@@ -181,14 +228,41 @@ def prose(docstring: str) -> str:
         body = textwrap.dedent(match[2]).strip()
         if match[1] not in _COLUMNS:
             return f"**{match[1]}:** {' '.join(body.split())}\n\n"
-        entries = (
-            " ".join(entry.split()).replace("|", "\\|").partition(": ")
-            for entry in re.split(r"\n(?=\S)", body)
-        )
-        rows = "".join(f"| `{name}` | {text} |\n" for name, _, text in entries)
+        entries = []
+        for entry in re.split(r"\n(?=\S)", body):
+            name, _, text = " ".join(entry.split()).partition(": ")
+            entries.append((name, text))
+        if match[1] == "Raises":
+            return raised_errors(entries)
+        if len(entries) == 1:
+            name, text = entries[0]
+            return f"**{_COLUMNS[match[1]]}** `{name}`: {text}\n\n"
+        rows = ""
+        for name, text in entries:
+            cell = text.replace("|", "\\|")
+            rows += f"| `{name}` | {cell} |\n"
         return f"| {_COLUMNS[match[1]]} | Description |\n|---|---|\n{rows}\n"
 
     return _SECTION.sub(section, docstring).strip()
+
+
+def raised_errors(entries: list[tuple[str, str]]) -> str:
+    """List the exceptions of a call. One whose own docstring gives the cause gets only a link."""
+    errors = parse("anvilmq.errors") or ast.Module([], [])
+    docstrings = {
+        node.name: ast.get_docstring(node) or ""
+        for node in errors.body
+        if isinstance(node, ast.ClassDef)
+    }
+    items = []
+    for name, text in entries:
+        if docstrings.get(name, "").startswith(text.removesuffix(".")):
+            items.append(f"[`{name}`](#anvilmqerrors)")
+        else:
+            items.append(f"`{name}`: {text}")
+    if len(items) == 1:
+        return f"**Raises** {items[0]}\n\n"
+    return "**Raises:**\n\n" + "".join(f"- {item}\n" for item in items) + "\n"
 
 
 if __name__ == "__main__":
