@@ -200,7 +200,7 @@ class Job(DurableCalls):
 
     @property
     def failure(self) -> Failure | None:
-        """The failure that this job follows up, if a queue's dead-letter settings added it."""
+        """The failure that caused this job, if it is a dead letter."""
         if "anvilmq-failed-id" not in self.headers:
             return None
         return Failure(

@@ -87,8 +87,9 @@ async def repair(
         bool,
         option(
             "--cancel",
-            "Cancel the running repair, or dismiss a stopped one. Its current run can finish, "
-            "unless it is stuck, or has not started when a regular run is due.",
+            "Cancel the running repair, or dismiss a stopped one. A run that has started can "
+            "finish. Under Forbid and Replace, one that has not started is cancelled when the "
+            "next regular run is due.",
         ),
     ] = False,
     yes: Annotated[bool, option("-y --yes", "Do not ask for confirmation.")] = False,

@@ -152,9 +152,9 @@ async def _describe_suspension(context: Context) -> str:
 
 async def _describe_repair_cancellation(_context: Context) -> str:
     return (
-        "The remaining ticks will not be repaired. The current run continues, unless it is stuck "
-        "in an old queue or a regular run replaces it. Under Forbid and Replace, a due tick "
-        "cancels it if it has not started."
+        "The remaining ticks will not be repaired. A run that has started can finish, "
+        "although under Replace a regular run can still cancel it. Under Forbid and Replace, "
+        "a run that has not started is cancelled when the next regular run is due."
     )
 
 

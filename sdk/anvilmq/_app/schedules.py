@@ -352,9 +352,9 @@ class ScheduleCalls(AppConnection):
         return self.client.run(schedules.repair, name, start, end, options).result()
 
     async def cancel_repair(self, name: str) -> Repair | None:
-        """Cancel a scheduler's repair, and let its current run finish unless that is stuck.
+        """Cancel a scheduler's repair. A run that has started can finish.
 
-        Under "forbid" and "replace", a due tick also cancels that run if it has not started.
+        Under "forbid" and "replace", a run that has not started is cancelled at the next tick.
         This call also dismisses a repair that has stopped, so that it is no longer reported as a
         problem.
 

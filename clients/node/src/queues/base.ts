@@ -36,7 +36,7 @@ export interface QueueSettings {
   deadLetterQueue?: string;
   /**
    * Name of the dead letter. Each of the two defaults to the failed job's value. Set both to ""
-   * to stop follow-ups.
+   * to add no dead letters.
    */
   deadLetterJob?: string;
 }

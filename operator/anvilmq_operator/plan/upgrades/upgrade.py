@@ -349,7 +349,7 @@ def condition(
         )
         return _outdated(Reason.UPGRADE_STOPPED, message)
     if remaining:
-        message = f"the broker is unchanged until its turn to get {_describe(remaining)}"
+        message = f"waiting to upgrade to {_describe(remaining)}, because other brokers go first"
         return _outdated(Reason.AWAITING_TURN, message)
     if member.pinned_image:
         return DesiredCondition(

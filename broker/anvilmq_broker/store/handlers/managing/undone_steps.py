@@ -31,7 +31,8 @@ def warnings(graph: GraphIndex, changes: Changes) -> list[str]:
         return []
     warning = (
         f"the retry keeps the work of {_names(graph, kept)}, which `finally` "
-        f"({_names(graph, cleanups)}) may have undone; run every step again only if it has"
+        f"({_names(graph, cleanups)}) may have undone; "
+        "if clean-up removed that work, run every step again"
     )
     return [warning]
 
