@@ -22,7 +22,8 @@ _WIDTH: Final = 100
 _SECTION: Final = re.compile(
     r"^(Args|Attributes|Raises|Returns|Yields):\n((?:(?:    .*)?(?:\n|$))+)", re.MULTILINE
 )
-_COLUMNS: Final = {"Args": "Argument", "Attributes": "Attribute", "Raises": "Raises"}
+_PLAIN_ARGUMENT: Final = re.compile(r"The (\w+ (name|ID)|running job)\.")
+"""A description that only spells out the argument's name."""
 
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 Definition = ast.Module | ast.ClassDef | Function
@@ -96,7 +97,7 @@ def describe(
         yield f"Takes `{request}`."
     elif not isinstance(node, ast.Module):
         yield f"```python\n{declaration(node, with_bases=not inherited)}\n```"
-    yield prose(ast.get_docstring(node) or "")
+    yield prose(node)
     if isinstance(node, Function):
         return
     members = dict(public_members(module, node, inherited=inherited))
@@ -141,7 +142,7 @@ def list_item(title: str, node: ast.ClassDef | Function) -> str | None:
     is_property = any("property" in ast.unparse(each) for each in node.decorator_list)
     if not is_property or node.returns is None:
         return None
-    return f"- `{title}` (`{ast.unparse(node.returns)}`): {text}"
+    return f"- `{title}: {ast.unparse(node.returns)}`: {text}"
 
 
 def rpc_request(node: Definition) -> str | None:
@@ -173,13 +174,18 @@ def public_members(
 
 
 def declaration(node: ast.ClassDef | Function, *, with_bases: bool = True) -> str:
-    """Return a function's signature, or a class's bases, fields and documented constructor."""
+    """Return a function's signature, or a class's bases and documented constructor.
+
+    A class shows only those of its fields that its docstring does not list.
+    """
     if isinstance(node, ast.ClassDef):
         bases = ", ".join(
             name for name in map(ast.unparse, node.bases) if with_bases and name[0] != "_"
         )
-        fields = [ast.unparse(item) for item in node.body if isinstance(item, ast.AnnAssign)]
-        lines = [field for field in fields if field[0] != "_"]
+        described = described_attributes(node)
+        lines = [field for name, field in fields(node).items() if name not in described]
+        if lines and len(lines) < len(fields(node)):
+            lines.append("...  # And the attributes below.")
         if "Args:" in (ast.get_docstring(node) or ""):
             lines += [
                 declaration(item)
@@ -221,48 +227,76 @@ def parameters(arguments: ast.arguments) -> Iterator[str]:
         yield f"**{ast.unparse(arguments.kwarg)}"
 
 
-def prose(docstring: str) -> str:
+def fields(node: Definition) -> dict[str, str]:
+    """Return the declaration of each public field of a class, by name."""
+    if not isinstance(node, ast.ClassDef):
+        return {}
+    declarations = {
+        ast.unparse(item.target): ast.unparse(item)
+        for item in node.body
+        if isinstance(item, ast.AnnAssign)
+    }
+    return {name: text for name, text in declarations.items() if not name.startswith("_")}
+
+
+def described_attributes(node: ast.ClassDef) -> dict[str, str]:
+    """Return the entries under Attributes in a class's docstring."""
+    sections = dict(_SECTION.findall(ast.get_docstring(node) or ""))
+    return entries(sections["Attributes"]) if "Attributes" in sections else {}
+
+
+def entries(section: str) -> dict[str, str]:
+    """Return the description of each name in a section of a docstring."""
+    descriptions = {}
+    for entry in re.split(r"\n(?=\S)", textwrap.dedent(section).strip()):
+        name, _, text = " ".join(entry.split()).partition(": ")
+        descriptions[name] = text
+    return descriptions
+
+
+def prose(node: Definition) -> str:
     """Convert the Google-style sections of a docstring to Markdown."""
 
     def section(match: re.Match[str]) -> str:
-        body = textwrap.dedent(match[2]).strip()
-        if match[1] not in _COLUMNS:
-            return f"**{match[1]}:** {' '.join(body.split())}\n\n"
-        entries = []
-        for entry in re.split(r"\n(?=\S)", body):
-            name, _, text = " ".join(entry.split()).partition(": ")
-            entries.append((name, text))
-        if match[1] == "Raises":
-            return raised_errors(entries)
-        if len(entries) == 1:
-            name, text = entries[0]
-            return f"**{_COLUMNS[match[1]]}** `{name}`: {text}\n\n"
-        rows = ""
-        for name, text in entries:
-            cell = text.replace("|", "\\|")
-            rows += f"| `{name}` | {cell} |\n"
-        return f"| {_COLUMNS[match[1]]} | Description |\n|---|---|\n{rows}\n"
+        title, body = match.groups()
+        if title == "Args":
+            items = [
+                f"`{name}`: {text}"
+                for name, text in entries(body).items()
+                if not _PLAIN_ARGUMENT.fullmatch(text)
+            ]
+            return titled_list("Arguments", items)
+        if title == "Attributes":
+            declared = fields(node)
+            items = [
+                f"`{declared.get(name, name)}`: {text}" for name, text in entries(body).items()
+            ]
+            return titled_list(title, items)
+        if title == "Raises":
+            return titled_list(title, [raised_error(*entry) for entry in entries(body).items()])
+        return titled_list(title, [" ".join(body.split())])
 
-    return _SECTION.sub(section, docstring).strip()
+    return _SECTION.sub(section, ast.get_docstring(node) or "").strip()
 
 
-def raised_errors(entries: list[tuple[str, str]]) -> str:
-    """List the exceptions of a call. One whose own docstring gives the cause gets only a link."""
-    errors = parse("anvilmq.errors") or ast.Module([], [])
-    docstrings = {
-        node.name: ast.get_docstring(node) or ""
-        for node in errors.body
-        if isinstance(node, ast.ClassDef)
-    }
-    items = []
-    for name, text in entries:
-        if docstrings.get(name, "").startswith(text.removesuffix(".")):
-            items.append(f"[`{name}`](#anvilmqerrors)")
-        else:
-            items.append(f"`{name}`: {text}")
+def titled_list(title: str, items: list[str]) -> str:
+    """Render a list under a bold title. A single item goes on the title's line."""
+    if not items:
+        return ""
     if len(items) == 1:
-        return f"**Raises** {items[0]}\n\n"
-    return "**Raises:**\n\n" + "".join(f"- {item}\n" for item in items) + "\n"
+        return f"**{title}:** {items[0]}\n\n"
+    return f"**{title}:**\n\n" + "".join(f"- {item}\n" for item in items) + "\n"
+
+
+def raised_error(name: str, cause: str) -> str:
+    """Describe an exception of a call, or only link to it if its own docstring gives the cause."""
+    _, errors = find("anvilmq.errors")
+    for node in errors.body:
+        if isinstance(node, ast.ClassDef) and node.name == name:
+            docstring = ast.get_docstring(node) or ""
+            if docstring.startswith(cause.removesuffix(".")):
+                return f"[`{name}`](#anvilmqerrors)"
+    return f"`{name}`: {cause}"
 
 
 if __name__ == "__main__":

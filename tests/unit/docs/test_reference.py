@@ -99,7 +99,7 @@ def test_sdk_page_describes_every_method_of_the_main_classes():
             for name in methods
             if f"`{kind.__name__}.{name}`" not in page and f"`{name}`." not in page
         ] == []
-    assert "| `job_id` | The job ID. |" in page
+    assert "- `job_id`: The job ID." in page
 
 
 def public_definitions(module, node, *, inherited=False):
