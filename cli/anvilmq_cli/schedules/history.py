@@ -89,7 +89,7 @@ async def repair(
             "--cancel",
             "Cancel the running repair, or dismiss a stopped one. A run that has started can "
             "finish. Under Forbid and Replace, one that has not started is cancelled when the "
-            "next regular run is due.",
+            "next regular run is due. So is one that waits in a queue that the schedule has left.",
         ),
     ] = False,
     yes: Annotated[bool, option("-y --yes", "Do not ask for confirmation.")] = False,

@@ -154,7 +154,8 @@ async def _describe_repair_cancellation(_context: Context) -> str:
     return (
         "The remaining ticks will not be repaired. A run that has started can finish, "
         "although under Replace a regular run can still cancel it. Under Forbid and Replace, "
-        "a run that has not started is cancelled when the next regular run is due."
+        "a run that has not started is cancelled when the next regular run is due. "
+        "So is a run that waits in a queue that the scheduler no longer uses."
     )
 
 
