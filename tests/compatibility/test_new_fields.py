@@ -24,6 +24,13 @@ SAFE_TO_IGNORE = {
     "UpsertSchedulerRequest.reject_mistakes",
     "TriggerSchedulerRequest.strict",
     "WorkRequest.Open.reports_stopped_handlers",
+    # The dashboard also works with full lists, and says when summaries are missing.
+    "ListQueuesRequest.names_only",
+    "ListSchedulersRequest.include_summaries",
+    "ListSchedulersRequest.omit_healthy",
+    # The previous broker refuses the whole call.
+    "InspectQueuesRequest.queues",
+    "InspectQueuesRequest.metrics",
     # Clients only send back what the broker has set.
     "Schedule.first_week_at_ms",
     "Scheduler.repair_request",

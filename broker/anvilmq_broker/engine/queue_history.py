@@ -70,9 +70,11 @@ class QueueHistory:
         self._sampled.pop(queue, None)
         self._minutes.pop(queue, None)
 
-    def points(self, query: GetQueueMetrics, now_ms: int) -> list[QueueMetricPoint]:
+    def points(
+        self, query: GetQueueMetrics, total: Activity | None, now_ms: int
+    ) -> list[QueueMetricPoint]:
         """Return a point for each step that overlaps both the requested range and the recorded
-        period.
+        period, given the queue's cumulative activity if it has any.
         """
         step_ms, end_ms = query.step_ms, min(query.end_at_ms or now_ms + 1, now_ms + 1)
         oldest_ms = max(self._first_minute_ms or 0, now_ms - _KEPT_MINUTES * _MINUTE_MS)
@@ -80,14 +82,15 @@ class QueueHistory:
         if start_ms >= end_ms:
             return []
         steps = dict.fromkeys(range(start_ms - start_ms % step_ms, end_ms, step_ms), _IDLE)
-        total = self._read_totals().get(query.queue, _IDLE)
+        total = total or _IDLE
         minutes = [
             *map(_decode_minute, self._minutes.get(query.queue, ())),
             self._current(query.queue, total),
         ]
         # Work back from the current backlog to the one before the first step.
+        first_ms = min(steps)
         backlog = total[_BACKLOG] - sum(
-            activity[_BACKLOG] for at_ms, activity in minutes if at_ms >= min(steps)
+            activity[_BACKLOG] for at_ms, activity in minutes if at_ms >= first_ms
         )
         for minute_ms, activity in minutes:
             if (at_ms := minute_ms - minute_ms % step_ms) in steps:
@@ -116,6 +119,8 @@ class QueueHistory:
 
 
 def _point(at_ms: int, activity: Activity, backlog: int) -> QueueMetricPoint:
+    if activity is _IDLE:
+        return QueueMetricPoint(at_ms, 0, 0, 0, 0, 0, 0, backlog)
     added, completed, failed, failed_attempts, _, *buckets = activity
     wait_ms, run_ms = _p95_ms(buckets[:_BUCKETS]), _p95_ms(buckets[_BUCKETS:])
     return QueueMetricPoint(

@@ -43,7 +43,7 @@ async def index(context: Context) -> Response:
         page_token=context.param("page"),
     )
     page, queues = await asyncio.gather(
-        context.admin.list_flows(request), lookups.list_queues(context)
+        context.admin.list_flows(request), lookups.list_queue_names(context)
     )
     flows = await run_parameters.fetch(context.admin, [root.job_id for root in page.roots])
     counts = {flow.flow_id: _counts_of_steps(flow) for flow in flows}
@@ -73,7 +73,7 @@ async def approvals(context: Context) -> Response:
         queue=context.param("queue"), page_size=50, page_token=context.param("page")
     )
     page, queues = await asyncio.gather(
-        context.admin.list_approvals(request), lookups.list_queues(context)
+        context.admin.list_approvals(request), lookups.list_queue_names(context)
     )
     flow_ids = list({approval.flow_id for approval in page.approvals})
     flows = await run_parameters.fetch(context.admin, flow_ids)

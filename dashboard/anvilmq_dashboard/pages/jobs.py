@@ -75,7 +75,7 @@ async def _show_invalid_filter(context: Context, problem: str) -> Response:
         status=400,
         page=job_api.ListJobsResponse(),
         listing=job_api.ListJobsRequest(),
-        queues=(await lookups.list_queues(context)).queues,
+        queues=(await lookups.list_queue_names(context)).queues,
         counts=None,
         selected=filters.selected(context, "job"),
         problem=problem,

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from itertools import chain
 from typing import Final, NamedTuple
 
 from anvilmq import errors
@@ -17,8 +15,6 @@ from anvilmq_proto.v1 import queue_service_pb2 as queue_api
 from anvilmq_proto.v1 import types_pb2 as types
 
 MAX_QUEUES: Final = 1_000
-_RECENT_ERROR_SCAN: Final = 200
-_RECENT_MS: Final = 5 * 60_000
 _MAX_CHARTED_QUEUES: Final = 20
 
 
@@ -38,6 +34,20 @@ class QueueReport(NamedTuple):
     latest_failure: types.Job | None
     halting_job: types.Job | None
     recent_errors: list[job_api.ErrorGroup]
+
+
+class Inspection(NamedTuple):
+    """The details of some queues. A broker that is too old to report them has no `activity`."""
+
+    reports: list[QueueReport]
+    activity: Activity | None
+    worker_count: str
+
+
+async def list_queue_names(context: Context) -> queue_api.ListQueuesResponse:
+    return await context.admin.list_queues(
+        queue_api.ListQueuesRequest(page_size=MAX_QUEUES, names_only=True)
+    )
 
 
 async def list_queues(context: Context) -> queue_api.ListQueuesResponse:
@@ -67,56 +77,38 @@ async def find_by_custom_id(context: Context, job_filter: job_api.JobFilter) -> 
     return None
 
 
-async def report_on(context: Context, queue: queue_api.Queue) -> QueueReport:
-    latest_failure = halting_job = None
-    if queue.counts.failed:
-        failed = job_api.JobFilter(queue=queue.queue, states=[types.JOB_STATE_FAILED])
-        page = await context.admin.list_jobs(
-            job_api.ListJobsRequest(
-                filter=failed, page_size=1, skip_total=True, by_finish_time=True
-            )
-        )
-        latest_failure = next(iter(page.jobs), None)
-    if queue.halted_group_count:
-        request = queue_api.ListGroupsRequest(queue=queue.queue, halted_only=True, page_size=1)
-        if groups := (await context.admin.list_groups(request)).groups:
-            halting_job = await find_job(context, groups[0].halted_by_job_id)
-    filters = [job_api.JobFilter(queue=queue.queue, retrying=True)] if queue.retrying_count else []
-    if queue.recent.failed_attempts and queue.counts.failed:
-        filters.append(
-            job_api.JobFilter(
-                queue=queue.queue,
-                states=[types.JOB_STATE_FAILED],
-                finished_after_at_ms=context.info.now_at_ms - _RECENT_MS,
-            )
-        )
-    parts: list[job_api.ErrorGroup] = []
-    for job_filter in filters:
-        listing = job_api.ListJobsRequest(
-            filter=job_filter, group_errors=True, scan_limit=_RECENT_ERROR_SCAN
-        )
-        parts += (await context.admin.list_jobs(listing)).error_groups
-    return QueueReport(queue, latest_failure, halting_job, error_groups.combine(parts))
-
-
-async def load_activity(context: Context, queues: Sequence[queue_api.Queue]) -> Activity:
+async def inspect(
+    context: Context, reported: Sequence[queue_api.Queue], charted: Sequence[queue_api.Queue]
+) -> Inspection:
+    """Load the failures of the `reported` queues, and the charts of the busiest `charted` ones."""
     now_ms = context.info.now_at_ms
     default = "15m" if now_ms - context.info.started_at_ms < 15 * 60_000 else "1h"
     times = context.choice("range", charts.WINDOWS, default).times(now_ms)
-    active = sorted(filter(_traffic, queues), key=_traffic, reverse=True)
-    requests = [
-        queue_api.GetQueueMetricsRequest(
-            queue=queue.queue, start_at_ms=times.start, step_ms=times.step
-        )
-        for queue in active[:_MAX_CHARTED_QUEUES]
-    ]
-    responses = await asyncio.gather(*map(context.admin.get_queue_metrics, requests))
-    points = chain.from_iterable(response.points for response in responses)
-    return Activity(
+    active = sorted(filter(_traffic, charted), key=_traffic, reverse=True)
+    request = queue_api.InspectQueuesRequest(queues=[queue.queue for queue in reported])
+    for queue in active[:_MAX_CHARTED_QUEUES]:
+        request.metrics.add(queue=queue.queue, start_at_ms=times.start, step_ms=times.step)
+    try:
+        response = await context.admin.inspect_queues(request)
+    except errors.Unimplemented:
+        return Inspection([QueueReport(queue, None, None, []) for queue in reported], None, "?")
+    activity = Activity(
         context.param("range") or default,
         times.step,
-        charts.build(points, times),
-        len(active) - len(requests),
+        charts.build(response.points, times),
+        len(active) - len(request.metrics),
+    )
+    reports = [_report(queue, response.failures[queue.queue]) for queue in reported]
+    more = "+" if response.workers.next_page_token else ""
+    return Inspection(reports, activity, f"{response.workers.count:,}{more}")
+
+
+def _report(queue: queue_api.Queue, failures: queue_api.QueueFailures) -> QueueReport:
+    return QueueReport(
+        queue,
+        failures.latest_failure if failures.HasField("latest_failure") else None,
+        failures.halting_job if failures.HasField("halting_job") else None,
+        error_groups.combine(failures.recent_errors),
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
+from operator import itemgetter
 from typing import Final
 
 from starlette.responses import Response
@@ -15,7 +16,6 @@ from anvilmq_dashboard.presentation import health
 from anvilmq_dashboard.web.context import Context
 from anvilmq_proto.v1 import flow_service_pb2 as flow_api
 from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
-from anvilmq_proto.v1 import worker_service_pb2 as worker_api
 
 _SHOWN_QUEUES: Final = 12
 _CHECKED_SCHEDULERS: Final = 500
@@ -23,23 +23,25 @@ _CHECKED_APPROVALS: Final = 500
 
 
 async def show(context: Context) -> Response:
-    page, workers, schedulers, approvals = await asyncio.gather(
+    page, schedulers, approvals = await asyncio.gather(
         lookups.list_queues(context),
-        context.admin.list_workers(worker_api.ListWorkersRequest(page_size=1_000)),
         context.admin.list_schedulers(
-            scheduler_api.ListSchedulersRequest(page_size=_CHECKED_SCHEDULERS)
+            scheduler_api.ListSchedulersRequest(page_size=_CHECKED_SCHEDULERS, omit_healthy=True)
         ),
         _list_approvals(context),
     )
-    queues = sorted(page.queues, key=health.urgency)
-    troubled = [queue for queue in queues if health.queue_problems(queue) or queue.counts.failed]
-    reports = await asyncio.gather(
-        *(lookups.report_on(context, queue) for queue in troubled[:_SHOWN_QUEUES])
+    ranked = [(health.urgency(queue), queue) for queue in page.queues]
+    ranked.sort(key=itemgetter(0), reverse=True)
+    queues = [queue for _, queue in ranked]
+    troubled = [queue for urgency, queue in ranked if any(urgency)]
+    reports, activity, worker_count = await lookups.inspect(
+        context, troubled[:_SHOWN_QUEUES], page.queues
     )
     old = [
         report
         for report in reports
-        if not health.queue_problems(report.queue)
+        if report.latest_failure
+        and not health.queue_problems(report.queue)
         and not health.is_recent(report.latest_failure, context.info.now_at_ms)
     ]
     groups: dict[str, list[scheduler_api.Scheduler]] = defaultdict(list)
@@ -50,7 +52,7 @@ async def show(context: Context) -> Response:
         page=page,
         queues=queues[:_SHOWN_QUEUES],
         other_queues=sorted(troubled[_SHOWN_QUEUES:], key=lambda queue: -queue.counts.failed),
-        workers=workers,
+        worker_count=worker_count,
         schedulers=schedulers,
         failing_schedulers=groups["failing"],
         stopped_repairs=groups["repair_stopped"],
@@ -63,7 +65,7 @@ async def show(context: Context) -> Response:
         max_wait_days=old_approvals.MAX_WAIT_DAYS,
         reports=[report for report in reports if report not in old],
         old_failures=[report.queue for report in old],
-        activity=await lookups.load_activity(context, page.queues),
+        activity=activity,
     )
 
 

@@ -15,6 +15,6 @@ from anvilmq_proto.v1 import worker_service_pb2 as worker_api
 async def index(context: Context) -> Response:
     request = worker_api.ListWorkersRequest(queue=context.param("queue"), **filters.paging(context))
     page, queues = await asyncio.gather(
-        context.admin.list_workers(request), lookups.list_queues(context)
+        context.admin.list_workers(request), lookups.list_queue_names(context)
     )
     return context.render("workers.html", page=page, queues=queues.queues)

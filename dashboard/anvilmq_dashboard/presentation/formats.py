@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import cache, partial
 from itertools import accumulate
+from operator import attrgetter
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -112,7 +113,7 @@ def enum_field(message: Any, field: str) -> str:
 
 def sum_counts(counts: Iterable[types.JobCounts]) -> dict[str, int]:
     rows = list(counts)
-    return {state: sum(getattr(row, state) for row in rows) for state in STATES}
+    return {state: sum(map(attrgetter(state), rows)) for state in STATES}
 
 
 def preview(data: bytes) -> tuple[str, bool]:

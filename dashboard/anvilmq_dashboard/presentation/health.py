@@ -32,6 +32,14 @@ class Status(NamedTuple):
     detail: str = ""
 
 
+class Urgency(NamedTuple):
+    """A sort key that is highest for the queues with the worst problems."""
+
+    is_in_danger: bool
+    has_problems: bool
+    has_failed_jobs: bool
+
+
 def queue_problems(queue: Queue) -> list[Status]:
     """Return the reasons why a queue's jobs are not running."""
     conditions = health.queue_conditions(queue)
@@ -48,8 +56,8 @@ def queue_problems(queue: Queue) -> list[Status]:
     ]
 
 
-def is_recent(failure: types.Job | None, now_ms: int) -> bool:
-    return failure is not None and now_ms - failure.finished_at_ms < _RECENT_FAILURE_MS
+def is_recent(failure: types.Job, now_ms: int) -> bool:
+    return now_ms - failure.finished_at_ms < _RECENT_FAILURE_MS
 
 
 def _backlog_cause(conditions: list[health.QueueCondition]) -> str:
@@ -71,10 +79,10 @@ def of_queue(queue: Queue) -> Status:
     return Status("no_worker" if queue.counts.delayed else "idle", "neutral")
 
 
-def urgency(queue: Queue) -> tuple[bool, bool, bool]:
-    """Return a sort key that puts the queues with the worst problems first."""
-    tones = {problem.tone for problem in queue_problems(queue)}
-    return "danger" not in tones, not tones, not queue.counts.failed
+def urgency(queue: Queue) -> Urgency:
+    conditions = health.queue_conditions(queue)
+    tones = {_PROBLEM_TONES[name] for name in conditions if name in _PROBLEM_TONES}
+    return Urgency("danger" in tones, bool(tones), queue.counts.failed > 0)
 
 
 def group_wait_reason(group: Group, queue: Queue) -> types.WaitReason:
@@ -106,7 +114,8 @@ def of_group(group: Group) -> Status:
 
 def of_scheduler(scheduler: Scheduler) -> Status:
     results = scheduler.health
-    advice = remedies.with_buttons(health.old_queue_advice(scheduler))
+    if advice := health.old_queue_advice(scheduler):
+        advice = remedies.with_buttons(advice)
     last_message = strip_colours(results.last_message)
     match health.scheduler_conditions(scheduler)[:1]:
         case ["cannot_run"]:

@@ -1,4 +1,6 @@
+from anvilmq_proto.v1 import job_service_pb2 as _job_service_pb2
 from anvilmq_proto.v1 import types_pb2 as _types_pb2
+from anvilmq_proto.v1 import worker_service_pb2 as _worker_service_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
@@ -102,16 +104,18 @@ class QueueTotals(_message.Message):
     def __init__(self, added: _Optional[int] = ..., completed: _Optional[int] = ..., failed: _Optional[int] = ...) -> None: ...
 
 class ListQueuesRequest(_message.Message):
-    __slots__ = ("name_prefix", "page_size", "page_token", "count_due_as_waiting")
+    __slots__ = ("name_prefix", "page_size", "page_token", "count_due_as_waiting", "names_only")
     NAME_PREFIX_FIELD_NUMBER: _ClassVar[int]
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     COUNT_DUE_AS_WAITING_FIELD_NUMBER: _ClassVar[int]
+    NAMES_ONLY_FIELD_NUMBER: _ClassVar[int]
     name_prefix: str
     page_size: int
     page_token: str
     count_due_as_waiting: bool
-    def __init__(self, name_prefix: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., count_due_as_waiting: bool = ...) -> None: ...
+    names_only: bool
+    def __init__(self, name_prefix: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., count_due_as_waiting: bool = ..., names_only: bool = ...) -> None: ...
 
 class ListQueuesResponse(_message.Message):
     __slots__ = ("queues", "next_page_token")
@@ -348,6 +352,41 @@ class ObliterateQueueResponse(_message.Message):
     more: bool
     next_page_token: str
     def __init__(self, removed_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ...) -> None: ...
+
+class InspectQueuesRequest(_message.Message):
+    __slots__ = ("queues", "metrics")
+    QUEUES_FIELD_NUMBER: _ClassVar[int]
+    METRICS_FIELD_NUMBER: _ClassVar[int]
+    queues: _containers.RepeatedScalarFieldContainer[str]
+    metrics: _containers.RepeatedCompositeFieldContainer[GetQueueMetricsRequest]
+    def __init__(self, queues: _Optional[_Iterable[str]] = ..., metrics: _Optional[_Iterable[_Union[GetQueueMetricsRequest, _Mapping]]] = ...) -> None: ...
+
+class InspectQueuesResponse(_message.Message):
+    __slots__ = ("failures", "points", "workers")
+    class FailuresEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: QueueFailures
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[QueueFailures, _Mapping]] = ...) -> None: ...
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    POINTS_FIELD_NUMBER: _ClassVar[int]
+    WORKERS_FIELD_NUMBER: _ClassVar[int]
+    failures: _containers.MessageMap[str, QueueFailures]
+    points: _containers.RepeatedCompositeFieldContainer[QueueMetricPoint]
+    workers: _worker_service_pb2.ListWorkersResponse
+    def __init__(self, failures: _Optional[_Mapping[str, QueueFailures]] = ..., points: _Optional[_Iterable[_Union[QueueMetricPoint, _Mapping]]] = ..., workers: _Optional[_Union[_worker_service_pb2.ListWorkersResponse, _Mapping]] = ...) -> None: ...
+
+class QueueFailures(_message.Message):
+    __slots__ = ("latest_failure", "halting_job", "recent_errors")
+    LATEST_FAILURE_FIELD_NUMBER: _ClassVar[int]
+    HALTING_JOB_FIELD_NUMBER: _ClassVar[int]
+    RECENT_ERRORS_FIELD_NUMBER: _ClassVar[int]
+    latest_failure: _types_pb2.Job
+    halting_job: _types_pb2.Job
+    recent_errors: _containers.RepeatedCompositeFieldContainer[_job_service_pb2.ErrorGroup]
+    def __init__(self, latest_failure: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., halting_job: _Optional[_Union[_types_pb2.Job, _Mapping]] = ..., recent_errors: _Optional[_Iterable[_Union[_job_service_pb2.ErrorGroup, _Mapping]]] = ...) -> None: ...
 
 class GetQueueDemandRequest(_message.Message):
     __slots__ = ("queue",)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from anvilmq_broker.domain.messages.schedulers import CalendarSpec, SchedulerSpec
-from anvilmq_broker.domain.schedules import definitions, overdue, schedule, timings
+from anvilmq_broker.domain.schedules import overdue, schedule, timings
 
 DAY_MS = 86_400_000
 APRIL_2040_MS = 2_216_851_200_000
@@ -55,8 +55,3 @@ def test_calendar_ends_with_the_year_9999(business_day) -> None:
     assert timing.next_after(last_ms) is None
     assert timing.count(last_ms - 1, schedule.LAST_MS + DAY_MS) == 1
     assert timings.decode(timings.encode_period(spec, last_ms, last_ms)).count(last_ms - 1, last_ms)
-
-
-def test_list_counts_the_size_of_a_calendar() -> None:
-    calendar = CalendarSpec(exclude_dates=("2040-04-06/2040-04-09",) * 1_000)
-    assert definitions.listed_size(SchedulerSpec(cron="@daily", calendar=calendar)) >= 21_000

@@ -181,13 +181,15 @@ class ListQueues(msgspec.Struct, frozen=True, array_like=True, tag=806):
     after: str = ""
     allowed: list[str] | None = None
     count_due_as_waiting: bool = False
+    names_only: bool = False
 
 
 class QueuePage(msgspec.Struct, frozen=True, array_like=True, tag=807):
-    """A page of queues."""
+    """A page of queues. With `names_only`, it has `names` instead of `queues`."""
 
     queues: list[QueueRecord]
     next: str = ""
+    names: list[str] = []
 
 
 class GetQueueMetrics(msgspec.Struct, frozen=True, array_like=True, tag=808):

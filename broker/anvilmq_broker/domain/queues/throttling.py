@@ -108,6 +108,8 @@ def _limits(controls: QueueControls) -> list[tuple[int, Window]]:
     limits = [
         limit for limit in (controls.settings.rate_limit, *controls.worker_limits) if limit.max
     ]
+    if not limits:
+        return []
     windows = {window.length_ms: window for window in controls.recent_starts}
     in_use = {
         length: windows.pop(length, Window(length))

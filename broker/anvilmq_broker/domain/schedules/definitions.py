@@ -21,7 +21,6 @@ from anvilmq_broker.domain.schedules.scheduler import Scheduler
 from anvilmq_broker.domain.state import UpsertOutcome
 
 DRY_RUN_UID: Final = "dry-run"
-_BYTES_PER_ENTRY: Final = 2
 
 
 class Upserted(msgspec.Struct, frozen=True):
@@ -95,21 +94,6 @@ def reanchored(stored: Scheduler, now_ms: int) -> Scheduler:
     if stored.next_tick_ms is not None and stored.next_tick_ms <= after.next_tick_ms:
         return stored
     return after
-
-
-def listed_size(spec: SchedulerSpec) -> int:
-    """Estimate the size of a scheduler in a list response, in bytes."""
-    size = 0
-    if spec.calendar is not None:
-        entries = (*spec.calendar.extra_crons, *spec.calendar.exclude_dates)
-        size += sum(map(len, entries)) + _BYTES_PER_ENTRY * len(entries)
-    if spec.flow is not None:
-        size += len(spec.flow.parameters_json)
-    if spec.job is not None:
-        mappings = (spec.job.headers or {}, spec.job.labels or {})
-        size += len(spec.job.data)
-        size += sum(len(key) + len(text) for mapping in mappings for key, text in mapping.items())
-    return size
 
 
 def record(stored: Scheduler, last_state: int) -> SchedulerRecord:

@@ -21,7 +21,7 @@ class QueueCheck(Enum):
     TOKEN = "Any valid token is accepted."
     ANYWHERE = "The scope may be for any queue, because the call involves no queue or presents a lease token."
     ALL = "The scope must cover every queue, because the call involves the whole broker."
-    ITEMS = "The handler checks each job or pool in the request."
+    ITEMS = "The handler checks each job, pool or queue in the request."
     STORED = (
         "The handler or the engine looks up the job, definition or worker and checks its queues."
     )
@@ -126,6 +126,7 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "CleanQueue": Rule(ADMIN, QueueCheck.QUEUE),
         "ObliterateQueue": Rule(ADMIN, QueueCheck.QUEUE),
         "GetQueueMetrics": Rule(READ, QueueCheck.QUEUE),
+        "InspectQueues": Rule(READ, QueueCheck.ITEMS),
         "GetQueueDemand": Rule(READ, QueueCheck.QUEUE),
         "GetDeduplication": Rule(READ, QueueCheck.QUEUE),
         "ReleaseDeduplication": Rule(ADMIN, QueueCheck.QUEUE),

@@ -36,6 +36,7 @@ from anvilmq_broker.gateway.limits import Limits
 from anvilmq_proto.v1 import flow_service_pb2 as pb
 from anvilmq_proto.v1 import types_pb2
 
+_COUNT_FIELDS: Final = {int(state): state.name.lower() for state in State}
 _IGNORE: Final = ChildFailure.IGNORE
 _JOB: Final = types_pb2.FlowNode.JOB_FIELD_NUMBER
 _CHILDREN: Final = types_pb2.FlowNode.CHILDREN_FIELD_NUMBER
@@ -273,5 +274,5 @@ def decision_message(decision: Decision) -> pb.Decision:
 def counts_message(counts: dict[int, int]) -> types_pb2.JobCounts:
     """Convert a mapping from job state to number of nodes."""
     return types_pb2.JobCounts(
-        **{State(state).name.lower(): count for state, count in counts.items()}
+        **{_COUNT_FIELDS[state]: count for state, count in counts.items() if count}
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Any, Final
 
 from msgspec.structs import asdict, replace
@@ -76,21 +77,27 @@ def _parse_defaults(defaults: types_pb2.JobPolicy) -> PolicyPatch:
         raise Rejected(replace(rejection, field=field, message=message)) from None
 
 
+@lru_cache(maxsize=64)
+def _config_message(settings: QueueSettings, paused: bool) -> pb.QueueConfig:
+    """Convert settings, which most queues share. The caller must not change the result."""
+    settings = replace(settings, max_completed=max_completed(settings))
+    return pb.QueueConfig(
+        rate_limit=rate_limit_message(settings.rate_limit),
+        group_rate_limit=rate_limit_message(settings.group_rate_limit),
+        on_group_failure=proto_enum(settings.on_group_failure),
+        defaults=policy_message(settings.defaults),
+        paused=paused,
+        dead_letter_queue=settings.dead_letter_queue or None,
+        dead_letter_job=settings.dead_letter_job or None,
+        **{name: getattr(settings, name) for name in _RANGES},
+    )
+
+
 def queue_message(record: QueueRecord) -> pb.Queue:
     controls = record.controls
-    settings = replace(controls.settings, max_completed=max_completed(controls.settings))
     message = pb.Queue(
         queue=record.name,
-        config=pb.QueueConfig(
-            rate_limit=rate_limit_message(settings.rate_limit),
-            group_rate_limit=rate_limit_message(settings.group_rate_limit),
-            on_group_failure=proto_enum(settings.on_group_failure),
-            defaults=policy_message(settings.defaults),
-            paused=controls.paused,
-            dead_letter_queue=settings.dead_letter_queue or None,
-            dead_letter_job=settings.dead_letter_job or None,
-            **{name: getattr(settings, name) for name in _RANGES},
-        ),
+        config=_config_message(controls.settings, controls.paused),
         counts=counts_message(record.counts),
         pause_reason=controls.pause_reason,
         oldest_waiting_age_ms=record.oldest_waiting_age_ms,
@@ -100,10 +107,13 @@ def queue_message(record: QueueRecord) -> pb.Queue:
         halted_group_count=record.halted_groups,
         rate_limited_until_at_ms=record.rate_limited_until_ms,
         revision=controls.revision,
+        prioritized_count=record.prioritized,
+        retrying_count=record.retrying,
+        retrying_count_is_capped=record.retrying_is_capped,
         blocked=blocked_message(record.blocked),
         owner=owner_message(controls.owner) if controls.owner else None,
     )
-    if settings.dead_letter_expired:
+    if controls.settings.dead_letter_expired:
         message.config.dead_letter_expired = True
     if record.totals is not None:
         message.totals.added, message.totals.completed, message.totals.failed = record.totals
@@ -115,9 +125,4 @@ def queue_message(record: QueueRecord) -> pb.Queue:
                 group_id=wait.group_id, age_ms=wait.age_ms, holder_job_id=format_job_id(wait.holder)
             )
         )
-    message.prioritized_count = record.prioritized
-    message.retrying_count, message.retrying_count_is_capped = (
-        record.retrying,
-        record.retrying_is_capped,
-    )
     return message

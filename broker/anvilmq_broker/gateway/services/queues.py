@@ -48,10 +48,11 @@ async def list_queues(
         context.pages.position(request, str) or "",
         call.allowed,
         request.count_due_as_waiting,
+        request.names_only,
     )
     page = await context.query(query, QueuePage)
     return pb.ListQueuesResponse(
-        queues=map(queue_message, page.queues),
+        queues=[*map(queue_message, page.queues), *(pb.Queue(queue=name) for name in page.names)],
         next_page_token=context.pages.token(request, page.next or None),
     )
 

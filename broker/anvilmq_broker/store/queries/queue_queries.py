@@ -31,6 +31,7 @@ MAX_CHECKED_DELAYS: Final = 5_000
 """Maximum number of delayed jobs that one query reads, so that its cost does not grow with the
 backlog.
 """
+_STATES: Final = tuple(map(int, State))
 _MAX_CHECKED_RETRIES: Final = 5_000
 _MAX_COUNTED_PRIORITIZED: Final = 100_000
 
@@ -64,11 +65,14 @@ def list_queues(cache: Cache, db: Database, query: ListQueues, now_ms: int) -> Q
     )
     names = heapq.nsmallest(query.limit + 1, matching)
     page = names[: query.limit]
+    cursor = page[-1] if len(names) > len(page) else ""
+    if query.names_only:
+        return QueuePage([], cursor, page)
     records = _records(cache, db, page, now_ms)
     _adjust_counts(cache, db, records, now_ms, count_due=query.count_due_as_waiting)
     if query.count_due_as_waiting:
         records = _with_retrying(cache, db, records)
-    return QueuePage(records, page[-1] if len(names) > len(page) else "")
+    return QueuePage(records, cursor)
 
 
 def explain_wait(cache: Cache, name: str, wait: Wait, now_ms: int) -> Wait:
@@ -82,15 +86,18 @@ def explain_wait(cache: Cache, name: str, wait: Wait, now_ms: int) -> Wait:
 def _records(cache: Cache, db: Database, names: list[str], now_ms: int) -> list[QueueRecord]:
     queues = {name: cache.queues[name] for name in names}
     waiting_since = ready_queue.waiting_since_ms(db, queues, now_ms)
-    group_waits = group_queries.longest_waits(cache, db, names, now_ms)
+    grouped = {name for name, _ in group_queries.counts(cache)}
+    group_waits = group_queries.longest_waits(
+        cache, db, sorted(grouped.intersection(names)), now_ms
+    )
     return [
         QueueRecord(
             name,
             queue.controls,
-            {int(state): cache.jobs_in(count_key(queue.id, state)) for state in State},
+            {state: cache.jobs_in(count_key(queue.id, state)) for state in _STATES},
             now_ms - waiting_since.get(name, now_ms),
             throttling.rate_limited_until(queue.controls, now_ms),
-            *group_queries.totals(cache, queue.id),
+            *(group_queries.totals(cache, queue.id) if name in grouped else (0, 0, 0)),
             group_wait=group_waits.get(name),
         )
         for name, queue in queues.items()

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator, Sequence
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
@@ -41,8 +41,7 @@ from anvilmq_broker.store.queries import name_scans, records
 from anvilmq_broker.store.rows import definition_scopes, scheduler_results, scheduler_rows
 
 PAGE_BYTES: Final = 3 << 20
-"""Maximum size of the payloads and parameters on a page. A larger scheduler gets a page to itself.
-"""
+"""Maximum size of the stored specs on a page. A larger scheduler gets a page to itself."""
 _ROWS: Final = 500
 _RECENT_RUNS: Final = 20
 
@@ -110,7 +109,10 @@ def _with_health(db: Database, records: list[Record], now_ms: int) -> list[Recor
 def _with_undone(db: Database, records: list[SchedulerRecord]) -> list[SchedulerRecord]:
     undone = scheduler_results.load_undone(db, {one.name: one.spec for one in records})
     return [
-        replace(one, health=replace(one.health, undone=undone.get(one.name))) for one in records
+        replace(one, health=replace(one.health, undone=undone[one.name]))
+        if one.name in undone
+        else one
+        for one in records
     ]
 
 
@@ -130,23 +132,33 @@ def last_state(db: Database, definition: Scheduler, now_ms: int) -> int:
 def list_schedulers(db: Database, query: ListSchedulers, now_ms: int) -> SchedulerPage:
     if query.ticks_only:
         return _list_ticks(db, query, now_ms)
-    page: list[SchedulerRecord] = []
-    last, size = query.after, 0
+    names, cursor = _select_names(db, query)
+    rows = db.run_rows("get_listed_schedulers", [(name,) for name in names]) if names else []
+    page = []
+    for state, run_at, *columns in rows:
+        reported = view.effective_state(State(state), run_at, now_ms) if state else 0
+        stored = scheduler_rows.to_stored(tuple(columns))
+        page.append(definitions.record(stored.definition, int(reported)))
+    page.sort(key=attrgetter("name"))
+    return SchedulerPage(_with_undone(db, _with_health(db, page, now_ms)), cursor)
+
+
+def _select_names(db: Database, query: ListSchedulers) -> tuple[list[str], str]:
+    """Return the names on a page, and the name after which the next page starts, if any."""
+    names: list[str] = []
+    last = query.after
+    size = 0
     rows = name_scans.scan(db, "list_scheduler_names", query.after, query.name_prefix, _ROWS)
-    for scanned, (name, queue, template_name) in enumerate(rows):
+    for scanned, (name, queue, template_name, spec_bytes) in enumerate(rows):
         if scanned == filters.MAX_SCANNED_ROWS:
-            return SchedulerPage(_with_undone(db, _with_health(db, page, now_ms)), last)
+            return names, last
         if filters.definition_matches(query, name, queue or "", template_name or ""):
-            stored = scheduler_rows.find(db, name)
-            assert stored is not None
-            size += definitions.listed_size(stored.definition.spec)
-            if page and (len(page) == query.limit or size > PAGE_BYTES):
-                return SchedulerPage(_with_undone(db, _with_health(db, page, now_ms)), last)
-            page.append(
-                definitions.record(stored.definition, last_state(db, stored.definition, now_ms))
-            )
+            size += spec_bytes
+            if names and (len(names) == query.limit or size > PAGE_BYTES):
+                return names, last
+            names.append(name)
         last = name
-    return SchedulerPage(_with_undone(db, _with_health(db, page, now_ms)))
+    return names, ""
 
 
 def _list_ticks(db: Database, query: ListSchedulers, now_ms: int) -> SchedulerPage:

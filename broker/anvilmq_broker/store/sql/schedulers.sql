@@ -161,10 +161,17 @@ ON CONFLICT (scheduler_id, run_key) DO UPDATE SET
     is_flow = excluded.is_flow;
 
 -- name: list_scheduler_names
--- Get a page of scheduler names and targets, within a range of names.
+-- Get a page of scheduler names, targets and sizes, within a range of names.
 -- params: after text, from_name text, below_name text, page small
-SELECT name, queue, template FROM schedulers
-WHERE name > :after AND name >= :from_name AND name < :below_name ORDER BY name LIMIT :page;
+SELECT s.name, s.queue, s.template, (SELECT length(c.spec) FROM scheduler_specs AS c WHERE c.scheduler_id = s.id)
+FROM schedulers AS s WHERE s.name > :after AND s.name >= :from_name AND s.name < :below_name ORDER BY s.name LIMIT :page;
+
+-- name: get_listed_schedulers
+-- Load schedulers by name, each after the state and due time of its last run.
+-- rows: name text
+SELECT j.state, DUE_AT, SCHEDULER_COLUMNS
+FROM rows CROSS JOIN schedulers AS s ON s.name = :name CROSS JOIN scheduler_specs AS c ON c.scheduler_id = s.id
+LEFT JOIN jobs AS j ON j.id = s.last_job_id AND j.created_ms = s.last_job_created_ms;
 
 -- name: list_scheduler_ticks
 -- Get a page of schedulers with their next ticks and the states of their last runs.

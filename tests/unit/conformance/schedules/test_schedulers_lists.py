@@ -84,7 +84,7 @@ def test_page_ends_before_its_data_grows_too_large(
     schedules: Schedules, store: StoreDriver
 ) -> None:
     for name in "abc":
-        schedules.define(name, job=bundles.new_job(data=bytes(scheduler_queries.PAGE_BYTES // 2)))
+        schedules.define(name, job=bundles.new_job(data=bytes(scheduler_queries.PAGE_BYTES // 3)))
     schedules.define("d", job=bundles.new_job(data=bytes(scheduler_queries.PAGE_BYTES + 1)))
     pages = []
     after = ""
