@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import unicodedata
 from collections.abc import Callable, Sequence
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
 M = TypeVar("M")
 _GAP: Final = "   "
 _MIN_COLUMN_WIDTH: Final = 8
+_COLOUR_CODE: Final = re.compile(r"\x1b\[[0-9;]*m")
 
 
 class Column(msgspec.Struct, Generic[M], frozen=True):
@@ -81,8 +83,10 @@ def aligned(rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def one_line(text: str) -> str:
-    """Collapse line breaks and escape control characters so that text fits in a cell."""
-    return escape_controls(" ".join(text.split())) if not text.isprintable() else text
+    """Fit text in a cell. Line breaks and colour codes go, and other controls are escaped."""
+    if text.isprintable():
+        return text
+    return escape_controls(" ".join(_COLOUR_CODE.sub("", text).split()))
 
 
 def width(text: str) -> int:

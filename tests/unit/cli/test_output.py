@@ -101,7 +101,7 @@ def test_columns_align_with_wide_characters():
 
 
 def test_cell_is_a_single_line():
-    assert tables.one_line("a\n b\tc\x1b[1m") == "a b c\\x1b[1m"
+    assert tables.one_line("a\n b\t\x1b[1mc\x1b[2J") == "a b c\\x1b[2J"
 
 
 def test_plain_worker_log_escapes_control_characters():

@@ -184,6 +184,13 @@ def test_history_names_a_failed_step_once(shell, broker):
     assert shell.run("schedule history digest").out.count("load") == 1
 
 
+def test_history_omits_the_colour_codes_of_an_error(shell, broker):
+    define(broker)
+    broker.advance(60)
+    broker.fail(broker.claim(), "\x1b[1;31mbuild failed\x1b[0m")
+    assert shell.run("schedule history digest").lines[-1].endswith("ValueError: build failed")
+
+
 def test_failed_ticks_can_be_named_among_the_inclusions(shell, broker):
     fail_a_tick(broker)
     assert "repairing 1 tick" in shell.run(f"{REPAIR} --include failed,missed").err
