@@ -34,8 +34,8 @@ from anvilmq_cli.queues import commands as queues
 from anvilmq_cli.queues import groups
 from anvilmq_cli.queues import removal as queue_removal
 from anvilmq_cli.registration import HELP_OPTION, Command, register, shared_options, with_signature
-from anvilmq_cli.schedules import backfill, history
 from anvilmq_cli.schedules import commands as schedules
+from anvilmq_cli.schedules import history
 from anvilmq_cli.workers import celery_worker, outbox, runners
 from anvilmq_cli.workers import commands as workers
 
@@ -247,7 +247,7 @@ def _schedules() -> typer.Typer:
     register(group, "run", schedules.run)
     register(group, "repair", history.repair)
     register(group, "mark-done", history.mark_done)
-    register(group, "backfill", backfill.backfill)
+    register(group, "backfill", history.backfill)
     register(group, "suspend", schedules.suspend)
     register(group, "resume", schedules.resume)
     register(group, "rm", schedules.remove)

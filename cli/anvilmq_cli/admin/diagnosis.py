@@ -21,7 +21,7 @@ from anvilmq_cli.admin.findings import MAX_NAMES, Finding, list_names
 from anvilmq_cli.admin.restore_checks import check_restore
 from anvilmq_cli.admin.slot_lines import SlotLines
 from anvilmq_cli.admin.unknown_ticks import check_unknown_ticks
-from anvilmq_cli.calls.paging import pages
+from anvilmq_cli.calls.paging import fetch_all
 from anvilmq_cli.context import Cli, PoolReport
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_proto.v1 import system_service_pb2 as system
@@ -308,11 +308,7 @@ async def _check_queues(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
     workers.
     """
     request = ListQueuesRequest(count_due_as_waiting=True)
-    queues = [
-        queue
-        async for page in pages(admin.list_queues, request, lambda page: page.queues, None)
-        for queue in page.queues
-    ]
+    queues = await fetch_all(admin.list_queues, request, lambda page: page.queues)
     conditions = {queue.queue: health.queue_conditions(queue) for queue in queues}
     for condition, (check, healthy_text, problem_text, remedy) in _QUEUE_CHECKS.items():
         affected = [name for name, current in conditions.items() if condition in current]
@@ -329,7 +325,7 @@ async def _check_queues(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
     with_held_groups = [queue for queue in queues if "group_held" in conditions[queue.queue]]
     for queue in with_held_groups[:MAX_NAMES]:
         yield _group_wait_warning(queue)
-    kept = [job for queue in queues async for job in _jobs_in_restart_grace(admin, queue)]
+    kept = [job for queue in queues for job in await _jobs_in_restart_grace(admin, queue)]
     if kept:
         yield _restart_grace_warning(kept, now_ms)
 
@@ -347,16 +343,14 @@ def _advise_on_workers(queues: list[Queue], unserved: list[str], remedy: str) ->
     return advice if with_dead_letters == unserved else f"{remedy} {advice}"
 
 
-async def _jobs_in_restart_grace(admin: Admin, queue: Queue) -> AsyncIterator[Job]:
+async def _jobs_in_restart_grace(admin: Admin, queue: Queue) -> list[Job]:
     if not queue.counts.active:
-        return
+        return []
     request = ListJobsRequest(oldest_first=True, skip_total=True)
     request.filter.queue = queue.queue
     request.filter.states.append(JOB_STATE_ACTIVE)
-    async for page in pages(admin.list_jobs, request, lambda page: page.jobs, _MAX_ACTIVE_JOBS):
-        for job in page.jobs:
-            if job.in_restart_grace:
-                yield job
+    jobs = await fetch_all(admin.list_jobs, request, lambda page: page.jobs, _MAX_ACTIVE_JOBS)
+    return [job for job in jobs if job.in_restart_grace]
 
 
 def _restart_grace_warning(kept: list[Job], now_ms: int) -> Finding:
@@ -445,13 +439,8 @@ def _group_wait_warning(queue: Queue) -> Finding:
 async def _check_schedules(
     info: system.GetServerInfoResponse, admin: Admin
 ) -> AsyncIterator[Finding]:
-    schedulers = [
-        scheduler
-        async for page in pages(
-            admin.list_schedulers, ListSchedulersRequest(), lambda page: page.schedulers, None
-        )
-        for scheduler in page.schedulers
-    ]
+    request = ListSchedulersRequest()
+    schedulers = await fetch_all(admin.list_schedulers, request, lambda page: page.schedulers)
     for finding in (*_check_repairs(schedulers), *_check_undone_ticks(schedulers)):
         yield finding
     has_unknown_ticks = False
@@ -481,30 +470,22 @@ async def _check_templates(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
     slots.
     """
     slot_lines = SlotLines(admin, now_ms)
-    async for page in pages(
-        admin.list_flow_templates, ListFlowTemplatesRequest(), lambda page: page.templates, None
+    request = ListFlowTemplatesRequest()
+    for template in await fetch_all(
+        admin.list_flow_templates, request, lambda page: page.templates
     ):
-        for template in page.templates:
-            for warning in template.warnings:
-                yield Finding(
-                    "templates",
-                    "warning",
-                    f"{template.name}: {warning}",
-                    "Correct and apply the template.",
-                )
-            if template.HasField("concurrency"):
-                async for detail, remedy in slot_lines.problems(template.name):
-                    yield Finding("slots", "warning", detail, remedy)
+        for warning in template.warnings:
+            detail = f"{template.name}: {warning}"
+            yield Finding("templates", "warning", detail, "Correct and apply the template.")
+        if template.HasField("concurrency"):
+            async for detail, remedy in slot_lines.problems(template.name):
+                yield Finding("slots", "warning", detail, remedy)
 
 
 async def _check_approvals(now_ms: int, admin: Admin) -> AsyncIterator[Finding]:
     """Yield a warning if approvals have gone unanswered for a long time."""
     request = ListApprovalsRequest()
-    approvals = [
-        approval
-        async for page in pages(admin.list_approvals, request, lambda page: page.approvals, None)
-        for approval in page.approvals
-    ]
+    approvals = await fetch_all(admin.list_approvals, request, lambda page: page.approvals)
     old = old_approvals.select(approvals, now_ms)
     if not old:
         return

@@ -10,7 +10,7 @@ from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq.tooling import time_text
 from anvilmq_cli.admin.findings import Finding, list_names
-from anvilmq_cli.calls.paging import pages
+from anvilmq_cli.calls.paging import fetch_all
 from anvilmq_common import ticks
 from anvilmq_proto.v1 import scheduler_service_pb2 as schedulers
 from anvilmq_proto.v1 import system_service_pb2 as system
@@ -60,11 +60,7 @@ async def _check_queued_jobs(
     request = ListJobsRequest(oldest_first=True, skip_total=True)
     request.filter.states.extend(_QUEUED)
     request.filter.created_before_at_ms = info.restore_held_at_ms + 1
-    jobs = [
-        job
-        async for page in pages(admin.list_jobs, request, lambda page: page.jobs, _MAX_LISTED)
-        for job in page.jobs
-    ]
+    jobs = await fetch_all(admin.list_jobs, request, lambda page: page.jobs, _MAX_LISTED)
     if not jobs:
         yield Finding("jobs", "ok", "the backup has no job that will start")
         return
@@ -86,8 +82,7 @@ async def _check_runs(info: system.GetServerInfoResponse, admin: Admin) -> Async
     request = ListFlowsRequest(root_states=_UNFINISHED)
     new_runs = [
         f"{resources.get(root.job_id, root.name)} ({root.job_id})"
-        async for page in pages(admin.list_flows, request, lambda page: page.roots, _MAX_LISTED)
-        for root in page.roots
+        for root in await fetch_all(admin.list_flows, request, lambda page: page.roots, _MAX_LISTED)
         if root.created_at_ms >= info.restore_held_at_ms
     ]
     if new_runs:
@@ -122,9 +117,8 @@ async def _run_records(info: system.GetServerInfoResponse, admin: Admin) -> list
     if not info.namespace:
         return []
     request = system.ListRunRecordsRequest(namespace=info.namespace)
-    listing = pages(admin.list_run_records, request, lambda page: page.records, None)
     try:
-        return [record async for page in listing for record in page.records]
+        return await fetch_all(admin.list_run_records, request, lambda page: page.records)
     except errors.PermissionDenied:
         return []  # The other checks also work with a token that has only some queues.
 
@@ -134,10 +128,10 @@ async def _check_suspensions(
 ) -> AsyncIterator[Finding]:
     """Report the suspensions that a rebuild has ended, because they were never in Git."""
     request = schedulers.ListSchedulersRequest()
-    listing = pages(admin.list_schedulers, request, lambda page: page.schedulers, _MAX_LISTED)
-    active = [
-        one.name async for page in listing for one in page.schedulers if not one.spec.suspended
-    ]
+    stored = await fetch_all(
+        admin.list_schedulers, request, lambda page: page.schedulers, _MAX_LISTED
+    )
+    active = [scheduler.name for scheduler in stored if not scheduler.spec.suspended]
     names = [name for name in active if await _was_suspended(info, admin, name)]
     if names:
         yield Finding(
@@ -189,13 +183,8 @@ async def _check_waiting(admin: Admin) -> AsyncIterator[Finding]:
 
 async def _restored_definitions(admin: Admin) -> list[system.Definition]:
     request = system.ListDefinitionsRequest()
-    listing = pages(admin.list_definitions, request, lambda page: page.definitions, None)
     try:
-        return [
-            definition
-            async for page in listing
-            for definition in page.definitions
-            if definition.owner.restored
-        ]
+        stored = await fetch_all(admin.list_definitions, request, lambda page: page.definitions)
     except errors.PermissionDenied:
         return []  # Listing them needs the operate scope.
+    return [definition for definition in stored if definition.owner.restored]

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
 from anvilmq_cli import exits
 from anvilmq_cli.admin.phases import Phases
 from anvilmq_cli.context import Cli
-from anvilmq_cli.input.options import argument, option
+from anvilmq_cli.input.options import Yes, argument, option
 from anvilmq_cli.output import tables
 from anvilmq_cli.output.printer import Format, View
 from anvilmq_common.platforms import require_posix
@@ -46,7 +46,9 @@ async def storage(cli: Cli) -> None:
 
     async with cli.admin() as admin:
         info = await admin.get_storage_info(GetStorageInfoRequest())
-    cli.printer.one(info, View([], _details, lambda info: info.last_backup_path))
+    cli.printer.one(
+        info, View(columns=(), name=lambda info: info.last_backup_path, details=_details)
+    )
 
 
 async def backup(
@@ -160,7 +162,7 @@ async def resume(
     cli: Cli,
     *,
     dry_run: Annotated[bool, option("--dry-run", "Only show what resuming will do.")] = False,
-    yes: Annotated[bool, option("-y --yes", "Do not ask for confirmation.")] = False,
+    yes: Yes = False,
 ) -> None:
     """End the hold that a restore began.
 
@@ -230,9 +232,7 @@ def migrate(
     migrate_store(cli, to, flags, check_only=check)
 
 
-async def compact(
-    cli: Cli, *, yes: Annotated[bool, option("-y --yes", "Do not ask for confirmation.")] = False
-) -> None:
+async def compact(cli: Cli, *, yes: Yes = False) -> None:
     """Return the database's unused space to the volume.
 
     The broker is in maintenance mode during the compaction, so jobs cannot be added or started.

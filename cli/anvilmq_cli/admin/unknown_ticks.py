@@ -7,6 +7,7 @@ from typing import Final
 
 from anvilmq import errors
 from anvilmq.admin import Admin
+from anvilmq.tooling.paging import all_pages
 from anvilmq_cli.admin.findings import Finding, list_names
 from anvilmq_proto.v1.scheduler_service_pb2 import TICK_OUTCOME_UNKNOWN, ListTicksRequest, Scheduler
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse, RestoreOrigin
@@ -42,16 +43,13 @@ async def _count(admin: Admin, name: str, origin: RestoreOrigin) -> int:
     # The request has no start, which would cut off the ticks that were overdue at the backup.
     request = ListTicksRequest(name=name, to_at_ms=origin.restored_at_ms + 1, page_size=_PAGE_SIZE)
     count = 0
-    while True:
-        try:
-            page = await admin.list_ticks(request)
-        except errors.NotFound:
-            return 0  # The scheduler has just been deleted.
-        for tick in page.ticks:
-            if tick.outcome == TICK_OUTCOME_UNKNOWN:
-                count += tick.count
-            elif tick.last_at_ms < origin.backup_at_ms:
-                return count
-        if not page.next_page_token:
-            return count
-        request.page_token = page.next_page_token
+    try:
+        async for page in all_pages(request, lambda: admin.list_ticks(request)):
+            for tick in page.ticks:
+                if tick.outcome == TICK_OUTCOME_UNKNOWN:
+                    count += tick.count
+                elif tick.last_at_ms < origin.backup_at_ms:
+                    return count
+    except errors.NotFound:
+        return 0  # The scheduler has just been deleted.
+    return count

@@ -63,15 +63,9 @@ async def apply(
                     )
                     failures.append(error)
         finally:
-            _print(cli, applied, view)
+            # An empty table is omitted because the errors already explain it.
+            if applied or not cli.printer.format.is_table:
+                cli.printer.many(applied, view)
     if dry_run:
         cli.terminal.note("dry run: nothing was changed")
     return exits.for_error(failures[0]) if failures else exits.SUCCESS
-
-
-def _print(cli: Cli, applied: Sequence[M], view: View[M]) -> None:
-    """Print the results. An empty table is omitted because the errors already explain it."""
-    if applied or not cli.printer.format.is_table:
-        listing = cli.printer.listing(view)
-        listing.add(applied)
-        listing.end("")

@@ -71,6 +71,18 @@ async def pages(
             return
 
 
+async def fetch_all(
+    call: Callable[[Q], Awaitable[P]],
+    request: Q,
+    get_items: Callable[[P], Iterable[M]],
+    limit: int | None = None,
+) -> list[M]:
+    """Return the items of every page, or only the first `limit`."""
+    return [
+        item async for page in pages(call, request, get_items, limit) for item in get_items(page)
+    ]
+
+
 async def print_pages(
     listing: Listing[M],
     flags: PageFlags,

@@ -27,12 +27,12 @@ def view(now_ms: int) -> View[Approval]:
                 ),
             ),
             Column("QUEUE", lambda approval: approval.queue, wide=True),
-            Column("LABELS", _labels, wide=True),
+            Column("LABELS", lambda one: job_views.pairs_text(one.flow_labels), wide=True),
         ),
         details=lambda approval: [
             ("Step", _step(approval)),
             ("Flow", f"{approval.flow_name} {approval.flow_id}"),
-            ("Labels", _labels(approval)),
+            ("Labels", job_views.pairs_text(approval.flow_labels)),
             ("Waiting since", time_text.relative(approval.started_at_ms, now_ms)),
             ("Times out", time_text.relative(approval.expires_at_ms, now_ms)),
             ("Decide with", f"--if-started-at {approval.started_at_ms}"),
@@ -53,10 +53,6 @@ def _step(approval: Approval) -> str:
         if approval.item_json
         else approval.step
     )
-
-
-def _labels(approval: Approval) -> str:
-    return ",".join(f"{key}={value}" for key, value in sorted(approval.flow_labels.items()))
 
 
 def _lines(steps: Iterable[StepData], *, as_results: bool) -> str:

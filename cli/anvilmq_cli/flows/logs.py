@@ -74,8 +74,7 @@ class LogPrinter:
         request = ListJobsRequest(
             filter=JobFilter(flow_id=self._flow_id), oldest_first=True, skip_total=True
         )
-        pages = paging.pages(self._admin.list_jobs, request, lambda page: page.jobs, None)
-        jobs = [job async for page in pages for job in page.jobs]
+        jobs = await paging.fetch_all(self._admin.list_jobs, request, lambda page: page.jobs)
         paths = failed_steps.paths(jobs)
         if self._only_failed:
             failures = [job for job in jobs if job.state == JOB_STATE_FAILED]

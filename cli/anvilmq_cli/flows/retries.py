@@ -91,7 +91,11 @@ async def retry(
     from anvilmq.tooling import retry_consent
     from anvilmq_cli.calls import consent
 
-    first_step = _only_value("--from", from_step, "retry from one step at a time")
+    if len(set(from_step or ())) > 1:
+        raise exits.UsageError(
+            "--from", "was given with different values; retry from one step at a time"
+        )
+    first_step = from_step[0] if from_step else None
     done_steps = list(dict.fromkeys(done or ()))
     has_empty_name = "" in done_steps
     is_combined_with_from = bool(done_steps) and first_step is not None
@@ -207,19 +211,6 @@ def _print_response(
         summary = step_lookup.describe_retry(options.first_step or "", response.state)
         print_outcome(cli, response, prefix + summary, flow_id)
         _print_warnings(cli, response, flow_id)
-
-
-def _only_value(flag: str, given: list[str] | None, remedy: str) -> str | None:
-    """Return the single value of an option, or None if it is unset.
-
-    Raises UsageError if the option was repeated with different values, instead of silently using
-    only one of them.
-    """
-    if not given:
-        return None
-    if len(set(given)) > 1:
-        raise exits.UsageError(flag, f"was given with different values; {remedy}")
-    return given[0]
 
 
 def _read_results(cli: Cli, steps: list[str], results: list[str]) -> dict[str, str]:

@@ -168,7 +168,7 @@ async def _decide(
         verdict = "approved" if request.HasField("approve_json") else "rejected"
         cli.terminal.out(f"{request.step} {'was already ' if response.existing else ''}{verdict}")
     else:
-        cli.printer.value(cli.printer.as_json(response))
+        cli.printer.message(response)
     return exits.SUCCESS
 
 

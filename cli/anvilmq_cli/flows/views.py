@@ -159,7 +159,6 @@ def upserted() -> View[templates.UpsertFlowTemplateResponse]:
             ),
             Column("NODES", lambda response: str(response.template.node_count)),
         ),
-        details=lambda _: [],
         name=lambda response: response.template.name,
     )
 

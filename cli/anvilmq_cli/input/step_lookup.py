@@ -42,36 +42,25 @@ async def slot_wait(admin: Admin, flow_id: str) -> str:
     return ""
 
 
-def named(root: FlowTree, name: str) -> str:
-    """Return the job ID of a step."""
-    return _find(root, name).job.job_id
-
-
 def to_retry(root: FlowTree, path: str) -> str:
     """Return the job ID of a step to retry from. If it is missing, the error names the step around
     it.
     """
+    steps = all_steps(root)
+    for step in steps:
+        if step.path == path:
+            return step.job.job_id
+    known = ", ".join(step.path for step in steps[:20])
+    message = f"error: the flow has no step {path!r}; its steps include {known}"
     around = [
         step
-        for step in all_steps(root)
+        for step in steps
         if path.startswith(f"{step.path}.") and step.job.jobless and step.phase in _HAS_RUN
     ]
-    advice = ""
     if around:
         innermost = max(around, key=lambda step: len(step.parents))
-        advice = f"; if it has been removed, use --from {innermost.path} to run it again"
-    return _find(root, path, advice).job.job_id
-
-
-def _find(root: FlowTree, name: str, advice: str = "") -> flow_steps.FlowStep:
-    steps = all_steps(root)
-    if (step := next((step for step in steps if step.path == name), None)) is None:
-        known = ", ".join(step.path for step in steps[:20])
-        raise exits.CommandExit(
-            exits.NOT_FOUND,
-            f"error: the flow has no step {name!r}; its steps include {known}{advice}",
-        )
-    return step
+        message += f"; if it has been removed, use --from {innermost.path} to run it again"
+    raise exits.CommandExit(exits.NOT_FOUND, message)
 
 
 def awaiting_signal(root: FlowTree) -> str:

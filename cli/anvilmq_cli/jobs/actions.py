@@ -1,8 +1,8 @@
 """Cancels, retries, redrives, promotes or deletes jobs by ID or by filter.
 
 The broker normally applies a filter itself. The CLI lists the jobs and processes them one by one
-only if it must print their IDs, if the broker is too old, or if the token may cancel individual
-jobs but lacks the admin scope.
+only if it must print their IDs, or if the token may cancel individual jobs but lacks the admin
+scope.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from anvilmq_cli.calls.bulk_actions import (
     count_text,
     preview,
 )
-from anvilmq_cli.calls.paging import pages
+from anvilmq_cli.calls.paging import fetch_all, pages
 from anvilmq_cli.jobs import filters
 from anvilmq_cli.output import planned_runs
 from anvilmq_cli.output.messages import describe_error
@@ -128,10 +128,10 @@ def retry(
     again.
     """
 
+    new_request = partial(RetryJobRequest, reset_attempts=reset_attempts, restart=restart)
+
     async def plan(admin: Admin, job_id: str) -> str:
-        request = RetryJobRequest(
-            job_id=job_id, reset_attempts=reset_attempts, restart=restart, force=force
-        )
+        request = new_request(job_id=job_id, force=force)
         response = await retry_consent.send(partial(retry_plans.fetch, admin), request, accepts)
         if response.pinned_templates:
             repinned = job_reasons.repinned(response.pinned_templates, is_applied=False)
@@ -143,9 +143,7 @@ def retry(
         """Retry one job and pass on its warnings, and return its outcome and the number of jobs
         affected.
         """
-        request = RetryJobRequest(
-            job_id=job_id, reset_attempts=reset_attempts, restart=restart, force=force
-        )
+        request = new_request(job_id=job_id, force=force)
         response = await retry_consent.send(admin.retry_job, request, accepts)
         if response.pinned_templates:
             warn(f"job {job_id}: {job_reasons.repinned(response.pinned_templates)}")
@@ -153,8 +151,7 @@ def retry(
         return "retried", 1
 
     async def warnings(admin: Admin, job_id: str) -> Sequence[str]:
-        request = RetryJobRequest(job_id=job_id, reset_attempts=reset_attempts, restart=restart)
-        return (await retry_plans.fetch(admin, request)).warnings
+        return (await retry_plans.fetch(admin, new_request(job_id=job_id))).warnings
 
     outcomes = {"retried": "retried", SKIPPED: "skipped"}
     request = partial(
@@ -509,11 +506,8 @@ class ActionRunner:
 
     async def _finish_times(self, job_filter: JobFilter) -> dict[str, int]:
         request = ListJobsRequest(filter=job_filter)
-        return {
-            job.job_id: job.finished_at_ms
-            async for page in pages(self._admin.list_jobs, request, lambda page: page.jobs, None)
-            for job in page.jobs
-        }
+        jobs = await fetch_all(self._admin.list_jobs, request, lambda page: page.jobs)
+        return {job.job_id: job.finished_at_ms for job in jobs}
 
     async def _process(self, job_ids: list[str], *, report_all: bool) -> None:
         semaphore = asyncio.Semaphore(CONCURRENCY)

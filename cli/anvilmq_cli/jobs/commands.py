@@ -124,9 +124,7 @@ async def errors(cli: Cli, **flags: Unpack[FilterFlags]) -> None:
             groups = await error_groups.fetch_all(
                 admin, filters.from_flags(flags, now), progress.add
             )
-    listing = cli.printer.listing(job_views.error_group_view(now))
-    listing.add(groups)
-    listing.end("")
+    cli.printer.many(groups, job_views.error_group_view(now))
 
 
 async def get_job(cli: Cli, job_id: JobId) -> None:

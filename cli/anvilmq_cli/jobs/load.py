@@ -88,21 +88,14 @@ async def _load(
     with closing(RejectedLines(rejected_path, cli)) as rejected:
         async with cli.admin() as admin:
             loader = Loader(cli, admin, queue, name, rejected)
-            await (
-                _load_atomically(loader, source) if atomic else _load_batches(cli, loader, source)
-            )
+            if atomic:
+                await _load_atomically(loader, source)
+            else:
+                await loader.send_all(source)
         if not atomic:
             rejected.remove_stale()
     _print(cli, loader, source, rejected)
     return exits.FAILED if loader.totals.rejected else exits.SUCCESS
-
-
-async def _load_batches(cli: Cli, loader: Loader, source: Source) -> None:
-    from anvilmq_cli.jobs.loading import load
-    from anvilmq_cli.output.progress import Progress
-
-    with Progress(cli.terminal, cli.clock, "load", unit="lines", total=source.count) as progress:
-        await load(cli, loader, source, progress)
 
 
 async def _load_atomically(loader: Loader, source: Source) -> None:

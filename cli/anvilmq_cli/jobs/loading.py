@@ -25,13 +25,13 @@ from anvilmq_cli import exits
 from anvilmq_cli.calls.retrying import RETRY_BUDGET_S, Retrier
 from anvilmq_cli.input import job_specs
 from anvilmq_cli.jobs.json_lines import MAX_LINE_BYTES, Line, Source
+from anvilmq_cli.output.progress import Progress
 from anvilmq_proto.v1 import job_service_pb2 as jobs
 from anvilmq_proto.v1.types_pb2 import JobSpec
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
     from anvilmq_cli.context import Cli
-    from anvilmq_cli.output.progress import Progress
 
 BATCH_JOBS: Final = 1_000
 BATCH_BYTES: Final = 8 << 20
@@ -125,13 +125,23 @@ class Loader:
         self._seq = 0
         self.totals = Totals()
 
-    async def send_all(self, source: Source, progress: Progress) -> None:
-        """Add the valid lines and record the rejected ones."""
-        for batch, invalid in self._batches(source):
-            for line, problem in invalid:
-                self._reject(line, problem)
-            await self._send(batch)
-            progress.add(len(batch) + len(invalid))
+    async def send_all(self, source: Source) -> None:
+        """Add the valid lines and record the rejected ones. If interrupted, say how to resume."""
+        terminal = self._cli.terminal
+        progress = Progress(terminal, self._cli.clock, "load", unit="lines", total=source.count)
+        try:
+            with progress:
+                for batch, invalid in self._batches(source):
+                    for line, problem in invalid:
+                        self._reject(line, problem)
+                    await self._send(batch)
+                    progress.add(len(batch) + len(invalid))
+        except (errors.AnvilError, asyncio.CancelledError):
+            terminal.error(
+                f"stopped: {self.totals.text()} out of {source.count} lines. "
+                "Run the same command to resume without duplicates."
+            )
+            raise
 
     async def send_atomically(self, source: Source) -> None:
         """Add all lines in one transaction. Raises AtomicLoadError if any line is rejected."""
@@ -254,15 +264,3 @@ def _describe(line: Line, details: dict[str, str]) -> str:
         field,
     )
     return f"line {line.number}: {field}{': ' if field else ''}{message} ({details['reason']})"
-
-
-async def load(cli: Cli, loader: Loader, source: Source, progress: Progress) -> None:
-    """Send all lines. If interrupted, report the progress and how to resume."""
-    try:
-        await loader.send_all(source, progress)
-    except (errors.AnvilError, asyncio.CancelledError):
-        cli.terminal.error(
-            f"stopped: {loader.totals.text()} out of {source.count} lines. "
-            "Run the same command to resume without duplicates."
-        )
-        raise

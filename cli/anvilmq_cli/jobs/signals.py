@@ -106,7 +106,7 @@ async def _send(
     async with cli.admin() as admin:
         response = await admin.signal_job(request)
     if not cli.printer.format.is_table:
-        cli.printer.value(cli.printer.as_json(response))
+        cli.printer.message(response)
     elif response.late:
         cli.terminal.out(
             f"job {response.job_id} had already stopped waiting for {signal_name!r} after a timeout"

@@ -55,7 +55,7 @@ def view(now_ms: int) -> View[types.Job]:
             Column("KEY", lambda job: job.idempotency_key, wide=True),
             Column("SCHEDULE", lambda job: job.scheduler, wide=True),
             Column("TICK", lambda job: time_text.iso(job.tick_at_ms), wide=True),
-            Column("LABELS", lambda job: _pairs(job.labels), wide=True),
+            Column("LABELS", lambda job: pairs_text(job.labels), wide=True),
             Column("ERROR", lambda job: job.last_error.partition("\n")[0], wide=True),
         ),
         details=lambda job: details(job, now_ms),
@@ -75,7 +75,6 @@ def error_group_view(now_ms: int) -> View[ErrorGroup]:
             Column("LAST JOB", lambda group: group.last_job_id, wide=True),
             Column("PATTERN", lambda group: group.pattern),
         ),
-        details=lambda _: (),
         name=lambda group: group.pattern,
     )
 
@@ -103,8 +102,8 @@ def details(job: types.Job, now_ms: int) -> list[tuple[str, str]]:
         ("Caused by", job.caused_by_job_id),
         ("Schedule", job.scheduler),
         ("Tick", time_text.iso(job.tick_at_ms)),
-        ("Labels", _pairs(job.labels)),
-        ("Headers", _pairs(job.headers)),
+        ("Labels", pairs_text(job.labels)),
+        ("Headers", pairs_text(job.headers)),
         ("Created", time_text.relative(job.created_at_ms, now_ms)),
         ("Due", time_text.relative(job.due_at_ms, now_ms)),
         ("Expires", time_text.relative(job.expires_at_ms, now_ms)),
@@ -243,5 +242,6 @@ def _state_now(job: types.Job) -> str:
     )
 
 
-def _pairs(mapping: Mapping[str, str]) -> str:
+def pairs_text(mapping: Mapping[str, str]) -> str:
+    """Format labels or headers as sorted KEY=VALUE pairs."""
     return ",".join(f"{key}={value}" for key, value in sorted(mapping.items()))

@@ -47,8 +47,8 @@ class View(msgspec.Struct, Generic[M], frozen=True):
     """Defines the table columns, detail fields and `-o name` value for a message type."""
 
     columns: Sequence[tables.Column[M]]
-    details: Callable[[M], Sequence[tuple[str, str]]]
     name: Callable[[M], str]
+    details: Callable[[M], Sequence[tuple[str, str]]] = lambda _: ()
 
 
 class Printer:
@@ -110,6 +110,12 @@ class Printer:
                 self._terminal.out(resource_id)
         else:
             self.message(response)
+
+    def many(self, items: Iterable[M], view: View[M]) -> None:
+        """Print a complete list."""
+        listing = self.listing(view)
+        listing.add(items)
+        listing.end("")
 
     def listing(self, view: View[M], *, detailed: bool = False) -> Listing[M]:
         """Start a list that is filled one page at a time. With `detailed`, each item's fields

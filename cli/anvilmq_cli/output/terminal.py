@@ -27,7 +27,6 @@ class Terminal:
         stdout: TextIO | None = None,
         stderr: TextIO | None = None,
         *,
-        quiet: bool = False,
         program: Callable[[], str] = lambda: "anvilmq",
     ) -> None:
         # A stream is None if the process started with it closed. The stdout fallback is read-only
@@ -35,7 +34,7 @@ class Terminal:
         self.stdin = stdin or sys.stdin or _open_devnull("r")
         self.stdout = stdout or sys.stdout or _open_devnull("r")
         self.stderr = stderr or sys.stderr or _open_devnull("w")
-        self.quiet = quiet
+        self.quiet = False
         self._program = program
 
     def with_program(self, text: str) -> str:

@@ -60,8 +60,8 @@ async def print_backups(cli: Cli, broker: dict[str, Any]) -> None:
     listing = await unless_unreachable(cli, _ask_broker(cli)) if is_serving(broker) else None
     if listing is None:
         cli.terminal.note(
-            "the broker is unreachable or too old to list its backups, so these are only the "
-            "ones in the Broker's status; any other file in its backup location also works"
+            "the broker is unreachable, so the backups listed are only the ones in the Broker's "
+            "status; any other file in its backup location also works"
         )
         listing = _from_status(broker.get("status", {}))
     if not cli.printer.format.is_table:
@@ -84,15 +84,11 @@ async def print_backups(cli: Cli, broker: dict[str, Any]) -> None:
     tables.print_table(cli.terminal, columns, listing.backups)
 
 
-async def _ask_broker(cli: Cli) -> ListBackupsResponse | None:
-    from anvilmq import errors
+async def _ask_broker(cli: Cli) -> ListBackupsResponse:
     from anvilmq_proto.v1 import system_service_pb2 as pb
 
     async with cli.admin() as admin:
-        try:
-            listing = await admin.list_backups(pb.ListBackupsRequest())
-        except errors.Unimplemented:
-            return None
+        listing = await admin.list_backups(pb.ListBackupsRequest())
         storage = await admin.get_storage_info(pb.GetStorageInfoRequest(skip_counts=True))
     listing.backups.extend(pb.Backup(path=name) for name in reversed(storage.replaced_databases))
     return listing

@@ -11,7 +11,7 @@ from anvilmq_cli.calls import paging, restore_hold
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input import times
-from anvilmq_cli.input.options import DryRun, Files, NamePrefix, QueueName, argument, option
+from anvilmq_cli.input.options import DryRun, Files, NamePrefix, QueueName, Yes, argument, option
 from anvilmq_cli.queues import queue_flags
 from anvilmq_cli.queues.queue_flags import QueueFlags
 
@@ -86,9 +86,7 @@ async def metrics(
     async with cli.admin() as admin:
         with queue_flags.naming_flags():
             response = await admin.get_queue_metrics(request)
-    listing = cli.printer.listing(views.METRICS)
-    listing.add(response.points)
-    listing.end("")
+    cli.printer.many(response.points, views.METRICS)
 
 
 async def set_queue(cli: Cli, queue: QueueName, **flags: Unpack[QueueFlags]) -> None:
@@ -140,12 +138,7 @@ async def apply(cli: Cli, files: Files, *, dry_run: DryRun = False) -> int:
     return await applying.apply(cli, entries, views.OUTCOMES, send, dry_run=dry_run)
 
 
-async def reset(
-    cli: Cli,
-    queue: QueueName,
-    *,
-    yes: Annotated[bool, option("-y --yes", "Do not ask for confirmation.")] = False,
-) -> None:
+async def reset(cli: Cli, queue: QueueName, *, yes: Yes = False) -> None:
     """Restore a queue's default settings.
 
     This removes all limits, and finished jobs become subject to the default retention. A pause from

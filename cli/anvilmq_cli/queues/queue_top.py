@@ -37,9 +37,7 @@ async def run(cli: Cli, admin: Admin, prefix: str, interval_s: float, count: int
                 cli, queues, [_rate_column(title, previous, now - previous_at) for title in _RATES]
             )
         else:
-            listing = cli.printer.listing(views.queues(cli.now_ms()))
-            listing.add(queues)
-            listing.end("")
+            cli.printer.many(queues, views.queues(cli.now_ms()))
         cli.terminal.flush()
         previous, previous_at = (
             {queue.queue: queue.totals for queue in queues if queue.HasField("totals")},
@@ -49,8 +47,7 @@ async def run(cli: Cli, admin: Admin, prefix: str, interval_s: float, count: int
 
 async def _fetch(admin: Admin, prefix: str) -> list[pb.Queue]:
     request = pb.ListQueuesRequest(name_prefix=prefix, count_due_as_waiting=True)
-    pages = paging.pages(admin.list_queues, request, lambda page: page.queues, None)
-    queues = [queue async for page in pages for queue in page.queues]
+    queues = await paging.fetch_all(admin.list_queues, request, lambda page: page.queues)
     return sorted(queues, key=lambda queue: (-queue.oldest_waiting_age_ms, -queue.counts.active))
 
 

@@ -47,7 +47,6 @@ OUTCOMES: Final[View[pb.ApplyQueueResponse]] = View(
             lambda response: proto_values.enum_label(types.UpsertOutcome, response.outcome),
         ),
     ),
-    details=lambda _: (),
     name=lambda response: response.queue.queue,
 )
 
@@ -65,7 +64,6 @@ METRICS: Final[View[pb.QueueMetricPoint]] = View(
             "RUN P95", lambda point: time_text.short(point.run_p95_ms) if point.run_p95_ms else ""
         ),
     ),
-    details=lambda _: (),
     name=lambda point: time_text.iso(point.at_ms),
 )
 

@@ -1,4 +1,4 @@
-"""The `anvilmq schedule history`, `repair` and `mark-done` commands."""
+"""The `anvilmq schedule history`, `repair`, `mark-done` and `backfill` commands."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Annotated, TypedDict, Unpack
 from anvilmq_cli import exits
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
-from anvilmq_cli.input import times
-from anvilmq_cli.input.options import argument, option
+from anvilmq_cli.input import times, values
+from anvilmq_cli.input.options import Yes, option
+from anvilmq_cli.schedules.commands import Name
 
-Name = Annotated[str, argument("NAME", "Schedule name.")]
 End = Annotated[
     str | None, option("--to TIME", "End of the range, which is excluded. Defaults to now.")
 ]
@@ -92,7 +92,7 @@ async def repair(
             "next regular run is due. So is one that waits in a queue that the schedule has left.",
         ),
     ] = False,
-    yes: Annotated[bool, option("-y --yes", "Do not ask for confirmation.")] = False,
+    yes: Yes = False,
     **flags: Unpack[RepairFlags],
 ) -> None:
     """Run a schedule's failed run times again, oldest first and one at a time.
@@ -140,7 +140,7 @@ async def mark_done(
         str | None, option("--note TEXT", "Explanation to show in the history, up to 200 bytes.")
     ] = None,
     dry_run: Annotated[bool, option("--dry-run", "List the ticks without marking them.")] = False,
-    yes: Annotated[bool, option("-y --yes", "Do not ask for confirmation.")] = False,
+    yes: Yes = False,
 ) -> None:
     """Mark a schedule's past run times as done, without running them.
 
@@ -162,12 +162,62 @@ async def mark_done(
     )
 
 
-def _only(flag: str, values: list[str]) -> str:
+def _only(flag: str, texts: list[str]) -> str:
     """Reject a repeated bound, because using the last one would silently drop a range."""
-    if len(values) > 1:
+    if len(texts) > 1:
         raise exits.UsageError(flag, "cannot be repeated; use one command for each range")
-    return values[0]
+    return texts[0]
 
 
 def _split(lists: list[str] | None) -> list[str]:
     return [word.strip() for words in lists or () for word in words.split(",")]
+
+
+async def backfill(
+    cli: Cli,
+    name: Name,
+    *,
+    start: Annotated[str, option("--from TIME", _FROM_HELP)],
+    end: End = None,
+    parallel: Annotated[
+        int,
+        option(
+            "--parallel N",
+            "Number of runs to have in progress at a time, up to 100.",
+            min=1,
+            max=100,
+        ),
+    ] = 1,
+    run_key: Annotated[
+        str | None,
+        option(
+            "--run-key KEY",
+            "Use a new key to repeat runs that were already backfilled in the last 24 hours.",
+        ),
+    ] = None,
+    dry_run: Annotated[
+        bool, option("--dry-run", "List the scheduled times without starting any runs.")
+    ] = False,
+    yes: Yes = False,
+) -> int:
+    """Run a schedule for each of its scheduled times in a past range.
+
+    Shows the number of runs, starts them oldest first with their original scheduled times, and
+    waits for them. The exit code is 1 if any run fails or is cancelled. Interrupting the command
+    stops new runs from starting, and repeating it within 24 hours resumes the backfill.
+
+    \b
+    anvilmq schedule backfill nightly-report --from 2026-03-01 --to 2026-04-01 --parallel 2
+    """
+    from anvilmq_cli.schedules import schedule_backfill
+
+    return await schedule_backfill.run(
+        cli,
+        name,
+        times.parse("--from", start, cli.now_ms()),
+        None if end is None else times.parse("--to", end, cli.now_ms()),
+        parallel=parallel,
+        run_key=values.key("--run-key", run_key),
+        dry_run=dry_run,
+        ask=not yes,
+    )

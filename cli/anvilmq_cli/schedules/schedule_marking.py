@@ -52,9 +52,7 @@ async def _mark(
     first_request = pb.MarkTicksDoneRequest(dry_run=ask)
     first_request.MergeFrom(request)
     response = await admin.mark_ticks_done(first_request)
-    listing = cli.printer.listing(tick_view(response.time_zone))
-    listing.add(response.ticks)
-    listing.end("")
+    cli.printer.many(response.ticks, tick_view(response.time_zone))
     if request.dry_run or not ask or not response.marked_count:
         return response
     question = f"Mark {format_count(response.marked_count)} of {request.name} as done?"

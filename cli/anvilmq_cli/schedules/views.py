@@ -72,7 +72,6 @@ def outcomes(now_ms: int) -> View[pb.UpsertSchedulerResponse]:
                 lambda response: time_text.relative(response.scheduler.next_tick_at_ms, now_ms),
             ),
         ),
-        details=lambda response: details(response.scheduler, now_ms),
         name=lambda response: response.scheduler.name,
     )
 
@@ -148,7 +147,7 @@ def details(scheduler: pb.Scheduler, now_ms: int, slot_wait: str = "") -> list[t
         ("Job", spec.job.name),
         ("Template", spec.flow.template),
         ("Policy", job_views.policy_text(spec.job.policy)),
-        ("Labels", ",".join(f"{key}={value}" for key, value in sorted(spec.job.labels.items()))),
+        ("Labels", job_views.pairs_text(spec.job.labels)),
         ("Data", job_views.payload_text(spec.job.data, spec.job.content_type)),
         ("Owner", proto_values.owner_text(scheduler)),
         ("Created", time_text.relative(scheduler.created_at_ms, now_ms)),

@@ -11,6 +11,7 @@ from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input import times, values
 from anvilmq_cli.input.options import option
+from anvilmq_cli.workers.commands import Http
 from anvilmq_common.platforms import require_posix
 
 _LEVELS = ("debug", "info", "warning", "error")
@@ -83,10 +84,7 @@ def run(
             envvar="ANVILMQ_GRACE",
         ),
     ] = None,
-    http: Annotated[
-        str | None,
-        option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081."),
-    ] = None,
+    http: Http = None,
     **flags: Unpack[CeleryFlags],
 ) -> int:
     """Run the tasks of a Celery app.

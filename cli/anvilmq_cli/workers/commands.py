@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import signal
+import sys
 from typing import TYPE_CHECKING, Annotated, Literal, Unpack
 
 from anvilmq.tooling import time_text
@@ -9,7 +11,7 @@ from anvilmq_cli import exits
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
-from anvilmq_cli.input import values
+from anvilmq_cli.input import times, values
 from anvilmq_cli.input.options import argument, option
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column
@@ -18,6 +20,24 @@ if TYPE_CHECKING:
     from anvilmq_proto.v1.worker_service_pb2 import Worker
 
 Target = Annotated[str, argument("MODULE:APP", "Import path of the app, such as shop.jobs:app.")]
+Http = Annotated[
+    str | None,
+    option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081."),
+]
+Grace = Annotated[
+    str | None,
+    option(
+        "--grace DURATION", "Time allowed for graceful shutdown. Defaults to ANVILMQ_GRACE or 25s."
+    ),
+]
+WorkerName = Annotated[str | None, option("--name NAME", "Name to display in `worker list`.")]
+LogFormat = Annotated[
+    Literal["auto", "text", "json"] | None,
+    option(
+        "--log-format FORMAT",
+        "text, json, or auto for text on a terminal. Defaults to the app's setting, or to auto.",
+    ),
+]
 
 
 def run(
@@ -45,18 +65,9 @@ def run(
             min=0,
         ),
     ] = None,
-    grace: Annotated[
-        str | None,
-        option(
-            "--grace DURATION",
-            "Time allowed for graceful shutdown. Defaults to ANVILMQ_GRACE or 25s.",
-        ),
-    ] = None,
-    http: Annotated[
-        str | None,
-        option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081."),
-    ] = None,
-    name: Annotated[str | None, option("--name NAME", "Name to display in `worker list`.")] = None,
+    grace: Grace = None,
+    http: Http = None,
+    name: WorkerName = None,
     isolation: Annotated[
         Literal["none", "process"],
         option(
@@ -89,13 +100,7 @@ def run(
             "debug, info, warning or error. Defaults to the app's setting, or to info.",
         ),
     ] = None,
-    log_format: Annotated[
-        Literal["auto", "text", "json"] | None,
-        option(
-            "--log-format FORMAT",
-            "text, json, or auto for text on a terminal. Defaults to the app's setting, or to auto.",
-        ),
-    ] = None,
+    log_format: LogFormat = None,
 ) -> int:
     """Run a worker for an app.
 
@@ -108,25 +113,43 @@ def run(
     of the grace period (at most 5 seconds), it cancels the remaining handlers so that they can
     clean up. Unfinished jobs then return to the queue. A second signal returns them immediately.
     """
-    from anvilmq_cli.workers import startup
+    from anvilmq._worker.recycling import parse_memory
+    from anvilmq.worker import find_strange_queues
+    from anvilmq_cli.workers import startup, worker_logs
 
     pools = {queue: _slots(text) for queue, text in values.pairs("--pool", pool).items()}
-    return startup.run_worker(
+    served = values.split_list("--queues", queues) if queues else []
+    # In a container this is PID 1, which ignores SIGTERM unless it has a handler. Install one now
+    # so that a pod deleted during a slow import still exits. `Worker.run` replaces it.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(exits.SUCCESS))
+    if grace is not None:
+        times.duration_ms("--grace", grace)
+    try:
+        max_bytes = None if max_memory is None else parse_memory(max_memory)
+    except ValueError as error:
+        raise exits.UsageError("--max-memory", str(error)) from error
+    with worker_logs.configured(cli.terminal.stderr, log_level, log_format):
+        app = startup.load_app(target)
+    idle, message = find_strange_queues(app.registry, [*served, *pools], target)
+    if idle:  # If only some queues lack handlers, the worker logs a warning instead.
+        raise exits.UsageError("--queues", message)
+    startup.connect(app, cli.resolve_connection())
+    return startup.serve(
         cli,
+        app,
         target,
-        queues=values.split_list("--queues", queues) if queues else None,
+        queues=served or list(dict.fromkeys(job.queue for job in app.registry)),
         concurrency=concurrency,
         pools=pools,
         prefetch=prefetch,
+        name=name or "",
         grace=grace,
         http=http,
-        name=name or "",
         isolation=isolation,
+        import_path=target,
         max_jobs=max_jobs,
-        max_memory=max_memory,
+        max_memory=max_bytes,
         max_hung=max_hung,
-        log_level=log_level,
-        log_format=log_format,
     )
 
 
@@ -203,6 +226,5 @@ def _view(now_ms: int) -> View[Worker]:
                 wide=True,
             ),
         ),
-        details=lambda _: [],
         name=lambda worker: worker.identity.worker_id,
     )

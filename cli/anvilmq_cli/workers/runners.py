@@ -11,6 +11,7 @@ from anvilmq_cli import exits
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input import files, times, values
 from anvilmq_cli.input.options import argument, option
+from anvilmq_cli.workers.commands import Grace, Http, WorkerName
 from anvilmq_common.platforms import require_posix
 
 if TYPE_CHECKING:
@@ -34,18 +35,9 @@ class WorkerFlags(TypedDict):
         int | None,
         option("--concurrency N", "Maximum number of jobs to run at once. Defaults to 8.", min=1),
     ]
-    grace: Annotated[
-        str | None,
-        option(
-            "--grace DURATION",
-            "Time allowed for graceful shutdown. Defaults to ANVILMQ_GRACE or 25s.",
-        ),
-    ]
-    http: Annotated[
-        str | None,
-        option("--http HOST:PORT", "Address for /healthz, /readyz and /metrics, such as :8081."),
-    ]
-    name: Annotated[str | None, option("--name NAME", "Name to display in `worker list`.")]
+    grace: Grace
+    http: Http
+    name: WorkerName
     log_format: Annotated[
         Literal["auto", "text", "json"] | None,
         option(

@@ -3,80 +3,21 @@
 from __future__ import annotations
 
 import importlib
-import signal
 import sys
 import traceback
-from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from anvilmq._producer.client import Client
-from anvilmq._worker.recycling import parse_memory
 from anvilmq.app import Anvil
-from anvilmq.jobs import Isolation
-from anvilmq.worker import Worker, find_strange_queues
+from anvilmq.worker import Worker
 from anvilmq_cli import exits
-from anvilmq_cli.input import times
-from anvilmq_cli.workers import worker_logs
 
 if TYPE_CHECKING:
     from types import ModuleType
 
     from anvilmq_cli.connections import Connection
     from anvilmq_cli.context import Cli
-
-
-def run_worker(
-    cli: Cli,
-    target: str,
-    *,
-    queues: Sequence[str] | None,
-    concurrency: int,
-    pools: Mapping[str, int],
-    prefetch: int | None,
-    grace: str | None,
-    http: str | None,
-    name: str,
-    isolation: Isolation,
-    max_jobs: int | None,
-    max_memory: str | None,
-    max_hung: int,
-    log_level: worker_logs.LogLevel | None,
-    log_format: worker_logs.LogFormat | None,
-) -> int:
-    """Run a worker until it is stopped, and return the exit code."""
-    # In a container this is PID 1, which ignores SIGTERM unless it has a handler. Install one now
-    # so that a pod deleted during a slow import still exits. `Worker.run` replaces it.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(exits.SUCCESS))
-    if grace is not None:
-        times.duration_ms("--grace", grace)
-    try:
-        max_bytes = None if max_memory is None else parse_memory(max_memory)
-    except ValueError as error:
-        raise exits.UsageError("--max-memory", str(error)) from error
-    with worker_logs.configured(cli.terminal.stderr, log_level, log_format):
-        app = load_app(target)
-    idle, message = find_strange_queues(app.registry, [*(queues or ()), *pools], target)
-    if idle:  # If only some queues lack handlers, the worker logs a warning instead.
-        raise exits.UsageError("--queues", message)
-    connect(app, cli.resolve_connection())
-    return serve(
-        cli,
-        app,
-        target,
-        queues=queues or list(dict.fromkeys(job.queue for job in app.registry)),
-        concurrency=concurrency,
-        pools=pools,
-        prefetch=prefetch,
-        name=name,
-        grace=grace,
-        http=http,
-        isolation=isolation,
-        import_path=target,
-        max_jobs=max_jobs,
-        max_memory=max_bytes,
-        max_hung=max_hung,
-    )
 
 
 def serve(cli: Cli, app: Anvil, description: str, **options: Any) -> int:

@@ -1,6 +1,4 @@
-"""Finds the pod that ran a job, and its workspace. A WorkerPool's runner records them in the job's
-progress.
-"""
+"""Finds the pod that ran a job. A WorkerPool's runner records it in the job's progress."""
 
 from __future__ import annotations
 
@@ -15,16 +13,6 @@ POD_KEY: Final = "anvilmq.io/pod"
 
 class _Progress(msgspec.Struct):
     pod: str = msgspec.field(name=POD_KEY)
-
-
-def workspace_owner(progress_json: str, flow_id: str) -> str:
-    """Return the ID of the flow or nested run whose workspace the job has used, or an empty
-    string.
-    """
-    use = parse_use(progress_json)
-    if use is None:
-        return ""
-    return use.scope or flow_id
 
 
 def pod_name(progress_json: str) -> str:

@@ -13,7 +13,6 @@ from anvilmq_proto.v1.job_service_pb2 import RedriveJobRequest, RetryJobRequest
 
 COMPLETED: Final = "completed"
 LATER_STEPS: Final = "later_steps"
-FAILED_CHILD: Final = "failed_child"
 
 Request = TypeVar("Request", bound=RetryJobRequest | RetryFlowRequest | RedriveJobRequest)
 Response = TypeVar("Response")

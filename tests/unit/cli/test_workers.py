@@ -12,7 +12,7 @@ import pytest
 from anvilmq.app import Anvil
 from anvilmq_cli.connections import Connection
 from anvilmq_cli.exits import CommandExit, UsageError
-from anvilmq_cli.workers import startup
+from anvilmq_cli.workers import startup, worker_logs
 from anvilmq_cli.workers.commands import _view
 from anvilmq_proto.v1 import worker_service_pb2 as workers
 from tests.unit.cli.broker import NOW_MS
@@ -145,7 +145,7 @@ class RecordingWorker:
 def test_options_are_passed_to_the_worker(shell, monkeypatch, directory):
     (directory / "shop_jobs.py").write_text(APP)
     monkeypatch.setattr(startup, "Worker", RecordingWorker)
-    monkeypatch.setattr(startup.worker_logs, "configured", lambda *_: contextlib.nullcontext())
+    monkeypatch.setattr(worker_logs, "configured", lambda *_: contextlib.nullcontext())
     flags = "--queues a,pdf --pool pdf=2 --concurrency 3 --prefetch 0 --grace 10s --http :8081 --name blue"
     assert shell.run("worker", "run", "shop_jobs:broker", *flags.split()).code == 0
     arguments = RecordingWorker.arguments
@@ -171,7 +171,7 @@ def test_options_are_passed_to_the_worker(shell, monkeypatch, directory):
 def test_at_least_one_queue_must_have_a_handler(shell, monkeypatch, directory):
     (directory / "shop_jobs.py").write_text(APP)
     monkeypatch.setattr(startup, "Worker", RecordingWorker)
-    monkeypatch.setattr(startup.worker_logs, "configured", lambda *_: contextlib.nullcontext())
+    monkeypatch.setattr(worker_logs, "configured", lambda *_: contextlib.nullcontext())
     RecordingWorker.arguments = {}
     result = shell.run("worker", "run", "shop_jobs:broker", "--queues", "imags", "--pool", "pdf=1")
     assert result.code == 2
