@@ -465,12 +465,10 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         for name, value in (("queues", queues), ("kinds", kinds)):
             if isinstance(value, str):
                 raise TypeError(f"{name} must be a list. Use {name}=[{value!r}]")
-        try:
+        with option_values.naming("kinds"):
             kind_values: list[Any] = list(
                 map(option_values.one_of(event_service_pb2.EventKind), kinds)
             )
-        except ValueError as error:
-            raise option_values.option_error("kinds", error) from error
         request = event_service_pb2.WatchEventsRequest(
             queues=queues,
             kinds=kind_values,

@@ -157,9 +157,6 @@ def _decode(app: App, steps: list[pb.StepData]) -> dict[str, Any]:
     values: dict[str, Any] = {}
     for step in steps:
         with contextlib.suppress(errors.PayloadInvalid):
-            values |= (
-                {}
-                if step.omitted
-                else {step.step: _codec.decode(step.data, step.content_type, object, app.codec)}
-            )
+            if not step.omitted:
+                values[step.step] = _codec.decode(step.data, step.content_type, object, app.codec)
     return values

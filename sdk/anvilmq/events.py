@@ -16,6 +16,7 @@ import msgspec
 from anvilmq import _codec, errors
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import App
+from anvilmq._transport import threads
 from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq.admin import CALL_S, Admin
 from anvilmq.handles import MATCHED_BY, MatchedBy, State, state_of
@@ -142,12 +143,10 @@ class EventStream:
         raise StopIteration
 
     def _receive_sync(self) -> None:
-        try:
-            forbid_on_loop("events")
-        except RuntimeError:
+        if threads.running_loop() is not None:
             raise RuntimeError(
                 "this would block the running event loop. Use `async with` and `async for`."
-            ) from None
+            )
         self._accept(self._client.run(self._receive).result())
 
     async def _receive(self, client: Client) -> pb.WatchEventsResponse | None:

@@ -194,10 +194,8 @@ def update_request(queue: str, group_id: str, settings: Mapping[str, Any]) -> pb
             raise TypeError(
                 f"unknown group setting {name!r}. Valid settings are {', '.join(_CONVERTERS)}."
             )
-        try:
+        with option_values.naming(name):
             request.MergeFrom(pb.UpdateGroupRequest(**{name: _CONVERTERS[name](value)}))
-        except (TypeError, ValueError) as error:
-            raise option_values.option_error(name, error) from error
     return request
 
 

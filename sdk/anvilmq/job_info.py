@@ -287,11 +287,9 @@ async def list_jobs(
     `ref_of` supplies each job's payload and result types.
     """
     check_options(options, ListOptions)
-    try:
+    with option_values.naming("limit"):
         limit = options.get("limit", _DEFAULT_LIMIT)
         limit = None if limit is None else option_values.at_least_one(limit)
-    except (TypeError, ValueError) as error:
-        raise option_values.option_error("limit", error) from error
     request = ListJobsRequest(
         filter=job_filter(queue, options),
         oldest_first=options.get("oldest_first", False),
@@ -381,10 +379,8 @@ def job_filter(queue: str, options: Mapping[str, Any]) -> JobFilter:
     message = JobFilter(queue=queue)
     for option in sorted(options.keys() & _FILTER_FIELDS.keys()):
         field, convert = _FILTER_FIELDS[option]
-        try:
+        with option_values.naming(option):
             condition = JobFilter(**{field: convert(options[option])})
-        except (TypeError, ValueError) as error:
-            raise option_values.option_error(option, error) from error
         if not condition.ListFields():
             raise ValueError(f"{option}: must not be empty")
         message.MergeFrom(condition)

@@ -88,10 +88,8 @@ def to_message(settings: Mapping[str, Any]) -> pb.QueueConfig:
                 f"unknown queue setting {name!r}. Valid settings are {', '.join(_CONVERTERS)}."
             )
         field = "ordering_delay_ms" if name == "ordering_delay" else name
-        try:
+        with option_values.naming(name):
             config.MergeFrom(pb.QueueConfig(**{field: _CONVERTERS[name](value)}))
-        except (TypeError, ValueError) as error:
-            raise option_values.option_error(name, error) from error
     return config
 
 

@@ -422,10 +422,8 @@ async def backfill(
     _check_date("start", start)
     if end is not None:
         _check_date("end", end)
-    try:
+    with option_values.naming("parallel"):
         parallel = option_values.integer(options.get("parallel", 1))
-    except (TypeError, ValueError) as error:
-        raise option_values.option_error("parallel", error) from error
     runner = backfilling.Backfill(name, parallel, options.get("run_key") or "")
     response = await client.call(pb.GetSchedulerResponse, pb.GetSchedulerRequest(name=name))
     scheduler = response.scheduler
@@ -448,10 +446,8 @@ async def ticks(
     """Fetch a scheduler's latest ticks in a range."""
     _check_known(options, TickOptions)
     outcomes = tick_history.to_outcomes(_to_names("outcomes", options.get("outcomes", ())))
-    try:
+    with option_values.naming("limit"):
         limit = option_values.at_least_one(options.get("limit", _PAGE_SIZE))
-    except (TypeError, ValueError) as error:
-        raise option_values.option_error("limit", error) from error
     from_ms, to_ms = await _to_period(client, name, start, end)
     request = pb.ListTicksRequest(name=name, from_at_ms=from_ms, to_at_ms=to_ms, outcomes=outcomes)
     records = []
@@ -592,17 +588,13 @@ def build_schedule(options: TimingOptions) -> pb.Schedule:
         raise TypeError(f"set only one of cron and every, got {cron=} and {every=}")
     message = pb.Schedule()
     _write(message, options, _TIMING_FIELDS)
-    try:
+    with option_values.naming("cron"):
         if cron is not None:
             message.cron, *extra_crons = _to_expressions(cron)
             message.extra_crons.extend(extra_crons)
-    except (TypeError, ValueError) as error:
-        raise option_values.option_error("cron", error) from error
-    try:
+    with option_values.naming("exclude_dates"):
         if (excluded := options.get("exclude_dates")) is not None:
             message.exclude_dates.extend(_to_excluded_dates(excluded))
-    except (TypeError, ValueError) as error:
-        raise option_values.option_error("exclude_dates", error) from error
     return message
 
 
@@ -646,7 +638,7 @@ def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Schedul
         queue=spec.job.queue,
         job_name=spec.job.name,
         cron=schedule.cron,
-        every=timedelta(milliseconds=schedule.every_ms) if schedule.every_ms else None,
+        every=timedelta(milliseconds=schedule.every_ms) or None,
         offset=timedelta(milliseconds=schedule.offset_ms),
         time_zone=schedule.time_zone,
         start=proto_values.to_datetime(schedule.start_at_ms),
@@ -656,12 +648,8 @@ def read(message: pb.Scheduler, outcome: UpsertOutcome | None = None) -> Schedul
         concurrency_policy=proto_values.enum_name(pb.ConcurrencyPolicy, spec.concurrency_policy),
         catch_up=proto_values.enum_name(pb.CatchUpPolicy, spec.catch_up),
         max_catch_up_runs=spec.max_catch_up_runs,
-        starting_deadline=timedelta(milliseconds=spec.starting_deadline_ms)
-        if spec.starting_deadline_ms
-        else None,
-        overdue_after=timedelta(milliseconds=spec.overdue_after_ms)
-        if spec.overdue_after_ms
-        else None,
+        starting_deadline=timedelta(milliseconds=spec.starting_deadline_ms) or None,
+        overdue_after=timedelta(milliseconds=spec.overdue_after_ms) or None,
         latest_waits=spec.latest_waits,
         overdue_at=proto_values.to_datetime(message.health.overdue_at_ms),
         repair=repairing.read(message.health.repair),
@@ -705,10 +693,8 @@ def _check_known(options: Mapping[str, Any], kind: Any) -> None:
 def _write(message: Any, options: Mapping[str, Any], fields: Mapping[str, _Field]) -> None:
     for option, (field, convert) in fields.items():
         if (value := options.get(option)) is not None:
-            try:
+            with option_values.naming(option):
                 setattr(message, field, convert(value))
-            except (TypeError, ValueError) as error:
-                raise option_values.option_error(option, error) from error
 
 
 _Field = tuple[str, Callable[[Any], Any]]

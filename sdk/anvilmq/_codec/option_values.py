@@ -1,11 +1,12 @@
-"""Validators for option values. They raise TypeError or ValueError, and `option_error` adds the
-option's name.
+"""Validators for option values. They raise TypeError or ValueError, and `naming` adds the option's
+name.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
@@ -92,6 +93,15 @@ def option_error(option: str, error: TypeError | ValueError) -> TypeError | Valu
     """
     kind = TypeError if isinstance(error, TypeError) else ValueError
     return kind(f"{option}: {error}")
+
+
+@contextmanager
+def naming(option: str) -> Iterator[None]:
+    """Report a TypeError or a ValueError in the block as an error of this option."""
+    try:
+        yield
+    except (TypeError, ValueError) as error:
+        raise option_error(option, error) from error
 
 
 def storable_text(value: str, max_bytes: int) -> str:

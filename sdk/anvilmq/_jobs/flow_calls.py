@@ -122,11 +122,6 @@ async def run_template(
     return await get_job(client, response.flow_id), already_existed
 
 
-def put_tree(root: types_pb2.FlowNode, spec: Spec[Any]) -> None:
-    """Fill in the root of a request with a tree."""
-    _put(root, spec)
-
-
 def put_failure_policies(children: Iterable[types_pb2.FlowNode]) -> None:
     """Replace the broker's default policy with the SDK's, in these nodes and their descendants.
 
@@ -202,7 +197,8 @@ def call_under(lease: types_pb2.Lease, callees: Mapping[str, Spec[Any]]) -> pb.A
 # Nodes are filled in place. Building the tree bottom-up would copy each payload once per level.
 
 
-def _put(node: types_pb2.FlowNode, spec: Spec[Any]) -> None:
+def put_tree(node: types_pb2.FlowNode, spec: Spec[Any]) -> None:
+    """Fill in a node of a request with a job and its descendants."""
     job = node.job
     job.MergeFromString(spec.job.spec)
     job.data = spec.job.data
@@ -223,7 +219,7 @@ def _put_children(
     for key, spec in children.items():
         node = target.add()
         node.key = key
-        _put(node, spec)
+        put_tree(node, spec)
 
 
 def _ensure_key(root: types_pb2.FlowNode) -> bool:

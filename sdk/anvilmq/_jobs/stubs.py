@@ -169,10 +169,8 @@ def _to_delivery_fields(attributes: dict[str, Any]) -> dict[str, Any]:
             fields[f"{tick}_date"] = day.strftime("%Y-%m-%d")
     for name in ("tick_at", "previous_tick_at", "created_at"):
         if (value := fields.pop(name, None)) is not None:
-            try:
+            with option_values.naming(name):
                 fields[f"{name}_ms"] = option_values.instant_ms(value)
-            except (TypeError, ValueError) as error:
-                raise option_values.option_error(name, error) from error
     return fields
 
 

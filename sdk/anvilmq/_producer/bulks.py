@@ -14,16 +14,11 @@ from typing import Final, TypeVar
 from anvilmq import errors
 from anvilmq._producer.bulk_stream import BulkStream
 from anvilmq._producer.entries import BatchResponse, EncodedJob, put_jobs
-from anvilmq._transport import Transport, method, retry
+from anvilmq._transport import Transport, method_returning, retry
 from anvilmq._transport.clock import Clock
 from anvilmq_proto.v1 import job_service_pb2
 
-ADD_BULK: Final = method(
-    "JobService",
-    "AddJobBulk",
-    job_service_pb2.AddJobBulkRequest,
-    job_service_pb2.AddJobBulkResponse,
-)
+ADD_BULK: Final = method_returning(job_service_pb2.AddJobBulkResponse)
 BATCH_JOBS: Final = 1_000
 BATCH_BYTES: Final = 8 << 20
 """Half of the broker's limit, because sizes are estimates and a single job can be large."""

@@ -9,16 +9,11 @@ import msgspec
 from google.protobuf.internal.containers import RepeatedCompositeFieldContainer
 
 from anvilmq import errors
-from anvilmq._transport import method, waiters
+from anvilmq._transport import method_returning, waiters
 from anvilmq._transport.restarts import Caller
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
-ADD_STREAM: Final = method(
-    "JobService",
-    "AddJobStream",
-    job_service_pb2.AddJobStreamRequest,
-    job_service_pb2.AddJobStreamResponse,
-)
+ADD_STREAM: Final = method_returning(job_service_pb2.AddJobStreamResponse)
 
 BatchResponse = job_service_pb2.AddJobStreamResponse | job_service_pb2.AddJobBulkResponse
 

@@ -29,35 +29,17 @@ class Method(msgspec.Struct, Generic[Req, Resp], frozen=True):
     server_streaming: bool
 
 
-def method(service: str, name: str, request: type[Req], response: type[Resp]) -> Method[Req, Resp]:
-    """Look up an RPC in the protobuf descriptors.
-
-    Raises:
-        KeyError: The service or method does not exist.
-        TypeError: The RPC uses different message types.
-    """
-    descriptor = request.DESCRIPTOR.file.services_by_name[service].methods_by_name[name]
-    if (
-        descriptor.input_type is not request.DESCRIPTOR
-        or descriptor.output_type is not response.DESCRIPTOR
-    ):
-        raise TypeError(
-            f"{service}.{name} takes {descriptor.input_type.name} and returns {descriptor.output_type.name}"
-        )
-    return Method(
-        path=f"/{descriptor.containing_service.full_name}/{name}",
-        request=request,
-        response=response,
-        client_streaming=descriptor.client_streaming,
-        server_streaming=descriptor.server_streaming,
-    )
-
-
 def method_returning(response: type[Resp]) -> Method[Any, Resp]:
     """Look up an RPC by its response type. Every RPC has its own, named after the RPC."""
     (service,) = response.DESCRIPTOR.file.services_by_name.values()
     rpc: Any = service.methods_by_name[response.DESCRIPTOR.name.removesuffix("Response")]
-    return method(service.name, rpc.name, GetMessageClass(rpc.input_type), response)
+    return Method(
+        path=f"/{service.full_name}/{rpc.name}",
+        request=GetMessageClass(rpc.input_type),
+        response=response,
+        client_streaming=rpc.client_streaming,
+        server_streaming=rpc.server_streaming,
+    )
 
 
 class Transport(Protocol):

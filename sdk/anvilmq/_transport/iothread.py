@@ -245,13 +245,10 @@ def forbid_on_loop(name: str) -> None:
     """Raise RuntimeError if the blocking version of the method `name` is called inside an event
     loop.
     """
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return
-    raise RuntimeError(
-        f"{name}_sync() blocks the running event loop. Use `await {name}()` instead."
-    )
+    if threads.running_loop() is not None:
+        raise RuntimeError(
+            f"{name}_sync() blocks the running event loop. Use `await {name}()` instead."
+        )
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:

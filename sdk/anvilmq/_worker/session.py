@@ -15,7 +15,14 @@ import msgspec
 
 from anvilmq import errors
 from anvilmq._jobs.attempts import Attempt, AttemptResult, Cause
-from anvilmq._transport import NetworkTransport, Transport, failures, method, retry, waiters
+from anvilmq._transport import (
+    NetworkTransport,
+    Transport,
+    failures,
+    method_returning,
+    retry,
+    waiters,
+)
 from anvilmq._transport.clock import Timer
 from anvilmq._transport.iothread import Io, Reply
 from anvilmq._transport.silence import SilenceWatch
@@ -34,7 +41,7 @@ from anvilmq_proto.v1 import worker_service_pb2 as wire
 
 _log = logging.getLogger("anvilmq.session")
 
-WORK: Final = method("WorkerService", "Work", wire.WorkRequest, wire.WorkResponse)
+WORK: Final = method_returning(wire.WorkResponse)
 
 OPEN_TIMEOUT_S: Final = 10.0
 """Time allowed for the broker to accept a new session. It doubles while the broker is too slow."""

@@ -131,8 +131,7 @@ def _broadcast(
 
 def _is_reached(worker: workers.Worker, patterns: Sequence[str]) -> bool:
     queues = [queue for pool in worker.pools for queue in pool.queues]
-    is_covered = all(any(fnmatchcase(queue, pattern) for pattern in patterns) for queue in queues)
-    return is_covered and not worker.identity.sdk_version.startswith("0.3.")
+    return all(any(fnmatchcase(queue, pattern) for pattern in patterns) for queue in queues)
 
 
 def stored_state(backend: Any, task_id: str) -> str:

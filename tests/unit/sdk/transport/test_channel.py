@@ -22,21 +22,16 @@ from grpc_status import rpc_status
 
 from anvilmq import errors
 from anvilmq._producer.entries import ADD_STREAM
-from anvilmq._transport import base, method, selection
+from anvilmq._transport import base, method_returning, selection
 from anvilmq._transport.channel import Channel, _read_failure, is_local
 from anvilmq._transport.settings import read_settings
 from anvilmq_cli.output.messages import describe_error
-from anvilmq_proto.v1 import event_service_pb2, job_service_pb2
+from anvilmq_proto.v1 import event_service_pb2
 from anvilmq_proto.v1 import job_service_pb2 as wire
 from tests.support import certificates, server_info
 
-GET = method("JobService", "GetJob", wire.GetJobRequest, wire.GetJobResponse)
-WATCH = method(
-    "EventService",
-    "WatchEvents",
-    event_service_pb2.WatchEventsRequest,
-    event_service_pb2.WatchEventsResponse,
-)
+GET = method_returning(wire.GetJobResponse)
+WATCH = method_returning(event_service_pb2.WatchEventsResponse)
 
 Context = Any
 Get = Callable[[wire.GetJobRequest, Context], Awaitable[wire.GetJobResponse]]
@@ -666,7 +661,3 @@ def test_method_lookup_uses_the_descriptors() -> None:
         True,
     )
     assert (GET.client_streaming, GET.server_streaming) == (False, False)
-    with pytest.raises(KeyError):
-        method("JobService", "Nothing", wire.GetJobRequest, wire.GetJobResponse)
-    with pytest.raises(TypeError, match="GetJob takes GetJobRequest"):
-        method("JobService", "GetJob", job_service_pb2.AddJobRequest, wire.GetJobResponse)
