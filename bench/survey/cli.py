@@ -29,6 +29,7 @@ _QUERIES: Final = [
     "job list --name missing",
     "job list --label region=missing",
     "job list --search missing",
+    "job list --search 48213770",
     "job list --search missing --in-contents",
     "job list --error missing",
     "job list --custom-id missing",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
@@ -30,11 +31,13 @@ async def apply(
     upsert: Callable[[Admin, T], Awaitable[M]],
     *,
     dry_run: bool,
+    at_once: int = 1,
 ) -> int:
     """Upsert each definition and return the exit code for the first one that the broker rejects.
 
     Nothing is sent if any entry is invalid. `dry_run` only adds a note, so `upsert` must set it on
-    the request.
+    the request. Definitions that cannot depend on each other may be sent `at_once`, so that they
+    share their round trips and commits.
     """
     valid: list[tuple[Entry[T], T]] = []
     for entry in entries:
@@ -52,16 +55,14 @@ async def apply(
     applied: list[M] = []
     async with cli.admin() as admin:
         try:
-            for entry, definition in valid:
-                try:
-                    applied.append(await upsert(admin, definition))
-                except errors.Unavailable:
-                    raise
-                except errors.CallError as error:
-                    cli.terminal.error(
-                        f"error: {entry.where}: {entry.explain(describe_error(error))}"
-                    )
-                    failures.append(error)
+            for first in range(0, len(valid), at_once):
+                batch = valid[first : first + at_once]
+                calls = [upsert(admin, definition) for _, definition in batch]
+                outcomes = await asyncio.gather(*calls, return_exceptions=True)
+                applied += [one for one in outcomes if not isinstance(one, BaseException)]
+                for (entry, _), outcome in zip(batch, outcomes, strict=True):
+                    if isinstance(outcome, BaseException):
+                        failures.append(_report_rejection(cli, entry, outcome))
         finally:
             # An empty table is omitted because the errors already explain it.
             if applied or not cli.printer.format.is_table:
@@ -69,3 +70,11 @@ async def apply(
     if dry_run:
         cli.terminal.note("dry run: nothing was changed")
     return exits.for_error(failures[0]) if failures else exits.SUCCESS
+
+
+def _report_rejection(cli: Cli, entry: Entry[T], error: BaseException) -> errors.CallError:
+    """Print the broker's reason for rejecting an entry, and raise any other error."""
+    if isinstance(error, errors.Unavailable) or not isinstance(error, errors.CallError):
+        raise error
+    cli.terminal.error(f"error: {entry.where}: {entry.explain(describe_error(error))}")
+    return error

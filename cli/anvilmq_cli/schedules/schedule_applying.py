@@ -29,6 +29,7 @@ _DEFINITION_ERRORS: Final = (
 )
 """Errors caused by the definition itself rather than by permissions or the connection."""
 _SHOWN_TIMES: Final = 3
+_AT_ONCE: Final = 32
 
 
 async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
@@ -53,9 +54,9 @@ async def apply(cli: Cli, files: list[str], *, dry_run: bool) -> int:
                     cli.terminal.note(f"warning: {scheduler.name}: {warning}")
         return response
 
-    return await applying.apply(
-        cli, _entries(cli, files), views.outcomes(cli.now_ms()), upsert, dry_run=dry_run
-    )
+    entries = _entries(cli, files)
+    view = views.outcomes(cli.now_ms())
+    return await applying.apply(cli, entries, view, upsert, dry_run=dry_run, at_once=_AT_ONCE)
 
 
 async def lint(cli: Cli, files: list[str], *, server: bool, strict: bool) -> int:

@@ -139,6 +139,29 @@ def test_outage_stops_apply_and_reports_what_succeeded(shell, broker):
     )
 
 
+def daily_schedules(count):
+    job = "jobTemplate: {queue: q, name: n}"
+    return "\n---\n".join(f"name: s{n}\nschedule: '@daily'\n{job}" for n in range(count))
+
+
+def test_apply_sends_schedules_together_and_reports_them_in_the_order_of_the_file(shell, broker):
+    answered_before_third = []
+    broker.before(
+        "UpsertScheduler", None, None, lambda: answered_before_third.append(len(sent(broker)))
+    )
+    result = shell.run("schedule apply - -o name", stdin=daily_schedules(70))
+    assert answered_before_third == [0]
+    assert result.out.split() == [f"s{n}" for n in range(70)]
+
+
+def test_outage_reports_each_stored_schedule_and_stops_the_later_batches(shell, broker):
+    broker.inject("UpsertScheduler", None, errors.Unavailable("connection refused"))
+    result = shell.run("schedule apply - -o name", stdin=daily_schedules(70))
+    assert result.code == 5
+    assert len(result.out.split()) == 31
+    assert set(result.out.split()) == set(shell.run("schedule list --all -o name").out.split())
+
+
 BASE = "name: a\njobTemplate: {queue: q, name: n}\n"
 INVALID: list[tuple[str, str]] = [
     ("- 1", "expected a mapping"),
