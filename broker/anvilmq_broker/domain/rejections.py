@@ -18,6 +18,11 @@ from anvilmq_broker.domain.messages.owners import Owner
 from anvilmq_broker.domain.state import State
 
 
+def invalid_field(field: str, problem: str) -> Rejection:
+    """A field of the request is invalid. The message starts with its path."""
+    return Rejection("INVALID_FIELD", f"{field}: {problem}", field)
+
+
 def job_not_found(ref: JobRef) -> Rejection:
     job_id = ids.encode(ref.created_ms, ref.number)
     return Rejection(

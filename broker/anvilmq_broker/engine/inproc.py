@@ -66,7 +66,6 @@ class InprocEngine:
         store: A store that has not been started. The engine starts and stops it.
         clock: The system clock or a manual clock.
         held: Whether the clock is manual. If so, use `advance` to move it.
-        durability: The level reported to clients: 1 for full, 2 for relaxed.
         file_tasks: Runs backups and compactions, if the store has a database file.
         renderer: Renders large templates in the background.
     """
@@ -77,7 +76,6 @@ class InprocEngine:
         clock: Clock | ManualClock,
         *,
         held: bool = False,
-        durability: int = 1,
         file_tasks: FileTasks | None = None,
         renderer: Renderer | None = None,
     ) -> None:
@@ -86,7 +84,6 @@ class InprocEngine:
         self._held = held
         self._file_tasks = file_tasks
         self._renderer = renderer
-        self._durability = durability
         self._hub: InprocHub | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._scheduled = False
@@ -103,9 +100,9 @@ class InprocEngine:
             os.urandom(8).hex(),
             self._clock.wall_ms(),
             self._store.schema_version,
-            self._durability,
-            os.urandom(32),
-            self._store.driver,
+            durability=1,
+            page_token_key=os.urandom(32),
+            store_driver=self._store.driver,
         )
         self._hub = InprocHub(link.encode(0, hello), self._wake)
         self._engine = Engine(
@@ -113,7 +110,6 @@ class InprocEngine:
             self._hub,
             self._clock,
             Telemetry(),
-            self._durability,
             file_tasks=self._file_tasks,
             renderer=self._renderer,
         )

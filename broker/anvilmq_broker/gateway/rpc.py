@@ -153,11 +153,8 @@ HANDLERS: Final[Mapping[str, Handler]] = {
 }
 """Handlers of the unary RPCs."""
 
-ADD_STREAM: Final = "/anvilmq.v1.JobService/AddJobStream"
 WORK: Final = "/anvilmq.v1.WorkerService/Work"
 WATCH_EVENTS: Final = "/anvilmq.v1.EventService/WatchEvents"
-STREAMS: Final = frozenset({ADD_STREAM, WORK, WATCH_EVENTS})
-"""The streaming RPCs."""
 
 _CHECKED_BY_ITEM: Final = frozenset(
     {

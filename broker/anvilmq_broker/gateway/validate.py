@@ -16,6 +16,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from anvilmq_broker.domain import ids, nesting
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.queues.names import QUEUE_NAME, QUEUE_NAME_RULE
 from anvilmq_broker.gateway import limits
 from anvilmq_broker.gateway.descriptors import is_repeated
@@ -183,13 +184,14 @@ def labels(entries: Mapping[str, str], field: str = "labels") -> dict[str, str]:
     return validated
 
 
-def job_id(text_: str, field: str = "job_id") -> tuple[int, int]:
-    """Decode a job ID into (created_ms, number). A malformed ID is rejected as JOB_NOT_FOUND."""
+def job_id(text_: str, field: str = "job_id") -> JobRef:
+    """Decode a job ID. A malformed ID is rejected as JOB_NOT_FOUND."""
     if not text_:
         raise required(field)
     if (decoded := ids.decode(text_)) is None:
         raise job_not_found(text_[:64].replace("\0", ""))
-    return decoded
+    created_ms, job_number = decoded
+    return JobRef(job_number, created_ms)
 
 
 def page_size(value: int) -> int:

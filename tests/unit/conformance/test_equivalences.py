@@ -215,7 +215,7 @@ def outcome_of(command, settings, idle):
             effect.delivery for effect in store.effects if isinstance(effect, protocol.Started)
         ]
         deliveries += store.claim(1)
-        store.reap(expired=[JobRef(timer.number, timer.created_ms) for timer in timers])
+        store.reap(expired=[JobRef(timer.number, store.now_ms) for timer in timers])
         record = store.job(JobRef(1, store.now_ms))
         return [replace(delivery, token="") for delivery in deliveries], record
 

@@ -18,7 +18,7 @@ from anvilmq_broker.gateway.auth import access
 from anvilmq_broker.gateway.auth.access import RULES, QueueCheck, Rule
 from anvilmq_broker.gateway.auth.tokens import Caller, Tokens
 from anvilmq_broker.gateway.methods import METHODS
-from anvilmq_broker.gateway.rpc import HANDLERS, STREAMS
+from anvilmq_broker.gateway.rpc import HANDLERS
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_common.tokens_file import SCOPES
 from anvilmq_proto.v1 import (
@@ -652,7 +652,7 @@ class MutableTokens:
         return self.caller
 
 
-@pytest.mark.parametrize("path", sorted(STREAMS))
+@pytest.mark.parametrize("path", sorted(METHODS.keys() - HANDLERS.keys()))
 async def test_revoking_token_ends_its_streams(start, path: str) -> None:
     tokens = MutableTokens(work=["*"], produce=["*"], read=["*"])
     harness = await start(authenticator=tokens)

@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from anvilmq_broker.domain.errors import CODES, Rejection
 from anvilmq_broker.gateway import status
 from anvilmq_broker.gateway.methods import METHODS
-from anvilmq_broker.gateway.rpc import HANDLERS, STREAMS
+from anvilmq_broker.gateway.rpc import HANDLERS
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_proto.v1 import job_service_pb2, worker_service_pb2
 from tests.support.rules import rule
@@ -41,7 +41,8 @@ async def test_malformed_protobuf_is_rejected(harness, path: str) -> None:
 
 def test_every_rpc_has_a_handler() -> None:
     assert set(HANDLERS) == set(UNARY)
-    assert set(METHODS) - set(UNARY) == STREAMS
+    streams = {path.rpartition("/")[2] for path in METHODS.keys() - set(UNARY)}
+    assert streams == {"AddJobStream", "Work", "WatchEvents"}
 
 
 VALID: dict[str, Message] = {

@@ -19,6 +19,7 @@ from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.flows import references, substitution
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import Condition, RunIf, Step, StepInfo, StepKind
+from anvilmq_broker.domain.rejections import invalid_field
 from anvilmq_common import references as grammar
 from anvilmq_common.references import Obstacle, Outline, Reference, SubstitutionError
 
@@ -73,17 +74,17 @@ def check(
                 if step_of(node).template and error.args[0] == "job.data"
                 else error.args[0]
             )
-            return _rejection(f"{field}.{name}", f"in step {node.key[:64]!r}, {error.args[1]}")
+            return invalid_field(f"{field}.{name}", f"in step {node.key[:64]!r}, {error.args[1]}")
         edges, reference_count = edges + len(dependencies[node.key]), reference_count + len(used)
         if edges > MAX_EDGES:
             remedy = "let steps depend on one step that depends on the others"
-            return _rejection(
+            return invalid_field(
                 f"{root}.steps", f"must have at most {MAX_EDGES} dependencies in total; {remedy}"
             )
     try:
         _check_references(nodes[0], outline, placeholders, MAX_REFERENCES - reference_count)
     except _Invalid as error:
-        return _rejection(f"{root}.{error.args[0]}", error.args[1])
+        return invalid_field(f"{root}.{error.args[0]}", error.args[1])
     try:
         graphlib.TopologicalSorter(dependencies).prepare()
     except graphlib.CycleError as error:
@@ -94,12 +95,8 @@ def check(
             else [*cycle[: _MAX_CYCLE_NAMES - 2], "…", cycle[-1]]
         )
         problem = f"the dependencies form a cycle ({' -> '.join(shown)}); remove one of them"
-        return _rejection(f"{fields[cycle[0]]}.depends_on", problem)
+        return invalid_field(f"{fields[cycle[0]]}.depends_on", problem)
     return None
-
-
-def _rejection(field: str, problem: str) -> Rejection:
-    return Rejection("INVALID_FIELD", f"{field}: {problem}", field)
 
 
 def _check_name(name: str, earlier: Collection[str]) -> None:

@@ -37,6 +37,7 @@ from anvilmq_broker.domain.messages.templates import (
     UpsertTemplate,
 )
 from anvilmq_broker.domain.queues import limits
+from anvilmq_broker.domain.rejections import invalid_field
 from anvilmq_broker.domain.schedules import localtime
 from anvilmq_broker.domain.state import UpsertOutcome
 from anvilmq_common import run_placeholders
@@ -430,7 +431,7 @@ def render(
         job = rendered.job
         for field in ("group_id", "custom_id"):
             if getattr(node.job, field) and not getattr(job, field):
-                empty = _invalid_field(
+                empty = invalid_field(
                     field, "must not be empty after rendering; give its parameter a value"
                 )
                 return flow.with_node_path(empty, template.spec.nodes, index)
@@ -571,30 +572,26 @@ def _check_rendered_job(job: NewJob, bounds: limits.Limits) -> Rejection | None:
         ("custom_id", job.custom_id),
     ):
         if len(text.encode()) > _MAX_KEY or _CONTROL.search(text):
-            return _invalid_field(
+            return invalid_field(
                 field,
                 f"must be at most {_MAX_KEY} bytes and contain no control characters after rendering",
             )
     for key, text in (job.labels or {}).items():
         if len(text.encode()) > _MAX_LABEL or "\0" in text:
-            return _invalid_field(
+            return invalid_field(
                 f"labels.{key}",
                 f"must be at most {_MAX_LABEL} bytes and contain no U+0000 after rendering",
             )
     headers = job.headers or {}
     if sum(len(key.encode()) + len(text.encode()) for key, text in headers.items()) > _MAX_HEADERS:
-        return _invalid_field(
+        return invalid_field(
             "headers", f"must be at most {_MAX_HEADERS} bytes in total after rendering"
         )
     return (
-        _invalid_field("headers", "must not contain U+0000")
+        invalid_field("headers", "must not contain U+0000")
         if any("\0" in text for text in headers.values())
         else None
     )
-
-
-def _invalid_field(field: str, message: str) -> Rejection:
-    return Rejection("INVALID_FIELD", f"{field}: {message}", field)
 
 
 def _hash_supplied(name: str, text: str) -> bytes:

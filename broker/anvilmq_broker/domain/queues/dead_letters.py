@@ -107,16 +107,14 @@ def check(queue: str, settings: QueueSettings) -> Rejection | None:
     """
     has_destination = settings.dead_letter_queue or settings.dead_letter_job
     if settings.dead_letter_expired and not has_destination:
-        field = "config.dead_letter_expired"
         problem = (
             "has no effect without a dead-letter queue or job; name one, or turn this setting off"
         )
-        return Rejection("INVALID_FIELD", f"{field}: {problem}", field)
+        return rejections.invalid_field("config.dead_letter_expired", problem)
     if settings.dead_letter_queue != queue or settings.dead_letter_job:
         return None
-    field = "config.dead_letter_queue"
     problem = "would run the failed job again; name another queue, or also name a dead-letter job"
-    return Rejection("INVALID_FIELD", f"{field}: {problem}", field)
+    return rejections.invalid_field("config.dead_letter_queue", problem)
 
 
 def check_access(

@@ -387,12 +387,6 @@ def day_of(at_ms: int, zone_name: str) -> int:
     return localtime.to_local(at_ms, zone).toordinal() - localtime.EPOCH_ORDINAL
 
 
-def bounds_of_day(at_ms: int, zone_name: str) -> tuple[int, int]:
-    """Return the start of the local day that contains a time, and the start of the next one."""
-    day = day_of(at_ms, zone_name)
-    return start_of(day, zone_name), start_of(day + 1, zone_name)
-
-
 def start_of(day: int, zone_name: str) -> int:
     """Return the time at which a local day starts."""
     local_date = date.fromordinal(localtime.EPOCH_ORDINAL + day)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.deduplication import (
     GetDeduplication,
     ReleasedDeduplication,
@@ -34,8 +33,7 @@ async def release_deduplication(
     """Release an ID, so that the next add creates a job."""
     expected = None
     if request.expected_job_id:
-        created_ms, number = validate.job_id(request.expected_job_id, "expected_job_id")
-        expected = JobRef(number, created_ms)
+        expected = validate.job_id(request.expected_job_id, "expected_job_id")
     result = await context.submit(
         ReleaseDeduplication(*_key(request), expected), ReleasedDeduplication
     )

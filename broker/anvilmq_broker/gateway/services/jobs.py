@@ -254,9 +254,9 @@ async def wait_job(context: Context, call: Call, request: pb.WaitJobRequest) -> 
     """Return a job when it finishes or when `wait_ms` has elapsed, whichever comes first."""
     requested_ms = validate.number(request.wait_ms, "wait_ms", 0, limits.MAX_WAIT_MS)
     full = request.view != types_pb2.JOB_VIEW_BASIC
-    created_ms, number = validate.job_id(request.job_id)
+    ref = validate.job_id(request.job_id)
     wait_ms = call.wait_ms(requested_ms, context.clock.monotonic_ms())
-    record = await _wait(context, call, JobRef(number, created_ms), wait_ms, full=full)
+    record = await _wait(context, call, ref, wait_ms, full=full)
     call.reauthorize([record.queue])
     finished = record.state >= State.COMPLETED
     return pb.WaitJobResponse(
@@ -388,8 +388,7 @@ async def find_ref(context: Context, call: Call, job_id: str, *, notes_flow: boo
     With `notes_flow`, also record the job's flow for the audit log. That must happen now, because
     the RPC may then delete the job.
     """
-    created_ms, number = validate.job_id(job_id)
-    ref = JobRef(number, created_ms)
+    ref = validate.job_id(job_id)
     if call.allowed is not None:
         await _find(context, call, job_id, full=False)
     if notes_flow:
@@ -413,8 +412,7 @@ async def note_flow(context: Context, call: Call, ref: JobRef) -> None:
 async def _find(
     context: Context, call: Call, job_id: str, *, full: bool, wait: bool = False
 ) -> JobRecord:
-    created_ms, number = validate.job_id(job_id)
-    query = GetJob(JobRef(number, created_ms), full, wait, call.allowed)
+    query = GetJob(validate.job_id(job_id), full, wait, call.allowed)
     record = (await context.query(query, JobFound)).job
     call.caller.require(call.scopes, record.queue)
     return record

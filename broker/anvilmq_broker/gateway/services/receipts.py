@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.receipts import (
     DeleteReceipt,
     FreedReceipt,
@@ -51,8 +50,8 @@ async def release_receipt(
     context: Context, _call: Call, request: pb.ReleaseReceiptRequest
 ) -> pb.ReleaseReceiptResponse:
     """Release an idempotency key if the expected job holds it."""
-    created_ms, number = validate.job_id(request.expected_job_id, "expected_job_id")
-    command = ReleaseReceipt(*_key(request), JobRef(number, created_ms))
+    expected = validate.job_id(request.expected_job_id, "expected_job_id")
+    command = ReleaseReceipt(*_key(request), expected)
     freed = await context.submit(command, FreedReceipt)
     return pb.ReleaseReceiptResponse(
         released=freed.freed, job_id="" if freed.freed else format_job_id(freed.holder)

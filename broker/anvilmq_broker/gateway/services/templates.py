@@ -5,7 +5,6 @@ template.
 from __future__ import annotations
 
 from anvilmq_broker.domain.flows import graph
-from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.templates import (
     DeletedTemplate,
     DeleteTemplate,
@@ -99,8 +98,7 @@ async def run_flow_template(
     name = validate.queue(request.template, "template")
     repeats = None
     if request.repeats_flow_id:
-        created_ms, number = validate.job_id(request.repeats_flow_id, "repeats_flow_id")
-        repeats = JobRef(number, created_ms)
+        repeats = validate.job_id(request.repeats_flow_id, "repeats_flow_id")
     command = RunTemplate(
         name,
         parse_parameters(request.parameters_json, "parameters_json"),

@@ -162,7 +162,7 @@ class Database(ABC):
         """
         return 0
 
-    def take_backup_shortfall(self, *, refresh: bool = False) -> int:
+    def take_backup_shortfall(self) -> int:
         """Return how much data to delete so that a backup fits, once for each measurement."""
         return 0
 

@@ -1,13 +1,13 @@
-"""Exports all stored data in a form that can be compared between databases."""
+"""Exports all stored data in a form that tests can compare between databases."""
 
 from __future__ import annotations
 
+from operator import itemgetter
 from typing import Any
 
 import msgspec
+from msgspec.structs import astuple
 
-from anvilmq_broker.domain import export_rows
-from anvilmq_broker.domain.flows import flow
 from anvilmq_broker.domain.messages.adding import AddedJobs
 from anvilmq_broker.domain.messages.attempts import LogLine
 from anvilmq_broker.domain.messages.queues import QueueControls
@@ -32,7 +32,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         "jobs": _jobs(cache, db, numbers),
         "attempts": [_attempt(*row) for row in db.run("export_attempts")],
         "job_logs": [
-            export_rows.log_row(number, line, LogLine(at_ms, level, text, attempt))
+            (number, line, *astuple(LogLine(at_ms, level, text, attempt)))
             for number, line, at_ms, level, attempt, text in db.run("export_log_lines")
         ],
         "follow_ups": sorted(records.chains_of(db, numbers).items()),
@@ -44,15 +44,8 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
             (producer_id, response.seq, _unpack_response(response.answer), response.used_at_ms)
             for producer_id, response in sorted((responses | cache.unfolded.producers).items())
         ],
-        "events": [
-            row
-            for first, at_ms, body in db.run("export_events")
-            for row in export_rows.event_rows(first, at_ms, event_queries.unpack_runs(body))
-        ],
-        "edges": [
-            export_rows.edge_row(parent, child, flow.Edge(key, policy, bool(held)))
-            for parent, child, key, policy, held in db.run("export_edges")
-        ],
+        "events": [row for commit in db.run("export_events") for row in _events(*commit)],
+        "edges": db.run("export_edges"),
         "groups": db.run("export_groups"),
         "queues": [
             (name, controls)
@@ -63,20 +56,13 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
         "graph_steps": db.run("export_graph_steps"),
         "graph_dependencies": db.run("export_graph_dependencies"),
         "templates": [
-            export_rows.template_row(template_rows.to_template(row))
-            for row in db.run("export_templates")
+            astuple(template_rows.to_template(row)) for row in db.run("export_templates")
         ],
         "template_uses": db.run("export_template_uses"),
         "template_revisions": db.run("export_template_revisions"),
         "slots": db.run("export_slots"),
         "engine": [(cache.now_ms, cache.next_number, cache.next_front, cache.next_event)],
-        "schedulers": [
-            export_rows.scheduler_row(stored.number, stored.definition)
-            for stored in sorted(
-                map(scheduler_rows.to_stored, db.run("schedulers_after", "", _ALL_SCHEDULERS)),
-                key=_number,
-            )
-        ],
+        "schedulers": _schedulers(db),
         "removed_jobs": db.run("export_removed_jobs"),
         "pending_steps": db.run("all_tasks"),
         "restart_graces": db.run("all_restart_graces"),
@@ -102,7 +88,7 @@ def _jobs(cache: Cache, db: Database, numbers: list[int]) -> Rows:
     ]
     jobs_by_number = {job.number: job for job in jobs}
     bodies = records.bodies_of(db, numbers)
-    return [export_rows.job_row(jobs_by_number[number], bodies[number]) for number in numbers]
+    return [astuple(jobs_by_number[number]) + astuple(bodies[number]) for number in numbers]
 
 
 def _attempt(number: int, *rest: Any) -> tuple[object, ...]:
@@ -112,19 +98,37 @@ def _attempt(number: int, *rest: Any) -> tuple[object, ...]:
     *row, token, settle_outcome, settled_state = rest
     return (
         number,
-        *msgspec.structs.astuple(job_rows.to_attempt(row)),
+        *astuple(job_rows.to_attempt(row)),
         token,
         settle_outcome,
         settled_state,
     )
 
 
-def _number(stored: scheduler_rows.Stored) -> int:
-    return stored.number
+def _events(first: int, at_ms: int, body: bytes) -> Rows:
+    """Flatten the events of one commit into rows, sorted by job. `first` is the number of its first
+    event.
+
+    Event order is guaranteed only within a job, so sorting makes equivalent commits compare equal.
+    """
+    rows: Rows = [
+        (first, at_ms, number, created, attempt, *astuple(run)[:5], *astuple(run)[6:])
+        for run in event_queries.unpack_runs(body)
+        for number, created, attempt in zip(
+            run.jobs[::3], run.jobs[1::3], run.jobs[2::3], strict=True
+        )
+    ]
+    return sorted(rows, key=itemgetter(2))
+
+
+def _schedulers(db: Database) -> Rows:
+    schedulers = map(scheduler_rows.to_stored, db.run("schedulers_after", "", _ALL_SCHEDULERS))
+    rows: Rows = [(stored.number, *astuple(stored.definition)) for stored in schedulers]
+    return sorted(rows, key=itemgetter(0))
 
 
 def _receipt(cache: Cache, queue_id: int, name: str, key: str, *rest: Any) -> tuple[object, ...]:
     *row, content_hash = rest
-    return msgspec.structs.astuple(
+    return astuple(
         job_rows.to_receipt(row, cache.queue_names[queue_id], name, key, content_hash or "")
     )

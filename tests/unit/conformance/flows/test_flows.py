@@ -184,9 +184,7 @@ def test_parent_delay_and_expiry_start_when_its_children_finish(store: StoreDriv
     store.settle(complete(store.start()))
     assert (flow.states()["root"], flow.job("root").due_at_ms) == ("delayed", store.now_ms + 50)
     assert flow.job("root").expires_at_ms == store.now_ms + 200
-    assert (
-        protocol.Expires(flow.ref.number, flow.ref.created_ms, store.now_ms + 200) in store.effects
-    )
+    assert protocol.Expires(flow.ref.number, store.now_ms + 200) in store.effects
     store.clock.advance(50)
     assert store.start().priority == 7
 

@@ -275,7 +275,7 @@ def test_the_timeout_starts_with_the_step_and_survives_a_restart(store, clock):
     graph = sales(store)
     clock.advance(5_000)
     run_until_approval(graph)
-    timer = protocol.Expires(graph["approve"].number, graph.ref.created_ms, store.now_ms + 1_000)
+    timer = protocol.Expires(graph["approve"].number, store.now_ms + 1_000)
     assert timer in store.effects
     store.reopen()
     assert store.timers("expiring") == [(timer.number, timer.at_ms)]

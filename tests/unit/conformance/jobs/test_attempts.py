@@ -195,7 +195,7 @@ def test_released_job_goes_to_the_head_and_consumes_no_attempt(store: StoreDrive
 def test_delayed_release_goes_to_the_front_after_its_delay(store: StoreDriver) -> None:
     added, _ = store.add(new_job(name="first"), new_job(name="second"))
     assert store.settle_one(release(store.start(), delay_ms=1_000)) is State.DELAYED
-    assert protocol.Parked(added.number, added.created_ms, store.now_ms + 1_000) in store.effects
+    assert protocol.Parked(added.number, store.now_ms + 1_000) in store.effects
     assert [delivery.name for delivery in store.claim(1)] == ["second"]
     store.add_one(name="third")
     # A timer that fires early has no effect.

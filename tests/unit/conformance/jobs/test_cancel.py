@@ -146,7 +146,7 @@ def test_job_not_started_by_its_expiry_is_cancelled(store: StoreDriver, at: dict
         at = {"expires_at_ms": store.now_ms + at["expires_at_ms"]}
     added = store.add_one(**at)
     expires = store.now_ms + 1_000
-    assert protocol.Expires(added.number, added.created_ms, expires) in store.effects
+    assert protocol.Expires(added.number, expires) in store.effects
     store.clock.advance(999)
     store.reap(expired=[added])
     assert store.state(added) is State.WAITING
@@ -187,7 +187,7 @@ def test_job_that_has_started_does_not_expire(store: StoreDriver) -> None:
 def test_undelivered_claim_does_not_count_as_a_start_for_expiry(store: StoreDriver) -> None:
     added = store.add_one(expires_after_ms=1_000)
     store.reap(undelivered=[lease(store.start())])
-    assert protocol.Expires(added.number, added.created_ms, store.now_ms + 1_000) in store.effects
+    assert protocol.Expires(added.number, store.now_ms + 1_000) in store.effects
     store.clock.advance(1_000)
     store.reap(expired=[added])
     assert store.state(added) is State.CANCELLED

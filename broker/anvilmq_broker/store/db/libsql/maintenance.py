@@ -126,13 +126,13 @@ class Maintenance:
         self._check_space(connection, refresh)
         return self._bytes_to_free
 
-    def take_backup_shortfall(self, connection: Connection, refresh: bool) -> int:
+    def take_backup_shortfall(self, connection: Connection) -> int:
         """Return how much data to delete so that the copies of the database fit on the volume.
 
         Each measurement is returned once, so that a volume on which nothing can be deleted does not
         cause a search in every batch.
         """
-        self._check_space(connection, refresh)
+        self._check_space(connection)
         shortfall, self._backup_shortfall = self._backup_shortfall, 0
         return shortfall
 

@@ -314,7 +314,7 @@ class JobWriter:
                     # `Queued` effect of their own.
                     ready_at, may_start = None, False
                 if job.expires_at_ms:
-                    effects.append(protocol.Expires(number, job.created_ms, job.expires_at_ms))
+                    effects.append(protocol.Expires(number, job.expires_at_ms))
             self._backoffs.append(shape.backoff)
             if new.key:
                 self._hold_key(

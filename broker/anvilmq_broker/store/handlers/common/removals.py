@@ -129,7 +129,7 @@ def _release_resources(tx: Transaction, job: Job) -> list[Effect]:
     handler called the job, that handler is woken later.
     """
     queue = tx.get_or_create_queue(job.queue)
-    effects: list[Effect] = [protocol.Removed(job.number, job.created_ms)]
+    effects: list[Effect] = [protocol.Removed(job.number)]
     if job.token is not None:
         cause = InterruptCause.REMOVED
         effects.append(protocol.Interrupted(job.number, job.created_ms, job.token, cause))

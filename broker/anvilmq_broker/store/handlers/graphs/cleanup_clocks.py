@@ -150,4 +150,4 @@ def _set_clock(tx: Transaction, number: int, waiters: list[int]) -> list[Effect]
         clock = clock.resumed(tx.now_ms)
     tx.db.run("set_cleanup_clock", number, clock.left_ms, clock.pause_left_ms)
     saving.save_without_events(tx, [(owner, replace(owner, expires_at_ms=clock.expires_at_ms))])
-    return [Expires(number, owner.created_ms, clock.expires_at_ms)]
+    return [Expires(number, clock.expires_at_ms)]

@@ -75,7 +75,7 @@ def _reap_one(tx: Transaction, command: Reap) -> list[Effect]:
     for index, ref in enumerate(expired_graphs):
         if index and tx.is_full:
             # Each graph can have many steps. Set this timer again, for the next transaction.
-            effects.append(Expires(ref.number, ref.created_ms, jobs[ref.number].expires_at_ms))
+            effects.append(Expires(ref.number, jobs[ref.number].expires_at_ms))
         else:
             effects += cancellations.expire_graph(tx, ref)
     return effects

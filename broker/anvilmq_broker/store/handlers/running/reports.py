@@ -129,7 +129,7 @@ def _restart_cleanup_limits(tx: Transaction, step: Job) -> list[Effect]:
         for node in graph_rows.definitions(tx.db, [job.number]).values():
             deadline_ms = tx.now_ms + graph.step_of(node).cleanup_limit_ms
             saving.save_without_events(tx, [(job, replace(job, expires_at_ms=deadline_ms))])
-            effects.append(Expires(job.number, job.created_ms, deadline_ms))
+            effects.append(Expires(job.number, deadline_ms))
     return effects
 
 
