@@ -187,7 +187,7 @@ def _flow_fields(flows: Sequence[JobRef], *, is_bulk: bool) -> dict[str, Any]:
     if not flow_ids:
         return {}
     if not is_bulk:
-        # A redrive involves a follow-up job and the failed job that runs again, so it can record
+        # A redrive involves a dead letter and the failed job that runs again, so it can record
         # two flows. Log the failed job's flow, which is recorded last.
         return {"flow_id": flow_ids[-1]}
     if len(flow_ids) <= MAX_FLOWS:

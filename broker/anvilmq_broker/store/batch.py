@@ -298,8 +298,8 @@ class SqlBatch(Transaction):
             results[-1].effects.extend(reservations.release_ended(self))
         if self.staged.ended_calls:
             results[-1].effects.extend(suspensions.wake_callers(self))
-        if self.staged.follow_ups:
-            results[-1].effects.extend(JobWriter(self).add_follow_ups())
+        if self.staged.letters:
+            results[-1].effects.extend(JobWriter(self).add_letters())
         return results
 
     def _replay(self, handler: Handler, group: list[Command]) -> list[Applied]:

@@ -755,7 +755,7 @@ async def test_partial_update_is_authorized_by_the_settings_that_result(with_sco
     assert (config.dead_letter_queue, config.dead_letter_job) == ("dead", "notify")
 
 
-async def test_clearing_the_follow_up_name_needs_access_to_the_dead_letter_queue(
+async def test_clearing_the_dead_letter_job_needs_access_to_the_dead_letter_queue(
     with_scopes,
 ) -> None:
     harness = await with_scopes(admin=["q"], produce=["q"], read=["q"])

@@ -37,7 +37,7 @@ class PromoteJob(msgspec.Struct, frozen=True, array_like=True, tag=401):
 
 
 class RedriveJob(msgspec.Struct, frozen=True, array_like=True, tag=403):
-    """Send a follow-up job back to the queue in which its cause failed (rule 1.22). Returns
+    """Send a dead letter back to the queue in which its cause failed (rule 1.22). Returns
     RedrivenJob.
     """
 
@@ -48,12 +48,12 @@ class RedriveJob(msgspec.Struct, frozen=True, array_like=True, tag=403):
 
 
 class RedrivenJob(msgspec.Struct, frozen=True, array_like=True, tag=412):
-    """The job that was retried or added in place of a follow-up job.
+    """The job that was retried or added in place of a dead letter.
 
     Attributes:
         state: None if the job has already been retried, and has since been removed.
         later_steps: As in RetriedJob.
-        already_retried: Whether only the follow-up job was deleted, and nothing runs.
+        already_retried: Whether only the dead letter was deleted, and nothing runs.
     """
 
     ref: JobRef
@@ -118,7 +118,7 @@ class BulkBatch(msgspec.Struct, frozen=True, array_like=True, tag=402):
             runnable.
         remove_schedulers: Whether OBLITERATE also deletes the queue's schedulers.
         include_ids: Whether to list the removed jobs in the result.
-        failed_in: If set, REDRIVE applies only to the follow-up jobs of failures in this queue.
+        failed_in: If set, REDRIVE applies only to the dead letters of failures in this queue.
         keep_for_parent: Whether to put off removing the children whose outcomes their parents may
             still read.
         skip_compensated: Whether RETRY and REDRIVE skip the jobs that would resume compensated work
@@ -179,7 +179,7 @@ class BulkResult(msgspec.Struct, frozen=True, array_like=True, tag=411):
         warnings: The distinct warnings of the retries.
         flows: The flows whose jobs were changed, for the audit log.
         runs: In a dry run of RETRY, the selected runs of graphs.
-        already_retried: For REDRIVE, how many of the changed follow-up jobs were only deleted.
+        already_retried: For REDRIVE, how many of the changed dead letters were only deleted.
     """
 
     changed: int = 0

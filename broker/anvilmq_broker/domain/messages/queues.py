@@ -118,8 +118,8 @@ class UpdateQueue(msgspec.Struct, frozen=True, array_like=True, tag=800):
     Returns QueueChanged.
 
     Attributes:
-        dead_letter_queues: Patterns of the other queues to which the caller may send follow-up
-            jobs, or None for all.
+        dead_letter_queues: Patterns of the other queues to which the caller may send dead
+            letters, or None for all.
     """
 
     queue: str

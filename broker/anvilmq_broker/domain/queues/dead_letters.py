@@ -1,4 +1,4 @@
-"""Rules for the follow-up job that a queue adds when one of its jobs fails, and for sending it back
+"""Rules for the dead letter that a queue adds when one of its jobs fails, and for sending it back
 (rule 1.16).
 """
 
@@ -22,7 +22,7 @@ from anvilmq_broker.domain.queues import queue_scope
 from anvilmq_broker.domain.state import FinishReason, State
 
 MAX_CHAIN: Final = 5
-"""Maximum number of follow-up jobs that one failure can lead to."""
+"""Maximum number of dead letters that one failure can lead to."""
 _HEADER_PREFIX: Final = "anvilmq-failed-"
 
 
@@ -43,11 +43,11 @@ class FailedTick(Value, frozen=True):
 
 
 class FailedJob(Value, frozen=True):
-    """The job that caused a follow-up job. It is stored, so a new field must come last and have a
+    """The job that caused a dead letter. It is stored, so a new field must come last and have a
     default.
 
     Attributes:
-        options: The job without the payload, labels and headers that the follow-up job has.
+        options: The job without the payload, labels and headers that the dead letter has.
         in_flow: Whether the job belonged to a flow, outside which it cannot be added again.
         tick: The tick that the job counts for if it is added again (rule 6.15).
         had_steps: Whether its handler had saved steps, which are removed with the job.
@@ -61,14 +61,14 @@ class FailedJob(Value, frozen=True):
 
 
 Chain = tuple[FailedJob, ...]
-"""The failures that led to a follow-up job, oldest first. There is at least one."""
+"""The failures that led to a dead letter, oldest first. There is at least one."""
 
 encode: Final = msgspec.msgpack.Encoder().encode
 decode: Final = msgspec.msgpack.Decoder(Chain).decode
 
 
 class Letter(Value, frozen=True):
-    """A follow-up job without the parts that it copies from its failed job. It is stored while it
+    """A dead letter without the parts that it copies from its failed job. It is stored while it
     waits.
 
     Attributes:
@@ -93,7 +93,7 @@ class Letter(Value, frozen=True):
 
 
 def applies(job: Job, settings: QueueSettings) -> bool:
-    """Return whether the queue adds a follow-up job for a job that has finished in this way."""
+    """Return whether the queue adds a dead letter for a job that has finished in this way."""
     if job.is_jobless or not (settings.dead_letter_queue or settings.dead_letter_job):
         return False
     return job.state is State.FAILED or (
@@ -102,7 +102,7 @@ def applies(job: Job, settings: QueueSettings) -> bool:
 
 
 def check(queue: str, settings: QueueSettings) -> Rejection | None:
-    """Reject incomplete settings, and those whose follow-up job would be a copy of the failed job
+    """Reject incomplete settings, and those whose dead letter would be a copy of the failed job
     in the same queue.
     """
     has_destination = settings.dead_letter_queue or settings.dead_letter_job
@@ -137,14 +137,14 @@ def _route(settings: QueueSettings) -> tuple[str, str, bool]:
     return settings.dead_letter_queue, settings.dead_letter_job, settings.dead_letter_expired
 
 
-def follow_up(
+def letter_for(
     failed: Job,
     headers: Mapping[str, str],
     chain: Chain | None,
     settings: QueueSettings,
     tick: FailedTick | None = None,
 ) -> Letter | None:
-    """Return the letter for a failed job. `chain` is None unless that is a follow-up job itself.
+    """Return the letter for a failed job. `chain` is None unless that is a dead letter itself.
 
     A chain never returns to a queue, so queues cannot pass a job around forever.
     """
@@ -180,7 +180,7 @@ def follow_up(
 
 
 def restore(letter: Body, failed: FailedJob) -> NewJob:
-    """Rebuild a failed job from its follow-up job."""
+    """Rebuild a failed job from its dead letter."""
     headers = {
         name: value
         for name, value in (letter.headers or {}).items()

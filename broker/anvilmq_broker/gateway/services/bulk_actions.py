@@ -86,7 +86,7 @@ def _run_message(run: PlannedRun) -> job_pb.PlannedRun:
 async def redrive_jobs(
     context: Context, call: Call, request: job_pb.RedriveJobsRequest
 ) -> job_pb.RedriveJobsResponse:
-    """Send back the follow-up jobs that match a filter."""
+    """Send back the dead letters that match a filter."""
     states = _parse_states(
         request.filter.states or [State.WAITING, State.DELAYED, State.FAILED], _INACTIVE
     )

@@ -59,9 +59,9 @@ async def promote_job(
 async def redrive_job(
     context: Context, call: Call, request: pb.RedriveJobRequest
 ) -> pb.RedriveJobResponse:
-    """Run a failed job again, given the ID of its follow-up job in a dead-letter queue."""
-    follow_up = await find_ref(context, call, request.job_id)
-    command = RedriveJob(follow_up, call.allowed, request.dry_run, request.force)
+    """Run a failed job again, given the ID of its dead letter in a dead-letter queue."""
+    letter = await find_ref(context, call, request.job_id)
+    command = RedriveJob(letter, call.allowed, request.dry_run, request.force)
     job = await context.submit(command, RedrivenJob)
     await note_flow(context, call, job.ref)
     job_id = ids.encode(job.ref.created_ms, job.ref.number)

@@ -35,7 +35,7 @@ def export(cache: Cache, db: Database) -> dict[str, Rows]:
             (number, line, *astuple(LogLine(at_ms, level, text, attempt)))
             for number, line, at_ms, level, attempt, text in db.run("export_log_lines")
         ],
-        "follow_ups": sorted(records.chains_of(db, numbers).items()),
+        "dead_letters": sorted(records.chains_of(db, numbers).items()),
         "waiting_letters": db.run("export_waiting_letters"),
         "checkpoints": db.run("export_checkpoints"),
         "receipts": sorted(_receipt(cache, *row) for row in db.run("export_receipts")),

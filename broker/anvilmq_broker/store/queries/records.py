@@ -39,7 +39,7 @@ def bodies_of(db: Database, numbers: list[int]) -> dict[int, view.Body]:
 
 
 def chains_of(db: Database, numbers: list[int]) -> dict[int, dead_letters.Chain]:
-    """Return the failures that led to each of these jobs that is a follow-up job."""
+    """Return the failures that led to each of these jobs that is a dead letter."""
     return {
         number: dead_letters.decode(stored)
         for number, stored in db.run_each("get_failed_jobs", numbers)

@@ -1,4 +1,4 @@
-"""A queue with dead-letter settings adds one follow-up job for each permanent failure (rule
+"""A queue with dead-letter settings adds one dead letter for each permanent failure (rule
 1.16).
 """
 
@@ -43,7 +43,7 @@ def configure(store, queue=QUEUE, **settings):
         ),
     ],
 )
-def test_each_kind_of_failure_adds_a_follow_up_job(store, reason, options, end):
+def test_each_kind_of_failure_adds_a_dead_letter(store, reason, options, end):
     configure(store, dead_letter_queue="dead", dead_letter_job="report")
     store.reopen()
     job = store.add_one(
@@ -51,10 +51,10 @@ def test_each_kind_of_failure_adds_a_follow_up_job(store, reason, options, end):
     )
     end(store, store.start())
     store.reopen()
-    [follow_up] = store.claim(5, "dead")
+    [letter] = store.claim(5, "dead")
     assert store.state(job) is State.FAILED
-    assert (follow_up.name, follow_up.data, follow_up.labels) == ("report", b'{"id":1}', {"k": "v"})
-    assert follow_up.headers == {
+    assert (letter.name, letter.data, letter.labels) == ("report", b'{"id":1}', {"k": "v"})
+    assert letter.headers == {
         "tenant": "a",
         "anvilmq-failed-id": ids.encode(job.created_ms, job.number),
         "anvilmq-failed-queue": QUEUE,
@@ -76,16 +76,16 @@ def test_other_outcomes_and_replayed_settlements_add_nothing(store):
     assert [(job.name, job.data) for job in store.claim(5, "dead")] == [(new_job().name, b"2")]
 
 
-def test_a_follow_up_job_has_no_follow_up(store):
+def test_a_dead_letter_gets_no_dead_letter(store):
     configure(store, dead_letter_job="report")
     store.add_one()
     store.settle(fail(store.start(), non_retryable=True))
-    follow_up = store.start()
-    store.settle(fail(follow_up, non_retryable=True))
-    assert (follow_up.name, store.claim(1)) == ("report", [])
+    letter = store.start()
+    store.settle(fail(letter, non_retryable=True))
+    assert (letter.name, store.claim(1)) == ("report", [])
 
 
-def test_a_full_queue_still_receives_follow_up_jobs(store):
+def test_a_full_queue_still_receives_dead_letters(store):
     configure(store, dead_letter_queue="dead")
     configure(store, "dead", max_jobs=1)
     store.add(*(new_job(group_id=f"g{number}") for number in range(3)))
@@ -111,7 +111,7 @@ def letters(store, queue="dead"):
 
 
 @rule("1.16")
-def test_job_that_copies_the_headers_of_a_follow_up_job_gets_its_own(store):
+def test_job_that_copies_the_headers_of_a_dead_letter_gets_its_own(store):
     configure(store, dead_letter_queue="dead")
     store.add_one()
     fail_next(store)
@@ -126,7 +126,7 @@ def test_job_that_copies_the_headers_of_a_follow_up_job_gets_its_own(store):
 @pytest.mark.parametrize(
     ("route", "reached"), [("abc", "abc"), ("abca", "abc"), ("abcb", "abc"), ("abcdefgh", "abcdef")]
 )
-def test_chain_of_queues_ends_at_a_cycle_or_after_five_follow_up_jobs(store, route, reached):
+def test_chain_of_queues_ends_at_a_cycle_or_after_five_dead_letters(store, route, reached):
     for source, target in pairwise(route):
         configure(store, source, dead_letter_queue=target)
     store.add_one(queue="a")
@@ -137,7 +137,7 @@ def test_chain_of_queues_ends_at_a_cycle_or_after_five_follow_up_jobs(store, rou
 
 @rule("1.16")
 @pytest.mark.parametrize("enabled", [False, True])
-def test_expired_job_has_a_follow_up_job_only_on_request(store, enabled):
+def test_expired_job_has_a_dead_letter_only_on_request(store, enabled):
     configure(store, dead_letter_queue="dead", dead_letter_expired=enabled)
     store.reopen()
     job = store.add_one(expires_after_ms=5)
@@ -204,7 +204,7 @@ def test_redrive_does_not_repeat_a_job_that_has_been_retried(store):
     assert (letters(store), store.claim(1)) == ([], [])
 
 
-def test_redriven_follow_up_job_can_be_sent_back_further(store):
+def test_redriven_dead_letter_can_be_sent_back_further(store):
     configure(store, dead_letter_queue="b")
     configure(store, "b", dead_letter_queue="dead")
     job = store.add_one()
@@ -251,7 +251,7 @@ def test_redrive_retries_a_job_inside_its_flow_and_never_adds_it_alone(store, co
 
 
 @rule("1.22")
-def test_bulk_redrive_sends_back_only_the_matching_follow_up_jobs(store, consistent_store):
+def test_bulk_redrive_sends_back_only_the_matching_dead_letters(store, consistent_store):
     configure(store, dead_letter_queue="dead")
     store.add(*(new_job(name="ab"[number % 2], data=b"%d" % number) for number in range(60)))
     store.settle(*(fail(job, non_retryable=True) for job in store.claim(60)))

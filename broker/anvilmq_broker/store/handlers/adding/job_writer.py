@@ -96,20 +96,20 @@ class JobWriter:
         self._create([new], effects, origin)
         return JobRef(number, self._tx.now_ms)
 
-    def add_follow_ups(self) -> list[Effect]:
-        """Write the staged follow-up jobs. Size limits do not apply, because a failure cannot be
+    def add_letters(self) -> list[Effect]:
+        """Write the staged dead letters. Size limits do not apply, because a failure cannot be
         rejected.
         """
         staged, first = self._tx.staged, self._tx.staged.next_number
-        follow_ups, staged.follow_ups = staged.follow_ups, []
-        jobs = [follow_up.job for follow_up in follow_ups]
+        letters, staged.letters = staged.letters, []
+        jobs = [letter.job for letter in letters]
         effects: list[Effect] = [protocol.Added(new.queue, 1, source="dead_letter") for new in jobs]
         self._take_slot = protocol.no_slot
         self._create(jobs, effects)
         self.flush()
         chains = [
-            (number, follow_up.chain, follow_up.was_retried)
-            for number, follow_up in enumerate(follow_ups, first)
+            (number, letter.chain, letter.was_retried)
+            for number, letter in enumerate(letters, first)
         ]
         letter_rows.save_chains(self._tx.db, chains)
         return effects

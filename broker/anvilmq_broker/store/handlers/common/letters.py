@@ -20,7 +20,7 @@ from anvilmq_broker.domain.messages.long_calls import AddLetters
 from anvilmq_broker.domain.queues import dead_letters
 from anvilmq_broker.domain.queues.dead_letters import Letter
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store.cache import FollowUp
+from anvilmq_broker.store.cache import StagedLetter
 from anvilmq_broker.store.db.protocol import MAX_TRANSACTION_BYTES
 from anvilmq_broker.store.handlers.common import repeated_ticks
 from anvilmq_broker.store.protocol import Applied, Contained
@@ -84,7 +84,7 @@ def prepare(tx: Transaction, failed: Sequence[Job]) -> None:
     for number, job in jobs.items():
         packed_headers, size = sources[number]
         headers = unpack_strings(packed_headers) or {}
-        letter = dead_letters.follow_up(
+        letter = dead_letters.letter_for(
             job, headers, chains.get(number), settings[job.queue], ticks.get(number)
         )
         if letter is None:
@@ -140,7 +140,7 @@ def _room(tx: Transaction) -> int:
     """Return how many bytes of new letters the transaction can take. None may overtake others."""
     if tx.staged.waiting_letters or not tx.db.has_capacity():
         return 0
-    staged_bytes = sum(len(follow_up.job.data) for follow_up in tx.staged.follow_ups)
+    staged_bytes = sum(len(letter.job.data) for letter in tx.staged.letters)
     return MAX_TRANSACTION_BYTES - tx.db.transaction_bytes - staged_bytes
 
 
@@ -181,8 +181,8 @@ def _stage(tx: Transaction, letters: Sequence[Letter], retried: Container[int]) 
     }
     for letter in letters:
         number = _failed_number(letter)
-        follow_up = FollowUp(letter.to_job(bodies[number]), letter.chain, number in retried)
-        tx.staged.follow_ups.append(follow_up)
+        staged = StagedLetter(letter.to_job(bodies[number]), letter.chain, number in retried)
+        tx.staged.letters.append(staged)
 
 
 def _failed_number(letter: Letter) -> int:

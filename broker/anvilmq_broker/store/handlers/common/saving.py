@@ -48,7 +48,7 @@ def save_all(tx: Transaction, changes: Sequence[Change], *, copied: bool = False
     """Save changes in bulk and return their effects. Unlike `save`, this does not update parents.
 
     `copied` means that the jobs were imported from another system. Their failures then halt no
-    group, and add no follow-up job.
+    group, and add no dead letter.
     """
     # With keep-last deduplication, a new job that cannot replace the holder of its deduplication ID
     # waits for that holder to finish. The `successor` flag marks the waiting job. Keep it out of
@@ -140,7 +140,7 @@ def _save_results(tx: Transaction, changes: Sequence[Change]) -> None:
 def _react_to_failures(tx: Transaction, finished: Sequence[Job]) -> None:
     """Halt the groups of failed jobs, and prepare dead-letter jobs for unsuccessful ones.
 
-    Each happens only in a queue that is configured for it. A dead-letter job is called a follow-up.
+    Each happens only in a queue that is configured for it.
     """
     unsuccessful = [job for job in finished if job.state is not State.COMPLETED]
     if not unsuccessful:
