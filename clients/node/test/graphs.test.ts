@@ -149,7 +149,7 @@ test("an approver lists, inspects and decides approvals", async (t) => {
   assert.deepEqual(await first.waitUntilFinished(), { deploy: { version: "1.2", note: "go" } });
   await assert.rejects(oldest.reject(), { reason: "JOB_STATE", message: /already approved/ });
   assert.equal((await middle.reject()).approved, false);
-  await assert.rejects(second.waitUntilFinished(), /was cancelled: rejected/);
+  await assert.rejects(second.waitUntilFinished(), /step 'approve' was rejected/);
   await (await flows.getGraph(third.id)).reject("approve", "too risky");
   await assert.rejects(third.waitUntilFinished(), /too risky/);
   await assert.rejects(flows.getGraph(oldest.id), /is a job, not a flow/);

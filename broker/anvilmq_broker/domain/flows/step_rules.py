@@ -28,6 +28,7 @@ from anvilmq_broker.domain.jobs.job import (
     truncate_message,
 )
 from anvilmq_broker.domain.jobs.transitions import finish
+from anvilmq_broker.domain.messages.approvals import DEFAULT_REJECT_REASON
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.graphs import Condition, RunIf, Step, StepKind
 from anvilmq_broker.domain.state import FinishReason, State
@@ -61,6 +62,7 @@ class Outcome(NamedTuple):
     reason: int | None = None
     result_bytes: int = 0
     cleanup: bool = False
+    was_rejected: bool = False
 
     @property
     def completed(self) -> bool:
@@ -86,11 +88,15 @@ class Outcome(NamedTuple):
             return "was removed"
         if self.reason in SKIPPED:
             return "was skipped"
-        return "failed" if self.state == State.FAILED else "was cancelled"
+        if self.state == State.FAILED:
+            return "failed"
+        return "was rejected" if self.was_rejected else "was cancelled"
 
     @property
     def status(self) -> str:
         """The value of `$(steps.NAME.state)` for a finished step."""
+        if self.was_rejected and self.state == State.CANCELLED:
+            return "cancelled"  # A rejection is not a state.
         return "completed" if self.completed else self.verb.removeprefix("was ")
 
     def error(self, job: Job | None) -> str | None:
@@ -413,6 +419,8 @@ def describe_failures(noun: str, failed: Sequence[Outcome], first: Job | None) -
     cause = ""
     if first is not None:
         cause = first.finish_message or _CAUSES_WITHOUT_AN_ERROR.get(first.finish_reason, "")
+    if failed[0].was_rejected and cause == DEFAULT_REJECT_REASON:
+        cause = ""
     detail = f": {cause}" if cause else ""
     others = f" (and {len(failed) - 1} more)" if len(failed) > 1 else ""
     return truncate_message(f"{noun} {failed[0].name!r} {failed[0].verb}{others}{detail}")

@@ -4,11 +4,15 @@ signal.
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
 from anvilmq_broker.domain.messages.common import JobRef, Value
 from anvilmq_broker.domain.messages.jobs import JobRecord
 from anvilmq_broker.domain.state import State
+
+DEFAULT_REJECT_REASON: Final = "rejected"
 
 
 class Decision(Value, frozen=True):
@@ -35,7 +39,7 @@ class DecideApproval(msgspec.Struct, frozen=True, array_like=True, tag=660):
     step: str
     approved: bool
     value: bytes = b"true"
-    reason: str = "rejected"
+    reason: str = DEFAULT_REJECT_REASON
     token_name: str = ""
     if_started_at_ms: int = 0
     allowed: list[str] | None = None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from anvilmq_broker.domain.messages.approvals import (
+    DEFAULT_REJECT_REASON,
     Approval,
     ApprovalPage,
     DecideApproval,
@@ -53,7 +54,8 @@ async def decide_approval(
         request.approve_json or "true", "approve_json", limits.MAX_SIGNAL_BYTES
     )
     reason = (
-        validate.text(request.reject_reason, "reject_reason", limits.MAX_REASON_BYTES) or "rejected"
+        validate.text(request.reject_reason, "reject_reason", limits.MAX_REASON_BYTES)
+        or DEFAULT_REJECT_REASON
     )
     started_at_ms = validate.instant(request.if_started_at_ms, "if_started_at_ms")
     ref = await find_ref(context, call, request.job_id)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
 
 import msgspec
 
@@ -11,8 +10,6 @@ from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.graphs import StepKind
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.rows import graph_rows
-
-_decode: Final = msgspec.msgpack.Decoder(Decision).decode
 
 
 def is_approval(info: bytes) -> bool:
@@ -22,11 +19,8 @@ def is_approval(info: bytes) -> bool:
 
 def decisions(db: Database, numbers: Sequence[int]) -> dict[int, Decision]:
     """Return the decision of each of these steps that has one."""
-    return (
-        {number: _decode(blob) for number, blob in db.run_each("get_decisions", numbers)}
-        if numbers
-        else {}
-    )
+    rows = db.run_each("get_decisions", numbers) if numbers else []
+    return {number: graph_rows.decode_decision(blob) for number, blob in rows}
 
 
 def put_decision(db: Database, number: int, decision: Decision) -> None:

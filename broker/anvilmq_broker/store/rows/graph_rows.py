@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from anvilmq_broker.domain.flows import graph, references
 from anvilmq_broker.domain.flows.step_rules import Outcome
+from anvilmq_broker.domain.messages.approvals import Decision
 from anvilmq_broker.domain.messages.flows import NewNode
 from anvilmq_broker.domain.messages.graphs import StepInfo, StepKind
 from anvilmq_broker.store.db.protocol import Database, Row
@@ -23,6 +24,7 @@ ROWS_PER_UNIT is one unit.
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_definition: Final = msgspec.msgpack.Decoder(NewNode).decode
+decode_decision: Final = msgspec.msgpack.Decoder(Decision).decode
 _decode_items: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 decode_info: Final = msgspec.msgpack.Decoder(StepInfo).decode
 
@@ -113,8 +115,9 @@ def outcomes(rows: Iterable[Row]) -> dict[int, list[Outcome]]:
     """
     grouped: defaultdict[int, list[Outcome]] = defaultdict(list)
     by_number = sorted(rows, key=lambda row: row[1])
-    for owner, number, name, optional, state, reason, result_bytes, cleanup, *_ in by_number:
+    for owner, number, name, optional, state, reason, size, cleanup, decision, *_ in by_number:
+        was_rejected = decision is not None and not decode_decision(decision).approved
         grouped[owner].append(
-            Outcome(number, name, bool(optional), state, reason, result_bytes, bool(cleanup))
+            Outcome(number, name, bool(optional), state, reason, size, bool(cleanup), was_rejected)
         )
     return grouped

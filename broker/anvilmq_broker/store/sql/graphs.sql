@@ -53,7 +53,7 @@ SELECT s.job_id, s.definition FROM rows CROSS JOIN graph_steps AS s ON s.job_id 
 -- Get the state of each step's dependencies, including those that were removed.
 -- each: id int
 SELECT d.step_id, s.job_id, s.name, s.optional, j.state, j.finish_reason,
-    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = s.job_id), 0), s.cleanup
+    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = s.job_id), 0), s.cleanup, s.decision
 FROM rows CROSS JOIN graph_dependencies AS d ON d.step_id = :id CROSS JOIN graph_steps AS s ON s.job_id = d.dependency_id
 LEFT JOIN jobs AS j ON j.id = s.job_id;
 
@@ -62,7 +62,7 @@ LEFT JOIN jobs AS j ON j.id = s.job_id;
 -- clean-up step.
 -- each: id int
 SELECT s.graph_id, s.job_id, s.name, s.optional, j.state, j.finish_reason,
-    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = s.job_id), 0), s.cleanup,
+    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = s.job_id), 0), s.cleanup, s.decision,
     (
         SELECT k.id FROM graph_dependencies AS d CROSS JOIN jobs AS k ON k.id = d.step_id
         WHERE d.dependency_id IN (s.job_id) AND k.state + 0 = COMPLETED AND k.traits & FLAG_CLEANUP = 0
@@ -75,7 +75,7 @@ WHERE s.job_id <> s.graph_id;
 -- Get the state of each item of these steps.
 -- each: id int
 SELECT e.parent_id, j.id, e.key, 0, j.state, j.finish_reason,
-    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = j.id), 0), 0
+    coalesce((SELECT length(r.data) FROM results AS r WHERE r.job_id = j.id), 0), 0, NULL
 FROM rows CROSS JOIN edges AS e ON e.parent_id = :id CROSS JOIN jobs AS j ON j.id = e.child_id;
 
 -- name: held_items

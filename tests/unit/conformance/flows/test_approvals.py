@@ -175,7 +175,20 @@ def test_the_first_decision_wins_and_is_recorded(store, approved):
         assert graph.complete("deploy")["note"] == "go"
     else:
         graph.complete("alert")
-        assert graph.job("").finish_message == "step 'approve' was cancelled: too risky"
+        assert graph.job("").finish_message == "step 'approve' was rejected: too risky"
+
+
+def test_rejected_step_is_called_rejected_but_its_state_is_cancelled(store):
+    graph = add_graph(
+        store,
+        step("approve", signal=60_000),
+        step("deploy", "approve"),
+        step("alert", run_if="failed", data={"state": "$(steps.approve.state)"}),
+    )
+    decide(graph, False)
+    assert graph.complete("alert") == {"state": "cancelled"}
+    assert graph.job("deploy").finish_message == "skipped because step 'approve' was rejected"
+    assert graph.job("").finish_message == "step 'approve' was rejected"
 
 
 def test_signalling_or_cancelling_the_step_is_a_decision_but_cancelling_the_flow_is_not(store):
