@@ -16,12 +16,6 @@ from tests.support.broker_process import BrokerProcess
 from tests.support.environment import without_settings
 from tests.support.waiting import wait_until
 
-TOKENS = """
-- name: all
-  token: s3cret
-  scopes: [{scope: read}]
-"""
-
 
 def _pid(broker: BrokerProcess, part: str) -> int:
     return next(pid for pid, name in broker.children().items() if name == part)

@@ -24,7 +24,6 @@ from tests.unit.domain.schedule_oracle import WEEKDAYS
 
 HOUR_S = 3_600
 DAY_S = 86_400
-HALF_HOUR = timedelta(minutes=30)
 
 
 class Difference:

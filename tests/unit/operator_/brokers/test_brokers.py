@@ -14,8 +14,6 @@ from tests.support.certificates import self_signed
 from tests.unit.operator_.builders import make_broker, make_claim, message, secret
 from tests.unit.operator_.harness import OperatorHarness, make_scheduler, running
 
-POD = {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}}
-
 
 def tokens(harness: OperatorHarness) -> dict[str, str]:
     return {
