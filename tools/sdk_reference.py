@@ -160,6 +160,7 @@ def public_members(
     module: str, node: ast.Module | ast.ClassDef, *, inherited: bool
 ) -> Iterator[tuple[str, ast.ClassDef | Function]]:
     """Yield the documented members. An overloaded function is represented by its implementation."""
+    members = {item.name: item for item in node.body if isinstance(item, Function)}
     for member in node.body:
         if (
             isinstance(member, ast.ClassDef | Function)
@@ -167,6 +168,8 @@ def public_members(
             and ast.get_docstring(member)
         ):
             yield member.name, member
+        elif derived := re.fullmatch(r"(\w+)_sync = blocking\(\1\)", ast.unparse(member)):
+            yield f"{derived[1]}_sync", members[derived[1]]
     for base in node.bases if inherited and isinstance(node, ast.ClassDef) else ():
         base_module, definition = find(f"{module}.{ast.unparse(base)}")
         if isinstance(definition, ast.ClassDef):

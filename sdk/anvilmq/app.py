@@ -16,6 +16,7 @@ from anvilmq._codec import Codec, option_values
 from anvilmq._jobs import signatures
 from anvilmq._producer.bulks import BATCH_TIMEOUT_S
 from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._transport.routines import blocking
 from anvilmq._worker import hooks
 from anvilmq._worker.execution import Observer
 from anvilmq._worker.hooks import Hook, StartupHook
@@ -424,10 +425,7 @@ class Anvil(ScheduleCalls, SignalCalls, FlowCalls):
         """
         return await self.client.run(queues.list_all, prefix)
 
-    def queues_sync(self, *, prefix: str = "") -> list[QueueInfo]:
-        """Blocking version of `queues`, for code that is not running in an event loop."""
-        forbid_on_loop("queues")
-        return self.client.run(queues.list_all, prefix).result()
+    queues_sync = blocking(queues)
 
     def events(
         self,

@@ -11,7 +11,8 @@ import msgspec
 from anvilmq import _codec, errors
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import App
-from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq._transport.iothread import Reply
+from anvilmq._transport.routines import blocking
 from anvilmq.admin import BULK_S, CALL_S
 from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import flow_service_pb2 as pb
@@ -80,10 +81,7 @@ class Approval:
         """
         return await self._decide(approving(value))
 
-    def approve_sync(self, value: object = True) -> Decision:
-        """Blocking version of `approve`, for code that is not running in an event loop."""
-        forbid_on_loop("approve")
-        return self._decide(approving(value)).result()
+    approve_sync = blocking(approve)
 
     async def reject(self, reason: str = "") -> Decision:
         """Cancel the step.
@@ -96,10 +94,7 @@ class Approval:
         """
         return await self._decide(pb.DecideApprovalRequest(reject_reason=reason))
 
-    def reject_sync(self, reason: str = "") -> Decision:
-        """Blocking version of `reject`, for code that is not running in an event loop."""
-        forbid_on_loop("reject")
-        return self._decide(pb.DecideApprovalRequest(reject_reason=reason)).result()
+    reject_sync = blocking(reject)
 
     def _decide(self, request: pb.DecideApprovalRequest) -> Reply[Decision]:
         request.if_started_at_ms = self._message.started_at_ms

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import TypedDict, Unpack
 
 from anvilmq import durations
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import App
-from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq._transport.routines import blocking
 from anvilmq.admin import Admin
 from anvilmq.durations import Duration
 from anvilmq.handles import State
@@ -85,24 +85,7 @@ class BulkActions:
             options,
         )
 
-    def retry_jobs_sync(
-        self,
-        *,
-        reset_attempts: bool = False,
-        skip_compensated: bool = True,
-        **options: Unpack[FilterOptions],
-    ) -> ActionResult:
-        """Blocking version of `retry_jobs`, for code that is not running in an event loop."""
-        forbid_on_loop("retry_jobs")
-        return self._run_action_sync(
-            RetryJobsRequest(
-                filter=job_filter(self.name, options),
-                reset_attempts=reset_attempts,
-                skip_compensated=skip_compensated,
-                include_compensated=not skip_compensated,
-            ),
-            options,
-        )
+    retry_jobs_sync = blocking(retry_jobs)
 
     async def redrive_jobs(
         self,
@@ -132,22 +115,7 @@ class BulkActions:
         )
         return await self._run_action(request, options)
 
-    def redrive_jobs_sync(
-        self,
-        *,
-        failed_in: str = "",
-        skip_compensated: bool = True,
-        **options: Unpack[FilterOptions],
-    ) -> ActionResult:
-        """Blocking version of `redrive_jobs`, for code that is not running in an event loop."""
-        forbid_on_loop("redrive_jobs")
-        request = RedriveJobsRequest(
-            filter=job_filter(self.name, options),
-            failed_in=failed_in,
-            skip_compensated=skip_compensated,
-            include_compensated=not skip_compensated,
-        )
-        return self._run_action_sync(request, options)
+    redrive_jobs_sync = blocking(redrive_jobs)
 
     async def promote_jobs(
         self, *, include_sleeping: bool = False, **options: Unpack[FilterOptions]
@@ -165,17 +133,7 @@ class BulkActions:
             options,
         )
 
-    def promote_jobs_sync(
-        self, *, include_sleeping: bool = False, **options: Unpack[FilterOptions]
-    ) -> ActionResult:
-        """Blocking version of `promote_jobs`, for code that is not running in an event loop."""
-        forbid_on_loop("promote_jobs")
-        return self._run_action_sync(
-            PromoteJobsRequest(
-                filter=job_filter(self.name, options), include_sleeping=include_sleeping
-            ),
-            options,
-        )
+    promote_jobs_sync = blocking(promote_jobs)
 
     async def cancel_jobs(
         self, *, reason: str = "", force: bool = False, **options: Unpack[FilterOptions]
@@ -192,15 +150,7 @@ class BulkActions:
             options,
         )
 
-    def cancel_jobs_sync(
-        self, *, reason: str = "", force: bool = False, **options: Unpack[FilterOptions]
-    ) -> ActionResult:
-        """Blocking version of `cancel_jobs`, for code that is not running in an event loop."""
-        forbid_on_loop("cancel_jobs")
-        return self._run_action_sync(
-            CancelJobsRequest(filter=job_filter(self.name, options), reason=reason, force=force),
-            options,
-        )
+    cancel_jobs_sync = blocking(cancel_jobs)
 
     async def delete_jobs(
         self, *, force: bool = False, **options: Unpack[FilterOptions]
@@ -215,14 +165,7 @@ class BulkActions:
             DeleteJobsRequest(filter=job_filter(self.name, options), force=force), options
         )
 
-    def delete_jobs_sync(
-        self, *, force: bool = False, **options: Unpack[FilterOptions]
-    ) -> ActionResult:
-        """Blocking version of `delete_jobs`, for code that is not running in an event loop."""
-        forbid_on_loop("delete_jobs")
-        return self._run_action_sync(
-            DeleteJobsRequest(filter=job_filter(self.name, options), force=force), options
-        )
+    delete_jobs_sync = blocking(delete_jobs)
 
     async def drain(
         self, *, include_delayed: bool = False, **options: Unpack[ActionOptions]
@@ -240,14 +183,7 @@ class BulkActions:
             DrainQueueRequest(queue=self.name, include_delayed=include_delayed), options
         )
 
-    def drain_sync(
-        self, *, include_delayed: bool = False, **options: Unpack[ActionOptions]
-    ) -> ActionResult:
-        """Blocking version of `drain`, for code that is not running in an event loop."""
-        forbid_on_loop("drain")
-        return self._run_action_sync(
-            DrainQueueRequest(queue=self.name, include_delayed=include_delayed), options
-        )
+    drain_sync = blocking(drain)
 
     async def clean(
         self, *, states: Sequence[State], older_than: Duration, **options: Unpack[ActionOptions]
@@ -263,14 +199,14 @@ class BulkActions:
         Raises:
             QueueNotFound: The queue does not exist.
         """
-        return await self._run_action(_clean_request(self.name, states, older_than), options)
+        request = CleanQueueRequest(
+            queue=self.name,
+            states=job_filter(self.name, {"states": states}).states,
+            older_than_ms=durations.parse_ms(older_than),
+        )
+        return await self._run_action(request, options)
 
-    def clean_sync(
-        self, *, states: Sequence[State], older_than: Duration, **options: Unpack[ActionOptions]
-    ) -> ActionResult:
-        """Blocking version of `clean`, for code that is not running in an event loop."""
-        forbid_on_loop("clean")
-        return self._run_action_sync(_clean_request(self.name, states, older_than), options)
+    clean_sync = blocking(clean)
 
     async def obliterate(
         self, *, confirm: str, force: bool = False, **options: Unpack[ActionOptions]
@@ -294,51 +230,24 @@ class BulkActions:
             ObliterateQueueRequest(queue=self.name, confirm=confirm, force=force), options
         )
 
-    def obliterate_sync(
-        self, *, confirm: str, force: bool = False, **options: Unpack[ActionOptions]
-    ) -> ActionResult:
-        """Blocking version of `obliterate`, for code that is not running in an event loop."""
-        forbid_on_loop("obliterate")
-        return self._run_action_sync(
-            ObliterateQueueRequest(queue=self.name, confirm=confirm, force=force), options
-        )
+    obliterate_sync = blocking(obliterate)
 
     async def _run_action(self, request: Request, options: ActionOptions) -> ActionResult:
-        for reply in _calls(self._app.client, request, options):
-            result = await reply
-        return result
-
-    def _run_action_sync(self, request: Request, options: ActionOptions) -> ActionResult:
-        for reply in _calls(self._app.client, request, options):
-            result = reply.result()
-        return result
-
-
-def _calls(
-    client: Client, request: Request, options: ActionOptions
-) -> Iterator[Reply[ActionResult]]:
-    """Yield each call for the caller to wait on, so that `on_progress` runs in the caller's
-    thread.
-    """
-    check_options(options, FilterOptions if isinstance(request, FilterRequest) else ActionOptions)
-    pages = ActionPages(request, dry_run=options.get("dry_run", False))
-    while pages.more:
-        yield client.run(_send, pages)
-        if on_progress := options.get("on_progress"):
-            on_progress(pages.result)
-    if not options.get("dry_run"):
-        for warning in pages.result.warnings:
-            _log.warning("retry_warning: %s", warning)
+        """Send one page at a time, so that `on_progress` runs in the caller's thread."""
+        client = self._app.client
+        check_options(
+            options, FilterOptions if isinstance(request, FilterRequest) else ActionOptions
+        )
+        pages = ActionPages(request, dry_run=options.get("dry_run", False))
+        while pages.more:
+            await client.run(_send, pages)
+            if on_progress := options.get("on_progress"):
+                on_progress(pages.result)
+        if not options.get("dry_run"):
+            for warning in pages.result.warnings:
+                _log.warning("retry_warning: %s", warning)
+        return pages.result
 
 
-async def _send(client: Client, pages: ActionPages) -> ActionResult:
+async def _send(client: Client, pages: ActionPages) -> None:
     await pages.send(Admin(client.transport()))
-    return pages.result
-
-
-def _clean_request(queue: str, states: Sequence[State], older_than: Duration) -> CleanQueueRequest:
-    return CleanQueueRequest(
-        queue=queue,
-        states=job_filter(queue, {"states": states}).states,
-        older_than_ms=durations.parse_ms(older_than),
-    )

@@ -17,7 +17,7 @@ from anvilmq import _codec, errors
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import App
 from anvilmq._transport import threads
-from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._transport.routines import blocking
 from anvilmq.admin import CALL_S, Admin
 from anvilmq.handles import MATCHED_BY, MatchedBy, State, state_of
 from anvilmq.tooling import proto_values, watching
@@ -99,12 +99,7 @@ class EventStream:
         with suppress(errors.Closed):
             await self._client.io.run(self._disconnect)
 
-    def close_sync(self) -> None:
-        """Blocking version of `close`, for code that is not running in an event loop."""
-        forbid_on_loop("close")
-        self._closed = True
-        with suppress(errors.Closed):
-            self._client.io.run(self._disconnect).result()
+    close_sync = blocking(close)
 
     async def __aenter__(self) -> Self:
         if not self._started:

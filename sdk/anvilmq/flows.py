@@ -11,7 +11,7 @@ from anvilmq import _codec, approvals, errors
 from anvilmq._jobs import flow_calls
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import JobType
-from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._transport.routines import blocking
 from anvilmq.approvals import Decision
 from anvilmq.durations import Duration
 from anvilmq.handles import Handle, SentSignal, State, Wait, state_of
@@ -168,11 +168,7 @@ class FlowHandle(Generic[R]):
         """Approve a signal step by name, even before it starts. See `Approval.approve`."""
         return await self._client.run(approvals.decide, self.id, step, approvals.approving(value))
 
-    def approve_sync(self, step: str, value: object = True) -> Decision:
-        """Blocking version of `approve`, for code that is not running in an event loop."""
-        forbid_on_loop("approve")
-        request = approvals.approving(value)
-        return self._client.run(approvals.decide, self.id, step, request).result()
+    approve_sync = blocking(approve)
 
     async def reject(self, step: str, reason: str = "") -> Decision:
         """Reject a signal step by name, even before it starts. See `Approval.reject`."""
@@ -180,11 +176,7 @@ class FlowHandle(Generic[R]):
             approvals.decide, self.id, step, pb.DecideApprovalRequest(reject_reason=reason)
         )
 
-    def reject_sync(self, step: str, reason: str = "") -> Decision:
-        """Blocking version of `reject`, for code that is not running in an event loop."""
-        forbid_on_loop("reject")
-        request = pb.DecideApprovalRequest(reject_reason=reason)
-        return self._client.run(approvals.decide, self.id, step, request).result()
+    reject_sync = blocking(reject)
 
     async def tree(self, *, depth: int | None = None, max_children: int | None = None) -> FlowTree:
         """Return a snapshot of the flow's jobs.
@@ -198,12 +190,7 @@ class FlowHandle(Generic[R]):
         """
         return read_tree(await self._client.run(flow_calls.get_tree, self.id, depth, max_children))
 
-    def tree_sync(self, *, depth: int | None = None, max_children: int | None = None) -> FlowTree:
-        """Blocking version of `tree`, for code that is not running in an event loop."""
-        forbid_on_loop("tree")
-        return read_tree(
-            self._client.run(flow_calls.get_tree, self.id, depth, max_children).result()
-        )
+    tree_sync = blocking(tree)
 
     async def cancel(self, reason: str = "", *, force: bool = False) -> int:
         """Cancel every unfinished job in the flow, without applying `on_failure` policies.
@@ -221,10 +208,7 @@ class FlowHandle(Generic[R]):
         """
         return await self._client.run(flow_calls.cancel, self.id, reason, force)
 
-    def cancel_sync(self, reason: str = "", *, force: bool = False) -> int:
-        """Blocking version of `cancel`, for code that is not running in an event loop."""
-        forbid_on_loop("cancel")
-        return self._client.run(flow_calls.cancel, self.id, reason, force).result()
+    cancel_sync = blocking(cancel)
 
     async def retry(
         self,
@@ -262,19 +246,7 @@ class FlowHandle(Generic[R]):
             flow_calls.retry, self.id, reset_attempts, done, result, force
         )
 
-    def retry_sync(
-        self,
-        *,
-        reset_attempts: bool = False,
-        done: str | Sequence[str] | Mapping[str, object] = "",
-        result: object = ...,
-        force: bool = False,
-    ) -> int:
-        """Blocking version of `retry`, for code that is not running in an event loop."""
-        forbid_on_loop("retry")
-        return self._client.run(
-            flow_calls.retry, self.id, reset_attempts, done, result, force
-        ).result()
+    retry_sync = blocking(retry)
 
     async def plan_retry(
         self, *, done: str | Sequence[str] | Mapping[str, object] = "", result: object = ...
@@ -287,12 +259,7 @@ class FlowHandle(Generic[R]):
         """
         return _read_plan(await self._client.run(flow_calls.plan_retry, self.id, done, result))
 
-    def plan_retry_sync(
-        self, *, done: str | Sequence[str] | Mapping[str, object] = "", result: object = ...
-    ) -> list[PlannedStep]:
-        """Blocking version of `plan_retry`, for code that is not running in an event loop."""
-        forbid_on_loop("plan_retry")
-        return _read_plan(self._client.run(flow_calls.plan_retry, self.id, done, result).result())
+    plan_retry_sync = blocking(plan_retry)
 
     @property
     def _client(self) -> Client:

@@ -12,7 +12,7 @@ from anvilmq import durations, rate_limits
 from anvilmq._codec import option_values
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import App
-from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._transport.routines import blocking
 from anvilmq.durations import Duration
 from anvilmq.rate_limits import RateLimit
 from anvilmq.tooling import proto_values
@@ -85,10 +85,7 @@ class Group:
         """
         return await self._app.client.run(self._info)
 
-    def info_sync(self) -> GroupInfo:
-        """Blocking version of `info`, for code that is not running in an event loop."""
-        forbid_on_loop("info")
-        return self._app.client.run(self._info).result()
+    info_sync = blocking(info)
 
     async def update(self, **settings: Unpack[GroupSettings]) -> GroupInfo:
         """Override the queue's limits for this group. Running jobs are not interrupted.
@@ -106,10 +103,7 @@ class Group:
         """
         return await self._app.client.run(self._update, settings)
 
-    def update_sync(self, **settings: Unpack[GroupSettings]) -> GroupInfo:
-        """Blocking version of `update`, for code that is not running in an event loop."""
-        forbid_on_loop("update")
-        return self._app.client.run(self._update, settings).result()
+    update_sync = blocking(update)
 
     async def pause(self) -> None:
         """Stop delivering the group's jobs.
@@ -118,10 +112,7 @@ class Group:
         """
         await self._app.client.run(self._pause)
 
-    def pause_sync(self) -> None:
-        """Blocking version of `pause`, for code that is not running in an event loop."""
-        forbid_on_loop("pause")
-        self._app.client.run(self._pause).result()
+    pause_sync = blocking(pause)
 
     async def resume(self) -> None:
         """Resume a paused or halted group.
@@ -130,10 +121,7 @@ class Group:
         """
         await self._app.client.run(self._resume)
 
-    def resume_sync(self) -> None:
-        """Blocking version of `resume`, for code that is not running in an event loop."""
-        forbid_on_loop("resume")
-        self._app.client.run(self._resume).result()
+    resume_sync = blocking(resume)
 
     async def rate_limit_for(self, duration: Duration) -> datetime | None:
         """Stop delivering the group's jobs for a while.
@@ -148,10 +136,7 @@ class Group:
         """
         return await self._app.client.run(self._rate_limit_for, duration)
 
-    def rate_limit_for_sync(self, duration: Duration) -> datetime | None:
-        """Blocking version of `rate_limit_for`, for code that is not running in an event loop."""
-        forbid_on_loop("rate_limit_for")
-        return self._app.client.run(self._rate_limit_for, duration).result()
+    rate_limit_for_sync = blocking(rate_limit_for)
 
     async def _info(self, client: Client) -> GroupInfo:
         request = pb.GetGroupRequest(queue=self.queue, group_id=self.id)

@@ -18,7 +18,8 @@ from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import App, JobType
 from anvilmq._producer.running_job import warn_if_waiting_in_handler
 from anvilmq._transport import restarts, retry
-from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq._transport.iothread import Reply
+from anvilmq._transport.routines import blocking
 from anvilmq.admin import CALL_S, Admin
 from anvilmq.durations import Duration
 from anvilmq.job_info import Checkpoint, JobInfo, read_checkpoint
@@ -150,10 +151,7 @@ class Handle(Generic[R]):
         """
         return await self._ref.app.client.run(self._state)
 
-    def state_sync(self) -> State:
-        """Blocking version of `state`, for code that is not running in an event loop."""
-        forbid_on_loop("state")
-        return self._ref.app.client.run(self._state).result()
+    state_sync = blocking(state)
 
     async def info(self) -> JobInfo[Any, R]:
         """Return the job's details, including its progress, attempts and timestamps.
@@ -163,10 +161,7 @@ class Handle(Generic[R]):
         """
         return await self._ref.app.client.run(self._info)
 
-    def info_sync(self) -> JobInfo[Any, R]:
-        """Blocking version of `info`, for code that is not running in an event loop."""
-        forbid_on_loop("info")
-        return self._ref.app.client.run(self._info).result()
+    info_sync = blocking(info)
 
     async def why(self) -> Wait | None:
         """Return the reason why the job is waiting, or None if it is running or finished.
@@ -176,10 +171,7 @@ class Handle(Generic[R]):
         """
         return await self._ref.app.client.run(self._why)
 
-    def why_sync(self) -> Wait | None:
-        """Blocking version of `why`, for code that is not running in an event loop."""
-        forbid_on_loop("why")
-        return self._ref.app.client.run(self._why).result()
+    why_sync = blocking(why)
 
     async def cancel(self, reason: str = "", *, force: bool = False) -> State:
         """Cancel the job. A finished job is left unchanged.
@@ -201,10 +193,7 @@ class Handle(Generic[R]):
         """
         return await self._ref.app.client.run(self._cancel, reason, force)
 
-    def cancel_sync(self, reason: str = "", *, force: bool = False) -> State:
-        """Blocking version of `cancel`, for code that is not running in an event loop."""
-        forbid_on_loop("cancel")
-        return self._ref.app.client.run(self._cancel, reason, force).result()
+    cancel_sync = blocking(cancel)
 
     async def retry(
         self, *, reset_attempts: bool = False, restart: bool = False, force: bool = False
@@ -228,12 +217,7 @@ class Handle(Generic[R]):
         """
         return await self._ref.app.client.run(self._retry, reset_attempts, restart, force)
 
-    def retry_sync(
-        self, *, reset_attempts: bool = False, restart: bool = False, force: bool = False
-    ) -> State:
-        """Blocking version of `retry`, for code that is not running in an event loop."""
-        forbid_on_loop("retry")
-        return self._ref.app.client.run(self._retry, reset_attempts, restart, force).result()
+    retry_sync = blocking(retry)
 
     async def update(self, **changes: Unpack[JobChanges]) -> State:
         """Change a job that is waiting to run.
@@ -252,10 +236,7 @@ class Handle(Generic[R]):
         """
         return await self._ref.app.client.run(_update, self._update_request(changes))
 
-    def update_sync(self, **changes: Unpack[JobChanges]) -> State:
-        """Blocking version of `update`, for code that is not running in an event loop."""
-        forbid_on_loop("update")
-        return self._ref.app.client.run(_update, self._update_request(changes)).result()
+    update_sync = blocking(update)
 
     async def promote(self) -> State:
         """Make a delayed job due now. This also ends a retry backoff or a sleep.
@@ -269,10 +250,7 @@ class Handle(Generic[R]):
         """
         return await self._ref.app.client.run(self._promote)
 
-    def promote_sync(self) -> State:
-        """Blocking version of `promote`, for code that is not running in an event loop."""
-        forbid_on_loop("promote")
-        return self._ref.app.client.run(self._promote).result()
+    promote_sync = blocking(promote)
 
     async def signal(self, name: str, value: object = True) -> SentSignal:
         """Send a signal to the job. See `Anvil.signal`."""
@@ -280,11 +258,7 @@ class Handle(Generic[R]):
             self._ref.app, job_service_pb2.SignalJobRequest(job_id=self.id, name=name), value
         )
 
-    def signal_sync(self, name: str, value: object = True) -> SentSignal:
-        """Blocking version of `signal`, for code that is not running in an event loop."""
-        forbid_on_loop("signal")
-        request = job_service_pb2.SignalJobRequest(job_id=self.id, name=name)
-        return send_signal(self._ref.app, request, value).result()
+    signal_sync = blocking(signal)
 
     async def send(
         self, name: str, value: object = True, *, message_id: str | None = None
@@ -294,13 +268,7 @@ class Handle(Generic[R]):
             self._ref.app, message_request(name, message_id, job_id=self.id), value
         )
 
-    def send_sync(
-        self, name: str, value: object = True, *, message_id: str | None = None
-    ) -> SentSignal:
-        """Blocking version of `send`, for code that is not running in an event loop."""
-        forbid_on_loop("send")
-        request = message_request(name, message_id, job_id=self.id)
-        return send_signal(self._ref.app, request, value).result()
+    send_sync = blocking(send)
 
     async def result(self, *, timeout: Duration | None = None) -> R:
         """Wait for the job to finish. The wait continues through broker outages.
@@ -323,11 +291,7 @@ class Handle(Generic[R]):
         warn_if_waiting_in_handler()
         return await self._ref.app.client.run(self._result, timeout)
 
-    def result_sync(self, *, timeout: Duration | None = None) -> R:
-        """Blocking version of `result`, for code that is not running in an event loop."""
-        forbid_on_loop("result")
-        warn_if_waiting_in_handler()
-        return self._ref.app.client.run(self._result, timeout).result()
+    result_sync = blocking(result)
 
     async def _state(self, client: Client) -> State:
         return state_of((await get_job(client, self.id)).state)

@@ -11,7 +11,7 @@ from anvilmq import durations, errors, queue_settings
 from anvilmq._codec import option_values
 from anvilmq._producer.client import Client
 from anvilmq._producer.protocols import App
-from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._transport.routines import blocking
 from anvilmq.admin import Admin
 from anvilmq.bulk_actions import BulkActions
 from anvilmq.deduplication import DeduplicationInfo
@@ -101,10 +101,7 @@ class Queue(BulkActions):
         """Return the queue's settings, job counts and status."""
         return await self._app.client.run(self._info)
 
-    def info_sync(self) -> QueueInfo:
-        """Blocking version of `info`, for code that is not running in an event loop."""
-        forbid_on_loop("info")
-        return self._app.client.run(self._info).result()
+    info_sync = blocking(info)
 
     async def jobs(self, **options: Unpack[ListOptions]) -> list[JobInfo[Any, Any]]:
         """List the queue's jobs. By default, return the 100 that were added last, newest first.
@@ -114,10 +111,7 @@ class Queue(BulkActions):
         """
         return await self._app.client.run(self._jobs, options)
 
-    def jobs_sync(self, **options: Unpack[ListOptions]) -> list[JobInfo[Any, Any]]:
-        """Blocking version of `jobs`, for code that is not running in an event loop."""
-        forbid_on_loop("jobs")
-        return self._app.client.run(self._jobs, options).result()
+    jobs_sync = blocking(jobs)
 
     async def error_groups(self, **conditions: Unpack[JobConditions]) -> list[ErrorGroup]:
         """Group all failed and retrying jobs by their error, largest group first.
@@ -127,10 +121,7 @@ class Queue(BulkActions):
         """
         return await self._app.client.run(list_error_groups, self.name, conditions)
 
-    def error_groups_sync(self, **conditions: Unpack[JobConditions]) -> list[ErrorGroup]:
-        """Blocking version of `error_groups`, for code that is not running in an event loop."""
-        forbid_on_loop("error_groups")
-        return self._app.client.run(list_error_groups, self.name, conditions).result()
+    error_groups_sync = blocking(error_groups)
 
     async def update(self, *, if_revision: int = 0, **settings: Unpack[QueueSettings]) -> QueueInfo:
         """Change the given settings and keep the others. Running jobs are not interrupted.
@@ -151,10 +142,7 @@ class Queue(BulkActions):
         """
         return await self._app.client.run(self._update, settings, if_revision)
 
-    def update_sync(self, *, if_revision: int = 0, **settings: Unpack[QueueSettings]) -> QueueInfo:
-        """Blocking version of `update`, for code that is not running in an event loop."""
-        forbid_on_loop("update")
-        return self._app.client.run(self._update, settings, if_revision).result()
+    update_sync = blocking(update)
 
     async def reset(self) -> None:
         """Restore the default settings, including retention. A manual pause stays in effect.
@@ -164,10 +152,7 @@ class Queue(BulkActions):
         """
         await self._app.client.call(pb.ResetQueueResponse, pb.ResetQueueRequest(queue=self.name))
 
-    def reset_sync(self) -> None:
-        """Blocking version of `reset`, for code that is not running in an event loop."""
-        forbid_on_loop("reset")
-        self._app.client.call(pb.ResetQueueResponse, pb.ResetQueueRequest(queue=self.name)).result()
+    reset_sync = blocking(reset)
 
     async def pause(self, reason: str = "") -> None:
         """Stop delivering jobs.
@@ -181,11 +166,7 @@ class Queue(BulkActions):
             pb.PauseQueueResponse, pb.PauseQueueRequest(queue=self.name, reason=reason)
         )
 
-    def pause_sync(self, reason: str = "") -> None:
-        """Blocking version of `pause`, for code that is not running in an event loop."""
-        forbid_on_loop("pause")
-        request = pb.PauseQueueRequest(queue=self.name, reason=reason)
-        self._app.client.call(pb.PauseQueueResponse, request).result()
+    pause_sync = blocking(pause)
 
     async def resume(self) -> None:
         """Start delivering jobs again.
@@ -195,11 +176,7 @@ class Queue(BulkActions):
         """
         await self._app.client.call(pb.ResumeQueueResponse, pb.ResumeQueueRequest(queue=self.name))
 
-    def resume_sync(self) -> None:
-        """Blocking version of `resume`, for code that is not running in an event loop."""
-        forbid_on_loop("resume")
-        request = pb.ResumeQueueRequest(queue=self.name)
-        self._app.client.call(pb.ResumeQueueResponse, request).result()
+    resume_sync = blocking(resume)
 
     async def rate_limit_for(self, duration: Duration) -> datetime | None:
         """Stop delivering jobs for a while, for example after an API responds with HTTP 429.
@@ -215,10 +192,7 @@ class Queue(BulkActions):
         """
         return await self._app.client.run(self._rate_limit_for, duration)
 
-    def rate_limit_for_sync(self, duration: Duration) -> datetime | None:
-        """Blocking version of `rate_limit_for`, for code that is not running in an event loop."""
-        forbid_on_loop("rate_limit_for")
-        return self._app.client.run(self._rate_limit_for, duration).result()
+    rate_limit_for_sync = blocking(rate_limit_for)
 
     async def metrics(self, *, since: Duration = "1h", step: Duration = "1m") -> list[MetricPoint]:
         """Return recent throughput and latency.
@@ -234,10 +208,7 @@ class Queue(BulkActions):
         """
         return await self._app.client.run(self._metrics, since, step)
 
-    def metrics_sync(self, *, since: Duration = "1h", step: Duration = "1m") -> list[MetricPoint]:
-        """Blocking version of `metrics`, for code that is not running in an event loop."""
-        forbid_on_loop("metrics")
-        return self._app.client.run(self._metrics, since, step).result()
+    metrics_sync = blocking(metrics)
 
     def group(self, group_id: str) -> Group:
         """Return a reference to one of the queue's groups, without contacting the broker."""
@@ -254,10 +225,7 @@ class Queue(BulkActions):
         """
         return await self._app.client.run(list_groups, self.name, prefix, blocked)
 
-    def groups_sync(self, *, prefix: str = "", blocked: bool = False) -> list[GroupInfo]:
-        """Blocking version of `groups`, for code that is not running in an event loop."""
-        forbid_on_loop("groups")
-        return self._app.client.run(list_groups, self.name, prefix, blocked).result()
+    groups_sync = blocking(groups)
 
     async def deduplication(self, id: str) -> DeduplicationInfo | None:
         """Look up a deduplication ID.
@@ -270,10 +238,7 @@ class Queue(BulkActions):
         """
         return await self._app.client.run(self._deduplication, id)
 
-    def deduplication_sync(self, id: str) -> DeduplicationInfo | None:
-        """Blocking version of `deduplication`, for code that is not running in an event loop."""
-        forbid_on_loop("deduplication")
-        return self._app.client.run(self._deduplication, id).result()
+    deduplication_sync = blocking(deduplication)
 
     async def release_deduplication(self, id: str, *, job_id: str | None = None) -> bool:
         """Release a deduplication ID, so that the next add creates a job.
@@ -289,10 +254,7 @@ class Queue(BulkActions):
         """
         return await self._app.client.run(self._release_deduplication, id, job_id)
 
-    def release_deduplication_sync(self, id: str, *, job_id: str | None = None) -> bool:
-        """Blocking version of `release_deduplication`, for code outside an event loop."""
-        forbid_on_loop("release_deduplication")
-        return self._app.client.run(self._release_deduplication, id, job_id).result()
+    release_deduplication_sync = blocking(release_deduplication)
 
     async def _deduplication(self, client: Client, id: str) -> DeduplicationInfo | None:
         request = pb.GetDeduplicationRequest(

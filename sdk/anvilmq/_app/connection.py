@@ -9,6 +9,7 @@ from anvilmq import errors
 from anvilmq._producer.client import Client
 from anvilmq._transport import threads
 from anvilmq._transport.iothread import forbid_on_loop
+from anvilmq._transport.routines import blocking
 from anvilmq._transport.settings import Settings, read_settings
 from anvilmq.jobs import JobRef
 from anvilmq.middleware import Middleware
@@ -99,11 +100,7 @@ class AppConnection:
         if (client := self._client) is not None and not client.inherited:
             await client.io.run(client.adds.flush)
 
-    def flush_sync(self) -> None:
-        """Blocking version of `flush`, for code that is not running in an event loop."""
-        forbid_on_loop("flush")
-        if (client := self._client) is not None and not client.inherited:
-            client.io.run(client.adds.flush).result()
+    flush_sync = blocking(flush)
 
     async def close(self) -> None:
         """Wait for pending adds, then close the connection.

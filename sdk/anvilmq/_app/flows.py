@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from datetime import date
 from itertools import islice
 from typing import Any, Literal, TypeVar, cast, overload
@@ -15,7 +15,7 @@ from anvilmq._jobs import flow_calls, flow_templates
 from anvilmq._jobs.specs import enqueuing, require_children
 from anvilmq._producer.protocols import App
 from anvilmq._transport.iothread import forbid_on_loop
-from anvilmq._transport.routines import Routine, drive, drive_sync
+from anvilmq._transport.routines import Routine, blocking, drive, drive_sync
 from anvilmq.approvals import Approval
 from anvilmq.approvals import fetch as fetch_approvals
 from anvilmq.durations import Duration
@@ -95,14 +95,34 @@ class FlowCalls(AppConnection):
         Raises:
             BatchTooLarge: The request exceeds 100 flows or 16 MiB.
         """
-        return await drive(self._add_flow_bulk(list(specs), timeout))
+        flows = list(specs)
+        if not flows:
+            return []
+        plans, request = (
+            [flow_plans.plan(flow) for flow in flows],
+            flow_service_pb2.AddFlowBulkRequest(),
+        )
+        originals = [spec for plan in plans for spec in plan.specs]
+        with enqueuing(self.middleware, "add_flow_bulk", originals) as (call, prepared):
+            remaining = iter(prepared)
+            for plan in plans:
+                plan.put_new(request.roots.add(), list(islice(remaining, len(plan.specs))))
+            results = await self.client.run(
+                flow_calls.add_bulk,
+                request,
+                _timeout_s(timeout),
+                has_own_timeout=timeout is not None,
+            )
+            call.job_ids = [
+                added.flow_id
+                for plan, added in zip(plans, results, strict=True)
+                for _ in plan.specs
+            ]
+        return [
+            plan.handle(self._ref_of, *added) for plan, added in zip(plans, results, strict=True)
+        ]
 
-    def add_flow_bulk_sync(
-        self, specs: Iterable[Spec[R] | Graph | Pipeline], *, timeout: Duration | None = None
-    ) -> list[FlowHandle[R]]:
-        """Blocking version of `add_flow_bulk`, for code that is not running in an event loop."""
-        forbid_on_loop("add_flow_bulk")
-        return drive_sync(self._add_flow_bulk(list(specs), timeout))
+    add_flow_bulk_sync = blocking(add_flow_bulk)
 
     async def add_flow_merge(
         self,
@@ -133,19 +153,18 @@ class FlowCalls(AppConnection):
             FlowTargetActive: The parent is running.
             FlowChildExists: Some, but not all, of the child keys already exist.
         """
-        return await drive(self._add_flow_merge(under, idempotency_key, children, timeout))
+        require_children(children)
+        with enqueuing(self.middleware, "add_flow_merge", list(children.values())) as (call, specs):
+            request = flow_calls.merge_by_key(
+                under, idempotency_key, dict(zip(children, specs, strict=True))
+            )
+            response = await self.client.run(
+                flow_calls.merge, request, _timeout_s(timeout), has_own_timeout=timeout is not None
+            )
+            call.job_ids = [child.job_id for child in response.children]
+        return self._merge_result(under, children, response)
 
-    def add_flow_merge_sync(
-        self,
-        under: JobRef[Any, Any],
-        idempotency_key: str,
-        children: Mapping[str, Spec[Any]],
-        *,
-        timeout: Duration | None = None,
-    ) -> Merged:
-        """Blocking version of `add_flow_merge`, for code that is not running in an event loop."""
-        forbid_on_loop("add_flow_merge")
-        return drive_sync(self._add_flow_merge(under, idempotency_key, children, timeout))
+    add_flow_merge_sync = blocking(add_flow_merge)
 
     async def store_template(
         self,
@@ -187,23 +206,7 @@ class FlowCalls(AppConnection):
         )
         return await self.client.run(flow_templates.store, template)
 
-    def store_template_sync(
-        self,
-        name: str,
-        flow: Flow,
-        *,
-        parameters: Mapping[str, Any] | None = None,
-        description: str = "",
-        update_policy: Literal["all_runs", "new_runs"] = "new_runs",
-        concurrency: Concurrency | None = None,
-    ) -> bool:
-        """Blocking version of `store_template`, for code that is not running in an event loop."""
-        forbid_on_loop("store_template")
-        root = flow_plans.to_root(flow)
-        template = flow_templates.build(
-            name, root, parameters or {}, description, update_policy, concurrency
-        )
-        return self.client.run(flow_templates.store, template).result()
+    store_template_sync = blocking(store_template)
 
     async def run_template(
         self,
@@ -239,21 +242,17 @@ class FlowCalls(AppConnection):
             IdempotencyKeyReused: The run key was used with different parameters, or for another
                 time.
         """
-        return await drive(self._run_template(name, parameters, run_key, headers, at, time_zone))
+        # The broker builds the jobs, so there are no specs to show to the middleware. Through
+        # `call`, the middleware can add headers and read the ID of the flow's root job.
+        with enqueuing(self.middleware, "run_template", specs=()) as (call, _):
+            headers = {**call.headers, **(headers or {})}
+            root, existing = await self.client.run(
+                flow_calls.run_template, name, parameters, run_key, headers, at, time_zone
+            )
+            call.job_ids = [root.job_id]
+        return FlowHandle(self._ref_of(root), root.job_id, existing=existing)
 
-    def run_template_sync(
-        self,
-        name: str,
-        parameters: Mapping[str, Any] | None = None,
-        *,
-        run_key: str | None = None,
-        headers: Mapping[str, str] | None = None,
-        at: date | None = None,
-        time_zone: str = "",
-    ) -> FlowHandle[Any]:
-        """Blocking version of `run_template`, for code that is not running in an event loop."""
-        forbid_on_loop("run_template")
-        return drive_sync(self._run_template(name, parameters, run_key, headers, at, time_zone))
+    run_template_sync = blocking(run_template)
 
     @overload
     def flow(self, root: JobRef[Any, R], flow_id: str) -> FlowHandle[R]: ...
@@ -289,12 +288,7 @@ class FlowCalls(AppConnection):
         """
         return await self.client.run(fetch_approvals, cast("App", self), queue, flow_id, limit)
 
-    def approvals_sync(
-        self, *, queue: str = "", flow_id: str = "", limit: int = 100
-    ) -> list[Approval]:
-        """Blocking version of `approvals`, for code that is not running in an event loop."""
-        forbid_on_loop("approvals")
-        return self.client.run(fetch_approvals, cast("App", self), queue, flow_id, limit).result()
+    approvals_sync = blocking(approvals)
 
     def _add_flow(self, flow: Flow, timeout: Duration | None) -> Routine[FlowHandle[Any]]:
         plan, request = flow_plans.plan(flow), flow_service_pb2.AddFlowRequest()
@@ -305,75 +299,6 @@ class FlowCalls(AppConnection):
             )
             call.job_ids = [added.flow_id] * len(specs)
         return plan.handle(self._ref_of, *added)
-
-    def _add_flow_bulk(
-        self, flows: Sequence[Flow], timeout: Duration | None
-    ) -> Routine[list[FlowHandle[Any]]]:
-        if not flows:
-            return []
-        plans, request = (
-            [flow_plans.plan(flow) for flow in flows],
-            flow_service_pb2.AddFlowBulkRequest(),
-        )
-        originals = [spec for plan in plans for spec in plan.specs]
-        with enqueuing(self.middleware, "add_flow_bulk", originals) as (call, specs):
-            remaining = iter(specs)
-            for plan in plans:
-                plan.put_new(request.roots.add(), list(islice(remaining, len(plan.specs))))
-            results = yield self.client.run(
-                flow_calls.add_bulk,
-                request,
-                _timeout_s(timeout),
-                has_own_timeout=timeout is not None,
-            )
-            call.job_ids = [
-                added.flow_id
-                for plan, added in zip(plans, results, strict=True)
-                for _ in plan.specs
-            ]
-        return [
-            plan.handle(self._ref_of, *added) for plan, added in zip(plans, results, strict=True)
-        ]
-
-    def _add_flow_merge(
-        self,
-        under: JobRef[Any, Any],
-        key: str,
-        children: Mapping[str, Spec[Any]],
-        timeout: Duration | None,
-    ) -> Routine[Merged]:
-        require_children(children)
-        with enqueuing(self.middleware, "add_flow_merge", list(children.values())) as (call, specs):
-            request = flow_calls.merge_by_key(under, key, dict(zip(children, specs, strict=True)))
-            response = yield self.client.run(
-                flow_calls.merge, request, _timeout_s(timeout), has_own_timeout=timeout is not None
-            )
-            call.job_ids = [child.job_id for child in response.children]
-        return self._merge_result(under, children, response)
-
-    def _run_template(
-        self,
-        name: str,
-        parameters: Mapping[str, Any] | None,
-        run_key: str | None,
-        headers: Mapping[str, str] | None,
-        at: date | None,
-        time_zone: str,
-    ) -> Routine[FlowHandle[Any]]:
-        """Run a template inside the enqueue middleware, and return the flow's handle.
-
-        The async and the blocking method share this generator. It yields the pending broker call,
-        and they wait for it in their own way and send back its result.
-        """
-        # The broker builds the jobs, so there are no specs to show to the middleware. Through
-        # `call`, the middleware can add headers and read the ID of the flow's root job.
-        with enqueuing(self.middleware, "run_template", specs=()) as (call, _):
-            headers = {**call.headers, **(headers or {})}
-            root, existing = yield self.client.run(
-                flow_calls.run_template, name, parameters, run_key, headers, at, time_zone
-            )
-            call.job_ids = [root.job_id]
-        return FlowHandle(self._ref_of(root), root.job_id, existing=existing)
 
     def _merge_result(
         self,

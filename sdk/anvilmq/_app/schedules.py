@@ -14,7 +14,8 @@ from anvilmq._app.connection import AppConnection
 from anvilmq._app.flow_plans import Flow
 from anvilmq._codec import Codec
 from anvilmq._producer.entries import EncodedJob
-from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq._transport.iothread import Reply
+from anvilmq._transport.routines import blocking
 from anvilmq.graphs import Graph, Pipeline, Template
 from anvilmq.handles import Handle
 from anvilmq.jobs import Spec
@@ -71,12 +72,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self._schedule(name, spec, options)
 
-    def schedule_sync(
-        self, name: str, spec: Flow | Template | str, **options: Unpack[ScheduleOptions]
-    ) -> Scheduler:
-        """Blocking version of `schedule`, for code that is not running in an event loop."""
-        forbid_on_loop("schedule")
-        return self._schedule(name, spec, options).result()
+    schedule_sync = blocking(schedule)
 
     def _schedule(
         self, name: str, flow: Flow | Template | str, options: ScheduleOptions
@@ -117,10 +113,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self.client.run(schedules.delete, name)
 
-    def unschedule_sync(self, name: str) -> bool:
-        """Blocking version of `unschedule`, for code that is not running in an event loop."""
-        forbid_on_loop("unschedule")
-        return self.client.run(schedules.delete, name).result()
+    unschedule_sync = blocking(unschedule)
 
     async def suspend_schedule(self, name: str) -> Scheduler:
         """Stop a scheduler from adding runs until `resume_schedule`. Started runs continue.
@@ -137,10 +130,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self.client.run(schedules.set_suspended, name, True)
 
-    def suspend_schedule_sync(self, name: str) -> Scheduler:
-        """Blocking version of `suspend_schedule`, for code that is not running in an event loop."""
-        forbid_on_loop("suspend_schedule")
-        return self.client.run(schedules.set_suspended, name, True).result()
+    suspend_schedule_sync = blocking(suspend_schedule)
 
     async def resume_schedule(self, name: str) -> Scheduler:
         """Let a suspended scheduler add runs again, starting with its next tick.
@@ -157,10 +147,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self.client.run(schedules.set_suspended, name, False)
 
-    def resume_schedule_sync(self, name: str) -> Scheduler:
-        """Blocking version of `resume_schedule`, for code that is not running in an event loop."""
-        forbid_on_loop("resume_schedule")
-        return self.client.run(schedules.set_suspended, name, False).result()
+    resume_schedule_sync = blocking(resume_schedule)
 
     async def prune_schedules(self, *, prefix: str, keep: Collection[str]) -> list[str]:
         """Delete the schedulers that the application no longer declares, such as renamed ones.
@@ -177,10 +164,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self.client.run(schedules.prune, prefix, keep)
 
-    def prune_schedules_sync(self, *, prefix: str, keep: Collection[str]) -> list[str]:
-        """Blocking version of `prune_schedules`, for code that is not running in an event loop."""
-        forbid_on_loop("prune_schedules")
-        return self.client.run(schedules.prune, prefix, keep).result()
+    prune_schedules_sync = blocking(prune_schedules)
 
     async def schedules(self, *, prefix: str = "", queue: str = "") -> list[Scheduler]:
         """List schedulers.
@@ -194,10 +178,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self.client.run(schedules.list_all, prefix, queue)
 
-    def schedules_sync(self, *, prefix: str = "", queue: str = "") -> list[Scheduler]:
-        """Blocking version of `schedules`, for code that is not running in an event loop."""
-        forbid_on_loop("schedules")
-        return self.client.run(schedules.list_all, prefix, queue).result()
+    schedules_sync = blocking(schedules)
 
     async def trigger(
         self,
@@ -225,26 +206,12 @@ class ScheduleCalls(AppConnection):
             SchedulerNotFound: The scheduler does not exist.
             InvalidArgument: The scheduler takes no such payload or parameters.
         """
-        return self._handle_of(*await self._trigger(name, run_key, payload, parameters))
-
-    def trigger_sync(
-        self,
-        name: str,
-        *,
-        payload: Any = msgspec.UNSET,
-        parameters: Mapping[str, Any] | None = None,
-        run_key: str | None = None,
-    ) -> Handle[Any]:
-        """Blocking version of `trigger`, for code that is not running in an event loop."""
-        forbid_on_loop("trigger")
-        return self._handle_of(*self._trigger(name, run_key, payload, parameters).result())
-
-    def _trigger(
-        self, name: str, run_key: str | None, payload: Any, parameters: Mapping[str, Any] | None
-    ) -> Reply[tuple[types_pb2.Job, bool]]:
         if payload is not msgspec.UNSET and self.codec is not None:
             raise TypeError("a trigger's payload cannot use the app's codec. Add the job instead.")
-        return self.client.run(schedules.trigger, name, run_key, payload, parameters)
+        job, existing = await self.client.run(schedules.trigger, name, run_key, payload, parameters)
+        return Handle(self._ref_of(job), job.job_id, existing=existing)
+
+    trigger_sync = blocking(trigger)
 
     async def backfill(
         self, name: str, start: date, end: date | None = None, **options: Unpack[BackfillOptions]
@@ -271,12 +238,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self.client.run(schedules.backfill, name, start, end, options)
 
-    def backfill_sync(
-        self, name: str, start: date, end: date | None = None, **options: Unpack[BackfillOptions]
-    ) -> list[BackfillRun]:
-        """Blocking version of `backfill`, for code that is not running in an event loop."""
-        forbid_on_loop("backfill")
-        return self.client.run(schedules.backfill, name, start, end, options).result()
+    backfill_sync = blocking(backfill)
 
     async def ticks(
         self,
@@ -306,16 +268,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self.client.run(schedules.ticks, name, start, end, options)
 
-    def ticks_sync(
-        self,
-        name: str,
-        start: date | None = None,
-        end: date | None = None,
-        **options: Unpack[TickOptions],
-    ) -> list[Tick]:
-        """Blocking version of `ticks`, for code that is not running in an event loop."""
-        forbid_on_loop("ticks")
-        return self.client.run(schedules.ticks, name, start, end, options).result()
+    ticks_sync = blocking(ticks)
 
     async def repair(
         self, name: str, start: date, end: date | None = None, **options: Unpack[RepairOptions]
@@ -344,12 +297,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self.client.run(schedules.repair, name, start, end, options)
 
-    def repair_sync(
-        self, name: str, start: date, end: date | None = None, **options: Unpack[RepairOptions]
-    ) -> RepairPlan:
-        """Blocking version of `repair`, for code that is not running in an event loop."""
-        forbid_on_loop("repair")
-        return self.client.run(schedules.repair, name, start, end, options).result()
+    repair_sync = blocking(repair)
 
     async def cancel_repair(self, name: str) -> Repair | None:
         """Cancel a scheduler's repair. A run that has started can finish.
@@ -369,10 +317,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self.client.run(schedules.cancel_repair, name)
 
-    def cancel_repair_sync(self, name: str) -> Repair | None:
-        """Blocking version of `cancel_repair`, for code that is not running in an event loop."""
-        forbid_on_loop("cancel_repair")
-        return self.client.run(schedules.cancel_repair, name).result()
+    cancel_repair_sync = blocking(cancel_repair)
 
     async def mark_ticks_done(
         self, name: str, start: date, end: date, **options: Unpack[MarkOptions]
@@ -397,12 +342,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self.client.run(schedules.mark_ticks_done, name, start, end, options)
 
-    def mark_ticks_done_sync(
-        self, name: str, start: date, end: date, **options: Unpack[MarkOptions]
-    ) -> int:
-        """Blocking version of `mark_ticks_done`, for code that is not running in an event loop."""
-        forbid_on_loop("mark_ticks_done")
-        return self.client.run(schedules.mark_ticks_done, name, start, end, options).result()
+    mark_ticks_done_sync = blocking(mark_ticks_done)
 
     async def preview(self, **options: Unpack[PreviewOptions]) -> SchedulePreview:
         """Compute the next fire times of a schedule without storing it.
@@ -419,13 +359,7 @@ class ScheduleCalls(AppConnection):
         """
         return await self.client.run(schedules.preview, options)
 
-    def preview_sync(self, **options: Unpack[PreviewOptions]) -> SchedulePreview:
-        """Blocking version of `preview`, for code that is not running in an event loop."""
-        forbid_on_loop("preview")
-        return self.client.run(schedules.preview, options).result()
-
-    def _handle_of(self, job: types_pb2.Job, existing: bool) -> Handle[Any]:
-        return Handle(self._ref_of(job), job.job_id, existing=existing)
+    preview_sync = blocking(preview)
 
 
 def _without_references(spec: Spec[Any]) -> Spec[Any]:

@@ -6,7 +6,7 @@ from typing import Any, cast
 
 from anvilmq._app.connection import AppConnection
 from anvilmq._producer.protocols import App
-from anvilmq._transport.iothread import Reply, forbid_on_loop
+from anvilmq._transport.routines import blocking
 from anvilmq.handles import SentSignal, message_request, send_signal
 from anvilmq.jobs import JobRef
 from anvilmq_proto.v1.job_service_pb2 import SignalJobRequest
@@ -37,19 +37,10 @@ class SignalCalls(AppConnection):
             JobStateConflict: The job has finished.
             SignalExists: The job has already received this signal with another value.
         """
-        return await self._signal(to, name, value, idempotency_key)
+        request = SignalJobRequest(name=name, **_target(to, idempotency_key))
+        return await send_signal(cast("App", self), request, value)
 
-    def signal_sync(
-        self,
-        to: str | JobRef[Any, Any],
-        name: str,
-        value: object = True,
-        *,
-        idempotency_key: str | None = None,
-    ) -> SentSignal:
-        """Blocking version of `signal`, for code that is not running in an event loop."""
-        forbid_on_loop("signal")
-        return self._signal(to, name, value, idempotency_key).result()
+    signal_sync = blocking(signal)
 
     async def send(
         self,
@@ -81,26 +72,7 @@ class SignalCalls(AppConnection):
         request = message_request(name, message_id, **_target(to, idempotency_key))
         return await send_signal(cast("App", self), request, value)
 
-    def send_sync(
-        self,
-        to: str | JobRef[Any, Any],
-        name: str,
-        value: object = True,
-        *,
-        message_id: str | None = None,
-        idempotency_key: str | None = None,
-    ) -> SentSignal:
-        """Blocking version of `send`, for code that is not running in an event loop."""
-        forbid_on_loop("send")
-        request = message_request(name, message_id, **_target(to, idempotency_key))
-        return send_signal(cast("App", self), request, value).result()
-
-    def _signal(
-        self, to: str | JobRef[Any, Any], name: str, value: object, key: str | None
-    ) -> Reply[SentSignal]:
-        return send_signal(
-            cast("App", self), SignalJobRequest(name=name, **_target(to, key)), value
-        )
+    send_sync = blocking(send)
 
 
 def _target(to: str | JobRef[Any, Any], key: str | None) -> dict[str, Any]:

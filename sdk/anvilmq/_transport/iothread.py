@@ -13,7 +13,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from concurrent import futures
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from anvilmq import errors
 from anvilmq._transport import threads
@@ -68,7 +68,10 @@ class Reply(Generic[T]):
         self.future = future
 
     def __await__(self) -> Generator[Any, None, T]:
-        return asyncio.wrap_future(self.future).__await__()
+        if threads.running_loop() is None:
+            # A method from `routines.blocking` drives the caller, and sends the result back.
+            return cast("T", (yield self))
+        return (yield from asyncio.wrap_future(self.future).__await__())
 
     def result(self) -> T:
         """Block until the result is available. Call `forbid_on_loop` before starting the work."""

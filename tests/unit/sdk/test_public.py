@@ -6,6 +6,7 @@ import sys
 import tomllib
 from pathlib import Path
 from typing import Final
+from unittest import mock
 
 from mypy import api
 
@@ -95,3 +96,9 @@ def test_mypy_rejects_invalid_usage(tmp_path: Path) -> None:
         if (match := re.search(r"# wrong: ([a-z-]+)$", line))
     }
     assert mypy_errors(file) == expected
+
+
+def test_mock_of_an_app_keeps_its_blocking_methods_blocking():
+    app = mock.Mock(spec=anvilmq.Anvil)
+    app.unschedule_sync.return_value = True
+    assert app.unschedule_sync("nightly") is True
