@@ -111,6 +111,7 @@ class JobDef(JobRef[A, R]):
         self.retry_on = retry_on
         self.queues = tuple(dict.fromkeys([queue, *extra_queues]))
         self.aliases = tuple(aliases)
+        self._annotations: dict[str, object] = {}  # The copies for its aliases share this.
         self._args_name = signature.payload_name
         self._needs_payload = signature.payload_name is not None
         self.__doc__ = fn.__doc__
@@ -142,7 +143,10 @@ class JobDef(JobRef[A, R]):
             )
 
     def _annotation(self, name: str) -> object:
-        return type_hints.resolve(self.__wrapped__, name, f"handler {self.queue}/{self.name}")
+        if name not in self._annotations:
+            owner = f"handler {self.queue}/{self.name}"
+            self._annotations[name] = type_hints.resolve(self.__wrapped__, name, owner)
+        return self._annotations[name]
 
 
 class AsyncJob(JobDef[A, R]):

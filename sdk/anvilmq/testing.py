@@ -228,9 +228,10 @@ class Env:
             start_ms=round((self._start or _current_time()).timestamp() * 1_000)
         )
         self._engine_clock = EngineClock(self._clock)
-        self._broker, self._engine = inproc.in_memory(
+        self._broker = inproc.MemoryInproc(
             self._engine_clock, self._clock, draw=random.Random(self._seed).randbytes
         )
+        self._engine = self._broker.engine
         await self._broker.start()
         self._io = self._create_io(self._clock)
         # This in-process connection to the broker raises an error if a wait can never end.
@@ -458,7 +459,7 @@ class Env:
         """
         if self._manifests is None:
             return
-        await self._manifests.apply(Admin(self._loopback))
+        await self._manifests.apply(Admin(self._loopback), self._broker)
         self._manifests.runner_app.use_client(self._client)
         self._worker_app = self._manifests.route(self.app, self._clock)
         if self._should_run_stubs:

@@ -96,9 +96,10 @@ class FaultyTransport:
         self._cleanup = ExitStack()
         database = self._cleanup.enter_context(recycled_memory.database())
         with mock.patch.object(inproc, "MemoryStore", partial(SqlStore, database)):
-            self.broker, self.engine = inproc.in_memory(
+            self.broker = inproc.MemoryInproc(
                 self._engine_clock, self.clock, draw=random.Random(0).randbytes
             )
+        self.engine = self.broker.engine
         await self.broker.start()
         self._loopback = Loopback(self.broker)
         self.admin = Admin(self._loopback, timeout_s=60)

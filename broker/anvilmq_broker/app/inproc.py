@@ -17,6 +17,7 @@ from typing import Final
 import structlog
 from google.protobuf.message import Message
 from google.rpc import status_pb2
+from msgspec.structs import replace
 
 from anvilmq_broker.clock import Clock, SystemClock
 from anvilmq_broker.domain.errors import StartupError, StoreError
@@ -30,9 +31,11 @@ from anvilmq_broker.gateway.rpc import Gateway
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_broker.gateway.streams.wire import Broken
 from anvilmq_broker.gateway.telemetry import Telemetry
+from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.memory import MemoryStore
+from anvilmq_broker.store.rows import template_rows
 
-__all__ = ["Failure", "Inproc", "SavableInproc", "StartupError", "StoreError", "in_memory"]
+__all__ = ["Failure", "Inproc", "MemoryInproc", "SavableInproc", "StartupError", "StoreError"]
 
 DEADLINE_EXCEEDED: Final = 4
 PING_EVERY_MS: Final = 10_000
@@ -144,18 +147,35 @@ class Inproc:
             await asyncio.gather(serving, return_exceptions=True)
 
 
-def in_memory(
-    clock: ManualClock, timers: Timers, *, draw: Callable[[int], bytes] = os.urandom
-) -> tuple[Inproc, InprocEngine]:
-    """Create an in-memory broker on a manual clock. Return it with its engine, which is used to
-    advance time.
+class MemoryInproc(Inproc):
+    """An in-memory broker on a manual clock. Its templates can be copied to a new one.
 
     `draw(n)` supplies n random bytes for lease tokens and jitter.
+
+    Attributes:
+        engine: The engine, which is used to advance time.
     """
-    engine = InprocEngine(MemoryStore(rng=SystemRandomSource(draw)), clock, held=True)
-    return Inproc(
-        engine, clock=clock, timers=timers, ping_every_ms=MANUAL_CLOCK_PING_EVERY_MS
-    ), engine
+
+    def __init__(
+        self, clock: ManualClock, timers: Timers, *, draw: Callable[[int], bytes] = os.urandom
+    ) -> None:
+        self._clock = clock
+        self._store = MemoryStore(rng=SystemRandomSource(draw))
+        self.engine = InprocEngine(self._store, clock, held=True)
+        super().__init__(
+            self.engine, clock=clock, timers=timers, ping_every_ms=MANUAL_CLOCK_PING_EVERY_MS
+        )
+
+    def export_templates(self) -> list[Row]:
+        """Return the stored templates, for `import_templates`."""
+        return self._store.database.run("export_templates")
+
+    def import_templates(self, rows: list[Row]) -> None:
+        """Store templates that another broker has checked, as if they had just been created."""
+        now_ms = self._clock.wall_ms()
+        for row in rows:
+            created = replace(template_rows.to_template(row), created_ms=now_ms, updated_ms=now_ms)
+            template_rows.save(self._store.database, created)
 
 
 class SavableInproc(Inproc):

@@ -10,6 +10,7 @@ it belongs to.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
@@ -348,8 +349,8 @@ class Dispatcher:
                 ring[pool] = ring.pop(pool)
 
     def _return(self, unused: list[protocol.Slot]) -> None:
-        for slot in unused:
-            self.release(slot.handle)
+        for handle, count in Counter([slot.handle for slot in unused]).items():
+            self.release(handle, count)
 
     def _goes_before(self, other: QueueState, state: QueueState) -> bool:
         """Return whether `other` may have ready jobs and was served less recently."""

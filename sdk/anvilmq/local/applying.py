@@ -41,12 +41,16 @@ class Definitions:
 
     async def apply(self, admin: Admin) -> None:
         """Store the queues and templates in the broker. Raises ManifestError."""
-        for queue, request in self._queues:
-            with blamed_on(queue):
-                await admin.apply_queue(request)
+        await self.apply_queues(admin)
         for template, message in self._templates:
             with blamed_on(template):
                 await admin.upsert_flow_template(UpsertFlowTemplateRequest(template=message))
+
+    async def apply_queues(self, admin: Admin) -> None:
+        """Store only the queues. Raises ManifestError."""
+        for queue, request in self._queues:
+            with blamed_on(queue):
+                await admin.apply_queue(request)
 
 
 async def apply_scheduler(admin: Admin, scheduler: Resource, *, is_suspended: bool) -> list[str]:

@@ -199,11 +199,11 @@ class Stubs:
         if "/" in stub.pattern:
             return None
         surprising = []
-        for step in self.matched_steps(stub, steps):
+        for step in steps:
             own_name = step.path.rpartition(".")[2]
             has_generated_name = step.target == inline.step_target(step.resource.name, own_name)
             by_path = patterns.coverage(stub.pattern, self._paths(step))
-            if has_generated_name and by_path < self._coverage(stub, step):
+            if has_generated_name and by_path < patterns.coverage(stub.pattern, step.names.own):
                 surprising.append(step)
         if not surprising:
             return None

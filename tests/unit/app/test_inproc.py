@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from anvilmq_broker.app.inproc import DEADLINE_EXCEEDED, Failure, Inproc, in_memory
+from anvilmq_broker.app.inproc import DEADLINE_EXCEEDED, Failure, Inproc, MemoryInproc
 from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.gateway.context import LoopTimers
 from anvilmq_proto.v1 import job_service_pb2, types_pb2
@@ -25,10 +25,10 @@ DAY_MS = 86_400_000
 
 @asynccontextmanager
 async def broker(clock: FakeClock | None = None) -> AsyncIterator[tuple[Inproc, InprocEngine]]:
-    inproc, engine = in_memory(clock or FakeClock(), LoopTimers())
+    inproc = MemoryInproc(clock or FakeClock(), LoopTimers())
     await inproc.start()
     try:
-        yield inproc, engine
+        yield inproc, inproc.engine
     finally:
         await inproc.stop()
         await inproc.stop()

@@ -3,10 +3,16 @@ requests.
 """
 
 import json
+from datetime import UTC, datetime
 
 import pytest
 
 from anvilmq import Anvil, Job, errors, testing
+from anvilmq.admin import Admin
+from anvilmq_proto.v1.flow_template_service_pb2 import (
+    DeleteFlowTemplateRequest,
+    GetFlowTemplateRequest,
+)
 from tests.support.manifests import env as variables
 from tests.support.manifests import resource, secret, step, template, write
 
@@ -45,6 +51,16 @@ async def test_environments_with_the_same_manifest_share_no_stubs_or_runs(enviro
             await env.run_until_idle()
             assert await run.state() == "completed"
             assert len(stub.calls) == 1
+
+
+async def test_each_environment_creates_the_templates_at_its_own_start(environment):
+    for year, created_at_ms in ((2031, 1_924_992_000_000), (2030, 1_893_456_000_000)):
+        start = datetime(year, 1, 1, tzinfo=UTC)
+        async with environment(template(step("a"), name="daily"), start=start) as env:
+            admin = Admin(env._loopback)
+            stored = await admin.get_flow_template(GetFlowTemplateRequest(name="daily"))
+            assert stored.template.created_at_ms == created_at_ms
+            await admin.delete_flow_template(DeleteFlowTemplateRequest(name="daily"))
 
 
 async def test_edited_manifest_is_loaded_again(tmp_path):
