@@ -61,6 +61,8 @@ _REMEDY: Final = f"{_CHOICES}, as the guide to migrating from Argo Workflows des
 def warnings(spec: Any, path: str = "") -> Iterator[str]:
     """Yield a warning for each foreign reference in a spec, or in its part at `path`."""
     for field, text in strings.with_fields(spec, path):
+        if "{{" not in text and "$(" not in text:
+            continue
         for tool, reference in found_in(text):
             yield f"{field}: {reference} stays as text, because it is the syntax of {tool}; {_REMEDY}"
         for reference in _GITHUB.findall(text):

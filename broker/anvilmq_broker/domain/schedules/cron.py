@@ -155,6 +155,7 @@ def normalize(text: str) -> str:
     return text.strip().upper()
 
 
+@lru_cache(maxsize=64)  # The checks and the preview of one scheduler each parse it.
 def parse(text: str) -> Fields:
     """Parse a five-field or six-field expression, or a macro such as `@daily`. Raise Invalid if it
     is malformed.

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -43,7 +43,15 @@ def check(kind: str, spec: Mapping[str, Any]) -> None:
     Raises:
         ManifestError: The message names the first such field, by its path within the spec.
     """
-    for message in _of_resource(kind, spec, {}):
+    messages: Iterable[str]
+    if kind == resources.FLOW_TEMPLATE:
+        parsed = msgspec.convert(spec, specs.TemplateSpec)
+        messages = [*literals.warnings(parsed), *pod_references.plan(parsed).warnings]
+    elif kind == resources.JOB_SCHEDULER:
+        messages = pod_references.scheduler_warnings(_job_of(spec))
+    else:
+        messages = _of_resource(kind, spec, {})
+    for message in messages:
         if isinstance(message, pod_references.Unreplaced):
             raise specs.ManifestError(f"{message}. For the text itself, write $$( instead of $(")
 
@@ -85,9 +93,13 @@ def _of_scheduler(spec: Mapping[str, Any], templates: Mapping[str, Outline]) -> 
     if spec.get("concurrencyPolicy") == "Replace" and "flow" in spec:
         yield from workspaces.replacement_warnings(spec["flow"]["templateRef"]["name"], templates)
     yield from foreign_references.warnings(spec)
-    job = msgspec.convert(spec.get("jobTemplate") or {}, specs.JobTemplate)
+    job = _job_of(spec)
     yield from pod_references.scheduler_warnings(job)
     yield from containers.pod_warnings(job.pod, "jobTemplate.pod")
+
+
+def _job_of(spec: Mapping[str, Any]) -> specs.JobTemplate:
+    return msgspec.convert(spec.get("jobTemplate") or {}, specs.JobTemplate)
 
 
 def _of_pool(spec: Mapping[str, Any]) -> Iterator[str]:

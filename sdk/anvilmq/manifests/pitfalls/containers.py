@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from collections.abc import Iterator, Mapping
 from pathlib import PurePosixPath
@@ -110,17 +111,17 @@ def _missed_defaults(pod: Any, defaults: Any, field: str) -> Iterator[str]:
 
 def _printed_results(spec: specs.TemplateSpec, pods: Mapping[str, Any]) -> Iterator[str]:
     """Warn of a step that prints the result which the template reads. `pods` has each by path."""
-    read = pod_references.steps_with_used_results(spec)
+    read = functools.cache(lambda: pod_references.steps_with_used_results(spec))
     for field, pod in pods.items():
         step = spec.steps_by_field[field]
         containers = _listed(pod)
-        if step.job is None or step.job.result_from or step.name not in read or not containers:
+        if step.job is None or step.job.result_from or not containers:
             continue
         script = scripts.find(containers[0])
         may_write_file = _RESULT_FILE.search(str(containers[0]))
         if script is None or may_write_file or "terminationMessagePath" in containers[0]:
             continue
-        if _PRINTS_VALUE.search(script.text):
+        if _PRINTS_VALUE.search(script.text) and step.name in read():
             yield (
                 f"{field}.job: the result of step {step.name!r} is used, but printed output is not a result; "
                 "set resultFrom: LastLine to use the last line, or else resultFrom: TerminationMessage "
