@@ -58,7 +58,7 @@ def _first_outcome(
     # undo it.
     despite_cancel = replay.cancelling and not replay.cancel_turn
     if despite_cancel and replay.compensation:
-        state = (yield from _find_child(run, stored.name)).state
+        state = (yield from _find_child(run, stored)).state
         was_stopped = (
             run.attempt.definition.strict
             and stored.ended_at_ms >= replay.compensation.created_at_ms
@@ -68,7 +68,7 @@ def _first_outcome(
         )
     yield from run.start(stored.ended_at_ms, despite_cancel=despite_cancel)
     with replay.new_turn() as turn:
-        child = yield from _find_child(run, stored.name)
+        child = yield from _find_child(run, stored)
         outcome = wire.StepResult(
             kind=stored.kind, name=stored.name, turn=turn, after_turn=after_turn
         )
@@ -94,7 +94,7 @@ def _first_outcome(
 
 def _replay_outcome(run: Run, stored: types.Checkpoint) -> Routine[flows.ChildValue]:
     if stored.status != types.CHECKPOINT_STATUS_FAILED:
-        child = yield from _find_child(run, stored.name)
+        child = yield from _find_child(run, stored)
     else:
         # The child may have been retried or deleted since. If not, it has the full error.
         child = flows.ChildValue.FromString(stored.value)
@@ -117,7 +117,14 @@ def _failed(run: Run, turn: int, child: flows.ChildValue) -> Exception:
     return error
 
 
-def _find_child(run: Run, name: str) -> Routine[flows.ChildValue]:
+def _find_child(run: Run, stored: types.Checkpoint) -> Routine[flows.ChildValue]:
+    if stored.content_type:  # The broker has delivered the result with the job.
+        return flows.ChildValue(
+            state=types.JOB_STATE_COMPLETED,
+            value=stored.value,
+            value_content_type=stored.content_type,
+        )
+    name = stored.name
     if (child := (yield from _children(run)).get(name)) is None:
         remedy = "Run `anvilmq job retry --restart` to start this job afresh."
         raise run.permanent(

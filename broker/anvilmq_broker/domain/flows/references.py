@@ -21,7 +21,8 @@ from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_common.jobs import UNAVAILABLE
 from anvilmq_common.references import Reference, SubstitutionError, parse, quote
 
-JSON_TYPES: Final = ("", "application/json")
+JSON: Final = "application/json"
+JSON_TYPES: Final = ("", JSON)
 INCOMPLETE: Final = "application/json; omitted="
 """Starts the stored content type of a result that lacks some fields. A JSON object follows, with a
 reason for each path.

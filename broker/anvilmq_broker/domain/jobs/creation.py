@@ -85,9 +85,8 @@ def create_node(
 ) -> Job:
     """Create a job in a flow. A job with children starts out waiting for them (rule 5.1)."""
     if not position.children:
-        return replace(
-            create(new, number, policy, context, origin), flow=position.flow, level=position.level
-        )
+        leaf = create(new, number, policy, context, origin)
+        return replace(leaf, flow=position.flow, level=position.level, called=position.called)
     gate = Gate(new.delay_ms, new.expires_after_ms, new.lifo)
     return replace(
         create(replace(new, lifo=False), number, policy, context, origin),
@@ -100,6 +99,7 @@ def create_node(
         expires_at_ms=new.expires_at_ms,
         pending=position.children,
         graph_flags=position.graph_flags,
+        called=position.called,
         gate=None if gate == Gate() else gate,
     )
 

@@ -100,6 +100,7 @@ class FlowPosition(msgspec.Struct, frozen=True, gc=False):
     level: int
     children: int
     graph_flags: int = 0
+    called: bool = False
 
 
 class Gate(msgspec.Struct, frozen=True):

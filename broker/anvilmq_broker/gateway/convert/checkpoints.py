@@ -18,7 +18,7 @@ from anvilmq_broker.domain.messages.checkpoints import (
 )
 from anvilmq_broker.domain.messages.common import ErrorInfo, LeaseRef
 from anvilmq_broker.gateway import limits, validate
-from anvilmq_broker.gateway.convert.common import JSON, format_job_id
+from anvilmq_broker.gateway.convert.common import JSON, format_job_id, result_type
 from anvilmq_broker.gateway.convert.policies import parse_backoff
 from anvilmq_broker.gateway.errors import invalid, payload_too_large, too_many_entries
 from anvilmq_proto.v1 import types_pb2, worker_service_pb2
@@ -169,6 +169,8 @@ def append_checkpoints(target: Any, checkpoints: Iterable[Checkpoint]) -> None:
             abandoned=details.abandoned,
             required_after_turn=details.required_after_turn,
         )
+        if checkpoint.child and checkpoint.content_type:
+            message.content_type = result_type(checkpoint.content_type)
         if details.error is not None:
             _put_error(message.error, details.error)
         for failed in details.failed_tries:

@@ -22,16 +22,18 @@ _decode_details: Final = msgspec.msgpack.Decoder(Details).decode
 
 
 def load(
-    db: Database, numbers: Sequence[int], *, steps: bool = True
+    db: Database, numbers: Sequence[int], *, steps: bool = True, finished_calls: bool = True
 ) -> defaultdict[int, list[Checkpoint]]:
-    """Return each job's checkpoints and signals, oldest first. Step results are omitted unless
-    `steps` is true.
+    """Return each job's checkpoints and signals, oldest first.
+
+    Args:
+        steps: Whether to include the results of steps.
+        finished_calls: Whether to include the calls whose jobs have finished.
     """
     by_job = defaultdict[int, list[Checkpoint]](list)
+    first_kind = int(Kind.STEP if steps else Kind.SLEEP)
     rows = (
-        db.run_each("get_checkpoints", numbers, int(Kind.STEP if steps else Kind.SLEEP))
-        if numbers
-        else []
+        db.run_each("get_checkpoints", numbers, first_kind, int(finished_calls)) if numbers else []
     )
     for number, *columns in sorted(rows, key=itemgetter(1, 2, 3)):
         by_job[number].append(_to_checkpoint(columns))
@@ -40,7 +42,7 @@ def load(
 
 def patched_jobs(db: Database, numbers: Sequence[int]) -> set[int]:
     """Return those of the jobs that have a patch which every run must reach."""
-    rows = db.run_each("get_checkpoints", numbers, int(Kind.PATCH)) if numbers else []
+    rows = db.run_each("get_checkpoints", numbers, int(Kind.PATCH), 0) if numbers else []
     patches = ((number, _to_checkpoint(columns)) for number, *columns in rows)
     return {
         number
@@ -51,9 +53,8 @@ def patched_jobs(db: Database, numbers: Sequence[int]) -> set[int]:
 
 def find(db: Database, keys: Iterable[Key]) -> dict[Key, Checkpoint]:
     """Return those of the checkpoints that exist."""
-    rows = db.run_rows(
-        "find_checkpoints", [(number, int(kind), name) for number, kind, name in keys]
-    )
+    wanted = [(number, int(kind), name) for number, kind, name in keys]
+    rows = db.run_rows("find_checkpoints", wanted) if wanted else []
     stored = ((number, _to_checkpoint(columns)) for number, *columns in rows)
     return {(number, checkpoint.kind, checkpoint.name): checkpoint for number, checkpoint in stored}
 

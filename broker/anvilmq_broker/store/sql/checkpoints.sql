@@ -18,13 +18,13 @@ LEFT JOIN jobs AS k ON k.id = c.child_id;
 
 -- name: get_checkpoints
 -- Get the checkpoints of several jobs, from the given kind upward.
--- params: first_kind small
+-- params: first_kind small, finished_calls small
 -- each: job_id int
 SELECT
     c.job_id, c.at_ms, c.position, c.kind, c.name, c.status, c.due_at, c.value, c.content_type, c.signal, c.details,
     k.id, k.created_ms, k.finished_at
 FROM rows CROSS JOIN checkpoints AS c ON c.job_id = :job_id AND c.kind >= :first_kind
-LEFT JOIN jobs AS k ON k.id = c.child_id;
+LEFT JOIN jobs AS k ON k.id = c.child_id WHERE :finished_calls = 1 OR k.finished_at IS NULL;
 
 -- name: put_checkpoints
 -- Store new checkpoints, and change existing ones.
@@ -67,6 +67,15 @@ SELECT :job_id, (
     SELECT count(*) FROM checkpoints AS c CROSS JOIN jobs AS k ON k.id = c.child_id
     WHERE c.job_id = :job_id AND c.kind + 0 = KIND_CALL AND k.state + 0 < COMPLETED
 ) FROM rows;
+
+-- name: call_results
+-- Get the results of the completed jobs that these jobs called, unless they are larger than the limit.
+-- params: max_bytes small
+-- each: job_id int
+SELECT c.job_id, c.name, r.data, r.content_type
+FROM rows CROSS JOIN checkpoints AS c ON c.job_id = :job_id AND c.kind + 0 = KIND_CALL
+CROSS JOIN jobs AS k ON k.id = c.child_id LEFT JOIN results AS r ON r.job_id = k.id
+WHERE k.state + 0 = COMPLETED AND coalesce(length(r.data), 0) <= :max_bytes;
 
 -- name: callers_of
 -- List the jobs that called these children.

@@ -336,6 +336,19 @@ def test_caller_wakes_when_its_child_ends(store, ending, order):
     assert store.exists(child) is (ending != "is deleted")
 
 
+@pytest.mark.parametrize(
+    ("saved_bytes", "delivered"), [(1_000, b"1" * 500), ((2 << 20) - 100, b"")]
+)
+def test_result_of_a_call_is_delivered_if_the_checkpoints_leave_room(store, saved_bytes, delivered):
+    running = start_job(store)
+    store.send(SaveSteps([NewStep(lease(running), "step", b"1" * saved_bytes)]))
+    call(store, running, node("child", queue="other"))
+    store.settle(suspend(running, for_call("child")))
+    store.settle(replace(complete(store.start("other")), result=b"1" * 500))
+    _, called = store.start().checkpoints
+    assert called.value == delivered
+
+
 @rule("10.5")
 def test_child_that_starts_directly_wakes_its_caller(store):
     running = start_job(store)

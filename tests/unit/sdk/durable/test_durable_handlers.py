@@ -4,10 +4,12 @@ import asyncio
 import dataclasses
 from collections import Counter
 from datetime import timedelta
+from unittest import mock
 
 import pytest
 
 from anvilmq import Anvil, Fail, Job, errors, testing
+from anvilmq._jobs import flow_calls
 from anvilmq.outcomes import Suspended
 from tests.support.rules import rule
 
@@ -228,6 +230,25 @@ async def test_concurrent_calls_return_results_and_raise_the_errors_of_their_chi
         await env.advance("2s")
         assert await handle.result() == ["ZeroDivisionError", 1.0, 0.5]
         assert len(await env.jobs(invert)) == 3
+
+
+@pytest.mark.parametrize(("length", "fetches"), [(510, 0), (511, 3)])
+async def test_calls_fetch_their_results_only_if_one_is_large(app, monkeypatch, length, fetches):
+    get_children = mock.AsyncMock(wraps=flow_calls.get_children)
+    monkeypatch.setattr(flow_calls, "get_children", get_children)
+
+    @app.job(queue="q")
+    async def echo(job: Job, text: str | None) -> str | None:
+        return text
+
+    @app.job(queue="q")
+    async def work(job: Job, texts: list) -> list:
+        return [await job.call(f"echo-{n}", echo.spec(text)) for n, text in enumerate(texts)]
+
+    async with testing.env(app):
+        texts = ["x" * length, None, "short"]
+        assert await (await work.add(texts)).result() == texts
+    assert get_children.await_count == fetches
 
 
 @rule("10.6")

@@ -69,8 +69,8 @@ async def test_only_a_temporary_refusal_uses_no_attempt(
     shop, monkeypatch, request_name, error, state
 ):
     @shop.app.job(queue="q")
-    async def label() -> None:
-        pass
+    async def label() -> str:
+        return "x" * 1_000  # The worker has to fetch a result of this size.
 
     async def work(job: Job) -> None:
         await job.call("label", label.spec())

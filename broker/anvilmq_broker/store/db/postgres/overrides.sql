@@ -49,7 +49,7 @@ FROM rows CROSS JOIN LATERAL (
 
 -- name: get_checkpoints
 -- Get the checkpoints of several jobs, from the given kind upward. OFFSET keeps the planner from searching by kind alone.
--- params: first_kind small
+-- params: first_kind small, finished_calls small
 -- each: job_id int
 SELECT
     c.job_id, c.at_ms, c.position, c.kind, c.name, c.status, c.due_at, c.value, c.content_type, c.signal, c.details,
@@ -58,7 +58,7 @@ FROM rows CROSS JOIN LATERAL (
     SELECT s.job_id, s.at_ms, s.position, s.kind, s.name, s.status, s.due_at, s.value, s.content_type, s.signal, s.details,
         s.child_id
     FROM checkpoints AS s WHERE s.job_id = :job_id AND s.kind >= :first_kind OFFSET 0
-) AS c LEFT JOIN jobs AS k ON k.id = c.child_id;
+) AS c LEFT JOIN jobs AS k ON k.id = c.child_id WHERE :finished_calls = 1 OR k.finished_at IS NULL;
 
 -- name: templates_mentioning
 -- PostgreSQL has no instr function.

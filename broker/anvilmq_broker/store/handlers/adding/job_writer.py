@@ -264,7 +264,8 @@ class JobWriter:
             number = first.number + index
             if tree is not None:
                 position = tree.positions[index]
-                place = (position.flow.created_ms, not position.children, position.graph_flags)
+                is_leaf = not position.children
+                place = (position.flow.created_ms, is_leaf, position.graph_flags, position.called)
             key = (
                 options_of(new),
                 not new.group_id,

@@ -9,14 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from msgspec.structs import replace
-
 from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.jobs.job import Job
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import NewNode
-from anvilmq_broker.store.handlers.common import deadlocks, saving, subtrees
+from anvilmq_broker.store.handlers.common import deadlocks, subtrees
 from anvilmq_broker.store.handlers.durable.ledger import Ledger
 from anvilmq_broker.store.rows import checkpoint_rows
 from anvilmq_broker.store.transaction import Transaction
@@ -34,9 +32,8 @@ def check(tx: Transaction, caller: Job, nodes: Sequence[NewNode]) -> Rejection |
 
 def record(tx: Transaction, caller: Job, children: dict[str, JobRef]) -> None:
     """Turn children that have just been added into calls."""
-    jobs = tx.load_many([child.number for child in children.values()])
-    saving.save_without_events(tx, [(job, replace(job, called=True)) for job in jobs])
-    tx.db.run_rows("set_edges_held", [(caller.number, job.number, 0) for job in jobs])
+    edges = [(caller.number, child.number, 0) for child in children.values()]
+    tx.db.run_rows("set_edges_held", edges)
     ledger = Ledger(tx, [caller.number])
     ledger.add(
         caller.number, [Checkpoint(Kind.CALL, key, child=child) for key, child in children.items()]

@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from anvilmq_broker.domain.flows.references import JSON
 from anvilmq_broker.domain.jobs import checkpoints
 from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.checkpoints import Checkpoint, Kind, Status
@@ -17,7 +18,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 _ROW_BYTES: Final = 512
 """What each checkpoint adds to a batch's payload budget beside its size, which bounds the number of
-rows to load.
+rows to load. It also covers the result of a call, so a larger result is not delivered.
 """
 
 
@@ -54,7 +55,27 @@ def load(tx: Transaction, rows: Sequence[DeliveryRow]) -> dict[int, list[Checkpo
                 stored[index] = current
                 ended.append((number, current))
     checkpoint_rows.put(tx.db, ended)
+    _add_call_results(tx, by_job)
     return dict(by_job)
+
+
+def _add_call_results(tx: Transaction, by_job: dict[int, list[Checkpoint]]) -> None:
+    """Copy small results into the checkpoints of their calls, which saves the worker a request."""
+    callers = [number for number, stored in by_job.items() if any(call.child for call in stored)]
+    rows = tx.db.run_each("call_results", callers, _ROW_BYTES) if callers else []
+    results = {
+        (number, name): (value or b"", content_type or JSON)
+        for number, name, value, content_type in rows
+    }
+    for number in callers:
+        stored = by_job[number]
+        free_bytes = checkpoints.CHECKPOINT_LIMIT.size - sum(map(checkpoints.size_of, stored))
+        for index, call in enumerate(stored):
+            if call.child and call.status is Status.DONE and (number, call.name) in results:
+                value, content_type = results[number, call.name]
+                free_bytes -= len(value) + len(content_type)
+                if free_bytes >= 0:
+                    stored[index] = replace(call, value=value, content_type=content_type)
 
 
 def attach(

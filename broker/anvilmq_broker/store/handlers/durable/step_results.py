@@ -56,7 +56,7 @@ class _Outcomes:
         keys.update(
             (item.lease.number, Kind.MESSAGE, item.message_id) for item in items if item.message_id
         )
-        self._stored = checkpoint_rows.find(tx.db, sorted(keys)) if keys else {}
+        self._stored = checkpoint_rows.find(tx.db, sorted(keys))
         failing = sorted({item.lease.number for item in items if item.kind is Kind.STEP_FAILURE})
         self._failing = {job.number: job for job in tx.load_many(failing)} if failing else {}
         self._counts = Counter[tuple[int, bool, bool]]()

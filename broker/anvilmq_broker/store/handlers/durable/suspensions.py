@@ -30,7 +30,19 @@ class Suspensions:
     def __init__(self, tx: Transaction, items: Sequence[Settlement]) -> None:
         numbers = sorted({item.number for item in items})
         self._now_ms = tx.now_ms
-        self._stored = checkpoint_rows.load(tx.db, numbers, steps=False)
+        # A job can have thousands of finished calls. One matters only if it finished during the
+        # run, which then still waits for it.
+        self._stored = checkpoint_rows.load(tx.db, numbers, steps=False, finished_calls=False)
+        calls = {
+            (item.number, wait.kind, wait.name)
+            for item in items
+            for wait in item.waits
+            if wait.kind is Kind.CALL
+        }
+        for number, stored in self._stored.items():
+            calls -= {(number, checkpoint.kind, checkpoint.name) for checkpoint in stored}
+        for (number, _, _), call in checkpoint_rows.find(tx.db, sorted(calls)).items():
+            self._stored[number].append(call)
         self._ledger = Ledger(tx, numbers)
         self._staged = tx.staged
 

@@ -132,12 +132,14 @@ def _attach(tx: Transaction, writer: JobWriter, target: Job, command: MergeFlow)
         writer.put_flow(root.number)
     awaited_count = 0 if command.call else len(child_indexes)
     waiting_target = lifecycle.close_gate(target, root, level, awaited_count)
-    if waiting_target.state is target.state:
-        saving.save_without_events(tx, [(target, waiting_target)])
-    else:
+    if waiting_target.state is not target.state:
         effects += saving.save(tx, Change(target, waiting_target, events.Kind.AWAITS_CHILDREN))
+    elif waiting_target != target:
+        saving.save_without_events(tx, [(target, waiting_target)])
     # The new jobs get consecutive numbers, in the order of `nodes`.
-    first_number = creation.add(tx, writer, nodes, effects, target.origin, target)
+    first_number = creation.add(
+        tx, writer, nodes, effects, target.origin, target, as_calls=command.call
+    )
     writer.flush()
     if command.call:
         called = {

@@ -36,6 +36,7 @@ def add(
     under: Job | None = None,
     *,
     as_steps: bool = False,
+    as_calls: bool = False,
 ) -> int:
     """Buffer compiled nodes and return the number of the first. Those of graphs are held until
     `progress` examines them.
@@ -43,11 +44,14 @@ def add(
     Args:
         under: The parent of the top-level nodes, unless the first node is the root of a new flow.
         as_steps: Whether the top-level nodes are the steps of `under`.
+        as_calls: Whether the handler of `under` calls the top-level nodes.
     """
     first, stored = tx.staged.next_number, list(nodes)
     root = JobRef(first, tx.now_ms) if under is None else under.flow or under.ref
     positions = flow.positions(nodes, root, 0 if under is None else under.level or 1)
     for index, node in enumerate(nodes):
+        if as_calls and node.parent < 0:
+            positions[index] = replace(positions[index], called=True)
         if (step := node.step) is None:
             continue
         flags = _flags(step, is_nested=under is not None)
