@@ -70,6 +70,26 @@ def test_batch_ends_when_its_time_budget_is_used_up() -> None:
     assert len(harness.resume) == 1
 
 
+def test_commands_run_between_the_calls_of_long_searches() -> None:
+    clock = AdvancingClock()
+    harness = LoopHarness(clock)
+    for call in range(1, 12):
+        harness.send(AddJobs([bundles.new_job()] * 1_000), call)
+        harness.engine.step()
+    harness.resume.clear()
+    search = ListJobs(JobFilter(search="missing"))
+    harness.send(search, 21)
+    harness.send(search, 22)
+    clock.rush_ms = MAX_APPLY_MS - 1
+    harness.engine.step()
+    harness.send(AddJobs([bundles.new_job()]), 23)
+    harness.engine.step()
+    assert [call for call, _ in harness.resume] == [21, 23, 22]
+    _, first_page = harness.resume[0]
+    assert isinstance(first_page, JobPage)
+    assert first_page.next == 1_001  # It examined 10,000 of the 11,000 jobs.
+
+
 def test_continuous_adds_do_not_starve_dispatch() -> None:
     clock = AdvancingClock()
     harness = LoopHarness(clock)

@@ -698,6 +698,8 @@ def queries(job: JobRef) -> Iterator[Query]:
             yield ListJobs(wanted, 5, after, oldest_first)
             searching = replace(wanted, search="missing", search_contents=True)
             yield ListJobs(searching, 5, after, oldest_first, scan_limit=5)
+        searching = JobFilter(states=[State.COMPLETED], search="send")
+        yield ListJobs(searching, 5, None, oldest_first, scan_limit=5, by_finish_time=True)
         finished = JobFilter(queue="mail", states=[State.COMPLETED, State.FAILED])
         yield ListJobs(
             finished, 5, None, oldest_first, skip_total=True, by_finish_time=True, previews=True

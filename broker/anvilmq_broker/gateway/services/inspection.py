@@ -31,7 +31,7 @@ async def inspect_queues(
     for name in (*request.queues, *(metrics.queue for metrics in request.metrics)):
         call.caller.require(call.scopes, name)
     counting = ListWorkersRequest(page_size=_MAX_WORKERS, count_only=True)
-    # The engine answers queries that arrive together much faster than one after the other.
+    # Concurrent queries share their round trips to the engine.
     counted, failures, charts = await asyncio.gather(
         workers.list_workers(context, call, counting),
         asyncio.gather(*(_failures(context, call, name) for name in request.queues)),

@@ -2,22 +2,26 @@
 
 A listing is ordered by job number, but a job's reported state depends on its due time, and no index
 has both orders. If a range of due times or a priority has few jobs, the listing reads all of their
-numbers and sorts them. If it has many, the listing scans by number as usual.
+numbers and sorts them. If it has many, or nearly all, the listing scans by number as usual.
 """
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+import msgspec
+
 from anvilmq_broker.domain.messages.jobs import JobFilter
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
 from anvilmq_broker.store.queries.merged_scans import Scope
+from anvilmq_broker.store.schema import count_key
 
-MAX_SORTED_JOBS: Final = 5_000
+MAX_SORTED_JOBS: Final = 25_000
 """Maximum number of jobs to sort for one listing. The queues share it."""
-_MAX_SHARES: Final = 100
+_SORTED_PER_SKIPPED: Final = 100
+"""Sorting is worthwhile if it skips one unwanted job for this many wanted ones."""
 END_OF_TIME_MS: Final = 2**53 - 1
 
 
@@ -44,24 +48,48 @@ def narrow(
         for scope in scopes
         if (time_range := _time_range(cache, job_filter, scope, now_ms))
     ]
+    ranges = _without_complete_ranges(db, ranges)
     if not ranges:
         return Narrowed(set(), scopes)
-    limit = MAX_SORTED_JOBS // min(len(ranges), _MAX_SHARES)
-    counts = db.run_rows("count_jobs_by_run_at", ranges, limit + 1)
-    small = {(queue_id, state) for queue_id, state, jobs in counts if jobs <= limit}
-    numbers: set[int] = set()
+    limit = MAX_SORTED_JOBS // len(ranges)
+    rows = db.run_rows("count_jobs_by_run_at", ranges, limit + 1)
+    wanted = {(queue_id, state): jobs for queue_id, state, jobs in rows}
 
     # The index of due times has only some of the waiting jobs. The ready queue has the others.
+    ready_args = (_only_priority(job_filter), now_ms, limit + 1)
+    if queue_ids := [queue_id for queue_id, state in wanted if state == State.WAITING]:
+        for queue_id, jobs in db.run_each("count_ready_jobs_of_priority", queue_ids, *ready_args):
+            wanted[queue_id, State.WAITING] += jobs
+
+    small = {
+        scope
+        for scope, jobs in wanted.items()
+        if jobs <= min(limit, _SORTED_PER_SKIPPED * (cache.jobs_in(count_key(*scope)) - jobs))
+    }
+    rows = []
     if queue_ids := [queue_id for queue_id, state in small if state == State.WAITING]:
-        args = (_only_priority(job_filter), now_ms, limit + 1)
-        counts = db.run_each("count_ready_jobs_of_priority", queue_ids, *args)
-        small -= {(queue_id, State.WAITING) for queue_id, jobs in counts if jobs > limit}
-        if queue_ids := [queue_id for queue_id, jobs in counts if jobs <= limit]:
-            rows = db.run_each("list_ready_jobs_of_priority", queue_ids, *args)
-            numbers.update(number for (number,) in rows)
+        rows += db.run_each("list_ready_jobs_of_priority", queue_ids, *ready_args)
     if ranges := [one for one in ranges if (one.queue_id, one.state) in small]:
-        numbers.update(number for (number,) in db.run_rows("list_jobs_by_run_at", ranges, limit))
+        rows += db.run_rows("list_jobs_by_run_at", ranges, limit)
+    numbers = {number for (joined,) in rows for number in split_numbers(joined)}
     return Narrowed(numbers, [scope for scope in scopes if scope not in small])
+
+
+def _without_complete_ranges(db: Database, ranges: list[_TimeRange]) -> list[_TimeRange]:
+    """Leave out the ranges of future jobs that have nothing to skip, which saves counting them."""
+    due = [
+        _TimeRange(queue_id, state, -END_OF_TIME_MS, after_ms)
+        for queue_id, state, after_ms, until_ms in ranges
+        if until_ms == END_OF_TIME_MS
+    ]
+    rows = db.run_rows("count_jobs_by_run_at", due, 1) if due else []
+    complete = {(queue_id, state) for queue_id, state, jobs in rows if not jobs}
+    return [one for one in ranges if (one.queue_id, one.state) not in complete]
+
+
+def split_numbers(joined: str | None) -> list[int]:
+    """Parse job numbers that SQL has joined, which is much faster than fetching a row for each."""
+    return msgspec.json.decode(f"[{joined or ''}]", type=list[int])
 
 
 def _time_range(

@@ -10,7 +10,7 @@ from anvilmq_broker.domain.messages.jobs import JobFilter
 from anvilmq_broker.store.db.protocol import Row
 from anvilmq_broker.store.rows import job_rows
 
-_MAX_ROWS: Final = 2_500
+_MAX_ROWS: Final = 5_000
 _MAX_ROWS_WITH_PAYLOADS: Final = 1_000
 
 
@@ -30,10 +30,9 @@ class Sieve:
         self.args = (max_payload_bytes, len(self._labels))
         self.max_rows = _MAX_ROWS_WITH_PAYLOADS if has_contents else _MAX_ROWS
 
-    def may_select(
-        self, labels: bytes | None, payloads: bytes | None, fields: list[str | None]
-    ) -> bool:
-        """Return False if `select` would reject every job, given their joined columns."""
+    def may_select(self, joined: Row) -> bool:
+        """Return False if `select` would reject every job in a row of JOINED_COLUMNS."""
+        _, labels, payloads, *fields = joined
         if not self._has_labels(labels):
             return False
         return self._search is None or self._search.may_match_any(fields, payloads)
@@ -50,6 +49,10 @@ class Sieve:
     def payload_bytes(self, rows: Sequence[Row]) -> int:
         """Return the size of the payloads in the rows."""
         return sum([len(payload) for _, _, _, payload, *_ in rows if payload])
+
+    def joined_bytes(self, rows: Sequence[Row]) -> int:
+        """Like `payload_bytes`, for rows of JOINED_COLUMNS."""
+        return sum(len(payloads) for _, _, payloads, *_ in rows if payloads)
 
     def _has_labels(self, packed: bytes | None) -> bool:
         return all(map((packed or b"").__contains__, self._labels))

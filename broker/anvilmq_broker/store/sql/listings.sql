@@ -12,15 +12,17 @@ SELECT q.queue_id, q.state, (
 ) FROM (SELECT :queue_id AS queue_id, :state AS state, :after_ms AS after_ms, :until_ms AS until_ms FROM rows) AS q;
 
 -- name: list_jobs_by_run_at
--- List the jobs that count_jobs_by_run_at counts.
+-- Join the IDs of the jobs that count_jobs_by_run_at counts.
 -- params: max_rows small
 -- rows: queue_id small, state small, after_ms int, until_ms int
-SELECT k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
-    SELECT j.id FROM jobs AS j INDEXED BY jobs_by_run_at
-    WHERE j.queue_id IN (:queue_id) AND j.state = :state AND IN_RUN_AT_INDEX
-    AND j.run_at > :after_ms AND j.run_at <= :until_ms
-    ORDER BY j.queue_id, j.run_at LIMIT :max_rows
-);
+SELECT (
+    SELECT group_concat(id) FROM (
+        SELECT j.id FROM jobs AS j INDEXED BY jobs_by_run_at
+        WHERE j.queue_id IN (q.queue_id) AND j.state = q.state AND IN_RUN_AT_INDEX
+        AND j.run_at > q.after_ms AND j.run_at <= q.until_ms
+        ORDER BY j.queue_id, j.run_at LIMIT :max_rows
+    ) AS checked
+) FROM (SELECT :queue_id AS queue_id, :state AS state, :after_ms AS after_ms, :until_ms AS until_ms FROM rows) AS q;
 
 -- name: count_ready_jobs_of_priority
 -- For each queue, count the jobs with one priority that are ready to start, up to a limit.
@@ -35,14 +37,16 @@ SELECT q.queue_id, (
 ) FROM (SELECT :queue_id AS queue_id FROM rows) AS q;
 
 -- name: list_ready_jobs_of_priority
--- List the jobs that count_ready_jobs_of_priority counts, except for those that are stored as delayed.
+-- Join the IDs of the jobs that count_ready_jobs_of_priority counts, except for those that are stored as delayed.
 -- params: priority small, now_ms int, max_rows small
 -- each: queue_id small
-SELECT k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
-    SELECT j.id FROM jobs AS j INDEXED BY jobs_line
-    WHERE j.queue_id IN (:queue_id) AND j.priority = :priority AND j.ready_at IS NOT NULL AND j.ready_at <= :now_ms
-    ORDER BY j.queue_id, j.ready_at LIMIT :max_rows
-) WHERE k.state + 0 = WAITING;
+SELECT (
+    SELECT group_concat(id) FROM (
+        SELECT j.id, j.state FROM jobs AS j INDEXED BY jobs_line
+        WHERE j.queue_id IN (q.queue_id) AND j.priority = :priority AND j.ready_at IS NOT NULL AND j.ready_at <= :now_ms
+        ORDER BY j.queue_id, j.ready_at LIMIT :max_rows
+    ) AS checked WHERE checked.state + 0 = WAITING
+) FROM (SELECT :queue_id AS queue_id FROM rows) AS q;
 
 -- name: get_searched_columns
 -- Get the columns that a search or a label filter needs, by job ID.
@@ -51,13 +55,23 @@ SELECT k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
 SELECT SEARCHED_COLUMNS
 FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id;
 
+-- name: search_jobs
+-- Like get_searched_columns, as rows with the joined text of many jobs.
+-- params: max_payload_bytes int, label_count small
+-- each: id int
+SELECT JOINED_COLUMNS FROM (
+    SELECT SEARCHED_COLUMNS
+    FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id
+) AS checked;
+
 -- name: search_newest_jobs
--- Like newest_jobs, as one row with the joined text of all jobs.
+-- Like newest_jobs, as one row with the joined text of all jobs. With a LIMIT around the join, SQLite would copy each row.
 -- params: before int, page small, max_payload_bytes int, label_count small
 SELECT JOINED_COLUMNS FROM (
     SELECT SEARCHED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
-    WHERE j.id < :before ORDER BY j.id DESC LIMIT :page
+    WHERE j.id < :before
+    AND j.id >= coalesce((SELECT id FROM jobs WHERE id < :before ORDER BY id DESC LIMIT 1 OFFSET :page - 1), 0)
 ) AS checked;
 
 -- name: search_oldest_jobs
@@ -66,7 +80,8 @@ SELECT JOINED_COLUMNS FROM (
 SELECT JOINED_COLUMNS FROM (
     SELECT SEARCHED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
-    WHERE j.id > :after ORDER BY j.id LIMIT :page
+    WHERE j.id > :after
+    AND j.id <= coalesce((SELECT id FROM jobs WHERE id > :after ORDER BY id LIMIT 1 OFFSET :page - 1), (SELECT max(id) FROM jobs))
 ) AS checked;
 
 -- name: search_newest_jobs_in_state

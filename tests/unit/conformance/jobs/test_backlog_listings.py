@@ -40,6 +40,23 @@ def test_jobs_without_a_priority_are_listed_behind_prioritized_jobs(store: Store
     assert names == ["second", "head", "due", "plain"]
 
 
+@pytest.mark.parametrize(
+    ("wanted", "unwanted"),
+    [({"delay_ms": 10}, {"delay_ms": 11}), ({}, {"priority": 5})],
+    ids=["delayed", "prioritized"],
+)
+def test_thousands_of_waiting_jobs_are_not_hidden_either(
+    store: StoreDriver, wanted: dict[str, Any], unwanted: dict[str, Any]
+) -> None:
+    for _ in range(6):
+        store.add(*[new_job(name="wanted", **wanted)] * 1_000)
+    store.add(*[new_job(**unwanted)] * 100)
+    store.clock.advance(10)
+    waiting = JobFilter(queue="mail", states=[State.WAITING], prioritized=False)
+    page = store.query(ListJobs(waiting, scan_limit=10))
+    assert [job.name for job in page.jobs] == ["wanted"] * 10
+
+
 @pytest.mark.parametrize("max_sorted", [2, 100])
 @pytest.mark.parametrize(("oldest_first", "expected"), [(True, "abcde"), (False, "edcba")])
 def test_pages_list_each_waiting_job_once_in_order(

@@ -97,6 +97,22 @@ def test_pages_stop_at_the_scan_limit_and_miss_nothing(
     assert [[job.name for job in page.jobs] for page in pages] == [["hit"], ["hit"], ["hit"]]
 
 
+@pytest.mark.parametrize("queue_count", [3, 21])
+@pytest.mark.parametrize("oldest_first", [False, True])
+def test_search_in_a_state_merges_the_queues_in_order(
+    store: StoreDriver, queue_count: int, oldest_first: bool
+) -> None:
+    names = [f"hit-{index}" if index % 25 == 0 else "miss" for index in range(101)]
+    store.add(*(new_job(f"q{index % queue_count}", name=name) for index, name in enumerate(names)))
+    wanted = JobFilter(search="hit", states=[State.WAITING])
+    pages = [store.query(ListJobs(wanted, 2, None, oldest_first, scan_limit=7))]
+    while pages[-1].next is not None:
+        pages.append(store.query(ListJobs(wanted, 2, pages[-1].next, oldest_first, scan_limit=7)))
+    hits = ["hit-0", "hit-25", "hit-50", "hit-75", "hit-100"]
+    listed = [job.name for page in pages for job in page.jobs]
+    assert listed == (hits if oldest_first else hits[::-1])
+
+
 def test_one_call_searches_at_most_8_mib_of_payloads(store: StoreDriver) -> None:
     store.add(new_job(name="old", data=b"needle"))
     store.add(*[new_job(data=b"x" * 8_192)] * 1_100)
