@@ -29,8 +29,8 @@ SAFE_TO_IGNORE = {
     "ListSchedulersRequest.include_summaries",
     "ListSchedulersRequest.omit_healthy",
     # The previous broker refuses the whole call.
-    "InspectQueuesRequest.queues",
-    "InspectQueuesRequest.metrics",
+    "GetQueueDetailsRequest.queues",
+    "GetQueueDetailsRequest.metrics",
     # Clients only send back what the broker has set.
     "Schedule.first_week_at_ms",
     "Scheduler.repair_request",

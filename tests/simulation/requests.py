@@ -179,7 +179,7 @@ def builders(specs, world):
         **dict.fromkeys(
             ("GetQueue", "ResetQueue", "PauseQueue", "ResumeQueue", "GetQueueMetrics"), queue
         ),
-        "InspectQueues": lambda: {"queues": [queue()["queue"]], "metrics": [queue()]},
+        "GetQueueDetails": lambda: {"queues": [queue()["queue"]], "metrics": [queue()]},
         **dict.fromkeys(("GetQueueDemand", "ListGroups", "ListReceipts"), queue),
         **dict.fromkeys(("UpdateQueue", "ApplyQueue"), lambda: queue(config=specs.queue_config())),
         "RateLimitFor": lambda: pick(queue, group)(duration_ms=1_500),

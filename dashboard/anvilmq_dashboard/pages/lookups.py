@@ -36,7 +36,7 @@ class QueueReport(NamedTuple):
     recent_errors: list[job_api.ErrorGroup]
 
 
-class Inspection(NamedTuple):
+class Details(NamedTuple):
     """The details of some queues. A broker that is too old to report them has no `activity`."""
 
     reports: list[QueueReport]
@@ -77,21 +77,21 @@ async def find_by_custom_id(context: Context, job_filter: job_api.JobFilter) -> 
     return None
 
 
-async def inspect(
+async def load_details(
     context: Context, reported: Sequence[queue_api.Queue], charted: Sequence[queue_api.Queue]
-) -> Inspection:
+) -> Details:
     """Load the failures of the `reported` queues, and the charts of the busiest `charted` ones."""
     now_ms = context.info.now_at_ms
     default = "15m" if now_ms - context.info.started_at_ms < 15 * 60_000 else "1h"
     times = context.choice("range", charts.WINDOWS, default).times(now_ms)
     active = sorted(filter(_traffic, charted), key=_traffic, reverse=True)
-    request = queue_api.InspectQueuesRequest(queues=[queue.queue for queue in reported])
+    request = queue_api.GetQueueDetailsRequest(queues=[queue.queue for queue in reported])
     for queue in active[:_MAX_CHARTED_QUEUES]:
         request.metrics.add(queue=queue.queue, start_at_ms=times.start, step_ms=times.step)
     try:
-        response = await context.admin.inspect_queues(request)
+        response = await context.admin.get_queue_details(request)
     except errors.Unimplemented:
-        return Inspection([QueueReport(queue, None, None, []) for queue in reported], None, "?")
+        return Details([QueueReport(queue, None, None, []) for queue in reported], None, "?")
     activity = Activity(
         context.param("range") or default,
         times.step,
@@ -100,7 +100,7 @@ async def inspect(
     )
     reports = [_report(queue, response.failures[queue.queue]) for queue in reported]
     more = "+" if response.workers.next_page_token else ""
-    return Inspection(reports, activity, f"{response.workers.count:,}{more}")
+    return Details(reports, activity, f"{response.workers.count:,}{more}")
 
 
 def _report(queue: queue_api.Queue, failures: queue_api.QueueFailures) -> QueueReport:

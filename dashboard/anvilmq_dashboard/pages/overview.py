@@ -34,7 +34,7 @@ async def show(context: Context) -> Response:
     ranked.sort(key=itemgetter(0), reverse=True)
     queues = [queue for _, queue in ranked]
     troubled = [queue for urgency, queue in ranked if any(urgency)]
-    reports, activity, worker_count = await lookups.inspect(
+    reports, activity, worker_count = await lookups.load_details(
         context, troubled[:_SHOWN_QUEUES], page.queues
     )
     old = [

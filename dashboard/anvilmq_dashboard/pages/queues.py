@@ -20,7 +20,7 @@ async def index(context: Context) -> Response:
 async def show(context: Context) -> Response:
     request = queue_api.GetQueueRequest(queue=context.param("name"), count_due_as_waiting=True)
     queue = (await context.admin.get_queue(request)).queue
-    [report], activity, _ = await lookups.inspect(context, [queue], [queue])
+    [report], activity, _ = await lookups.load_details(context, [queue], [queue])
     dead_letter_queues: set[str] = set()
     if "no_worker" in health.queue_conditions(queue):
         dead_letter_queues = health.dead_letter_targets((await lookups.list_queues(context)).queues)

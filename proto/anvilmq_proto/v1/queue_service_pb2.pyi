@@ -353,7 +353,7 @@ class ObliterateQueueResponse(_message.Message):
     next_page_token: str
     def __init__(self, removed_count: _Optional[int] = ..., more: bool = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
-class InspectQueuesRequest(_message.Message):
+class GetQueueDetailsRequest(_message.Message):
     __slots__ = ("queues", "metrics")
     QUEUES_FIELD_NUMBER: _ClassVar[int]
     METRICS_FIELD_NUMBER: _ClassVar[int]
@@ -361,7 +361,7 @@ class InspectQueuesRequest(_message.Message):
     metrics: _containers.RepeatedCompositeFieldContainer[GetQueueMetricsRequest]
     def __init__(self, queues: _Optional[_Iterable[str]] = ..., metrics: _Optional[_Iterable[_Union[GetQueueMetricsRequest, _Mapping]]] = ...) -> None: ...
 
-class InspectQueuesResponse(_message.Message):
+class GetQueueDetailsResponse(_message.Message):
     __slots__ = ("failures", "points", "workers")
     class FailuresEntry(_message.Message):
         __slots__ = ("key", "value")

@@ -67,7 +67,7 @@ async def test_schedulers_page_makes_two_calls(troubled, monkeypatch):
 
 async def test_pages_say_what_an_older_broker_leaves_out(troubled, monkeypatch):
     def as_previous_release(request):
-        if isinstance(request, queue_api.InspectQueuesRequest):
+        if isinstance(request, queue_api.GetQueueDetailsRequest):
             raise errors.Unimplemented("unknown method")
         if isinstance(request, scheduler_api.ListSchedulersRequest):
             request.include_summaries = request.omit_healthy = False
@@ -91,6 +91,6 @@ async def test_pages_show_only_the_queues_of_the_token(troubled):
         assert "sync" not in text
 
 
-async def test_inspection_is_limited_to_twenty_queues(site):
+async def test_details_are_limited_to_twenty_queues(site):
     with pytest.raises(errors.InvalidArgument, match="at most 20 items, got 21"):
-        await site.admin.inspect_queues(queue_api.InspectQueuesRequest(queues=["mail"] * 21))
+        await site.admin.get_queue_details(queue_api.GetQueueDetailsRequest(queues=["mail"] * 21))

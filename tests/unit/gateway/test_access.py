@@ -125,7 +125,7 @@ IN_QUEUE_Q: dict[str, Message] = {
     "QueueService/ResumeQueue": queue_service_pb2.ResumeQueueRequest(queue="q"),
     "QueueService/RateLimitFor": queue_service_pb2.RateLimitForRequest(queue="q"),
     "QueueService/GetQueueMetrics": queue_service_pb2.GetQueueMetricsRequest(queue="q"),
-    "QueueService/InspectQueues": queue_service_pb2.InspectQueuesRequest(queues=["q"]),
+    "QueueService/GetQueueDetails": queue_service_pb2.GetQueueDetailsRequest(queues=["q"]),
     "QueueService/GetQueueDemand": queue_service_pb2.GetQueueDemandRequest(queue="q"),
     "WorkerService/ClaimJobs": worker_service_pb2.ClaimJobsRequest(
         worker=WORKER, queues=["q"], max_jobs=1

@@ -30,7 +30,7 @@ IMPLEMENTED = {
     queue_service_pb2: (
         "ListGroups GetGroup UpdateGroup PauseGroup ResumeGroup GetDeduplication ReleaseDeduplication "
         "ListQueues GetQueue UpdateQueue ApplyQueue ResetQueue PauseQueue ResumeQueue RateLimitFor GetQueueMetrics "
-        "InspectQueues GetQueueDemand DrainQueue CleanQueue ObliterateQueue"
+        "GetQueueDetails GetQueueDemand DrainQueue CleanQueue ObliterateQueue"
     ),
     receipt_service_pb2: "GetReceipt ListReceipts ReleaseReceipt DeleteReceipt",
     scheduler_service_pb2: (

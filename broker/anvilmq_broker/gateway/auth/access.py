@@ -126,7 +126,7 @@ _TABLE: Final[Mapping[str, Mapping[str, Rule]]] = {
         "CleanQueue": Rule(ADMIN, QueueCheck.QUEUE),
         "ObliterateQueue": Rule(ADMIN, QueueCheck.QUEUE),
         "GetQueueMetrics": Rule(READ, QueueCheck.QUEUE),
-        "InspectQueues": Rule(READ, QueueCheck.ITEMS),
+        "GetQueueDetails": Rule(READ, QueueCheck.ITEMS),
         "GetQueueDemand": Rule(READ, QueueCheck.QUEUE),
         "GetDeduplication": Rule(READ, QueueCheck.QUEUE),
         "ReleaseDeduplication": Rule(ADMIN, QueueCheck.QUEUE),

@@ -21,9 +21,9 @@ _RECENT_ERROR_SCAN: Final = 200
 _RECENT_MS: Final = 5 * 60_000
 
 
-async def inspect_queues(
-    context: Context, call: Call, request: pb.InspectQueuesRequest
-) -> pb.InspectQueuesResponse:
+async def get_queue_details(
+    context: Context, call: Call, request: pb.GetQueueDetailsRequest
+) -> pb.GetQueueDetailsResponse:
     """Return the failures and the metrics of several queues, and the number of workers."""
     for field in ("queues", "metrics"):
         if (count := len(getattr(request, field))) > _MAX_QUEUES:
@@ -37,7 +37,7 @@ async def inspect_queues(
         asyncio.gather(*(_failures(context, call, name) for name in request.queues)),
         asyncio.gather(*(queues.get_queue_metrics(context, call, one) for one in request.metrics)),
     )
-    return pb.InspectQueuesResponse(
+    return pb.GetQueueDetailsResponse(
         failures=dict(zip(request.queues, failures, strict=True)),
         points=[point for chart in charts for point in chart.points],
         workers=counted,
