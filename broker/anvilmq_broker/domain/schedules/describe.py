@@ -12,7 +12,7 @@ import msgspec
 from anvilmq_broker.domain.messages.schedulers import SchedulerSpec
 from anvilmq_broker.domain.schedules import cron, localtime, schedule, timings
 from anvilmq_broker.domain.schedules.calendar_days import CalendarDays, fields_of
-from anvilmq_broker.domain.schedules.calendars import Calendar
+from anvilmq_broker.domain.schedules.calendars import Calendar, business_day_mistake
 from anvilmq_broker.domain.schedules.excluded_dates import ExcludedDates
 from anvilmq_broker.domain.schedules.scheduler import ticks_between
 from anvilmq_broker.domain.schedules.wall_clock import WallClockTiming
@@ -159,6 +159,8 @@ def _warnings(timing: schedule.Schedule) -> list[str]:
         warnings += [prefix + warning for warning in cron.warnings(text)]
         if not fields_of(text).matches_any_date:
             warnings.append(f"{text!r} matches no date. Write L for the last day of the month.")
+    if mistake := business_day_mistake(timing):
+        warnings.append(f"businessDay {mistake}.")
     return warnings
 
 

@@ -16,7 +16,7 @@ from anvilmq_broker.domain.messages.schedulers import (
     SchedulerSpec,
 )
 from anvilmq_broker.domain.queues import retention
-from anvilmq_broker.domain.schedules import calendars, describe, first_weeks, schedule, tick_records
+from anvilmq_broker.domain.schedules import describe, first_weeks, schedule, tick_records
 from anvilmq_broker.domain.state import CatchUp, Concurrency
 from anvilmq_broker.gateway import limits, validate
 from anvilmq_broker.gateway.convert.common import enum_or_default, format_job_id, proto_enum
@@ -162,8 +162,6 @@ def _parse_cron(requested: pb.Schedule, field: str) -> SchedulerSpec:
         parsed = schedule.parse_cron(requested.cron, requested.time_zone)
     else:
         parsed = schedule.parse_calendar(requested.cron, requested.time_zone, calendar)
-        if isinstance(parsed, calendars.Calendar):
-            calendars.check_business_day(parsed)
     return SchedulerSpec(cron=requested.cron.strip(), time_zone=parsed.zone_name, calendar=calendar)
 
 

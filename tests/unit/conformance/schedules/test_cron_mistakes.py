@@ -46,3 +46,17 @@ async def test_mistake_is_rejected_unless_it_is_already_stored(api, cron, advice
 async def test_unambiguous_expression_is_accepted(api, cron):
     response = await api.call("UpsertScheduler", scheduler=scheduler(cron), reject_mistakes=True)
     assert response.scheduler.next_tick_at_ms
+
+
+async def test_business_day_without_an_effect_is_rejected_unless_it_is_already_stored(api):
+    daily = {"cron": "0 2 * * *", "business_day": -1}
+    definition = scheduler("", schedule=daily)
+    error = await api.rejection("UpsertScheduler", scheduler=definition, reject_mistakes=True)
+    assert error.reason == "SCHEDULE_INVALID"
+    assert error.field == "scheduler.spec.schedule.business_day"
+    await api.call("UpsertScheduler", scheduler=definition)
+    suspended = scheduler("", schedule=daily, suspended=True)
+    response = await api.call("UpsertScheduler", scheduler=suspended, reject_mistakes=True)
+    assert response.scheduler.spec.suspended
+    [warning] = (await api.call("PreviewSchedule", schedule=daily)).warnings
+    assert warning.startswith("businessDay -1 has no effect")
