@@ -60,7 +60,6 @@ class Entry(msgspec.Struct, frozen=True):
     completion_time: str = ""
     health_message: str = ""
     has_handlers: bool = False
-    has_references: bool = False
     uses_templates: bool = False
     pins_runs: bool = False
     overdue_at_ms: int = 0
@@ -233,10 +232,10 @@ class Registry:
     def may_be_outdated(self, key: model.Key) -> bool:
         """Return whether to send a definition to the broker again although its spec is unchanged.
 
-        An older AnvilMQ version may have stored the definition with other defaults, or while
-        ignoring its `$(...)` references. A template that the definition uses may have changed, so
-        the broker must validate the definition again. Or a template has warnings from before the
-        operator started, which may no longer apply.
+        An older AnvilMQ version may have stored a template or a queue with other defaults. A
+        template that the definition uses may have changed, so the broker must validate the
+        definition again. Or a template has warnings from before the operator started, which may no
+        longer apply.
         """
         entry = self.entries[key]
         if entry.template:
@@ -249,9 +248,7 @@ class Registry:
             # The definition was already sent after the last restart of the operator or broker, and
             # after the last change to its templates.
             return False
-        if key.kind == model.FLOW_TEMPLATE:
-            return True
-        return entry.has_references or entry.uses_templates
+        return key.kind != model.JOB_SCHEDULER or entry.uses_templates
 
     def dry_run(self, key: model.Key) -> DryRun:
         """Return the result of the last dry run of a resource's pods, or an empty result if there
@@ -492,8 +489,9 @@ class Registry:
         before = self.brokers.get(namespace)
         after = view.broker_view(broker)
         self.brokers[namespace] = after
-        if after.state is not BrokerState.READY:
-            # It may come back with the data of a backup.
+        has_new_version = before is not None and before.version != after.version
+        if after.state is not BrokerState.READY or has_new_version:
+            # It may come back with the data of a backup, or may have migrated its data.
             self._forget_stored(namespace)
         return before != after
 
@@ -547,7 +545,6 @@ def entry_of(resource: model.Resource) -> Entry:
         completion_time=resource.status.get("completionTime", ""),
         health_message=conditions.find(resource.status, Condition.RUNS_HEALTHY).get("message", ""),
         has_handlers=is_definition and definition.has_handlers(resource),
-        has_references=definition.has_references(resource),
         uses_templates=definition.uses_templates(resource),
         pins_runs=definition.pins_runs(resource),
         overdue_at_ms=overdue_at_ms,

@@ -5,6 +5,7 @@ import pytest
 from anvilmq import errors
 from anvilmq.admin import Admin
 from anvilmq_proto.v1 import queue_service_pb2 as pb
+from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from tests.unit.operator_.restores.sites import site
 
 
@@ -151,3 +152,18 @@ async def test_returning_resource_does_not_replace_settings_that_were_made_since
     await harness.settle()
     await admin.update_queue(pb.UpdateQueueRequest(queue="mail", config={"max_active": 1}))
     assert await apply(harness, maxActive=4) == "NameConflict"
+
+
+async def test_count_that_a_migration_has_cleared_is_applied_again(harness, admin):
+    """The migration cannot tell a chosen count of 10,000 from the earlier default."""
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.10.0")
+    await harness.converge("Broker", "default")
+    await apply(harness, retention={"maxCompleted": 10_000})
+    await admin.apply_queue(pb.ApplyQueueRequest(queue="mail", owner=(await stored(admin)).owner))
+    assert (await stored(admin)).config.max_completed == 1_000_000
+
+    # With several replicas, the Broker stays ready during its upgrade.
+    harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.11.0")
+    await harness.converge("Broker", "default")
+    await resync(harness)
+    assert (await stored(admin)).config.max_completed == 10_000

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import inline, pitfalls, pod_references, workspaces
+from anvilmq.manifests import inline, pitfalls, workspaces
 from anvilmq.manifests.definitions import spec_hash
 from anvilmq.manifests.specs import ManifestError, TemplateSpec
 from anvilmq_operator import conditions, definitions, model
@@ -415,19 +415,6 @@ def with_run_counts(status: dict[str, Any], outdated: int, uncounted: int) -> di
 def has_handlers(resource: model.Resource) -> bool:
     """Return whether a JobScheduler or FlowTemplate contains a pod or an HTTP request."""
     return any(inline.handlers(resource.key.kind, resource.key.name, resource.spec))
-
-
-def has_references(resource: model.Resource) -> bool:
-    """Return whether a FlowTemplate has a `$(...)` reference in a pod or an HTTP request.
-
-    An earlier release may have stored such a template without its references, so the operator
-    sends it to the broker again after a restart.
-    """
-    handlers = inline.handlers(resource.key.kind, resource.key.name, resource.spec)
-    is_template = resource.key.kind == model.FLOW_TEMPLATE
-    return is_template and any(
-        string.references for string in pod_references.strings_in(list(handlers))
-    )
 
 
 def _with_health(
