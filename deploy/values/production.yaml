@@ -7,6 +7,8 @@ brokerDefaults:
     # Avoid the minutes when your schedules fire, because a restore repeats the runs that were unfinished.
     schedule: "53 * * * *"
     keep: 48
+    # This is the default, except for a Broker that is still on the image of an earlier release.
+    restoreFrom: auto
   # Clients must reconnect with TLS, so switch the Brokers of a running installation one at a time first.
   tls: {autoCertificate: true}
 notices:

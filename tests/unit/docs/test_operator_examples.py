@@ -7,6 +7,8 @@ import yaml
 
 from anvilmq.admin import Admin
 from anvilmq_operator import settings
+from anvilmq_operator.render.names import POD_REVISION
+from anvilmq_operator.render.revisions import Revision
 from anvilmq_proto.v1 import worker_service_pb2
 from tests.e2e.docs import readme, snippets
 from tests.support import production_values
@@ -110,6 +112,17 @@ async def test_production_values_configure_a_default_broker(tmp_path, name, valu
             "containers"
         ]
     assert {"name": name, "value": value} in container["env"]
+
+
+async def test_production_values_keep_the_restore_of_a_broker_on_the_previous_image(tmp_path):
+    async with running(tmp_path, **production_values.load()["brokerDefaults"]) as harness:
+        await harness.set_broker(image="broker:0.10.0")
+        template = harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]
+        template["metadata"]["annotations"][POD_REVISION] = str(Revision.MANAGED_CLUSTERS.value)
+        await harness.converge("Broker", "default")
+        template = harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]
+    (container,) = template["spec"]["containers"]
+    assert "ANVILMQ_RESTORE_FROM" in [variable["name"] for variable in container["env"]]
 
 
 async def test_edit_of_a_template_takes_the_documented_number_of_reads(harness):
