@@ -9,7 +9,8 @@ from typing import Any, Final
 
 import msgspec
 
-from anvilmq.manifests import inline
+from anvilmq.manifests import inline, pitfalls
+from anvilmq.manifests.resources import JOB_SCHEDULER
 from anvilmq.manifests.specs import ManifestError
 from anvilmq.manifests.validation import API_VERSION
 from anvilmq_cli.cronjobs.cronjob_files import FailureRule, Metadata, Source
@@ -71,6 +72,8 @@ _OWNERSHIP_PREFIXES: Final = (
 it.
 """
 _ZONE_PREFIX: Final = re.compile(r"(?:CRON_)?TZ=(\S+) (.*)")
+_CRON_FIELDS: Final = (range(60), range(24), range(1, 32), range(1, 13), range(7))
+_STEP: Final = re.compile(r"([*?]|\w+)(?:-\w+)?/(\d+)", re.ASCII)
 _PAYLOAD_REFERENCE: Final = re.compile(r"\$\(data[.)]")
 
 
@@ -127,6 +130,7 @@ class Conversion:
         self.scheduler = self._build_scheduler()
         self.queue = self._build_queue()
         pod_options = self._pod_options()
+        _check_references(pod_options["pod"])
         self.handler = {
             "name": self.name,
             "queues": [self.queue_name],
@@ -224,6 +228,12 @@ class Conversion:
                 "spec.schedule",
                 "@every is aligned to the Unix epoch rather than to the CronJob's creation",
             )
+        elif not schedule.startswith("@") and (plain := _without_long_steps(schedule)) != schedule:
+            self._warn(
+                "spec.schedule",
+                f"a step in {schedule!r} is larger than its field, so the same times are written as {plain!r}",
+            )
+            schedule = plain
         return {"schedule": schedule, "timeZone": zone} if zone else {"schedule": schedule}
 
     def _is_suspended(self) -> bool:
@@ -385,6 +395,31 @@ def manifest(kind: str, name: str, namespace: str, spec: Manifest) -> Manifest:
     """
     metadata = {"name": name, "namespace": namespace} if namespace else {"name": name}
     return {"apiVersion": API_VERSION, "kind": kind, "metadata": metadata, "spec": spec}
+
+
+def _without_long_steps(schedule: str) -> str:
+    """Replace an item such as `*/90`, which a JobScheduler rejects, with its only match."""
+    fields = []
+    for field, values in zip(schedule.split(), _CRON_FIELDS, strict=True):
+        items = []
+        for item in field.split(","):
+            match = _STEP.fullmatch(item)
+            if match is None or int(match[2]) <= len(values):
+                items.append(item)
+            elif match[1] in ("*", "?"):
+                items.append(str(values[0]))
+            else:
+                items.append(match[1])
+        fields.append(",".join(items))
+    return " ".join(fields)
+
+
+def _check_references(pod: Manifest) -> None:
+    """Raise Unsupported if the operator would reject the pod for text such as `$(item)`."""
+    try:
+        pitfalls.check(JOB_SCHEDULER, {"jobTemplate": {"pod": pod}})
+    except ManifestError as error:
+        raise Unsupported(f"its JobScheduler would be rejected: {error}") from None
 
 
 def _labels_and_annotations(

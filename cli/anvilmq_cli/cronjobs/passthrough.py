@@ -12,7 +12,7 @@ from anvilmq.tooling import yaml_text
 from anvilmq_cli import exits
 from anvilmq_cli.cronjobs import cronjob_files, importing
 from anvilmq_cli.cronjobs.conversion import Conversion, Manifest, Options, Unsupported
-from anvilmq_cli.input import files
+from anvilmq_cli.input import documents, files
 
 if TYPE_CHECKING:
     from anvilmq_cli.output.terminal import Terminal
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 CONVERT: Final = "anvilmq.io/convert"
 _DOCUMENT_START: Final = re.compile(r"^(?=---(?:\s|$))", re.MULTILINE)
 """YAML allows this marker nowhere else at the start of a line, not even inside a string."""
+_CRONJOB: Final = re.compile(r"jobTemplate|^kind:\W*cronjob", re.MULTILINE | re.IGNORECASE)
 
 
 def run(terminal: Terminal, paths: list[str], options: Options, excluded: Collection[str]) -> int:
@@ -53,7 +54,7 @@ def convert(
     for file_name, data in inputs:
         for original, manifests in _split(data, file_name):
             converted = [converter.convert(manifest, file_name) for manifest in manifests]
-            is_kept = converted == manifests and not original.lstrip().startswith(("{", "["))
+            is_kept = converted == manifests and not _is_flow_style(original)
             text = original if is_kept else yaml_text.dump_manifests(converted, allow_unicode=True)
             output += [
                 "" if _DOCUMENT_START.match(text) else "---\n",
@@ -63,6 +64,10 @@ def convert(
     for name in sorted(set(excluded) - converter.seen):
         terminal.error(f"warning: --exclude: there is no CronJob named {name}")
     return "".join(output).encode()  # YAML is UTF-8 in every locale.
+
+
+def _is_flow_style(text: str) -> bool:
+    return text.lstrip().startswith(("{", "["))
 
 
 def _has_manifests(data: bytes, file_name: str) -> bool:
@@ -75,7 +80,11 @@ def _split(data: bytes, file_name: str) -> Iterator[tuple[str, list[Manifest]]]:
     """Yield the text of each YAML document with its manifests, of which a list has several."""
     try:
         for text in filter(None, _DOCUMENT_START.split(data.decode(json.detect_encoding(data)))):
-            yield text, cronjob_files.parse(text.encode(), file_name, [])
+            document = text.encode()
+            if not _CRONJOB.search(text) and not _is_flow_style(text):
+                # This text is only copied, so it may be YAML that only kubectl can read.
+                document = documents.skim_if_foreign(document)
+            yield text, cronjob_files.parse(document, file_name, [])
     except (UnicodeError, exits.UsageError):
         # This reports the error with its position in the whole file.
         cronjob_files.parse(data, file_name, [])

@@ -24,7 +24,7 @@ _CHECKING_COMMANDS: Final = {
     "JobScheduler": "anvilmq schedule lint",
 }
 _SEPARATOR: Final = re.compile(rb"(^---(?=\s))", re.MULTILINE)
-_API_VERSION: Final = re.compile(r"""^apiVersion:[ \t]*["']?([\w./-]*)""", re.MULTILINE)
+_API_VERSION: Final = re.compile(r"""^\ufeff?apiVersion:[ \t]*["']?([\w./-]*)""", re.MULTILINE)
 _KIND: Final = re.compile(r"""^kind:[ \t]*["']?(\w*)""", re.MULTILINE)
 _NAME: Final = re.compile(r"""(?:^  |^metadata: \{)name: ["']?([\w.:-]+)""", re.MULTILINE)
 
@@ -74,7 +74,7 @@ def read(
         source = files.display_name(path)
         data = files.read(flag="", path=path, terminal=terminal)
         if skim_foreign:
-            data = b"".join(_skim_if_foreign(part) for part in _SEPARATOR.split(data))
+            data = b"".join(skim_if_foreign(part) for part in _SEPARATOR.split(data))
         boolean_lines: set[int] = set()
         documents = parse(data, source, boolean_lines=boolean_lines)
         if not documents:
@@ -156,7 +156,7 @@ def skip_other_resources(entries: list[Entry[T]], kind: str, terminal: Terminal)
     return [entry for index, entry in enumerate(entries) if index not in others]
 
 
-def _skim_if_foreign(document: bytes) -> bytes:
+def skim_if_foreign(document: bytes) -> bytes:
     """Reduce a foreign resource's YAML to its kind and name, and keep its number of lines."""
     text = document.decode(errors="replace")
     versions = _API_VERSION.findall(text)

@@ -55,6 +55,22 @@ def test_output_can_be_linted_but_only_kubectl_can_apply_it(shell):
     )
 
 
+@pytest.mark.parametrize(
+    ("schedule", "imported"),
+    [
+        ("*/90 * * * *", "0 * * * *"),
+        ("5-20/61,30 ?/48 * * *", "5,30 0 * * *"),
+        ("0 0 */45 */13 MON/8", "0 0 1 1 MON"),
+        ("*/60 */24 */31 */12 */7", "*/60 */24 */31 */12 */7"),
+    ],
+)
+def test_step_that_is_larger_than_its_field_becomes_its_only_match(shell, schedule, imported):
+    result = run(shell, cronjob(schedule=schedule))
+    assert spec_of(result, "JobScheduler")["schedule"] == imported
+    assert ("larger than its field" in result.err) == (schedule != imported)
+    assert shell.run("schedule lint -", stdin=result.out).code == 0
+
+
 def test_quiet_commands_still_report_that_schedules_were_not_checked(shell, monkeypatch):
     monkeypatch.delattr("anvilmq_cli.input.cron_rules", raising=False)
     monkeypatch.setitem(sys.modules, "anvilmq_cli.input.cron_rules", None)
@@ -322,6 +338,10 @@ def test_command_does_not_wait_for_a_terminal(shell):
                 }
             },
             "env DIR",
+        ),
+        (
+            {"pod": {"containers": [CONTAINER | {"command": ["sh", "-c", "echo $(item)"]}]}},
+            "command[2]: $(item)",
         ),
         ({"schedule": f"{','.join(map(str, range(50)))} * * * *"}, "exceeds 100 characters"),
     ],

@@ -58,6 +58,25 @@ def test_every_form_of_input_keeps_its_order(shell, write):
     ]
 
 
+@pytest.mark.parametrize(
+    "body",
+    [
+        pytest.param("apiVersion: v1\nkind: Pod\nargs: [echo, done:]\n", id="colon"),
+        pytest.param("apiVersion: v1\nkind: Pod\na: &port 80\nb: &port 81\n", id="anchors"),
+        pytest.param("\ufeffapiVersion: v1\nkind: Pod\n", id="byte-order-mark"),
+    ],
+)
+def test_other_resource_that_only_kubectl_can_read_is_copied(shell, body):
+    result = shell.run(COMMAND, stdin=f"{stream(cronjob())}---\n{body}")
+    assert (result.code, result.err) == (0, "")
+    assert result.out.endswith(f"---\n{body}")
+
+
+def test_other_resource_in_flow_style_keeps_its_fields(shell):
+    result = shell.run(COMMAND, stdin="{\napiVersion: v1,\nkind: Pod,\nspec: {a: b}}\n")
+    assert yaml.safe_load(result.out) == {"apiVersion": "v1", "kind": "Pod", "spec": {"a": "b"}}
+
+
 def test_excluded_and_unsupported_cronjobs_stay_with_a_note(shell):
     text = stream(
         cronjob("named", metadata={"namespace": "shop"}),
