@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import re
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, Final, NamedTuple, TypeVar, Unpack
 
@@ -95,7 +96,7 @@ class DjangoMiddleware(Middleware):
     """Replaces broken and expired database connections around each attempt.
 
     Django does the same around each request. This also fails a durable job whose suspension would
-    roll back the queries of a saved step.
+    roll back the writes of a saved step.
     """
 
     @contextlib.contextmanager
@@ -132,6 +133,12 @@ class DjangoMiddleware(Middleware):
         yield
 
 
+_READ: Final = re.compile(
+    r'\(*SELECT\b.*\bFROM ["`]|(RELEASE |ROLLBACK TO )?SAVEPOINT\b', re.DOTALL
+)
+"""A statement of the ORM that writes nothing. Any other SELECT may call a function that writes."""
+
+
 class _StepMarker(NamedTuple):
     """A commit hook that does nothing. Django drops it when the step's transaction ends."""
 
@@ -143,17 +150,18 @@ class _StepMarker(NamedTuple):
 
 @contextlib.contextmanager
 def _marking_transaction(connection: Any, step_name: str) -> Iterator[None]:
-    """Mark the open transaction if the step uses it and succeeds."""
-    has_queried = False
+    """Mark the open transaction if the step may have written in it, and succeeds."""
+    may_have_written = False
 
-    def note_query(execute: Callable[..., object], *arguments: object) -> object:
-        nonlocal has_queried
-        has_queried = True
-        return execute(*arguments)
+    def note_query(execute: Callable[..., object], sql: object, *arguments: object) -> object:
+        nonlocal may_have_written
+        if not _READ.match(str(sql)):
+            may_have_written = True
+        return execute(sql, *arguments)
 
     with connection.execute_wrapper(note_query):
         yield
-    if has_queried:
+    if may_have_written:
         connection.on_commit(_StepMarker(step_name))
 
 

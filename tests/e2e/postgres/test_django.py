@@ -120,4 +120,6 @@ def test_job_fails_if_its_suspension_would_roll_back_a_saved_step(shell, app):
     for cause in ("backoff", "sleep"):
         with pytest.raises(JobFailed, match="rolls back the transaction of step 'first'"):
             run("suspend_in_transaction", cause)
+    with pytest.raises(JobFailed, match="rolls back the transaction of step 'raw'"):
+        run("suspend_after_raw_sql", "SELECT pg_notify('orders', 'shipped')")
     assert run("suspend_without_loss") == 2

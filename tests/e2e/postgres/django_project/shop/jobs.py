@@ -66,6 +66,13 @@ def suspend_in_transaction(job, cause: str) -> None:
 
 
 @app.job(queue="audits", max_attempts=1)
+def suspend_after_raw_sql(job, statement: str) -> None:
+    with transaction.atomic(), connection.cursor() as cursor:
+        job.step_sync("raw", lambda: bool(cursor.execute(statement)))
+        job.sleep_sync("pause", "10ms")
+
+
+@app.job(queue="audits", max_attempts=1)
 def suspend_without_loss(job, args: None) -> int:
     for rolled_back in (True, False):
         with transaction.atomic():
@@ -74,6 +81,7 @@ def suspend_without_loss(job, args: None) -> int:
     job.step_sync("own transaction", transaction.atomic(insert), job)
     with transaction.atomic():
         job.step_sync("no query", str)
+        job.step_sync("read", transaction.atomic(Order.objects.count))
         job.sleep_sync("pause", "10ms")
     return Order.objects.count()
 
