@@ -308,6 +308,16 @@ export class Queue<
     repeat: RepeatOptions,
     template: JobTemplate<Data, Name> = {},
   ): Promise<JobScheduler<Data>> {
+    return this[internal.upsertScheduler](id, repeat, template, { rejectMistakes: true });
+  }
+
+  /** @internal The GroupMQ layer accepts every pattern and payload that GroupMQ does. */
+  async [internal.upsertScheduler](
+    id: string,
+    repeat: RepeatOptions,
+    template: JobTemplate<Data, Name>,
+    { rejectMistakes }: { rejectMistakes: boolean },
+  ): Promise<JobScheduler<Data>> {
     checkTemplate(template, "template");
     const schedule = toSchedule(repeat);
     const job = this.#toRequest(template.name ?? id, template.data, template.opts);
@@ -323,10 +333,10 @@ export class Queue<
       id,
       {
         schedule,
-        job: { ...job, data: withoutReferences(job.data) },
+        job: rejectMistakes ? { ...job, data: withoutReferences(job.data) } : job,
         concurrencyPolicy,
       },
-      { rejectMistakes: true },
+      { rejectMistakes },
     );
     return fromScheduler(scheduler as api.Scheduler);
   }

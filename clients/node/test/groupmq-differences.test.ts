@@ -33,6 +33,27 @@ test("values beyond the limits are rejected", async (t) => {
   );
 });
 
+test("a repeating job keeps text that looks like a reference", async (t) => {
+  const { queue, work } = setup(t);
+  const repeat = { every: 100 };
+  const seen: string[] = [];
+  work((job) => seen.push(job.data));
+
+  await queue.add({ groupId: "a", data: "echo $(item) $$(run.date)", repeat });
+
+  await eventually(async () => seen[0], "echo $(item) $$(run.date)");
+  await queue.removeRepeatingJob("a", repeat);
+});
+
+test("a repeating job can have a step that is larger than its field", async (t) => {
+  const { queue } = setup(t);
+  const repeat = { pattern: "*/90 * * * *" };
+
+  await queue.add({ groupId: "a", data: 0, repeat });
+
+  assert.equal(await queue.removeRepeatingJob("a", repeat), true);
+});
+
 test("a lease lasts at least a second", async (t) => {
   const { queue } = setup(t, { jobTimeoutMs: 50 });
   await queue.add({ groupId: "a", data: 0 });

@@ -243,9 +243,10 @@ test("a scheduler rejects a reference in its data, unless it is escaped", async 
   await assert.rejects(upsert("$(run.previousDate)"), /would stay as text.*job\.previousTick /);
   const seen: [string, Date | undefined][] = [];
   work((job) => seen.push([job.data.day, job.tickAt]));
-  await upsert("$$(run.date) $(date) $$");
+  await assert.rejects(upsert("$(steps.list.result.files)"), /would stay as text/);
+  await upsert("$$(run.date) $(date) $(steps.sh) $$(flow.sh) $$");
   await until(() => seen.length);
-  assert.equal(seen[0]?.[0], "$(run.date) $(date) $$");
+  assert.equal(seen[0]?.[0], "$(run.date) $(date) $(steps.sh) $$(flow.sh) $$");
   assert.ok(seen[0]?.[1] instanceof Date);
   await queue.removeJobScheduler(queueName);
 });

@@ -21,6 +21,7 @@ export const removeEverything = Symbol("removeEverything");
 export const findScheduler = Symbol("findScheduler");
 export const schedulerList = Symbol("schedulerList");
 export const storeScheduler = Symbol("storeScheduler");
+export const upsertScheduler = Symbol("upsertScheduler");
 export const store = Symbol("store");
 export const storeBulk = Symbol("storeBulk");
 

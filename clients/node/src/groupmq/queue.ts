@@ -412,10 +412,11 @@ export class Queue<T = Untyped> {
       const stored = await this.#client.getJobScheduler(id).catch(() => undefined);
       timing = { ...repeat, offset: stored ? stored.offset : (timestamp - 1) % repeat.every };
     } else timing = { ...repeat, tz: Intl.DateTimeFormat().resolvedOptions().timeZone };
-    await this.#client.upsertJobScheduler(
+    await this.#client[internal.upsertScheduler](
       id,
       { ...timing, concurrencyPolicy: "coalesce" },
       { name: JOB_NAME, data: asStored(data), opts },
+      { rejectMistakes: false },
     );
     const placeholder = {
       id: `repeat:${id}`,

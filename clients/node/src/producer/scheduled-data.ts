@@ -1,6 +1,6 @@
 /** A scheduled job has no references, because only the steps of a template can use them. */
 const REFERENCE =
-  /(\$?)(\$\((?:run\.(?:id|time|date|previousTime|previousDate)|(?:params|steps|flow)\.[^()]+|item\??(?:\.[^()]+)?)\))/g;
+  /(\$?)(\$\((?:run\.(?:id|time|date|previousTime|previousDate)|params\.[^()]+|(?:steps\.[^.()]+\.(?:result\??|state|error|items)|flow\.(?:state|errors?)|item\??)(?:\.[^.()]+)*)\))/g;
 
 /** Rejects a reference in a scheduled job's JSON payload, and resolves the escaped ones. */
 export function withoutReferences(data: Buffer): Buffer {
