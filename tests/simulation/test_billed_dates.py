@@ -21,7 +21,7 @@ from tests.unit.conformance.schedules.billing import NOT_RUN, Billing, at
 from tests.unit.conformance.scheduling import DAY, HOUR, MINUTE, Schedules
 
 SEEDS = range(int(os.environ.get("ANVILMQ_TEST_DATE_SEEDS", "200")))
-TIMES = ["0 0 * * *", "0 2 * * *", "0 12 * * *", "0 22 * * *"]
+TIMES = ["0 0 * * *", "0 2 * * *", "0 12 * * *", "30 22 * * *"]
 ZONES = ["", "", "Europe/Paris", "America/New_York", "Asia/Tokyo"]
 """No two of these times and zones put different dates at the same instant (rule 6.19)."""
 FIRST_DAY = 4
