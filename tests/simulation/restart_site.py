@@ -339,8 +339,9 @@ class Site:
         await self.settle()
         return node
 
-    async def add(self, seconds=3_600, name="work", **policy):
-        spec = types.JobSpec(queue=QUEUE, name=name, data=b"%d" % seconds, policy=policy)
+    async def add(self, seconds=3_600, name="work", group_id="", **policy):
+        data = b"%d" % seconds
+        spec = types.JobSpec(queue=QUEUE, name=name, data=data, group_id=group_id, policy=policy)
         response = await self.admin.add_job(jobs.AddJobRequest(job=spec))
         await self.settle()
         return response.job_id

@@ -593,12 +593,13 @@ async def test_handler_with_a_fallback_finishes_once_if_a_crash_outlasts_its_lim
     assert shop.jobs()["caller", types.JOB_STATE_COMPLETED, 1] == 1
 
 
-async def test_handler_outlives_its_lease_only_by_the_time_that_it_waited(shop):
-    async def call_and_hang(shop):
-        with pytest.raises(errors.Unavailable):
-            await shop.queue.info()
-        await shop.site.clock.sleep(3_600)
+async def call_and_hang(shop):
+    with pytest.raises(errors.Unavailable):
+        await shop.queue.info()
+    await shop.site.clock.sleep(3_600)
 
+
+async def test_handler_outlives_its_lease_only_by_the_time_that_it_waited(shop):
     await shop.start(call_and_hang, lease_ms=100_000)
     await shop.site.crash_broker()
     await shop.site.advance(165)
@@ -607,10 +608,18 @@ async def test_handler_outlives_its_lease_only_by_the_time_that_it_waited(shop):
     assert shop.job.cause == "lease_lost"
 
 
-async def test_handler_that_waits_to_save_a_step_does_not_outlive_its_lease(shop):
-    await shop.start(CALLS["Job.step"], lease_ms=100_000)
+async def test_handler_in_a_group_never_outlives_its_lease(shop):
+    await shop.start(call_and_hang, lease_ms=100_000, group_id="north")
     await shop.site.crash_broker()
     await shop.site.advance(101)
+    assert shop.job.cause == "lease_lost"
+
+
+@pytest.mark.parametrize("name", ["Job.step", "ForeignJob.add"])
+async def test_handler_whose_call_still_waits_does_not_outlive_its_lease(shop, name):
+    await shop.start(CALLS[name], lease_ms=30_000)
+    await shop.site.crash_broker()
+    await shop.site.advance(31)
     assert shop.job.cause == "lease_lost"
 
 

@@ -183,6 +183,39 @@ test("a processor that falls back keeps the time that its call waited", async (t
   assert.ok(ranMs > 15_000, `the processor was interrupted after ${ranMs} ms`);
 });
 
+for (const [reason, jobOptions, skippedMs] of [
+  ["its call still waits", {}, 0],
+  ["its job is in a group", { groupId: "north" }, 31_000],
+] as const) {
+  test(`a processor does not outlive its lease if ${reason}`, async (t) => {
+    const skip = controlTimeouts(t);
+    const proxy = await startProxy(t);
+    const { queue, work } = setup(t);
+    const other = closeAfter(t, new Queue(randomUUID(), { connection: proxy.url }));
+    const events = new EventEmitter();
+    const processor = async (_job: Job, _token: string, signal: AbortSignal) => {
+      // The clock stops after the lease's end, and before the wait could be made up for.
+      const now = performance.now.bind(performance);
+      const stopsAt = now() + 25_000;
+      const stopped = t.mock.method(performance, "now", () => Math.min(now(), stopsAt));
+      proxy.refuse();
+      void outcomeOf(other.add("added", 1));
+      await sleep(OUTAGE_MS);
+      skip(skippedMs);
+      await Promise.race([once(signal, "abort"), sleep(35_000, null, { ref: false })]);
+      stopped.mock.restore();
+      skip(31_000);
+      events.emit("ended", signal.aborted);
+    };
+    work(processor, { connection: proxy.url, lockDuration: 20_000 }).on("error", () => {});
+    const [[wasAborted]] = await Promise.all([
+      once(events, "ended"),
+      queue.add("job", 1, jobOptions),
+    ]);
+    assert.equal(wasAborted, true);
+  });
+}
+
 test("a worker replaces a connection that never completes its handshake", async (t) => {
   const proxy = await startProxy(t);
   proxy.ignoredConnections = 1;

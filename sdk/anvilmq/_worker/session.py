@@ -146,7 +146,7 @@ class Session:
         self._pools = {slots.pool_id: slots for slots in pools}
         self._listener = listener
         self._buffer = FrameBuffer()
-        self._waiting_calls = WaitingCalls(self.leases, self._buffer.steps)
+        self._waiting_calls = WaitingCalls(self.leases)
         self._stream: _StreamState | None = None
         self._open_timeout_s = OPEN_TIMEOUT_S
         self._silence = SilenceWatch(

@@ -4,7 +4,6 @@ acknowledged it.
 
 from __future__ import annotations
 
-import itertools
 from collections import deque
 from typing import Final, NamedTuple
 
@@ -45,11 +44,6 @@ class StepSaves:
     def sizes_in_flight(self) -> list[int]:
         """The size of each unacknowledged batch in bytes, oldest first."""
         return [sum(pending.step.ByteSize() for pending in batch) for batch in self._sent.values()]
-
-    def waiting_tokens(self) -> set[str]:
-        """Return the tokens of the leases whose handlers are waiting for a result to be saved."""
-        saves = itertools.chain(self.unsent, *self._sent.values())
-        return {pending.step.lease_token for pending in saves}
 
     def put_into(self, frame: wire.WorkRequest, free_bytes: int) -> int:
         """Move results into the frame, and return the remaining bytes."""

@@ -560,9 +560,11 @@ export class Session {
 /** Gives an attempt back the time that its calls have spent waiting for an absent broker. */
 function postponeLimits(attempt: Attempt, byMs: number, now: number): void {
   attempt.waitedMs += byMs;
-  // Calls give up before the lease would expire, so this adds less than the lease's duration.
+  // In a partition, time beyond the lease overlaps the next attempt. It is therefore only for a
+  // processor that continues after its call has given up, and never for the job of a group.
   const { restartGraceUntil, givesUpAt } = attempt.caller;
-  if (restartGraceUntil <= now && now < givesUpAt) attempt.waitedSinceRenewalMs += byMs;
+  if (attempt.delivery.groupId || now >= attempt.expiresAt) attempt.waitedSinceRenewalMs = 0;
+  else if (restartGraceUntil <= now && now < givesUpAt) attempt.waitedSinceRenewalMs += byMs;
 }
 
 /** The broker normally enforces an attempt's timeout, but it cannot while it is restarting. */
