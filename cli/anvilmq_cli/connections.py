@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from anvilmq_cli import pb
+
 if TYPE_CHECKING:
     from anvilmq._transport.channel import Channel
     from anvilmq.admin import Admin
@@ -85,7 +87,6 @@ async def _wait_ready(channel: Channel, within_s: float) -> None:
     from anvilmq import errors
     from anvilmq.admin import GET_SERVER_INFO
     from anvilmq.tooling.connection import SystemClock, retry
-    from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 
     clock = SystemClock()
     deadline = clock.monotonic() + within_s
@@ -96,6 +97,6 @@ async def _wait_ready(channel: Channel, within_s: float) -> None:
             clock,
             random.random,
             GET_SERVER_INFO,
-            GetServerInfoRequest(),
+            pb.system.GetServerInfoRequest(),
             try_s=within_s,
         )

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from operator import attrgetter
 from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.admin.phases import Phases
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input.options import Yes, argument, option
@@ -19,7 +19,6 @@ from anvilmq_common.platforms import require_posix
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
-    from anvilmq_proto.v1.system_service_pb2 import GetStorageInfoResponse
 
 T = TypeVar("T")
 
@@ -42,10 +41,8 @@ class Switch(enum.StrEnum):
 
 async def storage(cli: Cli) -> None:
     """Show disk usage and the state of backups."""
-    from anvilmq_proto.v1.system_service_pb2 import GetStorageInfoRequest
-
     async with cli.admin() as admin:
-        info = await admin.get_storage_info(GetStorageInfoRequest())
+        info = await admin.get_storage_info(pb.system.GetStorageInfoRequest())
     cli.printer.one(
         info, View(columns=(), name=lambda info: info.last_backup_path, details=_details)
     )
@@ -63,11 +60,9 @@ async def backup(
     The broker verifies the backup and stores it in the directory or S3 prefix set by its
     ANVILMQ_BACKUP_LOCATION. The backup continues if this command is interrupted.
     """
-    from anvilmq_proto.v1.system_service_pb2 import CreateBackupRequest
-
     async with cli.admin() as admin:
         response = await _with_progress(
-            cli, admin, admin.create_backup(CreateBackupRequest(label=label))
+            cli, admin, admin.create_backup(pb.system.CreateBackupRequest(label=label))
         )
     cli.printer.ids([f"{response.location.rstrip('/')}/{response.path}"], response)
 
@@ -126,20 +121,21 @@ def salvage(
     """
     from google.protobuf.json_format import ParseDict
 
-    from anvilmq_proto.v1.types_pb2 import Job, JobState
-
     if "" in (data_dir, to):
         raise exits.UsageError("--to" if data_dir else "DATA_DIR", "must not be empty")
     with _broker_extra():
         from anvilmq_cli.admin.backup_files import salvage_database
     summary = salvage_database(cli, data_dir, to)
-    lost = [ParseDict(fields, Job(), ignore_unknown_fields=True) for fields in summary["lostJobs"]]
+    lost = [
+        ParseDict(fields, pb.types.Job(), ignore_unknown_fields=True)
+        for fields in summary["lostJobs"]
+    ]
     summary["lostJobs"] = [
         cli.printer.as_json(job) | {"inFlow": fields["inFlow"], "durable": fields["durable"]}
         for job, fields in zip(lost, summary["lostJobs"], strict=True)
     ]
     for flow in summary["lostFlows"]:
-        flow["state"] = JobState.Name(flow["state"])
+        flow["state"] = pb.types.JobState.Name(flow["state"])
     if lost and cli.printer.format.is_table:
         fields = {
             "LOST JOB": "job_id",
@@ -170,17 +166,16 @@ async def resume(
     the restore lost. In a terminal, it asks first if FlowRuns may run a second time.
     """
     from anvilmq_cli.admin import resuming
-    from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest, ResumeBrokerRequest
 
     async with cli.admin() as admin:
-        info = await admin.get_server_info(GetServerInfoRequest())
+        info = await admin.get_server_info(pb.system.GetServerInfoRequest())
         if info.restore_held_at_ms:
             await resuming.preview(cli, admin, info, ask=not (yes or dry_run))
         if dry_run:
             is_held = bool(info.restore_held_at_ms)
             cli.terminal.note("nothing was changed" if is_held else "the broker is not on hold")
             return
-        response = await admin.resume_broker(ResumeBrokerRequest())
+        response = await admin.resume_broker(pb.system.ResumeBrokerRequest())
     cli.terminal.note(
         "the broker has resumed" if response.resumed else "the broker was not on hold"
     )
@@ -238,31 +233,29 @@ async def compact(cli: Cli, *, yes: Yes = False) -> None:
     The broker is in maintenance mode during the compaction, so jobs cannot be added or started.
     """
     from anvilmq import errors
-    from anvilmq_proto.v1 import system_service_pb2 as pb
 
     async with cli.admin() as admin:
         try:
             # Try to compact first, in case maintenance mode is already on. This also reports a
             # missing permission or an unsupported store before the broker is paused.
             response = await _with_progress(
-                cli, admin, admin.compact_storage(pb.CompactStorageRequest())
+                cli, admin, admin.compact_storage(pb.system.CompactStorageRequest())
             )
         except errors.CallError as error:
             if error.reason != "MAINTENANCE_REQUIRED":
                 raise
-            info = await admin.get_storage_info(pb.GetStorageInfoRequest(skip_counts=True))
+            info = await admin.get_storage_info(pb.system.GetStorageInfoRequest(skip_counts=True))
             question = f"Pause the broker to reclaim {_mib(info.reclaimable_bytes)}?"
             if not yes and not cli.terminal.confirm(question):
                 raise exits.CommandExit(exits.FAILED, "nothing was changed") from None
             try:
-                await admin.set_maintenance(
-                    pb.SetMaintenanceRequest(enabled=True, reason="compaction")
-                )
+                request = pb.system.SetMaintenanceRequest(enabled=True, reason="compaction")
+                await admin.set_maintenance(request)
                 response = await _with_progress(
-                    cli, admin, admin.compact_storage(pb.CompactStorageRequest())
+                    cli, admin, admin.compact_storage(pb.system.CompactStorageRequest())
                 )
             finally:
-                await admin.set_maintenance(pb.SetMaintenanceRequest(enabled=False))
+                await admin.set_maintenance(pb.system.SetMaintenanceRequest(enabled=False))
     cli.printer.ids([f"reclaimed {_mib(response.freed_bytes)}"], response)
 
 
@@ -277,10 +270,9 @@ async def maintenance(
     In maintenance mode, running jobs can finish, but no jobs are added or started. A restart turns
     it off.
     """
-    from anvilmq_proto.v1.system_service_pb2 import SetMaintenanceRequest
-
     async with cli.admin() as admin:
-        await admin.set_maintenance(SetMaintenanceRequest(enabled=mode is Switch.ON, reason=reason))
+        request = pb.system.SetMaintenanceRequest(enabled=mode is Switch.ON, reason=reason)
+        await admin.set_maintenance(request)
     cli.terminal.note(f"maintenance mode is {mode}")
 
 
@@ -288,7 +280,6 @@ async def _with_progress(cli: Cli, admin: Admin, call: Awaitable[T]) -> T:
     import asyncio
 
     from anvilmq import errors
-    from anvilmq_proto.v1.system_service_pb2 import GetStorageInfoRequest
 
     task = asyncio.ensure_future(call)
     try:
@@ -299,7 +290,8 @@ async def _with_progress(cli: Cli, admin: Admin, call: Awaitable[T]) -> T:
                     return task.result()
                 # If the broker fails, the main call reports it.
                 with suppress(errors.CallError):
-                    info = await admin.get_storage_info(GetStorageInfoRequest(skip_counts=True))
+                    request = pb.system.GetStorageInfoRequest(skip_counts=True)
+                    info = await admin.get_storage_info(request)
                     phases.update(
                         info.operation_step, info.operation_done_bytes, info.operation_total_bytes
                     )
@@ -339,7 +331,7 @@ def _print_summary(cli: Cli, summary: dict[str, Any], sentence: str) -> None:
         cli.printer.value(summary)
 
 
-def _details(info: GetStorageInfoResponse) -> list[tuple[str, str]]:
+def _details(info: pb.system.GetStorageInfoResponse) -> list[tuple[str, str]]:
     details = {
         "jobs": str(info.job_count),
         "receipts": str(info.receipt_count),

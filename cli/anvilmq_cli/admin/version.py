@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
-from anvilmq_cli import exits
+from anvilmq.tooling import proto_values, time_text
+from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input.options import option
 from anvilmq_cli.output.messages import describe_error
 from anvilmq_cli.output.printer import Format
-
-if TYPE_CHECKING:
-    from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 
 
 async def version(
@@ -32,11 +30,10 @@ async def version(
         _print(cli, client_version, None)
         return exits.SUCCESS
     from anvilmq import errors
-    from anvilmq_proto.v1.system_service_pb2 import GetServerInfoRequest
 
     try:
         async with cli.admin() as admin:
-            info = await admin.get_server_info(GetServerInfoRequest())
+            info = await admin.get_server_info(pb.system.GetServerInfoRequest())
     except errors.CallError as error:
         _print(cli, client_version, None)
         raise exits.CommandExit(
@@ -46,7 +43,7 @@ async def version(
     return exits.SUCCESS
 
 
-def _print(cli: Cli, client_version: str, info: GetServerInfoResponse | None) -> None:
+def _print(cli: Cli, client_version: str, info: pb.system.GetServerInfoResponse | None) -> None:
 
     output_format = cli.printer.format
     if output_format is Format.NAME:
@@ -62,11 +59,8 @@ def _print(cli: Cli, client_version: str, info: GetServerInfoResponse | None) ->
         )
 
 
-def _server_lines(info: GetServerInfoResponse) -> list[str]:
-    from anvilmq.tooling import proto_values, time_text
-    from anvilmq_proto.v1 import system_service_pb2 as system
-
-    durability = proto_values.enum_label(system.Durability, info.durability)
+def _server_lines(info: pb.system.GetServerInfoResponse) -> list[str]:
+    durability = proto_values.enum_label(pb.system.Durability, info.durability)
     facts = {
         "durability": durability,
         "namespace": info.namespace,

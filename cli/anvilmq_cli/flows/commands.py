@@ -6,11 +6,11 @@ import re
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Annotated, Any, Unpack
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
-from anvilmq_cli.input import values
+from anvilmq_cli.input import times, values
 from anvilmq_cli.input.options import (
     CancelReason,
     DryRun,
@@ -28,8 +28,6 @@ if TYPE_CHECKING:
 
     from anvilmq.admin import Admin
     from anvilmq_cli.input.documents import Entry
-    from anvilmq_proto.v1.flow_service_pb2 import AddFlowResponse, GetFlowRequest
-    from anvilmq_proto.v1.types_pb2 import FlowNode
 
 FlowId = Annotated[
     str,
@@ -103,7 +101,7 @@ def add(
     from anvilmq_cli.flows import flow_files
     from anvilmq_cli.input import documents
 
-    trees: list[FlowNode] = []
+    trees: list[pb.types.FlowNode] = []
     entries = documents.read([file], cli.terminal, flow_files.to_tree)
     for entry in entries:
         if isinstance(entry.value, ManifestError):
@@ -121,15 +119,14 @@ def add(
 
 
 async def _add(
-    cli: Cli, entries: list[Entry[FlowNode]], trees: list[FlowNode], *, wait: bool
+    cli: Cli, entries: list[Entry[pb.types.FlowNode]], trees: list[pb.types.FlowNode], *, wait: bool
 ) -> int:
     from anvilmq import errors
-    from anvilmq_proto.v1.flow_service_pb2 import AddFlowBulkRequest
 
     async with cli.admin() as admin:
         try:
             if len(trees) > 1:
-                response = await admin.add_flow_bulk(AddFlowBulkRequest(roots=trees))
+                response = await admin.add_flow_bulk(pb.flow.AddFlowBulkRequest(roots=trees))
                 cli.printer.ids([flow.flow_id for flow in response.flows], response)
                 return exits.SUCCESS
             added, matched_by = await _add_one(admin, trees[0])
@@ -146,19 +143,18 @@ async def _add(
         )
 
 
-async def _add_one(admin: Admin, tree: FlowNode) -> tuple[AddFlowResponse, str]:
+async def _add_one(admin: Admin, tree: pb.types.FlowNode) -> tuple[pb.flow.AddFlowResponse, str]:
     """Add a flow. Return the response, and "idempotency key" if the flow already existed or "" if
     it is new.
     """
     from anvilmq import errors
-    from anvilmq_proto.v1.flow_service_pb2 import AddFlowRequest, AddFlowResponse
 
     try:
-        return await admin.add_flow(AddFlowRequest(root=tree)), ""
+        return await admin.add_flow(pb.flow.AddFlowRequest(root=tree)), ""
     except errors.IdempotencyKeyReused as error:
         if error.metadata.get("same_request") != "true":
             raise
-        return AddFlowResponse(
+        return pb.flow.AddFlowResponse(
             flow_id=error.metadata["flow_id"] or error.metadata["job_id"]
         ), "idempotency key"
 
@@ -208,14 +204,13 @@ async def run(
     """
     from anvilmq_cli.calls import template_parameters
     from anvilmq_cli.flows import template_values
-    from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 
     headers = values.pairs("--header", header)
     key = values.key("--run-key", run_key)
     run_time_ms = template_values.run_time_ms(at, time_zone, cli.now_ms())
     async with cli.admin() as admin:
         parameters_json = await template_parameters.for_run(cli, admin, template, param, params)
-        request = RunFlowTemplateRequest(
+        request = pb.template.RunFlowTemplateRequest(
             template=template,
             parameters_json=parameters_json,
             run_key=key,
@@ -291,12 +286,9 @@ async def cancel(
     force: SkipCompensation = False,
 ) -> None:
     """Cancel a flow's unfinished jobs. Workers are asked to stop the active ones."""
-    from anvilmq_proto.v1.flow_service_pb2 import CancelFlowRequest
-
     async with cli.admin() as admin:
-        response = await admin.cancel_flow(
-            CancelFlowRequest(flow_id=flow_id, reason=reason or "", force=force)
-        )
+        request = pb.flow.CancelFlowRequest(flow_id=flow_id, reason=reason or "", force=force)
+        response = await admin.cancel_flow(request)
     stopping = f", {response.signalled_count} asked to stop" if response.signalled_count else ""
     print_outcome(cli, response, f"{response.cancelled_count} cancelled{stopping}", flow_id)
 
@@ -335,15 +327,12 @@ async def list_flows(
     """List flows, newest first."""
     from anvilmq.tooling import failed_steps, flow_steps, run_parameters, run_times
     from anvilmq_cli.flows import views
-    from anvilmq_cli.input import times
-    from anvilmq_proto.v1 import types_pb2
-    from anvilmq_proto.v1.flow_service_pb2 import ListFlowsRequest, ListFlowsResponse
 
     words = values.split_lists("--state", state)
     names = [
-        values.enum_name("--state", types_pb2.JobState, word) for word in words if word != "running"
+        values.enum_name("--state", pb.types.JobState, word) for word in words if word != "running"
     ]
-    request = ListFlowsRequest(
+    request = pb.flow.ListFlowsRequest(
         queue=queue or "",
         template=template or "",
         root_states=names,
@@ -360,7 +349,7 @@ async def list_flows(
     times_by_flow: dict[str, str] = {}
     failed_by_flow: dict[str, str] = {}
 
-    async def list_page(request: ListFlowsRequest) -> ListFlowsResponse:
+    async def list_page(request: pb.flow.ListFlowsRequest) -> pb.flow.ListFlowsResponse:
         """Fetch a page. For a table, also add its flows' details to the dicts that the view
         reads.
         """
@@ -383,17 +372,17 @@ async def get_flow(cli: Cli, flow_id: RootId) -> int:
     """Show a flow's state, parameters, job counts and timestamps."""
     from anvilmq.tooling import run_parameters
     from anvilmq_cli.flows import views
-    from anvilmq_proto.v1.flow_service_pb2 import BatchGetFlowsRequest, GetFlowRequest
 
     async with cli.admin() as admin:
-        response = await admin.batch_get_flows(BatchGetFlowsRequest(flow_ids=[flow_id]))
+        response = await admin.batch_get_flows(pb.flow.BatchGetFlowsRequest(flow_ids=[flow_id]))
         if not response.flows:
             raise exits.CommandExit(
                 exits.NOT_FOUND, f"error: flow {flow_id} not found (FLOW_NOT_FOUND)"
             )
         # The first response has the job counts. This one has the run's template, its time and its
         # full parameters.
-        source = await admin.get_flow(GetFlowRequest(job_id=flow_id, depth=1, include_source=True))
+        request = pb.flow.GetFlowRequest(job_id=flow_id, depth=1, include_source=True)
+        source = await admin.get_flow(request)
     flow = response.flows[0]
     flow.template = source.template
     flow.template_version = source.template_version
@@ -407,10 +396,8 @@ async def get_flow(cli: Cli, flow_id: RootId) -> int:
 
 def _tree_request(
     flow_id: str, depth: int | None, max_children: int | None, *, from_root: bool = True
-) -> GetFlowRequest:
-    from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest
-
-    return GetFlowRequest(
+) -> pb.flow.GetFlowRequest:
+    return pb.flow.GetFlowRequest(
         job_id=flow_id, from_root=from_root, depth=depth or 0, max_children=max_children or 1_000
     )
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated
 
+from anvilmq_cli import pb
 from anvilmq_cli.calls import paging
 from anvilmq_cli.context import Cli
 from anvilmq_cli.flows.commands import FlowId
@@ -12,7 +13,6 @@ from anvilmq_cli.input.options import option
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
     from anvilmq_cli.calls.waiting import LogReader
-    from anvilmq_proto.v1.types_pb2 import Job, JobLogLine
 
 
 async def logs(
@@ -36,10 +36,10 @@ async def logs(
     the loop load.
     """
     from anvilmq_cli.calls.results import create_waiter
-    from anvilmq_proto.v1.flow_service_pb2 import GetFlowRequest
 
     async with cli.admin() as admin:
-        response = await admin.get_flow(GetFlowRequest(job_id=flow_id, from_root=True, depth=1))
+        request = pb.flow.GetFlowRequest(job_id=flow_id, from_root=True, depth=1)
+        response = await admin.get_flow(request)
         root = response.root.job
         printer = LogPrinter(cli, admin, root.job_id, only_failed=failed)
         await printer.print_new_lines()
@@ -67,17 +67,15 @@ class LogPrinter:
     async def print_new_lines(self) -> None:
         """Print the log lines that are new since the last call, job by job in starting order."""
         from anvilmq.tooling import failed_steps
-        from anvilmq_proto.v1.job_service_pb2 import JobFilter, ListJobsRequest
-        from anvilmq_proto.v1.types_pb2 import FINISH_REASON_DEADLINE_EXCEEDED, JOB_STATE_FAILED
 
         # Use ListJobs, because GetFlow leaves out some items of a large loop.
-        request = ListJobsRequest(
-            filter=JobFilter(flow_id=self._flow_id), oldest_first=True, skip_total=True
+        request = pb.job.ListJobsRequest(
+            filter=pb.job.JobFilter(flow_id=self._flow_id), oldest_first=True, skip_total=True
         )
         jobs = await paging.fetch_all(self._admin.list_jobs, request, lambda page: page.jobs)
         paths = failed_steps.paths(jobs)
         if self._only_failed:
-            failures = [job for job in jobs if job.state == JOB_STATE_FAILED]
+            failures = [job for job in jobs if job.state == pb.types.JOB_STATE_FAILED]
             parents = {parent for job in failures for parent in job.parent_ids}
             # Leave out a parent that never ran itself, and failed only because a child did.
             own_failures = [
@@ -85,7 +83,7 @@ class LogPrinter:
                 for job in failures
                 if job.attempt
                 or job.job_id not in parents
-                or job.finish_reason == FINISH_REASON_DEADLINE_EXCEEDED
+                or job.finish_reason == pb.types.FINISH_REASON_DEADLINE_EXCEEDED
             ]
             jobs = own_failures + failed_steps.interrupted(jobs)
         else:
@@ -97,7 +95,7 @@ class LogPrinter:
             if (job.job_id, job.finished_at_ms) not in self._finished:
                 await self.print_job(job, paths.get(job.job_id, job.name))
 
-    def print_line(self, job: Job, path: str, line: JobLogLine) -> None:
+    def print_line(self, job: pb.types.Job, path: str, line: pb.types.JobLogLine) -> None:
         """Print one line of a step's log."""
         from anvilmq_cli.calls.results import log_text
 
@@ -107,12 +105,11 @@ class LogPrinter:
         else:
             cli.printer.value({"step": path, "jobId": job.job_id, **cli.printer.as_json(line)})
 
-    async def print_job(self, job: Job, path: str) -> None:
+    async def print_job(self, job: pb.types.Job, path: str) -> None:
         """Print the new lines of one job's log. With `only_failed`, also print its error."""
         from anvilmq import errors
         from anvilmq_cli.calls.waiting import LogReader
         from anvilmq_cli.output import job_views
-        from anvilmq_proto.v1.types_pb2 import JOB_STATE_FAILED
 
         cli = self._cli
         reader = self._readers.setdefault(job.job_id, LogReader(self._admin, job.job_id))
@@ -124,7 +121,7 @@ class LogPrinter:
             self.print_line(job, path, line)
         cli.terminal.flush()
         if self._only_failed:
-            outcome = "failed" if job.state == JOB_STATE_FAILED else "was interrupted"
+            outcome = "failed" if job.state == pb.types.JOB_STATE_FAILED else "was interrupted"
             error = job.finish_message or job_views.last_error(job)
             cli.terminal.note(f"{path} {outcome} (job {job.job_id}): {error}")
         if job.finished_at_ms:

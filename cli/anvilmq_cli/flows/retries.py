@@ -6,20 +6,19 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, NamedTuple
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.flows.commands import print_outcome
 from anvilmq_cli.input import values
 from anvilmq_cli.input.options import DryRun, ResetAttempts, argument, option
+from anvilmq_cli.output.messages import describe_error
 from anvilmq_cli.output.printer import Format
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
     from anvilmq.tooling.retry_consent import Accepts
-    from anvilmq_proto.v1.flow_service_pb2 import PlanRetryResponse, RetryFlowResponse
-    from anvilmq_proto.v1.job_service_pb2 import RetryJobResponse
 
-    _Response = RetryFlowResponse | RetryJobResponse | PlanRetryResponse
+    _Response = pb.flow.RetryFlowResponse | pb.job.RetryJobResponse | pb.flow.PlanRetryResponse
 
 _NOTHING_FAILED = (
     "nothing in the flow has failed or been cancelled, apart from any optional steps; "
@@ -136,22 +135,20 @@ async def _send(admin: Admin, flow_id: str, options: _Options) -> _Response:
     """Retry one flow, or fetch its plan in a dry run."""
     from anvilmq.tooling import retry_consent, retry_plans
     from anvilmq_cli.input import step_lookup
-    from anvilmq_proto.v1.flow_service_pb2 import RetryFlowRequest
-    from anvilmq_proto.v1.job_service_pb2 import RetryJobRequest
 
-    request: RetryFlowRequest | RetryJobRequest
+    request: pb.flow.RetryFlowRequest | pb.job.RetryJobRequest
     if options.first_step is None:
-        request = RetryFlowRequest(flow_id=flow_id)
+        request = pb.flow.RetryFlowRequest(flow_id=flow_id)
         retry_plans.set_done(request, options.done_steps, options.results)
     else:
         # --from retries that step's job instead of the whole flow.
         root = (await step_lookup.fetch(admin, flow_id)).root
-        request = RetryJobRequest(job_id=step_lookup.to_retry(root, options.first_step))
+        request = pb.job.RetryJobRequest(job_id=step_lookup.to_retry(root, options.first_step))
     request.reset_attempts = options.reset_attempts
     request.force = options.force
     if options.dry_run:
         return await retry_consent.send(partial(retry_plans.fetch, admin), request, options.accepts)
-    if isinstance(request, RetryJobRequest):
+    if isinstance(request, pb.job.RetryJobRequest):
         return await retry_consent.send(admin.retry_job, request, options.accepts)
     return await retry_consent.send(admin.retry_flow, request, options.accepts)
 
@@ -159,7 +156,6 @@ async def _send(admin: Admin, flow_id: str, options: _Options) -> _Response:
 async def _retry_several(cli: Cli, admin: Admin, flow_ids: list[str], options: _Options) -> int:
     """Retry each flow, report those that are refused, and return the exit code."""
     from anvilmq import errors
-    from anvilmq_cli.output.messages import describe_error
 
     errors_of_one_flow = (
         errors.NotFound,
@@ -201,11 +197,10 @@ def _print_response(
 ) -> None:
     """Print the outcome or the plan of one flow's retry. Each line of it starts with `prefix`."""
     from anvilmq_cli.input import step_lookup
-    from anvilmq_proto.v1.flow_service_pb2 import PlanRetryResponse, RetryFlowResponse
 
-    if isinstance(response, PlanRetryResponse):
+    if isinstance(response, pb.flow.PlanRetryResponse):
         _print_plan(cli, response, flow_id, prefix)
-    elif isinstance(response, RetryFlowResponse):
+    elif isinstance(response, pb.flow.RetryFlowResponse):
         _print_flow_retry(cli, response, options.done_steps, flow_id, prefix)
     else:
         summary = step_lookup.describe_retry(options.first_step or "", response.state)
@@ -244,7 +239,7 @@ def _read_results(cli: Cli, steps: list[str], results: list[str]) -> dict[str, s
 
 
 def _print_flow_retry(
-    cli: Cli, response: RetryFlowResponse, done_steps: list[str], flow_id: str, prefix: str
+    cli: Cli, response: pb.flow.RetryFlowResponse, done_steps: list[str], flow_id: str, prefix: str
 ) -> None:
     """Print the steps that a retry marked as done, the number of jobs that it retried, and its
     warnings.
@@ -266,7 +261,7 @@ def _print_flow_retry(
         cli.terminal.note(prefix + _NOTHING_FAILED)
 
 
-def _print_plan(cli: Cli, plan: PlanRetryResponse, flow_id: str, prefix: str) -> None:
+def _print_plan(cli: Cli, plan: pb.flow.PlanRetryResponse, flow_id: str, prefix: str) -> None:
     """Print what a retry would do, for --dry-run."""
     from anvilmq.tooling import retry_plans
 

@@ -5,18 +5,15 @@ from __future__ import annotations
 import re
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Annotated, Unpack
+from typing import Annotated, Unpack
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
 from anvilmq_cli.flows.commands import FlowId
 from anvilmq_cli.input import values
 from anvilmq_cli.input.options import argument, option
-
-if TYPE_CHECKING:
-    from anvilmq_proto.v1.flow_service_pb2 import DecideApprovalRequest
 
 SignalStep = Annotated[
     str | None,
@@ -82,9 +79,8 @@ async def list_approvals(
     steps after it.
     """
     from anvilmq_cli.flows import approval_views
-    from anvilmq_proto.v1.flow_service_pb2 import ListApprovalsRequest
 
-    request = ListApprovalsRequest(
+    request = pb.flow.ListApprovalsRequest(
         queue=queue or "", job_id=flow_id or "", include_data=bool(flow_id)
     )
     async with cli.admin() as admin:
@@ -118,10 +114,8 @@ async def approve(
     anvilmq flow approve "$FLOW_ID"
     anvilmq flow approve "$FLOW_ID" approve --data '{"by": "ops"}'
     """
-    from anvilmq_proto.v1.flow_service_pb2 import DecideApprovalRequest
-
     value = b"true" if data is None else values.json_text("--data", data, cli.terminal)
-    request = DecideApprovalRequest(approve_json=value.decode())
+    request = pb.flow.DecideApprovalRequest(approve_json=value.decode())
     return await _decide(cli, flow_id, step, if_started_at, request)
 
 
@@ -141,14 +135,16 @@ async def reject(
     \b
     anvilmq flow reject "$FLOW_ID" --reason "the totals are wrong"
     """
-    from anvilmq_proto.v1.flow_service_pb2 import DecideApprovalRequest
-
-    request = DecideApprovalRequest(reject_reason=reason)
+    request = pb.flow.DecideApprovalRequest(reject_reason=reason)
     return await _decide(cli, flow_id, step, if_started_at, request)
 
 
 async def _decide(
-    cli: Cli, flow_id: str, step: str | None, started_at: str | None, request: DecideApprovalRequest
+    cli: Cli,
+    flow_id: str,
+    step: str | None,
+    started_at: str | None,
+    request: pb.flow.DecideApprovalRequest,
 ) -> int:
     """Send the approval or rejection in `request`, and print the outcome.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, Unpack
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from anvilmq.manifests.workspaces import Outline
     from anvilmq_cli.input.documents import Entry
     from anvilmq_cli.output.lint_report import Verdict
-    from anvilmq_proto.v1.flow_template_service_pb2 import FlowTemplate, UpsertFlowTemplateResponse
 
 TemplateName = Annotated[str, argument("NAME", "Template name.")]
 
@@ -40,9 +39,8 @@ async def list_templates(
 ) -> None:
     """List templates, sorted by name."""
     from anvilmq_cli.flows import views
-    from anvilmq_proto.v1.flow_template_service_pb2 import ListFlowTemplatesRequest
 
-    request = ListFlowTemplatesRequest(name_prefix=prefix or "")
+    request = pb.template.ListFlowTemplatesRequest(name_prefix=prefix or "")
     async with cli.admin() as admin:
         listing = cli.printer.listing(views.template(cli.now_ms()))
         await paging.print_pages(
@@ -56,10 +54,10 @@ async def get_template(cli: Cli, name: TemplateName) -> None:
     The output of `-o yaml` can be passed to `flow template apply`.
     """
     from anvilmq_cli.flows import views
-    from anvilmq_proto.v1.flow_template_service_pb2 import GetFlowTemplateRequest
 
     async with cli.admin() as admin:
-        template = (await admin.get_flow_template(GetFlowTemplateRequest(name=name))).template
+        request = pb.template.GetFlowTemplateRequest(name=name)
+        template = (await admin.get_flow_template(request)).template
     cli.printer.one(template, views.template(cli.now_ms()))
 
 
@@ -90,17 +88,16 @@ async def apply(
     from anvilmq.tooling import job_reasons
     from anvilmq_cli.calls import applying
     from anvilmq_cli.flows import views
-    from anvilmq_proto.v1.flow_template_service_pb2 import UpsertFlowTemplateRequest
-    from anvilmq_proto.v1.types_pb2 import UPSERT_OUTCOME_UPDATED
 
-    async def upsert(admin: Admin, template: FlowTemplate) -> UpsertFlowTemplateResponse:
-        response = await admin.upsert_flow_template(
-            UpsertFlowTemplateRequest(template=template, dry_run=dry_run)
-        )
+    async def upsert(
+        admin: Admin, template: pb.template.FlowTemplate
+    ) -> pb.template.UpsertFlowTemplateResponse:
+        request = pb.template.UpsertFlowTemplateRequest(template=template, dry_run=dry_run)
+        response = await admin.upsert_flow_template(request)
         runs = response.template.runs
         # Unpinned runs are unfinished runs that are not tied to a revision, so the edit affects
         # them.
-        if response.outcome == UPSERT_OUTCOME_UPDATED and runs.unpinned:
+        if response.outcome == pb.types.UPSERT_OUTCOME_UPDATED and runs.unpinned:
             cli.terminal.note(
                 f"warning: {template.name}: {job_reasons.edit_reaches_runs(runs.unpinned)}"
             )
@@ -131,10 +128,9 @@ async def remove(
     """Delete a template. A step that has yet to start it fails if its flow has updatePolicy:
     AllRuns.
     """
-    from anvilmq_proto.v1.flow_template_service_pb2 import DeleteFlowTemplateRequest
-
     async with cli.admin() as admin:
-        await admin.delete_flow_template(DeleteFlowTemplateRequest(name=name, force=force))
+        request = pb.template.DeleteFlowTemplateRequest(name=name, force=force)
+        await admin.delete_flow_template(request)
     cli.terminal.note(f"{name} removed")
 
 
@@ -223,14 +219,14 @@ def render(
     template_values.print_tree(cli, root)
 
 
-def _entries(cli: Cli, files: list[str]) -> list[Entry[FlowTemplate]]:
+def _entries(cli: Cli, files: list[str]) -> list[Entry[pb.template.FlowTemplate]]:
     from anvilmq_cli.flows import flow_files
     from anvilmq_cli.input import documents
 
     return documents.read(files, cli.terminal, flow_files.to_template)
 
 
-def _verdict(entry: Entry[FlowTemplate], outlines: Mapping[str, Outline]) -> Verdict:
+def _verdict(entry: Entry[pb.template.FlowTemplate], outlines: Mapping[str, Outline]) -> Verdict:
     from anvilmq.manifests.specs import ManifestError
     from anvilmq_cli.flows import flow_files
     from anvilmq_cli.input import template_rules

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Annotated, Any, TypedDict, TypeVar
 
 import msgspec
 
+from anvilmq_cli import pb
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import times, values
 from anvilmq_cli.input.options import option
 
 if TYPE_CHECKING:
     from anvilmq.options import Backoff
-    from anvilmq_proto.v1.types_pb2 import JobSpec
 
 T = TypeVar("T")
 
@@ -204,7 +204,7 @@ class JobFlags(_SpecFlags, PolicyFlags):
     """Job options, named after the JobSpec fields without their unit suffixes."""
 
 
-def from_flags(spec: JobSpec, flags: Mapping[str, object], now_ms: int = 0) -> None:
+def from_flags(spec: pb.types.JobSpec, flags: Mapping[str, object], now_ms: int = 0) -> None:
     """Apply the options that are set to a spec. Raises UsageError if one is invalid.
 
     Only the options that take a time need `now_ms`.
@@ -226,15 +226,15 @@ def from_flags(spec: JobSpec, flags: Mapping[str, object], now_ms: int = 0) -> N
             raise UsageError(flag, str(error).removeprefix(f"{keyword}: ")) from error
 
 
-def _set_deduplication(spec: JobSpec, flag: str, text: str) -> None:
-    from anvilmq_proto.v1.types_pb2 import Deduplication, DeduplicationMode
-
+def _set_deduplication(spec: pb.types.JobSpec, flag: str, text: str) -> None:
     match flag:
         case "--dedup-id":
             spec.deduplication.id = values.key(flag, text)
         case "--dedup-mode":
             spec.deduplication.MergeFrom(
-                Deduplication(mode=values.enum_name(flag, DeduplicationMode, text))
+                pb.types.Deduplication(
+                    mode=values.enum_name(flag, pb.types.DeduplicationMode, text)
+                )
             )
         case _:
             spec.deduplication.ttl_ms = times.duration_ms(flag, text)
@@ -329,7 +329,7 @@ class LineError(Exception):
         self.field = field
 
 
-def from_line(line: bytes, queue: str, name: str | None) -> JobSpec:
+def from_line(line: bytes, queue: str, name: str | None) -> pb.types.JobSpec:
     """Parse a line of JSON into a job spec. Raises LineError if it is invalid.
 
     If `name` is set, the line is the payload. Otherwise it is a JobSpec in protobuf JSON, except
@@ -372,16 +372,14 @@ def _from_base64(fields: dict[str, Any]) -> bytes:
         raise LineError(f"is not valid base64: {error}", "dataBase64") from error
 
 
-def _spec(queue: str, fields: dict[str, Any], data: bytes) -> JobSpec:
+def _spec(queue: str, fields: dict[str, Any], data: bytes) -> pb.types.JobSpec:
     from google.protobuf import json_format
-
-    from anvilmq_proto.v1.types_pb2 import JobSpec
 
     if fields.setdefault("queue", queue) != queue:
         raise LineError(f"must be {queue!r} or omitted, got {fields['queue']!r}", "queue")
     if not isinstance(fields.get("name"), str):
         raise LineError("is required and must be a string", "name")
-    spec = JobSpec()
+    spec = pb.types.JobSpec()
     try:
         json_format.ParseDict(fields, spec)
     except (json_format.ParseError, RecursionError) as error:

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Annotated, Unpack
+from typing import Annotated, Unpack
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input import job_specs, values
 from anvilmq_cli.input.job_specs import JobFlags
 from anvilmq_cli.input.options import Log, Wait, argument, option
-
-if TYPE_CHECKING:
-    from anvilmq_proto.v1.types_pb2 import JobSpec
 
 
 def add(
@@ -44,12 +41,10 @@ def add(
     If the connection fails, the job may or may not have been added. Use --idempotency-key to make
     it safe to retry.
     """
-    from anvilmq_proto.v1.types_pb2 import JobSpec
-
     if log and not wait:
         raise exits.UsageError("--log", "requires --wait")
     content = content_type or ""
-    spec = JobSpec(
+    spec = pb.types.JobSpec(
         queue=queue,
         name=name,
         data=values.payload("--data", data, content, cli.terminal),
@@ -59,18 +54,16 @@ def add(
     return _add(cli, spec, wait=wait, log=log)
 
 
-async def _add(cli: Cli, spec: JobSpec, *, wait: bool, log: bool) -> int:
+async def _add(cli: Cli, spec: pb.types.JobSpec, *, wait: bool, log: bool) -> int:
     from anvilmq_cli.calls.results import wait_and_print
-    from anvilmq_proto.v1.job_service_pb2 import AddJobRequest
-    from anvilmq_proto.v1.types_pb2 import MATCHED_BY_CUSTOM_ID, MATCHED_BY_DEDUPLICATION
 
     async with cli.admin() as admin:
         with job_specs.naming_flags():
-            response = await admin.add_job(AddJobRequest(job=spec))
+            response = await admin.add_job(pb.job.AddJobRequest(job=spec))
         if response.existing:
             names = {
-                MATCHED_BY_DEDUPLICATION: "deduplication ID",
-                MATCHED_BY_CUSTOM_ID: "custom ID",
+                pb.types.MATCHED_BY_DEDUPLICATION: "deduplication ID",
+                pb.types.MATCHED_BY_CUSTOM_ID: "custom ID",
             }
             match = names.get(response.matched_by, "idempotency key")
             cli.terminal.note(f"job {response.job_id} already exists with this {match}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated, Unpack
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
@@ -21,12 +21,12 @@ from anvilmq_cli.input.options import (
 from anvilmq_cli.jobs import filters
 from anvilmq_cli.jobs.filters import FilterFlags
 from anvilmq_cli.output.printer import Format
+from anvilmq_cli.output.progress import Progress
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
     from anvilmq.tooling.retry_consent import Accepts
     from anvilmq_cli.jobs.actions import Action
-    from anvilmq_proto.v1.types_pb2 import Job
 
 JobId = Annotated[str, argument("ID", "Job ID.")]
 ForceRetry = Annotated[
@@ -85,22 +85,21 @@ async def list_jobs(
     anvilmq job list --queue mail --state failed --since 2h
     """
     from anvilmq_cli.output import job_views
-    from anvilmq_proto.v1 import job_service_pb2, types_pb2
 
     now = cli.now_ms()
-    request = job_service_pb2.ListJobsRequest(
+    request = pb.job.ListJobsRequest(
         filter=filters.from_flags(flags, now),
         oldest_first=oldest_first,
-        view=types_pb2.JOB_VIEW_FULL if full else types_pb2.JOB_VIEW_BASIC,
+        view=pb.types.JOB_VIEW_FULL if full else pb.types.JOB_VIEW_BASIC,
     )
     request.filter.search, request.filter.search_contents = search or "", in_contents
     if by_finish_time:
         filters.require_terminal(flags)
         request.by_finish_time = True
         request.filter.states[:] = request.filter.states or [
-            types_pb2.JOB_STATE_COMPLETED,
-            types_pb2.JOB_STATE_FAILED,
-            types_pb2.JOB_STATE_CANCELLED,
+            pb.types.JOB_STATE_COMPLETED,
+            pb.types.JOB_STATE_FAILED,
+            pb.types.JOB_STATE_CANCELLED,
         ]
     async with cli.admin() as admin:
         listing = cli.printer.listing(job_views.view(now))
@@ -116,7 +115,6 @@ async def errors(cli: Cli, **flags: Unpack[FilterFlags]) -> None:
     """
     from anvilmq.tooling import error_groups
     from anvilmq_cli.output import job_views
-    from anvilmq_cli.output.progress import Progress
 
     now = cli.now_ms()
     async with cli.admin() as admin:
@@ -442,7 +440,5 @@ async def _run_action(
         )
 
 
-async def _get(admin: Admin, job_id: str) -> Job:
-    from anvilmq_proto.v1.job_service_pb2 import GetJobRequest
-
-    return (await admin.get_job(GetJobRequest(job_id=job_id))).job
+async def _get(admin: Admin, job_id: str) -> pb.types.Job:
+    return (await admin.get_job(pb.job.GetJobRequest(job_id=job_id))).job

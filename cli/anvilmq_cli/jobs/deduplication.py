@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from anvilmq_cli import exits
+from anvilmq.tooling import proto_values, time_text
+from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input.options import QueueName, argument, option
 from anvilmq_cli.output.printer import View
@@ -14,18 +15,16 @@ DeduplicationId = Annotated[str, argument("ID", "Deduplication ID.")]
 
 async def get(cli: Cli, queue: QueueName, deduplication_id: DeduplicationId) -> None:
     """Show which job holds a deduplication ID, and for how long."""
-    from anvilmq.tooling import proto_values, time_text
-    from anvilmq_proto.v1.queue_service_pb2 import GetDeduplicationRequest
-    from anvilmq_proto.v1.types_pb2 import DeduplicationMode
-
     async with cli.admin() as admin:
-        response = await admin.get_deduplication(
-            GetDeduplicationRequest(queue=queue, deduplication_id=deduplication_id)
-        )
+        request = pb.queue.GetDeduplicationRequest(queue=queue, deduplication_id=deduplication_id)
+        response = await admin.get_deduplication(request)
     details = [
         ("Job", response.job_id),
         ("Pending job", response.pending_job_id),
-        ("Mode", proto_values.enum_label(DeduplicationMode, response.mode).replace("_", "-")),
+        (
+            "Mode",
+            proto_values.enum_label(pb.types.DeduplicationMode, response.mode).replace("_", "-"),
+        ),
         (
             "Expires",
             time_text.relative(response.expires_at_ms, cli.now_ms()) or "when the job finishes",
@@ -50,11 +49,9 @@ async def release(
     No job is cancelled, and a pending keep-last job stops waiting. The command succeeds if the ID
     is not in use. The exit code is 4 if a job other than --job-id holds it.
     """
-    from anvilmq_proto.v1.queue_service_pb2 import ReleaseDeduplicationRequest
-
     if job_id == "":
         raise exits.UsageError("--job-id", "is empty; provide a job ID or omit the option")
-    request = ReleaseDeduplicationRequest(
+    request = pb.queue.ReleaseDeduplicationRequest(
         queue=queue, deduplication_id=deduplication_id, expected_job_id=job_id
     )
     async with cli.admin() as admin:

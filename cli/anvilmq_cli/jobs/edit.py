@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Annotated, TypedDict, Unpack
+from typing import Annotated, TypedDict, Unpack
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input import job_specs, times, values
 from anvilmq_cli.input.options import option
 from anvilmq_cli.jobs.commands import JobId
-
-if TYPE_CHECKING:
-    from anvilmq_proto.v1.job_service_pb2 import UpdateJobRequest
 
 
 class EditFlags(TypedDict):
@@ -49,15 +46,13 @@ def edit(cli: Cli, job_id: JobId, **flags: Unpack[EditFlags]) -> Awaitable[None]
     \b
     anvilmq job edit "$JOB_ID" --priority 0 --lifo
     """
-    from anvilmq_proto.v1.job_service_pb2 import UpdateJobRequest
-
     if all(value is None or value is False for value in flags.values()):
         raise exits.UsageError(
             "", "set at least one of --data, --content-type, --priority, --delay and --run-at"
         )
     if flags["delay"] is not None and flags["run_at"] is not None:
         raise exits.UsageError("--run-at", "cannot be combined with --delay")
-    request = UpdateJobRequest(
+    request = pb.job.UpdateJobRequest(
         job_id=job_id,
         content_type=flags["content_type"],
         priority=flags["priority"],
@@ -75,7 +70,7 @@ def edit(cli: Cli, job_id: JobId, **flags: Unpack[EditFlags]) -> Awaitable[None]
     return _update(cli, request)
 
 
-async def _update(cli: Cli, request: UpdateJobRequest) -> None:
+async def _update(cli: Cli, request: pb.job.UpdateJobRequest) -> None:
     from anvilmq_cli.output import job_views
 
     async with cli.admin() as admin:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated, Final
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input import values
 from anvilmq_cli.input.options import option
@@ -13,7 +13,6 @@ from anvilmq_cli.output.messages import describe_error
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
-    from anvilmq_proto.v1.event_service_pb2 import WatchEventsRequest
 
 _FLAGS: Final = {
     "cursor": "--since",
@@ -67,7 +66,6 @@ async def events(
     import asyncio
 
     from anvilmq import errors
-    from anvilmq_proto.v1.event_service_pb2 import EventKind, WatchEventsRequest
 
     if limit is not None and limit < 1:
         raise exits.UsageError("--limit", f"must be at least 1, got {limit}")
@@ -79,10 +77,10 @@ async def events(
     ):
         if value == "":
             raise exits.UsageError(flag, "is empty; provide a value or omit the option")
-    request = WatchEventsRequest(
+    request = pb.event.WatchEventsRequest(
         queues=values.split_lists("--queue", queue),
         kinds=[
-            values.enum_name("--kind", EventKind, word)
+            values.enum_name("--kind", pb.event.EventKind, word)
             for word in values.split_lists("--kind", kind)
         ],
         job_id=job_id,
@@ -105,7 +103,7 @@ async def events(
 
 
 async def _print_events(
-    cli: Cli, admin: Admin, request: WatchEventsRequest, limit: int | None
+    cli: Cli, admin: Admin, request: pb.event.WatchEventsRequest, limit: int | None
 ) -> None:
     from anvilmq.tooling import watching
     from anvilmq_cli.jobs import event_views

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Final, TypedDict
+from typing import Annotated, Final, TypedDict
 
+from anvilmq_cli import pb
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import times, values
 from anvilmq_cli.input.options import option
-
-if TYPE_CHECKING:
-    from anvilmq_proto.v1.job_service_pb2 import JobFilter
 
 _TERMINAL: Final = ("completed", "failed", "cancelled")
 
@@ -76,25 +74,23 @@ class FilterFlags(TypedDict):
     ]
 
 
-def from_flags(flags: FilterFlags, now_ms: int) -> JobFilter:
+def from_flags(flags: FilterFlags, now_ms: int) -> pb.job.JobFilter:
     """Build a filter from the options. Raises UsageError if one is invalid."""
-    from anvilmq_proto.v1 import types_pb2
-    from anvilmq_proto.v1.job_service_pb2 import JobFilter
 
     def instant_ms(flag: str, text: str | None) -> int:
         return times.bound_ms(flag, text, now_ms) if text else 0
 
     reason = flags["finish_reason"]
-    return JobFilter(
+    return pb.job.JobFilter(
         queue=flags["queue"] or "",
         name=flags["name"] or "",
         group_id=values.group_id(flags["group_id"]),
         scheduler=flags["scheduler"] or "",
-        states=[values.enum_name("--state", types_pb2.JobState, state) for state in _states(flags)],
+        states=[values.enum_name("--state", pb.types.JobState, state) for state in _states(flags)],
         labels=values.pairs("--label", flags["label"]),
         created_after_at_ms=instant_ms("--since", flags["since"]),
         created_before_at_ms=instant_ms("--before", flags["before"]),
-        finish_reason=values.enum_name("--finish-reason", types_pb2.FinishReason, reason)
+        finish_reason=values.enum_name("--finish-reason", pb.types.FinishReason, reason)
         if reason
         else None,
         finished_after_at_ms=instant_ms("--finished-after", flags["finished_after"]),

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Unpack
+from typing import Annotated, Unpack
 
-from anvilmq_cli import exits
+from anvilmq.tooling import proto_values, time_text
+from anvilmq_cli import exits, pb
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input.options import QueueName, argument, option
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column
-
-if TYPE_CHECKING:
-    from anvilmq_proto.v1.receipt_service_pb2 import Receipt
 
 Name = Annotated[str, argument("NAME", "Job name.")]
 Key = Annotated[str, argument("KEY", "Idempotency key.")]
@@ -32,9 +30,7 @@ async def list_receipts(
     **flags: Unpack[PageFlags],
 ) -> None:
     """List a queue's receipts, sorted by job name and key."""
-    from anvilmq_proto.v1.receipt_service_pb2 import ListReceiptsRequest
-
-    request = ListReceiptsRequest(queue=queue, name=name or "", key_prefix=prefix or "")
+    request = pb.receipt.ListReceiptsRequest(queue=queue, name=name or "", key_prefix=prefix or "")
     async with cli.admin() as admin:
         listing = cli.printer.listing(_view(cli.now_ms()))
         await paging.print_pages(
@@ -44,12 +40,9 @@ async def list_receipts(
 
 async def get_receipt(cli: Cli, queue: QueueName, name: Name, key: Key) -> None:
     """Show which job holds a key and when the key expires."""
-    from anvilmq_proto.v1.receipt_service_pb2 import GetReceiptRequest
-
     async with cli.admin() as admin:
-        response = await admin.get_receipt(
-            GetReceiptRequest(queue=queue, name=name, idempotency_key=key)
-        )
+        request = pb.receipt.GetReceiptRequest(queue=queue, name=name, idempotency_key=key)
+        response = await admin.get_receipt(request)
     cli.printer.one(response.receipt, _view(cli.now_ms()))
 
 
@@ -67,9 +60,7 @@ async def release(
 
     The job is not changed. The exit code is 4 if that job does not hold the key.
     """
-    from anvilmq_proto.v1.receipt_service_pb2 import ReleaseReceiptRequest
-
-    request = ReleaseReceiptRequest(
+    request = pb.receipt.ReleaseReceiptRequest(
         queue=queue, name=name, idempotency_key=key, expected_job_id=job_id
     )
     async with cli.admin() as admin:
@@ -91,12 +82,9 @@ async def remove(cli: Cli, queue: QueueName, name: Name, key: Key) -> None:
     The job is not changed, and the command succeeds even if the key is not in use. Repeating the
     command can release the key from a newer job, so prefer `receipt release` in scripts.
     """
-    from anvilmq_proto.v1.receipt_service_pb2 import DeleteReceiptRequest
-
     async with cli.admin() as admin:
-        response = await admin.delete_receipt(
-            DeleteReceiptRequest(queue=queue, name=name, idempotency_key=key)
-        )
+        request = pb.receipt.DeleteReceiptRequest(queue=queue, name=name, idempotency_key=key)
+        response = await admin.delete_receipt(request)
     if not cli.printer.format.is_table:
         cli.printer.message(response)
     elif response.deleted:
@@ -105,15 +93,12 @@ async def remove(cli: Cli, queue: QueueName, name: Name, key: Key) -> None:
         cli.terminal.note(f"{key} is not in use")
 
 
-def _view(now_ms: int) -> View[Receipt]:
-    from anvilmq.tooling import proto_values, time_text
-    from anvilmq_proto.v1 import types_pb2 as types
+def _view(now_ms: int) -> View[pb.receipt.Receipt]:
+    def mode(receipt: pb.receipt.Receipt) -> str:
+        return proto_values.enum_label(pb.types.IdempotencyMode, receipt.mode).replace("_", "-")
 
-    def mode(receipt: Receipt) -> str:
-        return proto_values.enum_label(types.IdempotencyMode, receipt.mode).replace("_", "-")
-
-    def state(receipt: Receipt) -> str:
-        return proto_values.enum_label(types.JobState, receipt.job_state) or "removed"
+    def state(receipt: pb.receipt.Receipt) -> str:
+        return proto_values.enum_label(pb.types.JobState, receipt.job_state) or "removed"
 
     return View(
         columns=(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 from typing import Annotated
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input import job_ids, values
 from anvilmq_cli.input.options import argument, option
@@ -88,20 +88,18 @@ async def _send(
     name: str | None,
     message_id: str,
 ) -> int:
-    from anvilmq_proto.v1.job_service_pb2 import SignalJobRequest
-
     if (queue is None) != (name is None):
         raise exits.UsageError(
             "--name" if name is None else "--queue", "is required to find a job by its key"
         )
     value = b"" if data is None else values.json_text("--data", data, cli.terminal)
-    request = SignalJobRequest(name=signal_name, value=value)
+    request = pb.job.SignalJobRequest(name=signal_name, value=value)
     request.message_id = message_id
     if queue is None:
         request.job_id = job_ids.canonical(target)
     else:
         request.key.CopyFrom(
-            SignalJobRequest.KeyTarget(queue=queue, name=name, idempotency_key=target)
+            pb.job.SignalJobRequest.KeyTarget(queue=queue, name=name, idempotency_key=target)
         )
     async with cli.admin() as admin:
         response = await admin.signal_job(request)

@@ -5,15 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
-from anvilmq_cli import exits
+from anvilmq.tooling import time_text
+from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.output import tables
 from anvilmq_cli.plugin.kubectl import ready_condition
-
-if TYPE_CHECKING:
-    from anvilmq_proto.v1.system_service_pb2 import Backup, ListBackupsResponse
 
 T = TypeVar("T")
 
@@ -55,8 +53,6 @@ async def unless_unreachable(cli: Cli, call: Awaitable[T]) -> T | None:
 
 async def print_backups(cli: Cli, broker: dict[str, Any]) -> None:
     """Print the backups in the broker's location, and the databases that restores have replaced."""
-    from anvilmq.tooling import time_text
-
     listing = await unless_unreachable(cli, _ask_broker(cli)) if is_serving(broker) else None
     if listing is None:
         cli.terminal.note(
@@ -69,13 +65,13 @@ async def print_backups(cli: Cli, broker: dict[str, Any]) -> None:
         return
     now_ms = cli.now_ms()
 
-    def age(backup: Backup) -> str:
+    def age(backup: pb.system.Backup) -> str:
         return time_text.age(backup.created_at_ms, now_ms) if backup.created_at_ms else ""
 
-    def if_known(backup: Backup, text: str) -> str:
+    def if_known(backup: pb.system.Backup, text: str) -> str:
         return text if backup.size_bytes else ""
 
-    columns: list[tables.Column[Backup]] = [
+    columns: list[tables.Column[pb.system.Backup]] = [
         tables.Column("NAME", lambda backup: backup.path),
         tables.Column("AGE", age),
         tables.Column("JOBS", lambda backup: if_known(backup, f"{backup.job_count:,}")),
@@ -84,27 +80,26 @@ async def print_backups(cli: Cli, broker: dict[str, Any]) -> None:
     tables.print_table(cli.terminal, columns, listing.backups)
 
 
-async def _ask_broker(cli: Cli) -> ListBackupsResponse:
-    from anvilmq_proto.v1 import system_service_pb2 as pb
-
+async def _ask_broker(cli: Cli) -> pb.system.ListBackupsResponse:
     async with cli.admin() as admin:
-        listing = await admin.list_backups(pb.ListBackupsRequest())
-        storage = await admin.get_storage_info(pb.GetStorageInfoRequest(skip_counts=True))
-    listing.backups.extend(pb.Backup(path=name) for name in reversed(storage.replaced_databases))
+        listing = await admin.list_backups(pb.system.ListBackupsRequest())
+        storage = await admin.get_storage_info(pb.system.GetStorageInfoRequest(skip_counts=True))
+    listing.backups.extend(
+        pb.system.Backup(path=name) for name in reversed(storage.replaced_databases)
+    )
     return listing
 
 
-def _from_status(status: dict[str, Any]) -> ListBackupsResponse:
+def _from_status(status: dict[str, Any]) -> pb.system.ListBackupsResponse:
     from anvilmq.tooling.restore_requests import REPLACED_PREFIX, Phase
-    from anvilmq_proto.v1 import system_service_pb2 as pb
 
     names = {change.get("backup") for change in status.get("imageChanges", ())}
     names.add(status.get("backup", {}).get("lastBackup"))
     backups = [
-        pb.Backup(path=name, created_at_ms=time_in_name(name))
+        pb.system.Backup(path=name, created_at_ms=time_in_name(name))
         for name in sorted(filter(None, names), reverse=True)
     ]
     restore = status.get("restore", {})
     if restore.get("phase") in (Phase.STARTING, Phase.BACKING_UP, Phase.COMPLETED):
-        backups.append(pb.Backup(path=REPLACED_PREFIX + restore["id"]))
-    return pb.ListBackupsResponse(backups=backups)
+        backups.append(pb.system.Backup(path=REPLACED_PREFIX + restore["id"]))
+    return pb.system.ListBackupsResponse(backups=backups)

@@ -11,7 +11,7 @@ import msgspec
 
 from anvilmq.tooling import restore_requests, time_text
 from anvilmq.tooling.restore_requests import REPLACED_PREFIX, Phase, Request
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.output import tables
 from anvilmq_cli.plugin import backups
@@ -127,13 +127,11 @@ def _request(broker: dict[str, Any], backup: str, now_ms: int, *, hold: bool) ->
 
 async def _check(cli: Cli, backup: str) -> bool:
     """Ask a serving broker whether the backup is usable, and return whether it has verified it."""
-    from anvilmq_proto.v1 import system_service_pb2 as pb
-
     async with cli.admin() as admin:
         if not backup.startswith(REPLACED_PREFIX):
-            await admin.verify_backup(pb.VerifyBackupRequest(path=backup))
+            await admin.verify_backup(pb.system.VerifyBackupRequest(path=backup))
             return True
-        storage = await admin.get_storage_info(pb.GetStorageInfoRequest(skip_counts=True))
+        storage = await admin.get_storage_info(pb.system.GetStorageInfoRequest(skip_counts=True))
     if backup not in storage.replaced_databases:
         message = f"error: {backup} does not exist; run `kubectl anvilmq restore` to list them"
         raise exits.CommandExit(exits.NOT_FOUND, message)

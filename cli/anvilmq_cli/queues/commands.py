@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Unpack
 
 from anvilmq.tooling import time_text
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.calls import paging, restore_hold
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
@@ -17,15 +17,13 @@ from anvilmq_cli.queues.queue_flags import QueueFlags
 
 if TYPE_CHECKING:
     from anvilmq.admin import Admin
-    from anvilmq_proto.v1.queue_service_pb2 import ApplyQueueRequest, ApplyQueueResponse, Queue
 
 
 async def list_queues(cli: Cli, *, prefix: NamePrefix = None, **flags: Unpack[PageFlags]) -> None:
     """List queues with their status and job counts."""
     from anvilmq_cli.queues import views
-    from anvilmq_proto.v1.queue_service_pb2 import ListQueuesRequest
 
-    request = ListQueuesRequest(name_prefix=prefix, count_due_as_waiting=True)
+    request = pb.queue.ListQueuesRequest(name_prefix=prefix, count_due_as_waiting=True)
     async with cli.admin() as admin:
         listing = cli.printer.listing(views.queues(cli.now_ms()))
         await paging.print_pages(
@@ -77,10 +75,9 @@ async def metrics(
     The broker keeps 24 hours of history until it restarts.
     """
     from anvilmq_cli.queues import views
-    from anvilmq_proto.v1.queue_service_pb2 import GetQueueMetricsRequest
 
     start_ms = times.bound_ms("--since", since, cli.now_ms())
-    request = GetQueueMetricsRequest(
+    request = pb.queue.GetQueueMetricsRequest(
         queue=queue, start_at_ms=start_ms, step_ms=times.duration_ms("--step", step)
     )
     async with cli.admin() as admin:
@@ -97,9 +94,8 @@ async def set_queue(cli: Cli, queue: QueueName, **flags: Unpack[QueueFlags]) -> 
     """
     from anvilmq.errors import QueueNotFound
     from anvilmq_cli.queues import retention_counts
-    from anvilmq_proto.v1.queue_service_pb2 import UpdateQueueRequest
 
-    request = UpdateQueueRequest(queue=queue, config=queue_flags.to_config(flags))
+    request = pb.queue.UpdateQueueRequest(queue=queue, config=queue_flags.to_config(flags))
     async with cli.admin() as admin:
         if request.config.HasField("defaults") and not flags["clear_defaults"]:
             # The API replaces all defaults at once, so merge them here and guard against a
@@ -129,7 +125,9 @@ async def apply(cli: Cli, files: Files, *, dry_run: DryRun = False) -> int:
     from anvilmq_cli.input import documents
     from anvilmq_cli.queues import queue_files, views
 
-    async def send(admin: Admin, request: ApplyQueueRequest) -> ApplyQueueResponse:
+    async def send(
+        admin: Admin, request: pb.queue.ApplyQueueRequest
+    ) -> pb.queue.ApplyQueueResponse:
         request.dry_run = dry_run
         return await admin.apply_queue(request)
 
@@ -144,8 +142,6 @@ async def reset(cli: Cli, queue: QueueName, *, yes: Yes = False) -> None:
     This removes all limits, and finished jobs become subject to the default retention. A pause from
     `queue pause` stays in effect.
     """
-    from anvilmq_proto.v1.queue_service_pb2 import ResetQueueRequest
-
     async with cli.admin() as admin:
         counts = (await _fetch(admin, queue)).counts
         finished = counts.completed + counts.failed + counts.cancelled
@@ -154,7 +150,7 @@ async def reset(cli: Cli, queue: QueueName, *, yes: Yes = False) -> None:
         )
         if not yes and not cli.terminal.confirm(question):
             raise exits.CommandExit(exits.FAILED, "nothing was changed")
-        await admin.reset_queue(ResetQueueRequest(queue=queue))
+        await admin.reset_queue(pb.queue.ResetQueueRequest(queue=queue))
         await _report(cli, admin, queue, f"reset {queue}")
 
 
@@ -172,23 +168,20 @@ async def pause(
     works on a queue that a Kubernetes resource manages, and the operator does not undo it.
     """
     from anvilmq.errors import PermissionDenied
-    from anvilmq_proto.v1.queue_service_pb2 import PauseQueueRequest
 
     async with cli.admin() as admin:
         # The API would create a misspelled queue, and the intended one would keep running.
         with suppress(PermissionDenied):
             await _fetch(admin, queue)
         with queue_flags.naming_flags():
-            await admin.pause_queue(PauseQueueRequest(queue=queue, reason=reason))
+            await admin.pause_queue(pb.queue.PauseQueueRequest(queue=queue, reason=reason))
         await _report(cli, admin, queue, f"paused {queue}")
 
 
 async def resume(cli: Cli, queue: QueueName) -> None:
     """Resume a paused queue."""
-    from anvilmq_proto.v1.queue_service_pb2 import ResumeQueueRequest
-
     async with cli.admin() as admin:
-        await admin.resume_queue(ResumeQueueRequest(queue=queue))
+        await admin.resume_queue(pb.queue.ResumeQueueRequest(queue=queue))
         await _report(cli, admin, queue, f"resumed {queue}")
 
 
@@ -200,9 +193,9 @@ async def limit_for(
     ],
 ) -> None:
     """Stop delivering a queue's jobs for a while."""
-    from anvilmq_proto.v1.queue_service_pb2 import RateLimitForRequest
-
-    request = RateLimitForRequest(queue=queue, duration_ms=times.duration_ms("DURATION", duration))
+    request = pb.queue.RateLimitForRequest(
+        queue=queue, duration_ms=times.duration_ms("DURATION", duration)
+    )
     async with cli.admin() as admin:
         with queue_flags.naming_flags():
             response = await admin.rate_limit_for(request)
@@ -214,13 +207,13 @@ async def limit_for(
         cli.terminal.note(f"lifted the temporary limit on {queue}")
 
 
-async def _fetch(admin: Admin, name: str) -> Queue:
-    from anvilmq_proto.v1.queue_service_pb2 import GetQueueRequest
+async def _fetch(admin: Admin, name: str) -> pb.queue.Queue:
+    return (
+        await admin.get_queue(pb.queue.GetQueueRequest(queue=name, count_due_as_waiting=True))
+    ).queue
 
-    return (await admin.get_queue(GetQueueRequest(queue=name, count_due_as_waiting=True))).queue
 
-
-def _print(cli: Cli, queue: Queue) -> None:
+def _print(cli: Cli, queue: pb.queue.Queue) -> None:
     from anvilmq_cli.queues import views
 
     cli.printer.one(queue, views.queues(cli.now_ms()))

@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Annotated, Unpack
 
+from anvilmq.tooling import time_text
+from anvilmq_cli import pb
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
@@ -19,7 +21,6 @@ if TYPE_CHECKING:
 
     from anvilmq.admin import Admin
     from anvilmq_cli.output.printer import View
-    from anvilmq_proto.v1.queue_service_pb2 import Group
 
 GroupId = Annotated[str, argument("GROUP_ID", "Group ID.")]
 
@@ -37,9 +38,7 @@ async def list_groups(
     **flags: Unpack[PageFlags],
 ) -> None:
     """List the groups that have unfinished jobs or settings, sorted by ID."""
-    from anvilmq_proto.v1.queue_service_pb2 import ListGroupsRequest
-
-    request = ListGroupsRequest(queue=queue, group_id_prefix=prefix, blocked_only=blocked)
+    request = pb.queue.ListGroupsRequest(queue=queue, group_id_prefix=prefix, blocked_only=blocked)
     async with _admin_for(cli, queue) as admin:
         listing = cli.printer.listing(_view(cli))
         await paging.print_pages(
@@ -94,10 +93,8 @@ async def pause(cli: Cli, queue: QueueName, group_id: GroupId) -> None:
     Running jobs can finish, and new jobs can still be added. A group can be paused before it has
     any jobs.
     """
-    from anvilmq_proto.v1.queue_service_pb2 import PauseGroupRequest
-
     async with _admin_for(cli, queue) as admin:
-        await admin.pause_group(PauseGroupRequest(queue=queue, group_id=group_id))
+        await admin.pause_group(pb.queue.PauseGroupRequest(queue=queue, group_id=group_id))
         group = await _fetch(admin, queue, group_id)
     _report(
         cli,
@@ -112,12 +109,11 @@ async def resume(cli: Cli, queue: QueueName, group_id: GroupId) -> None:
 
     The failed job is skipped unless you retry it first.
     """
-    from anvilmq_proto.v1.queue_service_pb2 import ResumeGroupRequest
-
     async with _admin_for(cli, queue) as admin:
         # The API would accept a misspelled ID, and the intended group would stay paused.
         await _fetch(admin, queue, group_id)
-        response = await admin.resume_group(ResumeGroupRequest(queue=queue, group_id=group_id))
+        request = pb.queue.ResumeGroupRequest(queue=queue, group_id=group_id)
+        response = await admin.resume_group(request)
     _report(cli, group_id, response, f"resumed group {group_id}")
 
 
@@ -130,12 +126,9 @@ async def limit_for(
     ],
 ) -> None:
     """Stop delivering a group's jobs for a while."""
-    from anvilmq.tooling import time_text
-    from anvilmq_proto.v1.queue_service_pb2 import RateLimitForRequest
-
     if not group_id:
         raise UsageError("GROUP_ID", "is empty; use `queue limit-for` to limit the whole queue")
-    request = RateLimitForRequest(
+    request = pb.queue.RateLimitForRequest(
         queue=queue, group_id=group_id, duration_ms=times.duration_ms("DURATION", duration)
     )
     async with _admin_for(cli, queue) as admin:
@@ -152,18 +145,14 @@ async def limit_for(
 @asynccontextmanager
 async def _admin_for(cli: Cli, queue: str) -> AsyncIterator[Admin]:
     """Connect and check that the queue exists, because the API would create a misspelled one."""
-    from anvilmq_proto.v1.queue_service_pb2 import GetQueueRequest
-
     async with cli.admin() as admin:
         with queue_flags.naming_flags():
-            await admin.get_queue(GetQueueRequest(queue=queue))
+            await admin.get_queue(pb.queue.GetQueueRequest(queue=queue))
             yield admin
 
 
-async def _fetch(admin: Admin, queue: str, group_id: str) -> Group:
-    from anvilmq_proto.v1.queue_service_pb2 import GetGroupRequest
-
-    return (await admin.get_group(GetGroupRequest(queue=queue, group_id=group_id))).group
+async def _fetch(admin: Admin, queue: str, group_id: str) -> pb.queue.Group:
+    return (await admin.get_group(pb.queue.GetGroupRequest(queue=queue, group_id=group_id))).group
 
 
 def _report(cli: Cli, group_id: str, response: Message, note: str) -> None:
@@ -173,7 +162,7 @@ def _report(cli: Cli, group_id: str, response: Message, note: str) -> None:
         cli.printer.ids([group_id], response)
 
 
-def _view(cli: Cli) -> View[Group]:
+def _view(cli: Cli) -> View[pb.queue.Group]:
     from anvilmq_cli.queues import group_views
 
     return group_views.view(cli.now_ms())

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Annotated, TypedDict
+from typing import Annotated, TypedDict
 
+from anvilmq_cli import pb
 from anvilmq_cli.exits import UsageError
 from anvilmq_cli.input import job_specs
 from anvilmq_cli.input.job_specs import PolicyFlags
 from anvilmq_cli.input.options import option
-
-if TYPE_CHECKING:
-    from anvilmq_proto.v1.queue_service_pb2 import QueueConfig
-    from anvilmq_proto.v1.types_pb2 import JobPolicy
 
 
 class _SettingFlags(TypedDict):
@@ -107,10 +104,11 @@ class QueueFlags(_SettingFlags, PolicyFlags):
     ]
 
 
-def to_config(flags: QueueFlags, current_defaults: JobPolicy | None = None) -> QueueConfig:
+def to_config(
+    flags: QueueFlags, current_defaults: pb.types.JobPolicy | None = None
+) -> pb.queue.QueueConfig:
     """Convert the options that are set. Raises UsageError if one is invalid or there are none."""
     from anvilmq import queue_settings
-    from anvilmq_proto.v1.types_pb2 import JobSpec
 
     values = {
         name: value for name, value in flags.items() if value is not None and value is not False
@@ -128,7 +126,7 @@ def to_config(flags: QueueFlags, current_defaults: JobPolicy | None = None) -> Q
     except (TypeError, ValueError) as error:
         raise usage_error(error) from error
     if policy or flags["clear_defaults"]:
-        spec = JobSpec(policy=current_defaults)
+        spec = pb.types.JobSpec(policy=current_defaults)
         job_specs.from_flags(spec, policy)
         config.defaults.SetInParent()
         config.defaults.MergeFrom(spec.policy)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input import times, values
 from anvilmq_cli.input.options import DryRun, QueueName, Yes, option
@@ -28,9 +28,7 @@ async def drain(
     Running jobs, jobs between attempts and parents that are waiting for children are kept. The
     command shows the number of jobs and asks for confirmation.
     """
-    from anvilmq_proto.v1.queue_service_pb2 import DrainQueueRequest
-
-    request = DrainQueueRequest(queue=queue, include_delayed=include_delayed)
+    request = pb.queue.DrainQueueRequest(queue=queue, include_delayed=include_delayed)
     return await _remove(cli, request, ask=not yes, dry_run=dry_run)
 
 
@@ -63,13 +61,10 @@ async def clean(
     \b
     anvilmq queue clean mail --state completed,failed --older-than 7d
     """
-    from anvilmq_proto.v1 import types_pb2
-    from anvilmq_proto.v1.queue_service_pb2 import CleanQueueRequest
-
-    request = CleanQueueRequest(
+    request = pb.queue.CleanQueueRequest(
         queue=queue,
         states=[
-            values.enum_name("--state", types_pb2.JobState, word)
+            values.enum_name("--state", pb.types.JobState, word)
             for word in values.split_lists("--state", state)
         ],
         older_than_ms=0
@@ -78,7 +73,7 @@ async def clean(
         name=values.key("--name", name),
         group_id=values.key("--group-id", group_id),
     )
-    if types_pb2.JOB_STATE_ACTIVE in request.states:
+    if pb.types.JOB_STATE_ACTIVE in request.states:
         raise exits.UsageError(
             "--state", "cannot include active; use `anvilmq job cancel` to stop running jobs"
         )
@@ -107,11 +102,10 @@ async def obliterate(
     queue.
     """
     from anvilmq_cli.calls.bulk_actions import Report, count_matches, count_text
-    from anvilmq_proto.v1.queue_service_pb2 import ObliterateQueueRequest
 
     if confirm not in (None, queue):
         raise exits.UsageError("--confirm", f"must be the queue's name, {queue!r}")
-    request = ObliterateQueueRequest(queue=queue, confirm=queue, force=force)
+    request = pb.queue.ObliterateQueueRequest(queue=queue, confirm=queue, force=force)
     report = Report(cli, "obliterate", {"removed": "removed"})
     async with cli.admin() as admin:
         count = await count_matches(cli, admin, request)

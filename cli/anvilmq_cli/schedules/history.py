@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, TypedDict, Unpack
 
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
 from anvilmq_cli.input import times, values
@@ -105,7 +105,6 @@ async def repair(
     anvilmq schedule repair nightly-report --from 2026-03-01 --include missed
     """
     from anvilmq_cli.schedules import schedule_repair
-    from anvilmq_proto.v1.scheduler_service_pb2 import RepairSchedulerRequest
 
     if cancel:
         if any(flags.values()):
@@ -114,7 +113,7 @@ async def repair(
         return
     if flags["start"] is None:
         raise exits.UsageError("--from", "is required, such as --from 2026-03-01")
-    request = RepairSchedulerRequest(
+    request = pb.scheduler.RepairSchedulerRequest(
         name=name,
         from_start=flags["from_start"],
         keep_going=flags["keep_going"],
@@ -151,11 +150,10 @@ async def mark_done(
     anvilmq schedule mark-done nightly-report --from 2026-03-01 --to 2026-03-02
     """
     from anvilmq_cli.schedules import schedule_marking
-    from anvilmq_proto.v1.scheduler_service_pb2 import MarkTicksDoneRequest
 
     await schedule_marking.run(
         cli,
-        MarkTicksDoneRequest(name=name, note=note, dry_run=dry_run),
+        pb.scheduler.MarkTicksDoneRequest(name=name, note=note, dry_run=dry_run),
         times.parse("--from", _only("--from", start), cli.now_ms()),
         times.parse("--to", _only("--to", end), cli.now_ms()),
         ask=not yes,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import signal
 import sys
-from typing import TYPE_CHECKING, Annotated, Literal, Unpack
+from typing import Annotated, Literal, Unpack
 
 from anvilmq.tooling import time_text
-from anvilmq_cli import exits
+from anvilmq_cli import exits, pb
 from anvilmq_cli.calls import paging
 from anvilmq_cli.calls.paging import PageFlags
 from anvilmq_cli.context import Cli
@@ -15,9 +15,6 @@ from anvilmq_cli.input import times, values
 from anvilmq_cli.input.options import argument, option
 from anvilmq_cli.output.printer import View
 from anvilmq_cli.output.tables import Column
-
-if TYPE_CHECKING:
-    from anvilmq_proto.v1.worker_service_pb2 import Worker
 
 Target = Annotated[str, argument("MODULE:APP", "Import path of the app, such as shop.jobs:app.")]
 Http = Annotated[
@@ -162,9 +159,7 @@ async def list_workers(
     **flags: Unpack[PageFlags],
 ) -> None:
     """List connected and recently active workers."""
-    from anvilmq_proto.v1.worker_service_pb2 import ListWorkersRequest
-
-    request = ListWorkersRequest(queue=queue or "")
+    request = pb.worker.ListWorkersRequest(queue=queue or "")
     async with cli.admin() as admin:
         listing = cli.printer.listing(_view(cli.now_ms()))
         await paging.print_pages(
@@ -181,10 +176,9 @@ async def drain(
     ] = None,
 ) -> None:
     """Ask a worker to finish its running jobs and exit."""
-    from anvilmq_proto.v1.worker_service_pb2 import DrainWorkerRequest
-
     async with cli.admin() as admin:
-        await admin.drain_worker(DrainWorkerRequest(worker_id=worker_id, reason=reason or ""))
+        request = pb.worker.DrainWorkerRequest(worker_id=worker_id, reason=reason or "")
+        await admin.drain_worker(request)
     cli.terminal.note(f"draining worker {worker_id}")
 
 
@@ -196,15 +190,15 @@ def _slots(text: str) -> int:
     return int(text)
 
 
-def _view(now_ms: int) -> View[Worker]:
+def _view(now_ms: int) -> View[pb.worker.Worker]:
 
-    def queues(worker: Worker) -> str:
+    def queues(worker: pb.worker.Worker) -> str:
         return ",".join(queue for pool in worker.pools for queue in pool.queues)
 
-    def slots(worker: Worker) -> str:
+    def slots(worker: pb.worker.Worker) -> str:
         return str(sum(pool.concurrency for pool in worker.pools) or "")
 
-    def state(worker: Worker) -> str:
+    def state(worker: pb.worker.Worker) -> str:
         return "draining" if worker.draining else "session" if worker.session else "polling"
 
     return View(
