@@ -21,7 +21,7 @@ from anvilmq._jobs.specs import Spec, enqueuing, require_children
 from anvilmq._jobs.stubs import stub_attempt
 from anvilmq._producer.running_job import RUNNING_JOB
 from anvilmq._transport.iothread import Reply, forbid_on_loop
-from anvilmq._transport.routines import Routine, drive, drive_sync
+from anvilmq._transport.routines import blocking
 from anvilmq.admin import CALL_S
 from anvilmq.durations import Duration
 from anvilmq.flows import Child
@@ -415,12 +415,19 @@ class Job(DurableCalls):
             Unavailable: The broker could not be reached within 30 seconds. An outage of the
                 job's broker extends that time.
         """
-        return await drive(self._add_children(children))
+        require_children(children)
+        if not children:
+            return {}
+        app = self._attempt.definition.app
+        client, lease = app.client, types_pb2.Lease(job_id=self.id, lease_token=self._attempt.token)
+        with enqueuing(app.middleware, "add_children", list(children.values())) as (call, specs):
+            request = flow_calls.merge_under(lease, dict(zip(children, specs, strict=True)))
+            merge = partial(flow_calls.merge, client, request)
+            response = await self._attempt.run_call(merge)
+            call.job_ids = [child.job_id for child in response.children]
+        return {child.key: child.job_id for child in response.children}
 
-    def add_children_sync(self, children: Mapping[str, Spec[Any]]) -> dict[str, str]:
-        """Blocking version of `add_children`, for code that is not running in an event loop."""
-        forbid_on_loop("add_children")
-        return drive_sync(self._add_children(children))
+    add_children_sync = blocking(add_children)
 
     async def update_payload(self, payload: object) -> None:
         """Replace the payload that later attempts receive, for example to save a checkpoint.
@@ -428,14 +435,6 @@ class Job(DurableCalls):
         Raises:
             LeaseLost: This worker no longer holds the job.
         """
-        await self._update_payload(payload)
-
-    def update_payload_sync(self, payload: object) -> None:
-        """Blocking version of `update_payload`, for code that is not running in an event loop."""
-        forbid_on_loop("update_payload")
-        self._update_payload(payload).result()
-
-    def _update_payload(self, payload: object) -> Reply[None]:
         app = self._attempt.definition.app
         request = UpdateJobRequest(job_id=self.id, lease_token=self._attempt.token)
         request.data, request.content_type = self._attempt.definition.payload_encoder.encode(
@@ -446,7 +445,9 @@ class Job(DurableCalls):
         async def send() -> None:
             await client.call(UpdateJobResponse, request, timeout_s=CALL_S)
 
-        return self._attempt.run_call(send)
+        await self._attempt.run_call(send)
+
+    update_payload_sync = blocking(update_payload)
 
     def _children(self, value_type: Any) -> Reply[dict[str, Child[Any]]]:
         app, job_id = self._attempt.definition.app, self.id
@@ -458,19 +459,6 @@ class Job(DurableCalls):
             )
 
         return self._attempt.run_call(fetch)
-
-    def _add_children(self, children: Mapping[str, Spec[Any]]) -> Routine[dict[str, str]]:
-        require_children(children)
-        if not children:
-            return {}
-        app = self._attempt.definition.app
-        client, lease = app.client, types_pb2.Lease(job_id=self.id, lease_token=self._attempt.token)
-        with enqueuing(app.middleware, "add_children", list(children.values())) as (call, specs):
-            request = flow_calls.merge_under(lease, dict(zip(children, specs, strict=True)))
-            merge = partial(flow_calls.merge, client, request)
-            response = yield self._attempt.run_call(merge)
-            call.job_ids = [child.job_id for child in response.children]
-        return {child.key: child.job_id for child in response.children}
 
     @classmethod
     def stub(cls, **fields: Any) -> Job:

@@ -128,9 +128,7 @@ class FlowHandle(Generic[R]):
         """
         return await self.root.result(timeout=timeout)
 
-    def result_sync(self, *, timeout: Duration | None = None) -> R:
-        """Blocking version of `result`, for code that is not running in an event loop."""
-        return self.root.result_sync(timeout=timeout)
+    result_sync = blocking(result)
 
     async def state(self) -> State:
         """Return the root job's current state.
@@ -140,9 +138,7 @@ class FlowHandle(Generic[R]):
         """
         return await self.root.state()
 
-    def state_sync(self) -> State:
-        """Blocking version of `state`, for code that is not running in an event loop."""
-        return self.root.state_sync()
+    state_sync = blocking(state)
 
     async def why(self) -> Wait | None:
         """Return the reason why the root job is waiting, or None if it is running or finished.
@@ -152,17 +148,13 @@ class FlowHandle(Generic[R]):
         """
         return await self.root.why()
 
-    def why_sync(self) -> Wait | None:
-        """Blocking version of `why`, for code that is not running in an event loop."""
-        return self.root.why_sync()
+    why_sync = blocking(why)
 
     async def signal(self, name: str, value: object = True) -> SentSignal:
         """Send a signal to the flow. See `Anvil.signal`."""
         return await self.root.signal(name, value)
 
-    def signal_sync(self, name: str, value: object = True) -> SentSignal:
-        """Blocking version of `signal`, for code that is not running in an event loop."""
-        return self.root.signal_sync(name, value)
+    signal_sync = blocking(signal)
 
     async def approve(self, step: str, value: object = True) -> Decision:
         """Approve a signal step by name, even before it starts. See `Approval.approve`."""

@@ -83,7 +83,8 @@ class Group:
         Raises:
             GroupNotFound: The group has no unfinished jobs and no settings.
         """
-        return await self._app.client.run(self._info)
+        request = pb.GetGroupRequest(queue=self.queue, group_id=self.id)
+        return _to_info((await self._app.client.call(pb.GetGroupResponse, request)).group)
 
     info_sync = blocking(info)
 
@@ -101,7 +102,8 @@ class Group:
             TypeError: A setting is unknown or has the wrong type.
             ValueError: A value is malformed.
         """
-        return await self._app.client.run(self._update, settings)
+        request = update_request(self.queue, self.id, settings)
+        return _to_info((await self._app.client.call(pb.UpdateGroupResponse, request)).group)
 
     update_sync = blocking(update)
 
@@ -110,7 +112,8 @@ class Group:
 
         Running jobs can finish, and new jobs can still be added.
         """
-        await self._app.client.run(self._pause)
+        request = pb.PauseGroupRequest(queue=self.queue, group_id=self.id)
+        await self._app.client.call(pb.PauseGroupResponse, request)
 
     pause_sync = blocking(pause)
 
@@ -119,7 +122,8 @@ class Group:
 
         To keep the order, retry the job that halted the group first.
         """
-        await self._app.client.run(self._resume)
+        request = pb.ResumeGroupRequest(queue=self.queue, group_id=self.id)
+        await self._app.client.call(pb.ResumeGroupResponse, request)
 
     resume_sync = blocking(resume)
 
@@ -134,35 +138,13 @@ class Group:
         Returns:
             When the limit ends, or None if it was lifted.
         """
-        return await self._app.client.run(self._rate_limit_for, duration)
-
-    rate_limit_for_sync = blocking(rate_limit_for)
-
-    async def _info(self, client: Client) -> GroupInfo:
-        request = pb.GetGroupRequest(queue=self.queue, group_id=self.id)
-        return _to_info((await client.call(pb.GetGroupResponse, request)).group)
-
-    async def _update(self, client: Client, settings: Mapping[str, Any]) -> GroupInfo:
-        request = update_request(self.queue, self.id, settings)
-        return _to_info((await client.call(pb.UpdateGroupResponse, request)).group)
-
-    async def _pause(self, client: Client) -> None:
-        await client.call(
-            pb.PauseGroupResponse, pb.PauseGroupRequest(queue=self.queue, group_id=self.id)
-        )
-
-    async def _resume(self, client: Client) -> None:
-        await client.call(
-            pb.ResumeGroupResponse, pb.ResumeGroupRequest(queue=self.queue, group_id=self.id)
-        )
-
-    async def _rate_limit_for(self, client: Client, duration: Duration) -> datetime | None:
         request = pb.RateLimitForRequest(
             queue=self.queue, group_id=self.id, duration_ms=durations.parse_ms(duration)
         )
-        return proto_values.to_datetime(
-            (await client.call(pb.RateLimitForResponse, request)).until_at_ms
-        )
+        response = await self._app.client.call(pb.RateLimitForResponse, request)
+        return proto_values.to_datetime(response.until_at_ms)
+
+    rate_limit_for_sync = blocking(rate_limit_for)
 
 
 _CONVERTERS: Final[dict[str, Callable[[Any], Any]]] = {

@@ -99,7 +99,8 @@ class Queue(BulkActions):
 
     async def info(self) -> QueueInfo:
         """Return the queue's settings, job counts and status."""
-        return await self._app.client.run(self._info)
+        request = pb.GetQueueRequest(queue=self.name)
+        return _to_info((await self._app.client.call(pb.GetQueueResponse, request)).queue)
 
     info_sync = blocking(info)
 
@@ -140,7 +141,9 @@ class Queue(BulkActions):
             TypeError: A setting is unknown or has the wrong type.
             ValueError: A value is malformed.
         """
-        return await self._app.client.run(self._update, settings, if_revision)
+        config = queue_settings.to_message(settings)
+        request = pb.UpdateQueueRequest(queue=self.name, config=config, if_revision=if_revision)
+        return _to_info((await self._app.client.call(pb.UpdateQueueResponse, request)).queue)
 
     update_sync = blocking(update)
 
@@ -162,9 +165,8 @@ class Queue(BulkActions):
         Args:
             reason: A note to show in the queue's status, up to 1 KiB.
         """
-        await self._app.client.call(
-            pb.PauseQueueResponse, pb.PauseQueueRequest(queue=self.name, reason=reason)
-        )
+        request = pb.PauseQueueRequest(queue=self.name, reason=reason)
+        await self._app.client.call(pb.PauseQueueResponse, request)
 
     pause_sync = blocking(pause)
 
@@ -190,7 +192,9 @@ class Queue(BulkActions):
         Returns:
             When the limit ends, or None if it was lifted.
         """
-        return await self._app.client.run(self._rate_limit_for, duration)
+        request = pb.RateLimitForRequest(queue=self.name, duration_ms=durations.parse_ms(duration))
+        response = await self._app.client.call(pb.RateLimitForResponse, request)
+        return proto_values.to_datetime(response.until_at_ms)
 
     rate_limit_for_sync = blocking(rate_limit_for)
 
@@ -236,7 +240,20 @@ class Queue(BulkActions):
         Returns:
             The jobs that are using the ID, or None if there are none.
         """
-        return await self._app.client.run(self._deduplication, id)
+        request = pb.GetDeduplicationRequest(
+            queue=self.name, deduplication_id=option_values.text(id)
+        )
+        try:
+            response = await self._app.client.call(pb.GetDeduplicationResponse, request)
+        except errors.DeduplicationNotFound:
+            return None
+        mode = proto_values.enum_name(types_pb2.DeduplicationMode, response.mode)
+        return DeduplicationInfo(
+            response.job_id,
+            mode,
+            proto_values.to_datetime(response.expires_at_ms),
+            response.pending_job_id,
+        )
 
     deduplication_sync = blocking(deduplication)
 
@@ -256,22 +273,6 @@ class Queue(BulkActions):
 
     release_deduplication_sync = blocking(release_deduplication)
 
-    async def _deduplication(self, client: Client, id: str) -> DeduplicationInfo | None:
-        request = pb.GetDeduplicationRequest(
-            queue=self.name, deduplication_id=option_values.text(id)
-        )
-        try:
-            response = await client.call(pb.GetDeduplicationResponse, request)
-        except errors.DeduplicationNotFound:
-            return None
-        mode = proto_values.enum_name(types_pb2.DeduplicationMode, response.mode)
-        return DeduplicationInfo(
-            response.job_id,
-            mode,
-            proto_values.to_datetime(response.expires_at_ms),
-            response.pending_job_id,
-        )
-
     async def _release_deduplication(self, client: Client, id: str, job_id: str | None) -> bool:
         request = pb.ReleaseDeduplicationRequest(
             queue=self.name, deduplication_id=option_values.text(id), expected_job_id=job_id
@@ -281,22 +282,6 @@ class Queue(BulkActions):
 
     async def _jobs(self, client: Client, options: ListOptions) -> list[JobInfo[Any, Any]]:
         return await list_jobs(client, self.name, options, self._app._ref_of)  # noqa: SLF001
-
-    async def _info(self, client: Client) -> QueueInfo:
-        return _to_info(
-            (await client.call(pb.GetQueueResponse, pb.GetQueueRequest(queue=self.name))).queue
-        )
-
-    async def _update(self, client: Client, settings: QueueSettings, if_revision: int) -> QueueInfo:
-        config = queue_settings.to_message(settings)
-        request = pb.UpdateQueueRequest(queue=self.name, config=config, if_revision=if_revision)
-        return _to_info((await client.call(pb.UpdateQueueResponse, request)).queue)
-
-    async def _rate_limit_for(self, client: Client, duration: Duration) -> datetime | None:
-        request = pb.RateLimitForRequest(queue=self.name, duration_ms=durations.parse_ms(duration))
-        return proto_values.to_datetime(
-            (await client.call(pb.RateLimitForResponse, request)).until_at_ms
-        )
 
     async def _metrics(self, client: Client, since: Duration, step: Duration) -> list[MetricPoint]:
         start_ms = max(1, client.clock.now_ms() - durations.parse_ms(since))
