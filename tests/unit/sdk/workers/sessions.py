@@ -88,6 +88,10 @@ class SessionHarness(WorkHarness):
         self.session.start()
         await run_until_idle()
 
+    async def open_with_jobs(self, *tags, **options):
+        await self.open()
+        await self.add(*tags, **options)
+
     def end(self, tag, outcome=wire.SETTLE_OUTCOME_COMPLETE, size=0):
         attempt = self.listener.attempts[tag]
         self.slots.free(attempt, 0.001)
@@ -99,6 +103,10 @@ class SessionHarness(WorkHarness):
             AttemptResult(settlement, size, is_final=outcome == wire.SETTLE_OUTCOME_COMPLETE),
         )
         self.session.flush_outcomes()
+
+    async def end_and_send(self, tag, outcome=wire.SETTLE_OUTCOME_COMPLETE, size=0):
+        self.end(tag, outcome, size)
+        await run_until_idle()
 
     async def reconnect(self):
         self.stream.inject(DROP_REQUEST)

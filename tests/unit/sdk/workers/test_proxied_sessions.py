@@ -45,8 +45,7 @@ def causes(caplog):
 
 
 async def test_silent_stream_is_replaced_before_a_lease_expires(harness):
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     harness.stream.silence()
     await harness.advance(17)
     assert len(harness.transport.streams) == 2
@@ -55,8 +54,7 @@ async def test_silent_stream_is_replaced_before_a_lease_expires(harness):
 
 
 async def test_slow_broker_gets_one_probe_and_keeps_its_stream(harness):
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     harness.transport.hold()
     await harness.advance(26)
     harness.transport.release()
@@ -66,8 +64,7 @@ async def test_slow_broker_gets_one_probe_and_keeps_its_stream(harness):
 
 
 async def test_upload_of_a_large_result_is_not_silence(harness):
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     harness.stream.silence()
     harness.end("a", size=1_000_000)
     await harness.advance(21)
@@ -96,8 +93,7 @@ async def test_broker_that_is_slow_to_open_gets_more_time(harness):
 
 async def test_results_that_exceed_a_streams_limit_together_are_all_stored(harness, monkeypatch):
     limit_streams(harness.transport, monkeypatch, 1 << 20)
-    await harness.open()
-    await harness.add(*"abcdefgh")
+    await harness.open_with_jobs(*"abcdefgh")
     for tag in "abcdefgh":
         harness.end(tag, size=300_000)
     await harness.advance(1)
@@ -107,23 +103,19 @@ async def test_results_that_exceed_a_streams_limit_together_are_all_stored(harne
 
 
 async def test_small_outcomes_do_not_wait_for_each_other_after_a_break(harness):
-    await harness.open()
-    await harness.add(*"abc")
+    await harness.open_with_jobs(*"abc")
     harness.transport.hold()
-    harness.end("a")
-    await run_until_idle()
+    await harness.end_and_send("a")
     await harness.reconnect()
     harness.transport.hold()
     for tag in "bc":
-        harness.end(tag, wire.SETTLE_OUTCOME_FAIL)
-        await run_until_idle()
+        await harness.end_and_send(tag, wire.SETTLE_OUTCOME_FAIL)
     assert harness.tags(harness.settled) == ["a", "b", "c"]
 
 
 async def test_steps_that_exceed_a_streams_limit_together_are_all_saved(harness, monkeypatch):
     limit_streams(harness.transport, monkeypatch, 1 << 20)
-    await harness.open()
-    await harness.add(*"abcdefgh")
+    await harness.open_with_jobs(*"abcdefgh")
     for attempt in harness.listener.attempts.values():
         step = wire.StepResult(
             job_id=attempt.job_id, lease_token=attempt.token, name="load", value=b"1" * 200_000
@@ -137,8 +129,7 @@ async def test_steps_that_exceed_a_streams_limit_together_are_all_saved(harness,
 
 async def test_jammed_worker_is_unready_but_keeps_its_running_jobs(harness, monkeypatch, caplog):
     remove_limit = limit_streams(harness.transport, monkeypatch, 500_000)
-    await harness.open()
-    await harness.add("large", "running")
+    await harness.open_with_jobs("large", "running")
     harness.end("large", size=600_000)
     await harness.advance(1)
     await harness.add("later")

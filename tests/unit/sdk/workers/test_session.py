@@ -43,8 +43,7 @@ async def test_credit_is_sent_only_after_the_session_opens(harness: SessionHarne
 async def test_settlements_and_credit_share_a_frame(
     harness: SessionHarness,
 ) -> None:
-    await harness.open()
-    await harness.add("a", "b", "c")
+    await harness.open_with_jobs("a", "b", "c")
     before = len(harness.frames)
     for token in "abc":
         harness.end(token)
@@ -67,12 +66,10 @@ async def test_settlements_and_credit_share_a_frame(
 )
 async def test_outcomes_while_an_acknowledgement_is_due(transport, slots, outcome, batches):
     harness = SessionHarness(transport, slots)
-    await harness.open()
-    await harness.add(*"abcd")
+    await harness.open_with_jobs(*"abcd")
     transport.hold()
     for tag in "abc":
-        harness.end(tag, outcome)
-        await run_until_idle()
+        await harness.end_and_send(tag, outcome)
     transport.release()
     await run_until_idle()
     sent = [
@@ -85,18 +82,15 @@ async def test_outcomes_while_an_acknowledgement_is_due(transport, slots, outcom
 
 
 async def test_credit_never_exceeds_the_free_slots(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a", "b")
-    harness.end("a")
-    await run_until_idle()
+    await harness.open_with_jobs("a", "b")
+    await harness.end_and_send("a")
     given = sum(item.jobs for frame in harness.frames for item in frame.credits)
     assert given == 5
     assert harness.slots.open_credit == 3
 
 
 async def test_due_renewals_share_a_message(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     await harness.advance(1)
     await harness.add("b")
     await harness.advance(9)
@@ -105,8 +99,7 @@ async def test_due_renewals_share_a_message(harness: SessionHarness) -> None:
 
 
 async def test_settling_lease_is_not_renewed(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     harness.transport.hold()
     harness.end("a")
     await harness.advance(25)
@@ -117,27 +110,23 @@ async def test_settling_lease_is_not_renewed(harness: SessionHarness) -> None:
 async def test_expired_lease_interrupts_without_settling(
     harness: SessionHarness,
 ) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     harness.transport.hold()
     await harness.advance(27)
     assert harness.listener.interrupts == [("a", Cause.LEASE_LOST)]
-    harness.end("a")
-    await run_until_idle()
+    await harness.end_and_send("a")
     assert harness.settled == []
 
 
 async def test_acknowledged_renewals_keep_the_lease(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     await harness.advance(90)
     assert harness.listener.interrupts == []
     assert len(harness.session.leases) == 1
 
 
 async def test_attempt_timeout_is_enforced_locally(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a", attempt_timeout_ms=5_000)
+    await harness.open_with_jobs("a", attempt_timeout_ms=5_000)
     harness.transport.hold()
     await harness.advance(5)
     assert harness.listener.interrupts == [("a", Cause.ATTEMPT_TIMEOUT)]
@@ -146,12 +135,10 @@ async def test_attempt_timeout_is_enforced_locally(harness: SessionHarness) -> N
 
 @rule("1.9")
 async def test_cancelled_job_is_interrupted_and_settled(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     await harness.cancel("a")
     assert harness.listener.interrupts == [("a", Cause.CANCEL_REQUESTED)]
-    harness.end("a", wire.SETTLE_OUTCOME_RELEASE)
-    await run_until_idle()
+    await harness.end_and_send("a", wire.SETTLE_OUTCOME_RELEASE)
     assert harness.tags(harness.settled) == ["a"]
 
 
@@ -168,8 +155,7 @@ async def test_cancelled_job_is_interrupted_and_settled(harness: SessionHarness)
 async def test_other_interrupts_prevent_settlement(
     harness: SessionHarness, cause: wire.InterruptCause, expected: Cause
 ) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     harness.stream.inject(
         wire.WorkResponse(
             interrupts=[{"lease_token": harness.listener.attempts["a"].token, "cause": cause}]
@@ -177,8 +163,7 @@ async def test_other_interrupts_prevent_settlement(
     )
     await run_until_idle()
     assert harness.listener.interrupts == [("a", expected)]
-    harness.end("a")
-    await run_until_idle()
+    await harness.end_and_send("a")
     assert harness.settled == []
 
 
@@ -186,11 +171,9 @@ async def test_other_interrupts_prevent_settlement(
 async def test_unacknowledged_settlements_are_resent_after_reconnect(
     harness: SessionHarness,
 ) -> None:
-    await harness.open()
-    await harness.add("a", "b")
+    await harness.open_with_jobs("a", "b")
     harness.transport.hold()
-    harness.end("a")
-    await run_until_idle()
+    await harness.end_and_send("a")
     await harness.reconnect()
     assert len(harness.transport.streams) == 2
     assert harness.tags(harness.frames[0].open.resume) == ["a", "b"]
@@ -200,10 +183,8 @@ async def test_unacknowledged_settlements_are_resent_after_reconnect(
 
 
 async def test_acknowledged_settlement_is_not_resent(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
-    harness.end("a")
-    await run_until_idle()
+    await harness.open_with_jobs("a")
+    await harness.end_and_send("a")
     await harness.reconnect()
     assert list(harness.frames[0].open.resume) == []
     assert harness.settled == []
@@ -212,8 +193,7 @@ async def test_acknowledged_settlement_is_not_resent(harness: SessionHarness) ->
 async def test_settlement_applied_before_disconnect_is_not_a_lost_lease(
     harness: SessionHarness,
 ) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     harness.transport.hold()
     harness.end("a")
     await harness.advance(0.1)
@@ -225,8 +205,7 @@ async def test_settlement_applied_before_disconnect_is_not_a_lost_lease(
 
 
 async def test_lost_leases_are_reported_on_reconnect(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     harness.transport.hold()
     await harness.delete("a")
     await harness.reconnect()
@@ -347,8 +326,7 @@ async def test_open_timeout_causes_a_reconnect(harness: SessionHarness) -> None:
 
 
 async def test_go_away_opens_a_new_session_at_once(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     harness.stream.inject(wire.WorkResponse(go_away=wire.WorkResponse.GoAway(within_ms=5_000)))
     await harness.advance(0.1)
     assert len(harness.transport.streams) == 2
@@ -365,10 +343,8 @@ async def test_drain_request_keeps_the_stream_open(harness: SessionHarness) -> N
 
 
 async def test_rejected_result_is_replaced_by_a_failure(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
-    harness.end("a", size=1_100_000)
-    await run_until_idle()
+    await harness.open_with_jobs("a")
+    await harness.end_and_send("a", size=1_100_000)
     assert harness.listener.rejections == ["PAYLOAD_TOO_LARGE"]
     assert [item.outcome for item in harness.settled] == [
         wire.SETTLE_OUTCOME_COMPLETE,
@@ -378,8 +354,7 @@ async def test_rejected_result_is_replaced_by_a_failure(harness: SessionHarness)
 
 
 async def test_settlement_is_retried_after_the_requested_delay(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     error = types.ItemError(code=8, reason="OVERLOADED", retry_after_ms=2_000)
     harness.transport.inject("Work", wire.WorkResponse(settled=[{"seq": 1, "errors": [error]}]))
     harness.end("a")
@@ -390,12 +365,10 @@ async def test_settlement_is_retried_after_the_requested_delay(harness: SessionH
 
 
 async def test_late_settlement_is_dropped(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     harness.transport.hold()
     await harness.delete("a")
-    harness.end("a")
-    await run_until_idle()
+    await harness.end_and_send("a")
     harness.transport.release()
     await run_until_idle()
     assert (harness.session.unsettled, harness.session.leases_lost) == (0, 1)
@@ -405,13 +378,11 @@ async def test_late_settlement_is_dropped(harness: SessionHarness) -> None:
 
 @rule("1.7")
 async def test_drain_stops_new_credit(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     harness.session.drain()
     await run_until_idle()
     assert harness.frames[-1].HasField("drain")
-    harness.end("a")
-    await run_until_idle()
+    await harness.end_and_send("a")
     assert len(harness.frames[-1].credits) == 0
     assert not harness.session.ready
 
@@ -427,13 +398,11 @@ async def test_drain_is_resent_after_reconnect(harness: SessionHarness) -> None:
 
 @rule("1.8")
 async def test_final_reports_precede_the_settlement(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     attempt = harness.listener.attempts["a"]
     harness.session.report_progress(attempt, "1")
     harness.session.append_log(attempt, "info", "done")
-    harness.end("a")
-    await run_until_idle()
+    await harness.end_and_send("a")
     reported, settled = harness.frames[-2:]
     assert [item.progress_json for item in reported.progress] == ["1"]
     assert [item.line for item in reported.logs[0].lines] == ["done"]
@@ -444,8 +413,7 @@ async def test_final_reports_precede_the_settlement(harness: SessionHarness) -> 
 async def test_progress_is_throttled_and_keeps_the_latest_value(
     harness: SessionHarness,
 ) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     before = len(harness.frames)
     for step in range(1, 101):
         harness.session.report_progress(harness.listener.attempts["a"], str(step))
@@ -458,8 +426,7 @@ async def test_progress_is_throttled_and_keeps_the_latest_value(
 
 
 async def test_log_lines_are_batched_without_loss(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     for step in range(250):
         harness.session.append_log(harness.listener.attempts["a"], "info", str(step))
     await run_until_idle()
@@ -471,8 +438,7 @@ async def test_log_lines_are_batched_without_loss(harness: SessionHarness) -> No
 
 
 async def test_nothing_is_reported_for_a_lost_lease(harness: SessionHarness) -> None:
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     await harness.delete("a")
     harness.session.report_progress(harness.listener.attempts["a"], "1")
     await run_until_idle()
@@ -507,8 +473,7 @@ async def test_frames_hold_at_most_1000_settlements(transport) -> None:
 async def test_job_survives_an_outage_of_half_its_lease_that_starts_before_a_renewal(
     harness, outage_s, interrupts
 ):
-    await harness.open()
-    await harness.add("a")
+    await harness.open_with_jobs("a")
     await harness.advance(9.9)  # The lease lasts 30 seconds, and is renewed after 10.
     harness.transport.hold()
     await harness.advance(outage_s)

@@ -75,6 +75,10 @@ class WorkerHarness(WorkHarness):
         await self.worker.start()
         await run_until_idle()
 
+    async def start_with_jobs(self, *tags, **options):
+        await self.start()
+        await self.add(*tags, **options)
+
     async def start_with_prefetch(self):
         """Start the worker and let it measure a run time and a round trip, which enables
         prefetching.
@@ -137,8 +141,7 @@ async def test_batch_of_quick_jobs_is_settled_in_one_frame(harness: WorkerHarnes
 
 
 async def test_sync_handler_runs_in_a_thread(harness: WorkerHarness) -> None:
-    await harness.start()
-    await harness.add("a", name="plain")
+    await harness.start_with_jobs("a", name="plain")
     await asyncio.to_thread(harness.thread_started.wait)
     assert harness.started == ["anvilmq-handler-1"]
     harness.thread_go.set()
@@ -148,8 +151,7 @@ async def test_sync_handler_runs_in_a_thread(harness: WorkerHarness) -> None:
 async def test_unknown_job_is_released_with_a_delay_and_logged_once(
     harness: WorkerHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await harness.start()
-    await harness.add("a", "b", name="unknown")
+    await harness.start_with_jobs("a", "b", name="unknown")
     assert [(item.outcome, item.delay_ms) for item in harness.settlements.values()] == [
         (wire.SETTLE_OUTCOME_RELEASE, 5_000),
         (wire.SETTLE_OUTCOME_RELEASE, 5_000),
@@ -161,8 +163,7 @@ async def test_unknown_job_is_released_with_a_delay_and_logged_once(
 
 @rule("1.9")
 async def test_cancel_interrupts_the_handler(harness: WorkerHarness) -> None:
-    await harness.start()
-    await harness.add("a")
+    await harness.start_with_jobs("a")
     await harness.cancel("a")
     assert harness.causes == ["cancel_requested"]
     assert harness.settlements["a"].outcome == wire.SETTLE_OUTCOME_RELEASE
@@ -191,8 +192,7 @@ async def test_cancel_before_start_is_settled(harness: WorkerHarness) -> None:
 
 
 async def test_lost_lease_interrupts_without_settling(harness: WorkerHarness) -> None:
-    await harness.start()
-    await harness.add("a")
+    await harness.start_with_jobs("a")
     await harness.delete("a")
     assert harness.causes == ["removed"]
     assert harness.settlements == {}
@@ -216,8 +216,7 @@ async def test_handler_contexts_are_isolated(harness: WorkerHarness) -> None:
         seen.append(left.get())
         left.set(job.id)
 
-    await harness.start()
-    await harness.add("a", "b", "c", "d", name="leaver")
+    await harness.start_with_jobs("a", "b", "c", "d", name="leaver")
     assert seen == ["nothing"] * 4
 
 
@@ -228,8 +227,7 @@ async def test_only_the_final_failure_logs_a_traceback(
     async def failing(job: Job, args: None) -> None:
         raise ValueError("nope")
 
-    await harness.start()
-    await harness.add("a", name="failing")
+    await harness.start_with_jobs("a", name="failing")
     await harness.add("b", name="failing", max_attempts=1)
     lines = [
         (record.levelno, record.exc_info is not None)
@@ -246,8 +244,7 @@ async def test_failure_log_shows_when_there_is_no_retry(
     async def failing(job: Job, args: None) -> None:
         raise outcomes.Fail("no such order") if job.labels["tag"] == "b" else ValueError("nope")
 
-    await harness.start()
-    await harness.add("a", name="failing")
+    await harness.start_with_jobs("a", name="failing")
     await harness.add("b", name="failing")
     lines = [record.getMessage() for record in caplog.records if "attempt_failed" in record.msg]
     assert "attempt 1 of 3: ValueError: nope" in lines[0]
@@ -262,8 +259,7 @@ async def test_await_children_suspends_the_job_without_a_failure(
         await job.add_children({"child": harness.app.ref("other", "child").spec(None)})
         raise outcomes.AwaitChildren
 
-    await harness.start()
-    await harness.add("a", name="parent")
+    await harness.start_with_jobs("a", name="parent")
     assert harness.settlements["a"].outcome == wire.SETTLE_OUTCOME_AWAIT_CHILDREN
     assert not harness.settlements["a"].HasField("error")
     assert await parent.handle(harness.job_ids["a"]).state() == "waiting_children"
@@ -298,8 +294,7 @@ async def test_shutdown_finishes_running_jobs_and_releases_prefetched_jobs(
 async def test_handlers_are_cancelled_near_the_end_of_the_grace_period(
     harness: WorkerHarness, grace: str, cancel_after_s: float
 ) -> None:
-    await harness.start()
-    await harness.add("a")
+    await harness.start_with_jobs("a")
     stopping = asyncio.create_task(harness.worker.stop(grace=grace))
     await harness.advance(cancel_after_s - 0.1)
     assert harness.causes == []
@@ -311,8 +306,7 @@ async def test_handlers_are_cancelled_near_the_end_of_the_grace_period(
 
 @rule("1.7")
 async def test_job_of_a_stuck_handler_is_released(harness: WorkerHarness) -> None:
-    await harness.start()
-    await harness.add("a", name="stubborn")
+    await harness.start_with_jobs("a", name="stubborn")
     stopping = asyncio.create_task(harness.worker.stop())
     await harness.advance(24.9)
     assert harness.settlements == {}
@@ -322,8 +316,7 @@ async def test_job_of_a_stuck_handler_is_released(harness: WorkerHarness) -> Non
 
 
 async def test_second_drain_releases_jobs_immediately(harness: WorkerHarness) -> None:
-    await harness.start()
-    await harness.add("a", name="stubborn")
+    await harness.start_with_jobs("a", name="stubborn")
     harness.worker.drain()
     await run_until_idle()
     assert harness.settlements == {}
@@ -334,8 +327,7 @@ async def test_second_drain_releases_jobs_immediately(harness: WorkerHarness) ->
 
 
 async def test_shutdown_finishes_during_an_outage(harness: WorkerHarness) -> None:
-    await harness.start()
-    await harness.add("a")
+    await harness.start_with_jobs("a")
     harness.transport.inject("Work", *[errors.Unavailable("away") for _ in range(100)])
     harness.stream.inject(errors.Unavailable("away"))
     stopping = asyncio.create_task(harness.worker.stop(grace="10s"))
@@ -344,8 +336,7 @@ async def test_shutdown_finishes_during_an_outage(harness: WorkerHarness) -> Non
 
 
 async def test_job_delivered_during_shutdown_is_released(harness: WorkerHarness) -> None:
-    await harness.start()
-    await harness.add("a")
+    await harness.start_with_jobs("a")
     harness.transport.hold()
     await harness.add("b")
     harness.worker.drain()
@@ -371,8 +362,7 @@ async def test_wait_raises_a_fatal_error(harness: WorkerHarness) -> None:
 
 
 async def test_fatal_error_interrupts_handlers(harness: WorkerHarness) -> None:
-    await harness.start()
-    await harness.add("a")
+    await harness.start_with_jobs("a")
     harness.stream.inject(errors.InvalidArgument("bad frame", reason="SESSION_PROTOCOL"))
     await run_until_idle()
     assert harness.causes == ["lease_lost"]
@@ -392,8 +382,7 @@ async def test_probes_are_served_until_shutdown_even_if_stop_is_cancelled(
     harness: WorkerHarness,
 ) -> None:
     harness.worker = harness.create_worker(http="127.0.0.1:0")
-    await harness.start()
-    await harness.add("a")
+    await harness.start_with_jobs("a")
     impatient = asyncio.create_task(harness.worker.stop())
     await run_until_idle()
     impatient.cancel()
