@@ -28,7 +28,7 @@ class Details(NamedTuple):
     """The details of a job that only some filters need.
 
     Attributes:
-        passes_sieve: False if the job lacks the filter's search text (`search.py`) or a label.
+        passes_sieve: False if the job lacks some text of the filter, such as its search text.
     """
 
     last_error: str = ""

@@ -25,20 +25,24 @@ class Search:
         self._text = text.casefold()
         self._payload_texts = {_fold(text), _fold(_unescape(text) or text)} - {b""}
         self._id_part = text.upper()
-        self._may_be_in_id = len(text) >= _MIN_ID_PART and ids.has_only_id_characters(self._id_part)
+        self.may_be_in_id = len(text) >= _MIN_ID_PART and ids.has_only_id_characters(self._id_part)
 
     def matches(
         self, number: int, created_ms: int, fields: list[str | None], payload: bytes | None
     ) -> bool:
         """Return whether the text is in a job's ID, its text fields or its payload."""
-        if self._may_be_in_id and self._id_part in ids.encode(created_ms, number):
+        if self.may_be_in_id and self._id_part in ids.encode(created_ms, number):
             return True
         return self._is_in(fields, payload, if_undecodable=False)
 
+    def may_match_ids(self, lowest: tuple[int, int], highest: tuple[int, int]) -> bool:
+        """Return False if no ID can match, given the bounds of the creation times and numbers."""
+        return self.may_be_in_id and ids.may_contain(self._id_part, lowest, highest)
+
     def may_match_any(self, fields: list[str | None], payloads: bytes | None) -> bool:
-        """Return False if no job can match, given the joined fields and payloads of many jobs."""
+        """Return False if the joined fields and payloads of many jobs cannot match."""
         # One payload with an invalid escape prevents the decoding of all the others.
-        return self._may_be_in_id or self._is_in(fields, payloads, if_undecodable=True)
+        return self._is_in(fields, payloads, if_undecodable=True)
 
     def _is_in(
         self, fields: list[str | None], payload: bytes | None, *, if_undecodable: bool

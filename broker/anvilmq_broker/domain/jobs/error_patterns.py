@@ -8,16 +8,20 @@ from typing import Final
 
 _MAX_READ: Final = 700
 _MAX_LENGTH: Final = 250
+_CACHED_LINES: Final = 12_000
+"""More than the 10,000 errors that the dashboard's Errors page groups again at each refresh."""
 _TYPE: Final = re.compile(r"[A-Za-z_][\w.]*(?:: |$)")
 _VARYING: Final = re.compile(
     r"""
-    (?<![\w@.+/-])(?:
-        (?P<quoted>b?(?:'[^']*+'|"[^"]*+"))
-        | (?:[a-z][a-z0-9+]*+://|/(?=[\w?]))[^\s'"]*[^\s'":,.)]  # A URL or an absolute path.
-        | [\w.-]++/(?=[^\s/]*+/|[^\s.]*+\.\w)[^\s'"]*[^\s'":,.)]  # A relative path or an object key.
-        | (?<=url:\ )/
+    (?<![\w@.+-])(?=\S)(?:  # Most positions fail here, which saves trying each alternative.
+        (?<!/)(?:
+            (?P<quoted>b?(?:'[^']*+'|"[^"]*+"))
+            | (?:[a-z][a-z0-9+]*+://|/(?=[\w?]))[^\s'"]*[^\s'":,.)]  # A URL or an absolute path.
+            | [\w.-]++/(?=[^\s/]*+/|[^\s.]*+\.\w)[^\s'"]*[^\s'":,.)]  # A relative path or an object key.
+            | (?<=url:\ )/
+        )
+        | (?=[\w.+-]*[\d@])(?P<word>[\w@.+-]*\w)  # A word with a digit or an @.
     )
-    | (?<![\w@.+-])(?=[\w.+-]*[\d@])(?P<word>[\w@.+-]*\w)  # A word with a digit or an @.
     """,
     re.VERBOSE,
 )
@@ -55,13 +59,18 @@ _COLOUR_CODE: Final = re.compile(r"\x1b\[[0-9;]*m")
 _TIMEOUT: Final = re.compile(r"time(?:d ?)?out", re.IGNORECASE)
 
 
-@lru_cache(maxsize=256)
 def group_of(error: str, job_name: str) -> str:
     """Return the error's pattern, followed by " @" and the service or key that caused it."""
-    pattern, service = pattern_of(error), ""
-    if key := _MISSING_KEY.match(_cause(error)):
+    return _group_of_line(_cause(error), job_name)
+
+
+@lru_cache(maxsize=_CACHED_LINES)
+def _group_of_line(line: str, job_name: str) -> str:
+    pattern = _pattern_of_line(line)
+    service = ""
+    if key := _MISSING_KEY.match(line):
         return f"{pattern} @key:{key[1]}"
-    if address := _ADDRESS.search(_cause(error)):
+    if address := _ADDRESS.search(line):
         # The replicas of a service differ in their numbers and IP addresses.
         service = re.sub(r"\d+(?:\.\d+)*", "*", address["host"].lower())
         if address["port"] not in (None, "80", "443"):
@@ -76,7 +85,6 @@ def group_of(error: str, job_name: str) -> str:
     return f"{pattern} @{service}" if service else pattern
 
 
-@lru_cache(maxsize=256)
 def pattern_of(error: str) -> str:
     """Return the first line of an error with * in place of quoted text, addresses, paths,
     identifiers and numbers.
@@ -84,7 +92,11 @@ def pattern_of(error: str) -> str:
     Exception types and the names of things in a schema are kept. So are error codes, because a 404
     and a 503 call for different actions.
     """
-    line = _cause(error)
+    return _pattern_of_line(_cause(error))
+
+
+@lru_cache(maxsize=256)
+def _pattern_of_line(line: str) -> str:
     message_start = match.end() if (match := _TYPE.match(line)) else 0
     pattern = line[:message_start] + _VARYING.sub(_generalize, line[message_start:])
     return _MORE_RECIPIENTS.sub(r"\1", pattern)[:_MAX_LENGTH] or "*"

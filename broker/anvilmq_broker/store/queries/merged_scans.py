@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import heapq
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
+
+import msgspec
 
 from anvilmq_broker.store.db.protocol import Database
 
@@ -17,6 +18,11 @@ Key = tuple[int, int]
 _MAX_PAGE: Final = 500
 _READ_AHEAD_SCOPES: Final = 100
 _READ_AHEAD_KEYS: Final = 8
+
+
+def split_numbers(joined: str | None) -> list[int]:
+    """Parse numbers that SQL has joined, which is much faster than fetching a row for each."""
+    return msgspec.json.decode(f"[{joined or ''}]", type=list[int])
 
 
 def keys(
@@ -34,14 +40,14 @@ def keys(
     sign, loaded, unfinished = 1 if ascending else -1, list[Key](), list[tuple[Key, Scope]]()
 
     def read(positions: Sequence[tuple[Key, Scope]], size: int) -> None:
-        pages = defaultdict[Scope, list[Key]](list)
         rows = [(*scope, sign * at_ms, sign * number) for (at_ms, number), scope in positions]
-        for queue_id, state, at_ms, number in db.run_rows(statement, rows, size) if rows else ():
-            heapq.heappush(loaded, key := (sign * at_ms, sign * number))
-            pages[queue_id, state].append(key)
-        for scope, page in pages.items():
+        for queue_id, state, joined in db.run_rows(statement, rows, size) if rows else ():
+            values = [sign * value for value in split_numbers(joined)]
+            page = list(zip(values[::2], values[1::2], strict=True))
+            for key in page:
+                heapq.heappush(loaded, key)
             if len(page) == size:
-                heapq.heappush(unfinished, (max(page), scope))
+                heapq.heappush(unfinished, (max(page), (queue_id, state)))
 
     size = min((limit + 1) // max(len(scopes), 1) + 1, _MAX_PAGE)
     read([((sign * start[0], sign * start[1]), scope) for scope in scopes], size)

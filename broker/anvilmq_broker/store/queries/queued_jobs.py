@@ -9,13 +9,11 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-import msgspec
-
 from anvilmq_broker.domain.messages.jobs import JobFilter
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.cache import Cache
 from anvilmq_broker.store.db.protocol import Database
-from anvilmq_broker.store.queries.merged_scans import Scope
+from anvilmq_broker.store.queries.merged_scans import Scope, split_numbers
 from anvilmq_broker.store.schema import count_key
 
 MAX_SORTED_JOBS: Final = 25_000
@@ -85,11 +83,6 @@ def _without_complete_ranges(db: Database, ranges: list[_TimeRange]) -> list[_Ti
     rows = db.run_rows("count_jobs_by_run_at", due, 1) if due else []
     complete = {(queue_id, state) for queue_id, state, jobs in rows if not jobs}
     return [one for one in ranges if (one.queue_id, one.state) not in complete]
-
-
-def split_numbers(joined: str | None) -> list[int]:
-    """Parse job numbers that SQL has joined, which is much faster than fetching a row for each."""
-    return msgspec.json.decode(f"[{joined or ''}]", type=list[int])
 
 
 def _time_range(

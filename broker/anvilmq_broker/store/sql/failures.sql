@@ -2,75 +2,75 @@
 -- Get a page of sort keys for each queue and terminal state, latest finish first, except for ordinary completed jobs.
 -- params: page small
 -- rows: queue_id small, state small, at_ms int, after int
-SELECT :queue_id, :state, k.finished_at, k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
-    SELECT j.id FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
+SELECT :queue_id, :state, (SELECT group_concat(sort_key) FROM (
+    SELECT j.finished_at || ',' || j.id AS sort_key FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
     AND IN_FINISH_INDEX
     AND j.finished_at <= :at_ms AND (j.finished_at < :at_ms OR j.id < :after)
     ORDER BY j.queue_id DESC, j.finished_at DESC, j.id DESC LIMIT :page
-);
+) AS checked) FROM rows;
 
 -- name: first_finished_jobs
 -- Like last_finished_jobs, in the opposite order.
 -- params: page small
 -- rows: queue_id small, state small, at_ms int, after int
-SELECT :queue_id, :state, k.finished_at, k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
-    SELECT j.id FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
+SELECT :queue_id, :state, (SELECT group_concat(sort_key) FROM (
+    SELECT j.finished_at || ',' || j.id AS sort_key FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
     AND IN_FINISH_INDEX
     AND j.finished_at >= :at_ms AND (j.finished_at > :at_ms OR j.id > :after)
     ORDER BY j.queue_id, j.finished_at, j.id LIMIT :page
-);
+) AS checked) FROM rows;
 
 -- name: last_completed_jobs
 -- Get the sort keys of the completed jobs that last_finished_jobs leaves out.
 -- params: page small
 -- rows: queue_id small, state small, at_ms int, after int
-SELECT :queue_id, :state, k.finished_at, k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
-    SELECT j.id FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
+SELECT :queue_id, :state, (SELECT group_concat(sort_key) FROM (
+    SELECT j.finished_at || ',' || j.id AS sort_key FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
     AND j.finished_at IS NOT NULL AND j.pinned = 0 AND j.prune_at IS NULL
     AND j.finished_at <= :at_ms AND (j.finished_at < :at_ms OR j.id < :after)
     ORDER BY j.queue_id DESC, j.finished_at DESC, j.id DESC LIMIT :page
-);
+) AS checked) FROM rows;
 
 -- name: first_completed_jobs
 -- Like last_completed_jobs, in the opposite order.
 -- params: page small
 -- rows: queue_id small, state small, at_ms int, after int
-SELECT :queue_id, :state, k.finished_at, k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
-    SELECT j.id FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
+SELECT :queue_id, :state, (SELECT group_concat(sort_key) FROM (
+    SELECT j.finished_at || ',' || j.id AS sort_key FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
     AND j.finished_at IS NOT NULL AND j.pinned = 0 AND j.prune_at IS NULL
     AND j.finished_at >= :at_ms AND (j.finished_at > :at_ms OR j.id > :after)
     ORDER BY j.queue_id, j.finished_at, j.id LIMIT :page
-);
+) AS checked) FROM rows;
 
 -- name: newest_restarted_jobs
 -- Get a page of sort keys for the waiting or delayed jobs of each queue that have started before, newest first.
 -- params: page small
 -- rows: queue_id small, state small, at_ms int, after int
-SELECT :queue_id, :state, :at_ms, k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
-    SELECT j.id FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
+SELECT :queue_id, :state, (SELECT group_concat(sort_key) FROM (
+    SELECT :at_ms || ',' || j.id AS sort_key FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
     AND IN_FINISH_INDEX AND j.finished_at IS NULL AND j.id < :after
     ORDER BY j.queue_id DESC, j.finished_at DESC, j.id DESC LIMIT :page
-);
+) AS checked) FROM rows;
 
 -- name: newest_jobs_in_states
 -- Get a page of sort keys for each queue and state, newest first.
 -- params: page small
 -- rows: queue_id small, state small, at_ms int, after int
-SELECT :queue_id, :state, :at_ms, k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
-    SELECT j.id FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
+SELECT :queue_id, :state, (SELECT group_concat(sort_key) FROM (
+    SELECT :at_ms || ',' || j.id AS sort_key FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
     AND j.id < :after
     ORDER BY j.queue_id DESC, j.id DESC LIMIT :page
-);
+) AS checked) FROM rows;
 
 -- name: oldest_jobs_in_states
 -- Like newest_jobs_in_states, in the opposite order.
 -- params: page small
 -- rows: queue_id small, state small, at_ms int, after int
-SELECT :queue_id, :state, :at_ms, k.id FROM rows CROSS JOIN jobs AS k ON k.id IN LATERAL (
-    SELECT j.id FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
+SELECT :queue_id, :state, (SELECT group_concat(sort_key) FROM (
+    SELECT :at_ms || ',' || j.id AS sort_key FROM jobs AS j WHERE j.queue_id IN (:queue_id) AND j.state = :state
     AND j.id > :after
     ORDER BY j.queue_id, j.id LIMIT :page
-);
+) AS checked) FROM rows;
 
 -- name: count_retrying_jobs
 -- For each queue and state, count the checked jobs that have started before, and those whose last attempt has an error.

@@ -49,26 +49,27 @@ SELECT (
 ) FROM (SELECT :queue_id AS queue_id FROM rows) AS q;
 
 -- name: get_searched_columns
--- Get the columns that a search or a label filter needs, by job ID.
--- params: max_payload_bytes int, label_count small
+-- Get the columns that a search needs, by job ID.
+-- params: max_payload_bytes int
 -- each: id int
 SELECT SEARCHED_COLUMNS
 FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id;
 
 -- name: search_jobs
 -- Like get_searched_columns, as rows with the joined text of many jobs.
--- params: max_payload_bytes int, label_count small
+-- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
 -- each: id int
 SELECT JOINED_COLUMNS FROM (
-    SELECT SEARCHED_COLUMNS
+    SELECT SIEVED_COLUMNS
     FROM rows CROSS JOIN jobs AS j ON j.id = :id CROSS JOIN job_bodies AS b ON b.job_id = j.id
 ) AS checked;
 
 -- name: search_newest_jobs
 -- Like newest_jobs, as one row with the joined text of all jobs. With a LIMIT around the join, SQLite would copy each row.
--- params: before int, page small, max_payload_bytes int, label_count small
+-- params: before int, page small
+-- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
 SELECT JOINED_COLUMNS FROM (
-    SELECT SEARCHED_COLUMNS
+    SELECT SIEVED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
     WHERE j.id < :before
     AND j.id >= coalesce((SELECT id FROM jobs WHERE id < :before ORDER BY id DESC LIMIT 1 OFFSET :page - 1), 0)
@@ -76,9 +77,10 @@ SELECT JOINED_COLUMNS FROM (
 
 -- name: search_oldest_jobs
 -- Like oldest_jobs, as one row with the joined text of all jobs.
--- params: after int, page small, max_payload_bytes int, label_count small
+-- params: after int, page small
+-- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
 SELECT JOINED_COLUMNS FROM (
-    SELECT SEARCHED_COLUMNS
+    SELECT SIEVED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
     WHERE j.id > :after
     AND j.id <= coalesce((SELECT id FROM jobs WHERE id > :after ORDER BY id LIMIT 1 OFFSET :page - 1), (SELECT max(id) FROM jobs))
@@ -86,36 +88,40 @@ SELECT JOINED_COLUMNS FROM (
 
 -- name: search_newest_jobs_in_state
 -- Like newest_jobs_in_state, as one row with the joined text of all jobs.
--- params: queue_id small, state small, before int, page small, max_payload_bytes int, label_count small
+-- params: queue_id small, state small, before int, page small
+-- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
 SELECT JOINED_COLUMNS FROM (
-    SELECT SEARCHED_COLUMNS
+    SELECT SIEVED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
     WHERE j.queue_id IN (:queue_id) AND j.state = :state AND j.id < :before ORDER BY j.queue_id DESC, j.id DESC LIMIT :page
 ) AS checked;
 
 -- name: search_oldest_jobs_in_state
 -- Like oldest_jobs_in_state, as one row with the joined text of all jobs.
--- params: queue_id small, state small, after int, page small, max_payload_bytes int, label_count small
+-- params: queue_id small, state small, after int, page small
+-- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
 SELECT JOINED_COLUMNS FROM (
-    SELECT SEARCHED_COLUMNS
+    SELECT SIEVED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
     WHERE j.queue_id IN (:queue_id) AND j.state = :state AND j.id > :after ORDER BY j.queue_id, j.id LIMIT :page
 ) AS checked;
 
 -- name: search_newest_jobs_of_flow
 -- Like newest_jobs_of_flow, as one row with the joined text of all jobs.
--- params: flow_id int, before int, page small, max_payload_bytes int, label_count small
+-- params: flow_id int, before int, page small
+-- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
 SELECT JOINED_COLUMNS FROM (
-    SELECT SEARCHED_COLUMNS
+    SELECT SIEVED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
     WHERE j.flow_id IN (:flow_id) AND j.flow_id IS NOT NULL AND j.id < :before ORDER BY j.flow_id DESC, j.id DESC LIMIT :page
 ) AS checked;
 
 -- name: search_oldest_jobs_of_flow
 -- Like oldest_jobs_of_flow, as one row with the joined text of all jobs.
--- params: flow_id int, after int, page small, max_payload_bytes int, label_count small
+-- params: flow_id int, after int, page small
+-- params: first_label blob, last_label blob, name text, worker_id text, error text, has_search small, may_be_in_id small, max_payload_bytes int
 SELECT JOINED_COLUMNS FROM (
-    SELECT SEARCHED_COLUMNS
+    SELECT SIEVED_COLUMNS
     FROM jobs AS j INNER JOIN job_bodies AS b ON b.job_id = j.id
     WHERE j.flow_id IN (:flow_id) AND j.flow_id IS NOT NULL AND j.id > :after ORDER BY j.flow_id, j.id LIMIT :page
 ) AS checked;

@@ -59,8 +59,3 @@ FROM rows CROSS JOIN LATERAL (
         s.child_id
     FROM checkpoints AS s WHERE s.job_id = :job_id AND s.kind >= :first_kind OFFSET 0
 ) AS c LEFT JOIN jobs AS k ON k.id = c.child_id WHERE :finished_calls = 1 OR k.finished_at IS NULL;
-
--- name: templates_mentioning
--- PostgreSQL has no instr function.
--- params: name blob
-SELECT name FROM templates WHERE position(:name IN spec) > 0;
