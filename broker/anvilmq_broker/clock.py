@@ -64,8 +64,6 @@ class BrokerTime:
         return max(0, at_ms - self._clock.wall_ms()) if at_ms > self.now_ms() else 0
 
     def stepped_back(self) -> int:
-        """Return the total size of the large backward steps since the previous call, in
-        milliseconds.
-        """
+        """Return the total milliseconds of the large backward steps since the previous call."""
         back, self.back_ms = self.back_ms, 0
         return back

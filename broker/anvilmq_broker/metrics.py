@@ -131,9 +131,7 @@ class Histogram:
 
 
 class QueueNames:
-    """Limits label cardinality. Up to MAX_QUEUES queues keep their names, and the rest share
-    `_other`.
-    """
+    """Limits label cardinality. Queues beyond the first MAX_QUEUES share `_other`."""
 
     __slots__ = ("_names",)
 
@@ -165,9 +163,7 @@ class QueueNames:
 
 
 def collect(owner: object) -> Snapshot:
-    """Return the named metrics among an object's attributes, so that defining a metric also exports
-    it.
-    """
+    """Return the named metrics among an object's attributes, so that defining one exports it."""
     return [
         value.family()
         for value in vars(owner).values()
@@ -176,9 +172,7 @@ def collect(owner: object) -> Snapshot:
 
 
 def drop_series(owner: object, label: str, value: str) -> None:
-    """Remove the series whose first label has this value, from the metrics among an object's
-    attributes.
-    """
+    """Remove the series whose first label has this value, from an object's metric attributes."""
     for metric in vars(owner).values():
         if isinstance(metric, Counter | Histogram) and metric.label_names[:1] == (label,):
             series = metric.values if isinstance(metric, Counter) else metric.samples
@@ -187,9 +181,7 @@ def drop_series(owner: object, label: str, value: str) -> None:
 
 
 def merge(snapshots: Iterable[Snapshot]) -> Snapshot:
-    """Combine the snapshots of several processes, summing samples that have the same name and
-    labels.
-    """
+    """Combine the snapshots of several processes, summing samples with the same name and labels."""
     merged: dict[str, tuple[Family, dict[Labels, Sample]]] = {}
     for snapshot in snapshots:
         for family in snapshot:

@@ -51,9 +51,7 @@ def create_app(
     api: bool = False,
     log_url: str = "",
 ) -> ASGIApp:
-    """Build the ASGI application. Every handler that is registered with `route` requires a
-    session.
-    """
+    """Build the ASGI application. Every handler registered with `route` requires a session."""
     app = Starlette(
         routes=[
             route("/", overview.show),

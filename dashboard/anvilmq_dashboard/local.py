@@ -15,9 +15,7 @@ from anvilmq_common.install import missing_dependency
 async def serve_if_possible(
     address: str, warn: Callable[[str], None], port: int | None = None
 ) -> AsyncIterator[str]:
-    """Serve on loopback and yield the URL. If the dashboard cannot start, warn and yield an empty
-    string.
-    """
+    """Serve on loopback and yield the URL. If the dashboard cannot start, warn and yield ""."""
     async with AsyncExitStack() as stack:
         url = ""
         try:

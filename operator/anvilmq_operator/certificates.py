@@ -31,9 +31,7 @@ class _Pair(NamedTuple):
 
 
 def ensure(files: Mapping[str, str], hosts: Sequence[str], now_ms: int) -> dict[str, str]:
-    """Return the PEM files by name, replacing those that are missing, damaged or due for
-    renewal.
-    """
+    """Return the PEM files by name, replacing any that are missing, damaged or due for renewal."""
     now = datetime.fromtimestamp(now_ms / 1_000, UTC)
     ca = _load(files, "ca", None, now) or _issue(None, (), now)
     server = _load(files, "tls", ca, now)

@@ -79,9 +79,7 @@ def suspended(reason: Reason) -> DesiredCondition:
 
 
 def settled(main: DesiredCondition) -> tuple[DesiredCondition, ...]:
-    """Build the conditions for a fully reconciled resource. `main` is its Ready or Succeeded
-    condition.
-    """
+    """Build the conditions of a reconciled resource. `main` is its Ready or Succeeded condition."""
     return (main, reconciling(active=False, reason=Reason.DONE), not_stalled())
 
 
@@ -107,9 +105,7 @@ def rfc3339(at_ms: int) -> str:
 
 
 def parse_ms(text: str | None) -> int | None:
-    """Convert a Kubernetes timestamp to Unix milliseconds. Return None if it is missing or
-    invalid.
-    """
+    """Convert a Kubernetes timestamp to Unix milliseconds. Return None if missing or invalid."""
     if not text:
         return None
     try:

@@ -43,9 +43,7 @@ def owner(resource: model.Resource, manager: str) -> types_pb2.Owner:
 def scheduler_request(
     resource: model.Resource, manager: str
 ) -> scheduler_service_pb2.UpsertSchedulerRequest:
-    """Build the upsert request for a JobScheduler. Raises model.Malformed if the spec is
-    invalid.
-    """
+    """Build the upsert request for a JobScheduler. Raises model.Malformed for an invalid spec."""
     scheduler = definitions.scheduler(resource.key.name, resource.spec)
     scheduler.owner.CopyFrom(owner(resource, manager))
     return scheduler_service_pb2.UpsertSchedulerRequest(scheduler=scheduler, adopt=resource.adopts)
@@ -54,9 +52,7 @@ def scheduler_request(
 def template_request(
     resource: model.Resource, manager: str
 ) -> flow_template_service_pb2.UpsertFlowTemplateRequest:
-    """Build the upsert request for a FlowTemplate. Raises model.Malformed if the spec is
-    invalid.
-    """
+    """Build the upsert request for a FlowTemplate. Raises model.Malformed for an invalid spec."""
     template = definitions.template(resource.key.name, resource.spec)
     template.owner.CopyFrom(owner(resource, manager))
     return flow_template_service_pb2.UpsertFlowTemplateRequest(
@@ -91,9 +87,7 @@ def stored_name(resource: model.Resource) -> str:
 def run_request(
     resource: model.Resource, template_hash: str
 ) -> flow_template_service_pb2.RunFlowTemplateRequest:
-    """Build the request that starts a FlowRun. The resource's UID is the run key, so retrying is
-    safe.
-    """
+    """Build the request that starts a FlowRun. Its UID is the run key, so retrying is safe."""
     spec = model.parse(resource.spec, model.RunSpec)
     return flow_template_service_pb2.RunFlowTemplateRequest(
         template=spec.template_ref.name,

@@ -59,9 +59,7 @@ class KubeError(OperatorError):
 
     @property
     def is_over_quota(self) -> bool:
-        """Whether a ResourceQuota denied the request. The API server gives no reason or cause for
-        this.
-        """
+        """Whether a ResourceQuota denied the request. The API server gives no reason or cause."""
         return self.is_forbidden and names_exceeded_quota(self.message)
 
     @property

@@ -55,9 +55,7 @@ TEST_NOTICE: Final = f"{GROUP}/test-notice"
 ACKNOWLEDGE_DATABASE: Final = f"{GROUP}/acknowledge-database"
 """Annotation on a Broker that names the ID of a database which is known to lack earlier data."""
 RUN_RECORD: Final = f"{GROUP}/run"
-"""Annotation that repeats the essentials of a FlowRun's status, because cluster restores drop the
-status.
-"""
+"""Annotation that repeats the essentials of a FlowRun's status, which cluster restores drop."""
 
 Malformed = resources.Malformed
 RunSpec = resources.RunSpec
@@ -274,9 +272,7 @@ class Backup(msgspec.Struct, frozen=True, rename="camel"):
 
     @property
     def is_auto(self) -> bool:
-        """Whether an empty volume gets the newest backup if there is one, and otherwise stays
-        empty.
-        """
+        """Whether an empty volume gets the newest backup if there is one, or else stays empty."""
         return self.restore_from == "auto"
 
     @property
@@ -367,9 +363,7 @@ class RunnerDefaults(msgspec.Struct, frozen=True, rename="camel", forbid_unknown
 
 
 def broker_spec(spec: Mapping[str, Any], defaults: BrokerDefaults, namespace: str) -> BrokerSpec:
-    """Parse a Broker's spec after adding the defaults that `effective` does not apply. Raises
-    Malformed.
-    """
+    """Parse a Broker's spec after adding the defaults that `effective` omits. Raises Malformed."""
     sections = {
         "commonLabels": defaults.common_labels,
         "tls": defaults.tls,

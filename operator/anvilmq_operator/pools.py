@@ -1,6 +1,4 @@
-"""Immutable models of a WorkerPool, and the configuration that the operator passes to its
-runners.
-"""
+"""Immutable models of a WorkerPool, and the settings that the operator passes to its runners."""
 
 from __future__ import annotations
 

@@ -42,9 +42,7 @@ class _BackupUnusable(Refused):
 
 
 def restore(data_dir: Path, source: str, kept: Path, *, hold: bool, lock_wait_s: float) -> None:
-    """Install `source`, which is a backup or a replaced database, and move the current data to
-    `kept`.
-    """
+    """Install `source`, a backup or a replaced database, and move the current data to `kept`."""
     is_replaced_database = source.startswith(f"{REPLACED}/")
     incoming = data_dir / (source if is_replaced_database else _STAGING)
     with (data_dir / "broker.lock").open("a") as lock:

@@ -154,9 +154,7 @@ class Child:
             self._send(control.Ping(self._heartbeat[0]))
 
     def unresponsive_s(self) -> float:
-        """Return the age in seconds of the pending heartbeat request, or of a standby's last
-        report.
-        """
+        """Return the age in seconds of the pending heartbeat, or of a standby's last report."""
         if self.election is not None and self.election.role == "standby":
             return time.monotonic() - self._election_at
         return time.monotonic() - self._heartbeat[1] if self._heartbeat is not None else 0.0
@@ -164,9 +162,7 @@ class Child:
     async def prepare_restart(
         self, period_ms: int, timeout_s: float
     ) -> control.RestartGraces | None:
-        """Have the engine store the grace periods. Return them, or None if it does not do so in
-        time.
-        """
+        """Have the engine store the grace periods. Return them, or None if it takes too long."""
         stored = self._restart_graces = asyncio.get_running_loop().create_future()
         self._send(control.PrepareRestart(period_ms))
         await asyncio.wait({stored}, timeout=timeout_s)

@@ -66,8 +66,6 @@ def run_child(argv: list[str], run: Callable[[Start, ControlChannel], int]) -> i
 
 
 def _die_with_parent() -> None:
-    """Have the kernel kill this process if the supervisor dies, even if it is too busy to
-    notice.
-    """
+    """Have the kernel kill this process if the supervisor dies, even when too busy to notice."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)

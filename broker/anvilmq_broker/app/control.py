@@ -70,9 +70,7 @@ class Ping(msgspec.Struct, frozen=True, tag="ping"):
 
 
 class PrepareRestart(msgspec.Struct, frozen=True, tag="prepare_restart"):
-    """Asks the engine to stop delivering and to store a grace period. It responds with
-    `RestartGraces`.
-    """
+    """Asks the engine to stop delivering and store a grace period. It returns `RestartGraces`."""
 
     period_ms: int
 
@@ -198,9 +196,7 @@ class ControlChannel:
         return start
 
     def serve(self, handler: Handler) -> None:
-        """Set the handler, and process any requests that arrived together with the Start
-        message.
-        """
+        """Set the handler, and process any requests that arrived with the Start message."""
         self._handler = handler
         self._respond(b"")
 

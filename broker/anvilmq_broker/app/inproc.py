@@ -130,9 +130,7 @@ class Inproc:
         *,
         metadata: Mapping[str, str] | None = None,
     ) -> AsyncGenerator[Message, None]:
-        """Call a streaming method and yield its responses. Closing the iterator cancels the
-        call.
-        """
+        """Call a streaming method and yield its responses. Closing the iterator cancels it."""
         wire = _Channel(requests)
         serving = asyncio.create_task(self.gateway.stream(method, wire, metadata or {}))
         serving.add_done_callback(lambda _: wire.end())
@@ -229,9 +227,7 @@ class _Channel:
         self._changed.set()
 
     async def next_response(self) -> bytes | None:
-        """Return the next response, or None once the call has finished and all responses have been
-        read.
-        """
+        """Return the next response, or None once the call has finished and none is left to read."""
         while not self._responses and not self._ended:
             self._changed.clear()
             await self._changed.wait()

@@ -11,9 +11,7 @@ from anvilmq_broker.app.settings import Settings, log_as_json
 
 
 def configure(settings: Settings, process: str) -> None:
-    """Set up logging at startup. `process` is the name added to every entry, such as
-    "gateway-0".
-    """
+    """Set up logging at startup. `process` is added to every entry, such as "gateway-0"."""
     level = getattr(logging, settings.log_level.upper())
     as_json = log_as_json(settings)
     renderer = (

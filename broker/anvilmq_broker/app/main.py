@@ -1,6 +1,4 @@
-"""The `anvilmq-broker` command. It installs signal handlers before importing the rest of the
-program.
-"""
+"""The `anvilmq-broker` command. It installs signal handlers before importing anything else."""
 
 from __future__ import annotations
 
@@ -12,9 +10,7 @@ from anvilmq_common.platforms import UnsupportedPlatform, require_posix
 
 
 def main() -> None:
-    """Run the broker, or an offline command that works on its database, and exit with the exit
-    code.
-    """
+    """Run the broker, or an offline command on its database, and exit with the exit code."""
     is_offline = sys.argv[1:2] in (["migrate"], ["finish-restore"])
     # A signal is a normal way to stop the broker, but it leaves an offline command unfinished.
     signal_exit_code = 1 if is_offline else 0

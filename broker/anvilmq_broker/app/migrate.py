@@ -1,6 +1,4 @@
-"""The commands that work on a stopped broker's data: `anvilmq-broker migrate` and
-`finish-restore`.
-"""
+"""The commands for a stopped broker's data: `anvilmq-broker migrate` and `finish-restore`."""
 
 from __future__ import annotations
 

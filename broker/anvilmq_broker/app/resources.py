@@ -1,6 +1,4 @@
-"""Chooses the default number and size of the gateways from the CPU and memory that the broker may
-use.
-"""
+"""Chooses the default number and size of the gateways from the broker's CPU and memory limits."""
 
 from __future__ import annotations
 
@@ -46,9 +44,7 @@ def default_gateways(root: Path = Path("/")) -> int:
 
 
 def default_gateway_memory(gateways: int, root: Path = Path("/")) -> int:
-    """Return each gateway's share of the container's memory limit in bytes, but at least
-    GATEWAY_BYTES.
-    """
+    """Return each gateway's share of the container's memory in bytes, at least GATEWAY_BYTES."""
     limit = _memory_limit(root)
     # The engine's memory also grows with the number of clients.
     share = (limit - max(RESERVED_BYTES, limit // 4)) // gateways
@@ -69,9 +65,7 @@ def _memory_limit(root: Path) -> int:
 
 
 def _cgroups(root: Path, controller: str) -> Iterator[Path]:
-    """Yield the directory of this process's cgroup and those of its ancestors, whose limits also
-    apply.
-    """
+    """Yield the directories of this process's cgroup and its ancestors, whose limits also apply."""
     for line in _read(root / "proc/self/cgroup").splitlines():
         _, controllers, name = line.split(":", 2)
         # Cgroup v1 has a hierarchy per controller. Cgroup v2 has a single one, listed without
@@ -83,9 +77,7 @@ def _cgroups(root: Path, controller: str) -> Iterator[Path]:
 
 
 def _read_limit(cgroup: Path, *files: str) -> list[int]:
-    """Return the numbers in the files, or an empty list if they are missing or unlimited ("max" or
-    -1).
-    """
+    """Return the numbers in the files, or [] if they are missing or unlimited ("max" or -1)."""
     words = [word for file in files for word in _read(cgroup / file).split()]
     return [int(word) for word in words] if all(word.isdecimal() for word in words) else []
 

@@ -48,9 +48,7 @@ def runtime_dir(candidates: list[Path]) -> Iterator[Path]:
 
 
 def remove_stale(parent: Path) -> None:
-    """Remove the current user's runtime directories whose supervisor has exited, ignoring
-    errors.
-    """
+    """Remove the current user's runtime directories whose supervisor exited, ignoring errors."""
     for directory in parent.glob(f"{PREFIX}*"):
         # A directory without a lock file does not belong to a broker.
         with contextlib.suppress(OSError):

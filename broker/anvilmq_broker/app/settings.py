@@ -603,9 +603,7 @@ def runtime_dirs() -> list[Path]:
 
 
 def _with_optional(environ: Mapping[str, str]) -> dict[str, str]:
-    """Use each OPTIONAL_ANVILMQ_* variable of a known setting, unless the setting's own variable is
-    set.
-    """
+    """Use each OPTIONAL_ANVILMQ_* variable of a known setting, unless its own variable is set."""
     merged = dict(environ)
     for setting in TABLE:
         optional = environ.get(OPTIONAL_PREFIX + setting.variable)

@@ -42,26 +42,20 @@ RESTART_DELAYS_S: Final = (0.0, 0.2, 1.0, 5.0)
 MAX_CRASHES: Final = 5
 CRASH_WINDOW_S: Final = 60.0
 ENGINE_STOP_S: Final = 5.0
-"""The part of the grace period that is reserved for stopping the engine after the gateways have
-drained.
-"""
+"""The part of the grace period reserved for stopping the engine after the gateways drain."""
 PREPARE_RESTART_S: Final = 2.0
 """How long the engine has to store the restart grace periods. The broker then stops without them.
 """
 STOPPING_WORKERS_S: Final = 2.0
-"""How long the sessions stay open for workers that are stopped together with the broker to say so.
-"""
+"""How long sessions stay open for workers that are stopped together with the broker to say so."""
 LOGIN_RETRY_S: Final = 20.0
 """How long PostgreSQL may reject the password before the broker exits. Only a restart reads a new
 one.
 """
 _BLOCKED_LEADER_TIMEOUTS: Final = 5
-"""An engine on PostgreSQL is restarted if it ignores a heartbeat for this many failover timeouts.
-"""
+"""An engine on PostgreSQL restarts if it ignores a heartbeat for this many failover timeouts."""
 _STANDBY_TIMEOUT_S: Final = 60.0
-"""A standby that is silent for this long is restarted. It may need to try several database hosts in
-turn.
-"""
+"""A standby that is silent this long is restarted. It may have to try several database hosts."""
 _HEARTBEAT_INTERVAL_S: Final = 0.6
 
 
@@ -239,9 +233,7 @@ class Supervisor:
         return EXIT_STARTUP_ERROR
 
     def _time_rejected_logins(self, fatal: Fatal | None) -> float:
-        """Record the engine's startup error, and return for how long its logins have been
-        rejected.
-        """
+        """Record the engine's startup error, and return how long its logins have been rejected."""
         is_rejected = fatal is not None and fatal.reason == "database_auth_failed"
         previous = self._failed_to_start.get("engine")
         if not is_rejected or previous is None or self._login_rejected_at_s is None:
@@ -269,9 +261,7 @@ class Supervisor:
             )
 
     async def _send_heartbeats(self) -> None:
-        """Ping the children periodically, because a frozen process cannot report its own
-        failure.
-        """
+        """Ping the children regularly, because a frozen process cannot report its own failure."""
         leader_timeout_s = _BLOCKED_LEADER_TIMEOUTS * self._settings.failover_timeout / 1000
         while True:
             for child in self._children.values():
@@ -303,9 +293,7 @@ class Supervisor:
             self._finished.set()
 
     async def _shut_down(self) -> None:
-        """Drain the gateways, then stop the engine. Kill any process that exceeds the grace
-        period.
-        """
+        """Drain the gateways, then stop the engine. Kill any that exceeds the grace period."""
         self._log.info("broker_stopping", exit_code=self._exit_code)
         grace_s = self._settings.grace / 1000
         engine_s = min(ENGINE_STOP_S, grace_s / 2)
@@ -321,9 +309,7 @@ class Supervisor:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _prepare_restart(self, gateways: list[Child], max_step_s: float) -> None:
-        """Have the engine store the workers' grace periods, and only then pass them to the
-        gateways.
-        """
+        """Have the engine store the workers' grace periods, before passing them to the gateways."""
         engine = self._children.get("engine")
         if not self._settings.restart_grace or engine is None or not engine.ready:
             return

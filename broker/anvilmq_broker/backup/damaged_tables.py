@@ -23,9 +23,7 @@ _MESSAGEPACK_COLUMNS: Final = frozenset({
     "backoff", "body", "bookkeeping", "decision", "defaults", "definition", "details", "headers", "info", "labels",
     "owner", "recent_starts", "spec", "step",
 })  # fmt: skip
-"""The BLOB columns that hold MessagePack. A TEXT column can have the same name, as `flows.defaults`
-does.
-"""
+"""The BLOB columns with MessagePack. A TEXT column can share a name, as `flows.defaults` does."""
 
 
 def copy(db: StdlibConnection, table: Table) -> list[range] | None:
@@ -136,9 +134,7 @@ def _was_empty(db: Connection, table: str, hole: range) -> bool:
 
 
 def _delete_garbled(db: StdlibConnection, table: Table, *, is_damaged: bool) -> bool:
-    """Delete the copied rows whose text or MessagePack is invalid, and return whether there were
-    any.
-    """
+    """Delete copied rows with invalid text or MessagePack, and return whether there were any."""
     texts = [name for name, kind in zip(table.columns, table.types, strict=True) if kind == "TEXT"]
     text = " || ".join(["''", *(f"coalesce({name}, '')" for name in texts)])
     packed_columns = _MESSAGEPACK_COLUMNS.intersection(table.columns).difference(texts)

@@ -10,9 +10,7 @@ from anvilmq_broker.domain.errors import BrokerError, StartupError, StorageFull,
 
 
 class BackupError(BrokerError):
-    """A backup, restore, verification or compaction failed. The message is written for the
-    administrator.
-    """
+    """A backup, restore, verification or compaction failed. The message is for administrators."""
 
 
 class NoSpace(BackupError):

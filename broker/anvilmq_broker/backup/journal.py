@@ -30,9 +30,7 @@ def changing(data_dir: Path, name: str) -> Iterator[None]:
 
 
 def delete_orphans(data_dir: Path, location: Location) -> None:
-    """Delete the marked backups that have no manifest. If a deletion fails, the next call tries
-    again.
-    """
+    """Delete the marked backups that have no manifest. The next call retries a failed deletion."""
     for marker in data_dir.glob(f"anvilmq-*{_SUFFIX}"):
         with suppress(OSError):
             if marker.stem not in location.backup_names():

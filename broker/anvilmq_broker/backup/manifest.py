@@ -70,9 +70,7 @@ def competing_backup(newest_first: list[Listed], store_id: str, started_ms: int)
 
 
 def time_in_name(name: str) -> int:
-    """Return the Unix time in milliseconds that a backup's name contains, or 0 if it is not a valid
-    date.
-    """
+    """Return the Unix time in milliseconds in a backup's name, or 0 if it is not a valid date."""
     try:
         return round(datetime.fromisoformat(name.split("-")[1]).timestamp() * 1000)
     except ValueError:

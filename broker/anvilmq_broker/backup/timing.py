@@ -1,6 +1,4 @@
-"""Tracks when the last backup was made and when the next one is due, while the wall clock may
-jump.
-"""
+"""Tracks when the last backup was made and when the next is due, even if the wall clock jumps."""
 
 from __future__ import annotations
 
@@ -10,8 +8,7 @@ from anvilmq_broker.clock import MAX_STANDSTILL_MS, Clock
 from anvilmq_broker.domain.schedules import schedule
 
 RETRY_MS: Final = 300_000
-"""Delay after a scheduled backup fails, or after an automatic compaction fails or is interrupted.
-"""
+"""Delay after a scheduled backup fails, or an automatic compaction fails or is interrupted."""
 UNKNOWN_TIME_MS: Final = 1_000
 """Stands for the time of a backup whose age is unknown, so that it counts as overdue. 0 would mean
 no backup.
@@ -40,9 +37,7 @@ class Timing:
         self._last_monotonic_ms = self._clock.monotonic_ms() - (now_ms - self._last_ms)
 
     def last_ms(self) -> int:
-        """Return when the last backup started according to the current wall clock, or 0 if there is
-        none.
-        """
+        """Return when the last backup started by the current wall clock, or 0 if there is none."""
         latest_ms = round(
             self._clock.wall_ms() - (self._clock.monotonic_ms() - self._last_monotonic_ms)
         )

@@ -28,9 +28,7 @@ class Verified(msgspec.Struct, frozen=True, rename="camel"):
 
 
 def verify(source: str, on_progress: OnProgress = ignore) -> Verified:
-    """Check a backup or a data directory without changing its data. Raise BackupError if it is
-    unusable.
-    """
+    """Check a backup or data directory without changing its data. Raise BackupError if unusable."""
     with reporting(f"verify {source}"):
         if Path(source, volume.DATABASE).exists():
             with closing(lock(Path(source))):

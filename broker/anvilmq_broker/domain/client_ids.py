@@ -20,9 +20,7 @@ _SEPARATOR: Final = "\x1f"
 
 
 def identity_tag(identity: str) -> str:
-    """Return the suffix that scopes an ID to an identity. Tags are stored, so the format must not
-    change.
-    """
+    """Return the suffix that scopes an ID to an identity. It is stored, so keep its format."""
     return _SEPARATOR + hashlib.sha256(identity.encode(errors="surrogatepass")).hexdigest()[:16]
 
 

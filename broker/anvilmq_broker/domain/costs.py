@@ -35,8 +35,7 @@ _OPEN_ENDED: Final = frozenset(
         UpsertTemplate,
     }
 )
-"""Commands whose cost depends on stored data, so that a small request can affect a thousand jobs.
-"""
+"""Commands whose cost depends on stored data, so that a small request can affect 1,000 jobs."""
 
 
 def is_expensive(command: object) -> bool:
@@ -58,9 +57,7 @@ def is_large_add(command: object) -> bool:
 
 
 def needs_deferral(command: AddFlows) -> bool:
-    """Return whether the flows are too large to insert in one transaction. A single flow is never
-    split.
-    """
+    """Return whether the flows are too large for one transaction. A single flow is never split."""
     return len(command.flows) > 1 and node_count(command) > MAX_NODES_PER_TRANSACTION
 
 

@@ -92,9 +92,7 @@ class StartupError(BrokerError):
 
 
 def is_containable(error: Exception) -> bool:
-    """Return whether the broker can roll back the work that raised an exception, and keep
-    serving.
-    """
+    """Return whether the broker can roll back the work that raised an error, and keep serving."""
     return isinstance(error, Constraint) or not isinstance(error, BrokerError | MemoryError)
 
 

@@ -17,9 +17,7 @@ per event.
 """
 
 Links = tuple[str, int, str, JobRef | None]
-"""The scheduler that created a job, its scheduled fire time, its group ID and the root job of its
-flow.
-"""
+"""The scheduler that created a job, its fire time, its group ID and the root job of its flow."""
 
 
 class Kind(IntEnum):
@@ -83,9 +81,7 @@ class Run(msgspec.Struct, array_like=True):
 
 
 class Log:
-    """Collects the events of one transaction in order, merging similar consecutive events into one
-    `Run`.
-    """
+    """Collects a transaction's events in order, merging similar consecutive ones into one `Run`."""
 
     __slots__ = ("_last", "count", "runs")
 
@@ -183,9 +179,7 @@ class Log:
         name: str = "",
         job: tuple[int, int] = (0, 0),
     ) -> None:
-        """Append a scheduler event. `job` is the number and creation time of the job that it
-        created.
-        """
+        """Append a scheduler event. `job` is the number and creation time of the created job."""
         self.add_single(
             Run(kind, queue, name, 0, 0, [*job, 0], scheduler=scheduler, tick_ms=tick_ms)
         )

@@ -1,6 +1,4 @@
-"""Constructors for the rejections that the store returns, so that each error is worded in one
-place.
-"""
+"""Constructors for the store's rejections, so that each error is worded in one place."""
 
 from __future__ import annotations
 
@@ -92,9 +90,7 @@ def job_state(job: Job, wanted: str) -> Rejection:
 
 
 def needed_by_workflow(job: Job) -> Rejection:
-    """Reject the bulk removal of a finished job whose caller or graph may still read its
-    outcome.
-    """
+    """Reject bulk removal of a finished job whose caller or graph may still read its outcome."""
     text = "belongs to a workflow that has not completed; remove it with `anvilmq job rm --force`"
     return _wrong_state("JOB_STATE", job, text, "job_id")
 
@@ -158,9 +154,7 @@ def limit_does_not_fit(template: str, problem: str) -> Rejection:
 
 
 def slot_unavailable(job: Job) -> Rejection:
-    """Reject a retry that would start a job of a handler while the graph around it waits for a
-    slot.
-    """
+    """Reject a retry that would start a handler's job while its graph waits for a slot."""
     problem = (
         "was added or called by a step, and would run before its graph has a concurrency slot; retry one step when a "
         "slot is free, or start the step from the beginning with `anvilmq job retry STEP_ID --restart`"
@@ -458,9 +452,7 @@ def template_in_use(name: str, scheduler: str) -> Rejection:
 
 
 def revision_mismatch(revision: str) -> Rejection:
-    """Reject a run that expects a different version of the template. `revision` is the stored spec
-    hash.
-    """
+    """Reject a run that expects another template version. `revision` is the stored spec hash."""
     message = (
         f"the stored template has a different spec hash, {revision!r}; fetch it again and retry"
     )

@@ -1,6 +1,4 @@
-"""Job states, their allowed transitions (rule 1.1), and related enums. The values match the gRPC
-API.
-"""
+"""Job states, their transitions (rule 1.1), and related enums. The values match the gRPC API."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""A heap of keyed deadlines, used for attempt timeouts, job expiry, delayed releases and long
-polls.
-"""
+"""A heap of keyed deadlines, for attempt timeouts, job expiry, delayed releases and long polls."""
 
 from __future__ import annotations
 
@@ -55,9 +53,7 @@ class Timers(Generic[K]):
         return None
 
     def pop_due(self, now_ms: float, limit: int) -> list[K]:
-        """Remove and return up to `limit` due keys, ordered by deadline and then by when they were
-        set.
-        """
+        """Remove and return up to `limit` due keys, by deadline and then by when they were set."""
         due: list[K] = []
         while len(due) < limit and (at_ms := self.next_ms()) is not None and at_ms <= now_ms:
             key = heapq.heappop(self._heap)[2]

@@ -66,9 +66,7 @@ again.
 
 
 def reject_adds(iteration: Iteration, items: list[Item]) -> list[Item]:
-    """Reject client commands that need disk space, skip scheduled runs, and return the remaining
-    items.
-    """
+    """Reject client commands that need disk space, skip scheduled runs, and return the rest."""
     return _reject(iteration, items, _needs_space, _LOW_SPACE)
 
 
@@ -79,9 +77,7 @@ def _needs_space(command: Command) -> bool:
 
 
 def reject_writes(iteration: Iteration, items: list[Item]) -> list[Item]:
-    """Reject commands because nothing can be written, and return those that must be postponed
-    instead.
-    """
+    """Reject commands because nothing can be written, and return those to postpone instead."""
     return _reject(
         iteration, items, lambda command: not isinstance(command, _MUST_NOT_BE_LOST), DISK_FULL
     )

@@ -19,8 +19,7 @@ KEEP_MS: Final = 60_000
 MAX_BYTES: Final = 8 << 20
 _PAGE_BYTES: Final = 1 << 20
 _ITEM_BYTES: Final = 256
-"""The overhead that is counted for each message and name, which also limits the length of the log.
-"""
+"""The overhead counted for each message and name, which also limits the length of the log."""
 
 Responses = list[tuple[Peer, int, BroadcastPage]]
 

@@ -22,12 +22,9 @@ from anvilmq_broker.store import protocol
 
 MAX_CREDIT: Final = 1_000
 CLAIM_SLOTS: Final = 256
-"""Maximum number of slots assigned in one pass. This matches the store's largest claim statement.
-"""
+"""Maximum number of slots assigned in one pass. It matches the store's largest claim statement."""
 MAX_CONSECUTIVE: Final = CLAIM_SLOTS // 2
-"""Maximum number of consecutive slots of one pool, so that a pass offers the store more than one
-worker.
-"""
+"""Maximum number of consecutive slots of one pool, so that a pass offers several workers."""
 MAX_STARTED: Final = 1_000
 MAX_STARTED_BYTES: Final = 8 << 20
 
@@ -95,9 +92,7 @@ class Dispatcher:
         self.suspended: set[WaitReason] = set()
         """While this has a reason, no jobs are assigned, and workers keep their credit."""
         self.taken: dict[int, int] = {}
-        """The number of slots reserved in this batch that have not started a job yet, by slot
-        handle.
-        """
+        """The number of slots reserved in this batch that have no job yet, by slot handle."""
 
     def open(self, pool: Pool, handlers: Sequence[HandlerLimits] = ()) -> None:
         """Register a pool. It starts with no credit."""
@@ -218,9 +213,7 @@ class Dispatcher:
             self.add_credit(pool, count)
 
     def has_work(self, now_ms: int) -> bool:
-        """Return whether any queue may have both ready jobs and credit. This does not query the
-        store.
-        """
+        """Return whether any queue may have both ready jobs and credit, without a store query."""
         self._now_ms = now_ms
         if self._congested:
             self._recover()

@@ -57,9 +57,7 @@ class GatewayProbes:
         self._caught_up_ms = max(self._caught_up_ms, now_ms + min(waited_ms, REPORT_MS))
 
     def next_ms(self, due_ms: float | None) -> float | None:
-        """Return when to call `confirmed_ms`, given the time at which the next lease or timeout is
-        due.
-        """
+        """Return when to call `confirmed_ms`, given when the next lease or timeout is due."""
         return due_ms if self._round_began_ms is None else self._round_ends_ms()
 
     def _round_ends_ms(self) -> float:

@@ -129,9 +129,7 @@ class InprocEngine:
         self._store.stop()
 
     async def prepare_restart(self, period_ms: int) -> dict[str, int]:
-        """Store the restart grace periods, and return them by worker ID. Return none if storing
-        fails.
-        """
+        """Store the restart grace periods, and return them by worker ID, or none if that fails."""
         periods_ms: dict[str, int] = {}
         self._engine.memory.planned_restart.prepare(period_ms, periods_ms.update)
         self._wake()
@@ -139,9 +137,7 @@ class InprocEngine:
         return periods_ms
 
     async def advance(self, by_ms: int) -> None:
-        """Move a manual clock forward, pausing at each timer to let other tasks on the event loop
-        run.
-        """
+        """Move a manual clock forward, pausing at each timer to let the loop's other tasks run."""
         clock = self._clock
         assert self._held, "advance() requires a manual clock"
         until = clock.monotonic_ms() + by_ms

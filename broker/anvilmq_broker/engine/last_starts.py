@@ -96,9 +96,7 @@ class LastStarts:
         ]
 
     def advance(self, batch: protocol.Batch, effects: list[protocol.Effect]) -> None:
-        """Start the suspects whose workers are ready, and end the other reservations that are
-        due.
-        """
+        """Start the suspects whose workers are ready, and end other reservations that are due."""
         for session in self._due():
             reservation = self._reserved[session]
             if (

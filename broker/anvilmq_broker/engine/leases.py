@@ -71,9 +71,7 @@ class Lease(msgspec.Struct, eq=False, gc=False):
     deferred_timeout_ms: int = 0
 
     def adopt(self, options: LeaseOptions) -> None:
-        """Apply the worker's options (rule 1.19). The store decides whether the stall limit
-        applies.
-        """
+        """Apply the worker's options (rule 1.19). The store decides if the stall limit applies."""
         self.max_stalled = options.max_stalled
         if options.lease_ms is not None and self.lease_ms == policies.DEFAULT.lease_ms:
             if not self.restart_grace_ms:
@@ -177,9 +175,7 @@ class Leases:
         self._timeouts.set(token, at_ms)
 
     def await_stop(self, lease: Lease, until_ms: float) -> None:
-        """Keep the lease of a timed-out attempt until `until_ms`, so that its handler has time to
-        stop.
-        """
+        """Keep the lease of a timed-out attempt until `until_ms`, so that its handler can stop."""
         lease.is_stopping = True
         lease.expires_ms = until_ms
         self.set_timeout(lease.token, until_ms)
@@ -245,9 +241,7 @@ class Leases:
         return lease
 
     def end_restart_graces(self, refs: Iterable[LeaseRef], now_ms: float) -> list[str]:
-        """Give these leases their ordinary duration again. Return the tokens of those that had a
-        period.
-        """
+        """Restore these leases' ordinary duration. Return the tokens of those that had a period."""
         tokens = []
         for ref in refs:
             lease = self._by_token.get(ref.token)
@@ -292,9 +286,7 @@ class Leases:
                         del by_worker[lease.worker_id]
 
     def postpone(self, by_ms: float) -> None:
-        """Extend every lease and timeout to make up for an outage that has just ended (rule
-        1.5).
-        """
+        """Extend every lease and timeout to make up for an outage that just ended (rule 1.5)."""
         # Clients wait for up to half the length of an outage before they try again.
         reconnected_ms = self._clock.monotonic_ms() + min(by_ms / 2, MAX_RECONNECT_MS)
         for lease in self._by_token.values():
@@ -319,9 +311,7 @@ class Leases:
             self._suspended_at_ms = since_ms
 
     def freeze(self) -> None:
-        """Suspend expiry for the rest of this engine's life, because its workers are about to
-        leave.
-        """
+        """Suspend expiry for the rest of this engine's life, as its workers are about to leave."""
         self._is_frozen = True
         self.suspend(self._clock.monotonic_ms())
 
@@ -344,9 +334,7 @@ class Leases:
         return min(self._next_bucket * BUCKET_MS, math.inf if timeout_ms is None else timeout_ms)
 
     def pop_expired(self, now_ms: float, limit: int) -> list[Lease]:
-        """Return up to `limit` expired leases. Each is returned only once, and the caller must end
-        it.
-        """
+        """Return up to `limit` expired leases. Each is returned once, and the caller ends it."""
         expired: list[Lease] = []
         if self._suspended_at_ms is not None:
             return expired

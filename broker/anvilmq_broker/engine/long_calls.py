@@ -215,9 +215,7 @@ class LongCalls:
 
 
 def _sequences(command: AddJobs) -> set[tuple[str, ...]]:
-    """Return the sequences in which an add must keep its place, because a stream can pipeline its
-    adds.
-    """
+    """Return the sequences in which an add must keep its place, because streams pipeline adds."""
     groups = {("group", job.queue, job.group_id) for job in command.jobs if job.group_id}
     if command.producer_id:
         return {("producer", command.producer_id), *groups}

@@ -53,13 +53,9 @@ from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store import protocol
 
 MAX_ITEMS: Final = 1_000
-"""Maximum number of jobs and settlements per batch. The last command may take the batch over this
-limit.
-"""
+"""Maximum number of jobs and settlements per batch. The last command may exceed this limit."""
 MAX_APPLY_MS: Final = 20
-"""Time budget for each phase of an iteration: applying commands, dispatching jobs and running
-queries.
-"""
+"""Time budget for each phase of an iteration: commands, dispatching jobs and queries."""
 MAX_JOBS_PER_READ: Final = 8
 """Maximum number of GetJob and WaitJob queries that share statements. Each response can take a few
 megabytes.
@@ -69,9 +65,7 @@ MAX_WAIT_MS: Final = 10_000
 IDLE_MS: Final = 1_000
 """How long the engine must be idle before the store runs its heavier maintenance."""
 PAUSE_THRESHOLD_MS: Final = 1_000
-"""If an iteration is delayed by more than this, every lease and attempt timeout is extended by the
-delay.
-"""
+"""A longer delay of an iteration extends every lease and attempt timeout by that delay."""
 PAUSE_CHECK_MS: Final = 500
 """The longest wait while jobs are active. A pause that ends during a wait cannot be measured."""
 
@@ -284,9 +278,7 @@ class Engine:
         return max(self.memory.dispatcher.suspended, default=None)
 
     def _write(self, iteration: Iteration) -> None:
-        """Write a batch. If the volume is full, retry without the adds, and then wait for free
-        space.
-        """
+        """Write a batch. If the volume is full, retry without the adds, then wait for space."""
         is_written = self._try_transact(iteration, self._chunks(iteration))
         if not is_written:
             self._telemetry.storage_full()
@@ -342,9 +334,7 @@ class Engine:
         return True
 
     def _postpone_commands(self, iteration: Iteration) -> None:
-        """Keep serving queries and lease renewals while commands that write to the database
-        wait.
-        """
+        """Keep serving queries and lease renewals while commands that write data wait."""
         self._postponed = self._postponed or admission.Postponed(iteration.started_ms)
         iteration.bytes = self._postponed.bytes
         self._postponed.add(iteration, self._admit(iteration, self._inbox.take(iteration)))

@@ -17,9 +17,7 @@ FAILURES: Final = ("failed", "timed_out", "stalled")
 
 
 class NameMetrics:
-    """Counts and times attempts by queue and job name. Each `queue` argument is the label of a
-    queue.
-    """
+    """Counts and times attempts by queue and job name. Each `queue` argument is a queue's label."""
 
     def __init__(self) -> None:
         self._names: defaultdict[str, set[str]] = defaultdict(set)

@@ -33,9 +33,7 @@ to delete.
 
 
 class Pruner:
-    """Decides when to prune and how many rows to delete. The loop executes the resulting
-    command.
-    """
+    """Decides when to prune and how many rows to delete. The loop runs the resulting command."""
 
     def __init__(self, clock: Clock, prune_at_ms: Callable[[], int | None]) -> None:
         self._clock = clock

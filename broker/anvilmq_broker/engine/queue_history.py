@@ -19,9 +19,7 @@ import msgspec
 from anvilmq_broker.domain.messages.queues import GetQueueMetrics, QueueMetricPoint
 
 BOUNDS_S: Final = tuple(0.001 * 1.4**step for step in range(72))
-"""Bucket bounds from 1 ms to 275 days. The middle of a bucket is within 20% of every duration in
-it.
-"""
+"""Bucket bounds from 1 ms to 275 days. A bucket's middle is within 20% of every duration in it."""
 _MINUTE_MS: Final = 60_000
 _DEFAULT_RANGE_MS: Final = 60 * _MINUTE_MS
 _KEPT_MINUTES: Final = 24 * 60
@@ -39,9 +37,7 @@ _decode_minute = msgspec.msgpack.Decoder(tuple[int, Activity]).decode
 
 
 class QueueHistory:
-    """Records per-minute changes in `read_totals`, which returns the cumulative activity of each
-    queue.
-    """
+    """Records per-minute changes in `read_totals`, which gives each queue's total activity."""
 
     def __init__(self, read_totals: Callable[[], dict[str, Activity]]) -> None:
         self._read_totals = read_totals

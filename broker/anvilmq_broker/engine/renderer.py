@@ -13,9 +13,7 @@ T = TypeVar("T")
 
 
 class Renderer:
-    """Implements `protocol.Offload`. It holds one task or result at a time, which bounds its
-    memory.
-    """
+    """Implements `protocol.Offload`. It holds one task or result at a time, to bound its memory."""
 
     def __init__(self, executor: Executor) -> None:
         self._executor = executor

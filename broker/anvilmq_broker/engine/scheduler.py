@@ -20,9 +20,7 @@ MIN_FIRED: Final = 50
 MAX_FIRED: Final = 200
 """Maximum number of schedulers to fire in one batch. The actual limit adapts to the time budget."""
 _FIRING_MS: Final = 10.0
-"""Time budget per batch. It keeps other requests responsive when thousands of schedulers are due at
-once.
-"""
+"""Time budget per batch. It keeps other requests fast when thousands of schedulers are due."""
 PAUSE_MS: Final = 30_000
 """A gap between iterations longer than this counts as downtime. The loop normally wakes at least
 every 10 seconds.
@@ -96,9 +94,7 @@ class Scheduler:
         return min((moment for moment in moments if moment is not None), default=None)
 
     def stepped_back(self, now_ms: int) -> None:
-        """Start recomputing every scheduler's next run after a large backward clock step (rule
-        6.4).
-        """
+        """Start recomputing every scheduler's next run after a large clock step back (rule 6.4)."""
         self.serving_since_ms = self._last_ms = now_ms
         self._reanchor_after = ""
 
@@ -147,9 +143,7 @@ class Scheduler:
         self._reanchor_after = outcome.next or None
 
     def committed(self) -> None:
-        """Forget the schedulers that just fired. The commit's effects have already reset their
-        timers.
-        """
+        """Forget the schedulers that just fired. The commit's effects have reset their timers."""
         self._firing = []
 
     def undo(self, now_ms: int) -> None:

@@ -21,9 +21,7 @@ MAX_WAITING_RUNS: Final = 10_000
 
 
 class SchedulerLabels:
-    """Chooses the schedulers that have series, so that old ones cannot silence the alerts of new
-    ones.
-    """
+    """Chooses the schedulers that have series, so that old ones cannot silence new ones' alerts."""
 
     def __init__(self) -> None:
         self._labelled: list[str] = []
@@ -53,9 +51,7 @@ class SchedulerLabels:
 
 
 def snapshot(store: Store, labels: SchedulerLabels, now_ms: int = 0) -> Snapshot:
-    """Return gauges for a bounded number of schedulers, blocked jobs, approvals and waiting
-    runs.
-    """
+    """Return a bounded set of gauges for schedulers, blocked jobs, approvals and waiting runs."""
     successes = Gauge(
         "anvilmq_scheduler_last_success_timestamp_seconds",
         "Unix time at which a run last completed, or 0 if none has. Reported for up to 500 schedulers.",

@@ -47,9 +47,7 @@ class TemplateMetrics:
             self._ran_since_scrape.add(effect.template)
 
     def reassign_labels(self, store: protocol.Store, monotonic_ms: float) -> None:
-        """Give labels to the templates that have none, at the expense of deleted and unused
-        ones.
-        """
+        """Give labels to templates that have none, at the expense of deleted and unused ones."""
         self._in_use_until_ms = {
             name: until_ms
             for name, until_ms in self._in_use_until_ms.items()

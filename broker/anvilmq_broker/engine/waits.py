@@ -1,6 +1,4 @@
-"""Long-polling calls: ClaimJobs waits for a job to become ready, and WaitJob waits for one to
-finish.
-"""
+"""Long-polling calls: ClaimJobs waits for a job to become ready, and WaitJob for one to finish."""
 
 from __future__ import annotations
 

@@ -19,9 +19,7 @@ from anvilmq_broker.ipc import link
 from anvilmq_broker.store.protocol import Setback
 
 MAX_HELD: Final = 1_000
-"""Number of failures per queue that are kept while no worker can receive them. Older ones are
-dropped.
-"""
+"""Number of failures per queue kept while no worker can receive them. Older ones are dropped."""
 MAX_SENT: Final = 100
 MAX_SENT_BYTES: Final = 4 << 20
 """Limits on the jobs that one loop iteration reads and sends."""
@@ -56,9 +54,7 @@ class WorkerLimits:
 
 
 class SetbackNotices:
-    """Sends each failure or stall that the broker decides to one of the queue's workers (rule
-    1.20).
-    """
+    """Sends each failure or stall that the broker decides to a worker of the queue (rule 1.20)."""
 
     def __init__(self) -> None:
         self._listeners: dict[str, dict[Pool, int]] = {}

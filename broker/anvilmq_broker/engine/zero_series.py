@@ -53,9 +53,7 @@ _LABEL_VALUES: Final[dict[str, list[Labels]]] = {
 
 
 def with_zero_series(snapshot: Snapshot) -> Snapshot:
-    """Add the missing series for the broker as a whole, and for every queue that appears in any
-    metric.
-    """
+    """Add the missing series for the broker as a whole, and for every queue in any metric."""
     queues = sorted(
         {
             sample.labels[0]

@@ -146,9 +146,7 @@ def _outcome(result: Message | BaseException) -> str:
 
 
 def user_of(metadata: Mapping[str, str]) -> str:
-    """Return the user name that the client claims to act for, or an empty string. It is not
-    verified.
-    """
+    """Return the user name that the client claims to act for, or "". It is not verified."""
     return metadata.get("anvilmq-user", "")[:_MAX_TEXT]
 
 
@@ -216,9 +214,7 @@ def _response_fields(response: Message) -> dict[str, Any]:
 
 
 def _describe(message: Message | None) -> dict[str, Any]:
-    """Return the fields that identify a target or set an option, and only the names of the
-    others.
-    """
+    """Return the fields that identify a target or set an option, and only the others' names."""
     described: dict[str, Any] = {}
     for field, value in message.ListFields() if message is not None else ():
         if isinstance(value, Message):

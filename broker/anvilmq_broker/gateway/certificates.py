@@ -41,9 +41,7 @@ class Certificates:
         self.expiries: dict[str, Expiry] = {}
 
     def update(self, files: Mapping[str, Contents]) -> None:
-        """Read the files if they have changed, and log each certificate whose renewal is
-        overdue.
-        """
+        """Read the files if they changed, and log each certificate whose renewal is overdue."""
         if files != self._files:
             self._files = files
             self.expiries = _read(files)

@@ -66,9 +66,7 @@ class LoopTimers:
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """The broker version, namespace, replica name and number of gateways that GetServerInfo
-    reports.
-    """
+    """The broker version, namespace, replica name and gateway count that GetServerInfo reports."""
 
     version: str
     namespace: str = ""
@@ -137,9 +135,7 @@ class Context:
 
     @property
     def pages(self) -> Pages:
-        """The page token codec. Raises Rejected until the engine has connected for the first
-        time.
-        """
+        """The page token codec. Raises Rejected until the engine has first connected."""
         if self._pages is None:
             raise not_ready()
         return self._pages
@@ -224,9 +220,7 @@ class Context:
             poll.cancel()
 
     async def query(self, query: Query, result_type: type[T]) -> T:
-        """Run a query in the engine and return its result. Raises Rejected in the same cases as
-        `submit`.
-        """
+        """Run a query in the engine and return its result. Raises Rejected as `submit` does."""
         try:
             result = await self.broker.query(query)
         except EngineLost:
@@ -283,9 +277,7 @@ class Call:
 
     @property
     def allowed(self) -> list[str] | None:
-        """The queue patterns that authorize this call, or None if it is authorized for every
-        queue.
-        """
+        """The queue patterns that authorize this call, or None if it may use every queue."""
         return self.caller.patterns(self.scopes)
 
     def reauthorize(self, queues: Iterable[str] = ()) -> None:
@@ -306,9 +298,7 @@ class Call:
             raise QueuesChanged(scope_missing(self.caller.name, self.scopes, "").rejection)
 
     def wait_ms(self, requested_ms: int, now_ms: float) -> int:
-        """Shorten the requested wait so that the response can be sent before the call's
-        deadline.
-        """
+        """Shorten the requested wait so that the response is sent before the call's deadline."""
         if self.deadline_ms is None:
             return requested_ms
         return max(0, min(requested_ms, int(self.deadline_ms - now_ms) - RESPONSE_MARGIN_MS))

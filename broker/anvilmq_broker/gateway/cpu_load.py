@@ -1,6 +1,4 @@
-"""Measures how much of one core a gateway uses, which shows whether the broker needs more
-gateways.
-"""
+"""Measures how much of one core a gateway uses, which shows whether more gateways are needed."""
 
 from __future__ import annotations
 

@@ -12,9 +12,7 @@ from anvilmq_broker.domain.errors import OVERLOADED, Rejection
 
 
 class Rejected(Exception):
-    """A request or batch item was rejected. Wraps the same Rejection type that the engine
-    returns.
-    """
+    """A request or batch item was rejected. Wraps the same Rejection type as the engine returns."""
 
     def __init__(self, rejection: Rejection) -> None:
         super().__init__(rejection.message)

@@ -56,9 +56,7 @@ class GrpcWire:
         self.on_response: Callable[[], None] | None = None
 
     def admit(self, *, long_lived: bool) -> None:
-        """Count the call until its task, which also sends the final response, finishes. Raises
-        Rejected.
-        """
+        """Count the call until its task ends, after the final response. Raises Rejected."""
         if not self._intake.usage.open_call(self.source, long_lived=long_lived):
             raise self._lane.rejection()
         task = asyncio.current_task()

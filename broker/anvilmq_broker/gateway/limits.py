@@ -71,9 +71,7 @@ MAX_INTEGER: Final = (1 << 53) - 1
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """The configurable limits. `max_payload_bytes` applies to each job and ranges from 1 KiB to 15
-    MiB.
-    """
+    """The configurable limits. `max_payload_bytes` is per job, and ranges from 1 KiB to 15 MiB."""
 
     max_payload_bytes: int = MIB
     max_flow_depth: int = 10
@@ -82,9 +80,7 @@ class Limits(msgspec.Struct, frozen=True):
 
     @property
     def max_result_bytes(self) -> int:
-        """The payload limit, as long as one response can hold both a job's payload and its
-        result.
-        """
+        """The payload limit, as long as one response can hold both a job's payload and result."""
         return max(MAX_RESULT_BYTES, min(self.max_payload_bytes, 16 * MIB - self.max_payload_bytes))
 
     @property

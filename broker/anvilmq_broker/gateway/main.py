@@ -1,6 +1,4 @@
-"""The gateway process. It serves gRPC, stays connected to the engine, and reports to the
-supervisor.
-"""
+"""The gateway process. It serves gRPC, connects to the engine, and reports to the supervisor."""
 
 from __future__ import annotations
 

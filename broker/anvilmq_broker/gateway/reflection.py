@@ -1,6 +1,4 @@
-"""gRPC server reflection, which lets tools such as grpcurl call the broker without the .proto
-files.
-"""
+"""gRPC server reflection, which lets tools such as grpcurl call the broker without .proto files."""
 
 from __future__ import annotations
 

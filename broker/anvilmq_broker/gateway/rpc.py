@@ -311,9 +311,7 @@ class Gateway:
                 stream.handler.reauthorize()
 
     async def drain(self, within_ms: int) -> None:
-        """Reject new calls, ask workers to reconnect, and give open streams `within_ms` to
-        finish.
-        """
+        """Reject new calls, ask workers to reconnect, and give streams `within_ms` to finish."""
         self._draining = True
         self._audit.flush()
         self.context.cancel_long_polls()

@@ -61,9 +61,7 @@ class Failure(Exception):
 
 
 def to_status(rejection: Rejection, *, index: int | None = None) -> status_pb2.Status:
-    """Build the status for a rejected call. `index` identifies the batch item that caused the
-    rejection.
-    """
+    """Build the status for a rejected call. `index` identifies the batch item at fault."""
     rejection = _bounded(rejection)
     code = CODES[rejection.reason]
     status = status_pb2.Status(code=code, message=rejection.message)
@@ -99,9 +97,7 @@ def reason_of(failure: Failure) -> str:
 
 
 def internal() -> Failure:
-    """Build the failure for an unexpected exception. Its details are logged but not sent to the
-    client.
-    """
+    """Build the failure for an unexpected exception. Its details are only logged, not sent."""
     return Failure(
         status_pb2.Status(code=INTERNAL, message="internal error; see the broker log for details")
     )
@@ -122,9 +118,7 @@ def item_error(rejection: Rejection, index: int) -> types_pb2.ItemError:
 
 
 def retry_after_ms(rejection: Rejection) -> int:
-    """Return how long the client should wait before retrying, or 0 if the error is not
-    retryable.
-    """
+    """Return how long the client should wait before retrying, or 0 if it should not retry."""
     if CODES[rejection.reason] not in _RETRYABLE:
         return 0
     return rejection.retry_after_ms or DEFAULT_RETRY_MS

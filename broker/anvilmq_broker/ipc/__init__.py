@@ -1,3 +1,1 @@
-"""Communication between the gateways and the engine: the message format, the client and the
-server.
-"""
+"""Communication between the gateways and the engine: the message format, client and server."""

@@ -330,9 +330,7 @@ class SocketBroker(FramedBroker, asyncio.Protocol):
 
     @classmethod
     async def connect(cls, path: str | Path) -> SocketBroker:
-        """Connect and complete the handshake. Raises OSError, EngineLost or BuildMismatch on
-        failure.
-        """
+        """Connect and complete the handshake. Raises OSError, EngineLost or BuildMismatch."""
         loop = asyncio.get_running_loop()
         _, broker = await loop.create_unix_connection(lambda: cls(loop), os.fspath(path))
         await broker.handshake()

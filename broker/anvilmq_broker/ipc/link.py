@@ -26,9 +26,7 @@ from anvilmq_broker.domain.messages.workers import DrainWorker
 
 
 class EngineLost(Exception):
-    """The connection to the engine was lost, so the call's outcome is unknown. Clients receive
-    NOT_READY.
-    """
+    """The engine connection was lost, so the call's outcome is unknown. Clients get NOT_READY."""
 
 
 class BuildMismatch(EngineLost):
@@ -154,9 +152,7 @@ def encode(call: int, body: Message | Reply) -> bytes:
 
 
 def encode_response(call: int, response: Reply) -> bytes:
-    """Encode a response, replacing it with a BATCH_TOO_LARGE rejection if it does not fit in a
-    frame.
-    """
+    """Encode a response, or else a BATCH_TOO_LARGE rejection if it does not fit in a frame."""
     try:
         return encode(call, response)
     except FrameTooLarge as error:

@@ -65,9 +65,7 @@ def create_context(contents: Contents, *, server: bool = False) -> ssl.SSLContex
 
 
 def _parse(contents: Contents) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """Return the client's and the server's context, after checking them with a handshake in
-    memory.
-    """
+    """Return the client and server contexts, after checking them with a handshake in memory."""
     contexts = create_context(contents), create_context(contents, server=True)
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = contexts[0].wrap_bio(to_client, to_server, server_hostname=REPLICA_DNS_NAME)

@@ -1,6 +1,4 @@
-"""The interface through which the engine and the gateways report to the supervisor. See
-app/control.py.
-"""
+"""How the engine and the gateways report to the supervisor. See app/control.py."""
 
 from __future__ import annotations
 
@@ -13,9 +11,7 @@ from anvilmq_broker.ipc.reloaded_files import Contents
 from anvilmq_broker.metrics import Snapshot
 
 EXIT_RESTART: Final = 75
-"""The exit code of a child that must be restarted because of a failover. It does not count as a
-crash.
-"""
+"""The exit code of a child that must restart after a failover. It does not count as a crash."""
 
 
 class Handler(Protocol):
@@ -25,9 +21,7 @@ class Handler(Protocol):
         """Return the process's current metrics."""
 
     def stop(self, grace_ms: int) -> None:
-        """Begin shutting down without blocking. A grace period of 0 means that the supervisor has
-        exited.
-        """
+        """Begin shutting down without blocking. A grace period of 0 means the supervisor exited."""
 
 
 @runtime_checkable
@@ -106,9 +100,7 @@ class Reporter(Protocol):
         """Report the last committed batch, so that the next engine can detect lost writes."""
 
     def link_failed(self, message: str) -> None:
-        """Report why a gateway cannot connect to the leader. The next call to `ready` clears the
-        error.
-        """
+        """Report why a gateway cannot connect to the leader. The next `ready` clears the error."""
 
     def files_loaded(self, files: dict[str, Contents]) -> None:
         """Give the supervisor new valid versions of reloaded files."""

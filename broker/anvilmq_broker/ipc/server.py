@@ -150,9 +150,7 @@ class Hub:
         return any(peer.frames and not peer.saturated for peer in self._peers)
 
     def take(self) -> tuple[Peer, bytes] | None:
-        """Return the next frame and its sender in round-robin order, or None if there are no
-        frames.
-        """
+        """Return the next frame and its sender in round-robin order, or None if there is none."""
         peers = self._peers
         for _ in range(len(peers)):
             peer = peers[0]
@@ -179,9 +177,7 @@ class Hub:
 
 
 class _SocketPeer(Peer):
-    """A peer connected by a socket. `unwritten` holds the output that the socket has not accepted
-    yet.
-    """
+    """A peer connected by a socket. `unwritten` is the output that the socket has yet to accept."""
 
     __slots__ = ("events", "sock", "splitter", "unwritten")
 
@@ -343,9 +339,7 @@ class InprocPeer(Peer):
 
 
 class InprocHub(Hub):
-    """Exchanges frames in memory. `wake` is called when input arrives, so that the engine can
-    run.
-    """
+    """Exchanges frames in memory. `wake` is called when input arrives, so the engine can run."""
 
     def __init__(self, hello: bytes, wake: Callable[[], None]) -> None:
         super().__init__()

@@ -1,6 +1,4 @@
-"""Routes commands to their handlers and isolates those that violate a constraint or raise an
-error.
-"""
+"""Routes commands to their handlers and isolates those that violate a constraint or raise."""
 
 from __future__ import annotations
 

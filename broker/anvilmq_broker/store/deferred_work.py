@@ -55,9 +55,7 @@ class ReleaseHistory(msgspec.Struct, frozen=True, tag="release_history"):
 
 
 class ReviewSlots(msgspec.Struct, frozen=True, tag="review_slots"):
-    """Apply a template's current limit to a page of its waiting runs, and add a task for the next
-    page.
-    """
+    """Apply a template's current limit to a page of its waiting runs, and queue the next page."""
 
     template: str
     after: int = 0
@@ -126,9 +124,7 @@ class DeferredWork:
         return {group for task in self.inserts for group in task.held_groups}
 
     def conflicts_with(self, jobs: Iterable[NewJob]) -> bool:
-        """Return whether any of the jobs shares a key or a group with a job that has yet to be
-        inserted.
-        """
+        """Return whether any of the jobs shares a key or group with one yet to be inserted."""
         if not self.inserts or not (names := reserved_names(jobs)):
             return False
         return any(not task.reserved.isdisjoint(names) for task in self.inserts)

@@ -23,9 +23,7 @@ class Column(NamedTuple):
 
 
 class Table:
-    """A table that `Database.insert` can write. Only these column names can appear in the generated
-    SQL.
-    """
+    """A table that `Database.insert` can write. Only these column names can appear in its SQL."""
 
     def __init__(self, name: str, *columns: Column) -> None:
         self.name = name

@@ -101,9 +101,7 @@ def _copy_and_verify(
 
 
 class _Checksums:
-    """Adds up row hashes, so that a table's checksum does not depend on row order, and reports
-    progress.
-    """
+    """Adds up row hashes, so that a table's checksum ignores row order, and reports progress."""
 
     def __init__(self, phase: str, total: int, on_progress: OnProgress) -> None:
         self.by_table: dict[str, int] = {}

@@ -38,9 +38,7 @@ _JOB_REQUESTS: Final[dict[str, Any]] = {
 
 
 class _PausePages:
-    """Pauses or resumes queues or groups one page at a time, with the same interface as
-    ActionPages.
-    """
+    """Pauses or resumes queues or groups one page at a time, with the interface of ActionPages."""
 
     def __init__(self, context: Context, *, dry_run: bool) -> None:
         self._context = context

@@ -41,9 +41,7 @@ class Run:
 
 
 async def perform(context: Context) -> Response:
-    """Show what a retry of each selected run would do. Once that is confirmed, retry them, oldest
-    first.
-    """
+    """Show what a retry of each selected run would do. Once confirmed, retry them, oldest first."""
     job_ids = sorted({value for name, value in await context.form() if name == "job"})
     if not 1 <= len(job_ids) <= _MAX_RUNS:
         raise HTTPException(400, f"Select from 1 to {_MAX_RUNS} runs.")
@@ -73,9 +71,7 @@ async def _load(context: Context, job_id: str) -> Run:
 async def _apply(
     context: Context, run: Run, action: Callable[[Context, types.Job], Awaitable[str]]
 ) -> None:
-    """Record the action's text or its error in the run, so that one error does not hide the
-    others.
-    """
+    """Record the action's text or its error in the run, so that one error does not hide others."""
     if run.job is None or run.problem:
         return
     try:

@@ -196,9 +196,7 @@ def _describe_changes(
 
 
 async def start(context: Context) -> Response:
-    """Start a run from the submitted form and redirect to it, or show the form again with its
-    problems.
-    """
+    """Start a run from the submitted form and redirect to it, or show the form's problems."""
     fields = await _fields(context)
     earlier = await earlier_runs.load(context)
     form = dict(await context.form())

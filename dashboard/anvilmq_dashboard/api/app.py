@@ -30,9 +30,7 @@ from anvilmq_dashboard.web.sessions import Sessions
 MAX_BODY_BYTES: Final = 1 << 20
 BODY_TIMEOUT_S: Final = 10.0
 MAX_OPEN_REQUESTS: Final = 256
-"""The limit for each HTTP method, so that callers who wait for results cannot keep work from
-starting.
-"""
+"""The limit for each HTTP method, so that callers who wait for results cannot block new work."""
 MAX_BUFFERED_BYTES: Final = 16 << 20
 _RECHECK_S: Final = 1.0
 """Interval between checks that the broker requires tokens. A broker takes longer than this to

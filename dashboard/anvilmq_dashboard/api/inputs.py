@@ -1,6 +1,4 @@
-"""Reads the token, query, key and body of a request. Every function raises Problem for invalid
-input.
-"""
+"""Reads the token, query, key and body of a request. Invalid input always raises Problem."""
 
 from __future__ import annotations
 

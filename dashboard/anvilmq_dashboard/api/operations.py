@@ -1,6 +1,4 @@
-"""The operations of the HTTP API. Each is one call of the gRPC API, and `openapi.yaml` describes
-them.
-"""
+"""The operations of the HTTP API. Each is one gRPC call, and `openapi.yaml` describes them."""
 
 from __future__ import annotations
 

@@ -132,9 +132,7 @@ async def log(context: Context) -> Response:
 async def _show_graph(
     context: Context, root: flow_api.FlowTree, run: run_details.RunDetails
 ) -> Response:
-    """Show the steps of a graph, or the items of a loop, on a timeline. Only a graph also gets a
-    diagram.
-    """
+    """Show a graph's steps or a loop's items on a timeline. Only a graph also gets a diagram."""
     if root.truncated:
         # The response hit its size limit, possibly because of the items of nested loops. Read only
         # the root's direct children instead, so that those items do not crowd them out.

@@ -1,6 +1,4 @@
-"""Loads the history that a scheduler's page shows: its calendar, its durations and a list of
-ticks.
-"""
+"""Loads the history that a scheduler's page shows: its calendar, durations and a list of ticks."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Serves the dashboard under a path prefix. The rest of the code uses paths that start at the
-root.
-"""
+"""Serves the dashboard under a path prefix. The rest of the code uses paths from the root."""
 
 from __future__ import annotations
 

@@ -8,9 +8,7 @@ from starlette.responses import JSONResponse
 
 
 class Problem(Exception):
-    """A refused request. `reason` is a stable identifier, and `detail` gives the cause and a
-    remedy.
-    """
+    """A refused request. `reason` is a stable identifier. `detail` gives the cause and a remedy."""
 
     def __init__(self, status: int, reason: str, detail: str, retry_after_s: int = 1) -> None:
         self.status, self.reason, self.detail, self.retry_after_s = (

@@ -40,9 +40,7 @@ class TrustedProxy(NamedTuple):
         return token if token.isascii() and token.isprintable() else ""
 
     def user_of(self, request: Request) -> str:
-        """Return the user's name for the audit log, or an empty string unless the proxy sent the
-        request.
-        """
+        """Return the user's name for the audit log, or "" unless the proxy sent the request."""
         user = request.headers.get("x-forwarded-user", "") if self._is_sender(request) else ""
         return user.encode("latin-1").decode(errors="replace")
 

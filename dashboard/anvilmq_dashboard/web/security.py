@@ -29,9 +29,7 @@ _HEADERS: Final = {
 
 
 class SecurityMiddleware:
-    """Protects against DNS rebinding and cross-site requests. It serves the health probe for any
-    host.
-    """
+    """Protects against DNS rebinding and cross-site requests. The health probe accepts any host."""
 
     def __init__(self, app: ASGIApp, api: ASGIApp, allowed_hosts: Sequence[str]) -> None:
         self._app, self._api = app, api

@@ -31,9 +31,7 @@ class ShutdownMiddleware:
             _set_limit(limit, method)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve a request. If the shutdown interrupts it before its response has begun, respond
-        with 503.
-        """
+        """Serve a request. If the shutdown interrupts it before its response begins, send a 503."""
         has_responded = False
 
         async def send_and_note(message: Message) -> None:

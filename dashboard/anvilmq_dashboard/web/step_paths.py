@@ -9,9 +9,7 @@ from anvilmq_proto.v1 import types_pb2 as types
 
 
 async def step_path(context: Context, job: types.Job, loaded: dict[str, types.Job]) -> str:
-    """Return a job's path in its flow, such as "regions.2.load". Its ancestors are added to
-    `loaded`.
-    """
+    """Return a job's path in its flow, such as "regions.2.load". Add its ancestors to `loaded`."""
     if not job.parent_ids:
         return ""
     if (parent_id := job.parent_ids[0]) == job.flow_id:

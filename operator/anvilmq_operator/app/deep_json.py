@@ -10,9 +10,7 @@ import sys
 from typing import Any, Final
 
 RECURSION_LIMIT: Final = 50_000
-"""The API server accepts JSON nested 10,000 levels deep, and copying it uses two stack frames per
-level.
-"""
+"""The API server accepts JSON nested 10,000 levels deep, and a copy uses two frames per level."""
 
 
 class _Decoder(json.JSONDecoder):
@@ -28,8 +26,6 @@ class _Decoder(json.JSONDecoder):
 
 
 def install() -> None:
-    """Raise the recursion limit and replace the decoder behind `json.loads`, which kopf calls
-    directly.
-    """
+    """Raise the recursion limit and replace the decoder of `json.loads`, which kopf calls."""
     sys.setrecursionlimit(RECURSION_LIMIT)
     json._default_decoder = _Decoder()  # type: ignore[attr-defined]  # noqa: SLF001 - there is no public hook

@@ -32,9 +32,7 @@ POLL_S: Final = 2.0
 EXIT_WITHIN_S: Final = 25.0
 """A shutdown that takes longer than this is cut short."""
 MAX_DEAD_WATCHES: Final = 2
-"""The process exits after this many periodic checks have found that a Kubernetes watch missed
-changes.
-"""
+"""The process exits after this many periodic checks find that a Kubernetes watch missed changes."""
 
 
 def run() -> int:
@@ -138,9 +136,7 @@ class Program:
         timer.start()
 
     async def _unless_stopped(self, awaited: Coroutine[Any, Any, None]) -> bool:
-        """Await the coroutine and return True, or cancel it and return False if shutdown is
-        requested.
-        """
+        """Await the coroutine and return True, or cancel it and return False on shutdown."""
         task, stopped = asyncio.create_task(awaited), asyncio.create_task(self._stop.wait())
         try:
             await asyncio.wait([task, stopped], return_when=asyncio.FIRST_COMPLETED)

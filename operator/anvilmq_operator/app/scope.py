@@ -12,9 +12,7 @@ from anvilmq_operator.errors import KubeError
 from anvilmq_operator.settings import Settings
 
 OPTIONAL_KINDS: Final = frozenset({model.QUEUE, model.WORKER_POOL})
-"""The operator runs without these CRDs, because it can be upgraded before an administrator applies
-them.
-"""
+"""The operator runs without these CRDs, because it can be upgraded before they are applied."""
 
 
 class Gaps(msgspec.Struct, frozen=True):

@@ -15,9 +15,7 @@ from anvilmq_operator.settings import Access
 
 
 def api_client(access: Access, connections: int) -> ApiClient:
-    """Create the client for ordinary requests. Raises SettingsInvalid if the kubeconfig is
-    unusable.
-    """
+    """Create the client for ordinary requests. Raises SettingsInvalid for a bad kubeconfig."""
     configuration = load(access)
     # Automatic retries could duplicate a write, and would occupy a request thread for several
     # timeouts.

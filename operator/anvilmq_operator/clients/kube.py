@@ -181,9 +181,7 @@ class Kube:
         return await self._apply(_status_path(key), body)
 
     async def save_notice(self, key: model.Key, uid: str, notice: Mapping[str, Any]) -> None:
-        """Write `status.notice`. It has its own field manager, so that `apply_status` leaves it
-        alone.
-        """
+        """Write `status.notice`. It has its own field manager, so `apply_status` skips it."""
         await self._call(
             "patch",
             _status_path(key),
@@ -198,9 +196,7 @@ class Kube:
     async def patch(
         self, kind: str, namespace: str, name: str, patch: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Apply a merge patch. Fails with a conflict if the patch contains an outdated
-        resourceVersion.
-        """
+        """Apply a merge patch. Fails with a conflict if it contains an outdated resourceVersion."""
         return await self._call(
             "patch",
             _path(kind, namespace, name),

@@ -139,9 +139,7 @@ class Sender:
 
 
 def _pause_s(retry_after: str, now_ms: int) -> float:
-    """Convert a Retry-After header, which is a number of seconds or a date. Return 0 if it is
-    neither.
-    """
+    """Convert a Retry-After header, which has seconds or a date. Return 0 if it is neither."""
     try:
         seconds = float(retry_after)
     except ValueError:
@@ -186,9 +184,7 @@ async def _post(receiver: Receiver, body: Mapping[str, Any], proxy: str | None) 
 
 
 def _read_mounted_secret(directory: Path) -> dict[str, bytes]:
-    """Return the values of the chart's Secret, which is mounted as one file per key. Raises
-    Refused.
-    """
+    """Return the values of the chart's Secret, mounted as one file per key. Raises Refused."""
     try:
         return {
             name: path.read_bytes()
@@ -205,9 +201,7 @@ def _text_of(values: Mapping[str, bytes], key: str) -> str:
 
 
 def _parse(values: Mapping[str, bytes], source: str) -> Receiver:
-    """Build a Receiver from a Secret's values, or raise Refused. `source` names the Secret in
-    errors.
-    """
+    """Build a Receiver from a Secret's values, or raise Refused. Errors name it as `source`."""
     try:
         body_format = Format(_text_of(values, "format") or Format.JSON)
     except ValueError:

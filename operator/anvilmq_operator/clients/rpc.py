@@ -59,9 +59,7 @@ Load = Callable[[str], Awaitable[Endpoint | None]]
 
 
 class Brokers:
-    """Keeps one lazily opened channel per namespace. Reloads the endpoint when its token is
-    rejected.
-    """
+    """Keeps one lazily opened channel per namespace. A rejected token reloads the endpoint."""
 
     def __init__(self, connect: Connect, load: Load, telemetry: Telemetry) -> None:
         self._connect = connect
@@ -78,9 +76,7 @@ class Brokers:
         return await self.run(namespace, label, lambda admin: method(admin, request))
 
     async def run(self, namespace: str, method: str, use: Callable[[Admin], Awaitable[T]]) -> T:
-        """Call `use` with the namespace's client and return the result. `method` is the metric
-        label.
-        """
+        """Call `use` with the namespace's client and return the result. `method` labels metrics."""
         try:
             response = await use(await self._admin(namespace))
         except errors.Unauthenticated:

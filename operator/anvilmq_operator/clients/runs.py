@@ -44,9 +44,7 @@ async def summaries(
 async def unfinished_flow(
     brokers: Brokers, namespace: str, flow_id: str, max_children: int = 0
 ) -> flow_service_pb2.FlowTree | None:
-    """Return a flow's tree, or None if the flow has finished or no longer exists. Raises
-    AnvilError.
-    """
+    """Return a flow's tree, or None if the flow has finished or is gone. Raises AnvilError."""
     request = flow_service_pb2.GetFlowRequest(job_id=flow_id, max_children=max_children)
     try:
         response = await brokers.call(namespace, Admin.get_flow, request)

@@ -53,9 +53,7 @@ BROKER_LOOKUP_INTERVAL_MS: Final = 5_000
 
 
 class Context:
-    """Shared controller state. The Reconciler assigns `queue`, because the queue calls back into
-    it.
-    """
+    """Shared controller state. The Reconciler assigns `queue`, because the queue calls it back."""
 
     queue: Workqueue
 
@@ -86,8 +84,7 @@ class Context:
         self.expansion_rejected: dict[str, ExpansionBackoff] = {}
         """The most recent rejected volume expansion in each namespace."""
         self.applied: defaultdict[str, dict[tuple[str, str], str]] = defaultdict(dict)
-        """The outcome of the last apply of each of a Broker's objects, by namespace, kind and name.
-        """
+        """The outcome of the last apply of each Broker object, by namespace, kind and name."""
         self.quota_outages: dict[str, int] = {}
         """For each broker that a quota has left with no pod, when its outage began."""
         self._checked_ms: dict[str, float] = {}

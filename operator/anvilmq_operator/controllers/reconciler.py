@@ -44,9 +44,7 @@ class Reconciler:
         self._locks: WeakValueDictionary[model.Key, asyncio.Lock] = WeakValueDictionary()
 
     def handle_event(self, kind: str, type: str | None, body: Any) -> None:
-        """Handle a watch event without raising. `type` is None for objects from the initial
-        list.
-        """
+        """Handle a watch event without raising. `type` is None for objects in the initial list."""
         try:
             self._handle_event(kind, type, model.resource(kind, body))
         except Exception:

@@ -398,9 +398,7 @@ class Registry:
         return any(not entry.deleting for entry in self.of(namespace))
 
     def dependents_of(self, namespace: str, template: str) -> list[model.Key]:
-        """Return the keys of the template's schedulers, and of its FlowRuns that have yet to
-        start.
-        """
+        """Return the keys of the template's schedulers, and of its unstarted FlowRuns."""
         return [
             entry.key
             for entry in self.of(namespace)
@@ -476,9 +474,7 @@ class Registry:
         return True
 
     def lacks_inner_template(self, key: model.Key) -> bool:
-        """Return whether this is a FlowTemplate that nests, at any depth, a template that does not
-        exist.
-        """
+        """Return whether this is a FlowTemplate that nests a missing template at any depth."""
         names = (
             self.inner_templates(key.namespace, key.name) if key.kind == model.FLOW_TEMPLATE else []
         )

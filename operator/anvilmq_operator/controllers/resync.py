@@ -49,9 +49,7 @@ CHECKS_PER_RESYNC: Final = 4
 MAX_STALE_MS: Final = 60_000
 """A watch is considered dead if a cached resource stays out of date for this long."""
 OVERDUE_MS: Final = 120_000
-"""The audit removes a FlowRun's finalizer if it remains this long after the deadline of its
-deletion.
-"""
+"""The audit removes a FlowRun's finalizer if it remains this long after its deletion deadline."""
 WRITE_EVERY_S: Final = 0.1
 """Minimum interval between status writes that only update schedule times."""
 KINDS: Final = {number: kind for kind, number in TYPES.items()}
@@ -270,9 +268,7 @@ class Resync:
                 self._ctx.queue.add(entry.key)
 
     async def _with_blocker(self, key: model.Key, stored: Stored, pooled: set[str]) -> Stored:
-        """Look up what blocks a scheduler's latest run, unless that run has finished. Raises
-        AnvilError.
-        """
+        """Look up what blocks a scheduler's latest run, unless it finished. Raises AnvilError."""
         run_id, finished = (
             stored.last_flow_id or stored.last_job_id,
             self._ctx.registry.finished_runs,

@@ -1,6 +1,4 @@
-"""Explains why a run cannot progress until someone acts. Ordinary delays and backlogs do not
-count.
-"""
+"""Explains why a run is stuck until someone acts. Ordinary delays and backlogs do not count."""
 
 from __future__ import annotations
 

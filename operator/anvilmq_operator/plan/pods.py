@@ -182,9 +182,7 @@ def last_exit(pod: Live, container_name: str) -> dict[str, Any]:
 
 
 def with_spec_fields(message: str) -> str:
-    """Replace the PostgreSQL settings in a broker's message with the Broker fields that control
-    them.
-    """
+    """Replace the PostgreSQL settings in a broker's message with their Broker fields."""
     for setting, field in (("URL", "secretRef"), ("CA_FILE", "caSecretRef"), ("SCHEMA", "schema")):
         message = message.replace(f"ANVILMQ_POSTGRES_{setting}", f"spec.storage.postgres.{field}")
     return message

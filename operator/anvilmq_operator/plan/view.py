@@ -1,6 +1,4 @@
-"""Summaries of the Broker and FlowTemplate that a resource depends on, and shared status
-helpers.
-"""
+"""Summaries of the Broker and FlowTemplate that a resource needs, and shared status helpers."""
 
 from __future__ import annotations
 
@@ -250,9 +248,7 @@ def template_obstacle(view: TemplateView) -> tuple[Reason, str] | None:
 
 
 def suspended(resource: model.Resource) -> DesiredCondition:
-    """Build the Suspended condition of a resource whose spec is in effect. A Queue uses
-    spec.paused.
-    """
+    """Build the Suspended condition of a resource whose spec applies. A Queue uses spec.paused."""
     is_suspended = resource.spec.get("suspend") or resource.spec.get("paused")
     return conditions.suspended(Reason.SPEC_SUSPENDED if is_suspended else Reason.ACTIVE)
 

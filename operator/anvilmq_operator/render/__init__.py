@@ -15,9 +15,7 @@ Manifest = dict[str, Any]
 def common(
     names: Names, broker: EffectiveBroker, tokens: t.Tokens, ca: str | None
 ) -> list[Manifest]:
-    """Render the manifests that a Broker needs on any store. `ca` is the PEM certificate for
-    clients.
-    """
+    """Render a Broker's manifests for any store. `ca` is the PEM certificate for clients."""
     manifests = [
         network.account(names, broker),
         t.admin(names, broker, tokens),

@@ -37,9 +37,7 @@ def effective_location(spec: BrokerSpec) -> str | None:
 
 
 def settings(backup: Backup | None) -> dict[str, str]:
-    """Return the environment variables that configure backups and restores. Empty ones are left
-    out.
-    """
+    """Return the environment variables for backups and restores. Empty ones are left out."""
     if backup is None:
         return {}
     location = backup.s3.url.rstrip("/") if backup.s3 else _PATH

@@ -15,9 +15,7 @@ from anvilmq_operator.render import broker_pod, pod, postgres, revisions
 from anvilmq_operator.render import names as n
 
 REVISION: Final = f"{model.GROUP}/revision"
-"""Annotation that holds a hash of the pod's spec. The spec is immutable, so a change replaces the
-pod.
-"""
+"""Annotation with a hash of the pod's spec. The spec is immutable, so a change replaces the pod."""
 CONTAINER: Final = "migrate"
 
 

@@ -41,9 +41,7 @@ in the pod template.
 POD_REVISION: Final = f"{model.GROUP}/pod-revision"
 """Annotation on a broker's pod that records its `revisions.Revision`."""
 DEFAULTS: Final = f"{model.GROUP}/defaults"
-"""Annotation on a broker's workload that records the `brokerDefaults` which its pod was rendered
-from.
-"""
+"""Annotation on a broker's workload that records the `brokerDefaults` used to render its pod."""
 SPEC_HASH: Final = f"{model.GROUP}/spec-hash"
 """Annotation that identifies the spec which the operator last applied to an object."""
 

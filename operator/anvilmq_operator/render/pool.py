@@ -23,9 +23,7 @@ CONFIG_FILE: Final = f"{pod.secret_path('runner')}/config"
 HTTP_PORT: Final = 8081
 MEMORY_LIMIT: Final = "RUNNER_MEMORY_LIMIT_MIB"
 HANDOVER_S: Final = 120
-"""How long a runner that is stopping waits for the broker, in order to release the jobs of its
-pods.
-"""
+"""How long a runner that is stopping waits for the broker, to release the jobs of its pods."""
 
 _CONFIG: Final = f"{model.GROUP}/runner-config"
 _URL: Final = "ANVILMQ_URL"
@@ -425,9 +423,7 @@ def _runner_config(pool: Pool, spec: PoolSpec) -> str:
 
 
 def _runner_volumes(spec: PoolSpec) -> list[dict[str, Any]]:
-    """Return the volumes for the runner's configuration, and for each Secret that its HTTP handlers
-    use.
-    """
+    """Return the volumes for the runner's configuration, and for its HTTP handlers' Secrets."""
     secrets = {name for item in spec.handlers if item.http for name in item.http.secrets}
     # Handlers that have an `owner` come from JobSchedulers and FlowTemplates, which all share one
     # runner. Make their Secrets optional, so that one missing Secret does not keep that runner from

@@ -25,9 +25,7 @@ class Volume(msgspec.Struct, frozen=True):
 def stateful_set(
     names: n.Names, broker: EffectiveBroker, volume: Volume, *, revision: Revision = LATEST_REVISION
 ) -> dict[str, Any]:
-    """Render the StatefulSet. Parallel pod management stops an unready pod from blocking its
-    replacement.
-    """
+    """Render the StatefulSet. Parallel pod management lets an unready pod be replaced."""
     if revision >= Revision.DEFAULT_RESTORE and broker.spec.backup is not None:
         spec = msgspec.structs.replace(broker.spec, backup=broker.spec.backup.with_defaults())
         broker = msgspec.structs.replace(broker, spec=spec)

@@ -208,9 +208,7 @@ def encoded(values: Mapping[str, str]) -> dict[str, str]:
 
 
 def _viewer_token(admin_token: str) -> str:
-    """Derive the read-only token, so that it is rotated and published together with the admin
-    token.
-    """
+    """Derive the read-only token, so that it is rotated and published with the admin token."""
     return hmac.new(admin_token.encode(), _VIEWER.encode(), "sha256").hexdigest()
 
 
@@ -261,9 +259,7 @@ def _read(admin_secret: Mapping[str, Any] | None) -> list[Entry]:
 
 
 def _managed(entries: list[Entry]) -> dict[str, Entry]:
-    """Return the operator's entries by name. Later entries with the same name belong to the
-    user.
-    """
+    """Return the operator's entries by name. Later entries with the same name are the user's."""
     names = {name + suffix for name in _SCOPES for suffix in ("", _PREVIOUS)}
     return {entry.name: entry for entry in reversed(entries) if entry.name in names and entry.token}
 

@@ -68,9 +68,7 @@ class Cleaner:
         self._sweep_requested.set()
 
     def retire_soon(self, name: str) -> None:
-        """Have `retire` clean up a Job whose pod has succeeded. This takes fewer requests than a
-        sweep.
-        """
+        """Have `retire` clean up a Job whose pod has succeeded. A sweep takes more requests."""
         self._succeeded[name] = self._cluster.now()
         self._retire_requested.set()
 

@@ -100,9 +100,7 @@ class Cluster:
 
     @property
     def load_factor(self) -> int:
-        """The factor by which a busy runner lengthens its intervals, so that it works in larger
-        batches.
-        """
+        """The factor by which a busy runner lengthens its intervals, to work in larger batches."""
         return 1 + len(self.followed_jobs) // _JOBS_PER_LOAD_STEP
 
     def now(self) -> float:
@@ -137,9 +135,7 @@ class Cluster:
 
     @contextlib.contextmanager
     def following(self, job_name: str) -> Iterator[None]:
-        """Keep a Job in `followed_jobs` during the block, so that sweeps leave it to its
-        attempt.
-        """
+        """Keep a Job in `followed_jobs` during the block, so sweeps leave it to its attempt."""
         self.followed_jobs.append(job_name)
         try:
             yield
@@ -154,9 +150,7 @@ class Cluster:
     async def find_shared(
         self, kind: str, name: str, since: float | None = None
     ) -> dict[str, Any] | None:
-        """Return an object that many attempts need, or None if it does not exist. Raises
-        KubeError.
-        """
+        """Return an object that many attempts need, or None if it is missing. Raises KubeError."""
         return await self.shared.read(
             (kind, name), lambda: self.kube.find(kind, self.pool.namespace, name), since=since
         )
@@ -199,9 +193,7 @@ class Cluster:
                 raise
 
     async def jobs(self, *selectors: str) -> list[dict[str, Any]]:
-        """Return the metadata of the attempts' Jobs that match all label selectors. Raises
-        KubeError.
-        """
+        """Return the metadata of attempts' Jobs that match all selectors. Raises KubeError."""
         selector = ",".join((attempt.ATTEMPT, *selectors))
         listing = self.kube.list(
             "Job", self.pool.namespace, metadata_only=True, label_selector=selector
@@ -209,9 +201,7 @@ class Cluster:
         return [_summary(job) async for job in listing]
 
     async def completed_jobs(self) -> list[dict[str, Any]]:
-        """Return the metadata of the pool's Jobs that are complete but not reported. Raises
-        KubeError.
-        """
+        """Return the metadata of the pool's complete but unreported Jobs. Raises KubeError."""
         selector = f"{self.own_selector},{attempt.ATTEMPT},!{attempt.REPORTED}"
         listing = self.kube.list(
             "Job",
@@ -258,9 +248,7 @@ class Cluster:
         """
 
         async def read() -> None:
-            """Refresh the UIDs of the objects that have warnings, unless that was done too
-            recently.
-            """
+            """Refresh the UIDs of the objects with warnings, unless that was done too recently."""
             # Listing Events can be slow, so it is rate-limited. Kubernetes has no index or cache
             # for them, and a flow with a long loop creates tens of thousands.
             started_at = self.now()

@@ -1,6 +1,4 @@
-"""Records the failure of a pod on its Job. The pod's deletion would otherwise look like a
-disruption.
-"""
+"""Records a pod's failure on its Job. The pod's deletion would otherwise look like a disruption."""
 
 from __future__ import annotations
 
@@ -19,9 +17,7 @@ _log = structlog.get_logger("anvilmq.runner")
 
 
 class Failures:
-    """Takes note of every failed pod that the runner sees, whether or not an attempt is following
-    it.
-    """
+    """Notes every failed pod that the runner sees, whether or not an attempt is following it."""
 
     def __init__(self, kubernetes: Cluster) -> None:
         self._cluster = kubernetes
@@ -51,9 +47,7 @@ class Failures:
         return {**job, "metadata": {**metadata, "annotations": annotations}}
 
     async def run(self) -> None:
-        """Write the noted failures to their Jobs until cancelled, and repeat the writes that
-        fail.
-        """
+        """Write the noted failures to their Jobs until cancelled, and repeat failed writes."""
         while True:
             await self._has_news.wait()
             self._has_news.clear()

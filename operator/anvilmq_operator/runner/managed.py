@@ -1,6 +1,4 @@
-"""Runs the handlers inside a namespace's JobSchedulers and FlowTemplates, and follows their
-changes.
-"""
+"""Runs the handlers in a namespace's JobSchedulers and FlowTemplates, and follows their changes."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Reads the result of a pod that has succeeded. A result that may be damaged is reported as
-unavailable.
-"""
+"""Reads the result of a successful pod. One that may be damaged is reported as unavailable."""
 
 from __future__ import annotations
 

@@ -32,9 +32,7 @@ _SUSPENDING_S: Final = 2.0
 """How long a stopping runner tries to suspend the Jobs that a quota has refused."""
 _BASE_MIB: Final = 128
 _RUN_MIB: Final = 1
-"""The memory that is set aside for the process itself, and for each run's payload, pod and log
-streams.
-"""
+"""The memory set aside for the process itself, and for each run's payload, pod and log streams."""
 
 
 def main() -> int:
@@ -180,9 +178,7 @@ def _worker_pools(config: RunnerConfig, *, detached: bool) -> list[Pool]:
 async def _shut_down(
     worker: Worker | SharedWorker, pods: PodRunner | None, stopping: asyncio.Event, clock: Clock
 ) -> None:
-    """Once `stopping` is set, stop taking jobs, and release those with pods for the next runner to
-    adopt.
-    """
+    """Once `stopping` is set, stop taking jobs, and release those with pods to the next runner."""
     await stopping.wait()
     if pods is not None:
         with contextlib.suppress(TimeoutError):

@@ -19,9 +19,7 @@ from anvilmq_operator.runner.cluster import Cluster
 
 INTERVAL_S: Final = 3_600.0
 _MIN_AGE_S: Final = 86_400
-"""A run that is pinned to an earlier revision can still run a removed step, whose pod may be
-needed.
-"""
+"""A run pinned to an earlier revision can still run a removed step, whose pod may be needed."""
 
 _log = structlog.get_logger("anvilmq.runner")
 

@@ -15,9 +15,7 @@ from anvilmq_proto.v1.job_service_pb2 import GetJobRequest, GetJobResponse
 
 
 def template_of(cluster: Cluster, queue: str, name: str) -> dict[str, str] | None:
-    """Return the FlowTemplate that has or had a step with this job name, if the pool still serves
-    it.
-    """
+    """Return the FlowTemplate that has or had a step with this job name, if the pool serves it."""
     template, _, step = name.partition("/")
     if inline.step_target(template, step) != (queue, name):
         return None

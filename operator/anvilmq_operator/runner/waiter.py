@@ -64,9 +64,7 @@ class Waiter:
         return await self._cluster.retry_until_available(in_turn, self._on_error)
 
     async def shared_read(self, key: Hashable, call: Callable[[], Awaitable[T]]) -> T:
-        """Like `request`, but accept the result of another attempt's call if it is recent
-        enough.
-        """
+        """Like `request`, but accept the result of another attempt's call if recent enough."""
         return await self.request(lambda: self._cluster.shared.read(key, call, since=self.since))
 
     async def unless_refused(self, change: Callable[[], Awaitable[None]]) -> bool:

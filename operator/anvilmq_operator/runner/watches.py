@@ -158,9 +158,7 @@ class Watches:
                 del self._views[job_name]
 
     def unfollowed_jobs(self, flow_id: str) -> set[str]:
-        """Return the IDs of a flow's jobs that have an unfinished pod, but no attempt in this
-        runner.
-        """
+        """Return the IDs of a flow's jobs with an unfinished pod, but no attempt in this runner."""
         unfinished = self._unfinished.get(flow_id, {}).values()
         return {job_id for job_name, job_id in unfinished if job_name not in self._views}
 

@@ -39,9 +39,7 @@ class Location(ABC):
 
     @abstractmethod
     def put(self, source: Path, on_progress: OnProgress) -> None:
-        """Store a local file under its own name, atomically and durably. The source may be
-        moved.
-        """
+        """Store a local file under its name, atomically and durably. The source may be moved."""
 
     @abstractmethod
     def delete(self, file_name: str) -> None:

@@ -130,9 +130,7 @@ class Composer:
 
 
 def _check_names(name: str, spec: TemplateSpec, document: bytes) -> None:
-    """Reject unknown and missing parameters. Their values may not be known until the step
-    starts.
-    """
+    """Reject unknown and missing parameters. Their values may be unknown until the step starts."""
     given = msgspec.json.decode(
         references.to_source(document) or b"{}", type=dict[str, msgspec.Raw]
     )

@@ -37,9 +37,7 @@ PAGE_BYTES: Final = 4 << 20
 
 
 class Edge(msgspec.Struct, frozen=True):
-    """The link from a parent to a child. `held` is true while the parent is waiting for the
-    child.
-    """
+    """The link from a parent to a child. `held` is true while the parent waits for the child."""
 
     key: str
     policy: ChildFailure
@@ -73,9 +71,7 @@ ALL: Final = Clears(this=True, all=True)
 
 
 def levels(nodes: Sequence[NewNode], above: int = 0) -> list[int]:
-    """Return each node's depth in the flow. `above` is the depth of the job that they are attached
-    to.
-    """
+    """Return each node's depth in the flow. `above` is the depth of the job they attach to."""
     depths: list[int] = []
     for node in nodes:
         depths.append(above + 1 if node.parent < 0 else depths[node.parent] + 1)
@@ -83,9 +79,7 @@ def levels(nodes: Sequence[NewNode], above: int = 0) -> list[int]:
 
 
 def positions(nodes: Sequence[NewNode], flow: JobRef, above: int = 0) -> list[job.FlowPosition]:
-    """Return the position of each node. `above` is the level of the job that they are attached
-    to.
-    """
+    """Return each node's position. `above` is the level of the job that they are attached to."""
     children = [0] * len(nodes)
     for node in nodes:
         if node.parent >= 0:
@@ -125,9 +119,7 @@ def check_growth(count: int, depth: int, bounds: limits.Limits) -> Rejection | N
 
 
 def path(nodes: Sequence[NewNode], index: int, prefix: str = "root") -> str:
-    """Return a node's field path, such as "root.children[2]". For a merge, pass "children" as the
-    prefix.
-    """
+    """Return a node's field path, such as "root.children[2]". A merge has the prefix "children"."""
     node = nodes[index]
     if node.step is not None and node.parent >= 0:
         siblings = [other.step for other in nodes[node.parent + 1 : index] if other.step]
@@ -208,9 +200,7 @@ def check_target(target: job.Job, command: MergeFlow) -> Rejection | None:
 
 
 def on_child_finished(parent: job.Job, child: job.Job, edge: Edge, context: job.Context) -> Step:
-    """Apply a child's outcome to the unfinished parent that is waiting for it (rules 5.2 and
-    5.3).
-    """
+    """Apply a child's outcome to the unfinished parent that waits for it (rules 5.2 and 5.3)."""
     failed = child.state is not State.COMPLETED
     if failed and edge.policy == ChildFailure.BLOCK_PARENT:
         return Step(NOTHING, parent)
@@ -227,9 +217,7 @@ def on_child_finished(parent: job.Job, child: job.Job, edge: Edge, context: job.
 
 
 def dropped(parent: job.Job, children: int, context: job.Context) -> Step:
-    """Reduce the number of children that a parent is waiting for, and make it runnable if none
-    remain.
-    """
+    """Reduce a parent's number of pending children, and make it runnable if none remain."""
     remaining = parent.pending - children
     clears = THIS if remaining > parent.is_held else ALL
     if remaining or parent.state is not State.WAITING_CHILDREN:

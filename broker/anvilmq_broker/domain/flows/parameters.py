@@ -1,6 +1,4 @@
-"""Validate the parameter declarations of a flow template, and the values that a run passes for
-them.
-"""
+"""Validate a flow template's parameter declarations, and the values that a run passes for them."""
 
 from __future__ import annotations
 
@@ -55,9 +53,7 @@ class Parameter(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
 
 
 def check(parameters: Sequence[Parameter], field: str = "parameters") -> Rejection | None:
-    """Return a TEMPLATE_INVALID rejection for the first invalid declaration, or None if all are
-    valid.
-    """
+    """Return a TEMPLATE_INVALID rejection for the first invalid declaration, if there is one."""
     seen: set[str] = set()
     for index, parameter in enumerate(parameters):
         path = f"{field}[{index}]"
@@ -209,9 +205,7 @@ def expects_string(rejection: Rejection) -> bool:
 
 
 def excludes(parameter: Parameter, options: Sequence[str]) -> str:
-    """Describe a parameter's values if none of them equals any of these JSON scalars, or else
-    return "".
-    """
+    """Describe a parameter's values if none equals any of these JSON scalars, or else return ""."""
     values = [
         int(value) if isinstance(value, float) and value.is_integer() else value
         for value in map(_decode, options)
@@ -254,9 +248,7 @@ def _allowed_values(parameter: Parameter) -> str:
 
 
 def _decode(text: str) -> Any:
-    """Decode JSON. If it is invalid or too deeply nested, return a sentinel that matches no
-    type.
-    """
+    """Decode JSON. If it is invalid or too deep, return a sentinel that matches no type."""
     try:
         return msgspec.json.decode(text)
     except (msgspec.DecodeError, UnicodeDecodeError, UnicodeEncodeError, RecursionError):

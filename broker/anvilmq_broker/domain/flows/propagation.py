@@ -1,6 +1,4 @@
-"""Propagates job changes through flows in memory, so that a store can save any number of them
-together.
-"""
+"""Propagates job changes through flows in memory, so that a store can save them all together."""
 
 from __future__ import annotations
 
@@ -39,9 +37,7 @@ class JobGraph:
         self._context = context
 
     def apply(self, change: Change) -> None:
-        """Record a transition and its consequences for the job's ancestors (rules 5.2, 5.3 and
-        5.7).
-        """
+        """Record a transition and its effects on the job's ancestors (rules 5.2, 5.3 and 5.7)."""
         job = change.job
         self.jobs[job.number] = job
         self.changes.append(change)
@@ -60,9 +56,7 @@ class JobGraph:
                     self._set_pending(replace(parent, pending=parent.pending + 1))
 
     def detach(self, jobs: Mapping[int, Job]) -> None:
-        """Stop the remaining parents from waiting for jobs that are about to be deleted (rule
-        5.7).
-        """
+        """Stop the remaining parents from waiting for jobs about to be deleted (rule 5.7)."""
         for job in jobs.values():
             for parent, _ in self._parents(job, held=True):
                 if parent.number not in jobs:

@@ -105,9 +105,7 @@ class Source:
 
     @property
     def is_json(self) -> bool:
-        """Whether the value is valid JSON. The broker does not check results when it stores
-        them.
-        """
+        """Whether the value is valid JSON. The broker does not check the results that it stores."""
         if self._is_valid is None:
             is_json_type = self._content_type in JSON_TYPES or bool(self.omitted)
             self._is_valid = is_json_type and substitution.is_json(self._data)
@@ -130,9 +128,7 @@ class Source:
         return "" if self.is_json else "is not JSON"
 
     def get(self, path: tuple[str, ...] = ()) -> bytes:
-        """Return the JSON value at a path. Raise LookupError with an explanation if there is
-        none.
-        """
+        """Return the JSON value at a path, or raise LookupError with an explanation."""
         if problem := self.problem(path):
             raise LookupError(problem)
         value: bytes | msgspec.Raw = self._data

@@ -1,6 +1,4 @@
-"""Decides what happens to a node of a graph once its dependencies have finished (rules 9.2 to
-9.7).
-"""
+"""Decides what happens to a graph's node once its dependencies have finished (rules 9.2 to 9.7)."""
 
 from __future__ import annotations
 
@@ -74,9 +72,7 @@ class Outcome(NamedTuple):
 
     @property
     def counts_as_failed(self) -> bool:
-        """Whether this outcome fails the flow and skips the steps that need a success (rule
-        9.3).
-        """
+        """Whether this outcome fails the flow and skips the steps that need success (rule 9.3)."""
         if self.reason in SKIPPED:
             return self.reason == FinishReason.DEPENDENCY_FAILED
         return not self.optional and self.state in (None, State.FAILED, State.CANCELLED)
@@ -194,9 +190,7 @@ def check_inputs(job: Job, used: Sequence[Outcome], now_ms: int) -> Change | Non
 def skip_for_condition(
     job: Job, when: Condition, sources: Mapping[str, Source], now_ms: int, *, is_approval: bool
 ) -> Change | None:
-    """Skip a step if its condition is not met. Raise SubstitutionError if the value cannot be
-    resolved.
-    """
+    """Skip a step if its condition is not met. Raise SubstitutionError if it cannot be resolved."""
     causes = []
     for one in when.comparisons.values():
         cause = (
@@ -314,9 +308,7 @@ def items_of(step: Step, sources: Mapping[str, Source]) -> list[msgspec.Raw]:
 
 
 def release(job: Job, context: Context) -> Change:
-    """Let a step or an item run. It may still have to wait for children that an earlier run
-    added.
-    """
+    """Let a step or an item run. It may still wait for children that an earlier run added."""
     released = replace(
         job, graph_flags=job.graph_flags & ~(HELD | UNRESOLVED), pending=job.pending - 1
     )

@@ -130,17 +130,13 @@ def check(text: str, known: Collection[str]) -> None:
 
 
 def check_json(data: bytes, known: Collection[str]) -> None:
-    """Apply `check` to every string value in a JSON document. Invalid JSON also raises
-    SubstitutionError.
-    """
+    """Apply `check` to each string value in JSON. Invalid JSON also raises SubstitutionError."""
     for name in json_names(data):
         check(f"$({name})", known)
 
 
 def json_names(data: bytes) -> Iterator[str]:
-    """Apply `names` to every string value in a JSON document. Invalid JSON also raises
-    SubstitutionError.
-    """
+    """Apply `names` to each string value in JSON. Invalid JSON also raises SubstitutionError."""
     if nesting.is_too_deep(data):
         raise InvalidJson(nesting.TOO_DEEP)
     for token in dict.fromkeys(_split_json(data)[1::2]):
@@ -303,9 +299,7 @@ def _validate_json(data: bytes) -> None:
 
 
 def _encode(value: Any) -> bytes:
-    """Encode a value. It can hit the recursion limit here even though it was decoded higher up the
-    stack.
-    """
+    """Encode a value. It can hit the recursion limit here, even if it was decoded higher up."""
     try:
         return msgspec.json.encode(value)
     except RecursionError:

@@ -48,8 +48,7 @@ DRY_RUN: Final = "dry-run"
 MAX_BYTES: Final = 16 << 20
 """Maximum size of a stored template or a rendered flow. Each must fit in one IPC frame."""
 PAGE_BYTES: Final = 4 << 20
-"""Maximum total size of the parameters in a page of templates. A larger template gets its own page.
-"""
+"""Maximum total size of the parameters in a template page. A larger template gets its own page."""
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _MAX_KEY: Final = 255
 _MAX_SLOT_KEY: Final = 1 << 10
@@ -74,9 +73,7 @@ class Template(msgspec.Struct, frozen=True):
 
     @property
     def revision(self) -> str:
-        """Identifies the spec together with the pods of its resource, which the broker does not
-        store.
-        """
+        """Identifies the spec and the pods of its resource, which the broker does not store."""
         return f"{self.content_hash}/{self.owner.spec_hash if self.owner else ''}"
 
 
@@ -344,9 +341,7 @@ def reused(command: RunTemplate, root: NewJob, holder: JobRef) -> Rejection:
 
 
 def check_run(template: Template | None, command: RunTemplate) -> Rejection | None:
-    """Return a rejection if the template is missing or does not have the expected spec hash and
-    version.
-    """
+    """Return a rejection if the template is missing or lacks the expected spec hash and version."""
     if template is None:
         return rejections.template_not_found(command.name, "template")
     stored = template.owner.spec_hash if template.owner else ""
@@ -386,9 +381,7 @@ def target_parameters(target: FlowTarget, run: Run) -> str | Rejection:
 
 
 def check_target(target: FlowTarget, find: Callable[[str], Template | None]) -> Rejection | None:
-    """Return a rejection if a scheduler refers to a missing template or passes invalid
-    parameters.
-    """
+    """Return a rejection if a scheduler names a missing template or passes invalid parameters."""
     template = find(target.template)
     if template is None:
         return rejections.template_not_found(target.template, "scheduler.spec.flow.template")
@@ -480,9 +473,7 @@ def limit_for_run(
 
 
 def _render_limit(limit: RunLimit, values: substitution.Values) -> RunLimit | Rejection:
-    """Fill in the placeholders of a concurrency limit's key, or return a rejection if that
-    fails.
-    """
+    """Fill in the placeholders of a concurrency limit's key, or else return a rejection."""
     try:
         key = substitution.render(limit.key, values, substitution.Budget(_MAX_SLOT_KEY))
     except (SubstitutionError, substitution.BudgetExceeded) as error:

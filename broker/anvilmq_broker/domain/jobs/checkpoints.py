@@ -1,6 +1,4 @@
-"""Limits on a job's checkpoints, and the rules that decide when its waits end (rules 10.1 to
-10.10).
-"""
+"""Limits on a job's checkpoints, and the rules for when its waits end (rules 10.1 to 10.10)."""
 
 from __future__ import annotations
 
@@ -133,9 +131,7 @@ def begin(wait: NewWait, inbox: Iterable[Checkpoint], now_ms: int) -> Checkpoint
 
 
 def renew(stored: Checkpoint, wait: NewWait) -> Checkpoint:
-    """Record that a job suspends for a wait. A deployment may have changed the names that it
-    accepts.
-    """
+    """Record that a job suspends for a wait. A deployment may have changed its accepted names."""
     return with_details(
         stored, abandoned=False, signals=wait.signals, required_after_turn=wait.required_after_turn
     )
@@ -183,9 +179,7 @@ def is_awaited(checkpoint: Checkpoint) -> bool:
 
 
 def wake_at_ms(waits: Sequence[Checkpoint], stored: Iterable[Checkpoint], now_ms: int) -> int:
-    """Return when a job that suspends now must run again, which is when the first of its waits
-    ends.
-    """
+    """Return when a job that suspends now must run again, which is when its first wait ends."""
     receiving = [wait for wait in waits if wait.details.signals]
     after_calls_ms = now_ms + wake_delay_ms(
         sum(wait.kind is Kind.CALL and is_awaited(wait) for wait in waits)
@@ -220,9 +214,7 @@ def wake_delay_ms(unfinished_calls: int) -> int:
 
 
 def as_of(checkpoint: Checkpoint, now_ms: int) -> Checkpoint:
-    """End a pending wait if its time has come. A signal that arrives from then on is too late for
-    it.
-    """
+    """End a pending wait if its time has come. From then on, a signal is too late for it."""
     if checkpoint.status is not Status.PENDING or not 0 < checkpoint.due_at_ms <= now_ms:
         return checkpoint
     return end(

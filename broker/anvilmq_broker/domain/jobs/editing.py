@@ -15,9 +15,7 @@ from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.domain.state import State
 
 NextPosition = Callable[[], int]
-"""Returns a sequence number (`ready_seq`) that sorts after that of every existing job in the ready
-queue.
-"""
+"""Returns a sequence number (`ready_seq`) that sorts after every job in the ready queue."""
 
 
 def check(job: Job, command: UpdateJob, now_ms: int) -> Rejection | None:

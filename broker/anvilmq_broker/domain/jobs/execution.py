@@ -80,9 +80,7 @@ def settle(job: Job, item: Settlement, context: Context) -> Change:
 
 
 def must_await(job: Job, item: Settlement) -> bool:
-    """Return whether a completion must be rejected because the job has unfinished children (rule
-    5.5).
-    """
+    """Return whether a completion must be rejected because of unfinished children (rule 5.5)."""
     return (
         job.pending > 0
         and item.outcome == SettleOutcome.COMPLETE

@@ -202,9 +202,7 @@ class Job(msgspec.Struct, frozen=True):
 
     @property
     def links(self) -> events.Links | None:
-        """The job's scheduler, fire time, group and flow, for events that may outlive the job's
-        row.
-        """
+        """The job's scheduler, fire time, group and flow, for events that may outlive its row."""
         if self.origin is None and self.flow is None and not self.group_id:
             return None
         return self.scheduler, self.origin.tick_ms if self.origin else 0, self.group_id, self.flow
@@ -261,9 +259,7 @@ class Job(msgspec.Struct, frozen=True):
 
     @property
     def is_graph_root(self) -> bool:
-        """Whether this is the root of a graph that is a flow of its own, or that a handler
-        called.
-        """
+        """Whether this is the root of a graph that is its own flow, or that a handler called."""
         return bool(self.graph_flags) and (self.level == 1 or self.called)
 
     @property
@@ -316,9 +312,7 @@ class AttemptEnd(msgspec.Struct, frozen=True):
 
 
 class Change(msgspec.Struct, frozen=True):
-    """The result of a transition: the job before and after, the event to log, and any attempt that
-    ended.
-    """
+    """A job before and after a transition, the event to log, and any attempt that ended."""
 
     before: Job
     job: Job
@@ -363,7 +357,5 @@ def log_removal(job: Job, log: events.Log) -> None:
 
 
 def truncate_message(message: str) -> str:
-    """Shorten an error to 1,000 characters for `finish_message`. The attempt record keeps the full
-    text.
-    """
+    """Shorten an error to 1,000 characters for `finish_message`. The attempt keeps all of it."""
     return message if len(message) <= 1_000 else f"{message[:999]}…"

@@ -134,9 +134,7 @@ def open_gate(job: Job, context: Context) -> Change:
 
 
 def close_gate(job: Job, flow: JobRef, level: int, children: int) -> Job:
-    """Make an unfinished job wait for additional children. An active job keeps running (rule
-    5.5).
-    """
+    """Make an unfinished job wait for more children. An active job keeps running (rule 5.5)."""
     joined = replace(job, flow=flow, level=level, pending=job.pending + children)
     if job.state is State.ACTIVE:
         return joined

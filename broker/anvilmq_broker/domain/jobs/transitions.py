@@ -65,9 +65,7 @@ def cancel_reason(job: Job) -> FinishReason:
 
 
 def stop_cancelled(job: Job, context: Context) -> Job:
-    """Finish a job that was cancelled, or queue it so that its handler can compensate (rule
-    10.10).
-    """
+    """Finish a cancelled job, or queue it so that its handler can compensate (rule 10.10)."""
     if not job.compensates:
         return finish(job, State.CANCELLED, cancel_reason(job), context.now_ms)
     fresh = replace(

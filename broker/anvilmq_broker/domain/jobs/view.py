@@ -68,9 +68,7 @@ class Body(msgspec.Struct, frozen=True):
 
 
 def reported_state(job: Listed, now_ms: int) -> State:
-    """Return the state that clients see. A delayed job is reported as waiting once it is due (rule
-    1.3).
-    """
+    """Return the state that clients see. A delayed job that is due counts as waiting (rule 1.3)."""
     return effective_state(job.state, job.run_at_ms, now_ms)
 
 

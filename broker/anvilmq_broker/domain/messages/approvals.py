@@ -1,6 +1,4 @@
-"""Messages for listing and deciding approvals, which are the steps of a graph that wait for a
-signal.
-"""
+"""Messages for listing and deciding approvals, which are graph steps that wait for a signal."""
 
 from __future__ import annotations
 
@@ -16,9 +14,7 @@ DEFAULT_REJECT_REASON: Final = "rejected"
 
 
 class Decision(Value, frozen=True):
-    """Which token approved or rejected a step, and when. It is stored, so a new field must come
-    last.
-    """
+    """Which token approved or rejected a step, and when. It is stored, so new fields go last."""
 
     approved: bool
     token_name: str
@@ -46,9 +42,7 @@ class DecideApproval(msgspec.Struct, frozen=True, array_like=True, tag=660):
 
 
 class Decided(msgspec.Struct, frozen=True, array_like=True, tag=661):
-    """The result of DecideApproval. `existing` is true if the same decision had already been
-    made.
-    """
+    """The result of DecideApproval. `existing` is true if the same decision was already made."""
 
     decision: Decision
     existing: bool = False

@@ -12,9 +12,7 @@ from anvilmq_broker.domain.state import InterruptCause, SettleOutcome
 
 
 class WorkerIdentity(Value, frozen=True):
-    """Describes a worker. `worker_id` changes when the process restarts, but not when it
-    reconnects.
-    """
+    """Describes a worker. `worker_id` changes when the process restarts, but not on a reconnect."""
 
     worker_id: str
     name: str = ""
@@ -104,9 +102,7 @@ class Claimed(msgspec.Struct, frozen=True, array_like=True, tag=102):
 
 
 class Settlement(Value, frozen=True):
-    """A worker's report of how an attempt ended. If `retry_after_ms` is None, the backoff policy
-    applies.
-    """
+    """A worker's report of how an attempt ended. Without `retry_after_ms`, the backoff applies."""
 
     number: int
     created_ms: int
@@ -187,9 +183,7 @@ class Interrupt(Value, frozen=True):
 
 
 class Renewed(msgspec.Struct, frozen=True, array_like=True, tag=104):
-    """Lists the leases that were lost or whose jobs are being cancelled. The latter are still
-    renewed.
-    """
+    """Lists lost leases, and those whose jobs are being cancelled. The latter are still renewed."""
 
     interrupts: list[Interrupt]
 

@@ -30,9 +30,7 @@ class Kind(IntEnum):
 
 
 class Status(IntEnum):
-    """Whether a wait has ended. Steps and signals are always DONE. The values match the gRPC
-    API.
-    """
+    """Whether a wait has ended. Steps and signals are always DONE. Values match the gRPC API."""
 
     PENDING = 1
     DONE = 2
@@ -140,9 +138,7 @@ class NewStep(Value, frozen=True):
 
 
 class SaveSteps(msgspec.Struct, frozen=True, array_like=True, tag=650):
-    """Save 1 to 1,000 step results independently. The first value for a name wins. Returns
-    SavedSteps.
-    """
+    """Save 1 to 1,000 step results independently. A name's first value wins. Returns SavedSteps."""
 
     items: list[NewStep]
 

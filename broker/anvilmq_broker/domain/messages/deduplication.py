@@ -10,9 +10,7 @@ from anvilmq_broker.domain.messages.common import JobRef, Value
 
 
 class Mode(IntEnum):
-    """How to treat a new job whose deduplication ID is already in use. The values match the gRPC
-    API.
-    """
+    """How to treat a new job whose deduplication ID is in use. The values match the gRPC API."""
 
     SIMPLE = 1
     THROTTLE = 2

@@ -12,9 +12,7 @@ class GetDemand(msgspec.Struct, frozen=True, array_like=True, tag=900):
 
 
 class Demand(msgspec.Struct, frozen=True, array_like=True, tag=901):
-    """The number of jobs that additional workers could start, and the number that are already
-    running.
-    """
+    """The number of jobs that additional workers could start, and the number already running."""
 
     runnable: int = 0
     active: int = 0

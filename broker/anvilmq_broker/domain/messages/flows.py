@@ -162,9 +162,7 @@ class PlanRetry(msgspec.Struct, frozen=True, array_like=True, tag=670):
 
 
 class PlannedStep(Value, frozen=True):
-    """A job that a retry resets, marks as done or removes. `state` is its state before the
-    retry.
-    """
+    """A job that a retry resets, marks as done or removes. `state` is from before the retry."""
 
     ref: JobRef
     path: str
@@ -214,9 +212,7 @@ class FlowTree(Value, frozen=True):
 
 
 class RunSource(Value, frozen=True):
-    """The inputs of a template's run. `time_zone` is empty if an earlier release did not record
-    it.
-    """
+    """A template run's inputs. `time_zone` is empty if an earlier release did not record it."""
 
     template: str = ""
     parameters_json: str = ""

@@ -1,6 +1,4 @@
-"""Messages for commands that take more than one transaction. Only the engine and the store exchange
-them.
-"""
+"""Messages for commands that span transactions. Only the engine and the store exchange them."""
 
 from __future__ import annotations
 
@@ -19,9 +17,7 @@ class AddLetters(msgspec.Struct, frozen=True, array_like=True, tag=954):
 
 
 class BulkAccepted(msgspec.Struct, frozen=True, array_like=True, tag=951):
-    """A large AddFlows command is valid and has been stored. RunDeferred commands create its
-    jobs.
-    """
+    """A large AddFlows command is valid and is stored. RunDeferred commands create its jobs."""
 
 
 class BulkFinished(msgspec.Struct, frozen=True, array_like=True, tag=952):

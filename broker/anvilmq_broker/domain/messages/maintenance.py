@@ -91,9 +91,7 @@ class ResumedBroker(msgspec.Struct, frozen=True, array_like=True, tag=511):
 
 
 class StoreRestartGraces(msgspec.Struct, frozen=True, array_like=True, tag=1_210):
-    """Replace the stored grace periods, which are given by lease token (rule 1.24). Returns
-    Done.
-    """
+    """Replace the stored grace periods, given by lease token (rule 1.24). Returns Done."""
 
     periods_ms: dict[str, int]
 

@@ -28,9 +28,7 @@ class DeleteReceipt(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 class FreedReceipt(msgspec.Struct, frozen=True, array_like=True, tag=109):
-    """Whether the key was released. `holder` is the job that held it when the command ran, if
-    any.
-    """
+    """Whether the key was released. `holder` is the job holding it when the command ran, if any."""
 
     freed: bool
     holder: JobRef | None = None

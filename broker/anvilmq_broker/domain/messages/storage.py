@@ -57,9 +57,7 @@ class StorageInfo(msgspec.Struct, frozen=True, array_like=True, tag=501):
 
 
 class CreateBackup(msgspec.Struct, frozen=True, array_like=True, tag=502):
-    """Write a backup to the configured location. Returns CreatedBackup once it is verified and
-    stored.
-    """
+    """Write a backup to the configured location. Returns CreatedBackup once verified and stored."""
 
     label: str = ""
 

@@ -18,9 +18,7 @@ from anvilmq_broker.domain.state import UpsertOutcome
 
 
 class TemplateSpec(Value, frozen=True):
-    """A template's specification. The nodes are ordered as in AddFlows and can contain
-    placeholders.
-    """
+    """A template's spec. The nodes are ordered as in AddFlows and can contain placeholders."""
 
     nodes: list[NewNode]
     parameters: list[Parameter] = []

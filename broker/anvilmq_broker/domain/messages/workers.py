@@ -190,9 +190,7 @@ class Drained(msgspec.Struct, frozen=True, array_like=True, tag=173):
 
 
 class GoAway(msgspec.Struct, frozen=True, array_like=True, tag=174):
-    """Asks a worker to close its stream. If `drain` is set, it should also finish its jobs and
-    exit.
-    """
+    """Asks a worker to close its stream. With `drain`, it should also finish its jobs and exit."""
 
     session: int
     reason: str

@@ -60,9 +60,7 @@ def pause(current: QueueControls, reason: str, now_ms: int) -> QueueControls:
 
 
 def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueControls | Rejection:
-    """Replace everything that a manifest declares. Manual pauses and temporary limits stay in
-    effect.
-    """
+    """Replace everything that a manifest declares. Manual pauses and temporary limits remain."""
     if rejection := dead_letters.check(command.queue, command.settings):
         return rejection
     # A manifest can take over a queue without `command.adopt` if nobody's own settings would be
@@ -90,9 +88,7 @@ def apply(current: QueueControls, command: ApplyQueue, now_ms: int) -> QueueCont
 
 
 def reset(current: QueueControls, command: ResetQueue) -> QueueControls | Rejection:
-    """Remove everything that a manifest can declare. A request from a former owner changes
-    nothing.
-    """
+    """Remove everything that a manifest can declare. A former owner's request changes nothing."""
     if rejection := ownership.check_delete("queue", command.queue, current.owner, command.owner):
         return rejection
     if command.owner and not ownership.is_owner(current.owner, command.owner):

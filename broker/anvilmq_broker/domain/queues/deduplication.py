@@ -68,9 +68,7 @@ def decide(
 
 
 def without(current: Reservation, job: Job) -> Reservation | None:
-    """Return what remains of a reservation after a job finished, or was deleted while it was
-    unfinished.
-    """
+    """Return what remains of a reservation after a job finished, or was deleted unfinished."""
     if job.ref == current.pending:
         return replace(current, pending=None)
     if job.ref != current.holder:

@@ -103,9 +103,7 @@ class Group(msgspec.Struct, gc=False):
         return until
 
     def allowance(self, now_ms: int) -> int:
-        """Return how many more jobs the group's concurrency limit and token bucket allow to start
-        now.
-        """
+        """Return how many more jobs the group's concurrency limit and token bucket admit now."""
         free, limit = self.concurrency - self.active, self.rate_limit
         return min(free, limit.tokens(self.rate_level, self.rate_at, now_ms)) if limit.max else free
 

@@ -12,9 +12,7 @@ _MINUTE: Final = 60_000
 _DAY: Final = 24 * 60 * _MINUTE
 
 PRODUCER_IDLE_MS: Final = 10 * _MINUTE
-"""How long the last response to a producer is kept, so that a retried request gets the same
-response.
-"""
+"""How long a producer's last response is kept, so that a retried request gets it again."""
 EVENTS_MAX_AGE_MS: Final = _DAY
 TICKS_MS: Final = 8 * _DAY
 """How long a tick is remembered after both its scheduled and actual time, so that it cannot fire
@@ -57,8 +55,7 @@ queue keeps this many when jobs are pruned early to make room for a backup.
 MAX_COUNT: Final = 100_000
 """The largest retention count. Applying a count reads that many index entries."""
 SMALL_RESULT_BYTES: Final = 4 << 10
-"""If a job has a retention count, a result of up to this size is kept as long as the job's events.
-"""
+"""If a job has a retention count, a result up to this size is kept as long as the job's events."""
 LARGE_RESULT_MS: Final = _MINUTE
 """For how long after its completion such a job's larger result survives its retention."""
 ATTEMPTS_KEPT: Final = 10

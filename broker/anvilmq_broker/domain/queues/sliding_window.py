@@ -14,9 +14,7 @@ ENTRIES_PER_WINDOW: Final = 100
 
 
 class Window(msgspec.Struct, frozen=True, array_like=True):
-    """The starts in the last `length_ms`, as (time, number of starts) pairs in chronological
-    order.
-    """
+    """The starts in the last `length_ms`, as (time, number of starts) pairs in order of time."""
 
     length_ms: int
     starts: tuple[tuple[int, int], ...] = ()
@@ -36,9 +34,7 @@ class Window(msgspec.Struct, frozen=True, array_like=True):
         return sum(jobs for _, jobs in self._current(now_ms))
 
     def next_start_at(self, limit: int) -> int:
-        """Return the time from which the window has fewer than `limit` starts, or 0 if it always
-        has.
-        """
+        """Return from when the window has fewer than `limit` starts, or 0 if it always has."""
         newer = 0
         for at_ms, jobs in reversed(self.starts):
             newer += jobs

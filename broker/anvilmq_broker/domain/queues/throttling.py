@@ -24,9 +24,7 @@ def counts_starts(controls: QueueControls) -> bool:
 
 
 def allowance(controls: QueueControls, active: int, requested: int, now_ms: int) -> int:
-    """Return how many of the requested jobs can start now, given the number that are already
-    active.
-    """
+    """Return how many of the requested jobs can start now, given the number already active."""
     if is_blocked(controls, active) or controls.limited_until_ms > now_ms:
         return 0
     settings, allowed = controls.settings, requested
@@ -38,9 +36,7 @@ def allowance(controls: QueueControls, active: int, requested: int, now_ms: int)
 
 
 def is_blocked(controls: QueueControls, active: int) -> bool:
-    """Return whether the queue is paused or at its concurrency limit. Neither ends at a known
-    time.
-    """
+    """Return whether the queue is paused or at its concurrency limit. Neither has a known end."""
     return controls.paused or 0 < controls.settings.max_active <= active
 
 
@@ -86,9 +82,7 @@ def rewind(controls: QueueControls, back_ms: int) -> QueueControls:
 
 
 def explain(wait: Wait, controls: QueueControls, active: int, now_ms: int) -> Wait:
-    """Report the queue's restriction as a job's wait reason, unless its current reason takes
-    precedence.
-    """
+    """Report the queue's restriction as a job's wait reason, unless its current one outranks it."""
     if controls.paused and wait.reason in (WaitReason.NEXT, WaitReason.RATE_LIMITED):
         since_ms = min(
             at_ms

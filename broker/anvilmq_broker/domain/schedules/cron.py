@@ -115,9 +115,7 @@ class Fields(msgspec.Struct, frozen=True):
 
 
 class _Field(msgspec.Struct, frozen=True):
-    """The bounds of one cron field. `names` holds the names of `low` and `high`, if the field has
-    names.
-    """
+    """The bounds of one cron field. `names` holds the names of `low` and `high`, if it has any."""
 
     label: str
     low: int
@@ -144,9 +142,7 @@ _SEPARATE_HOURS: Final = re.compile(r"\d+|\*/([2-9]|[1-9]\d)")
 
 
 def normalize(text: str) -> str:
-    """Strip an expression and convert it to upper case. Raise Invalid if it is too long or is not
-    ASCII.
-    """
+    """Strip an expression and convert it to upper case. Raise Invalid if too long or not ASCII."""
     if len(text) > MAX_BYTES:
         raise Invalid("cron", f"the expression must be at most {MAX_BYTES} bytes")
     if not text.isascii():

@@ -78,9 +78,7 @@ def preview(spec: SchedulerSpec, after_ms: int, count: int) -> Preview:
 
 
 def description(timing: schedule.Schedule) -> str:
-    """Describe a schedule in English, such as "Every 15 minutes from 09:00 to 17:59, Monday to
-    Friday".
-    """
+    """Describe a schedule, such as "Every 15 minutes from 09:00 to 17:59, Monday to Friday"."""
     if isinstance(timing, schedule.Every):
         return _interval(timing)
     if isinstance(timing, schedule.Manual):
@@ -362,9 +360,7 @@ def _is_consecutive(values: Sequence[int]) -> bool:
 
 
 def _format_ranges(values: Iterable[int], name: Callable[[int], str]) -> str:
-    """Format sorted values, collapsing three or more consecutive ones into a range such as "1 to
-    3".
-    """
+    """Format sorted values, writing three or more consecutive ones as a range such as "1 to 3"."""
     parts: list[str] = []
     for _, group in groupby(enumerate(values), lambda pair: pair[1] - pair[0]):
         run = [value for _, value in group]

@@ -22,14 +22,11 @@ DEFAULT_ZONE: Final = "Etc/UTC"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SAMPLE_INTERVAL_S: Final = 3 * DAY_S
 _LAST_SAMPLE_S: Final = (date.max.toordinal() - 2 - EPOCH_ORDINAL) * DAY_S
-"""Later times overflow `datetime` east of Greenwich. No zone changes its offset in the last days
-of 9999.
-"""
+"""Later times overflow `datetime` east of Greenwich. No zone changes its offset late in 9999."""
 _MAX_NAME_LENGTH: Final = 64
 _LONGEST_ABBREVIATION: Final = 5
 _NOT_ZONES: Final = frozenset({"localtime", "Factory"})
-"""Files in some zone databases that are not real zones: the machine's local zone and a placeholder.
-"""
+"""Files in some zone databases that are not real zones: the local zone and a placeholder."""
 
 
 class UnknownZone(ValueError):

@@ -106,9 +106,7 @@ class Cron(WallClockTiming, frozen=True):
         return MatchGroups(every=self, wild=None, fixed=self)
 
     def _days(self, first: int, last: int) -> Iterator[int]:
-        """Yield the matching days from `first` to `last`, in either direction, as days since the
-        epoch.
-        """
+        """Yield the matching days from `first` to `last`, in either direction, as epoch days."""
         step = 1 if first <= last else -1
         low, high = min(first, last), min(max(first, last), localtime.LAST_DAY)
         if low > high:

@@ -362,9 +362,7 @@ def _last_due(
 def _catch_up(
     scheduler: Scheduler, timing: schedule.Timing, first_ms: int, last_ms: int
 ) -> tuple[list[int], int]:
-    """Apply the catch-up policy to a period of downtime. Return the ticks to fire and the number
-    missed.
-    """
+    """Apply the catch-up policy to downtime. Return the ticks to fire and the number missed."""
     total = timing.count(first_ms - 1, last_ms)
     max_runs = {CatchUp.LATEST: 1, CatchUp.NONE: 0, CatchUp.ALL: scheduler.spec.max_catch_up_runs}[
         scheduler.spec.catch_up
@@ -403,9 +401,7 @@ def _next_after(timing: schedule.Timing, after_ms: int) -> int | None:
 
 
 def _try_recover(scheduler: Scheduler, now_ms: int) -> Scheduler:
-    """Restart a scheduler that was stopped by an invalid schedule, if the schedule has become
-    valid.
-    """
+    """Restart a scheduler that was stopped by an invalid schedule, if that has become valid."""
     if scheduler.problem_reason in _SCHEDULE_PROBLEMS and not scheduler.suspended:
         after = anchored(scheduler, now_ms)
         return scheduler if after.next_tick_ms is None else after

@@ -247,9 +247,7 @@ def _has_result(record: TickRecord) -> bool:
 def of_period(
     scheduler_id: int, spec: SchedulerSpec, first_ms: int, last_ms: int, cause: Cause | None = None
 ) -> TickRecord:
-    """Return a range of missed ticks, or of skipped ones if it has a cause. Pass it through
-    `clip`.
-    """
+    """Return a range of missed ticks, or skipped ones if it has a cause. Pass it through `clip`."""
     return TickRecord(
         scheduler_id,
         max(first_ms, spec.start_at_ms),

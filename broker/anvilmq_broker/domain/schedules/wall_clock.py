@@ -27,8 +27,7 @@ LAST_MS: Final = 253_402_300_799_999
 _FIRST_MS: Final = -86_400_000
 _YEAR_S: Final = 366 * localtime.DAY_S
 _SEARCH_S: Final = 41 * _YEAR_S
-"""How far to search. The rarest date, a fifth Monday in February, can take 40 years (2088 to 2128).
-"""
+"""How far to search. The rarest date, February's fifth Monday, can take 40 years (2088 to 2128)."""
 _LOOK_BACK_S: Final = 3 * localtime.DAY_S
 
 

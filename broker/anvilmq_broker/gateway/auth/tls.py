@@ -1,6 +1,4 @@
-"""TLS credentials that reload when their files change, so renewing a certificate needs no
-restart.
-"""
+"""TLS credentials that reload when their files change, so that a renewal needs no restart."""
 
 from __future__ import annotations
 

@@ -41,9 +41,7 @@ class Caller:
         self._decisions: dict[tuple[tuple[str, ...], str], bool] = {}
 
     def scoped(self, client_id: str) -> str:
-        """Append this caller's identity tag to a producer ID or worker ID. An empty ID stays
-        empty.
-        """
+        """Append this caller's identity tag to a producer or worker ID. An empty ID stays empty."""
         return client_id and client_id + self._identity_tag
 
     def allows(self, scopes: tuple[str, ...], queue: str) -> bool:
@@ -149,9 +147,7 @@ class TokensFile:
         return self._tokens.current(caller)
 
     def reload_if_changed(self, on_reload: Callable[[], None]) -> None:
-        """Reload the file if it has changed, and call `on_reload` once the new tokens are in
-        effect.
-        """
+        """Reload the file if it has changed, and call `on_reload` once the new tokens apply."""
         if (tokens := self._file.current()) is not self._tokens:
             self._tokens = tokens
             on_reload()
@@ -162,9 +158,7 @@ def _parse_file(contents: Contents) -> Tokens:
 
 
 def parse_tokens(text: str) -> dict[bytes, Caller]:
-    """Parse the YAML of a tokens file and return its callers by token digest, or raise
-    TokensInvalid.
-    """
+    """Parse a YAML tokens file and return its callers by token digest, or raise TokensInvalid."""
     return {entry.digest: _caller(entry) for entry in tokens_file.parse(text)}
 
 

@@ -19,9 +19,7 @@ def result_type(stored: str) -> str:
 
 
 def enum_or_default(enum: Any, value: int) -> int:
-    """Return the value if the enum defines it, or 0 otherwise. Newer clients may send unknown
-    values.
-    """
+    """Return the value if the enum defines it, or else 0. Newer clients may send unknown values."""
     return value if value in _values(enum) else 0
 
 

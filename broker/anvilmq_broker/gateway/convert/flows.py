@@ -1,6 +1,4 @@
-"""Conversion between protobuf flow trees and the flat, pre-order node lists that the engine
-uses.
-"""
+"""Conversion between protobuf flow trees and the flat, pre-order node lists of the engine."""
 
 from __future__ import annotations
 
@@ -75,9 +73,7 @@ class FlowParser:
         return self._with_digest(content, call_digest(root, f"{path}.call_digest"))
 
     def read_template(self, root: types_pb2.FlowNode, path: str) -> list[NewNode]:
-        """Parse the tree of a template. Its nodes get no digest, because each run computes its
-        own.
-        """
+        """Parse a template's tree. Its nodes get no digest, because each run computes its own."""
         if root.HasField("graph"):
             self._nodes = self._parse_graph(root, path)
         else:

@@ -39,14 +39,11 @@ MAX_PARALLELISM: Final = 1_000_000
 MAX_CONDITION_BYTES: Final = 16 * limits.KIB
 _DEFAULT_NAME: Final = "flow"
 _NO_QUEUE: Final = "flow"
-"""A placeholder for the queue of a graph that has only templates. The engine looks up the real one.
-"""
+"""A placeholder for the queue of a graph with only templates. The engine looks up the real one."""
 
 
 class ReadJob(Protocol):
-    """Validates and authorizes a job. It raises Rejected with a field path that is relative to the
-    job.
-    """
+    """Validates and authorizes a job. It raises Rejected with a field path relative to the job."""
 
     def __call__(self, spec: types_pb2.JobSpec, *, authorize: bool = True) -> NewJob: ...
 

@@ -37,9 +37,7 @@ _STATES: Final = frozenset(State)
 
 
 def parse_job_filter(message: job_service_pb2.JobFilter, allowed: list[str] | None) -> JobFilter:
-    """Parse a ListJobs filter. `allowed` holds the caller's queue patterns, or None for all
-    queues.
-    """
+    """Parse a ListJobs filter. `allowed` holds the caller's queue patterns, or None for all."""
     if message.queue:
         validate.queue(message.queue, "filter.queue")
     if message.name:

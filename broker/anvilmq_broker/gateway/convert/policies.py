@@ -69,9 +69,7 @@ def parse_lease_options(message: Message, path: str) -> LeaseOptions | None:
 
 
 def parse_retention(policy: types_pb2.JobPolicy, path: str) -> dict[int, Retention]:
-    """Parse the retention that a worker sends with its settlements, and return it by terminal
-    state.
-    """
+    """Parse the retention that a worker sends with its settlements, by terminal state."""
     for field, _ in policy.ListFields():
         if field.name not in _RETENTION:
             raise invalid(

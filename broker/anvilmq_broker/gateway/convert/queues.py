@@ -41,9 +41,7 @@ _RANGES: Final = {
 
 
 def parse_settings(config: pb.QueueConfig) -> tuple[QueueSettings, list[str]]:
-    """Return the settings, with defaults for unset fields, and the names of the fields that were
-    set.
-    """
+    """Return the settings, with defaults for unset fields, and the names of the set fields."""
     values: dict[str, Any] = {
         name: validate.number(getattr(config, name), f"config.{name}", low, high)
         for name, (low, high) in _RANGES.items()

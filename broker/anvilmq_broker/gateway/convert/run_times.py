@@ -16,9 +16,7 @@ _MAX_ZONE_BYTES: Final = 256
 
 
 def parse_run_time(at_ms: int) -> int:
-    """Validate and return the time that a run is for, in epoch milliseconds. 0 means that it is
-    unset.
-    """
+    """Validate and return the time that a run is for, in epoch milliseconds. 0 means unset."""
     return validate.number(at_ms, "run_time_ms", 0, _MAX_TIME_MS)
 
 

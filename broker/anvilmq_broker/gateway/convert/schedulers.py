@@ -56,9 +56,7 @@ def parse_scheduler(scheduler: pb.Scheduler, bounds: limits.Limits) -> Scheduler
 def parse_scheduler_spec(
     message: pb.SchedulerSpec, field: str, bounds: limits.Limits
 ) -> SchedulerSpec:
-    """Parse a scheduler spec and fill in its defaults. `field` is the path of the spec in the
-    request.
-    """
+    """Parse a scheduler spec and fill in its defaults. `field` is its path in the request."""
     timing = parse_schedule(message, f"{field}.schedule")
     runs = (
         message.max_catch_up_runs

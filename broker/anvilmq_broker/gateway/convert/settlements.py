@@ -112,9 +112,7 @@ def _parse_other_outcome(
 
 
 def _check_result(result: bytes, content_type: str, max_bytes: int) -> str:
-    """Validate a result and return its content type, which is stored as an empty string for
-    JSON.
-    """
+    """Validate a result and return its content type, which is stored as "" for JSON."""
     if len(result) > max_bytes:
         raise payload_too_large(
             "result",

@@ -121,9 +121,7 @@ def _reject_per_run_fields(node: types_pb2.FlowNode, path: str) -> None:
 
 
 def template_message(record: TemplateRecord) -> pb.FlowTemplate:
-    """Convert a stored template. Records from a listing have no nodes, so their root is left
-    unset.
-    """
+    """Convert a stored template. Listed records have no nodes, so their root is left unset."""
     message = pb.FlowTemplate(
         name=record.name,
         description=record.spec.description,

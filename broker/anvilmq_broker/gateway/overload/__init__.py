@@ -1,3 +1,1 @@
-"""Keeps a gateway's memory bounded under overload. DESIGN.md explains how the parts fit
-together.
-"""
+"""Keeps a gateway's memory bounded under overload. DESIGN.md explains how the parts interact."""

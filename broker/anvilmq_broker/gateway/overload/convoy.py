@@ -24,9 +24,7 @@ class Convoy:
         self._held: list[asyncio.Future[None]] = []
 
     async def join(self, *, is_last: bool) -> None:
-        """Wait until the convoy leaves. A call that has no others before or behind it does not
-        wait.
-        """
+        """Wait until the convoy leaves. A call with no others before or behind it does not wait."""
         if is_last and not self._held:
             return
         if not self._held:

@@ -22,9 +22,7 @@ from anvilmq_broker.gateway.overload.usage import Usage
 LARGE_MESSAGE_BYTES: Final = 512 * KIB
 RESPONSE_SLOTS: Final = 8
 MAX_WAITING_UNDER_PRESSURE: Final = 64
-"""While memory use is high and this many calls wait to be read, each connection may queue only one
-call.
-"""
+"""While memory use is high and this many calls wait to be read, a connection may queue only one."""
 MIN_PAUSE_S: Final = 0.01
 MAX_PAUSE_S: Final = 0.5
 
@@ -32,9 +30,7 @@ Read = Callable[[], Awaitable[bytes | None]]
 
 
 class Lane(IntEnum):
-    """A class of requests with its own slots, so that bulk uploads cannot delay workers or health
-    checks.
-    """
+    """Requests with their own slots, so that bulk uploads cannot delay workers or health checks."""
 
     BULK = auto()
     ADD_STREAM = auto()
@@ -61,9 +57,7 @@ class _Sender(IntEnum):
 
 
 class Intake:
-    """Schedules the reads and queries of one gateway, so that large messages do not delay small
-    ones.
-    """
+    """Schedules one gateway's reads and queries, so that large messages do not delay small ones."""
 
     def __init__(self, usage: Usage, call_later: CallLater) -> None:
         self.usage = usage
@@ -95,9 +89,7 @@ class Intake:
             slots.release(permit)
 
     async def accept(self, size: int, lane: Lane, source: str) -> None:
-        """Wait until a message that has been read may be parsed. Only large messages from producers
-        wait.
-        """
+        """Wait until a received message may be parsed. Only large ones from producers wait."""
         if size > LARGE_MESSAGE_BYTES and lane not in (Lane.SESSION, Lane.WORKER):
             if source in self.usage.disconnected:
                 raise low_memory()

@@ -11,9 +11,7 @@ from anvilmq_broker.gateway.limits import KIB, MIB
 
 DEFAULT_MEMORY_BYTES: Final = 256 * MIB
 CONNECTION_BYTES: Final = 56 * KIB
-"""The memory that an idle worker needs in the gateway, as measured by
-`make bench ARGS=connections`.
-"""
+"""The memory that an idle worker needs in the gateway, from `make bench ARGS=connections`."""
 TLS_CONNECTION_BYTES: Final = 112 * KIB
 MAX_GROWING_CONNECTIONS: Final = 16_384
 MIN_REQUEST_BYTES: Final = 128 * MIB

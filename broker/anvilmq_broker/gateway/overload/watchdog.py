@@ -1,6 +1,4 @@
-"""Enforces a gateway's memory limit, which includes the buffers that gRPC fills on its own
-threads.
-"""
+"""Enforces a gateway's memory limit, including the buffers that gRPC fills on its own threads."""
 
 from __future__ import annotations
 

@@ -52,9 +52,7 @@ class StepBatch(msgspec.Struct):
 def step_batch(
     request: worker_service_pb2.SaveStepsRequest, path: str = ""
 ) -> tuple[SaveSteps, StepBatch]:
-    """Validate each item independently. Raises Rejected only if the request as a whole is
-    invalid.
-    """
+    """Validate each item independently. Raises Rejected only if the whole request is invalid."""
     validate.batch(len(request.steps), f"{path}steps", limits.MAX_SETTLE_BATCH)
     batch = StepBatch(validate.number(request.seq, f"{path}seq", 0, limits.MAX_INTEGER), [], [])
     items = []
@@ -114,9 +112,7 @@ async def signal_job(
 async def _find_target(
     context: Context, call: Call, request: job_service_pb2.SignalJobRequest
 ) -> JobRef:
-    """Return the job that a signal is for, by its ID or its idempotency key, after authorizing its
-    queue.
-    """
+    """Return a signal's job, by its ID or its idempotency key, after authorizing its queue."""
     match request.WhichOneof("target"):
         case "job_id":
             # Most signals are not audited, so do not look up the job's flow for the audit log yet.

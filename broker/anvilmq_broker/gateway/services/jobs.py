@@ -185,9 +185,7 @@ def batch_rejection(batch: Batch, rejection: Rejection) -> BatchRejected:
 
 
 def fill(response: Any, batch: Batch, added: AddedJobs) -> None:
-    """Write job IDs, duplicates and item errors to an AddJobBulkResponse or
-    AddJobStreamResponse.
-    """
+    """Write job IDs, duplicates and errors to an AddJobBulkResponse or AddJobStreamResponse."""
     if not (added.earlier or added.rejected or added.replaced or batch.rejections):
         response.job_ids.extend(ids.encode_run(added.created_ms, added.first_number, batch.count))
         return

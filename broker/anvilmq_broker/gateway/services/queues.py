@@ -187,18 +187,14 @@ async def _find(context: Context, name: str) -> QueueRecord:
 
 
 def _authorize_dead_letters(call: Call, queue: str, target: str) -> None:
-    """Require the right to add jobs to a dead-letter queue, and to see the payloads that it will
-    receive.
-    """
+    """Require the right to add jobs to a dead-letter queue, and to see the payloads sent to it."""
     if target not in ("", queue):
         call.caller.require(_SEND_JOBS, target)
         call.caller.require(_READ_PAYLOADS, queue)
 
 
 async def _changed_queue(context: Context, name: str, result: QueueChanged) -> pb.Queue:
-    """Combine a command's result with the queue's activity. After a dry run, the queue may not
-    exist.
-    """
+    """Combine a command's result with the queue's activity. A dry run's queue may not exist."""
     record = QueueRecord(name, result.controls)
     with suppress(Rejected):
         record = replace(await _find(context, name), controls=result.controls)

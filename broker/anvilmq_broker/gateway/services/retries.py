@@ -122,9 +122,7 @@ async def _parse_flow_retry(
 def _parse_done_results(
     request: flow_pb.RetryFlowRequest, names: tuple[str, ...]
 ) -> dict[str, bytes]:
-    """Return the results of the named steps, from either `done_result_json` or
-    `done_results_json`.
-    """
+    """Return the results of the named steps, from `done_result_json` or `done_results_json`."""
     if result_json := request.done_result_json:
         if request.done_results_json:
             raise invalid(
@@ -155,9 +153,7 @@ def _parse_done_results(
 
 
 def _parse_done_steps(request: flow_pb.RetryFlowRequest) -> tuple[str, ...]:
-    """Return the distinct names of the steps to mark as done, from either `done_step` or
-    `done_steps`.
-    """
+    """Return the distinct names of the steps to mark as done, from `done_step` or `done_steps`."""
     if request.done_step:
         if request.done_steps:
             raise invalid(

@@ -1,6 +1,4 @@
-"""Handlers of SystemService's storage RPCs. The broker's settings alone decide where a backup is
-written.
-"""
+"""Handlers of SystemService's storage RPCs. Only the broker's settings decide where backups go."""
 
 from __future__ import annotations
 

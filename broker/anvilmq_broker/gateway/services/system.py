@@ -71,9 +71,7 @@ async def get_server_info(
 async def list_definitions(
     context: Context, call: Call, request: pb.ListDefinitionsRequest
 ) -> pb.ListDefinitionsResponse:
-    """Return a page of the schedulers, templates and queues that are owned by Kubernetes
-    resources.
-    """
+    """Return a page of the schedulers, templates and queues that Kubernetes resources own."""
     query = ListDefinitions(
         parse_owner_filter(request.owner_namespace, "owner_namespace"),
         parse_owner_filter(request.owner_kind, "owner_kind"),

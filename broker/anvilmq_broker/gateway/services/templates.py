@@ -1,6 +1,4 @@
-"""FlowTemplateService handlers. The caller must be authorized for the queue of every node in a
-template.
-"""
+"""FlowTemplateService handlers. The caller must be authorized for all of a template's queues."""
 
 from __future__ import annotations
 

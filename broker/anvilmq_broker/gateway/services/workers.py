@@ -163,9 +163,7 @@ async def claim_jobs(
 async def settle_jobs(
     context: Context, call: Call, request: pb.SettleJobsRequest
 ) -> pb.SettleJobsResponse:
-    """Record the outcomes of up to 1,000 attempts. Each settlement succeeds or fails
-    independently.
-    """
+    """Record the outcomes of up to 1,000 attempts. Each one succeeds or fails independently."""
     batch = settle_batch(request, context.limits)
     if batch.command is None:
         return batch.response(Settled(b""), call)
@@ -289,9 +287,7 @@ def renew_batch(request: pb.RenewLeasesRequest, worker_id: str = "", path: str =
 def parse_leases(
     items: Iterable[types_pb2.Lease], path: str
 ) -> tuple[list[LeaseRef], list[types_pb2.Lease]]:
-    """Split leases into well-formed and malformed ones. Raises Rejected for an empty job ID or
-    token.
-    """
+    """Separate well-formed and malformed leases. Raises Rejected for an empty job ID or token."""
     valid: list[LeaseRef] = []
     malformed: list[types_pb2.Lease] = []
     for index, item in enumerate(items):

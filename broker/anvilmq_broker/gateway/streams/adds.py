@@ -1,6 +1,4 @@
-"""The AddJobStream RPC. Batches are forwarded as they arrive, and responses are sent in request
-order.
-"""
+"""The AddJobStream RPC. Batches are forwarded as they arrive, and answered in request order."""
 
 from __future__ import annotations
 
@@ -54,9 +52,7 @@ class AddStream:
         self._closing = False
 
     async def run(self) -> None:
-        """Serve the stream. Raises Rejected on a malformed request, a lost engine connection or
-        shutdown.
-        """
+        """Serve the stream. Raises Rejected on a malformed request, a lost engine or shutdown."""
         writing = asyncio.create_task(self._write())
         reading = self._reading = asyncio.create_task(self._read())
         try:
@@ -141,9 +137,7 @@ class AddStream:
         return response
 
     async def _abandon(self, *tasks: asyncio.Task[None]) -> None:
-        """Stop waiting for results. The engine may still execute the batches that it has
-        received.
-        """
+        """Stop waiting for results. The engine may still execute the batches it has received."""
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

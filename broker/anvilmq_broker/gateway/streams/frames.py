@@ -24,9 +24,7 @@ _MAX_INTERRUPTS: Final = 1_000
 
 
 class FrameBuffer:
-    """The unsent messages of one session. Messages that are ready at the same time share a
-    frame.
-    """
+    """The unsent messages of one session. Messages that are ready together share a frame."""
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
@@ -97,9 +95,7 @@ class FrameBuffer:
         self.backlog_bytes += sum(job.ByteSize() for job in jobs)
 
     def drained(self, pools: Iterable[int]) -> None:
-        """Queue a confirmation that these pools will receive no jobs after those already
-        buffered.
-        """
+        """Queue a confirmation that these pools will get no jobs after those already buffered."""
         self._drained = sorted({*(self._drained or ()), *pools})
 
     def go_away(self, message: pb.WorkResponse.GoAway) -> None:

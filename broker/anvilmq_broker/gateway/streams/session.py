@@ -140,9 +140,7 @@ class Session:
                     await asyncio.shield(closing)
 
     def shut_down(self, within_ms: int, restart_graces_ms: Mapping[str, int]) -> None:
-        """Ask the worker to reconnect because the broker is shutting down, and announce its grace
-        period.
-        """
+        """Ask the worker to reconnect because of a shutdown, and announce its grace period."""
         go_away = pb.WorkResponse.GoAway(
             within_ms=within_ms,
             reason="the broker is shutting down",

@@ -1,6 +1,4 @@
-"""The transport interface of a streaming call, implemented for gRPC and for the in-process
-broker.
-"""
+"""The transport interface of a streaming call, implemented for gRPC and the in-process broker."""
 
 from __future__ import annotations
 

@@ -31,8 +31,7 @@ _EXTRA_STATEMENTS: Final = {
         | CASE WHEN attempt_timeout_ms = 0 THEN 32 ELSE 0 END""",
     ),
 }
-"""Statements that run in the same transaction as a released migration, whose file must not change.
-"""
+"""Statements that run in the transaction of a released migration, whose file must not change."""
 
 
 class Step(msgspec.Struct, frozen=True):

@@ -147,9 +147,7 @@ class Database(ABC):
         """Record a migration in the open transaction."""
 
     def maintain(self, idle: bool) -> bool:
-        """Do a bounded amount of maintenance between transactions. Return True to be called again
-        soon.
-        """
+        """Do bounded maintenance between transactions. Return True to be called again soon."""
         return False
 
     def has_capacity(self) -> bool:

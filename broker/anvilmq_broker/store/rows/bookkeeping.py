@@ -21,9 +21,7 @@ unfolded responses.
 
 
 class Response(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A producer's latest sequence number, the encoded response to it, and the time of the
-    request.
-    """
+    """A producer's latest sequence number, the encoded response to it, and the request's time."""
 
     seq: int
     answer: bytes

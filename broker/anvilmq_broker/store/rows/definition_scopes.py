@@ -29,9 +29,7 @@ matches it.
 def check_definition(
     db: Database, kind: int, name: str, allowed: list[str] | None
 ) -> Rejection | None:
-    """Return a rejection if the caller may not access the scheduler, template or queue with this
-    name.
-    """
+    """Return a rejection if the caller may not access the named scheduler, template or queue."""
     if kind == DefinitionType.QUEUE:
         return queue_scope.check_queues([name], allowed)
     return (check_template if kind == DefinitionType.TEMPLATE else check_scheduler)(

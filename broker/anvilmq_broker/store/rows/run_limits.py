@@ -60,9 +60,7 @@ class CurrentLimits:
 
 
 class RunCounts(NamedTuple):
-    """The runs of a template that its limit does not count, and those that are waiting for a
-    slot.
-    """
+    """The runs of a template that its limit does not count, and those waiting for a slot."""
 
     uncounted: int = 0
     waiting: int = 0

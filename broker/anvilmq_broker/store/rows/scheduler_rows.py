@@ -35,9 +35,7 @@ def find(db: Database, name: str) -> Stored | None:
 
 
 def to_stored(row: Row) -> Stored:
-    """Convert a row of SCHEDULER_COLUMNS. An undecodable spec is reported as a problem of that
-    scheduler.
-    """
+    """Convert a row of SCHEDULER_COLUMNS. An undecodable spec becomes that scheduler's problem."""
     (
         number, uid, name, suspended, anchor_ms, next_tick, last_tick, last_job_id, last_job_created_ms, run_count,
         skipped_count, missed_count, problem_reason, problem_message, created_ms, updated_ms, content_hash, owner,

@@ -65,9 +65,7 @@ def find_spec(db: Database, name: str, revision: str) -> TemplateSpec | None:
 
 
 def pinned_spec_hashes(db: Database, step: int) -> dict[str, str]:
-    """Return the spec hash that the resource of each template had when a step's run was pinned to
-    it.
-    """
+    """Return the spec hash that each template's resource had when a step's run was pinned to it."""
     return {
         name: spec_hash
         for name, revision in inherited(db, step).items()

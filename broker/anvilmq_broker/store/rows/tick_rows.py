@@ -1,6 +1,4 @@
-"""Loads and saves the records of ticks, together with their daily counts and the sizes of
-histories.
-"""
+"""Loads and saves the records of ticks, with their daily counts and the sizes of histories."""
 
 from __future__ import annotations
 
@@ -83,9 +81,7 @@ def rejected_runs(db: Database, roots: Sequence[int]) -> set[int]:
 
 
 def newest_first(db: Database, scheduler_id: int, from_ms: int, to_ms: int) -> Iterator[TickRecord]:
-    """Yield the stored records that overlap the period from `from_ms` up to but excluding
-    `to_ms`.
-    """
+    """Yield the stored records that overlap the period from `from_ms` to just before `to_ms`."""
     while True:
         rows = db.run("ticks_before", scheduler_id, to_ms, _PAGE_SIZE)
         for row in rows:
@@ -114,9 +110,7 @@ def resize(
     days: Mapping[int, int] | None = None,
     kept_jobs: Mapping[int, int] | None = None,
 ) -> None:
-    """Add to the numbers of old records, old days and kept jobs. Each mapping is by scheduler
-    ID.
-    """
+    """Add to the numbers of old records, old days and kept jobs. Mappings are by scheduler ID."""
     changes = [Counter(change or {}) for change in (records, days, kept_jobs)]
     scheduler_ids = sorted({number for change in changes for number in change})
     if not scheduler_ids:

@@ -1,6 +1,4 @@
-"""The row that prevents two copies of the same data from serving after a migration between
-stores.
-"""
+"""The row that keeps two copies of the same data from serving after a migration between stores."""
 
 from __future__ import annotations
 

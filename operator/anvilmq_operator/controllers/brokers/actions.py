@@ -193,9 +193,7 @@ async def _report_late_source(
 
 
 async def _tokens(state: Reconciliation, observed: plan.Observed) -> t.Tokens:
-    """Compute the desired tokens, completing a rotation once the broker accepts the new
-    ones.
-    """
+    """Compute the desired tokens, completing a rotation once the broker accepts the new ones."""
     admin = observed.objects.get(("Secret", n.ADMIN))
     binding = observed.objects.get(("Secret", n.BINDING))
     rotation = state.resource.annotations.get(model.ROTATE, "")

@@ -18,9 +18,7 @@ from anvilmq_operator.plan.verdicts import Verdict
 from anvilmq_operator.reasons import Reason
 
 MAX_PASSES: Final = 3
-"""Maximum number of observe-and-apply passes per reconciliation. Remaining work is left for the
-next one.
-"""
+"""Maximum number of observe-and-apply passes per reconciliation. The next one does the rest."""
 
 
 async def reconcile(ctx: Context, key: model.Key) -> None:
@@ -80,9 +78,7 @@ async def handle_deleted(ctx: Context, namespace: str) -> None:
 
 
 async def _run(state: Reconciliation) -> None:
-    """Bring the Broker's objects in line with its spec, then report the result in its
-    status.
-    """
+    """Bring the Broker's objects in line with its spec, then report the result in its status."""
     observed = None
     upgrade = None  # The image to use and the state of its upgrade, as the first pass decides.
     acted = False

@@ -14,9 +14,7 @@ from anvilmq_operator.reasons import Condition, Reason, Status
 
 
 async def post_changes(events: Events, broker: model.Resource, status: Mapping[str, Any]) -> None:
-    """Compare the new status with the Broker's previous one, and post an Event for each notable
-    change.
-    """
+    """Post an Event for each notable change from the Broker's previous status to the new one."""
     await _post_resize(events, broker, status)
     await _post_unreachable(events, broker, status)
     await _post_new_leader(events, broker, status)

@@ -37,9 +37,7 @@ async def rejects_backup_settings(state: Reconciliation, observed: plan.Observed
 
 
 def detect_stall(state: Reconciliation, observed: plan.Observed) -> None:
-    """Detect storage mismatches and startup failures that require the user to edit the
-    Broker.
-    """
+    """Detect storage mismatches and startup failures that require the user to edit the Broker."""
     if state.stalled is not None:
         return
     if migration.is_needed(observed, state.broker):

@@ -1,6 +1,4 @@
-"""Creates a Broker in a namespace that needs one, unless that would replace a user's
-configuration.
-"""
+"""Creates a Broker in a namespace that needs one, unless that would replace a user's settings."""
 
 from __future__ import annotations
 

@@ -296,9 +296,7 @@ class Restorer:
     def _check_location(
         self, database: Database, observed: Observed, info: pb.GetServerInfoResponse
     ) -> Database:
-        """Look for the backups of an earlier database. After a failure, the next call tries
-        again.
-        """
+        """Look for the backups of an earlier database. After a failure, the next call retries."""
         spec = self._broker.spec
         if spec.backup is None:
             return replace(database, checking=False)

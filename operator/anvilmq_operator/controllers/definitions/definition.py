@@ -193,9 +193,7 @@ async def _upsert(kind: Kind) -> dict[str, Any] | None:
 
 
 async def _publish_handlers(ctx: Context, resource: model.Resource) -> Verdict | None:
-    """Give the resource's handlers to the runner, so that they apply to every run once it is
-    Ready.
-    """
+    """Give the resource's handlers to the runner, so they apply to every run once it is Ready."""
     namespace = resource.key.namespace
     if resource.key.kind not in OWNER_KINDS or not ctx.managed_pools.is_used(namespace):
         return None

@@ -37,8 +37,7 @@ _KINDS: Final = (
     model.WORKER_POOL,
 )
 _MAX_BACKOFF: Final = 5
-"""After repeated failures, the interval between requests grows to this multiple of the usual one.
-"""
+"""After repeated failures, the request interval grows to this multiple of the usual one."""
 _NO_RECEIVER: Final = (
     "no receiver is configured; create a Secret with the key url in the operator's namespace, "
     "and name it in the chart's notices.secretName; if you installed install.yaml, apply the "
@@ -335,9 +334,7 @@ class Notices:
     async def _post(
         self, namespace: str, receiver: receivers.Receiver, changes: list[Change]
     ) -> None:
-        """Build the notice, with the details of the runs that it lists, and send it. Raises
-        Refused.
-        """
+        """Build the notice, with the details of its listed runs, and send it. Raises Refused."""
         settings = self._settings
         run_ids = [change.run_id for change in changes[: notice_bodies.MAX_LISTED] if change.run_id]
         notice = notice_bodies.Notice(

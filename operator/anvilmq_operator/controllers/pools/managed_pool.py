@@ -39,9 +39,7 @@ from anvilmq_operator.settings import Settings
 
 OWNER_KINDS: Final = (model.JOB_SCHEDULER, model.FLOW_TEMPLATE)
 DRY_RUN_EVERY_MS: Final = 600_000
-"""Interval between checks of a pod that the cluster accepts. A refused pod is checked at each
-resync.
-"""
+"""Interval between checks of an accepted pod. A refused pod is checked at each resync."""
 _DISABLED: Final = (
     "pod and http are turned off, because the cluster does not check who may use them; "
     "set the chart's inlineHandlers and workerPools to true, or put the handler in a WorkerPool"

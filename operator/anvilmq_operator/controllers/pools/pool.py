@@ -469,9 +469,7 @@ class PoolController:
         return Verdict(Reason.INVALID_TEMPLATE, summary) if invalid else None
 
     async def _template_error(self, resource: model.Resource, pool: Pool, handler: Handler) -> str:
-        """Create a handler's pod as a dry run. Return why its template is invalid, or "" if it is
-        not.
-        """
+        """Create a handler's pod as a dry run. Return why its template is invalid, or else ""."""
         try:
             await self._ctx.kube.create("Pod", attempt.sample_pod(pool, handler), dry_run=True)
         except model.Malformed as error:

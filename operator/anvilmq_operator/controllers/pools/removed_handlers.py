@@ -1,6 +1,4 @@
-"""Cancels the jobs of a pod or HTTP handler that has been removed, and fails the flows that needed
-it.
-"""
+"""Cancels the jobs of a removed pod or HTTP handler, and fails the flows that needed it."""
 
 from __future__ import annotations
 

@@ -36,9 +36,7 @@ RECENT_FLOW_MS: Final = 60_000
 SLOW_POLL_INTERVAL_MS: Final = 30_000
 BATCH: Final = 500
 MAX_INSPECTIONS: Final = 100
-"""Number of a namespace's flows that one poll checks for blockers, which takes a few calls for
-each.
-"""
+"""Number of a namespace's flows that one poll checks for blockers, which takes a few calls each."""
 
 
 @dataclass
@@ -291,9 +289,7 @@ class FlowPoller:
         return inspection.blocker.message
 
     def _last_blocker(self, entry: Entry) -> str:
-        """Return the result of the last lookup. Until there is one, the status keeps its
-        message.
-        """
+        """Return the result of the last lookup. Until then, the status keeps its message."""
         return self._blockers.get(
             entry.key, entry.message if entry.reason == Reason.RUNNING else ""
         )

@@ -181,9 +181,7 @@ async def _warn_of_deletion_timeout(
 
 
 async def cancel_deleted(ctx: Context, resource: model.Resource) -> None:
-    """Cancel the flow of a FlowRun that was deleted without a finalizer. Raises AnvilError or
-    KubeError.
-    """
+    """Cancel the flow of a FlowRun deleted without a finalizer. Raises AnvilError or KubeError."""
     if await _has_no_flow_or_no_broker(ctx, resource):
         return
     # A flow that the status shows as finished may have been retried since.

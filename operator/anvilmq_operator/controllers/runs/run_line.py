@@ -73,9 +73,7 @@ class RunLine:
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     def observe(self, resource: model.Resource) -> None:
-        """Add a FlowRun to the line or update it there. Remove it if it no longer waits to be
-        submitted.
-        """
+        """Add a FlowRun to the line or update it there. Remove it if it no longer waits."""
         key = resource.key
         is_submitted_or_finished = bool(run.flow_id(resource)) or run.is_finished(resource)
         if is_submitted_or_finished or resource.deleting or resource.is_paused:

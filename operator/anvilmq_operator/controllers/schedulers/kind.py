@@ -126,9 +126,7 @@ async def _describe_or_fall_back(
 async def _describe(
     ctx: Context, resource: model.Resource, status: dict[str, Any]
 ) -> dict[str, Any]:
-    """Return the status with the broker's description of the schedule, and with the current
-    warnings.
-    """
+    """Return the status with the broker's description of the schedule, and the current warnings."""
     operator_warnings = _operator_warnings(ctx, resource)
     # Always refresh a status that has warnings, because a warning can expire without an edit. An
     # example is the warning about an upcoming daylight saving change.

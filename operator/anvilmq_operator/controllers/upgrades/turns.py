@@ -109,9 +109,7 @@ class Upgrades:
         self.backups = UpgradeBackups(settings, brokers, clock, queue)
 
     def load(self, broker: model.Resource) -> None:
-        """Record a Broker's state. Every Broker must be loaded before the first one is
-        reconciled.
-        """
+        """Record a Broker's state. Every Broker must be loaded before any is reconciled."""
         namespace = broker.key.namespace
         followed = self._followed.get(namespace)
         if followed is None or followed.uid != broker.uid:
@@ -128,9 +126,7 @@ class Upgrades:
             self._abandon_backup(followed)  # The backup could be stale by the time the pause ends.
 
     def observe(self, broker: model.Resource) -> None:
-        """Record a Broker's state. If it has changed, queue the Brokers whose upgrade that
-        affects.
-        """
+        """Record a Broker's state. If it changed, queue the Brokers whose upgrade that affects."""
         before = self._followed.get(broker.key.namespace)
         previous_member = before.member if before else None
         self.load(broker)
@@ -197,9 +193,7 @@ class Upgrades:
         return paced_defaults.with_values(self._defaults, followed.held)
 
     def lacks_schema(self, namespace: str) -> bool:
-        """Return whether a Broker has yet to report the schema version of an image that it will
-        lose.
-        """
+        """Return whether a Broker has yet to report the schema version of its outgoing image."""
         member = self._followed[namespace].member
         return upgrade.lacks_image(member, self._policy) and member.served_image != member.image
 
@@ -337,9 +331,7 @@ class Upgrades:
         )
 
     def _compare_schemas(self, followed: _Followed) -> None:
-        """Update what is known about a Broker's database, and about the schema of the default
-        image.
-        """
+        """Update what is known about a Broker's database, and the default image's schema."""
         for schema in followed.schemas:
             # A tag can move to a newer build, so trust the highest version.
             if schema.image == self._policy.image and schema.version > self._policy.schema:
@@ -478,9 +470,7 @@ def _from_status(broker: model.Resource) -> _Followed:
 
 
 def _with_spec_and_health(broker: model.Resource, member: Member) -> Member:
-    """Return the member with the pinned image from the Broker's spec, and the health from its
-    conditions.
-    """
+    """Return the member with the Broker's pinned image, and the health from its conditions."""
     status = broker.status
     # BrokerTooOld does not count as unhealthy, because the upgrade is its remedy.
     is_stalled = conditions.reason_of(status, Condition.STALLED) not in (

@@ -28,9 +28,7 @@ _FAILURES: Final = ("STORAGE_FULL", "STORAGE_OPERATION_FAILED", "STORE_UNSUPPORT
 
 @dataclass
 class _Backup:
-    """A requested backup. `change` receives its result, and `deadline_ms` uses the monotonic
-    clock.
-    """
+    """A requested backup. `change` gets its result, and `deadline_ms` uses the monotonic clock."""
 
     change: ImageChange
     deadline_ms: float
@@ -89,9 +87,7 @@ class UpgradeBackups:
             self._queue(model.broker_key(namespace))
 
     def forget(self, namespace: str) -> None:
-        """Discard the record of a namespace's backup. A call that is in progress is not
-        cancelled.
-        """
+        """Discard the record of a namespace's backup. A call in progress is not cancelled."""
         self._backups.pop(namespace, None)
 
     async def run(self, key: model.Key) -> None:

@@ -66,8 +66,7 @@ class Observed(msgspec.Struct, frozen=True):
     warning: str = ""
     """The latest warning Event about a missing or pending pod, or an unbound claim."""
     replicas: tuple[Manifest, ...] = ()
-    """The broker pods that have not exited. They are listed only if `spec.storage.postgres` is set.
-    """
+    """The broker pods that have not exited. They are listed only with `spec.storage.postgres`."""
     migration_log: str = ""
     common_labels: dict[str, str] = msgspec.field(default_factory=dict)
     orphan: Manifest | None = None
@@ -315,9 +314,7 @@ def _update(
 
 
 def _guarded(manifest: Manifest, observed: Observed) -> Manifest:
-    """Make a write to the admin Secret fail if a user has edited its tokens since they were
-    read.
-    """
+    """Make a write to the admin Secret fail if a user edited its tokens since they were read."""
     live = observed.objects.get(("Secret", n.ADMIN))
     if live is None or manifest["metadata"]["name"] != n.ADMIN:
         return manifest
@@ -395,9 +392,7 @@ def volume_of(
 
 
 def mismatch(observed: Observed, broker: EffectiveBroker) -> str:
-    """Describe a conflict between the spec and the claim's immutable fields, or return an empty
-    string.
-    """
+    """Describe a conflict between the spec and the claim's immutable fields, or return ""."""
     if observed.claim is None:
         return ""
     storage, claim = broker.spec.storage, observed.claim["spec"]

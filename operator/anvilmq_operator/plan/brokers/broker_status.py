@@ -164,9 +164,7 @@ def _authority(observed: plan.Observed, now_ms: int) -> tuple[Certificate, ...]:
 def _update_expiring_certificate(
     status: dict[str, Any], outcome: Outcome, authority: tuple[Certificate, ...]
 ) -> None:
-    """Set or remove `status.expiringCertificate`. Leave it unchanged if the broker did not
-    respond.
-    """
+    """Set or remove `status.expiringCertificate`. Keep it as is if the broker did not respond."""
     certificates = (*outcome.certificates, *authority)
     overdue = [certificate for certificate in certificates if certificate.renewal_overdue]
     has_broker_responded = bool(outcome.version)
@@ -222,9 +220,7 @@ def _unchanged(broker: model.Resource) -> tuple[DesiredCondition, ...]:
 
 
 def with_reason(status: dict[str, Any]) -> dict[str, Any]:
-    """Add `status.reason`, which gives `kubectl get` the most important of the conditions'
-    reasons.
-    """
+    """Add `status.reason`, which gives `kubectl get` the most important condition's reason."""
     by_priority = (
         (Condition.STALLED, Status.TRUE),
         (Condition.REACHABLE, Status.FALSE),

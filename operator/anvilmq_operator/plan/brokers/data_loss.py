@@ -1,6 +1,4 @@
-"""Notices that a broker serves another database than before, and builds the DataIntact
-condition.
-"""
+"""Notices that a broker serves a different database, and builds the DataIntact condition."""
 
 from __future__ import annotations
 

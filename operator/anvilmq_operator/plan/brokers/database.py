@@ -42,9 +42,7 @@ class ReplicaReport(msgspec.Struct, frozen=True):
 
 
 def leadership(reports: Sequence[ReplicaReport]) -> dict[str, Any]:
-    """Return the status fields for the most recently elected leader, if a connected replica knows
-    one.
-    """
+    """Return the status fields for the latest elected leader, if a connected replica knows one."""
     informed = [report for report in reports if report.leader and report.database.available]
     latest = max(informed, key=lambda report: report.epoch, default=None)
     return {"leader": latest.leader, "epoch": latest.epoch} if latest else {}

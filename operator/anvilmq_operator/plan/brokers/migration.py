@@ -28,9 +28,7 @@ from anvilmq_operator.render.migration import CONTAINER, REVISION, migration_pod
 from anvilmq_operator.render.tokens import Tokens
 
 DATA_LOCATION: Final = f"{model.GROUP}/data-location"
-"""Annotation on the volume claim that names the store with the current data. The default is the
-volume.
-"""
+"""Volume claim annotation that names the store with the current data, by default the volume."""
 _RETRYABLE_EXIT_CODE: Final = 1
 
 
@@ -211,9 +209,7 @@ def _current_pod(observed: Observed, broker: EffectiveBroker) -> Manifest | None
 def _prepare_claim(
     observed: Observed, broker: EffectiveBroker, expansion_rejected: bool
 ) -> list[Action]:
-    """Provide the target volume. It is annotated first, so that it cannot be mistaken for the
-    source.
-    """
+    """Provide the target volume. It is annotated first, so it is not mistaken for the source."""
     volume = plan.volume_of(observed, broker, expansion_rejected=expansion_rejected)
     if observed.claim is None:
         claim = statefulset.claim_template(volume)

@@ -104,9 +104,7 @@ def from_status(status: Mapping[str, Any]) -> Restore | None:
 
 
 def new_request(broker: model.Resource, latest: Restore | None) -> Request | None:
-    """Return the request in the Broker's annotation if it can start now. Raises
-    msgspec.DecodeError.
-    """
+    """Return the Broker's annotated request if it can start now. Raises msgspec.DecodeError."""
     if ANNOTATION not in broker.annotations:
         return None
     if latest is not None and (latest.phase in EXCLUSIVE_PHASES or latest.attempts):

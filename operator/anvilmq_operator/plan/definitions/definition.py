@@ -276,9 +276,7 @@ def with_outage(
 
 
 def same(status: Mapping[str, Any], before: Mapping[str, Any], *, times: bool) -> bool:
-    """Return whether two statuses are equal. SCHEDULE_FIELDS are compared only if `times` is
-    true.
-    """
+    """Return whether two statuses are equal. SCHEDULE_FIELDS are compared only with `times`."""
     ignored = ("kopf",) if times else ("kopf", *SCHEDULE_FIELDS)
     return {k: v for k, v in status.items() if k not in ignored} == {
         k: v for k, v in before.items() if k not in ignored

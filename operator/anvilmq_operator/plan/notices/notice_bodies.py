@@ -206,9 +206,7 @@ def _more(namespace: str, count: int) -> str:
 
 
 def _line(notice: Notice, change: Change, format: Format) -> str:
-    """Describe one change. A problem ends with a link to its run, or else with a command that shows
-    it.
-    """
+    """Describe one change. A problem ends with a link to its run, or a command that shows it."""
     if change.reason == TEST:
         return "This is a test notice."
     key = change.subject.key

@@ -193,9 +193,7 @@ def _stopped_repair(repair: types_pb2.Repair) -> Failure | None:
 
 
 def _counted(reason: str, runs: types_pb2.FailedRuns) -> Failure | None:
-    """Return the latest of the failed runs that the broker has counted, or None if there are
-    none.
-    """
+    """Return the latest failed run that the broker has counted, or None if there are none."""
     if not runs.count:
         return None
     mark = f"{runs.job_id} {runs.count}"  # The count tells two failures of the same run apart.
@@ -270,9 +268,7 @@ def _failed_upgrade(status: Mapping[str, Any]) -> Failure | None:
 
 
 def _read_pool(resource: model.Resource) -> Reading:
-    """Summarize a WorkerPool. Only a failed upgrade is news, because blocked runs report the
-    rest.
-    """
+    """Summarize a WorkerPool. Only a failed upgrade is news, as blocked runs report the rest."""
     condition = conditions.find(resource.status, Condition.UP_TO_DATE)
     if condition.get("reason") != Reason.UPGRADE_FAILED:
         return Reading()

@@ -143,9 +143,7 @@ _Rule = Callable[[Subject, Record, Situation], Change | None]
 def change_of(
     topic: Topic, subject: Subject, record: Record, situation: Situation
 ) -> Change | None:
-    """Return what a notice should report about a resource under one topic, or None if nothing is
-    new.
-    """
+    """Return what a notice should report about a resource under one topic, if anything is new."""
     return _RULES[topic](subject, record, situation)
 
 
@@ -248,9 +246,7 @@ def _is_news(failure: Failure, reported_mark: str, situation: Situation) -> bool
 
 
 def _health(subject: Subject, record: Record, situation: Situation) -> Change | None:
-    """Return the first of these that applies: a new problem, a reminder of a lasting one, or a
-    recovery.
-    """
+    """Return the first that applies: a new problem, a reminder of a lasting one, or a recovery."""
     problems = [
         problem
         for problem in _problems(subject, record, situation)
@@ -308,9 +304,7 @@ def _is_due(subject: Subject, problem: Problem, situation: Situation) -> bool:
 
 
 def _is_repeat_due(record: Record, situation: Situation) -> bool:
-    """Return whether reminders are turned on, and their interval has passed since the last
-    report.
-    """
+    """Return whether reminders are on, and their interval has passed since the last report."""
     reported_ms = conditions.parse_ms(record.time) or 0
     return 0 < situation.repeat_ms <= situation.now_ms - reported_ms
 

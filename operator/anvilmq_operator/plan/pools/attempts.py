@@ -1,6 +1,4 @@
-"""Interprets the Kubernetes Job and pods of an attempt, and decides whether the broker still needs
-them.
-"""
+"""Interprets an attempt's Kubernetes Job and pods, and decides if the broker still needs them."""
 
 from __future__ import annotations
 
@@ -191,9 +189,7 @@ def _crashed_sidecar_problem(pod: Live) -> str:
 
 
 def has_succeeded(job: Live, pod: Live, now_ms: int) -> bool:
-    """Return whether the Job is certain to complete. Kubernetes takes about a second longer to say
-    so.
-    """
+    """Return whether the Job is certain to complete. Kubernetes says so about a second later."""
     marks = (
         item
         for item in (pod.get("status") or {}).get("conditions", ())
@@ -237,9 +233,7 @@ def recorded_success(job: Live) -> str:
 
 
 def failure_record(pod: Live) -> str:
-    """Return the value of the FAILURE annotation for a pod that failed by itself, or an empty
-    string.
-    """
+    """Return the value of the FAILURE annotation for a pod that failed by itself, or ""."""
     has_failed = pods.phase(pod) == "Failed" and not disruption({}, [pod])
     return msgspec.json.encode(failure([pod])).decode() if has_failed else ""
 

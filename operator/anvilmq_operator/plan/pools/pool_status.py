@@ -66,9 +66,7 @@ def with_warnings(status: dict[str, Any], warnings: Sequence[str]) -> dict[str, 
 
 
 def overdue(deployment: Live, workers: Sequence[Live], cause: str, now_ms: int) -> Verdict | None:
-    """Report a pool that has had no ready worker for too long, because its schedulers do not report
-    it.
-    """
+    """Report a pool that has had no ready worker for too long, because its schedulers do not."""
     created_ms = [
         conditions.parse_ms(worker["metadata"]["creationTimestamp"]) or now_ms for worker in workers
     ]

@@ -24,9 +24,7 @@ class Scaler:
         self._needed_at_ms = {replicas: now_ms}
 
     def replicas(self, spec: PoolSpec, demand: Demand | None, now_ms: float) -> int:
-        """Record the demand and return the size of the pool. Unknown demand keeps the size
-        unchanged.
-        """
+        """Record the demand and return the size of the pool. Unknown demand keeps the size."""
         needed = (
             max(self._needed_at_ms)
             if demand is None

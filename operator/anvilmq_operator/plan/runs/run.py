@@ -209,9 +209,7 @@ def is_finished(resource: model.Resource) -> bool:
 
 
 def can_be_retried(resource: model.Resource) -> bool:
-    """Return whether the FlowRun has finished, but `flow retry` or a restore can run its flow
-    again.
-    """
+    """Return whether the FlowRun has finished, but `flow retry` or a restore can rerun its flow."""
     reason = conditions.reason_of(resource.status, Condition.SUCCEEDED)
     return bool(flow_id(resource)) and reason in (
         *TERMINAL_REASONS.values(),
@@ -259,9 +257,7 @@ def deletion_deadline_ms(resource: model.Resource, now_ms: int) -> int:
 
 
 def recreated_by(resource: model.Resource) -> str:
-    """Return the name of the tool that would recreate the FlowRun after its deletion, or an empty
-    string.
-    """
+    """Return the name of the tool that would recreate the FlowRun after its deletion, or ""."""
     if resource.annotations.keys() & {"argocd.argoproj.io/hook", "helm.sh/hook"}:
         return ""  # A hook is meant to run again.
     # Argo CD can also track resources by a label that other tools set too, so check its field
@@ -275,9 +271,7 @@ def recreated_by(resource: model.Resource) -> str:
 
 
 def submitting(resource: model.Resource, template_hash: str, now_ms: int) -> dict[str, Any]:
-    """Build the status to write before submission. After a crash, it shows that a flow may
-    exist.
-    """
+    """Build the status to write before submission. After a crash, it shows a flow may exist."""
     status = _open(resource, Reason.PENDING, "the flow is being started", now_ms)
     return status | {"submitTime": conditions.rfc3339(now_ms), "templateHash": template_hash}
 
@@ -379,9 +373,7 @@ def _time_limit_ms(node: flow_service_pb2.FlowTree) -> int:
 
 
 def denied(resource: model.Resource, message: str, now_ms: int) -> dict[str, Any]:
-    """Build the status of a finished FlowRun that the operator is not allowed to annotate or
-    delete.
-    """
+    """Build the status of a finished FlowRun that the operator may not annotate or delete."""
     note = conditions.reconciling(active=False, reason=Reason.REQUEST_DENIED, message=message)
     return view.with_conditions(resource, (note,), now_ms)
 

@@ -32,9 +32,7 @@ def statuses(root: flow_service_pb2.FlowTree) -> Statuses:
 
 
 def awaited_signal(steps: Statuses, flow_id: str) -> str:
-    """Tell the user how to continue a flow that is waiting for a signal, or return an empty
-    string.
-    """
+    """Tell the user how to continue a flow that is waiting for a signal, or return ""."""
     name = next((step["name"] for step in steps if step["state"] == _STATES["awaiting_signal"]), "")
     return (
         name

@@ -1,6 +1,4 @@
-"""Keeps `status.imageChanges`, which records the backup that precedes each change of a Broker's
-image.
-"""
+"""Keeps `status.imageChanges`, which records the backup before each change of a Broker's image."""
 
 from __future__ import annotations
 
@@ -152,9 +150,7 @@ def _drop_one_if_full(changes: Changes) -> Changes:
 
 
 def has_new_volume(changes: Changes, observed: Observed) -> bool:
-    """Return whether the broker's volume was replaced or restored after the latest change of its
-    image.
-    """
+    """Return whether the broker's volume was replaced or restored after its latest image change."""
     if not changes:
         return False
     times = [observed.claim["metadata"]["creationTimestamp"]] if observed.claim else []
@@ -225,9 +221,7 @@ def uses_backup_location(observed: Observed, spec: model.BrokerSpec) -> bool:
 
 
 def _lasting_obstacle(observed: Observed, spec: model.BrokerSpec) -> str:
-    """Return why the operator cannot back up this Broker however long it waits, or an empty
-    string.
-    """
+    """Return why the operator cannot back up this Broker however long it waits, or ""."""
     if observed.deployment is not None:
         return "the data is in PostgreSQL"  # Only such a broker runs as a Deployment.
     if spec.backup is None:

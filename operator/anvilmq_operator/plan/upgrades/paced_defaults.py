@@ -109,9 +109,7 @@ def effective(
 def _try_pod_template(
     broker: model.Resource, image: str, defaults: model.BrokerDefaults, values: Values
 ) -> dict[str, Any] | None:
-    """Render the pod with these values in place of the defaults, or return None if that is
-    invalid.
-    """
+    """Render the pod with these values in place of the defaults, or return None if invalid."""
     try:
         settings = effective(broker, image, with_values(defaults, values))
     except model.Malformed:

@@ -412,9 +412,7 @@ def _fixed_image(member: Member, policy: Policy) -> str:
 
 
 def _image_for_newer_database(member: Member, policy: Policy) -> str:
-    """Return the image for an unpinned Broker whose database the default image cannot open, if it
-    is one.
-    """
+    """Return the image for an unpinned Broker if the default image cannot open its database."""
     if member.pinned_image:
         return ""
     if member.fallback_image:

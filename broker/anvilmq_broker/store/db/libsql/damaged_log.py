@@ -62,9 +62,7 @@ def describe(lost: int) -> str:
 
 
 def keep_copy(data_dir: Path) -> str:
-    """Copy the log if the volume has space to spare, and return a clause that says what
-    happened.
-    """
+    """Copy the log if the volume has space to spare, and return a clause on what happened."""
     copy = data_dir / COPY
     free, total = volume.space(data_dir)
     if free - volume.sizes(data_dir)["wal"] < volume.floor_bytes(total):

@@ -1,6 +1,4 @@
-"""The connection that uses the libsql package. DESIGN.md lists the driver quirks that it works
-around.
-"""
+"""The connection that uses the libsql package. DESIGN.md lists its workarounds for the driver."""
 
 from __future__ import annotations
 

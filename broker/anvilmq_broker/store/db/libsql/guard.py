@@ -35,9 +35,7 @@ class ForbiddenAccess(BaseException):
 
 
 def install(data_dir: Path) -> None:
-    """Block access to the `db` subdirectory for the life of the process. Audit hooks cannot be
-    removed.
-    """
+    """Block the `db` subdirectory for the life of the process. Audit hooks cannot be removed."""
     protected_prefix = os.path.realpath(data_dir / "db") + os.sep
 
     def watch(event: str, args: tuple[object, ...]) -> None:
@@ -59,9 +57,7 @@ def install(data_dir: Path) -> None:
 
 @contextmanager
 def suspended() -> Iterator[None]:
-    """Let the store open its own connection. Unlike libsql, sqlite3 raises an audit event when it
-    does.
-    """
+    """Let the store open its own connection. Unlike libsql, sqlite3 raises an audit event then."""
     token = _suspended.set(True)
     try:
         yield

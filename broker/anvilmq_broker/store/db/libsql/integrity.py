@@ -1,6 +1,4 @@
-"""Checks the database for corruption in a child process, so that startup does not wait for the
-check.
-"""
+"""Checks the database for corruption in a child process, so that startup does not wait for it."""
 
 from __future__ import annotations
 

@@ -17,9 +17,7 @@ from anvilmq_broker.store.db.protocol import MAX_TRANSACTION_BYTES
 from anvilmq_broker.store.db.sqlite.connection import Connection
 
 PASSIVE_AT: Final = 4 << 20
-"""WAL size that triggers a checkpoint. Checkpoints block the engine, so they are kept small (about
-5 ms).
-"""
+"""WAL size that triggers a checkpoint. Checkpoints block the engine, so keep them to about 5 ms."""
 TRUNCATE_AT: Final = 64 << 20
 IDLE_TRUNCATE_AT: Final = 2 * PASSIVE_AT
 """An idle broker keeps a WAL of normal size, because the first commit to an empty one needs a
@@ -59,9 +57,7 @@ class Maintenance:
         self._free_space = free_space
         self._warn = warn
         self.has_reader = False
-        """Whether another process is reading the file. Truncating the WAL would block until it
-        finishes.
-        """
+        """Whether another process is reading the file. Truncating the WAL would wait for it."""
         self.is_near_reserve = False
         """Whether the volume has so little free space that each commit must be checked."""
         self._wal_path = f"{directory / volume.DATABASE}-wal"

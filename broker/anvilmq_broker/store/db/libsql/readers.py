@@ -39,9 +39,7 @@ def stop(child: subprocess.Popen[bytes]) -> None:
 
 
 def child_arguments() -> list[str]:
-    """Arrange for this process to exit with its parent, and return the arguments given to
-    `spawn`.
-    """
+    """Make this process exit with its parent, and return the arguments given to `spawn`."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     *arguments, parent = sys.argv[1:]

@@ -42,9 +42,7 @@ BALLAST_BYTES: Final = 64 << 20
 MIN_FREE_FOR_BALLAST: Final = 128 << 20
 """Free space, beyond the minimum, that is required before the reserve file is created."""
 MIN_FREE_TO_START: Final = 32 << 20
-"""With less free space than this, startup deletes the reserve file so that it can write to the
-database.
-"""
+"""With less free space than this, startup deletes the reserve file so that it can write."""
 FULL_BELOW: Final = 1 << 20
 """With less free space than this, an I/O error at startup is attributed to a full volume."""
 _ESCAPED: Final = re.compile(r"\\([0-7]{3})")
@@ -64,9 +62,7 @@ class Lock:
         sleep: Callable[[float], None] = time.sleep,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Acquire the lock within `wait_s` seconds, or raise a StartupError that names its
-        holder.
-        """
+        """Acquire the lock within `wait_s` seconds, or raise a StartupError naming its holder."""
         try:
             self._file = os.open(
                 directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600
@@ -200,9 +196,7 @@ def remove_temporary_copies(directory: Path) -> None:
 
 
 def replaced_databases(directory: Path) -> tuple[str, ...]:
-    """Return the relative paths of the data directories that restores have replaced, oldest
-    first.
-    """
+    """Return the relative paths of the data directories that restores replaced, oldest first."""
     databases = sorted(directory.glob(f"{REPLACED}/*/{DATABASE}"))
     return tuple(f"{REPLACED}/{path.parents[1].name}" for path in databases)
 
@@ -218,9 +212,7 @@ def directory_bytes(directory: Path) -> int:
 
 
 def create_directory(directory: Path) -> list[Path]:
-    """Durably create a private directory and its parents. Return the new directories, outermost
-    first.
-    """
+    """Durably create a private directory and its parents. Return the new ones, outermost first."""
     missing = [path for path in (*reversed(directory.parents), directory) if not path.exists()]
     for path in missing:
         path.mkdir(0o700, exist_ok=True)

@@ -272,9 +272,7 @@ class PostgresDatabase(Database):
         return self._vacuum.metrics()
 
     def _free_insert_name(self) -> str:
-        """Return a name for a generated statement. At the limit, discard the least recently used
-        one.
-        """
+        """Return a name for a generated statement. At the limit, drop the least recently used."""
         if len(self._inserts) < MAX_CACHED_INSERTS:
             return f"generated_insert_{len(self._inserts)}"
         columns, name = next(iter(self._inserts.items()))

@@ -104,9 +104,7 @@ class Election:
         self.leader: Leader | None = None
         """The current leader, if there is one."""
         self.replication_stalled = False
-        """Whether the lock holder's commit is stuck waiting for a synchronous standby of the
-        database.
-        """
+        """Whether the lock holder's commit is stuck waiting for a synchronous database standby."""
         self.blocking_lock = ""
         """A description of the lock that the lock holder's statement is stuck waiting for, if there
         is one.

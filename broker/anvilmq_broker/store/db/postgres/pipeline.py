@@ -126,9 +126,7 @@ class Pipeline:
             self._wait(select.POLLIN | select.POLLOUT)
 
     def disconnect_reason(self) -> StoreError | None:
-        """Return the reason that the server gave for closing the connection, if it is still
-        unread.
-        """
+        """Return the server's reason for closing the connection, if it is still unread."""
         if self._pgconn.status == ConnStatus.BAD:
             # The first call ends the interrupted command. The second passes the remaining input to
             # `on_notice`.

@@ -1,6 +1,4 @@
-"""Opens a PostgreSQL session and checks that the server is suitable, without exposing the
-password.
-"""
+"""Opens a PostgreSQL session and checks the server's suitability, without exposing the password."""
 
 from __future__ import annotations
 
@@ -123,9 +121,7 @@ def _open(options: dict[str, Any]) -> psycopg.Connection[Row]:
 
 
 def _redact(detail: str, options: dict[str, Any]) -> str:
-    """Replace each value from the URL with its name, because a typo can put the password in any of
-    them.
-    """
+    """Replace each value from the URL with its name, as a typo can put the password in any."""
     names = {
         part: name
         for name, value in options.items()

@@ -1,6 +1,4 @@
-"""Validates batches without deduplication, and then writes their rows with a few bulk
-statements.
-"""
+"""Validates batches without deduplication, and writes their rows with a few bulk statements."""
 
 from __future__ import annotations
 
@@ -59,9 +57,7 @@ def add_jobs(tx: Transaction, group: list[AddJobs]) -> list[Applied]:
 
 
 class AddJobsWriter(JobWriter):
-    """Executes AddJobs commands, and stores each producer's last response so that a retry adds
-    nothing.
-    """
+    """Executes AddJobs commands, storing each producer's last response so a retry adds nothing."""
 
     def __init__(self, tx: Transaction, groups: dict[str, NewGroups] | None = None) -> None:
         super().__init__(tx)

@@ -1,6 +1,4 @@
-"""Creates jobs for adds, flows and scheduled runs, and writes their rows with a few bulk
-statements.
-"""
+"""Creates jobs for adds, flows and scheduled runs, and writes their rows in bulk."""
 
 from __future__ import annotations
 
@@ -97,9 +95,7 @@ class JobWriter:
         return JobRef(number, self._tx.now_ms)
 
     def add_letters(self) -> list[Effect]:
-        """Write the staged dead letters. Size limits do not apply, because a failure cannot be
-        rejected.
-        """
+        """Write the staged dead letters. No size limit applies, as a failure cannot be rejected."""
         staged, first = self._tx.staged, self._tx.staged.next_number
         letters, staged.letters = staged.letters, []
         jobs = [letter.job for letter in letters]
@@ -132,9 +128,7 @@ class JobWriter:
         self._holders |= {job.number: Holder(job.state, job.flow) for job in holders}
 
     def flow_of_holder(self, held: receipt.Receipt) -> JobRef | None:
-        """Return the flow of the job that holds a key, if that job still exists and is in a
-        flow.
-        """
+        """Return the flow of the job that holds a key, if that job exists and is in a flow."""
         holder = self._holders.get(held.number)
         return holder.flow if holder is not None else None
 
@@ -154,9 +148,7 @@ class JobWriter:
         origin: Origin | None = None,
         under: JobRef | None = None,
     ) -> int:
-        """Buffer a flow, or subtrees below the job `under`, and return the number of the first
-        node.
-        """
+        """Buffer a flow, or subtrees below the job `under`, and return the first node's number."""
         first, jobs = self._tx.staged.next_number, [node.job for node in nodes]
         self._take_slot = self._tx.take_slot if creation.start_in_order(jobs) else protocol.no_slot
         self._create(jobs, effects, origin, Tree(nodes, positions, under))

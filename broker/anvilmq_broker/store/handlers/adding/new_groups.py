@@ -17,9 +17,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 class NewGroups:
-    """The groups of one queue that do not exist yet, and those among them whose first job has
-    started.
-    """
+    """The groups of one queue that do not exist yet, and those whose first job has started."""
 
     def __init__(self, tx: Transaction, queue: Queue, group_ids: set[str]) -> None:
         self._tx = tx
@@ -55,9 +53,7 @@ class NewGroups:
 
 
 def find(tx: Transaction, batches: list[AddJobs]) -> dict[str, NewGroups]:
-    """Find the new groups of each queue that receives only grouped jobs, all in order of
-    arrival.
-    """
+    """Find the new groups of each queue that gets only grouped jobs, all in order of arrival."""
     if not any(batch.jobs and batch.jobs[0].group_id for batch in batches):
         return {}
     by_queue: defaultdict[str, set[str]] = defaultdict(set)

@@ -50,8 +50,7 @@ options_of: Final = attrgetter(
 """Returns the fields of a NewJob that determine its shape."""
 
 Member = tuple[int, NewJob, FlowPosition | None, Origin | None]
-"""The number of a buffered job, its request, its position in a flow and the tick that created it.
-"""
+"""A buffered job's number, its request, its position in a flow and the tick that created it."""
 
 _number: Final = itemgetter(0)
 _NO_BODY: Final = view.Body()

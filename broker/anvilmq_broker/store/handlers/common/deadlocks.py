@@ -21,9 +21,7 @@ _Group = tuple[int, str]
 
 
 def check(tx: Transaction, parent: Job, nodes: Sequence[NewNode]) -> Rejection | None:
-    """Return a rejection if one of a job's new descendants could never start while the job waits
-    for it.
-    """
+    """Return a rejection if a job's new descendant could never start while the job waits for it."""
     level = {
         (queue.id, node.job.group_id): index
         for index, node in reversed(list(enumerate(nodes)))

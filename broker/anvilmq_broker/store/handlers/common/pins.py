@@ -35,9 +35,7 @@ def count_pinned(tx: Transaction, rows: Sequence[Row], change: int) -> None:
 
 
 def unpin_children(tx: Transaction, parents: list[int]) -> bool:
-    """Make the children of these jobs subject to retention again. Return whether any were
-    pinned.
-    """
+    """Make these jobs' children subject to retention again. Return whether any were pinned."""
     if not tx.staged.pinned or not parents:
         return False
     rows = tx.db.run_each("unpin_children", parents)

@@ -67,9 +67,7 @@ def keep_for_parents(tx: Transaction, jobs: Sequence[Job]) -> set[int]:
 
 
 def check(jobs: Sequence[Job], allowed: list[str] | None, *, force: bool) -> Rejection | None:
-    """Return a rejection if one of the jobs is in an unauthorized queue, or needs `force` to be
-    deleted.
-    """
+    """Return a rejection if any job is in an unauthorized queue, or needs `force` to be deleted."""
     active = (rejections.job_active(job) for job in jobs if job.token is not None)
     cleanups = (
         rejections.cleanup_pending(job)
@@ -84,9 +82,7 @@ def check(jobs: Sequence[Job], allowed: list[str] | None, *, force: bool) -> Rej
 def find_blocked(
     trees: subtrees.Subtrees, allowed: list[str] | None, *, force: bool
 ) -> dict[int, Rejection]:
-    """Return a rejection for each job that cannot be deleted, or that has a descendant that
-    cannot.
-    """
+    """Return a rejection for each job that cannot be deleted, or has a descendant that cannot."""
     blocked: dict[int, Rejection] = {}
     for job in reversed(trees.jobs):
         if rejection := check([job], allowed, force=force) or blocked.get(job.number):

@@ -21,9 +21,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def check(tx: Transaction, caller: Job, nodes: Sequence[NewNode]) -> Rejection | None:
-    """Return a rejection if the calls would deadlock, or exceed the caller's limit of
-    checkpoints.
-    """
+    """Return a rejection if the calls would deadlock, or exceed the caller's checkpoint limit."""
     if (rejection := deadlocks.check(tx, caller, nodes)) is not None:
         return rejection
     added = [Checkpoint(Kind.CALL, node.key) for node in nodes if node.parent < 0]

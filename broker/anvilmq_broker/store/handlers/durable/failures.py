@@ -1,6 +1,4 @@
-"""Discards saved failures, so that a retry runs those steps and calls again (rules 10.6 and
-10.7).
-"""
+"""Discards saved failures, so that a retry repeats those steps and calls (rules 10.6 and 10.7)."""
 
 from __future__ import annotations
 

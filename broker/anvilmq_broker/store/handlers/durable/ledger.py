@@ -84,9 +84,7 @@ class Ledger:
         return rejection
 
     def put(self, number: int, checkpoint: Checkpoint) -> None:
-        """Store a checkpoint without counting it, because it has the same size as before or is a
-        message.
-        """
+        """Store a checkpoint without counting it, because its size is unchanged or is a message."""
         self.changed[number, checkpoint.kind, checkpoint.name] = checkpoint
 
     def write(self) -> None:

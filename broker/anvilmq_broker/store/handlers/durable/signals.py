@@ -108,9 +108,7 @@ def _store_input(
 
 
 def find_receivers(tx: Transaction, jobs: Sequence[Job], command: SendSignal) -> list[Job]:
-    """Return those of the jobs that have waited for this signal or message, or have already
-    received it.
-    """
+    """Return the jobs that have waited for this signal or message, or already received it."""
     sent = _to_checkpoint(command, tx.now_ms, 0)
     stored = checkpoint_rows.load(tx.db, [job.number for job in jobs if job.durable], steps=False)
     holders = [

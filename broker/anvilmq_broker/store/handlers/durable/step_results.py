@@ -154,9 +154,7 @@ class _Outcomes:
         )
 
     def _apply(self, stored: Checkpoint | None, item: NewStep) -> Checkpoint:
-        """Return the checkpoint that the item leaves behind, which is `stored` if it changes
-        nothing.
-        """
+        """Return the checkpoint that the item leaves, which is `stored` if it changes nothing."""
         now_ms = self._tx.now_ms
         match item.kind:
             case Kind.STEP | Kind.COMPENSATION | Kind.PATCH if stored is None:

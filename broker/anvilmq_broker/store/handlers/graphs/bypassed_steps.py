@@ -66,9 +66,7 @@ class BypassWarnings:
 
 
 def _links(node: NewNode) -> bypasses.Links:
-    """Describe which steps a step waits for, needs the results of, and tests in its `when`
-    condition.
-    """
+    """Describe which steps a step waits for, needs the results of, and tests in its `when`."""
     step = graph.step_of(node)
     tested: set[str] = set()
     if step.when is not None:

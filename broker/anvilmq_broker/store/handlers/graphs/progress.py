@@ -50,9 +50,7 @@ def advance(tx: Transaction) -> list[Effect]:
 
 
 def resume(tx: Transaction, step: AdvanceGraphs) -> Applied:
-    """Continue with the nodes of a deferred task, and of the steps after it while there is room for
-    them.
-    """
+    """Continue with the nodes of a deferred task, and of the steps after it while they fit."""
     staged = tx.staged
     staged.graph_nodes.update(step.nodes)
     for step_id, following in staged.deferred.by_id.items():

@@ -32,9 +32,7 @@ from anvilmq_common.jobs import MAX_RESULT_BYTES
 from anvilmq_common.references import SubstitutionError
 
 _MIN_UNITS: Final = 100
-"""The least budget that a wave gets for results and items, even if loading its nodes used up the
-budget.
-"""
+"""The least budget that a wave gets for results and items, even if loading its nodes used it up."""
 _SLOT_UNITS: Final = 4
 """The cost of the statements that one limited graph needs to find out whether it may start."""
 _OWNERS: Final = (StepKind.ROOT, StepKind.TEMPLATE)
@@ -90,9 +88,7 @@ class Wave:
     """
 
     def __init__(self, tx: Transaction, numbers: list[int], units: int) -> None:
-        """Load the nodes with these job numbers, and the outcomes of their dependencies, steps and
-        items.
-        """
+        """Load these nodes by number, and the outcomes of their dependencies, steps and items."""
         self._tx = tx
         self._units = max(units, _MIN_UNITS)
         self._spent = 0
@@ -296,9 +292,7 @@ class Wave:
         return self._plan_items(job, node, inputs)
 
     def _end_unstarted(self, change: Change, node: NewNode) -> None:
-        """Skip or fail a step before it starts, and warn in the run's log if that could go
-        unnoticed.
-        """
+        """Skip or fail a step before it starts, and warn in the run's log if it might be missed."""
         self._changes.append(change)
         job = change.job
         step = graph.step_of(node)
@@ -388,9 +382,7 @@ class Wave:
         )
 
     def _plan_stop(self, job: Job) -> Task | None:
-        """Finish a node that is stopping or whose clean-up failed, once its children have
-        finished.
-        """
+        """Finish a node that is stopping or whose clean-up failed, once its children finish."""
         children = self._children[job.number]
         now = self._tx.now_ms
         has_unfinished_children = job.pending > 1  # `pending` is their number plus one.

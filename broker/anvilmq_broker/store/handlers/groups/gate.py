@@ -35,9 +35,7 @@ _HELD_UNTIL_MS: Final = 1 << 47
 
 
 def refresh(tx: Transaction) -> None:
-    """Recompute the state and next job of each changed group. Buffered rows must be written
-    first.
-    """
+    """Recompute the state and next job of each changed group. Write buffered rows first."""
     touched, tx.staged.touched_groups = tx.staged.touched_groups, {}
     for queue_id, changes in touched.items():
         queue = tx.get_or_create_queue(tx.queue_name(queue_id))
@@ -56,9 +54,7 @@ def take_effects(tx: Transaction) -> list[protocol.Effect]:
 
 
 def record_starts(tx: Transaction, queue: Queue, group_ids: Sequence[str]) -> bool:
-    """Recompute the group of each job that just started. Return whether any group queued its next
-    job.
-    """
+    """Recompute the group of each job that just started. Return whether any queued its next job."""
     # Taking sequence numbers from the job counter lets groups and ungrouped jobs alternate within
     # one millisecond.
     sequences = dict(zip(group_ids, tx.skip_numbers(len(group_ids)), strict=True))
@@ -88,9 +84,7 @@ def refund_starts(tx: Transaction, queue: Queue, jobs: Sequence[Job]) -> None:
 
 
 def record_failures(tx: Transaction, failed: Sequence[Job]) -> None:
-    """Halt the groups of permanently failed jobs, in the queues that are configured to do so (rule
-    3.2).
-    """
+    """Halt the groups of permanently failed jobs, in queues configured to do so (rule 3.2)."""
     first: dict[tuple[int, str], Job] = {}
     for job in failed:
         first.setdefault((tx.get_or_create_queue(job.queue).id, job.group_id), job)

@@ -70,9 +70,7 @@ def _oldest_jobs(tx: Transaction, limits: Mapping[int, int], wanted: int) -> lis
 
 
 def _expendable_kept_jobs(tx: Transaction, wanted: int) -> list[Row]:
-    """Unpin and return completed jobs that are kept for their graphs, until they free enough
-    space.
-    """
+    """Unpin and return completed jobs kept for their graphs, until they free enough space."""
     selected: list[Row] = []
     for key in retention_timers.expendable_pinned_keys(tx.cache, tx):
         if wanted <= 0 or len(selected) == MAX_FREED_JOBS:

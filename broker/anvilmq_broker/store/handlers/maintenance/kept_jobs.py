@@ -18,9 +18,7 @@ from anvilmq_broker.store.handlers.common import pins
 from anvilmq_broker.store.transaction import Transaction
 
 _NOT_COMPLETED: Final = 0
-"""The `graph_completed_at` of a job whose graph can still continue, or whose scheduler keeps its
-flow.
-"""
+"""The `graph_completed_at` of a job whose graph can continue, or whose scheduler keeps its flow."""
 
 
 class Expiry(NamedTuple):

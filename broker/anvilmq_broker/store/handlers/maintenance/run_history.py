@@ -12,9 +12,7 @@ PAGE_SIZE: Final = 500
 
 
 def release_page(tx: Transaction) -> None:
-    """Release some of the finished runs whose scheduler no longer exists, and add a task for the
-    others.
-    """
+    """Release some of the finished runs of deleted schedulers, and add a task for the others."""
     rows = tx.db.run("release_finished_runs", PAGE_SIZE)
     for queue_id, state in rows:
         tx.count(queue_id, schema.own_counter(state), -1)

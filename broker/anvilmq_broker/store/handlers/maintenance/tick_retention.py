@@ -22,9 +22,7 @@ _MAX_HISTORIES: Final = 20
 
 
 def prune(tx: Transaction, limit: int) -> tuple[int, bool]:
-    """Do up to `limit` rows of each kind of work. Return their number, and whether more may be
-    due.
-    """
+    """Do up to `limit` rows of each kind of work. Return their number, and if more may be due."""
     aged = [_age_records(tx, limit), _age_days(tx, limit), _expire_days(tx, limit)]
     removed = _remove_abandoned(tx, limit) + _shrink_longest(tx, limit)
     return sum(aged) + removed, limit in aged or removed > 0

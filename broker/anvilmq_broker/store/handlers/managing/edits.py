@@ -115,8 +115,6 @@ def promote_all(tx: Transaction, jobs: Sequence[Job]) -> list[Effect]:
 
 
 def _next_position(tx: Transaction) -> int:
-    """Reserve a job number, because job numbers order the jobs that become ready in the same
-    millisecond.
-    """
+    """Reserve a job number, because those order the jobs that become ready in one millisecond."""
     tx.staged.next_number += 1
     return tx.staged.next_number - 1

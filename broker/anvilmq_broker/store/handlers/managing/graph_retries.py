@@ -160,9 +160,7 @@ class StoredGraph(GraphIndex):
     def _check_inputs(
         self, targets: Sequence[Job], changes: Changes, *, is_named: bool
     ) -> lost_workspaces.Outlook | Rejection:
-        """Reject a retry that lacks jobs or files that it depends on, or else return its
-        warnings.
-        """
+        """Reject a retry that lacks jobs or files that it needs, or else return its warnings."""
         about_jobs = missing_records.check(self, targets, changes, is_named=is_named)
         if isinstance(about_jobs, Rejection):
             return about_jobs
@@ -270,9 +268,7 @@ class StoredGraph(GraphIndex):
         return runs
 
     def _members(self, parent: int) -> Iterator[int]:
-        """Yield a node's descendants, except the jobs that handlers called and everything below
-        those.
-        """
+        """Yield a node's descendants, except the jobs that handlers called and their subtrees."""
         for child in self.children[parent]:
             if not self.jobs[child].called:
                 yield child

@@ -38,9 +38,7 @@ class Outlook(NamedTuple):
 
 
 def check(graph: GraphIndex, changes: Changes) -> Outlook | Rejection:
-    """Reject a retry that needs the files of a deleted workspace, or return warnings if it may need
-    them.
-    """
+    """Reject a retry that needs a deleted workspace's files, or return warnings if it might."""
     uses_by_owner = defaultdict[int, dict[int, WorkspaceUse]](dict)
     for number, progress_json in graph.tx.db.run("workspace_records", graph.root.number):
         if (use := parse_use(progress_json)) is None:
@@ -129,9 +127,7 @@ class _Workspace:
         return f"the workspace {loss}; if a step fails because it needs the files, {remedy}"
 
     def _find_writers(self, changes: Changes) -> set[int]:
-        """Return the nodes that left files in the workspace, and have completed or are marked as
-        done.
-        """
+        """Return the nodes that left files in the workspace, and are completed or marked done."""
         jobs = self._graph.jobs
         completed = {
             number

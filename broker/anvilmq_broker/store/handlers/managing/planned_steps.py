@@ -46,9 +46,7 @@ def describe(tx: Transaction, plan: Plan) -> tuple[list[PlannedStep], bool]:
 
 
 def paths_to_run(tx: Transaction, plan: Plan) -> list[str]:
-    """Return the paths of the steps that run, except graphs and loops whose own steps are
-    listed.
-    """
+    """Return the paths of steps that run, except graphs and loops whose own steps are listed."""
     steps, _ = describe(tx, plan)
     containers = {step.path.rpartition(".")[0] for step in steps}
     return [

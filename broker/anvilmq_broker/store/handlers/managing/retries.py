@@ -85,9 +85,7 @@ def retry_flow(tx: Transaction, command: RetryFlow) -> Applied:
 
 
 def describe(tx: Transaction, command: PlanRetry) -> Applied:
-    """Return the jobs that a retry would reset, delete or mark as done, without changing
-    anything.
-    """
+    """Return the jobs that a retry would reset, delete or mark as done, changing nothing."""
     plan = retry_consent.plan(tx, command.retry)
     if isinstance(plan, Rejection):
         return Applied(plan, [])

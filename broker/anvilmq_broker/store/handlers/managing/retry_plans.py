@@ -391,9 +391,7 @@ def rejected_approvals(tx: Transaction, plan: Plan) -> list[Job]:
 
 
 def keep_rejections(tx: Transaction, plan: Plan | Rejection) -> Plan | Rejection:
-    """Refuse a plan that reopens a rejected approval. Only a request that names its target may do
-    that.
-    """
+    """Refuse a plan that reopens a rejected approval. That needs a request naming its target."""
     if isinstance(plan, Rejection):
         return plan
     rejected = rejected_approvals(tx, plan)
@@ -407,9 +405,7 @@ def keep_rejections(tx: Transaction, plan: Plan | Rejection) -> Plan | Rejection
 
 
 def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
-    """Return a rejection for each job that cannot take back its singleton key or deduplication
-    ID.
-    """
+    """Return a rejection for each job that cannot regain its singleton key or deduplication ID."""
     conflicts = receipts.key_conflicts(tx, jobs)
     return conflicts | reservations.conflicts(
         tx, [job for job in jobs if job.number not in conflicts]

@@ -237,9 +237,7 @@ class _Runs:
         return None
 
     def limit_if_slot_needed(self, number: int) -> RunLimit | None:
-        """Return a graph's limit if the graph needs a slot and does not hold one. Otherwise return
-        None.
-        """
+        """Return a graph's limit if the graph needs a slot and does not hold one, or else None."""
         limit = self.limits.get(number)
         if limit is None or self._is_holding.get(number) or self._max_holders(limit) is None:
             return None

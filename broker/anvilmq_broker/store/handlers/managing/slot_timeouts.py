@@ -17,9 +17,7 @@ _MAX_NAMES: Final = 5
 
 
 class Messages(NamedTuple):
-    """The finish messages of the run, of its steps that had failed by number, and of its other
-    steps.
-    """
+    """The finish messages of the run, of its failed steps by number, and of its other steps."""
 
     run: str
     failed_steps: dict[int, str]

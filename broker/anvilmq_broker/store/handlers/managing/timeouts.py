@@ -19,9 +19,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def reap(tx: Transaction, group: list[Reap]) -> list[Applied]:
-    """Apply expired timers. Each is checked against the job's row, so a stale timer has no
-    effect.
-    """
+    """Apply expired timers. Each is checked against the job's row, so a stale one has no effect."""
     return [Applied(Done(), _reap_one(tx, command)) for command in group]
 
 

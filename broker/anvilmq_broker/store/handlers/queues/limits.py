@@ -32,9 +32,7 @@ def record_starts(tx: Transaction, queue: Queue, starts: int) -> None:
 
 
 def refund_starts(tx: Transaction, queue: Queue, started_ms: Iterable[int]) -> list[Queued]:
-    """Give back the starts that were counted at these times, and return the effect that resumes
-    claiming.
-    """
+    """Give back the starts counted at these times, and return the effect that resumes claiming."""
     if not throttling.counts_starts(controls := tx.controls(queue)):
         return []
     for at_ms in started_ms:
@@ -45,9 +43,7 @@ def refund_starts(tx: Transaction, queue: Queue, started_ms: Iterable[int]) -> l
 
 
 def next_start_at(tx: Transaction, queue: Queue) -> int:
-    """Return when the limits will next allow a job to start, or NEVER if that depends on another
-    command.
-    """
+    """Return when the limits next let a job start, or NEVER if that depends on another command."""
     if throttling.is_blocked(tx.controls(queue), _active(tx, queue)):
         return NEVER
     return throttling.rate_limited_until(tx.controls(queue), tx.now_ms)

@@ -31,9 +31,7 @@ from anvilmq_broker.store.transaction import Transaction
 MAX_CLAIMED_BYTES: Final = 8 << 20
 """Payload budget per batch. Once it is spent, each further claim starts only one job."""
 _PAGE_SIZE: Final = 256
-"""Rows fetched per statement. With inline payloads of up to 32 KiB, a page fits in the payload
-budget.
-"""
+"""Rows fetched per statement. With inline payloads up to 32 KiB, a page fits the payload budget."""
 _EXPIRED_DELAY_MS: Final = 1_000
 _DAMAGED_DELAY_MS: Final = 60_000
 
@@ -66,9 +64,7 @@ def claim(
 def _claim_separately(
     tx: Transaction, queue: Queue, slots: Sequence[Slot], count: int
 ) -> list[protocol.Started]:
-    """Start one job at a time, and leave those that raise an error for the batch to fail (rule
-    8.5).
-    """
+    """Start one job at a time, and leave those that raise for the batch to fail (rule 8.5)."""
     started, free = list[protocol.Started](), list(slots)
     for _ in range(count):
         scan = _Scan(tx, queue, free, 1)

@@ -1,6 +1,4 @@
-"""Applies the attempt limit and timeout of a worker's job handler to jobs that set none (rule
-1.15).
-"""
+"""Applies a job handler's attempt limit and timeout to jobs that set none (rule 1.15)."""
 
 from __future__ import annotations
 
@@ -18,9 +16,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def apply(tx: Transaction, starts: Sequence[tuple[Started, HandlerLimits]]) -> list[Started]:
-    """Update jobs that started in this batch, and return their updated effects in the same
-    order.
-    """
+    """Update jobs that started in this batch, and return their updated effects in that order."""
     jobs = {
         job.number: job for job in tx.load_many([started.delivery.number for started, _ in starts])
     }
