@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { type AnvilError, type Job, Worker } from "@anvilmq/client";
+import { type AnvilError, type Job, UnrecoverableError, Worker } from "@anvilmq/client";
 import { closeAfter, range, setup, until } from "./support";
 
 const HOUR = 3_600_000;
@@ -345,4 +345,84 @@ test("concurrent calls wake their caller only a few times", async (t) => {
 
   assert.deepEqual(await (await queue.add("total", {})).waitUntilFinished(), range(200));
   assert.ok(runs < 30, `${runs} runs`);
+});
+
+/** A way to combine branches, the branches in the order in which they end, and its result. */
+const RACES: ["race" | "any" | "allSettled", string[], string][] = [
+  ["race", ["call a", "call b"], "call a"],
+  ["race", ["call a", "failure"], "call a"],
+  ["race", ["failure", "call a"], "JOB_FAILED"],
+  ["race", ["call a", "sleep"], "call a"],
+  ["race", ["sleep", "call a"], "sleep"],
+  ["race", ["call a", "signal"], "call a"],
+  ["race", ["signal", "call a"], "signal"],
+  ["race", ["large call", "call a"], "large call"],
+  ["any", ["failure", "call a", "call b"], "call a"],
+  ["allSettled", ["call a", "failure", "signal", "call b"], "call a,failure,signal,call b"],
+];
+
+test("every run sees calls end in the same order", { concurrency: true }, async (t) => {
+  const check = ([join, order, expected]: (typeof RACES)[number], strict: boolean) =>
+    t.test(`${join} of ${order.join(", ")}, strict: ${strict}`, async (t) => {
+      const { queue, work } = setup(t);
+      const children = setup(t);
+      const results = new Set<string>();
+      const seen = new Set<string>();
+      children.work(async (job) => {
+        await job.waitForSignal("end");
+        if (job.name === "failure") throw new UnrecoverableError("declined");
+        return "x".repeat(job.name === "large call" ? 1000 : 1);
+      });
+      function begin(job: Job, name: string): Promise<unknown> {
+        if (name === "sleep") return job.sleep(name, HOUR);
+        if (name === "signal") return job.waitForSignal(name);
+        return job.call(name, { name, queueName: children.queueName });
+      }
+      async function processor(job: Job) {
+        const ended: string[] = [];
+        const branches = order.toReversed().map(async (name) => {
+          await begin(job, name).finally(() => ended.push(name) && seen.add(name));
+          return name;
+        });
+        const winner = await Promise[join as "race"](branches).catch(({ reason }) => reason);
+        results.add(join === "allSettled" ? ended.join() : winner);
+        await Promise.allSettled(branches);
+        await job.sleep("replay", 1);
+      }
+      work(processor, { strict });
+      const job = await queue.add("parent", {});
+
+      for (const name of order) {
+        await until(() => job.isDelayed());
+        const child = (await children.queue.getJobs()).find((child) => child.name === name);
+        if (name === "sleep") await job.promote();
+        else await (child ? child.sendSignal("end") : job.sendSignal(name));
+        await until(() => seen.has(name));
+      }
+      await job.waitUntilFinished();
+
+      assert.deepEqual([...results], [expected]);
+    });
+  await Promise.all(RACES.flatMap((race) => [check(race, true), check(race, false)]));
+});
+
+test("a call that ends during a run loses to that run's step, even if it replays slowly", async (t) => {
+  const { queue, work } = setup(t);
+  const children = setup(t);
+  const winners: unknown[] = [];
+  children.work(async () => "call");
+  work(async (job) => {
+    async function slowBranch() {
+      if (winners.length) await sleep(300);
+      await job.step("wait", () => until(() => children.queue.getCompletedCount()));
+      return "step";
+    }
+    const call = job.call("call", { name: "child", queueName: children.queueName });
+    winners.push(await Promise.race([call, slowBranch()]));
+    await job.sleep("replay", 1);
+  });
+
+  await (await queue.add("parent", {})).waitUntilFinished();
+
+  assert.deepEqual(new Set(winners), new Set(["step"]));
 });

@@ -4,7 +4,7 @@ import { decodePayload, type Init, rejectLosses, toJson, truncate } from "../com
 import * as api from "../generated/api";
 import { Batcher } from "../producer/batcher";
 import { checkTemplateCall, type FlowJob, type TemplateCall, toNode } from "../producer/flow-nodes";
-import { readChildren } from "../queries/lookup";
+import { isFinished, readChildren } from "../queries/lookup";
 import { MAX_BATCH_ITEMS } from "../transport/batches";
 import { isPermanent, permanently, type Run } from "./run";
 
@@ -14,6 +14,7 @@ const NODE_OVERHEAD_BYTES = 1024;
 const MAX_MESSAGE_LENGTH = 512;
 
 type CallNode = Init<api.FlowNode>;
+type ChildOutcome = Partial<api.ChildValue> & Pick<api.ChildValue, "state">;
 /** A `Graph`, which a higher layer defines. */
 interface CalledGraph {
   readonly name: string;
@@ -61,33 +62,35 @@ export class Calls {
     return run.park({ kind: CALL, name });
   }
 
-  async #replayOutcome({ name, turn }: api.Checkpoint): Promise<api.ChildValue> {
-    const child = await this.#findChild(name);
+  async #replayOutcome(stored: api.Checkpoint): Promise<ChildOutcome> {
+    const { name, turn, childJobId } = stored;
+    const child = await this.#findChild(stored);
     await this.run.replay.receiveTurn(turn);
     // The child completed once, and has failed since after a manual retry.
-    if (child.finishReason && child.state !== api.JobState.COMPLETED)
-      throw callError(name, child.jobId, errorOf(child));
+    if (isFinished(child) && child.state !== api.JobState.COMPLETED)
+      throw callError(name, childJobId, errorOf(child));
     return child;
   }
 
   /** Saves the order in which the processor sees the child end, and the child's failure. */
-  async #firstOutcome(stored: api.Checkpoint, afterTurn: number): Promise<api.ChildValue> {
+  async #firstOutcome(stored: api.Checkpoint, afterTurn: number): Promise<ChildOutcome> {
     const { run } = this;
     const { name } = stored;
-    const child = await this.#findChild(name);
-    // A child without a finish reason has been retried since this run began.
-    if (!child.finishReason) return child;
+    const child = await this.#findChild(stored);
+    if (!isFinished(child)) return child; // It has been retried since this run began.
+    const isCompleted = child.state === api.JobState.COMPLETED;
+    const wasSeen = isCompleted && (await run.replay.wasSeen(stored.endedAtMs));
+    // A new turn would come after the saved work that depends on this result.
+    if (wasSeen && run.replay.isBehind) return child;
     // A call that finished before its caller was cancelled still returns, so that the processor can
     // undo it.
     const wasStopped =
       run.attempt.isStrict && stored.endedAtMs >= (run.replay.compensation?.createdAtMs ?? 0);
-    const hasOwnOutcome =
-      child.state === api.JobState.COMPLETED ||
-      (child.state === api.JobState.FAILED && !wasStopped);
+    const hasOwnOutcome = isCompleted || (child.state === api.JobState.FAILED && !wasStopped);
     const despiteCancel = !run.replay.cancelTurn && hasOwnOutcome;
-    await run.start(stored.endedAtMs, { despiteCancel });
+    await run.start(wasSeen ? 0 : stored.endedAtMs, { despiteCancel });
     const turn = run.replay.newTurn();
-    const error = child.state === api.JobState.COMPLETED ? undefined : errorOf(child);
+    const error = isCompleted ? undefined : errorOf(child);
     await run.record(
       { kind: CALL, name, afterTurn, ...(error && { status: FAILED, error }) },
       turn,
@@ -123,7 +126,9 @@ export class Calls {
     await connection.call("AddFlowMerge", { lease, children, call: true });
   }
 
-  async #findChild(name: string): Promise<api.ChildValue> {
+  async #findChild({ name, value, contentType }: api.Checkpoint): Promise<ChildOutcome> {
+    // The broker delivers small results with the job.
+    if (contentType) return { state: api.JobState.COMPLETED, value, valueContentType: contentType };
     const { run } = this;
     this.#children ??= run.read(async () => {
       return new Map(
@@ -141,9 +146,9 @@ export class Calls {
 /** `type` is the reason of the error that the call throws. */
 type SavedError = Pick<api.JobError, "type" | "message">;
 
-function errorOf(child: api.ChildValue): SavedError {
+function errorOf(child: ChildOutcome): SavedError {
   const message = truncate(
-    child.error?.message ?? describeReason(child.finishReason),
+    child.error?.message ?? describeReason(child.finishReason ?? 0),
     MAX_MESSAGE_LENGTH,
   );
   return { type: `JOB_${api.JobState[child.state]}`, message };

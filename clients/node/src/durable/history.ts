@@ -19,7 +19,7 @@ export class History {
    *   reach its own.
    */
   constructor(
-    stored: api.Checkpoint[],
+    private readonly stored: api.Checkpoint[],
     public isStrict: boolean,
   ) {
     this.#progress = stored.filter(({ kind }) => !NOT_PROGRESS.includes(kind));
@@ -59,6 +59,16 @@ export class History {
       `this code has not reached "${next.name}", which an earlier run saved. Deploy code that has it. ` +
       "If the change was intended, keep it for older jobs with job.patched(), or let them finish with strict: false."
     );
+  }
+
+  /** Returns the checkpoints that the run should reach next, oldest first. */
+  expected(seen: number, nextTurn: number): api.Checkpoint[] {
+    const work = new Set(nextTurn ? [] : this.unreached());
+    if (this.missingWork(seen)) work.add(this.#required.at(-1) as api.Checkpoint);
+    return this.stored.filter((old) => {
+      if (old.kind === PATCH) return this.patches.has(old.name) && old.afterTurn <= seen;
+      return work.has(old) || (nextTurn > 0 && old.turn === nextTurn && !old.abandoned);
+    });
   }
 
   /** Returns the progress that this run should still reach, oldest first. */

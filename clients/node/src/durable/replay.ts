@@ -15,8 +15,8 @@ const UNREACHED_TURN_MS = 100;
  */
 const CATCH_UP_MS = 5000;
 
-interface Blocked {
-  resume(): void;
+interface Blocked<Value = void> {
+  resume(value: Value): void;
 }
 
 /** What a run does when none of its branches can continue. */
@@ -59,6 +59,10 @@ export class Replay {
   readonly #byTurn = new Map<number, Blocked>();
   #starting: (Blocked & { order: number; exclusive: boolean })[] = [];
   #parked: (Blocked & { wait: Init<api.Wait> | undefined })[] = [];
+  /** The completed calls without a turn, in the order in which the processor reached them. */
+  readonly #calls: (Blocked<boolean> & { endedAtMs: number })[] = [];
+  /** An earlier run is known to have been given every call that ended by this time. */
+  #deliveredUntilMs: number;
   #lastTurn: number;
   #running = 0;
   #reading = 0;
@@ -82,6 +86,10 @@ export class Replay {
     const ofKind = (wanted: api.CheckpointKind) =>
       checkpoints.filter(({ kind }) => kind === wanted);
     this.#lateNames = new Set(ofKind(api.CheckpointKind.LATE_BRANCH).map(({ name }) => name));
+    // A call or sleep gets its turn in a later run than the one that began it.
+    const waits = [...ofKind(api.CheckpointKind.CALL), ...ofKind(api.CheckpointKind.SLEEP)];
+    const seenWaits = waits.filter(({ turn }) => turn);
+    this.#deliveredUntilMs = Math.max(0, ...seenWaits.map(({ createdAtMs }) => createdAtMs));
     this.#lateUntil =
       performance.now() + Math.min(LATE_BRANCH_MS, attemptTimeoutMs / 2 || LATE_BRANCH_MS);
     this.#catchUpMs = Math.min(CATCH_UP_MS, attemptTimeoutMs / 4 || CATCH_UP_MS);
@@ -96,6 +104,11 @@ export class Replay {
    */
   get misfit(): string | undefined {
     return this.history.missingPatch || this.history.missingWork(this.seen);
+  }
+
+  /** Whether the run has yet to replay something that must precede anything new. */
+  get isBehind(): boolean {
+    return Boolean(this.#savedTurns.size || this.misfit);
   }
 
   reach(name: string): void {
@@ -129,9 +142,19 @@ export class Replay {
    *   seen first.
    */
   async start(order = 0, exclusive = false): Promise<void> {
-    if (order || this.#savedTurns.size || this.misfit || this.#catchingUp.length) {
+    if (order || this.isBehind || this.#catchingUp.length) {
       await this.#block((blocked) => this.#starting.push({ ...blocked, order, exclusive }));
     }
+  }
+
+  /**
+   * Returns whether an earlier run saw the result of a completed call that has no turn.
+   *
+   * Version 0.10 saved no turn for such a call. It has been seen if no branch can continue, and the
+   * work that the run should reach next was saved after the call had ended.
+   */
+  wasSeen(endedAtMs: number): Promise<boolean> {
+    return this.#block((blocked) => this.#calls.push({ ...blocked, endedAtMs }));
   }
 
   /** Waits until the other branches have replayed as much as they can without this one. */
@@ -186,7 +209,7 @@ export class Replay {
     this.#schedule();
   }
 
-  #block(register: (blocked: Blocked) => unknown): Promise<void> {
+  #block<Value = void>(register: (blocked: Blocked<Value>) => unknown): Promise<Value> {
     return new Promise((resume) => {
       register({ resume });
       this.#schedule();
@@ -217,7 +240,8 @@ export class Replay {
     const [fresh = 0] = this.#newTurns;
     if (this.#pauses) return false;
     if (this.#catchingUp.length) return this.#advanceToPatch(saved);
-    const isOver = this.#finishing && !this.#starting.length && !this.#parked.length;
+    const waiting = this.#starting.length + this.#parked.length + this.#calls.length;
+    const isOver = this.#finishing && !waiting;
     // The next saved outcome could stop the branch that is on its way to the missing work.
     const missing =
       this.history.patches.size || isOver ? undefined : this.history.missingWork(this.seen);
@@ -225,12 +249,8 @@ export class Replay {
     if (missing && missing !== this.#missing.reason) {
       this.#missing = { reason: missing, until: performance.now() + this.#catchUpMs };
     }
-    if (
-      this.#reading ||
-      !(this.#byTurn.size || this.#starting.length || this.#parked.length || this.#finishing)
-    ) {
-      return false;
-    }
+    if (this.#reading || !(this.#byTurn.size || waiting || this.#finishing)) return false;
+    if (this.#releaseSeenCall(saved, this.#deliveredUntilMs)) return true;
     if (saved && saved !== this.#unreached.turn) {
       this.#unreached = {
         turn: saved,
@@ -243,12 +263,17 @@ export class Replay {
       this.#timer = setTimeout(() => this.#schedule(), remainingMs);
       return false;
     }
+    if (this.#releaseSeenCall(saved, Number.POSITIVE_INFINITY)) return true;
     // No branch is going to reach the next saved turn, for example because the processor has
     // changed.
     const turn = [...this.#savedTurns].find((turn) => this.#byTurn.has(turn)) ?? 0;
     const isCancelFirst =
       this.cancelling && this.#parked.length && this.cancelTurn && this.cancelTurn < turn;
-    if ((!isCancelFirst && this.#release(turn)) || this.#admit()) return true;
+    if (!isCancelFirst && this.#release(turn)) return true;
+    // These calls are new. They are admitted together with the other waits, in the order of their ends.
+    const calls = this.#calls.splice(0);
+    for (const { resume } of calls) resume(false);
+    if (calls.length || this.#admit()) return true;
     return !this.#running && !this.#newTurns.size && this.#endRun();
   }
 
@@ -286,6 +311,23 @@ export class Replay {
     this.seen = Math.max(this.seen, turn);
     blocked.resume();
     return true;
+  }
+
+  /** Continues a call that ended by `untilMs`, if the expected work may depend on its result. */
+  #releaseSeenCall(saved: number, untilMs: number): boolean {
+    if (!this.#calls.length) return false;
+    for (const { createdAtMs } of this.history.expected(this.seen, saved)) {
+      const latestMs = Math.min(createdAtMs, untilMs);
+      const index = this.#calls.findIndex(({ endedAtMs }) => endedAtMs <= latestMs);
+      if (index < 0) continue;
+      this.#calls.splice(index, 1)[0]?.resume(true);
+      // The run waits for a slow branch only once, and the call's own branch gets the full time.
+      this.#deliveredUntilMs = untilMs;
+      this.#missing.reason = "";
+      this.#unreached.turn = 0;
+      return true;
+    }
+    return false;
   }
 
   #admit(): boolean {
