@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type AnvilError, type Job, UnrecoverableError, Worker } from "@anvilmq/client";
-import { closeAfter, range, setup, until } from "./support";
+import { closeAfter, range, rpc, setup, until } from "./support";
 
 const HOUR = 3_600_000;
 
@@ -425,4 +425,66 @@ test("a call that ends during a run loses to that run's step, even if it replays
   await (await queue.add("parent", {})).waitUntilFinished();
 
   assert.deepEqual(new Set(winners), new Set(["step"]));
+});
+
+for (const hasLoserEnded of [false, true]) {
+  test(`a deleted ${hasLoserEnded ? "completed" : "waiting"} loser does not decide a race`, async (t) => {
+    const { queue, queueName, work } = setup(t);
+    const losers = setup(t);
+    let ended = 0;
+    work(async (job) => {
+      // The client has to fetch a result of this size.
+      if (job.name === "winner") return "x".repeat(1000);
+      const calls = [
+        job.call("loser", { name: "loser", queueName: losers.queueName }),
+        job.call("winner", { name: "winner", queueName }),
+      ].map((call, index) => call.then(() => ++ended && index));
+      const winner = await Promise.race(calls);
+      await job.waitForSignal("finish");
+      return winner;
+    });
+    const job = await queue.add("parent", {}, { attempts: 1 });
+    await until(() => ended);
+    if (hasLoserEnded) losers.work(async () => {});
+    await until(async () => ended === (hasLoserEnded ? 3 : 1) && (await job.isDelayed()));
+
+    const [loser] = await losers.queue.getJobs();
+    await rpc(queue, "DeleteJob", { jobId: loser?.id });
+    await job.sendSignal("finish");
+
+    assert.equal(await job.waitUntilFinished(), 1);
+  });
+}
+
+test("a winner that is retried still wins its race", async (t) => {
+  const { queue, work } = setup(t);
+  const children = { winner: setup(t), loser: setup(t) };
+  const winners = new Set<string>();
+  let runs = 0;
+  work(async (job) => {
+    runs++;
+    const calls = Object.entries(children).map(([name, { queueName }]) =>
+      job.call(name, { name, queueName }).then(() => name),
+    );
+    winners.add(await Promise.race(calls));
+    await Promise.all(calls);
+    await job.waitForSignal("finish");
+  });
+  const job = await queue.add("parent", {});
+  const hasSuspended = (count: number) => until(() => runs === count && job.isDelayed());
+  await hasSuspended(1);
+  const worker = children.winner.work(async () => {});
+  await hasSuspended(2);
+  children.loser.work(async () => {});
+  await hasSuspended(3);
+  await worker.close();
+
+  const [winner] = await children.winner.queue.getJobs();
+  await winner?.retry("completed");
+  await job.sendSignal("finish");
+  await hasSuspended(4);
+  children.winner.work(async () => {});
+
+  await job.waitUntilFinished();
+  assert.deepEqual([...winners], ["winner"]);
 });

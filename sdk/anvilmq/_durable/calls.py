@@ -104,8 +104,11 @@ def _replay_outcome(run: Run, stored: types.Checkpoint) -> Routine[flows.ChildVa
             stored.error.message.rstrip(".…")
         )
         child.error.CopyFrom(current.error if current and is_same else stored.error)
+    has_failed = child.state != types.JOB_STATE_COMPLETED
+    if has_failed and not child.finish_reason:
+        return child  # It has been retried since this run began, and keeps its turn.
     yield from run.replay.receive_turn(stored.turn)
-    if child.state != types.JOB_STATE_COMPLETED and child.finish_reason:
+    if has_failed:
         raise _failed(run, stored.turn, child)
     return child
 
@@ -126,6 +129,8 @@ def _find_child(run: Run, stored: types.Checkpoint) -> Routine[flows.ChildValue]
         )
     name = stored.name
     if (child := (yield from _children(run)).get(name)) is None:
+        # The earlier outcomes come first, so that a deleted loser does not decide a race.
+        yield from run.replay.receive_turn(stored.turn)
         remedy = "Run `anvilmq job retry --restart` to start this job afresh."
         raise run.permanent(
             errors.JobNotFound(f"the job that call {name!r} added was deleted. {remedy}")

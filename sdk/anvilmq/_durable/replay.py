@@ -475,10 +475,9 @@ class Replay:
             # With `strict=True`, a job is held if its run skips a step that an earlier run saved.
             # Turn that check off, because a busy task may only be late, for example behind a lock.
             self.history.is_strict = False
-        if self._skip_unreachable_turns():
+        if not self._awaits_retried_call() and (self._skip_unreachable_turns() or self._admit()):
             return
-        has_started_branches = self._admit()
-        if has_started_branches or self._running or self._new_turns:
+        if self._running or self._new_turns:
             return  # Work is in progress, or a new outcome has yet to reach its branch.
         self._end_run(survey)
 
@@ -491,6 +490,11 @@ class Replay:
         _wake(blocked, proceed=False)
         if self._finishing and not self._running:
             _wake([self._finishing])
+
+    def _awaits_retried_call(self) -> bool:
+        """Return whether a call with a saved turn is running again, so later outcomes must wait."""
+        parked = (self.find(wait.kind, wait.name) for wait in self._parked.values() if wait)
+        return not self.cancelling and any(stored and stored.turn for stored in parked)
 
     def _skip_unreachable_turns(self) -> bool:
         """Wake the branch that waits for the earliest saved turn, and return whether there is one.

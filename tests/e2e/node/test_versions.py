@@ -17,7 +17,7 @@ def test_client_refuses_what_a_broker_is_too_old_for(tmp_path_factory):
 
 
 def test_client_resumes_calls_that_the_previous_release_suspended(broker_url, tmp_path):
-    git_history.extract(git_history.PREVIOUS_RELEASE, tmp_path, "clients/node", "proto")
+    git_history.extract(git_history.PREVIOUS_RELEASE, tmp_path, "clients/node", "docs", "proto")
     released = tmp_path / "clients/node"
     (released / "node_modules").symlink_to(CLIENT / "node_modules")
     run("npm", "run", "build", cwd=released)

@@ -65,10 +65,10 @@ export class Calls {
   async #replayOutcome(stored: api.Checkpoint): Promise<ChildOutcome> {
     const { name, turn, childJobId } = stored;
     const child = await this.#findChild(stored);
+    if (!isFinished(child)) return child; // It has been retried since this run began.
     await this.run.replay.receiveTurn(turn);
     // The child completed once, and has failed since after a manual retry.
-    if (isFinished(child) && child.state !== api.JobState.COMPLETED)
-      throw callError(name, childJobId, errorOf(child));
+    if (child.state !== api.JobState.COMPLETED) throw callError(name, childJobId, errorOf(child));
     return child;
   }
 
@@ -126,7 +126,7 @@ export class Calls {
     await connection.call("AddFlowMerge", { lease, children, call: true });
   }
 
-  async #findChild({ name, value, contentType }: api.Checkpoint): Promise<ChildOutcome> {
+  async #findChild({ name, turn, value, contentType }: api.Checkpoint): Promise<ChildOutcome> {
     // The broker delivers small results with the job.
     if (contentType) return { state: api.JobState.COMPLETED, value, valueContentType: contentType };
     const { run } = this;
@@ -137,6 +137,8 @@ export class Calls {
     });
     const child = (await this.#children).get(name);
     if (child) return child;
+    // The earlier outcomes come first, so that a deleted loser does not decide a race.
+    await (turn ? run.replay.receiveTurn(turn) : run.replay.wasSeen(Number.POSITIVE_INFINITY));
     throw new UnrecoverableError(
       `the job that call "${name}" added was deleted. Run \`anvilmq job retry --restart\` to start this job afresh.`,
     );

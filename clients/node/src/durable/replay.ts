@@ -61,6 +61,8 @@ export class Replay {
   #parked: (Blocked & { wait: Init<api.Wait> | undefined })[] = [];
   /** The completed calls without a turn, in the order in which the processor reached them. */
   readonly #calls: (Blocked<boolean> & { endedAtMs: number })[] = [];
+  /** The names of the calls and sleeps that have a saved turn. */
+  readonly #seenWaits: Set<string | undefined>;
   /** An earlier run is known to have been given every call that ended by this time. */
   #deliveredUntilMs: number;
   #lastTurn: number;
@@ -89,6 +91,7 @@ export class Replay {
     // A call or sleep gets its turn in a later run than the one that began it.
     const waits = [...ofKind(api.CheckpointKind.CALL), ...ofKind(api.CheckpointKind.SLEEP)];
     const seenWaits = waits.filter(({ turn }) => turn);
+    this.#seenWaits = new Set(seenWaits.map(({ name }) => name));
     this.#deliveredUntilMs = Math.max(0, ...seenWaits.map(({ createdAtMs }) => createdAtMs));
     this.#lateUntil =
       performance.now() + Math.min(LATE_BRANCH_MS, attemptTimeoutMs / 2 || LATE_BRANCH_MS);
@@ -264,17 +267,20 @@ export class Replay {
       return false;
     }
     if (this.#releaseSeenCall(saved, Number.POSITIVE_INFINITY)) return true;
+    // A call with a saved turn is running again after a manual retry, and later outcomes must wait.
+    if (!this.cancelling && this.#parked.some(({ wait }) => this.#seenWaits.has(wait?.name)))
+      return this.#endRun();
     // No branch is going to reach the next saved turn, for example because the processor has
     // changed.
     const turn = [...this.#savedTurns].find((turn) => this.#byTurn.has(turn)) ?? 0;
     const isCancelFirst =
       this.cancelling && this.#parked.length && this.cancelTurn && this.cancelTurn < turn;
     if (!isCancelFirst && this.#release(turn)) return true;
-    // These calls are new. They are admitted together with the other waits, in the order of their ends.
+    // These calls are new. They are admitted with the other waits, in the order of their ends.
     const calls = this.#calls.splice(0);
     for (const { resume } of calls) resume(false);
     if (calls.length || this.#admit()) return true;
-    return !this.#running && !this.#newTurns.size && this.#endRun();
+    return this.#endRun();
   }
 
   /**
@@ -339,6 +345,7 @@ export class Replay {
   }
 
   #endRun(): boolean {
+    if (this.#running || this.#newTurns.size) return false;
     if (this.cancelling && this.#parked.length) {
       this.cancelling = false;
       this.cancelTurn ||= ++this.#lastTurn;
