@@ -13,11 +13,10 @@ import os
 import re
 import socket
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -79,73 +78,6 @@ class Address(msgspec.Struct, frozen=True):
             return ipaddress.ip_address(self.host).is_loopback
         except ValueError:
             return self.host == "localhost"
-
-
-class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """The parsed values of the settings in TABLE. Durations are in milliseconds, and sizes are in
-    bytes.
-    """
-
-    store: str
-    data_dir: str
-    postgres_url: str
-    postgres_schema: str
-    postgres_ca_file: str
-    postgres_check_fsync: bool
-    link_address: Address
-    advertise_host: str
-    link_cert_file: str
-    link_key_file: str
-    link_ca_file: str
-    replica_name: str
-    generation: int
-    failover_timeout: int
-    grpc_address: Address
-    http_address: Address
-    auth: str
-    tokens_file: str
-    allow_open: bool
-    tls_cert_file: str
-    tls_key_file: str
-    tls_client_ca_file: str
-    gateways: int
-    gateway_memory: int
-    lock_wait: int
-    durability: str
-    commit_interval: int
-    namespace: str
-    grace: int
-    restart_grace: int
-    max_flow_depth: int
-    max_flow_nodes: int
-    max_flow_bulk: int
-    keepalive: int
-    max_payload_bytes: int
-    max_queue_jobs: int
-    max_events: int
-    max_tick_history: int
-    reflection: bool
-    allow_filesystem: str
-    startup_check: str
-    libsql_library: str
-    backup_location: str
-    backup_schedule: str
-    backup_keep: int
-    restore_from: str
-    restore_hold: bool
-    restore_allow_empty: bool
-    audit: str
-    log_level: str
-    log_format: str
-    gateway_memory_grows: bool = False
-    """Whether `gateway_memory` excludes the memory for connections. This is derived from the other
-    settings.
-    """
-
-    @property
-    def replica(self) -> str:
-        """The name of this replica, or an empty string if the store does not support replicas."""
-        return (self.replica_name or socket.gethostname()) if self.store == "postgres" else ""
 
 
 def _parse_address(text: str) -> Address:
@@ -228,280 +160,250 @@ def _parse_backup_schedule(text: str) -> str:
 _LINK_FILES: Final = ("link_cert_file", "link_key_file", "link_ca_file")
 _LOCATION: Final = ValueType("LOCATION", _parse_location)
 _ADDRESS: Final = ValueType("HOST:PORT", _parse_address)
-_setting: Final = partial(Setting, PREFIX)
 
-TABLE: Final = (
-    _setting(
-        "store",
+
+class _Option(NamedTuple):
+    type: ValueType
+    default: str | Callable[[], str]
+    help: str
+
+
+def _option(type: ValueType, default: str | Callable[[], str], help: str) -> Any:
+    """Declare a field of Settings as a row of TABLE. `read` always supplies its value."""
+    return _Option(type, default, help)
+
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """The parsed settings. Durations are in milliseconds, and sizes are in bytes."""
+
+    store: str = _option(
         one_of("libsql", "memory", "postgres"),
         "libsql",
         "Database to store jobs in. The memory store loses all jobs when the broker exits.",
-    ),
-    _setting("data_dir", PATH, "./anvilmq-data", "Directory for the libsql store's files."),
-    _setting(
-        "postgres_url",
+    )
+    data_dir: str = _option(PATH, "./anvilmq-data", "Directory for the libsql store's files.")
+    postgres_url: str = _option(
         ValueType("URL", str),
         "",
         "Connection URL for the postgres store. If it contains a password, use the environment variable, "
         "because other users can see flags in the process list.",
-    ),
-    _setting(
-        "link_address",
+    )
+    link_address: Address = _option(
         _ADDRESS,
         "127.0.0.1:50052",
         "Address to listen on for other replicas. It is used only if the link certificate is set.",
-    ),
-    _setting(
-        "advertise_host",
+    )
+    advertise_host: str = _option(
         ValueType("HOST", _parse_host),
         "",
         "Host name or IP address at which other replicas reach this one. The default is the link address's host.",
-    ),
-    _setting(
-        "link_cert_file",
+    )
+    link_cert_file: str = _option(
         PATH,
         "",
         "PEM certificate for mutual TLS between replicas, issued for the DNS name 'anvilmq-replica'. "
         "Set it to run several replicas on one PostgreSQL schema.",
-    ),
-    _setting("link_key_file", PATH, "", "Private key for the link certificate, in PEM format."),
-    _setting(
-        "link_ca_file",
-        PATH,
-        "",
-        "CA certificates that verify the link certificates of other replicas.",
-    ),
-    _setting(
-        "replica_name",
-        TEXT,
-        "",
-        "Name of this replica in status and logs. The default is the host name.",
-    ),
-    _setting(
-        "generation",
+    )
+    link_key_file: str = _option(PATH, "", "Private key for the link certificate, in PEM format.")
+    link_ca_file: str = _option(
+        PATH, "", "CA certificates that verify the link certificates of other replicas."
+    )
+    replica_name: str = _option(
+        TEXT, "", "Name of this replica in status and logs. The default is the host name."
+    )
+    generation: int = _option(
         integer(0, 1 << 52),
         "0",
         "Rollout number. Increase it with each upgrade, so that new replicas take over from an incompatible leader.",
-    ),
-    _setting(
-        "failover_timeout",
+    )
+    failover_timeout: int = _option(
         ValueType("DURATION", _parse_timeout),
         "3s",
         "How long the leader can be unresponsive before a standby replaces it.",
-    ),
-    _setting(
-        "postgres_schema",
+    )
+    postgres_schema: str = _option(
         ValueType("NAME", _parse_schema),
         "",
         "PostgreSQL schema for the broker's tables. It is created if it does not exist. The default is the first "
         "schema in the connection's search path.",
-    ),
-    _setting(
-        "postgres_ca_file",
+    )
+    postgres_ca_file: str = _option(
         PATH,
         "",
         "CA certificates in PEM format. If set, the broker requires TLS and verifies the PostgreSQL server.",
-    ),
-    _setting(
-        "postgres_check_fsync",
+    )
+    postgres_check_fsync: bool = _option(
         BOOLEAN,
         "1",
         "Set to 0 to accept a PostgreSQL server that has fsync off because its storage service makes commits durable, "
         "as on Neon.",
-    ),
-    _setting(
-        "grpc_address",
-        _ADDRESS,
-        "127.0.0.1:50051",
-        "Address to listen on for workers and producers.",
-    ),
-    _setting(
-        "http_address",
+    )
+    grpc_address: Address = _option(
+        _ADDRESS, "127.0.0.1:50051", "Address to listen on for workers and producers."
+    )
+    http_address: Address = _option(
         _ADDRESS,
         "127.0.0.1:9090",
         "Address that serves /metrics, /demand, /statusz and the health probes.",
-    ),
-    _setting(
-        "auth",
+    )
+    auth: str = _option(
         one_of("token", "none"),
         "token",
         "Authentication mode. 'token' requires a tokens file. 'none' gives every client full access.",
-    ),
-    _setting(
-        "tokens_file",
-        PATH,
-        "",
-        "YAML file that lists tokens and their scopes. It is reloaded when it changes.",
-    ),
-    _setting(
-        "allow_open", BOOLEAN, "0", "Set to 1 to allow ANVILMQ_AUTH=none on a non-loopback address."
-    ),
-    _setting(
-        "tls_cert_file",
-        PATH,
-        "",
-        "TLS certificate chain in PEM format. It is reloaded when it changes.",
-    ),
-    _setting("tls_key_file", PATH, "", "Private key for the TLS certificate, in PEM format."),
-    _setting(
-        "tls_client_ca_file",
+    )
+    tokens_file: str = _option(
+        PATH, "", "YAML file that lists tokens and their scopes. It is reloaded when it changes."
+    )
+    allow_open: bool = _option(
+        BOOLEAN, "0", "Set to 1 to allow ANVILMQ_AUTH=none on a non-loopback address."
+    )
+    tls_cert_file: str = _option(
+        PATH, "", "TLS certificate chain in PEM format. It is reloaded when it changes."
+    )
+    tls_key_file: str = _option(PATH, "", "Private key for the TLS certificate, in PEM format.")
+    tls_client_ca_file: str = _option(
         PATH,
         "",
         "CA certificates for mutual TLS. If set, clients must present a certificate signed by one of them.",
-    ),
-    _setting(
-        "gateways",
+    )
+    gateways: int = _option(
         integer(1, 256),
         lambda: str(resources.default_gateways()),
         "Number of gRPC server processes. The default is the number of available CPUs minus one, "
         f"between 1 and {resources.MAX_GATEWAYS}. It respects the container's CPU and memory limits.",
-    ),
-    _setting(
-        "gateway_memory",
+    )
+    gateway_memory: int = _option(
         size(128 << 20, resources.MAX_GATEWAY_BYTES),
         lambda: f"{resources.GATEWAY_BYTES >> 20}MiB",
         "Memory limit of each gateway process. Raise it to allow more connections and open calls. The default is "
         f"{resources.GATEWAY_BYTES >> 20}MiB, or a share of the container's memory limit if that is larger. "
         "Without a container limit, the default also grows with the number of connections.",
-    ),
-    _setting(
-        "lock_wait",
-        DURATION_MS,
-        "0",
-        "How long to wait at startup for another broker to release the database.",
-    ),
-    _setting(
-        "durability",
+    )
+    lock_wait: int = _option(
+        DURATION_MS, "0", "How long to wait at startup for another broker to release the database."
+    )
+    durability: str = _option(
         one_of("full", "relaxed"),
         "full",
         "'full' flushes writes to disk before acknowledging them. 'relaxed' can lose recent writes on power loss.",
-    ),
-    _setting(
-        "commit_interval",
+    )
+    commit_interval: int = _option(
         ValueType("DURATION", _parse_commit_interval),
         "0",
         "Time to collect requests between commits, up to 100ms. A value such as 20ms reduces "
         "CPU use but delays requests. It does not affect durability. Use 0 to commit immediately.",
-    ),
-    _setting("namespace", TEXT, "", "Kubernetes namespace that the broker reports to clients."),
-    _setting("grace", DURATION_MS, "25s", "Maximum time for a graceful shutdown after SIGTERM."),
-    _setting(
-        "restart_grace",
+    )
+    namespace: str = _option(TEXT, "", "Kubernetes namespace that the broker reports to clients.")
+    grace: int = _option(DURATION_MS, "25s", "Maximum time for a graceful shutdown after SIGTERM.")
+    restart_grace: int = _option(
         ValueType("DURATION", _parse_restart_grace),
         "5m",
         "How long workers keep their running jobs after a graceful shutdown, up to 1h. If a worker "
         "dies in the meantime, its jobs wait this long after the restart. Use 0 to disable it. "
         "It applies only to the libsql store.",
-    ),
-    _setting(
-        "keepalive",
+    )
+    keepalive: int = _option(
         ValueType("DURATION", _parse_timeout),
         "10s",
         "Interval between pings on a silent connection, which is closed if a ping goes unanswered for as long.",
-    ),
-    _setting("max_flow_depth", integer(1, 100), "10", "Maximum number of levels in a flow."),
-    _setting("max_flow_nodes", integer(1, 100_000), "1000", "Maximum number of jobs in a flow."),
-    _setting(
-        "max_flow_bulk", integer(1, 1_000), "100", "Maximum number of flows in one bulk request."
-    ),
-    _setting(
-        "max_payload_bytes",
+    )
+    max_flow_depth: int = _option(integer(1, 100), "10", "Maximum number of levels in a flow.")
+    max_flow_nodes: int = _option(integer(1, 100_000), "1000", "Maximum number of jobs in a flow.")
+    max_flow_bulk: int = _option(
+        integer(1, 1_000), "100", "Maximum number of flows in one bulk request."
+    )
+    max_payload_bytes: int = _option(
         size(1 << 10, 15 << 20),
         "1MiB",
         "Maximum size of a job's payload, and normally of its result.",
-    ),
-    _setting(
-        "max_queue_jobs",
-        integer(0, 1 << 52),
-        "0",
-        "Maximum unfinished jobs per queue. Use 0 for no limit.",
-    ),
-    _setting(
-        "max_events",
+    )
+    max_queue_jobs: int = _option(
+        integer(0, 1 << 52), "0", "Maximum unfinished jobs per queue. Use 0 for no limit."
+    )
+    max_events: int = _option(
         integer(1, 1 << 52),
         "1000000",
         "Maximum number of events to store, so that clients can catch up after they disconnect or fall "
         "behind. Events also expire after 24 hours.",
-    ),
-    _setting(
-        "max_tick_history",
+    )
+    max_tick_history: int = _option(
         integer(0, 1 << 52),
         "500000",
         "Maximum number of records and daily counts that all schedulers together keep for ticks "
         "older than eight days. The longest histories shrink first.",
-    ),
-    _setting(
-        "reflection",
-        BOOLEAN,
-        "1",
-        "Set to 0 to disable gRPC server reflection, which tools such as grpcurl use.",
-    ),
-    _setting(
-        "allow_filesystem",
+    )
+    reflection: bool = _option(
+        BOOLEAN, "1", "Set to 0 to disable gRPC server reflection, which tools such as grpcurl use."
+    )
+    allow_filesystem: str = _option(
         TEXT,
         "",
         "Comma-separated file system types, such as nfs, to allow for the data directory even though they are unsafe.",
-    ),
-    _setting(
-        "startup_check",
+    )
+    startup_check: str = _option(
         one_of("auto", "always"),
         "auto",
         "When to check the database file for corruption. 'auto' checks after an unclean shutdown, "
         "and 'always' checks at every start and also recomputes the counters.",
-    ),
-    _setting(
-        "libsql_library",
+    )
+    libsql_library: str = _option(
         PATH,
         "",
         "Shared libSQL library for the engine to use instead of the libsql package, which is slower. The image sets "
         "this. Linux only.",
-    ),
-    _setting(
-        "backup_location",
+    )
+    backup_location: str = _option(
         _LOCATION,
         "",
         "Directory or s3://BUCKET/PREFIX to store backups in. The default is 'backups' in the data directory.",
-    ),
-    _setting(
-        "backup_schedule",
+    )
+    backup_schedule: str = _option(
         ValueType("CRON", _parse_backup_schedule),
         "",
         "When to create backups, as a cron expression in UTC or an interval such as '@every 6h'. A location without backups also gets one at startup.",
-    ),
-    _setting("backup_keep", integer(1, 1_000), "7", "Number of scheduled backups to keep."),
-    _setting(
-        "restore_from",
+    )
+    backup_keep: int = _option(integer(1, 1_000), "7", "Number of scheduled backups to keep.")
+    restore_from: str = _option(
         _LOCATION,
         "",
         "Backup to restore at startup if the data directory has no database. For a directory or S3 prefix, "
         "the newest backup is used.",
-    ),
-    _setting(
-        "restore_hold",
+    )
+    restore_hold: bool = _option(
         BOOLEAN,
         "1",
         "Whether to stay on hold after ANVILMQ_RESTORE_FROM has restored a backup, until `anvilmq admin resume`.",
-    ),
-    _setting(
-        "restore_allow_empty",
+    )
+    restore_allow_empty: bool = _option(
         BOOLEAN,
         "0",
         "Set to 1 to start with an empty database if the location in ANVILMQ_RESTORE_FROM can be "
         "listed and has no backups. Scheduled backups then wait for the end of a hold.",
-    ),
-    _setting(
-        "audit",
-        one_of("on", "off"),
-        "on",
-        "Whether to log who manages jobs, queues and definitions.",
-    ),
-    _setting("log_level", LOG_LEVEL, "info", "Minimum severity of log messages."),
-    _setting(
-        "log_format",
+    )
+    audit: str = _option(
+        one_of("on", "off"), "on", "Whether to log who manages jobs, queues and definitions."
+    )
+    log_level: str = _option(LOG_LEVEL, "info", "Minimum severity of log messages.")
+    log_format: str = _option(
         one_of("auto", "json", "console"),
         "auto",
         "Log format. 'auto' selects 'console' on a terminal and 'json' otherwise.",
-    ),
+    )
+    gateway_memory_grows: bool = False
+    """Whether `gateway_memory` excludes the memory for connections. This is derived from the other
+    settings.
+    """
+
+    @property
+    def replica(self) -> str:
+        """The name of this replica, or an empty string if the store does not support replicas."""
+        return (self.replica_name or socket.gethostname()) if self.store == "postgres" else ""
+
+
+TABLE: Final = tuple(
+    Setting(PREFIX, field.name, *field.default)
+    for field in msgspec.structs.fields(Settings)
+    if isinstance(field.default, _Option)
 )
 
 MIGRATION_TABLE: Final = tuple(
