@@ -1,6 +1,4 @@
-"""Serves the dashboard beside a development broker. This module can be imported without the
-dashboard extra.
-"""
+"""Serves the dashboard beside a development broker. Importing it needs no dashboard extra."""
 
 from __future__ import annotations
 

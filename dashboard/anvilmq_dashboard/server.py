@@ -23,9 +23,7 @@ DEFAULT_PORT: Final = 8780
 
 
 def listen(host: str = "127.0.0.1", port: int | None = None) -> socket.socket:
-    """Open the listening socket. Without a port, use the default port if it is free, or else any
-    free port.
-    """
+    """Open the listening socket. Without a port, try the default one and then any free port."""
     if port is None:
         with suppress(OSError):
             return listen(host, DEFAULT_PORT)

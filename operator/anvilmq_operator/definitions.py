@@ -115,9 +115,7 @@ def tree_height(nodes: list[specs.Node]) -> int:
 
 
 def node_at_fault(nodes: list[specs.Node], paths: Iterable[str]) -> str:
-    """Return the name of the node that the field paths of a broker error point to, or "" if there
-    is none.
-    """
+    """Return the name of the node that a broker error's field paths point to, or else ""."""
     path = next((path for path in paths if path.startswith("template.root")), None)
     index = convert.node_index(nodes, path) if path else None
     return "" if index is None else nodes[index].name

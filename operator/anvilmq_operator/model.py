@@ -43,9 +43,7 @@ ROTATED: Final = f"{GROUP}/rotated"
 IMPLICIT: Final = f"{GROUP}/implicit"
 """Label that marks a Broker that the operator created automatically."""
 CONFIGURED: Final = f"{GROUP}/configured"
-"""Annotation on the admin Secret that records whether its Broker had a spec. The Secret outlives
-the Broker.
-"""
+"""Annotation on the admin Secret, which outlives its Broker, that says whether that had a spec."""
 TRIGGER: Final = f"{GROUP}/trigger"
 """Annotation that asks a JobScheduler for one run. Its value is UID/REQUEST_ID, so a copy of the
 resource ignores it.

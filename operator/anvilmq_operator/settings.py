@@ -44,9 +44,7 @@ class Access(msgspec.Struct, frozen=True):
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """The parsed values of the settings in TABLE, plus the API server address and pod name set by
-    Kubernetes.
-    """
+    """The parsed settings, and the API server address and pod name that Kubernetes sets."""
 
     manager: str
     watch_namespaces: tuple[str, ...]

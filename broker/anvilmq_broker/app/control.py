@@ -60,9 +60,7 @@ class Start(msgspec.Struct, frozen=True, tag="start"):
 
 
 class Ping(msgspec.Struct, frozen=True, tag="ping"):
-    """Requests a `Pong` with the same number, optionally including the child's metrics or a queue's
-    demand.
-    """
+    """Requests a `Pong` with the same number, and optionally metrics or a queue's demand."""
 
     number: int
     metrics: bool = False

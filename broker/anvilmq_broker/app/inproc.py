@@ -40,9 +40,7 @@ __all__ = ["Failure", "Inproc", "MemoryInproc", "SavableInproc", "StartupError",
 DEADLINE_EXCEEDED: Final = 4
 PING_EVERY_MS: Final = 10_000
 MANUAL_CLOCK_PING_EVERY_MS: Final = 3_600_000
-"""Ping interval with a manual clock. It is long because every ping slows down a test that advances
-the clock.
-"""
+"""Ping interval with a manual clock. It is long because pings slow down tests that advance it."""
 _GO_AWAY_MS: Final = 1_000
 _READ_AHEAD: Final = 16
 """Maximum number of unread responses per stream."""

@@ -10,9 +10,7 @@ from pathlib import Path
 from typing import Final
 
 MAX_GATEWAYS: Final = 4
-"""All gateways share one single-threaded engine, so their number should not grow with the size of
-the node.
-"""
+"""All gateways share one single-threaded engine, so a larger node should not get more of them."""
 RESERVED_BYTES: Final = 256 << 20
 """Memory set aside for the engine and the supervisor."""
 GATEWAY_BYTES: Final = 256 << 20

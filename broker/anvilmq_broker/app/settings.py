@@ -390,9 +390,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         "Log format. 'auto' selects 'console' on a terminal and 'json' otherwise.",
     )
     gateway_memory_grows: bool = False
-    """Whether `gateway_memory` excludes the memory for connections. This is derived from the other
-    settings.
-    """
+    """Whether `gateway_memory` excludes the memory for connections. Other settings decide this."""
 
     @property
     def replica(self) -> str:

@@ -104,9 +104,7 @@ def _unique_index(db: Connection, table: str) -> str:
 
 
 def _is_complete(db: Connection, table: str) -> bool:
-    """Count the original rows, because a search by row ID can step over an overwritten row without
-    an error.
-    """
+    """Count the original rows, because a search by row ID can silently skip an overwritten row."""
     copied = db.execute(f"SELECT count(*) FROM main.{table}")
     if index := _unique_index(db, table):
         with suppress(Corrupt):

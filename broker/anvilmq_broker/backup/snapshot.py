@@ -62,9 +62,7 @@ def copy(
 
 
 def check(path: Path, on_progress: OnProgress) -> Contents:
-    """Check a database's pages, indexes, foreign keys and invariants. Raise BackupError if its data
-    is damaged.
-    """
+    """Check a database's pages, indexes, foreign keys and invariants. Damage raises BackupError."""
     on_progress(Progress("checking"))
     with closing(SqliteDatabase(drivers.connect_read_only(path))) as db:
         version, latest = db.schema_version(), migrations.load("sqlite")[-1].version

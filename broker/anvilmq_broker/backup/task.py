@@ -54,9 +54,7 @@ Request = Backup | Compaction | Inspection
 
 
 class Result(msgspec.Struct, frozen=True, tag=True):
-    """The outcome of a task. Both `manifest` and `error` are set if only the deletion of old
-    backups failed.
-    """
+    """A task's outcome. If only deleting old backups failed, it has both `manifest` and `error`."""
 
     manifest: Manifest | None = None
     error: str = ""

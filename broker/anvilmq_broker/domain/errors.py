@@ -81,9 +81,7 @@ class Fenced(StoreError):
 
 
 class StartupError(BrokerError):
-    """The engine cannot start. `reason` is a stable snake_case identifier, and `message` includes a
-    remedy.
-    """
+    """The engine cannot start. `reason` is a stable snake_case code, and `message` has a remedy."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)

@@ -1,6 +1,4 @@
-"""The durable event log. Each event is written in the same transaction as the change it records
-(rule 1.13).
-"""
+"""The durable event log. Each event is written in the transaction of its change (rule 1.13)."""
 
 from __future__ import annotations
 
@@ -12,9 +10,7 @@ import msgspec
 from anvilmq_broker.domain.messages.common import JobRef
 
 MAX_PROGRESS_CHARS: Final = 1_024
-"""Larger progress values are not copied into the log, which would otherwise grow by up to 64 KiB
-per event.
-"""
+"""Larger progress values are left out of the log, which could grow by 64 KiB per event."""
 
 Links = tuple[str, int, str, JobRef | None]
 """The scheduler that created a job, its fire time, its group ID and the root job of its flow."""

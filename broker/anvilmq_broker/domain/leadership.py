@@ -57,9 +57,7 @@ class Leader(msgspec.Struct, frozen=True):
 
 
 class LastBatch(msgspec.Struct, frozen=True, tag="last_batch"):
-    """The last batch that an engine committed. Its supervisor passes this on to the engine that
-    replaces it.
-    """
+    """The last batch that an engine committed. Its supervisor passes this to the next engine."""
 
     instance_id: str = ""
     number: int = 0

@@ -21,9 +21,7 @@ _OTHER_BYTES: Final = bytes(byte for byte in range(256) if byte not in b'[{]}"')
 
 
 def is_too_deep(text: str | bytes) -> bool:
-    """Return whether JSON has more than MAX_DEPTH levels of arrays and objects. The syntax is not
-    validated.
-    """
+    """Return whether JSON nests deeper than MAX_DEPTH. The syntax is not validated."""
     if len(text) <= MAX_DEPTH:
         return False
     data = text.encode(errors="replace") if isinstance(text, str) else text

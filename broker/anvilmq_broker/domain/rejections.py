@@ -78,9 +78,7 @@ def retry_needs_force(job: Job, cause: str, problem: str, remedy: str = "use --f
 
 
 def job_state(job: Job, wanted: str) -> Rejection:
-    """Reject an operation that the job's state does not allow. `wanted` describes the jobs that it
-    applies to.
-    """
+    """Reject an operation that the job's state forbids. `wanted` describes the eligible jobs."""
     return _wrong_state(
         "JOB_STATE",
         job,

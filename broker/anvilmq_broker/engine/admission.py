@@ -60,9 +60,7 @@ _MUST_NOT_BE_LOST: Final = (
     FollowClock,
     ReanchorSchedulers,
 )
-"""Commands that must be postponed rather than rejected, because workers and timers do not send them
-again.
-"""
+"""Commands to postpone rather than reject, because workers and timers do not send them again."""
 
 
 def reject_adds(iteration: Iteration, items: list[Item]) -> list[Item]:

@@ -19,9 +19,7 @@ def respond_or_wait(
     item: Item,
     outcome: Claimed,
 ) -> None:
-    """Respond with the claimed jobs, or keep the call open if there are none and the caller wants
-    to wait.
-    """
+    """Respond with the claimed jobs. Without any, keep the call open if it asked to wait."""
     claim, peer = item.command, item.peer
     assert isinstance(claim, Claim)
     assert peer is not None

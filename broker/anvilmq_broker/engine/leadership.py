@@ -215,9 +215,7 @@ class Leadership:
         self._reporter.readable()
 
     def _report(self, status: ElectionStatus) -> None:
-        """Send the status even if it is unchanged, because the supervisor treats it as a standby's
-        heartbeat.
-        """
+        """Send even an unchanged status, because it is a standby's heartbeat to the supervisor."""
         self._reporter.election(status)
         if status == self._status:
             return

@@ -297,9 +297,7 @@ class Leases:
             self._timeouts.set(token, max(at_ms + by_ms, reconnected_ms + REPORT_MS))
 
     def await_reports(self, leases: Iterable[Lease]) -> None:
-        """Keep these attempts from timing out before their workers can reconnect and resend their
-        results.
-        """
+        """Keep these attempts from timing out before their workers can resend their results."""
         until_ms, deadlines = self._clock.monotonic_ms() + REPORT_MS, self._timeouts.deadlines
         for lease in leases:
             if lease.token in deadlines and deadlines[lease.token][0] < until_ms:

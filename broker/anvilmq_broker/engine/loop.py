@@ -146,9 +146,7 @@ class Engine:
         self._telemetry.serving(self._store.driver, self._store.schema_version, len(opening.leases))
 
     def wait_ms(self, longest_ms: float = MAX_WAIT_MS) -> float:
-        """Return how long the loop can sleep, up to `longest_ms`. A result of 0 means that work is
-        pending.
-        """
+        """Return how long the loop can sleep, up to `longest_ms`, or 0 if work is pending."""
         if self._next_batch_ms is not None:
             return min(longest_ms, max(0.0, self._next_batch_ms - self._clock.monotonic_ms()))
         memory = self.memory
@@ -564,9 +562,7 @@ class Engine:
         )
 
     def _wait(self, wait_ms: float) -> float:
-        """Wait for frames and return the monotonic time. If the process was paused, make up for the
-        time lost.
-        """
+        """Wait for frames and return the monotonic time. Make up for any pause of the process."""
         began, leases = self._clock.monotonic_ms(), self.memory.leases
         self._hub.poll(wait_ms)
         ended = self._clock.monotonic_ms()
@@ -645,9 +641,7 @@ class Engine:
         self._hub.flush()
 
     def _get_jobs(self, peer: Peer, calls: dict[int, GetJob | WaitJob], now_ms: int) -> None:
-        """Run a GetJob or WaitJob query together with those from the same gateway that directly
-        follow it.
-        """
+        """Run a GetJob or WaitJob query with those that directly follow it from its gateway."""
         waiting = self.memory.queries
         while waiting and len(calls) < MAX_JOBS_PER_READ:
             next_peer, call, query = waiting[0]

@@ -28,9 +28,7 @@ every 10 seconds.
 RECHECK_MS: Final = 1_000
 """How often to check for free space while the volume is full."""
 RETRY_MS: Final = 3_600_000
-"""How often to retry schedulers whose schedule cannot be evaluated, for example because of a
-missing time zone.
-"""
+"""How often to retry schedules that cannot be evaluated, such as those with a missing time zone."""
 
 
 class Scheduler:

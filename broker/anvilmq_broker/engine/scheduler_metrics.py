@@ -1,6 +1,4 @@
-"""Metrics for the results of each scheduler's runs, and for blocked jobs, waiting approvals and
-waiting runs.
-"""
+"""Metrics for each scheduler's run results, blocked jobs, waiting approvals and waiting runs."""
 
 from __future__ import annotations
 

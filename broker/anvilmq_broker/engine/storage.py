@@ -141,7 +141,5 @@ class StorageService:
                 self._tasks.request(query, respond)
 
     def accepts_jobs(self) -> bool:
-        """Return whether there is space for new jobs and neither maintenance mode nor a restore's
-        hold is on.
-        """
+        """Return whether new jobs have space, and there is no maintenance mode or restore hold."""
         return not self._dispatcher.suspended and self._store.accepts_adds()

@@ -22,9 +22,7 @@ _ALL: Final = 1 << 30
 
 
 def is_repeatable(claim_id: str) -> bool:
-    """Return whether the client chose this claim ID, and can therefore retry with it to get the
-    same jobs.
-    """
+    """Return whether the client chose this claim ID, and so can retry to get the same jobs."""
     return claim_id != "" and not claim_id.startswith(GENERATED_ID_PREFIX)
 
 
@@ -60,9 +58,7 @@ class WaitingClaims:
         return key in self._by_call
 
     def open(self, peer: Peer, call: int, claim: Claim, slot: protocol.Slot, now_ms: float) -> None:
-        """Start waiting for jobs. If a claim with the same ID is already waiting, the call joins
-        that claim.
-        """
+        """Start waiting for jobs, or join the waiting claim that has the same ID."""
         name, key = (claim.worker.worker_id, claim.claim_id), (peer.id, call)
         waiting = self._by_claim.get(name)
         if waiting is None:
@@ -116,9 +112,7 @@ class WaitingClaims:
         return self._deadlines.next_ms()
 
     def pop_overdue(self, now_ms: float) -> list[tuple[Peer, int]]:
-        """Remove and return the calls that have timed out. Other calls with the same claim ID keep
-        waiting.
-        """
+        """Remove and return the timed-out calls. Others with the same claim ID keep waiting."""
         overdue = [
             (self._by_call[key].callers[key], key) for key in self._deadlines.pop_due(now_ms, _ALL)
         ]

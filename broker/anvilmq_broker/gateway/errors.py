@@ -166,9 +166,7 @@ def page_token_invalid() -> Rejected:
 
 
 def not_ready() -> Rejected:
-    """Build the error for a disconnected engine. A write that was in flight may or may not have
-    been applied.
-    """
+    """Build the error for a disconnected engine. A write in flight has an unknown outcome."""
     return Rejected(
         Rejection("NOT_READY", "the broker is not ready; retry shortly", retry_after_ms=200)
     )

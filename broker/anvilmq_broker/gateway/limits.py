@@ -90,9 +90,7 @@ class Limits(msgspec.Struct, frozen=True):
 
     @property
     def extra_flow_bytes(self) -> int:
-        """The additional memory that the largest AddFlowBulk request needs if the flow limits have
-        been raised.
-        """
+        """The extra memory that the largest AddFlowBulk request needs with raised flow limits."""
         default = Limits()
         extra_jobs = (
             self.max_flow_bulk * self.max_flow_nodes

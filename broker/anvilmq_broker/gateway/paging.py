@@ -1,6 +1,4 @@
-"""Signed page tokens. Each holds a keyset position and is valid only for the RPC and filter that
-produced it.
-"""
+"""Signed page tokens. Each holds a keyset position, and is valid only for its RPC and filter."""
 
 from __future__ import annotations
 
@@ -26,9 +24,7 @@ class Pages:
         self._key = key
 
     def token(self, request: Message, after: Any) -> str:
-        """Return the token for the page that follows position `after`, or an empty string if
-        `after` is None.
-        """
+        """Return the token for the page after position `after`, or "" if that is None."""
         if after is None:
             return ""
         position = msgspec.msgpack.encode(after)

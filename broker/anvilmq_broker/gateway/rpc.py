@@ -297,9 +297,7 @@ class Gateway:
         self._admit(metadata)
 
     def reauthorize(self) -> None:
-        """Apply reloaded tokens to open streams and long polls, and end those that are no longer
-        authorized.
-        """
+        """Apply reloaded tokens to open streams and long polls, and end the unauthorized ones."""
         self.context.reauthorize_long_polls()
         for stream in list(self._streams):
             try:

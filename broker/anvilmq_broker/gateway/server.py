@@ -149,16 +149,12 @@ class Server:
         return port
 
     async def serving(self, ready: bool) -> None:
-        """Set the health status of each service. The overall status, which reports liveness, stays
-        SERVING.
-        """
+        """Set each service's health status. The overall one reports liveness, and stays SERVING."""
         for service in SERVICES:
             await self._health.set(service, _SERVING if ready else _NOT_SERVING)
 
     async def stop(self, grace_s: float) -> None:
-        """Shut down, giving unary calls `grace_s` seconds to finish. Does nothing if the server is
-        not running.
-        """
+        """Shut down if running, and give unary calls `grace_s` seconds to finish."""
         server, self._server = self._server, None
         if server is None:
             return

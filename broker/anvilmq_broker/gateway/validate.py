@@ -195,9 +195,7 @@ def job_id(text_: str, field: str = "job_id") -> JobRef:
 
 
 def page_size(value: int) -> int:
-    """Return the effective page size. Zero selects the default, and larger sizes are capped at the
-    maximum.
-    """
+    """Return the effective page size, capped at the maximum. Zero selects the default."""
     if value < 0:
         raise invalid("page_size", "must not be negative")
     return min(value or limits.DEFAULT_PAGE_SIZE, limits.MAX_PAGE_SIZE)

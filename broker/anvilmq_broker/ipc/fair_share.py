@@ -24,9 +24,7 @@ class FairShare:
         self.total = 0
 
     def admits(self, source: str, size: int) -> bool:
-        """Return whether the source may send `size` more bytes. Any size is allowed if nothing is
-        in flight.
-        """
+        """Return whether the source may send `size` more bytes. It may if nothing is in flight."""
         total = self.total
         if total + size <= self._limit or not total:
             return True

@@ -209,9 +209,7 @@ class Splitter:
 
 @functools.cache
 def schema_hash() -> str:
-    """Return a digest of every type that a frame can contain, which is used to detect incompatible
-    builds.
-    """
+    """Return a digest of every type that a frame can contain, to detect incompatible builds."""
     definitions: dict[object, str] = {}
     pending: list[object] = [Message, Reply]
     while pending:

@@ -303,9 +303,7 @@ class SocketHub(Hub):
             self.drop(peer)
 
     def _rearm(self) -> None:
-        """Update the selector to read from peers with buffer space and to write to peers with
-        pending output.
-        """
+        """Make the selector read from peers with buffer space, and write to those with output."""
         for peer in self._sockets.values():
             wanted = (0 if peer.full else selectors.EVENT_READ) | (
                 selectors.EVENT_WRITE if peer.unwritten else 0

@@ -84,9 +84,7 @@ def find_next_due(
 def count_due(
     db: Database, queue_id: int, now_ms: int, limit: int, below: int = _AFTER_LAST_PRIORITY
 ) -> Iterator[DueJobs]:
-    """Count the due jobs with a priority less than `below`, by bucket, until the counts add up to
-    `limit`.
-    """
+    """Count the due jobs with a priority less than `below` by bucket, up to `limit` in total."""
     block, region = below // _FANOUT, below // _FANOUT**2
     for level, first, end in (
         ("priority", 0, min(below, _FANOUT)),

@@ -205,9 +205,7 @@ async def _decide(context: Context, form: Mapping[str, str]) -> str:
 
 
 async def _mark_done(context: Context, form: Mapping[str, str]) -> str:
-    """Mark a step as done, together with the other steps that the user has ticked. Return the
-    confirmation.
-    """
+    """Mark a step and the other selected steps as done. Return the confirmation."""
     if not context.param("id"):
         raise HTTPException(400, "The id of the step is required.")
     result_inputs = {context.param("id"): "result"}

@@ -76,9 +76,7 @@ async def restart_job(context: Context, job_id: str) -> str:
 
 
 async def retry_flow(context: Context, flow_id: str) -> str:
-    """Retry a flow's failed and cancelled jobs, and return the confirmation with any warnings from
-    the broker.
-    """
+    """Retry a flow's failed and cancelled jobs, and return the confirmation with any warnings."""
     request = flow_api.RetryFlowRequest(flow_id=flow_id)
     response = await retry_consent.send(context.admin.retry_flow, request, confirmed(context))
     return f"Retried {formats.plural(response.retried_count, 'job')}.{warnings(response.later_steps, response.warnings)}"

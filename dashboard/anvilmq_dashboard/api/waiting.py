@@ -1,6 +1,4 @@
-"""Says why a job or a run has not finished, using only calls that a token with the produce scope
-can make.
-"""
+"""Says why a job or a run has not finished, using only calls that the produce scope allows."""
 
 from __future__ import annotations
 

@@ -44,9 +44,7 @@ async def index(context: Context) -> Response:
 
 
 async def show(context: Context) -> Response:
-    """Show a template's steps, a grid of their states in its recent runs, its schedulers and its
-    manifest.
-    """
+    """Show a template's steps, a grid of their recent states, its schedulers and its manifest."""
     response = await context.admin.get_flow_template(
         template_api.GetFlowTemplateRequest(name=context.param("name"))
     )

@@ -74,9 +74,7 @@ def strip_colours(text: str) -> str:
 
 
 def outcome(job: types.Job) -> str:
-    """Summarize why a job failed or was cancelled. A chain of failed children is reduced to the
-    original error.
-    """
+    """Summarize why a job failed or was cancelled. For failed children, give the original error."""
     message = strip_colours(job.finish_message) or label(enum_field(job, "finish_reason"))
     if job.finish_reason == types.FINISH_REASON_CHILD_FAILED:
         message = _FAILED_CHILDREN.sub("A child job failed: ", message)

@@ -45,9 +45,7 @@ _TEMPLATES.globals.update(
 
 def render(request: Request, template: str, status: int = 200, **values: Any) -> HTMLResponse:
     def current_url(**changes: object) -> str:
-        """Return this page's URL with some parameters changed, starting again at the first page of
-        results.
-        """
+        """Return this page's URL with some parameters changed, at the first page of results."""
         return formats.url(request.url.path, **{**request.query_params, "page": "", **changes})
 
     defaults = {

@@ -91,9 +91,7 @@ class Sessions:
         return await self.find(session_id)
 
     async def authenticate(self, session: Session) -> GetServerInfoResponse:
-        """Ask the broker for the session's current scopes. Raises Unauthenticated if it rejects the
-        token.
-        """
+        """Ask the broker for the session's scopes. A rejected token raises Unauthenticated."""
         info = await session.admin.get_server_info(GetServerInfoRequest(include_caller=True))
         if not info.HasField("caller"):
             raise HTTPException(502, "The broker is older than the dashboard. Upgrade the broker.")

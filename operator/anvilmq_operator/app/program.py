@@ -112,9 +112,7 @@ class Program:
         return EXIT_FAILED if self._failed else 0
 
     def _background(self, name: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start a task that stops the process if it ends. Otherwise, the operator would still
-        appear healthy.
-        """
+        """Start a task that stops the process if it ends, so that the failure is not hidden."""
 
         def on_done(task: asyncio.Task[None]) -> None:
             if not task.cancelled() and (error := task.exception()) is not None:

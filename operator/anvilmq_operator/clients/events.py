@@ -18,9 +18,7 @@ from anvilmq_operator.render.names import MANAGER
 
 BURST: Final = 100
 PER_S: Final = 5.0
-"""Token bucket limits. Without them, applying thousands of resources would wait for thousands of
-Event writes.
-"""
+"""Token bucket limits, so that applying thousands of resources does not wait for as many Events."""
 
 
 class Events:

@@ -168,9 +168,7 @@ class Kube:
     async def apply_status(
         self, resource: model.Resource, status: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Replace the resource's status. Fails with a conflict if the resource was recreated with a
-        new UID.
-        """
+        """Replace the resource's status. Fails with a conflict if the resource has a new UID."""
         key = resource.key
         body = {
             "apiVersion": model.API_VERSION,

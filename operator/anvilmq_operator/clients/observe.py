@@ -148,9 +148,7 @@ async def _replicas(kube: Kube, namespace: str) -> tuple[Manifest, ...]:
 
 
 async def _migration_log(kube: Kube, pod: Manifest | None) -> str:
-    """Return the end of the log while the migration is running. Progress is optional, so errors are
-    ignored.
-    """
+    """Return the end of a running migration's log. Progress is optional, so errors are ignored."""
     if pod is not None and pods.pod_is_ready(pod):
         with contextlib.suppress(KubeError):
             return await kube.log_tail(
@@ -164,9 +162,7 @@ async def _pending_warning(kube: Kube, pod: Manifest | None) -> str:
 
 
 async def last_warning(kube: Kube, subject: Mapping[str, Any]) -> str:
-    """Return the message of the object's latest Event if it is a warning. Quota errors appear
-    nowhere else.
-    """
+    """Return the object's latest Event message if it is a warning. Only those show quota errors."""
     meta = subject["metadata"]
     selector = f"involvedObject.uid={meta['uid']},reason!=ExternalProvisioning,reason!=Provisioning"
     try:

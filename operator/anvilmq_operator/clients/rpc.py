@@ -1,6 +1,4 @@
-"""gRPC connections to the brokers. Failed calls raise exceptions from `anvilmq.errors` and are not
-retried.
-"""
+"""gRPC connections to the brokers. Failed calls raise from `anvilmq.errors` and are not retried."""
 
 from __future__ import annotations
 
@@ -32,9 +30,7 @@ Request = TypeVar("Request", bound=Message)
 
 
 class Endpoint(msgspec.Struct, frozen=True):
-    """Connection details for a broker. `ca` is the PEM certificate to trust, or empty to use the
-    system roots.
-    """
+    """Connection details for a broker. `ca` is the PEM to trust, or "" for the system roots."""
 
     address: str
     token: str

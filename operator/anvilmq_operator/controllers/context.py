@@ -174,9 +174,7 @@ class Context:
                     self.queue.add(key)
 
     def _queue_now(self, key: model.Key) -> None:
-        """Queue a key. Unlike `self.queue.add`, this can be passed as a callback before `queue` is
-        assigned.
-        """
+        """Queue a key. Unlike `self.queue.add`, this can be a callback before `queue` is set."""
         self.queue.add(key)
 
     async def broker(self, namespace: str) -> BrokerView:

@@ -131,9 +131,7 @@ class Reconciler:
                 ctx.queue.add(model.Key(context.HANDLERS, key.namespace, ""))
 
     def _may_have_left_flow_running(self, resource: model.Resource) -> bool:
-        """Return whether this FlowRun was deleted without our finalizer, although its flow may be
-        running.
-        """
+        """Return whether this FlowRun was deleted without our finalizer while its flow may run."""
         return (
             resource.key.kind == model.FLOW_RUN
             and model.FINALIZER not in resource.finalizers

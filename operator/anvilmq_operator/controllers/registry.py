@@ -147,9 +147,7 @@ class Registry:
         """The workspace and the nested templates of each FlowTemplate, by namespace and name."""
         self.rejected: dict[model.Key, Rejection] = {}
         self.stored: dict[model.Key, Stored | None] = {}
-        """The broker's copy of each resource, as fetched by a resync. None means that the broker
-        has no copy.
-        """
+        """The broker's copy of each resource as a resync fetched it, or None if it has none."""
         self.sent: set[model.Key] = set()
         """The definitions that this process has sent. One is removed if its broker goes down or its
         template changes.
@@ -198,9 +196,7 @@ class Registry:
         return resource.key.kind == model.FLOW_TEMPLATE and self._remember_template(resource)
 
     def record_event(self, resource: model.Resource) -> bool:
-        """Record a watch event and return whether it contains a user's change rather than our own
-        status write.
-        """
+        """Record a watch event. Return whether it is a user's change, and not our status write."""
         key = resource.key
         if key in self.from_watch or (key.kind != model.BROKER and key not in self.entries):
             # Reuse the event's body only for new resources. For others, it may predate our last
@@ -444,9 +440,7 @@ class Registry:
         return {one.slots for one in views if one is not None and one.slots is not None}
 
     def find_applying_nested(self, namespace: str, template: str) -> str:
-        """Return the name of a template that this one nests and that is being applied, or an empty
-        string.
-        """
+        """Return the name of a nested template of this one that is being applied, or ""."""
         _, *nested_names = self.inner_templates(namespace, template)
         return next((name for name in nested_names if self.is_being_applied(namespace, name)), "")
 

@@ -91,9 +91,7 @@ class Workqueue:
         self._failures.pop(key, None)
 
     async def stop(self) -> None:
-        """Discard queued keys, cancel running work and wait for it to finish. Safe to call more
-        than once.
-        """
+        """Discard queued keys, cancel running work and wait for it. Safe to call more than once."""
         self._stopped = True
         for handle in self._waiting.values():
             handle.cancel()

@@ -15,9 +15,7 @@ _KEYS: Final = ("uid", "mountPath", "containerPort", "name", "port")
 
 
 def differs(desired: Mapping[str, Any], live: Mapping[str, Any]) -> bool:
-    """Return whether a desired field differs, or the live object has a field that we own but no
-    longer set.
-    """
+    """Return whether a desired field differs, or a live field is ours but no longer desired."""
     return _mismatches(desired, live) or _has_obsolete_fields(desired, live)
 
 

@@ -233,9 +233,7 @@ def sample_warning(subject: str, denial: str) -> str:
 
 
 def without_subject(message: str) -> str:
-    """Remove the generated name of a pod or Job from an API error, so that the message is the same
-    each time.
-    """
+    """Remove a pod's or Job's generated name from an API error, so that the message is stable."""
     return re.sub(
         r'^(Error creating: )?(Pod|pods|jobs\.batch) "[^"]*" is (invalid|forbidden): ', "", message
     )

@@ -57,9 +57,7 @@ def from_error(error: errors.AnvilError) -> Verdict:
 
 
 def from_problem(reason: str, message: str) -> Verdict | None:
-    """Translate the problem that the broker reports for a stored definition. Return None if there
-    is none.
-    """
+    """Translate the problem that the broker reports for a stored definition, if there is one."""
     if not reason:
         return None
     return Verdict(_BY_REASON.get(reason, Reason.INVALID_SPEC), message or reason)

@@ -11,9 +11,7 @@ from anvilmq_operator.render import backup, pod
 from anvilmq_operator.render import names as n
 
 DRAIN_MARGIN_S: Final = 15
-"""Part of the termination grace period that is reserved for the preStop hook and for cleanup after
-draining.
-"""
+"""Part of the termination grace period reserved for the preStop hook and cleanup after draining."""
 ACCOUNT_HASH: Final = f"{model.GROUP}/service-account-hash"
 DATA_MOUNT: Final = {"name": "data", "mountPath": "/data"}
 TMP_MOUNT: Final = {"name": "tmp", "mountPath": "/tmp"}  # noqa: S108 - a path inside the pod

@@ -1,6 +1,4 @@
-"""Renders a WorkerPool's Deployment, and the ServiceAccount and RoleBinding of a runner that
-creates pods.
-"""
+"""Renders a WorkerPool's Deployment, and a pod-creating runner's ServiceAccount and RoleBinding."""
 
 from __future__ import annotations
 

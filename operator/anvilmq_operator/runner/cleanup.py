@@ -130,9 +130,7 @@ class Cleaner:
             await self._cluster.clock.sleep(_SETTLE_S)
 
     async def _sweep_all(self, jobs: Sequence[Mapping[str, Any]]) -> None:
-        """Among the Jobs whose attempts have ended, stop the unfinished ones and retire the
-        finished ones.
-        """
+        """Stop the unfinished Jobs whose attempts have ended, and retire the finished ones."""
         finished: list[tuple[Live, str]] = []  # `_sweep` appends each finished Job and its outcome.
         try:
             await self._apply_to_each(lambda metadata: self._sweep(metadata, finished), jobs)

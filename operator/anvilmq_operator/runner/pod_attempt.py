@@ -126,9 +126,7 @@ class PodAttempt:
         return result
 
     async def stop(self) -> None:
-        """Delete the Job of a cancelled attempt, and wait until its pod has terminated or is given
-        up as lost.
-        """
+        """Delete a cancelled attempt's Job, and wait until its pod terminates or counts as lost."""
         # A cached read from before the cancellation could miss the Job.
         self._waiter.require_fresh_reads()
         await self._stopping.wait_for((predecessors.of_job(self._job.id),))
@@ -413,9 +411,7 @@ class PodAttempt:
                 )
 
     def _render(self, attempt: render.AttemptId, replacement: int, payload: bytes) -> Live:
-        """Build the manifest of the attempt's Job. `replacement` is the number of disrupted Jobs
-        before it.
-        """
+        """Build the attempt's Job. `replacement` is the number of disrupted Jobs before it."""
         return delivery.render(
             self._cluster.pool,
             self._handler,

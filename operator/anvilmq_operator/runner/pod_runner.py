@@ -28,9 +28,7 @@ from anvilmq_operator.telemetry import Telemetry
 
 @contextlib.asynccontextmanager
 async def started(pool: Pool, access: Access, app: Anvil, clock: Clock) -> AsyncIterator[PodRunner]:
-    """Provide a PodRunner, and run its watches and sweeps. If one of them ends, the block raises an
-    error.
-    """
+    """Provide a PodRunner, and run its watches and sweeps. The block raises if one of them ends."""
     cluster = Cluster(pool, access, Kube(access, Telemetry()), clock)
     failures = Failures(cluster)
     cleaner = Cleaner(cluster, app, failures)

@@ -25,9 +25,7 @@ SLOW_START_S: Final = 30.0
 
 
 class StartReports:
-    """Measures how long a pod has been waiting to start, and reports the cause as the job's
-    blocking reason.
-    """
+    """Measures how long a pod has waited to start, and reports the cause as the blocking reason."""
 
     def __init__(
         self,

@@ -95,9 +95,7 @@ class JobView:
             self._objects["Job"].setdefault(created["metadata"]["name"], created)
 
     def replace(self, job: Live | None, pods: Sequence[Live]) -> None:
-        """Replace the state with a fresh read. The caller must clear `changed` before it starts
-        that read.
-        """
+        """Replace the state with a fresh read. The caller must clear `changed` before that read."""
         self._objects["Job"] = {job["metadata"]["name"]: job} if job else {}
         self._objects["Pod"] = {pod["metadata"]["name"]: pod for pod in pods}
         for pod in pods:
@@ -306,9 +304,7 @@ class Watches:
         on_event: Callable[[dict[str, Any]], None],
         on_reconnect: Callable[[], None] = lambda: None,
     ) -> None:
-        """Pass each event of a watch to `on_event`, and reconnect whenever the stream ends, until
-        cancelled.
-        """
+        """Pass each event of a watch to `on_event` until cancelled, reconnecting when it ends."""
         for earlier_tries in itertools.count():
             try:
                 async with self._cluster.watch(kind, query) as content:

@@ -68,9 +68,7 @@ class Location(ABC):
         return sorted(listed, reverse=True)
 
     def delete_backup(self, name: str) -> None:
-        """Delete the manifest first, so that an interruption cannot leave a backup that only
-        appears complete.
-        """
+        """Delete the manifest first, so that a half-deleted backup never looks complete."""
         self.delete(f"{name}.json")
         self.delete(f"{name}.db")
 

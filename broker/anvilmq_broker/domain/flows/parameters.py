@@ -174,9 +174,7 @@ def with_defaults(parameters: Sequence[Parameter], given_json: str) -> dict[str,
 def check_names(
     parameters: Sequence[Parameter], given: Collection[str], field: str
 ) -> Rejection | None:
-    """Return a PARAMETER_INVALID rejection for an unknown parameter, or for a required one that is
-    not given.
-    """
+    """Return a PARAMETER_INVALID rejection for an unknown parameter or a missing required one."""
     declared = {parameter.name: parameter for parameter in parameters}
     for name in (name for name in given if name not in declared):
         similar = difflib.get_close_matches(name, declared, 1)

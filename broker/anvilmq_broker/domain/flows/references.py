@@ -117,9 +117,7 @@ class Source:
         return self._data
 
     def problem(self, path: tuple[str, ...] = ()) -> str:
-        """Return why the value at a path cannot be used, even by an optional reference, or an empty
-        string.
-        """
+        """Return why not even an optional reference can use the value at a path, or else ""."""
         if self._content_type == UNAVAILABLE:
             return f"is not available, because {self._data.decode(errors='replace')}"
         for omitted, reason in self.omitted.items():

@@ -286,9 +286,7 @@ def _comparable(text: bytes) -> object:
 
 
 def _is_comparable(text: bytes, options: Sequence[str]) -> bool:
-    """Return whether a value has the JSON type of one of the options. Any value can be compared
-    with null.
-    """
+    """Return whether a value has an option's JSON type. Any value can be compared with null."""
 
     def kind(document: bytes) -> bytes:
         first = document.lstrip()[:1]
@@ -424,9 +422,7 @@ def failed_items(items: Sequence[Outcome]) -> list[Outcome]:
 
 
 def root_causes(steps: Sequence[Outcome]) -> list[Outcome]:
-    """Return the steps that fail a flow. Skipped steps are listed only if nothing else explains the
-    failure.
-    """
+    """Return the steps that fail a flow. Skipped steps count only if nothing else explains it."""
     failed = [step for step in steps if step.counts_as_failed]
     return [step for step in failed if step.reason not in SKIPPED] or failed
 

@@ -108,9 +108,7 @@ def has_placeholder(text: str) -> bool:
 
 
 def names(text: str) -> Iterator[str]:
-    """Yield the distinct placeholder names in a string. Raise SubstitutionError if a placeholder is
-    not closed.
-    """
+    """Yield a string's distinct placeholder names. An unclosed one raises SubstitutionError."""
     for token in dict.fromkeys(_PLACEHOLDER.findall(text)):
         if (name := _name(token)) is not None:
             yield name

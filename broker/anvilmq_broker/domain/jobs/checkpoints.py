@@ -119,9 +119,7 @@ def with_details(checkpoint: Checkpoint, **changes: object) -> Checkpoint:
 
 
 def begin(wait: NewWait, inbox: Iterable[Checkpoint], now_ms: int) -> Checkpoint:
-    """Record a wait for the first time. A wait for a signal has already ended if that signal
-    arrived earlier.
-    """
+    """Record a new wait. A wait for a signal that arrived earlier has already ended."""
     due_at_ms = wait.until_at_ms or (0 if wait.duration_ms is None else now_ms + wait.duration_ms)
     begun = Checkpoint(wait.kind, wait.name, Status.PENDING, now_ms, due_at_ms, signal=wait.signal)
     begun = with_details(renew(begun, wait), dated=bool(wait.until_at_ms))
@@ -152,9 +150,7 @@ def accepts(wait: Checkpoint, sent: Checkpoint) -> bool:
 
 
 def unread(stored: Sequence[Checkpoint]) -> list[str]:
-    """Return the names of the signals that no wait has asked for, and of the messages that none has
-    consumed.
-    """
+    """Return the names of the signals that no wait asked for, and of the unconsumed messages."""
     awaited = {wait.signal for wait in stored if wait.kind in (Kind.SIGNAL_WAIT, Kind.ANY_WAIT)}
     signals = (
         sent.name for sent in stored if sent.kind is Kind.SIGNAL and sent.name not in awaited
@@ -168,9 +164,7 @@ def unread(stored: Sequence[Checkpoint]) -> list[str]:
 
 
 def is_awaited(checkpoint: Checkpoint) -> bool:
-    """Return whether this is a wait that has not ended, and that the handler still had when it last
-    suspended.
-    """
+    """Return whether this is a pending wait that the handler still had when it last suspended."""
     return (
         checkpoint.kind in WAITS
         and checkpoint.status is Status.PENDING

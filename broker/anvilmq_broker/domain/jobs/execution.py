@@ -89,9 +89,7 @@ def must_await(job: Job, item: Settlement) -> bool:
 
 
 def replayed_state(job: Job, item: Settlement) -> int | None:
-    """If a worker repeats the last outcome that it reported, return the same job state as before
-    (rule 1.4).
-    """
+    """If a worker repeats its last outcome, return the same job state as before (rule 1.4)."""
     if job.last_token == item.token and job.last_outcome == item.outcome:
         return job.last_state
     return None
@@ -116,9 +114,7 @@ def stall(job: Job, context: Context, worker_limit: int | None = None) -> Change
 
 
 def time_out(job: Job, context: Context) -> Change:
-    """Fail an attempt that exceeded its timeout, even if the worker is still renewing the lease
-    (rule 1.4).
-    """
+    """Fail an attempt that exceeded its timeout, even if its lease is being renewed (rule 1.4)."""
     # The flag means that the attempt is waiting for its handler to stop, and that wait ends here.
     stopped = replace(job, timed_out=False)
     if job.cancel_requested:
@@ -144,9 +140,7 @@ def fail_copy(job: Job, error: ErrorInfo, context: Context) -> Change:
 
 
 def undeliver(job: Job, context: Context) -> Change:
-    """Undo a claim that never reached its worker, and requeue the job ahead of others with the same
-    priority.
-    """
+    """Undo a claim that never reached its worker, and requeue the job first in its priority."""
     return _take_back(job, replace(job, attempt=job.attempt - 1, starts=job.starts - 1), context)
 
 

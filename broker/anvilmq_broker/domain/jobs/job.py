@@ -92,9 +92,7 @@ class Origin(msgspec.Struct, frozen=True):
 
 
 class FlowPosition(msgspec.Struct, frozen=True, gc=False):
-    """The position of a new job in its flow. The root is at level 1, and `children` counts direct
-    children.
-    """
+    """A new job's position in its flow. The root has level 1. `children` counts direct children."""
 
     flow: JobRef
     level: int

@@ -81,9 +81,7 @@ def stall_limit(own: int, worker_limit: int | None) -> int:
 
 
 def to_patch(policy: Policy) -> PolicyPatch:
-    """Return the options that give a new job this policy. Limits that the job inherited are
-    inherited again.
-    """
+    """Return the options that give a new job this policy. Inherited limits are inherited again."""
     own_attempts, own_timeout = _own_limits(policy)
     return replace(
         PolicyPatch(**{name: getattr(policy, name) for name in PolicyPatch.__struct_fields__}),

@@ -33,9 +33,7 @@ class PolicyPatch(Value, frozen=True):
 
 
 class History(Value, frozen=True):
-    """The attempts that a job used in the system that it was copied from, and its error if it
-    failed there.
-    """
+    """A copied job's attempts in its original system, and its error if it failed there."""
 
     attempts: int = 0
     failure: ErrorInfo | None = None

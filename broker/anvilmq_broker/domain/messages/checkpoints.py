@@ -106,9 +106,7 @@ class Checkpoint(Value, frozen=True):
 
 
 class NewWait(Value, frozen=True):
-    """One of the things that a suspended job waits for. `duration_ms` is None if the wait has no
-    time limit.
-    """
+    """Something that a suspended job waits for. `duration_ms` is None without a time limit."""
 
     kind: Kind
     name: str

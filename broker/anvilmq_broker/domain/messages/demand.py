@@ -4,9 +4,7 @@ import msgspec
 
 
 class GetDemand(msgspec.Struct, frozen=True, array_like=True, tag=900):
-    """Count the jobs in a queue that need a worker now. Returns Demand, which is zero for an
-    unknown queue.
-    """
+    """Count a queue's jobs that need a worker now. Returns Demand, zero for an unknown queue."""
 
     queue: str
 

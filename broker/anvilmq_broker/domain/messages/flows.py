@@ -154,9 +154,7 @@ class RetriedFlow(msgspec.Struct, frozen=True, array_like=True, tag=119):
 
 
 class PlanRetry(msgspec.Struct, frozen=True, array_like=True, tag=670):
-    """Describe a retry without applying it. Returns PlannedRetry, or the rejection that the retry
-    would get.
-    """
+    """Describe a retry without applying it. Returns PlannedRetry, or the retry's rejection."""
 
     retry: RetryFlow | RetryJob
 

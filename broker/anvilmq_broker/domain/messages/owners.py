@@ -1,6 +1,4 @@
-"""Messages about definitions (schedulers, flow templates and queue settings) that custom resources
-manage.
-"""
+"""Messages about the schedulers, flow templates and queue settings that custom resources manage."""
 
 from __future__ import annotations
 

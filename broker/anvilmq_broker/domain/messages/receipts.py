@@ -18,9 +18,7 @@ class ReleaseReceipt(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class DeleteReceipt(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """Release a key regardless of which job holds it. A missing key is not an error. Returns
-    FreedReceipt.
-    """
+    """Release a key whichever job holds it. A missing key is not an error. Returns FreedReceipt."""
 
     queue: str
     name: str

@@ -145,9 +145,7 @@ class RunTemplate(msgspec.Struct, frozen=True, array_like=True, tag=26):
 
 
 class RanTemplate(msgspec.Struct, frozen=True, array_like=True, tag=123):
-    """The flow and the hash of the template that produced it. A dry run returns `nodes` instead of
-    `flow`.
-    """
+    """The flow and the hash of its template. A dry run returns `nodes` instead of `flow`."""
 
     flow: JobRef | None
     content_hash: str

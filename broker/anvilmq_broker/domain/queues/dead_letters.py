@@ -120,9 +120,7 @@ def check(queue: str, settings: QueueSettings) -> Rejection | None:
 def check_access(
     queue: str, before: QueueSettings, after: QueueSettings, allowed: Sequence[str] | None
 ) -> Rejection | None:
-    """Reject a change to the jobs that another queue receives, unless the caller may send jobs to
-    that queue.
-    """
+    """Reject a change to the jobs that another queue receives, unless the caller may add to it."""
     target = after.dead_letter_queue
     if (
         target in ("", queue)

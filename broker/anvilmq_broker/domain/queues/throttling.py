@@ -1,6 +1,4 @@
-"""Decide how many jobs a queue's pause, concurrency limit and rate limits allow to start (rules 4.1
-and 4.2).
-"""
+"""Decide how many jobs a queue's pause, concurrency and rate limits admit (rules 4.1 and 4.2)."""
 
 from __future__ import annotations
 

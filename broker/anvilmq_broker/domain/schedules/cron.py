@@ -197,9 +197,7 @@ def mistakes(text: str) -> list[str]:
 
 
 def warnings(text: str) -> list[str]:
-    """Return warnings about parts of a valid expression that probably do not mean what the author
-    intended.
-    """
+    """Return warnings about parts of a valid expression that are probably mistakes."""
     messages = mistakes(text)
     _, minutes, hours, days, _, weekdays = _split(text)
     messages += _uneven_step_warnings(text, _MINUTE, smallest=31)

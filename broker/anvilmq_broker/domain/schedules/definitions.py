@@ -97,9 +97,7 @@ def reanchored(stored: Scheduler, now_ms: int) -> Scheduler:
 
 
 def record(stored: Scheduler, last_state: int) -> SchedulerRecord:
-    """Convert a scheduler to its query result. `last_state` is the last run's state, or 0 if it was
-    removed.
-    """
+    """Convert a scheduler to its query result. `last_state` is 0 if the last run was removed."""
     return SchedulerRecord(
         name=stored.name,
         spec=replace(stored.spec, suspended=stored.suspended),

@@ -1,6 +1,4 @@
-"""Decides how long after a tick a scheduler can go without a successful run before it is overdue
-(rule 6.12).
-"""
+"""Decides how long after a tick a scheduler without a successful run is overdue (rule 6.12)."""
 
 from __future__ import annotations
 

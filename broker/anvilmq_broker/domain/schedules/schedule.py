@@ -163,9 +163,7 @@ class Cron(WallClockTiming, frozen=True):
         return total
 
     def _match(self, index: int) -> int | None:
-        """Return the second of the day for the match with this index, or None if the index is out
-        of range.
-        """
+        """Return the second of the day of the match with this index, or None if there is none."""
         fields = self.fields
         in_hour = len(fields.minutes) * len(fields.seconds)
         if not 0 <= index < len(fields.hours) * in_hour:

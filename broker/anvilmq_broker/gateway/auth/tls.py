@@ -15,9 +15,7 @@ _FILES: Final = Kind("tls", "tls_files_reloaded", "tls_files_unreadable")
 
 
 class TlsFiles(msgspec.Struct, frozen=True):
-    """Paths of the PEM files. If `client_ca` is set, clients must present a certificate signed by
-    that CA.
-    """
+    """Paths of the PEM files. With `client_ca`, clients need a certificate signed by that CA."""
 
     cert: Path
     key: Path

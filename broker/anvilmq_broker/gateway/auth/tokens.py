@@ -61,9 +61,7 @@ class Caller:
         return allowed
 
     def patterns(self, scopes: tuple[str, ...]) -> list[str] | None:
-        """Return the queue patterns for which any of the scopes is granted, or None if they cover
-        every queue.
-        """
+        """Return the queue patterns that any of the scopes covers, or None for every queue."""
         patterns = sorted({pattern for scope in scopes for pattern in self.grants.get(scope, ())})
         return None if any(not pattern.strip("*") for pattern in patterns) else patterns
 
@@ -82,9 +80,7 @@ class Authenticator(Protocol):
     """Identifies the caller of an RPC."""
 
     def authenticate(self, metadata: Mapping[str, str]) -> Caller:
-        """Return the caller for the request metadata, or raise Rejected if the token is missing or
-        invalid.
-        """
+        """Return the request metadata's caller. Raise Rejected for a missing or invalid token."""
 
     def current(self, caller: Caller) -> Caller | None:
         """Return the caller with its current permissions, or None if its token has been revoked."""

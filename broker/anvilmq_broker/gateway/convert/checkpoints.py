@@ -30,9 +30,7 @@ _WITH_VALUE: Final = (Kind.STEP, *INBOX)
 
 
 def parse_value(message: Any, max_bytes: int) -> tuple[bytes, str]:
-    """Parse the `value` and `content_type` fields. The content type is stored as an empty string
-    for JSON.
-    """
+    """Parse the `value` and `content_type` fields. The content type of JSON is stored as ""."""
     value, content_type = message.value, message.content_type
     if len(value) > max_bytes:
         raise payload_too_large(

@@ -40,9 +40,7 @@ def call_digest(
 
 
 def content_digest(content: Content) -> bytes:
-    """Hash canonical content. It is encoded with msgpack because protobuf's encoding can vary
-    between versions.
-    """
+    """Hash canonical content as msgpack, because protobuf's encoding can vary between versions."""
     return hashlib.sha256(msgspec.msgpack.encode(content)).digest()
 
 

@@ -44,9 +44,7 @@ _MERGED: Final = pb.AddFlowMergeRequest.CHILDREN_FIELD_NUMBER
 _validate_key: Final = lru_cache(maxsize=1_024)(validate.name)
 
 Path = tuple["Path | str", int]
-"""A node's location, as its parent's path and its index among its siblings. It is formatted only
-for errors.
-"""
+"""A node's parent's path and its index among its siblings. It is formatted only for errors."""
 
 
 class FlowParser:

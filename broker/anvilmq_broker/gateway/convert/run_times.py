@@ -32,9 +32,7 @@ def parse_time_zone(name: str) -> str:
 
 
 def run_time_message(at_ms: int, time_zone: str) -> flow_service_pb2.RunTime | None:
-    """Convert the time that a run is for to protobuf, or return None if `at_ms` is 0 because the
-    flow has none.
-    """
+    """Convert the time that a run is for. Return None if it has none, so that `at_ms` is 0."""
     if not at_ms:
         return None
     return flow_service_pb2.RunTime(
@@ -43,9 +41,7 @@ def run_time_message(at_ms: int, time_zone: str) -> flow_service_pb2.RunTime | N
 
 
 def _local_date(at_ms: int, time_zone: str) -> str:
-    """Return the ISO date of an instant in a time zone, or an empty string if the zone is missing
-    or unknown.
-    """
+    """Return an instant's ISO date in a time zone, or "" if the zone is missing or unknown."""
     if not time_zone:
         return ""
     try:

@@ -18,9 +18,7 @@ _COMPLETE: Final = SettleOutcome.COMPLETE
 
 
 def parse_lease(item: Any) -> LeaseRef:
-    """Parse the `job_id` and `lease_token` fields of a message. A malformed lease is rejected as
-    LEASE_LOST.
-    """
+    """Parse a message's `job_id` and `lease_token`. A malformed lease is rejected as LEASE_LOST."""
     job_id, token = item.job_id, item.lease_token
     if not job_id:
         raise required("job_id")

@@ -39,9 +39,7 @@ _PER_RUN: Final = {
 
 
 def parse_template(parser: FlowParser, template: pb.FlowTemplate) -> TemplateSpec:
-    """Parse a template and authorize the queue of each node. An invalid node is reported as
-    TEMPLATE_INVALID.
-    """
+    """Parse a template and authorize each node's queue. An invalid node is TEMPLATE_INVALID."""
     validate.queue(template.name, "template.name")
     if not template.HasField("root"):
         raise required("template.root")

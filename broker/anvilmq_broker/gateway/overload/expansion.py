@@ -65,9 +65,7 @@ def check(overhead: int, limit: int) -> None:
 
 
 def estimate_overhead(message_type: type[Message], data: bytes, limit: int) -> int:
-    """Estimate how many bytes parsing adds to the message. The scan stops once the result exceeds
-    `limit`.
-    """
+    """Estimate how many bytes parsing adds to the message. The scan stops beyond `limit`."""
     overhead = position = 0
     stack = [(len(data), _fields(message_type.DESCRIPTOR))]
     # The parser stops at the same malformed byte, and reports it.

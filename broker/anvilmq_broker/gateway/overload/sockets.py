@@ -16,9 +16,7 @@ _BYTES_RECEIVED: Final = struct.Struct("128xQ")
 
 
 def bytes_received(port: int) -> dict[str, int]:
-    """Return the total bytes received on each connection to a local port, keyed by gRPC's name for
-    the peer.
-    """
+    """Return the total bytes received on each connection to a local port, by gRPC's peer name."""
     totals = {}
     for source, connection in _connections(port):
         with suppress(OSError, struct.error):

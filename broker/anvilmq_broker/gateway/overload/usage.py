@@ -100,9 +100,7 @@ class Usage:
         _subtract(self._calls, source, 1)
 
     def admits_response(self, source: str, size: int) -> bool:
-        """Return whether a response fits. If it does not, disconnect the clients that have stopped
-        reading.
-        """
+        """Return whether a response fits. If not, disconnect the clients that stopped reading."""
         # Reserve half of the capacity for the connections that have read all of their responses.
         limit = self.max_unread_bytes // 2 if source in self.unread else self.max_unread_bytes
         if size <= SMALL_RESPONSE_BYTES or self.unread.total() < limit:

@@ -34,9 +34,7 @@ _TRANSPORT_NICE: Final = 10
 
 
 class Watchdog:
-    """Compares resident memory with the HIGH and CRITICAL fractions of the limit, and with the
-    limit itself.
-    """
+    """Compares resident memory with the limit, and with its HIGH and CRITICAL fractions."""
 
     def __init__(self, usage: Usage, port: int) -> None:
         self._usage = usage

@@ -395,9 +395,7 @@ async def find_ref(context: Context, call: Call, job_id: str, *, notes_flow: boo
 
 
 async def note_flow(context: Context, call: Call, ref: JobRef) -> None:
-    """Add a job's flow to the call's line in the audit log. A failure to find it does not affect
-    the call.
-    """
+    """Add a job's flow to the call's audit log line. A failed lookup does not affect the call."""
     if call.audited_flows is None:
         return
     with suppress(Rejected):

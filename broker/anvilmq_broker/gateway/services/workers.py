@@ -227,9 +227,7 @@ async def list_workers(
 async def drain_worker(
     context: Context, call: Call, request: pb.DrainWorkerRequest
 ) -> pb.DrainWorkerResponse:
-    """Ask a worker to finish its jobs and exit. The caller must be authorized for every queue that
-    it serves.
-    """
+    """Ask a worker to finish its jobs and exit. This needs authorization for all of its queues."""
     worker_id = validate.name(request.worker_id, "worker_id")
     reason = validate.text(request.reason, "reason", limits.MAX_REASON_BYTES)
     # The engine reports WORKER_NOT_FOUND if there is no such session.

@@ -34,9 +34,7 @@ class _Attempt:
 
 
 class Reports:
-    """Forwards the reports of one session, and calls `on_lease_lost` when a report's lease is no
-    longer valid.
-    """
+    """Forwards one session's reports, and calls `on_lease_lost` for one with an invalid lease."""
 
     def __init__(self, context: Context, on_lease_lost: Callable[[Interrupt], None]) -> None:
         self._context = context

@@ -75,9 +75,7 @@ MAX_IDLE_INTERVALS: Final = 3
 MAX_IN_FLIGHT: Final = 64
 """Reading pauses while this many settle, save and renew requests are awaiting a result."""
 MAX_BACKLOG_BYTES: Final = 16 << 20
-"""Dispatch to a worker pauses above this many bytes of unsent deliveries, and resumes at half that
-amount.
-"""
+"""Dispatch to a worker pauses above this many bytes of unsent deliveries, and resumes at half."""
 LOW_MEMORY_BACKLOG_BYTES: Final = 64 << 10
 MAX_RESUME: Final = limits.MAX_POOLS * limits.MAX_CREDIT
 """Maximum number of leases that a reconnecting worker can resume. It equals the most jobs it can
@@ -298,9 +296,7 @@ class Session:
         self._buffer.renewed(batch.response(unwrap(outcome, Renewed)))
 
     async def _submit(self, command: Command, on_result: Callable[[Outcome], None]) -> None:
-        """Send a command without waiting for its result. Blocks only while too many commands are in
-        flight.
-        """
+        """Send a command without awaiting its result. Blocks only while too many are in flight."""
         if len(self._in_flight) >= MAX_IN_FLIGHT:
             await self._wait_for_capacity(MAX_IN_FLIGHT)
         future = self._context.broker.ask(command)

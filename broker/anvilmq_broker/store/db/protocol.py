@@ -15,9 +15,7 @@ Scalar = int | str | bytes | None
 Row = tuple[Any, ...]
 Pairs = Mapping[int, int | str] | Mapping[str, int | str]
 MAX_CACHED_INSERTS: Final = 256
-"""Limits the generated statements that an adapter keeps, because jobs can combine their options in
-many ways.
-"""
+"""Limits the generated statements that an adapter keeps, as job options combine in many ways."""
 MAX_TRANSACTION_BYTES: Final = 8 << 20
 """Work that can be divided stops when `Database.transaction_bytes` reaches this."""
 Durability = Literal["full", "relaxed"]

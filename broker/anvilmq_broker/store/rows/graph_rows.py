@@ -92,9 +92,7 @@ def make_failure_fatal(db: Database, number: int) -> None:
 
 
 def infos(db: Database, root: int) -> dict[int, tuple[str, StepInfo]]:
-    """Return the name and summary of each node of a graph in listing order, including steps that
-    were removed.
-    """
+    """Return the name and summary of each node of a graph in listing order, even removed steps."""
     return {
         number: (name, decode_info(blob))
         for number, name, blob, _ in sorted(db.run("graph_infos", root))
@@ -110,9 +108,7 @@ def items(db: Database, loops: Sequence[int]) -> dict[int, list[msgspec.Raw]]:
 
 
 def outcomes(rows: Iterable[Row]) -> dict[int, list[Outcome]]:
-    """Group the rows of an `*_outcomes` statement by the node that they were loaded for, in listing
-    order.
-    """
+    """Group the rows of an `*_outcomes` statement by their node, in listing order."""
     grouped: defaultdict[int, list[Outcome]] = defaultdict(list)
     by_number = sorted(rows, key=lambda row: row[1])
     for owner, number, name, optional, state, reason, size, cleanup, decision, *_ in by_number:

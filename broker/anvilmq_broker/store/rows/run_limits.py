@@ -104,9 +104,7 @@ def render(
 
 
 def _zone_of(db: Database, scheduler: str) -> str:
-    """Return a scheduler's time zone, or an empty string, which means UTC, if the scheduler no
-    longer exists.
-    """
+    """Return a scheduler's time zone, or "" for UTC if the scheduler no longer exists."""
     stored = scheduler_rows.find(db, scheduler)
     return stored.definition.spec.time_zone if stored else ""
 

@@ -22,9 +22,7 @@ _MAX_COUNTED: Final = 1_000
 
 
 def begin(db: Database, graph: int, stored: template.Template) -> None:
-    """Record that a graph runs a template, and pin it to the current revisions if the template asks
-    for that.
-    """
+    """Record that a graph runs a template, and pin the current revisions if the template asks."""
     rows = [
         (one.name, one.revision if stored.spec.pins_runs else "")
         for one in template_rows.with_nested(db, stored)

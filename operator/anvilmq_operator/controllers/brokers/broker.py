@@ -62,9 +62,7 @@ async def reconcile(ctx: Context, key: model.Key) -> None:
 
 
 async def handle_deleted(ctx: Context, namespace: str) -> None:
-    """Clear a deleted Broker's cached state, and schedule a replacement if other resources still
-    need one.
-    """
+    """Clear a deleted Broker's cached state, and schedule a replacement if one is still needed."""
     ctx.registry.forget_broker(namespace)
     ctx.upgrades.forget(namespace)
     ctx.slow_calls.forget(namespace)

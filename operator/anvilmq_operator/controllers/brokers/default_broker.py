@@ -25,9 +25,7 @@ _WAS_CONFIGURED: Final = (
 
 
 async def ensure(ctx: Context, namespace: str) -> None:
-    """Create a default Broker if the namespace still needs one, or report why it gets none. Raises
-    KubeError.
-    """
+    """Create a default Broker if one is still needed, or report why not. Raises KubeError."""
     if not ctx.registry.wants_broker(namespace):
         return
     with kube.broker_lane():

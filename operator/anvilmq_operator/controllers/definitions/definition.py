@@ -220,9 +220,7 @@ async def _publish_handlers(ctx: Context, resource: model.Resource) -> Verdict |
 
 
 async def _release_from_other_namespace(ctx: Context, resource: model.Resource) -> None:
-    """Let the resource adopt a definition whose owner is in the namespace that the data was
-    restored from.
-    """
+    """Let the resource adopt a definition whose owner is in the restored data's old namespace."""
     key, name = resource.key, definitions.stored_name(resource)
     if "appliedHash" in resource.status:
         return

@@ -256,9 +256,7 @@ class Notices:
             followed.subject = replace(subject, stuck=stuck, is_stuck_known=True)
 
     def _update_pending(self, state: _Namespace, followed: _Followed) -> None:
-        """Compare a resource with what was last reported about it, and update its unsent change for
-        each topic.
-        """
+        """Compare a resource with its last report, and update its unsent change for each topic."""
         subject = followed.subject
         broker = state.resources.get(model.broker_key(subject.key.namespace))
         situation = plan.Situation(

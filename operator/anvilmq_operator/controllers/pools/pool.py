@@ -524,9 +524,7 @@ def _is_owned(live: Manifest, pool: Pool) -> bool:
 
 
 def _fingerprints(manifest: Manifest, live: Manifest) -> tuple[str, str]:
-    """Return hashes of the desired manifest and of the live object's version, to detect a change to
-    either.
-    """
+    """Return hashes of the desired manifest and the live version, to detect a change to either."""
     metadata: dict[str, Any] = live["metadata"]
     # Prefer `generation`, because it ignores status updates. Some kinds have only a
     # `resourceVersion`. `generation` also ignores label edits, so the labels are hashed too.

@@ -256,9 +256,7 @@ class RemovedHandlers:
         return to_cancel
 
     async def _needs_slot(self, namespace: str, job_id: str) -> bool:
-        """Return whether a step's job belongs to a run with a concurrency limit, which its headers
-        record.
-        """
+        """Return whether a step's job headers record a run with a concurrency limit."""
         request = job_service_pb2.GetJobRequest(job_id=job_id, view=types_pb2.JOB_VIEW_FULL)
         try:
             response = await self._brokers.call(namespace, Admin.get_job, request)

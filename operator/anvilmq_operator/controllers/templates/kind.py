@@ -101,9 +101,7 @@ class TemplateKind(Kind):
                 raise
 
     async def _check_version(self, spec_hash: str, *, is_edit: bool) -> list[str]:
-        """Warn about an edit that no FlowRun will run, because one has already run the template's
-        version.
-        """
+        """Warn about an edit that no FlowRun will run, because one has already run this version."""
         resource, version = self.resource, self.resource.spec.get("version")
         warning = (
             f"spec.version: the template changed after a FlowRun had run version {version}, so that FlowRun does not run "

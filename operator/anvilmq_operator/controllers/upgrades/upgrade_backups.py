@@ -35,9 +35,7 @@ class _Backup:
     is_calling: bool = False
 
     def is_for(self, pending: ImageChange) -> bool:
-        """Return whether this backup was requested for `pending`, ignoring any outcome that it has
-        had since.
-        """
+        """Return whether this backup was requested for `pending`, whatever its outcome since."""
         return replace(self.change, backup="", message="", backup_failed=False) == pending
 
 

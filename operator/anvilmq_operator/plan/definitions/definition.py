@@ -27,9 +27,7 @@ SCHEDULE_FIELDS: Final = (
     "lastFlowId",
     *run_health.FIELDS,
 )
-"""Status fields that change with every scheduled run. Writes that change only these fields are
-rate-limited.
-"""
+"""Status fields that change with every scheduled run. Writes of only these are rate-limited."""
 _LASTING_OUTAGE_MS: Final = 60_000
 
 
@@ -284,9 +282,7 @@ def same(status: Mapping[str, Any], before: Mapping[str, Any], *, times: bool) -
 
 
 def _can_complete(spec: Mapping[str, Any]) -> bool:
-    """Return whether having no next run means that the schedule is complete, rather than suspended
-    or manual.
-    """
+    """Return whether a schedule without a next run is complete, rather than suspended or manual."""
     if spec.get("suspend") or spec.get("schedule", "").strip().lower() == "@manual":
         return False
     return bool(spec.get("endTime") or spec.get("limit"))

@@ -297,9 +297,7 @@ def _command(notice: Notice, change: Change) -> str:
 
 
 def _url(notice: Notice, change: Change) -> str:
-    """Return the dashboard's link to a change's run, or an empty string if there is no dashboard or
-    no run.
-    """
+    """Return the dashboard's link to a change's run, or "" without a dashboard or a run."""
     if not (notice.dashboard_url and change.run_id):
         return ""
     base = notice.dashboard_url.replace("{namespace}", notice.namespace).rstrip("/")
@@ -311,9 +309,7 @@ def _url(notice: Notice, change: Change) -> str:
 
 
 def _entry(notice: Notice, change: Change) -> dict[str, Any]:
-    """Build the JSON object for one change. Optional fields are left out if they are empty, zero or
-    false.
-    """
+    """Build the JSON object for one change, without empty, zero or false optional fields."""
     key = change.subject.key
     entry: dict[str, Any] = {
         "kind": key.kind,

@@ -60,9 +60,7 @@ def is_complete(job: Live) -> bool:
 
 
 def is_under_way(job: Live, job_pods: Sequence[Live]) -> bool:
-    """Return whether the Job and its pods are starting or running, so that there is nothing to
-    decide yet.
-    """
+    """Return whether the Job and its pods are starting or running, so nothing can be decided."""
     is_ending = (
         pods.is_deleting(job) or finished_condition(job) is not None or exceeded_deadline(job)
     )
@@ -239,9 +237,7 @@ def failure_record(pod: Live) -> str:
 
 
 def recorded_failure(job: Live) -> Failure | None:
-    """Return the pod failure that a runner saved in the Job's annotation, or None if there is no
-    readable one.
-    """
+    """Return the pod failure that a runner saved in the Job's annotation, if it is readable."""
     try:
         return msgspec.json.decode(_annotation(job, FAILURE), type=Failure)
     except msgspec.DecodeError:

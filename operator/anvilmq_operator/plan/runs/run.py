@@ -277,9 +277,7 @@ def submitting(resource: model.Resource, template_hash: str, now_ms: int) -> dic
 
 
 def behind(resource: model.Resource, earlier: str, now_ms: int) -> dict[str, Any]:
-    """Build the Pending status of a FlowRun that waits for the FlowRun named `earlier` to be
-    submitted first.
-    """
+    """Build the Pending status of a FlowRun that waits for the submission of FlowRun `earlier`."""
     return _open(
         resource,
         Reason.PENDING,
@@ -359,9 +357,7 @@ def stopping(resource: model.Resource, pods: list[dict[str, Any]], now_ms: int) 
 
 
 def _time_limit_ms(node: flow_service_pb2.FlowTree) -> int:
-    """Return the latest time limit among the unfinished graphs at and below a node, or 0 if they
-    have none.
-    """
+    """Return the latest time limit of the unfinished graphs at and below a node, or 0 for none."""
     if node.job.finished_at_ms:
         return 0
     return max(

@@ -78,9 +78,7 @@ def is_database_refused(observed: Observed) -> bool:
 
 
 def image_before(changes: Changes, image: str) -> str:
-    """Return the image that the broker had before `image`, or has returned to. It is empty if there
-    is none.
-    """
+    """Return the image that the broker had before `image`, or has returned to, or else ""."""
     for change in changes:
         if change.image == image:
             return change.previous_image
@@ -234,9 +232,7 @@ def _lasting_obstacle(observed: Observed, spec: model.BrokerSpec) -> str:
 
 
 def _outage(observed: Observed) -> str:
-    """Return the reason for skipping a backup if the broker is down or unreachable, or else an
-    empty string.
-    """
+    """Return the reason for skipping a backup if the broker is down or unreachable, or else ""."""
     is_unreachable = (
         conditions.reason_of(observed.broker.status, Condition.REACHABLE) == Reason.UNREACHABLE
     )

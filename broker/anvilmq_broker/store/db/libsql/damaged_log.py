@@ -16,9 +16,7 @@ from anvilmq_broker.store.db.libsql import volume
 COPY: Final = "damaged.wal"
 """The file in the data directory that keeps the most recent damaged log."""
 MIN_LOST: Final = 2
-"""A power cut can tear the commit that was being flushed, so one ignored commit is not evidence of
-damage.
-"""
+"""A power cut can tear the commit being flushed, so one ignored commit is no evidence of damage."""
 _LOG: Final = f"{volume.DATABASE}-wal"
 _HEADER: Final = struct.Struct(">I4xI4x8sII")
 _FRAME_HEADER: Final = struct.Struct(">4xI8sII")

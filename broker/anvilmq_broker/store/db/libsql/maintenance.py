@@ -158,9 +158,7 @@ class Maintenance:
                 self._ballast.create()
 
     def recover_from_full_disk(self, connection: Connection) -> None:
-        """Delete the reserve file on a full volume, so that completions and deletions can still be
-        written.
-        """
+        """Delete the reserve file on a full volume, so that completions and deletions still fit."""
         self._mark_full()
         if self._ballast.drop():
             self._warn(

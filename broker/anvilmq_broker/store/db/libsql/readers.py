@@ -19,9 +19,7 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 def spawn(module: str, arguments: list[str], lock: int | None = None) -> subprocess.Popen[bytes]:
-    """Run a module with its stdout connected to a pipe. The module must begin by calling
-    `child_arguments`.
-    """
+    """Run a module with its stdout on a pipe. The module must call `child_arguments` first."""
     return subprocess.Popen(
         [sys.executable, "-P", "-m", module, *arguments, str(os.getpid())],
         stdin=subprocess.DEVNULL,

@@ -311,9 +311,7 @@ def check_mount(directory: Path, allowed: str, mountinfo: str | None = None) -> 
 
 
 def floor_bytes(total: int) -> int:
-    """Return the free space required to accept new jobs: 5% of the volume, clamped between 128 MiB
-    and 2 GiB.
-    """
+    """Return the free space that new jobs require: 5% of the volume, from 128 MiB to 2 GiB."""
     return min(max(total // _FLOOR_SHARE, _MIN_FLOOR), _MAX_FLOOR)
 
 

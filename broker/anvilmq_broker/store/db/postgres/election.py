@@ -106,9 +106,7 @@ class Election:
         self.replication_stalled = False
         """Whether the lock holder's commit is stuck waiting for a synchronous database standby."""
         self.blocking_lock = ""
-        """A description of the lock that the lock holder's statement is stuck waiting for, if there
-        is one.
-        """
+        """A description of any lock that the lock holder's statement is stuck waiting for."""
         self.cannot_evict = False
         """Whether this replica's role lacks the privileges to watch or terminate the lock holder's
         session.
@@ -187,9 +185,7 @@ class Election:
         return self.leader is not None and self._candidate.supersedes(self.leader.candidate)
 
     def page_token_key(self) -> bytes:
-        """Return the key that signs page tokens. It is stored so that tokens remain valid after a
-        failover.
-        """
+        """Return the key that signs page tokens. It is stored so that they survive a failover."""
         key = quote(secrets.token_hex(32))
         self._db.execute(
             f"INSERT INTO meta (key, value) VALUES ('page_token_key', {key}) ON CONFLICT DO NOTHING"

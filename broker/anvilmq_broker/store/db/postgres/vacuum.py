@@ -34,9 +34,7 @@ class Vacuum:
         self._from_tables = f"FROM pg_class WHERE oid = ANY('{{{','.join(tables)}}}'::regclass[])"
 
     def tune(self) -> None:
-        """Set the autovacuum options that each table lacks. Values that an administrator has set
-        are kept.
-        """
+        """Set the autovacuum options that each table lacks, keeping an administrator's values."""
         for table, options in self._db.execute(f"SELECT relname, reloptions {self._from_tables}"):
             present = {option.partition("=")[0] for option in options or ()}
             missing = [

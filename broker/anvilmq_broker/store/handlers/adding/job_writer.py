@@ -78,9 +78,7 @@ class JobWriter:
         self._take_slot: protocol.TakeSlot = tx.take_slot
 
     def check_capacity(self, queue: str, new: int = 0) -> Rejection | None:
-        """Return a rejection if the queue cannot take another job in addition to `new` jobs not yet
-        buffered.
-        """
+        """Return a rejection if the queue cannot take another job besides `new` unbuffered ones."""
         limit = self._tx.size_limit(queue)
         return (
             limits.queue_full(queue, limit)

@@ -1,6 +1,4 @@
-"""Tracks pinned jobs: those that are kept past their retention for a parent, a graph, a halted
-group or a slot.
-"""
+"""Tracks pinned jobs, which outlive their retention for a parent, graph, halted group or slot."""
 
 from __future__ import annotations
 

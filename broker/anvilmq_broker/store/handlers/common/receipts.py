@@ -80,9 +80,7 @@ def restore_receipts(tx: Transaction, jobs: Sequence[Job]) -> None:
 
 
 def key_conflicts(tx: Transaction, jobs: Sequence[Job]) -> dict[int, Rejection]:
-    """Return a rejection for each job whose singleton key is held, or is needed by an earlier job
-    in the list.
-    """
+    """Return a rejection for each job whose singleton key is held, or needed by an earlier job."""
     singletons = [(_key_of(tx, job), job) for job in jobs if job.key and job.singleton]
     if not singletons:
         return {}

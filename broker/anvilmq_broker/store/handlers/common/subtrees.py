@@ -41,9 +41,7 @@ def descendants(tx: Transaction, job: Job) -> list[Job]:
 
 
 def load(tx: Transaction, tops: Sequence[Job]) -> Subtrees:
-    """Load the subtrees of the first jobs that fit within MAX_DESCENDANTS. The very first one is
-    always loaded.
-    """
+    """Load the subtrees of the first jobs that fit within MAX_DESCENDANTS, and of at least one."""
     while (parents := _walk(tx, tops, MAX_DESCENDANTS if len(tops) > 1 else NO_LIMIT)) is None:
         tops = tops[: len(tops) // 2]
     others = tx.load_many(sorted(parents.keys() - {job.number for job in tops}))

@@ -47,9 +47,7 @@ class Suspensions:
         self._staged = tx.staged
 
     def begin(self, job: Job, item: Settlement) -> Settlement | Rejection:
-        """Record the settlement's new waits, and set its delay to the time until the first of its
-        waits ends.
-        """
+        """Record the settlement's new waits, and set its delay to the time until the first ends."""
         stored = self._stored[item.number]
         inbox = [checkpoint for checkpoint in stored if checkpoint.kind in checkpoints.INBOX]
         known = {(checkpoint.kind, checkpoint.name): checkpoint for checkpoint in stored}

@@ -30,9 +30,7 @@ _GRANTS_PER_REVIEW: Final = 200
 
 
 def check_nesting(tx: Transaction, job: Job, limit: RunLimit | None) -> Rejection | None:
-    """Reject a nested or called run that needs the same slot as a run around it, because they could
-    deadlock.
-    """
+    """Reject a nested or called run that needs an outer run's slot, because they could deadlock."""
     if limit is None:
         return None
     enclosing_slots = {slot for _, slot, _ in tx.db.run("slots_around", job.number)}
@@ -158,9 +156,7 @@ def review(tx: Transaction, task: ReviewSlots) -> None:
 
 
 def _grant(tx: Transaction, slot: str, limits: CurrentLimits) -> set[int]:
-    """Give slots to the first waiters for as long as their templates' limits allow, and return
-    those graphs.
-    """
+    """Give slots to the first waiters while their templates' limits allow. Return those graphs."""
     holders = tx.db.scalar("count_slot_holders", slot)
     granted: set[int] = set()
     while True:

@@ -46,9 +46,7 @@ def refresh(tx: Transaction) -> None:
 
 
 def take_effects(tx: Transaction) -> list[protocol.Effect]:
-    """Return the effects that notify the dispatcher of the grouped jobs that were queued since the
-    last call.
-    """
+    """Return the effects that tell the dispatcher of grouped jobs queued since the last call."""
     queued, tx.staged.queued_heads = tx.staged.queued_heads, {}
     return [protocol.Queued(queue, at_ms) for queue, at_ms in queued.items()]
 
@@ -133,9 +131,7 @@ def postpone_early_heads(tx: Transaction, queue: Queue, heads: Sequence[Delivery
 
 
 def delete_empty(tx: Transaction, queue: Queue, limit: int) -> bool:
-    """Delete up to `limit` groups that have no jobs, including their settings. Return whether more
-    may remain.
-    """
+    """Delete up to `limit` empty groups and their settings. Return whether more may remain."""
     refresh(tx)
     deleted = tx.db.run("delete_groups_of_queue", queue.id, limit)
     for (state,), count in Counter(deleted).items():
@@ -155,9 +151,7 @@ def recompute_page(tx: Transaction, task: RecomputeGroups) -> None:
 
 
 def recompute_all(tx: Transaction, queue: Queue) -> None:
-    """Start recomputing every group of a queue. This replaces any pass over them that is still in
-    progress.
-    """
+    """Start recomputing every group of a queue. This replaces any pass that is in progress."""
     for task_id, task in tx.staged.deferred.by_id.items():
         if isinstance(task, RecomputeGroups) and task.queue == queue.name:
             tx.staged.deferred, _ = tx.staged.deferred.take(tx.db, task_id)

@@ -19,9 +19,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def decide(tx: Transaction, command: DecideApproval) -> Applied:
-    """Send the step its signal or cancel it, either of which records the decision. The first
-    decision wins.
-    """
+    """Record the decision by sending the step its signal or cancelling it. The first one wins."""
     target = tx.load(command.ref)
     if target is None or target.flow is None:
         return Applied(

@@ -69,9 +69,7 @@ def rejection_for(name: str, cause: str) -> Rejection:
 
 
 def _find_step(tx: Transaction, jobs: Mapping[int, Job], root: Job, name: str) -> Job | None:
-    """Return the job that `name` identifies, as a job ID or as a path from the root such as
-    "each.2", or None.
-    """
+    """Return the job that `name` identifies by ID or by a path such as "each.2", or None."""
     if decoded := ids.decode(name):
         created_ms, number = decoded
         if number in jobs and jobs[number].created_ms == created_ms:

@@ -23,9 +23,7 @@ from anvilmq_broker.store.transaction import Transaction
 
 
 def update_jobs(tx: Transaction, commands: list[UpdateJob]) -> list[Applied]:
-    """Change the payloads, priorities or due times of jobs. Updates of different jobs share their
-    statements.
-    """
+    """Change the payloads, priorities or due times of jobs. Different jobs share statements."""
     results: list[Applied] = []
     distinct: dict[int, UpdateJob] = {}
     for command in commands:

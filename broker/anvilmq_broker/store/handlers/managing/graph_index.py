@@ -131,9 +131,7 @@ class GraphIndex:
 
 
 def reachable(starts: Iterable[int], edges: defaultdict[int, list[int]]) -> set[int]:
-    """Return every node that can be reached from `starts`. A start is included only if an edge
-    leads to it.
-    """
+    """Return the nodes reachable from `starts`. A start is included only if an edge leads to it."""
     reached: set[int] = set()
     level = set(starts)
     while level:

@@ -100,9 +100,7 @@ def _refuse(graph: GraphIndex, incomplete: int, target: Job) -> Rejection:
 def warn_of_missing_results(
     graph: GraphIndex, without_result: Collection[int], changes: Changes
 ) -> list[str]:
-    """Warn about the steps that will fail because they use a step that is marked as done without a
-    result.
-    """
+    """Warn about the steps that will fail because they use a step marked done without a result."""
     to_run = changes.reset - changes.done
     # The result of a loop includes those of its items.
     sources: dict[int, int] = {}

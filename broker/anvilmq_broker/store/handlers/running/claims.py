@@ -276,9 +276,7 @@ def _heads(tx: Transaction, queue: Queue, above: int, limit: int) -> list[Delive
 
 
 def _independent_jobs(tx: Transaction, queue: Queue, above: int, limit: int) -> list[int]:
-    """List the next due jobs in claim order, up to the first one that can affect which jobs start
-    after it.
-    """
+    """List the next due jobs in claim order, up to the first that can affect later starts."""
     numbers, concurrency = [], tx.controls(queue).settings.group_concurrency
     rows = tx.db.run("first_queued_jobs", queue.id, above, concurrency, limit)
     for number, ready_at, is_independent in rows:
