@@ -14,7 +14,7 @@ from tests.e2e.docs import readme, snippets
 from tests.support import production_values
 from tests.unit.operator_.builders import pod
 from tests.unit.operator_.harness import running
-from tests.unit.operator_.runs import COMPLETE, apply, resync
+from tests.unit.operator_.runs import COMPLETE, resync
 
 CRD = yaml.safe_load((snippets.ROOT / "crds/jobschedulers.yaml").read_text())
 COLUMNS = [
@@ -66,7 +66,7 @@ def test_readme_shows_the_columns_of_the_crd():
 
 async def test_readme_shows_the_status_after_a_successful_run(harness):
     await harness.broker_ready()
-    await apply(harness, "JobScheduler", readme.scheduler())
+    await harness.apply("JobScheduler", readme.scheduler())
     await harness.settle(within_s=2)
     harness.clock.advance(60_000)
     await resync(harness)
@@ -130,6 +130,6 @@ async def test_edit_of_a_template_takes_the_documented_number_of_reads(harness):
     for image in ("v1", "v2"):
         harness.api.forget()
         spec = {"steps": [{"name": "load", "job": {"pod": pod(image)}}]}
-        await apply(harness, "FlowTemplate", {"metadata": {"name": "example"}, "spec": spec})
+        await harness.apply("FlowTemplate", {"metadata": {"name": "example"}, "spec": spec})
         await harness.settle(within_s=2)
     assert len([call for call in harness.api.calls if not call.is_write]) == 9

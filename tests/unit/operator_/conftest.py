@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from anvilmq.admin import Admin
 from anvilmq_common import tokens_file
 from tests.unit.operator_.harness import OperatorHarness, running
 
@@ -32,3 +33,10 @@ async def harness(tmp_path: Path) -> AsyncIterator[OperatorHarness]:
     """Run a cluster-wide operator."""
     async with running(tmp_path) as harness:
         yield harness
+
+
+@pytest.fixture
+async def admin(harness: OperatorHarness) -> Admin:
+    """Make the Broker ready, and return a client of it."""
+    await harness.broker_ready()
+    return Admin(harness.link._loopback)

@@ -179,10 +179,24 @@ class OperatorHarness:
         await self.deliver(kind, name)
         await self.settle()
 
+    async def apply(self, kind: str, body: dict[str, Any]) -> None:
+        """Create or edit an object and run all of the resulting work."""
+        self.api.put(kind, body)
+        await self.converge(kind, body["metadata"]["name"])
+
+    async def remove(self, kind: str, name: str) -> None:
+        """Delete an object and run all of the resulting work."""
+        await self.delete(kind, name)
+        await self.settle()
+
+    async def resync(self) -> None:
+        """Resync the namespace and run all of the resulting work."""
+        await self.reconciler.resync.sync_namespace(NAMESPACE)
+        await self.settle()
+
     async def set_broker(self, **spec: Any) -> None:
         """Create or edit the Broker and reconcile it."""
-        self.api.put("Broker", {"metadata": {"name": "default"}, "spec": spec})
-        await self.converge("Broker", "default")
+        await self.apply("Broker", {"metadata": {"name": "default"}, "spec": spec})
 
     async def broker_status(self) -> dict[str, Any]:
         """Reconcile the Broker and return its status, with each condition as "status/reason:
@@ -380,6 +394,5 @@ async def delete_broker(harness):
     for (kind, _, name), live in list(harness.api.objects.items()):
         if live["metadata"].get("ownerReferences"):
             harness.api.drop(kind, name)
-    await harness.delete("Broker", "default")
-    await harness.settle()
+    await harness.remove("Broker", "default")
     await harness.settle(within_s=6)

@@ -10,11 +10,6 @@ RUN = ("FlowRun", "run-1")
 COMPLETE = {"outcome": "SETTLE_OUTCOME_COMPLETE"}
 
 
-async def apply(harness, kind, body):
-    harness.api.put(kind, body)
-    await harness.converge(kind, body["metadata"]["name"])
-
-
 async def work(admin, settlement):
     """Claim the next job and settle it."""
     claim = worker_service_pb2.ClaimJobsRequest(

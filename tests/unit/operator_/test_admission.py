@@ -68,8 +68,7 @@ async def test_broker_is_not_reported_as_suspended_while_the_write_is_denied(har
 
 async def test_denied_default_broker_is_reported_on_the_resource_that_needs_it(harness):
     harness.api.fail(403, "exceeded quota", kind="Broker", method="POST")
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     await harness.settle(within_s=6)
     assert "cannot create a default Broker: exceeded quota" in str(
         harness.status("JobScheduler", "nightly")
@@ -95,11 +94,9 @@ async def test_denied_write_to_a_finished_run_is_reported_until_it_is_allowed(
     harness, method, spec
 ):
     await harness.broker_ready()
-    harness.api.put("FlowTemplate", make_template())
-    await harness.converge("FlowTemplate", "import")
+    await harness.apply("FlowTemplate", make_template())
     harness.api.fail(403, kind="FlowRun", method=method, subresource="", times=99)
-    harness.api.put("FlowRun", make_run(params={"unknown": 1}, **spec))
-    await harness.converge("FlowRun", "run-1")
+    await harness.apply("FlowRun", make_run(params={"unknown": 1}, **spec))
     assert harness.conditions("FlowRun", "run-1")["Reconciling"] == "False/RequestDenied"
     harness.api.stop_failing()
     await harness.settle(within_s=61)

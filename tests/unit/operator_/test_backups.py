@@ -88,8 +88,7 @@ async def test_invalid_schedule_is_reported_without_restarting_the_broker(harnes
     for schedule, reason in (("61 * * * *", "InvalidSchedule"), ("1 * * * *", "OK")):
         harness.api.forget()
         spec = {"backup": {"claimName": "anvilmq-backups", "schedule": schedule}}
-        harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": spec})
-        await harness.converge("Broker", "default")
+        await harness.apply("Broker", {"metadata": {"name": "default"}, "spec": spec})
         assert harness.reason("Broker", "default", "Stalled") == reason
         assert harness.reason("Broker", "default") == "Available"
         assert ("PATCH StatefulSet/anvilmq" in harness.api.writes()) == (reason == "OK")

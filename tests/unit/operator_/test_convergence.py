@@ -12,7 +12,7 @@ from anvilmq_operator.controllers.context import Context
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, scheduler_service_pb2, types_pb2
 from tests.unit.operator_.builders import pod
 from tests.unit.operator_.harness import make_scheduler, manual_reconciler
-from tests.unit.operator_.runs import apply, resync
+from tests.unit.operator_.runs import resync
 
 TEMPLATE = "FlowTemplate"
 WORK = {"name": "work", "job": {"queue": "work", "name": "run"}}
@@ -29,8 +29,8 @@ async def admin(harness):
 
 
 async def define(harness, name, *steps, **spec):
-    await apply(
-        harness, TEMPLATE, {"metadata": {"name": name}, "spec": {"steps": list(steps), **spec}}
+    await harness.apply(
+        TEMPLATE, {"metadata": {"name": name}, "spec": {"steps": list(steps), **spec}}
     )
 
 
@@ -49,7 +49,7 @@ async def define_user(harness, kind, *parameters):
             "schedule": "0 2 * * *",
             "flow": {"templateRef": {"name": "inner"}, "params": arguments},
         }
-        await apply(harness, kind, {"metadata": {"name": "user"}, "spec": spec})
+        await harness.apply(kind, {"metadata": {"name": "user"}, "spec": spec})
 
 
 def put_run(harness, name, template="deploy", second=0, **reference):
@@ -99,8 +99,7 @@ async def test_user_of_a_template_follows_its_edits(harness, kind):
 async def test_outer_template_waits_for_a_nested_one_that_was_deleted(harness):
     await define_inner(harness)
     await define_user(harness, TEMPLATE)
-    await harness.delete(TEMPLATE, "inner")
-    await harness.settle()
+    await harness.remove(TEMPLATE, "inner")
     assert harness.reason(TEMPLATE, "user") == "TemplateNotReady"
     await define_inner(harness)
     assert harness.reason(TEMPLATE, "user") == "Applied"
@@ -108,10 +107,9 @@ async def test_outer_template_waits_for_a_nested_one_that_was_deleted(harness):
 
 async def test_name_conflict_ends_with_the_resource_that_caused_it(harness):
     for name in ("first", "second"):
-        await apply(harness, "Queue", {"metadata": {"name": name}, "spec": {"queueName": "mail"}})
+        await harness.apply("Queue", {"metadata": {"name": name}, "spec": {"queueName": "mail"}})
     assert harness.reason("Queue", "second") == "NameConflict"
-    await harness.delete("Queue", "first")
-    await harness.settle()
+    await harness.remove("Queue", "first")
     await resync(harness)
     assert harness.reason("Queue", "second") == "Applied"
 
@@ -175,8 +173,7 @@ async def test_run_that_cannot_start_is_passed_over(harness, admin, obstacle):
     await harness.settle()
     if obstacle == "deletion":
         assert await submitted(harness, admin) == []
-        await harness.delete("FlowRun", "first")
-        await harness.settle()
+        await harness.remove("FlowRun", "first")
     assert await submitted(harness, admin) == ["second"]
 
 
@@ -259,13 +256,12 @@ async def test_template_that_is_deleted_during_an_outage_frees_its_slot_after_a_
 
 
 async def test_cancellation_of_a_deleted_schedulers_job_is_repeated(harness, admin):
-    await apply(harness, "JobScheduler", make_scheduler(jobTemplate={"pod": pod("v1")}))
+    await harness.apply("JobScheduler", make_scheduler(jobTemplate={"pod": pod("v1")}))
     job_id = (
         await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))
     ).job_id
     harness.link.failures["CancelJobs"] = [errors.Unavailable("simulated outage")]
-    await harness.delete("JobScheduler", "nightly")
-    await harness.settle()
+    await harness.remove("JobScheduler", "nightly")
     assert await state_of(admin, job_id) == "WAITING"
     await resync(harness)
     assert await state_of(admin, job_id) == "CANCELLED"
@@ -279,8 +275,7 @@ async def test_cancellation_of_a_run_that_was_deleted_without_a_finalizer_is_rep
     await harness.settle()
     flow_id = harness.status("FlowRun", "run")["flowId"]
     harness.link.failures["CancelFlow"] = [errors.Unavailable("simulated outage")]
-    await harness.delete("FlowRun", "run")
-    await harness.settle()
+    await harness.remove("FlowRun", "run")
     await harness.settle(within_s=5)
     assert await state_of(admin, flow_id) == "CANCELLED"
 
@@ -288,11 +283,11 @@ async def test_cancellation_of_a_run_that_was_deleted_without_a_finalizer_is_rep
 async def test_denial_of_a_sample_value_is_only_a_warning(harness):
     harness.api.fail(403, "unknown tag", times=100, method="POST", kind="Pod")
     template = pod("registry.example.com/app:$(data.tag)")
-    await apply(
-        harness, "JobScheduler", make_scheduler(jobTemplate={"pod": template, "data": {"tag": "1"}})
+    await harness.apply(
+        "JobScheduler", make_scheduler(jobTemplate={"pod": template, "data": {"tag": "1"}})
     )
     pool = {"queues": ["batch"], "handlers": [{"name": "run", "pod": template}]}
-    await apply(harness, "WorkerPool", {"metadata": {"name": "batch"}, "spec": pool})
+    await harness.apply("WorkerPool", {"metadata": {"name": "batch"}, "spec": pool})
     assert harness.reason("JobScheduler", "nightly", "RunsHealthy") == "NoResult"
     assert harness.status("JobScheduler", "nightly")["warnings"][-1].endswith(
         "may be refused too: unknown tag"

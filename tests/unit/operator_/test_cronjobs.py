@@ -5,6 +5,8 @@ import pytest
 from anvilmq import errors
 from tests.unit.operator_.harness import make_scheduler
 
+pytestmark = pytest.mark.usefixtures("admin")
+
 NIGHTLY = ("JobScheduler", "nightly")
 
 
@@ -13,17 +15,11 @@ def put_cronjob(harness, name="nightly", *, suspend=False):
 
 
 async def apply(harness, **spec):
-    harness.api.put("JobScheduler", make_scheduler(**spec))
-    await harness.converge(*NIGHTLY)
+    await harness.apply("JobScheduler", make_scheduler(**spec))
 
 
 async def poll(harness):
     await harness.settle(within_s=harness.ctx.settings.poll_seconds)
-
-
-@pytest.fixture(autouse=True)
-async def _ready_broker(harness):
-    await harness.broker_ready()
 
 
 @pytest.mark.parametrize("ending", ["suspended", "deleted"])

@@ -25,19 +25,16 @@ def involved_kinds(harness: OperatorHarness, reason: str) -> list[str]:
 
 
 async def test_waiting_definitions_post_no_events(harness: OperatorHarness) -> None:
-    harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {}})
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", {"metadata": {"name": "default"}, "spec": {}})
     for number in range(5):
-        harness.api.put("JobScheduler", make_scheduler(f"s{number}"))
-        await harness.converge("JobScheduler", f"s{number}")
+        await harness.apply("JobScheduler", make_scheduler(f"s{number}"))
         assert harness.reason("JobScheduler", f"s{number}") == "BrokerNotReady"
     assert harness.api.events() == []
 
 
 async def test_broker_outage_posts_one_event(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.pod_ready(ready=False)
     for _ in range(3):
         await harness.deliver("StatefulSet", "anvilmq")
@@ -48,8 +45,7 @@ async def test_broker_outage_posts_one_event(harness: OperatorHarness) -> None:
 
 async def test_suspending_a_broker_posts_no_warning(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"suspend": True}})
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", {"metadata": {"name": "default"}, "spec": {"suspend": True}})
     assert harness.reason("Broker", "default") == "Suspended"
     assert involved_kinds(harness, "BrokerUnavailable") == []
 

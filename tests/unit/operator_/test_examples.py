@@ -22,8 +22,7 @@ async def apply(harness: OperatorHarness, name: str) -> list[tuple[str, str]]:
             continue
         kind, meta = body["kind"], body["metadata"]
         meta.setdefault("name", f"{meta.pop('generateName', '')}1")
-        harness.api.put(kind, body)
-        await harness.converge(kind, meta["name"])
+        await harness.apply(kind, body)
         applied.append((kind, meta["name"]))
     return applied
 

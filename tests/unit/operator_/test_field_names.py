@@ -30,10 +30,8 @@ BAD_NODE = {
 )
 async def test_rejection_uses_the_manifests_field_names(harness, kind, manifest, expected):
     await harness.broker_ready()
-    harness.api.put("FlowTemplate", make_template())
-    await harness.converge("FlowTemplate", "import")
-    harness.api.put(kind, manifest)
-    await harness.converge(kind, manifest["metadata"]["name"])
+    await harness.apply("FlowTemplate", make_template())
+    await harness.apply(kind, manifest)
     message = harness.status(kind, manifest["metadata"]["name"])["conditions"][0]["message"]
     assert expected in message
     assert not re.search(r"_ms|_json|template\.root", message)

@@ -61,16 +61,14 @@ async def with_flows(harness: OperatorHarness) -> None:
         "BatchGetFlows": poll_response(make_flow(types_pb2.JOB_STATE_WAITING_CHILDREN)),
     }
     await harness.broker_ready()
-    harness.api.put("FlowTemplate", make_template())
-    await harness.converge("FlowTemplate", "import")
+    await harness.apply("FlowTemplate", make_template())
     harness.link.calls.clear()
     harness.link.requests.clear()
     harness.api.forget()
 
 
 async def started(harness: OperatorHarness, **spec: Any) -> None:
-    harness.api.put("FlowRun", make_run(**spec))
-    await harness.converge("FlowRun", "run-1")
+    await harness.apply("FlowRun", make_run(**spec))
     assert harness.status("FlowRun", "run-1")["flowId"] == "flow-1"
     harness.link.calls.clear()
     harness.api.forget()
@@ -103,12 +101,10 @@ async def test_a_broker_without_templates_is_too_old(harness: OperatorHarness) -
         version="0.1"
     )
     await harness.broker_ready()
-    harness.api.put("FlowTemplate", make_template())
-    await harness.converge("FlowTemplate", "import")
+    await harness.apply("FlowTemplate", make_template())
     assert harness.reason("FlowTemplate", "import", "Stalled") == "BrokerTooOld"
     assert "UpsertFlowTemplate" not in harness.link.calls
-    harness.api.put("FlowRun", make_run())
-    await harness.converge("FlowRun", "run-1")
+    await harness.apply("FlowRun", make_run())
     assert harness.reason("FlowRun", "run-1", "Succeeded") == "TemplateNotReady"
     assert "FlowTemplate import needs a newer broker" in str(harness.status("FlowRun", "run-1"))
 
@@ -118,11 +114,9 @@ async def test_template_is_applied_after_a_broker_upgrade(harness: OperatorHarne
         version="0.1"
     )
     await harness.broker_ready()
-    harness.api.put("FlowTemplate", make_template())
-    await harness.converge("FlowTemplate", "import")
+    await harness.apply("FlowTemplate", make_template())
     await with_flows(harness)
-    await harness.reconciler.resync.sync_namespace("shop")
-    await harness.settle()
+    await harness.resync()
     assert harness.reason("FlowTemplate", "import") == "Applied"
 
 
@@ -142,8 +136,7 @@ async def test_rejected_template_is_stalled(
     flows: OperatorHarness, error: errors.CallError, reason: str
 ) -> None:
     flows.link.failures["UpsertFlowTemplate"] = [error]
-    flows.api.put("FlowTemplate", make_template("other"))
-    await flows.converge("FlowTemplate", "other")
+    await flows.apply("FlowTemplate", make_template("other"))
     assert flows.reason("FlowTemplate", "other", "Stalled") == reason
     assert error.message in str(flows.status("FlowTemplate", "other"))
 
@@ -162,8 +155,7 @@ async def test_rejection_names_the_node_and_a_remedy(harness: OperatorHarness, n
         },
     )
     nodes[node]["job"]["data"] = {"bulk": "b" * 1_100_000}
-    harness.api.put("FlowTemplate", template)
-    await harness.converge("FlowTemplate", "import")
+    await harness.apply("FlowTemplate", template)
     assert harness.reason("FlowTemplate", "import", "Stalled") == "PayloadTooLarge"
     (status_report,) = [
         one
@@ -178,12 +170,10 @@ async def test_scheduler_is_applied_once_its_template_is_ready(flows: OperatorHa
     body = make_scheduler()
     del body["spec"]["jobTemplate"]
     body["spec"]["flow"] = {"templateRef": {"name": "later"}, "params": {"day": "$(run.date)"}}
-    flows.api.put("JobScheduler", body)
-    await flows.converge("JobScheduler", "nightly")
+    await flows.apply("JobScheduler", body)
     assert flows.reason("JobScheduler", "nightly") == "TemplateNotReady"
     flows.link.responses["UpsertScheduler"] = _upserted
-    flows.api.put("FlowTemplate", make_template("later"))
-    await flows.converge("FlowTemplate", "later")
+    await flows.apply("FlowTemplate", make_template("later"))
     assert flows.reason("JobScheduler", "nightly") == "Applied"
     (sent,) = [
         item
@@ -197,8 +187,7 @@ async def test_deleted_template_is_removed_from_the_broker(flows: OperatorHarnes
     flows.link.responses["DeleteFlowTemplate"] = (
         flow_template_service_pb2.DeleteFlowTemplateResponse(deleted=True)
     )
-    await flows.delete("FlowTemplate", "import")
-    await flows.settle()
+    await flows.remove("FlowTemplate", "import")
     assert flows.link.calls == ["DeleteFlowTemplate"]
 
 
@@ -266,8 +255,7 @@ async def test_retry_after_a_lost_response_reuses_the_idempotency_key(
     assert "submitTime" in flows.status("FlowRun", "run-1")
     # Editing the template must not affect the retry.
     flows.api.put("FlowTemplate", make_template(params=[]))
-    await flows.reconciler.resync.sync_namespace("shop")
-    await flows.settle()
+    await flows.resync()
     assert flows.status("FlowRun", "run-1")["flowId"] == "flow-1"
     keys = {
         item.run_key
@@ -294,8 +282,7 @@ async def test_invalid_parameters_fail_the_run(flows: OperatorHarness) -> None:
     flows.link.failures["RunFlowTemplate"] = [
         errors.from_code(3, "n: not a number", reason="PARAMETER_INVALID")
     ]
-    flows.api.put("FlowRun", make_run())
-    await flows.converge("FlowRun", "run-1")
+    await flows.apply("FlowRun", make_run())
     assert flows.conditions("FlowRun", "run-1") == {
         "Succeeded": "False/InvalidParameters",
         "Reconciling": "False/Done",
@@ -415,8 +402,7 @@ async def test_running_flows_are_polled_in_one_batch(flows: OperatorHarness) -> 
     for number in range(3):
         body = make_run()
         body["metadata"]["name"] = f"run-{number}"
-        flows.api.put("FlowRun", body)
-        await flows.converge("FlowRun", f"run-{number}")
+        await flows.apply("FlowRun", body)
     await flows.reconciler.poller.poll()  # The first poll also looks for blockers.
     flows.link.calls.clear()
     await flows.reconciler.poller.poll()
@@ -486,8 +472,7 @@ async def test_finalizer_returns_immediately_when_cancellation_can_be_skipped(
         flows.api.drop("Broker", "default")
         flows.ctx.registry.forget_broker("shop")
     if scenario == "suspended":
-        flows.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"suspend": True}})
-        await flows.converge("Broker", "default")
+        await flows.apply("Broker", {"metadata": {"name": "default"}, "spec": {"suspend": True}})
     if scenario == "namespace terminating":
         flows.api.get("Namespace", "shop")["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
     flows.link.calls.clear()
@@ -544,8 +529,7 @@ async def test_flow_is_cancelled_if_the_run_is_deleted_before_it_has_a_finalizer
     flows: OperatorHarness,
 ) -> None:
     await started(flows)
-    await flows.delete("FlowRun", "run-1")
-    await flows.settle()
+    await flows.remove("FlowRun", "run-1")
     assert flows.link.calls == ["CancelFlow"]
 
 
@@ -570,8 +554,7 @@ async def test_namespaced_installation_cancels_without_a_finalizer(tmp_path: Pat
     async with running(tmp_path, namespaces=("shop",)) as harness:
         await with_flows(harness)
         await started(harness)
-        await harness.delete("FlowRun", "run-1")
-        await harness.settle()
+        await harness.remove("FlowRun", "run-1")
         assert "CancelFlow" in harness.link.calls
 
 

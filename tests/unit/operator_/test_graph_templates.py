@@ -3,22 +3,17 @@
 import pytest
 
 from anvilmq._transport import versions
-from anvilmq.admin import Admin
 from anvilmq.manifests import workspaces
 from anvilmq_operator import conditions, model
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from tests.unit.operator_.builders import make_run, pod
 from tests.unit.operator_.harness import NAMESPACE
-from tests.unit.operator_.runs import COMPLETE, RUN, apply, make_graph, poll, resync, work
+from tests.unit.operator_.runs import COMPLETE, RUN, make_graph, poll, resync, work
+
+pytestmark = pytest.mark.usefixtures("admin")
 
 JOB = {"queue": "reports", "name": "load"}
 TEMPLATE = ("FlowTemplate", "import")
-
-
-@pytest.fixture(autouse=True)
-async def admin(harness):
-    await harness.broker_ready()
-    return Admin(harness.link._loopback)
 
 
 def graph(steps, name="import", **spec):
@@ -27,8 +22,7 @@ def graph(steps, name="import", **spec):
 
 
 async def test_an_error_in_a_clean_up_step_names_its_field(harness):
-    await apply(
-        harness,
+    await harness.apply(
         "FlowTemplate",
         graph([{"name": "a", "job": JOB}], **{"finally": [{"name": "a", "job": JOB}]}),
     )
@@ -42,31 +36,30 @@ async def test_new_field_is_not_sent_to_a_broker_of_the_previous_release(harness
     monkeypatch.setitem(versions.NEW_FIELDS, "Step.optional", "optional")
     harness.link.responses["GetServerInfo"] = GetServerInfoResponse(version="0.10.0")
     await harness.broker_ready()
-    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB, "optional": True}]))
+    await harness.apply("FlowTemplate", graph([{"name": "a", "job": JOB, "optional": True}]))
     ready = conditions.find(harness.status(*TEMPLATE), "Ready")
     assert ready["reason"] == "BrokerTooOld"
     assert "optional needs a broker of version 0.11 or newer" in ready["message"]
     assert "UpsertFlowTemplate" not in harness.link.calls
 
-    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB}]))
+    await harness.apply("FlowTemplate", graph([{"name": "a", "job": JOB}]))
     assert harness.reason(*TEMPLATE) == "Applied"
 
 
 async def test_a_scheduler_sends_the_history_of_its_flow(harness):
-    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB}]))
+    await harness.apply("FlowTemplate", graph([{"name": "a", "job": JOB}]))
     spec = {
         "schedule": "@weekly",
         "history": {"completed": 4},
         "flow": {"templateRef": {"name": "import"}},
     }
-    await apply(harness, "JobScheduler", {"metadata": {"name": "weekly"}, "spec": spec})
+    await harness.apply("JobScheduler", {"metadata": {"name": "weekly"}, "spec": spec})
     history = (await harness.scheduler("weekly")).spec.flow.history
     assert (history.completed, history.failed) == (4, 20)
 
 
 async def test_a_template_waits_for_the_template_that_it_runs(harness, admin):
-    await apply(
-        harness,
+    await harness.apply(
         "FlowTemplate",
         graph([{"name": "a", "template": {"name": "inner", "params": {"n": 1}}}]),
     )
@@ -75,10 +68,10 @@ async def test_a_template_waits_for_the_template_that_it_runs(harness, admin):
     assert ready["message"].startswith(
         "spec.steps[0].template: in step 'a', flow template 'inner' not found"
     )
-    await apply(harness, "FlowTemplate", graph([{"name": "b", "job": JOB}], "inner"))
+    await harness.apply("FlowTemplate", graph([{"name": "b", "job": JOB}], "inner"))
     await resync(harness)
     assert harness.reason(*TEMPLATE) == "Applied"
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     await work(admin, COMPLETE)
     assert (await poll(harness))["status"] == "True"
     assert harness.status(*RUN)["steps"][0]["state"] == "Succeeded"
@@ -86,7 +79,7 @@ async def test_a_template_waits_for_the_template_that_it_runs(harness, admin):
 
 @pytest.mark.parametrize("field", ["steps[0].when", "steps[0].job"])
 async def test_restart_drops_a_warning_that_only_an_earlier_operator_gave(harness, field):
-    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB}], params=[]))
+    await harness.apply("FlowTemplate", graph([{"name": "a", "job": JOB}], params=[]))
     stored = harness.api.objects["FlowTemplate", NAMESPACE, TEMPLATE[1]]
     stored["status"]["warnings"] = [f"spec.{field}: is outdated"]
     harness.ctx.registry.forget(model.Key("FlowTemplate", NAMESPACE, TEMPLATE[1]))
@@ -100,8 +93,8 @@ async def test_a_run_warns_of_a_condition_on_a_step_without_a_result(harness, ad
         "job": JOB,
         "when": {"value": "$(steps.count.result)", "notIn": [0]},
     }
-    await apply(harness, "FlowTemplate", graph([{"name": "count", "job": JOB}, guarded]))
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowTemplate", graph([{"name": "count", "job": JOB}, guarded]))
+    await harness.apply("FlowRun", make_run())
     await poll(harness)
     assert "warnings" not in harness.status(*RUN)
     for _ in range(2):
@@ -130,8 +123,7 @@ async def test_an_unusable_workspace_is_rejected(harness, size, affinity, proble
             "affinity": {"podAffinity": affinity},
         }
     }
-    await apply(
-        harness,
+    await harness.apply(
         "FlowTemplate",
         graph([{"name": "a", "job": {"pod": pod}}], workspace={"size": size}),
     )
@@ -152,8 +144,7 @@ def loop(name):
 
 
 async def put(harness, name, *steps, **spec):
-    await apply(
-        harness,
+    await harness.apply(
         "FlowTemplate",
         {"metadata": {"name": name}, "spec": {"steps": list(steps), **spec}},
     )
@@ -225,7 +216,7 @@ async def test_scheduler_that_replaces_runs_warns_until_the_template_limits_its_
         "concurrencyPolicy": policy,
         "flow": {"templateRef": {"name": "sales"}},
     }
-    await apply(harness, "JobScheduler", {"metadata": {"name": "often"}, "spec": spec})
+    await harness.apply("JobScheduler", {"metadata": {"name": "often"}, "spec": spec})
     warnings = harness.status("JobScheduler", "often").get("warnings", [])
     assert [one.partition("; ")[2] for one in warnings] == [
         "set workspace.keepFailedSeconds in FlowTemplate sales"
@@ -235,8 +226,8 @@ async def test_scheduler_that_replaces_runs_warns_until_the_template_limits_its_
 
 
 async def test_progress_counts_the_steps_without_the_job_that_collects_them(harness, admin):
-    await apply(harness, "FlowTemplate", graph([{"name": "a", "job": JOB}]))
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowTemplate", graph([{"name": "a", "job": JOB}]))
+    await harness.apply("FlowRun", make_run())
     await poll(harness)
     assert harness.status(*RUN)["progress"] == "0/1"
     await work(admin, COMPLETE)

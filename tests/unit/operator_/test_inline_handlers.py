@@ -8,7 +8,6 @@ import copy
 import msgspec
 import pytest
 
-from anvilmq.admin import Admin
 from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_common import tokens_file
 from anvilmq_operator import conditions, model
@@ -23,23 +22,16 @@ from tests.support.waiting import until
 from tests.unit.operator_.builders import pod
 from tests.unit.operator_.harness import NAMESPACE, make_scheduler
 
+pytestmark = pytest.mark.usefixtures("admin")
+
 SCHEDULER, POOL = "JobScheduler", "WorkerPool"
 RUNNER = f"anvilmq-pool-{MANAGED_POOL}"
 
 
-@pytest.fixture(autouse=True)
-async def ready(harness):
-    await harness.broker_ready()
-
-
-@pytest.fixture
-def admin(harness):
-    return Admin(harness.link._loopback)
-
-
 async def apply(harness, name, image="v1", **spec):
-    harness.api.put(SCHEDULER, make_scheduler(name, **{"jobTemplate": {"pod": pod(image)}, **spec}))
-    await harness.converge(SCHEDULER, name)
+    await harness.apply(
+        SCHEDULER, make_scheduler(name, **{"jobTemplate": {"pod": pod(image)}, **spec})
+    )
     await harness.settle(within_s=1.5)
 
 
@@ -73,8 +65,7 @@ async def check_health(harness, name):
 
 
 async def resync(harness, name):
-    await harness.reconciler.resync.sync_namespace(NAMESPACE)
-    await harness.settle()
+    await harness.resync()
     return await check_health(harness, name)
 
 
@@ -85,8 +76,7 @@ async def test_resources_share_one_runner_that_no_addition_edit_or_deletion_repl
         {"name": "load", "job": {"pod": pod("etl")}},
         {"name": "mail", "job": {"queue": "mail", "name": "send"}},
     ]
-    harness.api.put("FlowTemplate", {"metadata": {"name": "etl"}, "spec": {"steps": steps}})
-    await harness.converge("FlowTemplate", "etl")
+    await harness.apply("FlowTemplate", {"metadata": {"name": "etl"}, "spec": {"steps": steps}})
     await harness.settle(within_s=1.5)
     assert harness.status("FlowTemplate", "etl")["queues"] == ["flowtemplate-etl", "mail"]
     spec = (await harness.scheduler("a")).spec
@@ -98,8 +88,7 @@ async def test_resources_share_one_runner_that_no_addition_edit_or_deletion_repl
     )
     await apply(harness, "a", "v2")
     assert images(harness) == {"a": "v2", "etl/load": "etl"}
-    await harness.delete(SCHEDULER, "a")
-    await harness.settle()
+    await harness.remove(SCHEDULER, "a")
     await harness.converge(POOL, MANAGED_POOL)
     assert f"PATCH Deployment/{RUNNER}" not in harness.api.writes()
     runner = harness.api.get("Deployment", RUNNER)["spec"]["template"]["spec"]
@@ -116,8 +105,7 @@ async def test_invalid_edit_affects_only_its_owner_and_keeps_the_previous_pod(ha
         422, 'Pod "x" is invalid: spec.containers[0].image: bad', method="POST", kind="Pod"
     )
     await apply(harness, "a", "broken")
-    await harness.reconciler.resync.sync_namespace(NAMESPACE)
-    await harness.settle()
+    await harness.resync()
     message = conditions.find(harness.status(SCHEDULER, "a"), "Ready")["message"]
     assert (
         message
@@ -137,8 +125,7 @@ async def test_problem_column_shows_a_rejected_spec_until_it_is_corrected(harnes
         ("0 2 * * *", None),
     ):
         spec = {"schedule": schedule, "jobTemplate": {"pod": pod("v1")}}
-        harness.api.put(SCHEDULER, {"metadata": {"name": "a"}, "spec": spec})
-        await harness.converge(SCHEDULER, "a")
+        await harness.apply(SCHEDULER, {"metadata": {"name": "a"}, "spec": spec})
         assert harness.status(SCHEDULER, "a").get("problem") == problem
 
 
@@ -274,8 +261,7 @@ async def test_deleting_a_resource_cancels_its_runs_and_the_last_one_removes_the
     await apply(harness, "a")
     await apply(harness, "b")
     runs = [await trigger(admin, name) for name in "ab"]
-    await harness.delete(SCHEDULER, "a")
-    await harness.settle()
+    await harness.remove(SCHEDULER, "a")
     jobs = [(await admin.get_job(job_service_pb2.GetJobRequest(job_id=run))).job for run in runs]
     assert [job.state for job in jobs] == [
         types_pb2.JOB_STATE_CANCELLED,
@@ -287,16 +273,14 @@ async def test_deleting_a_resource_cancels_its_runs_and_the_last_one_removes_the
     await harness.settle()
     # The pool stays until a resync has removed the broker's copy of the scheduler.
     for _ in range(2):
-        await harness.reconciler.resync.sync_namespace(NAMESPACE)
-        await harness.settle()
+        await harness.resync()
     assert not harness.api.has(POOL, MANAGED_POOL)
 
 
 async def test_deleted_pool_is_restored(harness):
     await apply(harness, "a")
     for _ in range(2):
-        await harness.delete(POOL, MANAGED_POOL)
-        await harness.settle()
+        await harness.remove(POOL, MANAGED_POOL)
         assert images(harness) == {"a": "v1"}
 
 
@@ -364,8 +348,7 @@ async def test_earlier_import_is_bound_to_its_queues_and_gives_up_those_that_are
         "queues": ["cronjob-a", "cronjob-b"],
         "handlers": [{"name": name, "pod": pod("old")} for name in "ab"],
     }
-    harness.api.put(POOL, {"metadata": {"name": "cronjobs"}, "spec": spec})
-    await harness.converge(POOL, "cronjobs")
+    await harness.apply(POOL, {"metadata": {"name": "cronjobs"}, "spec": spec})
     assert served(harness, "anvilmq-pool-cronjobs") == {"a": ("cronjob-a",), "b": ("cronjob-b",)}
     await apply(harness, "a")
     assert served(harness, "anvilmq-pool-cronjobs") == {"b": ("cronjob-b",)}

@@ -16,8 +16,7 @@ from tests.unit.operator_.harness import MANAGER, OperatorHarness, make_schedule
 async def test_scheduler_in_an_empty_namespace_creates_an_implicit_broker(
     harness: OperatorHarness,
 ) -> None:
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     assert harness.conditions("JobScheduler", "nightly") == {
         "Ready": "False/BrokerMissing",
         "Reconciling": "True/Retrying",
@@ -44,8 +43,7 @@ async def test_implicit_broker_has_no_mark_by_which_a_deployment_tool_would_prun
             "argocd.argoproj.io/tracking-id": "shop:anvilmq.io/JobScheduler:shop/nightly"
         },
     }
-    harness.api.put("JobScheduler", scheduler)
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", scheduler)
     await harness.settle(within_s=5)
     metadata = harness.api.get("Broker", "default")["metadata"]
     assert metadata["labels"] == {"anvilmq.io/implicit": "true"}
@@ -55,8 +53,7 @@ async def test_implicit_broker_has_no_mark_by_which_a_deployment_tool_would_prun
 async def test_flow_run_from_git_gives_its_broker_half_a_minute_to_arrive(harness):
     run = make_run()
     run["metadata"]["annotations"] = {"argocd.argoproj.io/tracking-id": "shop"}
-    harness.api.put("FlowRun", run)
-    await harness.converge("FlowRun", "run-1")
+    await harness.apply("FlowRun", run)
     harness.clock.advance(29_000)
     await harness.settle(within_s=5)
     assert "POST Broker" not in harness.api.writes()
@@ -66,8 +63,7 @@ async def test_flow_run_from_git_gives_its_broker_half_a_minute_to_arrive(harnes
 
 
 async def test_implicit_broker_is_skipped_if_the_user_creates_one(harness: OperatorHarness) -> None:
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"durability": "Relaxed"}})
     await harness.settle(within_s=5)
     assert "POST Broker" not in harness.api.writes()
@@ -76,8 +72,7 @@ async def test_implicit_broker_is_skipped_if_the_user_creates_one(harness: Opera
 async def test_implicit_broker_is_skipped_if_the_definition_is_deleted(
     harness: OperatorHarness,
 ) -> None:
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     await harness.delete("JobScheduler", "nightly")
     await harness.settle(within_s=5)
     assert "POST Broker" not in harness.api.writes()
@@ -86,16 +81,14 @@ async def test_implicit_broker_is_skipped_if_the_definition_is_deleted(
 async def test_implicit_broker_is_skipped_in_a_terminating_namespace(
     harness: OperatorHarness,
 ) -> None:
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.api.get("Namespace", "shop")["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
     await harness.settle(within_s=5)
     assert "POST Broker" not in harness.api.writes()
 
 
 async def test_concurrent_broker_creation_is_not_an_error(harness: OperatorHarness) -> None:
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.api.fail(409, method="POST", kind="Broker")
     await harness.settle(within_s=5)
     assert harness.ctx.telemetry.reconcile_errors.labels("Grace")._value.get() == 0
@@ -104,10 +97,8 @@ async def test_concurrent_broker_creation_is_not_an_error(harness: OperatorHarne
 async def test_a_definition_waits_for_the_broker_and_is_sent_when_it_is_ready(
     harness: OperatorHarness,
 ) -> None:
-    harness.api.put("Broker", {"metadata": {"name": "default"}})
-    await harness.converge("Broker", "default")
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("Broker", {"metadata": {"name": "default"}})
+    await harness.apply("JobScheduler", make_scheduler())
     assert harness.reason("JobScheduler", "nightly") == "BrokerNotReady"
     assert "UpsertScheduler" not in harness.link.calls
     await harness.broker_ready()
@@ -127,8 +118,7 @@ async def test_a_definition_waits_for_the_broker_and_is_sent_when_it_is_ready(
 
 async def test_first_status_write_includes_the_next_schedule_time(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     status = harness.status("JobScheduler", "nightly")
     assert status["nextScheduleTime"].endswith(("T00:30:00Z", "T01:30:00Z"))
     assert len(status["appliedHash"]) == 64
@@ -140,8 +130,7 @@ async def test_first_status_write_includes_the_next_schedule_time(harness: Opera
 
 async def test_applied_definition_causes_no_requests(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.api.forget()
     harness.link.calls.clear()
     await harness.converge("JobScheduler", "nightly")
@@ -151,10 +140,8 @@ async def test_applied_definition_causes_no_requests(harness: OperatorHarness) -
 
 async def test_an_edit_is_sent_with_its_generation(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
-    harness.api.put("JobScheduler", make_scheduler(schedule="0 3 * * *"))
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
+    await harness.apply("JobScheduler", make_scheduler(schedule="0 3 * * *"))
     stored = await harness.scheduler("nightly")
     assert (stored.spec.schedule.cron, stored.owner.generation) == ("0 3 * * *", 2)
     assert harness.status("JobScheduler", "nightly")["observedGeneration"] == 2
@@ -175,8 +162,7 @@ async def test_retry_after_a_failed_status_write_is_idempotent(harness: Operator
 
 async def test_rejected_schedule_stalls_and_is_not_resent(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler(schedule="0 0 32 2 *"))
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler(schedule="0 0 32 2 *"))
     assert harness.conditions("JobScheduler", "nightly") == {
         "Ready": "False/InvalidSchedule",
         "Reconciling": "False/Done",
@@ -190,42 +176,35 @@ async def test_rejected_schedule_stalls_and_is_not_resent(harness: OperatorHarne
     assert harness.api.events() == ["Invalid"]
     harness.link.calls.clear()
     await harness.converge("JobScheduler", "nightly")
-    await harness.reconciler.resync.sync_namespace("shop")
-    await harness.settle()
+    await harness.resync()
     assert "UpsertScheduler" not in harness.link.calls
 
 
 async def test_unknown_time_zone_stalls_the_scheduler(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
     assert harness.reason("JobScheduler", "nightly", "Stalled") == "UnknownTimeZone"
 
 
 async def test_correcting_the_spec_clears_the_stalled_condition(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
-    await harness.converge("JobScheduler", "nightly")
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
+    await harness.apply("JobScheduler", make_scheduler())
     assert harness.conditions("JobScheduler", "nightly")["Stalled"] == "False/OK"
 
 
 async def test_recreated_resource_does_not_inherit_a_rejection(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
     # Simulate a deletion that occurs while the watch is disconnected.
     harness.api.drop("JobScheduler", "nightly")
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
 async def test_rejection_is_reported_after_a_failed_status_write(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.api.put("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
     harness.api.fail(500, kind="JobScheduler", method="PATCH", subresource="status")
     await harness.deliver("JobScheduler", "nightly")
@@ -236,12 +215,10 @@ async def test_rejection_is_reported_after_a_failed_status_write(harness: Operat
 
 async def test_rejection_is_restored_after_the_status_is_cleared(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
     harness.api.put("JobScheduler", harness.api.get("JobScheduler", "nightly") | {"status": {}})
     await harness.settle()
-    await harness.reconciler.resync.sync_namespace("shop")
-    await harness.settle()
+    await harness.resync()
     assert harness.reason("JobScheduler", "nightly", "Stalled") == "UnknownTimeZone"
 
 
@@ -263,8 +240,7 @@ async def test_unowned_definition_conflicts_until_it_is_adopted(harness: Operato
 
 async def test_outage_affects_only_unapplied_definitions(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.api.put("JobScheduler", make_scheduler("hourly", schedule="0 * * * *"))
     harness.link.is_down = True
     await harness.converge("JobScheduler", "hourly")
@@ -276,29 +252,24 @@ async def test_outage_affects_only_unapplied_definitions(harness: OperatorHarnes
     assert harness.api.writes() == []
     assert harness.reason("JobScheduler", "nightly") == "Applied"
     harness.link.is_down = False
-    await harness.reconciler.resync.sync_namespace("shop")
-    await harness.settle()
+    await harness.resync()
     assert harness.reason("JobScheduler", "hourly") == "Applied"
 
 
 async def test_rejected_token_is_reloaded(harness: OperatorHarness) -> None:
     await harness.broker_ready()
     harness.link.token = "another-token"
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     assert harness.reason("JobScheduler", "nightly") == "BrokerDenied"
     secret = harness.api.get("Secret", "anvilmq-admin")
     secret["data"]["token"] = base64.b64encode(b"another-token").decode()
-    await harness.reconciler.resync.sync_namespace("shop")
-    await harness.settle()
+    await harness.resync()
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
 async def test_waiting_scheduler_reports_a_suspended_broker(harness: OperatorHarness) -> None:
-    harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"suspend": True}})
-    await harness.converge("Broker", "default")
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("Broker", {"metadata": {"name": "default"}, "spec": {"suspend": True}})
+    await harness.apply("JobScheduler", make_scheduler())
     assert harness.conditions("JobScheduler", "nightly") == {
         "Ready": "False/BrokerSuspended",
         "Reconciling": "True/Retrying",
@@ -311,8 +282,7 @@ async def test_suspended_scheduler_is_applied_and_reports_suspension(
     harness: OperatorHarness,
 ) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler(suspend=True))
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler(suspend=True))
     assert harness.conditions("JobScheduler", "nightly")["Ready"] == "True/Applied"
     assert harness.conditions("JobScheduler", "nightly")["Suspended"] == "True/SpecSuspended"
     assert (await harness.scheduler("nightly")).spec.suspended
@@ -321,8 +291,7 @@ async def test_suspended_scheduler_is_applied_and_reports_suspension(
 
 async def test_scheduler_past_its_end_time_is_completed(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler(endTime="2020-01-01T00:00:00Z"))
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler(endTime="2020-01-01T00:00:00Z"))
     assert harness.conditions("JobScheduler", "nightly")["Ready"] == "True/Completed"
     harness.api.forget()
     await harness.converge("JobScheduler", "nightly")
@@ -335,8 +304,7 @@ async def test_paused_resource_is_skipped_until_the_annotation_is_removed(
     await harness.broker_ready()
     body = make_scheduler()
     body["metadata"]["annotations"] = {"anvilmq.io/reconcile": "paused"}
-    harness.api.put("JobScheduler", body)
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", body)
     assert harness.conditions("JobScheduler", "nightly") == {"Reconciling": "False/Paused"}
     assert await harness.definitions() == []
     del harness.api.get("JobScheduler", "nightly")["metadata"]["annotations"]
@@ -346,23 +314,19 @@ async def test_paused_resource_is_skipped_until_the_annotation_is_removed(
 
 async def test_deleting_a_paused_resource_removes_its_definition(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.api.get("JobScheduler", "nightly")["metadata"]["annotations"] = {
         "anvilmq.io/reconcile": "paused"
     }
     await harness.converge("JobScheduler", "nightly")
-    await harness.delete("JobScheduler", "nightly")
-    await harness.settle()
+    await harness.remove("JobScheduler", "nightly")
     assert await harness.definitions() == []
 
 
 async def test_deleted_scheduler_is_removed_from_the_broker(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
-    await harness.delete("JobScheduler", "nightly")
-    await harness.settle()
+    await harness.apply("JobScheduler", make_scheduler())
+    await harness.remove("JobScheduler", "nightly")
     assert await harness.definitions() == []
 
 
@@ -370,17 +334,14 @@ async def test_a_retained_scheduler_stays_in_the_broker_without_an_owner(
     harness: OperatorHarness,
 ) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler(deletionPolicy="Retain"))
-    await harness.converge("JobScheduler", "nightly")
-    await harness.delete("JobScheduler", "nightly")
-    await harness.settle()
+    await harness.apply("JobScheduler", make_scheduler(deletionPolicy="Retain"))
+    await harness.remove("JobScheduler", "nightly")
     assert not (await harness.scheduler("nightly")).HasField("owner")
 
 
 async def test_deletion_during_an_outage_is_cleaned_up_by_resync(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.link.is_down = True
     await harness.delete("JobScheduler", "nightly")
     for _ in range(4):
@@ -415,23 +376,20 @@ async def test_cleanup_includes_earlier_releases_but_skips_live_resources(
 
 async def test_resync_restores_a_missing_definition(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     owner = definitions.owner(
         model.resource("JobScheduler", harness.api.get("JobScheduler", "nightly")), MANAGER
     )
     request = scheduler_service_pb2.DeleteSchedulerRequest(name="nightly", owner=owner)
     await Admin(harness.link._loopback).delete_scheduler(request)
-    await harness.reconciler.resync.sync_namespace("shop")
-    await harness.settle()
+    await harness.resync()
     assert [item.name for item in await harness.definitions()] == ["nightly"]
 
 
 async def test_resync_without_changes_causes_no_writes(harness: OperatorHarness) -> None:
     await harness.broker_ready()
     for number in range(5):
-        harness.api.put("JobScheduler", make_scheduler(f"s-{number}"))
-        await harness.converge("JobScheduler", f"s-{number}")
+        await harness.apply("JobScheduler", make_scheduler(f"s-{number}"))
     harness.api.forget()
     for _ in range(6):
         await harness.reconciler.resync.sync_namespace("shop")
@@ -443,8 +401,7 @@ async def test_resync_without_changes_causes_no_writes(harness: OperatorHarness)
 
 async def test_resync_updates_schedule_times(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     listed = (await harness.definitions())[0]
     listed.last_tick_at_ms, listed.last_job_id = 1_800_000_000_000, "job-7"
     harness.link.responses["ListDefinitions"] = system_service_pb2.ListDefinitionsResponse(
@@ -463,8 +420,7 @@ async def test_scheduler_is_stalled_while_the_broker_reports_a_problem(
     harness: OperatorHarness,
 ) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     listed = (await harness.definitions())[0]
     listed.problem_reason, listed.problem_message = (
         "TIME_ZONE_UNKNOWN",
@@ -491,8 +447,7 @@ async def test_unsupported_broker_is_reported_without_an_upsert(harness: Operato
         version="0.0.1"
     )
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     assert harness.reason("JobScheduler", "nightly", "Stalled") == "BrokerTooOld"
     assert "UpsertScheduler" not in harness.link.calls
 
@@ -502,8 +457,7 @@ async def test_unsupported_field_reports_broker_too_old(harness: OperatorHarness
     harness.link.failures["UpsertScheduler"] = [
         errors.FeatureNotBuilt(fields={"scheduler.spec.job.group_id": ""})
     ]
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     assert harness.reason("JobScheduler", "nightly", "Stalled") == "BrokerTooOld"
 
 
@@ -550,6 +504,5 @@ async def test_unexpected_exception_does_not_propagate_to_kopf(harness: Operator
 )
 async def test_manual_and_interval_expressions_are_applied_rather_than_completed(harness, spec):
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler(**spec))
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler(**spec))
     assert harness.conditions("JobScheduler", "nightly")["Ready"] == "True/Applied"

@@ -35,7 +35,7 @@ from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from anvilmq_proto.v1.worker_service_pb2 import ClaimJobsRequest, ReportProgressRequest
 from tests.support.sample_shop import Shop
 from tests.unit.operator_.harness import make_scheduler
-from tests.unit.operator_.runs import COMPLETE, RUN, apply, make_graph, poll, resync, work
+from tests.unit.operator_.runs import COMPLETE, RUN, make_graph, poll, resync, work
 
 PATH = "/hooks/T0PSECRET"
 FAIL = {
@@ -126,9 +126,8 @@ class Team:
         await self.harness.settle(within_s=600)
 
     async def fail_flow_run(self, **spec):
-        await apply(self.harness, "FlowTemplate", make_graph(STEPS))
-        await apply(
-            self.harness,
+        await self.harness.apply("FlowTemplate", make_graph(STEPS))
+        await self.harness.apply(
             "FlowRun",
             {"metadata": {"name": "run-1"}, "spec": {"templateRef": {"name": "import"}} | spec},
         )
@@ -140,7 +139,7 @@ class Team:
             "metadata": {"name": "default", "annotations": {"anvilmq.io/test-notice": value}},
             "spec": {},
         }
-        await apply(self.harness, "Broker", broker)
+        await self.harness.apply("Broker", broker)
 
     def error(self):
         return self.harness.status("Broker", "default").get("notice", {}).get("error")
@@ -150,7 +149,7 @@ class Team:
 async def team(harness, tmp_path):
     await harness.broker_ready()
     harness.clock.advance(10 * MINUTE_MS)
-    await apply(harness, "JobScheduler", make_scheduler(schedule="@manual"))
+    await harness.apply("JobScheduler", make_scheduler(schedule="@manual"))
     team, app = Team(harness, tmp_path), web.Application()
     app.router.add_post("/{path:.*}", team.receive)
     async with TestServer(app, host="127.0.0.1") as server:
@@ -211,7 +210,7 @@ async def test_failure_that_ends_before_the_next_request_is_still_reported(team)
 async def test_many_failures_share_one_request(team):
     names = [f"report-{number:02}" for number in range(23)]
     for name in names:
-        await apply(team.harness, "JobScheduler", make_scheduler(name, schedule="@manual"))
+        await team.harness.apply("JobScheduler", make_scheduler(name, schedule="@manual"))
     await team.tick(FAIL, *names)
     assert await team.after(0) == [(name, "RunFailed") for name in names[:20]]
     body = team.requests[0].body
@@ -238,8 +237,8 @@ async def test_rejected_notices_are_visible_and_a_lasting_problem_survives_them_
 
 
 async def test_stopped_broker_is_reported_once_and_its_schedulers_stay_silent(team):
-    await apply(
-        team.harness, "JobScheduler", make_scheduler(overdueAfterSeconds=1, schedule="* * * * *")
+    await team.harness.apply(
+        "JobScheduler", make_scheduler(overdueAfterSeconds=1, schedule="* * * * *")
     )
     await team.set_broker_ready(ready=False)
     assert await team.after(4.9) == []
@@ -328,9 +327,9 @@ async def test_template_reports_the_failed_runs_that_nothing_else_started(team):
         await resync(team.harness)
         return run.flow_id
 
-    await apply(team.harness, "FlowTemplate", make_graph(STEPS))
+    await team.harness.apply("FlowTemplate", make_graph(STEPS))
     spec = {"schedule": "@manual", "flow": {"templateRef": {"name": "import"}}}
-    await apply(team.harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": spec})
+    await team.harness.apply("JobScheduler", {"metadata": {"name": "nightly"}, "spec": spec})
     await team.tick(FAIL)
     assert await team.after(1) == [("nightly", "RunFailed")]
     for count in 2, 3:
@@ -420,7 +419,7 @@ async def test_removing_the_annotation_withdraws_a_test_notice_that_cannot_be_se
 async def test_slow_receiver_delays_no_reconciliation(team):
     await team.tick(FAIL)
     async with team.slow_request():
-        await apply(team.harness, "JobScheduler", make_scheduler("other"))
+        await team.harness.apply("JobScheduler", make_scheduler("other"))
         assert team.harness.reason("JobScheduler", "other") == "Applied"
 
 
@@ -522,10 +521,8 @@ async def test_scheduler_whose_results_are_lost_recovers_only_with_a_success(tea
 
 
 async def test_each_stopped_repair_is_reported_once(team):
-    await apply(team.harness, "FlowTemplate", make_graph(STEPS))
-    await apply(
-        team.harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": RUNS_IMPORT}
-    )
+    await team.harness.apply("FlowTemplate", make_graph(STEPS))
+    await team.harness.apply("JobScheduler", {"metadata": {"name": "nightly"}, "spec": RUNS_IMPORT})
     await team.trigger(FAIL, tick_at_ms=CHRISTMAS_EVE_MS)
     for count in (1, 2):
         await team.admin.repair_scheduler(RepairSchedulerRequest(name="nightly"))
@@ -553,12 +550,10 @@ async def test_failed_backfill_names_its_day_and_step_and_never_counts_as_recove
         notice_cluster="eu-prod", notice_dashboard_url="https://{namespace}.example.com/jobs-ui/"
     )
     inner = make_graph(STEPS) | {"metadata": {"name": "inner"}}
-    await apply(team.harness, "FlowTemplate", inner)
+    await team.harness.apply("FlowTemplate", inner)
     steps = [{"name": "each", "forEach": ["<!channel>"], "template": {"name": "inner"}}]
-    await apply(team.harness, "FlowTemplate", make_graph(steps))
-    await apply(
-        team.harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": RUNS_IMPORT}
-    )
+    await team.harness.apply("FlowTemplate", make_graph(steps))
+    await team.harness.apply("JobScheduler", {"metadata": {"name": "nightly"}, "spec": RUNS_IMPORT})
     flow_id = await team.trigger(FAIL, tick_at_ms=CHRISTMAS_EVE_MS)
     await team.check_health()
     assert await team.after(0) == [("nightly", "BackfillFailed")]
@@ -575,15 +570,15 @@ async def test_failed_backfill_names_its_day_and_step_and_never_counts_as_recove
 
 
 async def test_work_with_a_misspelled_template_is_reported_after_the_settling_time(team):
-    await apply(team.harness, "JobScheduler", {"metadata": {"name": "daily"}, "spec": RUNS_IMPORT})
-    await apply(
-        team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
+    await team.harness.apply("JobScheduler", {"metadata": {"name": "daily"}, "spec": RUNS_IMPORT})
+    await team.harness.apply(
+        "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
     )
     assert await team.after(4.9) == []
     assert await team.after(0.2) == [("run-1", "TemplateNotReady"), ("daily", "TemplateNotReady")]
     team.restart()
     assert await team.after(10) == []
-    await apply(team.harness, "FlowTemplate", make_graph(STEPS))
+    await team.harness.apply("FlowTemplate", make_graph(STEPS))
     await resync(team.harness)
     await work(team.admin, COMPLETE)
     assert await team.after(1) == [("run-1", "Recovered")]
@@ -593,9 +588,9 @@ async def test_work_with_a_misspelled_template_is_reported_after_the_settling_ti
 @pytest.mark.parametrize("restarts_operator", [False, True])
 async def test_wait_of_a_long_run_is_timed_from_its_start(team, restarts_operator):
     steps = [{"name": "load", "job": {"queue": "reports", "name": "load", "delaySeconds": 7_200}}]
-    await apply(team.harness, "FlowTemplate", make_graph(steps))
-    await apply(
-        team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
+    await team.harness.apply("FlowTemplate", make_graph(steps))
+    await team.harness.apply(
+        "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
     )
     assert await team.after(30) == []
     team.harness.link.is_down = True
@@ -609,11 +604,9 @@ async def test_wait_of_a_long_run_is_timed_from_its_start(team, restarts_operato
 @pytest.mark.parametrize("kind", ["FlowRun", "FlowTemplate"])
 @pytest.mark.parametrize("outcome", [COMPLETE, FAIL, None], ids=["completes", "fails", "cancelled"])
 async def test_stuck_run_that_fails_or_is_cancelled_has_not_recovered(team, kind, outcome):
-    await apply(team.harness, "FlowTemplate", make_graph(STEPS))
+    await team.harness.apply("FlowTemplate", make_graph(STEPS))
     if kind == "FlowRun":
-        await apply(
-            team.harness, kind, {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
-        )
+        await team.harness.apply(kind, {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]})
         flow_id = team.harness.status(*RUN)["flowId"]
     else:
         request = RunFlowTemplateRequest(template="import")
@@ -637,9 +630,9 @@ async def test_stuck_run_that_fails_or_is_cancelled_has_not_recovered(team, kind
 
 
 async def test_runs_without_a_worker_are_reported_under_whatever_started_them(team):
-    await apply(team.harness, "FlowTemplate", make_graph(STEPS))
-    await apply(
-        team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
+    await team.harness.apply("FlowTemplate", make_graph(STEPS))
+    await team.harness.apply(
+        "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
     )
     direct = await team.admin.run_flow_template(RunFlowTemplateRequest(template="import"))
     assert await team.after(0) == []
@@ -655,9 +648,9 @@ async def test_runs_without_a_worker_are_reported_under_whatever_started_them(te
 
 
 async def test_runs_with_a_pod_that_cannot_start_are_reported_without_the_cause_in_the_text(team):
-    await apply(team.harness, "FlowTemplate", make_graph(STEPS))
-    await apply(
-        team.harness, "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
+    await team.harness.apply("FlowTemplate", make_graph(STEPS))
+    await team.harness.apply(
+        "FlowRun", {"metadata": {"name": "run-1"}, "spec": RUNS_IMPORT["flow"]}
     )
     direct = await team.admin.run_flow_template(RunFlowTemplateRequest(template="import"))
     claim = ClaimJobsRequest(
@@ -682,7 +675,7 @@ async def test_lasting_hazard_does_not_hide_a_later_failure(team):
         "CronJob", {"metadata": {"name": "nightly"}, "spec": {"schedule": "0 0 * * *"}}
     )
     imported = make_scheduler(schedule="0 0 1 1 *")
-    await apply(team.harness, "JobScheduler", imported)
+    await team.harness.apply("JobScheduler", imported)
     await team.tick(COMPLETE)
     assert await team.after(0) == [("nightly", "CronJobActive")]
     for _ in range(3):
@@ -708,7 +701,7 @@ async def test_lasting_problem_is_repeated_at_the_chosen_interval(team):
 async def test_one_kind_does_not_crowd_out_another(team):
     for number in range(21):
         body = {"metadata": {"name": f"run-{number}"}, "spec": RUNS_IMPORT["flow"]}
-        await apply(team.harness, "FlowRun", body)
+        await team.harness.apply("FlowRun", body)
     await team.tick(FAIL)
     await team.after(5.1)
     assert "JobScheduler `nightly`" in team.requests[0].body["text"]
@@ -836,7 +829,7 @@ async def test_failed_trial_of_a_runner_is_reported_once(team):
 
 
 async def test_notice_says_when_the_files_of_a_failed_run_expire(team):
-    await apply(team.harness, "FlowTemplate", make_graph(STEPS))
+    await team.harness.apply("FlowTemplate", make_graph(STEPS))
     run = await team.admin.run_flow_template(RunFlowTemplateRequest(template="import"))
     await Shop(team.admin).record_workspace(run.flow_id, keep_failed_s=7_200)
     await work(team.admin, FAIL)

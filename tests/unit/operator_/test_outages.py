@@ -5,6 +5,8 @@ import pytest
 from tests.unit.argocd.health_checks import health as check_health
 from tests.unit.operator_.harness import NAMESPACE
 
+pytestmark = pytest.mark.usefixtures("admin")
+
 MINUTE_MS = 60_000
 JOB = {"queue": "reports", "name": "report"}
 SPECS = {
@@ -28,8 +30,7 @@ RUN = {"templateRef": {"name": "shop"}}
 
 
 async def apply(harness, kind, spec):
-    harness.api.put(kind, {"metadata": {"name": "shop"}, "spec": spec})
-    await harness.converge(kind, "shop")
+    await harness.apply(kind, {"metadata": {"name": "shop"}, "spec": spec})
 
 
 async def set_broker(harness, *, is_up):
@@ -49,11 +50,6 @@ async def wait(harness, minutes):
 
 def health(harness, kind, name="shop"):
     return check_health(kind, harness.api.get(kind, name) | {"kind": kind})
-
-
-@pytest.fixture(autouse=True)
-async def _ready_broker(harness):
-    await harness.broker_ready()
 
 
 @pytest.mark.parametrize("kind", SPECS)

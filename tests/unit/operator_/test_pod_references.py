@@ -7,23 +7,18 @@ from unittest import mock
 
 import pytest
 
-from anvilmq.admin import Admin
 from anvilmq.manifests import pitfalls, pod_defaults, pod_references
 from anvilmq.pods import attempt
 from anvilmq.pods.handlers import MANAGED_POOL, Handler, Pool
 from anvilmq_broker.domain.flows import conditions as broker_conditions
 from anvilmq_operator import conditions, model
 from anvilmq_proto.v1 import flow_template_service_pb2, worker_service_pb2
-from tests.unit.operator_.runs import COMPLETE, apply, resync
+from tests.unit.operator_.runs import COMPLETE, resync
+
+pytestmark = pytest.mark.usefixtures("admin")
 
 TEMPLATE = ("FlowTemplate", "etl")
 POOL = Pool("shop", MANAGED_POOL, "uid-1")
-
-
-@pytest.fixture(autouse=True)
-async def admin(harness):
-    await harness.broker_ready()
-    return Admin(harness.link._loopback)
 
 
 def step(name, value="", *, container=(), job=(), **fields):
@@ -41,8 +36,7 @@ async def store(harness, *steps, **spec):
     defaults = {"params": [{"name": "day", "default": "monday"}], "result": "$(params.day)"}
     if "params" in spec:
         defaults = {}
-    await apply(
-        harness,
+    await harness.apply(
         TEMPLATE[0],
         {"metadata": {"name": "etl"}, "spec": {**defaults, "steps": steps, **spec}},
     )
@@ -278,7 +272,7 @@ async def test_values_of_references_count_toward_the_payloads_limit(harness, adm
 async def test_a_scheduler_warns_of_references_that_only_steps_can_use(harness):
     spec = {"schedule": "@daily", "jobTemplate": step("load", "$(run.date) $(data.a)")["job"]}
     with earlier_release():
-        await apply(harness, "JobScheduler", {"metadata": {"name": "load"}, "spec": spec})
+        await harness.apply("JobScheduler", {"metadata": {"name": "load"}, "spec": spec})
     (warning,) = harness.status("JobScheduler", "load")["warnings"]
     assert warning.endswith(
         "$(run.date) stays as text, because only the steps of a FlowTemplate can use it; "
@@ -450,8 +444,8 @@ async def test_the_defaults_are_validated_pinned_and_can_contain_references(harn
 
 
 async def test_a_nested_template_does_not_inherit_the_defaults(harness, admin):
-    await apply(
-        harness, TEMPLATE[0], {"metadata": {"name": "inner"}, "spec": {"steps": [step("parse")]}}
+    await harness.apply(
+        TEMPLATE[0], {"metadata": {"name": "inner"}, "spec": {"steps": [step("parse")]}}
     )
     nested = {"name": "nested", "template": {"name": "inner"}}
     await store(
@@ -659,7 +653,7 @@ async def test_status_warns_of_a_tag_that_escapes_the_allowed_images(harness):
 
 async def test_status_warns_of_a_nested_template_with_the_same_slot(harness):
     inner = {"concurrency": {"name": "database"}, "steps": [step("a")]}
-    await apply(harness, TEMPLATE[0], {"metadata": {"name": "inner"}, "spec": inner})
+    await harness.apply(TEMPLATE[0], {"metadata": {"name": "inner"}, "spec": inner})
     await store(
         harness, {"name": "a", "template": {"name": "inner"}}, concurrency={"name": "database"}
     )
@@ -693,7 +687,7 @@ async def test_status_of_a_pool_has_its_warnings_until_they_are_corrected(harnes
     async def status_with(value):
         handlers = [{"name": "load", "pod": step("load", value)["job"]["pod"]}]
         spec = {"queues": ["batch"], "handlers": handlers}
-        await apply(harness, "WorkerPool", {"metadata": {"name": "batch"}, "spec": spec})
+        await harness.apply("WorkerPool", {"metadata": {"name": "batch"}, "spec": spec})
         return harness.status("WorkerPool", "batch")
 
     (warning,) = (await status_with("$(params.day)"))["warnings"]
@@ -723,7 +717,7 @@ async def test_reference_in_the_data_of_a_scheduler_must_be_escaped(harness):
     async def apply_with(day):
         job = {"queue": "billing", "name": "bill", "data": {"day": day}}
         spec = {"schedule": "@daily", "jobTemplate": job}
-        await apply(harness, "JobScheduler", {"metadata": {"name": "bill"}, "spec": spec})
+        await harness.apply("JobScheduler", {"metadata": {"name": "bill"}, "spec": spec})
         return conditions.find(harness.status("JobScheduler", "bill"), "Ready")
 
     assert "read job.tick_date in the handler" in (await apply_with("$(run.date)"))["message"]
@@ -737,7 +731,7 @@ async def test_new_pool_is_rejected_but_an_unchanged_one_keeps_running(harness):
     async def apply_pool(name):
         handlers = [{"name": "load", "pod": step("load", "$(params.day)")["job"]["pod"]}]
         spec = {"queues": [name], "handlers": handlers}
-        await apply(harness, "WorkerPool", {"metadata": {"name": name}, "spec": spec})
+        await harness.apply("WorkerPool", {"metadata": {"name": name}, "spec": spec})
 
     with earlier_release():
         await apply_pool("old")

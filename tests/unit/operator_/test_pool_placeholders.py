@@ -21,8 +21,7 @@ JOB = {"http": {"url": "http://shop/run"}}
 async def apply(harness, *step_names):
     steps = [{"name": name, "job": JOB} for name in step_names]
     spec = {"updatePolicy": "AllRuns", "steps": steps}
-    harness.api.put(KIND, {"metadata": {"name": "etl"}, "spec": spec})
-    await harness.converge(KIND, "etl")
+    await harness.apply(KIND, {"metadata": {"name": "etl"}, "spec": spec})
 
 
 async def remove_step_of_active_run(harness, error):
@@ -74,8 +73,7 @@ async def test_step_that_is_added_again_keeps_its_jobs(harness):
 @pytest.mark.parametrize("error_type", [errors.PermissionDenied, errors.Unimplemented])
 async def test_permanent_error_does_not_affect_other_resources(harness, error_type):
     await remove_step_of_active_run(harness, error_type("refused"))
-    harness.api.put("JobScheduler", make_scheduler(jobTemplate=JOB))
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler(jobTemplate=JOB))
     await harness.ctx.managed_pools.sync(NAMESPACE)
     assert harness.reason("JobScheduler", "nightly") == "Applied"
     assert handler_names(harness) == ["etl/.load", "etl/extract", "nightly"]

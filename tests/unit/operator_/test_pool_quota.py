@@ -16,8 +16,7 @@ OVER_QUOTA = 'pods "anvilmq-0" is forbidden: exceeded quota: team'
 
 async def apply_pool(harness, **spec):
     pool = {"metadata": {"name": "reports"}, "spec": {"queues": ["reports"], **spec}}
-    harness.api.put("WorkerPool", pool)
-    await harness.converge("WorkerPool", "reports")
+    await harness.apply("WorkerPool", pool)
 
 
 @pytest.fixture
@@ -113,8 +112,7 @@ async def test_outage_that_the_operator_has_missed_starts_at_the_last_status_of_
 async def test_outage_starts_with_a_suspension_even_if_its_end_is_noticed_late(fixed):
     async def set_suspended(suspend):
         broker = fixed.api.get("Broker", "default")
-        fixed.api.put("Broker", broker | {"spec": {"suspend": suspend}})
-        await fixed.converge("Broker", "default")
+        await fixed.apply("Broker", broker | {"spec": {"suspend": suspend}})
 
     add_worker(fixed, "busy", running_s=600)
     await set_suspended(True)  # The StatefulSet still reports a ready pod.
@@ -187,8 +185,7 @@ async def test_new_pool_starts_without_workers(harness):
 async def test_pool_does_not_wait_for_a_broker_that_the_operator_will_not_start(fixed, edit):
     await refuse_broker(fixed)
     assert size(fixed) == 0
-    fixed.api.put("Broker", edit)
-    await fixed.converge("Broker", "default")
+    await fixed.apply("Broker", edit)
     assert size(fixed) == 4
 
 

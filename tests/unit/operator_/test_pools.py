@@ -29,10 +29,9 @@ async def ready(harness):
 
 
 async def apply(harness, **spec):
-    harness.api.put(
+    await harness.apply(
         POOL, {"metadata": {"name": "reports"}, "spec": {"queues": ["reports", "mail"], **spec}}
     )
-    await harness.converge(POOL, "reports")
 
 
 async def poll(harness, after_s=0):
@@ -202,11 +201,10 @@ async def test_idle_pool_causes_no_writes_even_if_the_server_changes_its_templat
 async def test_manual_changes_to_the_deployment_are_reverted(ready):
     await apply(ready, **APP)
     live = ready.api.get("Deployment", NAME)
-    ready.api.put(
+    await ready.apply(
         "Deployment",
         live | {"metadata": dict(live["metadata"]), "spec": live["spec"] | {"replicas": 9}},
     )
-    await ready.converge("Deployment", NAME)
     assert replicas(ready) == 1
 
 
@@ -309,8 +307,7 @@ async def test_scheduler_reports_no_worker_only_if_its_pool_has_failed(ready):
         return ready.reason("JobScheduler", "nightly", "RunsHealthy")
 
     await apply(ready, **APP)
-    ready.api.put("JobScheduler", make_scheduler())
-    await ready.converge("JobScheduler", "nightly")
+    await ready.apply("JobScheduler", make_scheduler())
     await Admin(ready.link._loopback).trigger_scheduler(
         scheduler_service_pb2.TriggerSchedulerRequest(name="nightly")
     )
@@ -322,8 +319,7 @@ async def test_scheduler_reports_no_worker_only_if_its_pool_has_failed(ready):
 
 async def test_deleted_pool_is_no_longer_polled(ready):
     await apply(ready, **APP)
-    await ready.delete(POOL, "reports")
-    await ready.settle()
+    await ready.remove(POOL, "reports")
     await ready.work(model.Key(DEMAND, NAMESPACE, "reports"))
     assert not [key for key in ready.waiting() if key.kind == DEMAND]
 

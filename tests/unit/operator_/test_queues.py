@@ -3,23 +3,15 @@
 import pytest
 
 from anvilmq import errors
-from anvilmq.admin import Admin
 from anvilmq_proto.v1 import queue_service_pb2 as pb
 from anvilmq_proto.v1.system_service_pb2 import GetServerInfoResponse
 from tests.unit.operator_.restores.sites import site
 
 
-@pytest.fixture
-async def admin(harness):
-    await harness.broker_ready()
-    return Admin(harness.link._loopback)
-
-
 async def apply(harness, name="mail", annotations=None, **spec):
-    harness.api.put(
+    await harness.apply(
         "Queue", {"metadata": {"name": name, "annotations": annotations or {}}, "spec": spec}
     )
-    await harness.converge("Queue", name)
     return harness.reason("Queue", name)
 
 
@@ -30,8 +22,7 @@ async def stored(admin, name="mail"):
 async def resync(harness):
     await harness.reconciler.resync.audit()
     await harness.settle()
-    await harness.reconciler.resync.sync_namespace("shop")
-    await harness.settle()
+    await harness.resync()
 
 
 async def test_resource_replaces_all_settings_and_blocks_direct_edits(harness, admin):
@@ -73,8 +64,7 @@ async def test_existing_settings_are_replaced_only_with_the_adopt_annotation(har
 async def test_second_resource_cannot_change_or_reset_the_same_queue(harness, admin):
     await apply(harness, maxActive=3)
     assert await apply(harness, "second", queueName="mail") == "NameConflict"
-    await harness.delete("Queue", "second")
-    await harness.settle()
+    await harness.remove("Queue", "second")
     assert (await stored(admin)).config.max_active == 3
 
 
@@ -83,8 +73,7 @@ async def test_second_resource_cannot_change_or_reset_the_same_queue(harness, ad
 async def test_deletion_follows_the_policy(harness, admin, policy, max_active, watched):
     await apply(harness, queueName="Mail_EU", maxActive=3, deletionPolicy=policy)
     if watched:
-        await harness.delete("Queue", "mail")
-        await harness.settle()
+        await harness.remove("Queue", "mail")
     else:
         harness.api.drop("Queue", "mail")
         await resync(harness)
@@ -114,8 +103,7 @@ async def test_renamed_resource_keeps_its_settings(harness, admin, steps):
     await apply(harness, "old", **spec)
     for step in steps:
         if step == "prune":
-            await harness.delete("Queue", "old")
-            await harness.settle()
+            await harness.remove("Queue", "old")
         else:
             await apply(harness, "new", **spec)
         queue = await stored(admin)
@@ -148,8 +136,7 @@ async def test_returning_resource_replaces_the_settings_that_it_left(tmp_path):
 
 async def test_returning_resource_does_not_replace_settings_that_were_made_since(harness, admin):
     await apply(harness, maxActive=3)
-    await harness.delete("Queue", "mail")
-    await harness.settle()
+    await harness.remove("Queue", "mail")
     await admin.update_queue(pb.UpdateQueueRequest(queue="mail", config={"max_active": 1}))
     assert await apply(harness, maxActive=4) == "NameConflict"
 

@@ -11,7 +11,6 @@ from anvilmq_operator import model
 from tests.support.quiet_namespaces import JOB_REQUESTS, QUOTA, ROOT, SECTION, VALUES
 from tests.unit.operator_.builders import pod
 from tests.unit.operator_.harness import make_scheduler, running
-from tests.unit.operator_.runs import apply
 
 
 async def reserved(directory, values):
@@ -22,7 +21,7 @@ async def reserved(directory, values):
         runner = msgspec.convert(values["runnerDefaults"], model.RunnerDefaults)
         harness.ctx.settings = msgspec.structs.replace(harness.ctx.settings, runner_defaults=runner)
         await harness.broker_ready()
-        await apply(harness, "JobScheduler", make_scheduler(jobTemplate={"pod": pod("report")}))
+        await harness.apply("JobScheduler", make_scheduler(jobTemplate={"pod": pod("report")}))
         await harness.converge("WorkerPool", MANAGED_POOL)
         workloads = [
             item["spec"]

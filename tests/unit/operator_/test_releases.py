@@ -18,17 +18,11 @@ from anvilmq_proto.v1 import flow_service_pb2, flow_template_service_pb2, job_se
 from tests.support.waiting import until
 from tests.unit.operator_.builders import make_run, pod
 from tests.unit.operator_.harness import NAMESPACE, running
-from tests.unit.operator_.runs import COMPLETE, RUN, apply, poll, work
+from tests.unit.operator_.runs import COMPLETE, RUN, poll, work
 
 FAIL = {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True}
 POD = {"pod": pod("v1")}
 RECIPE = Path(__file__).resolve().parents[3] / "examples/releases/manifests/migration/migrate.yaml"
-
-
-@pytest.fixture
-async def admin(harness):
-    await harness.broker_ready()
-    return Admin(harness.link._loopback)
 
 
 def step(name, job=None, **fields):
@@ -41,7 +35,7 @@ def step(name, job=None, **fields):
 
 async def put_template(harness, *steps, name="import", **spec):
     spec = {"updatePolicy": "NewRuns", "steps": list(steps or [step("schema")]), **spec}
-    await apply(harness, "FlowTemplate", {"metadata": {"name": name}, "spec": spec})
+    await harness.apply("FlowTemplate", {"metadata": {"name": name}, "spec": spec})
 
 
 async def put_run(harness, version=None, annotations=None, **spec):
@@ -54,7 +48,7 @@ async def put_run(harness, version=None, annotations=None, **spec):
         "creationTimestamp": conditions.rfc3339(harness.clock.wall_ms()),
         "annotations": annotations or {},
     }
-    await apply(harness, "FlowRun", run)
+    await harness.apply("FlowRun", run)
     return harness.status(*RUN).get("flowId")
 
 
@@ -102,8 +96,8 @@ async def test_version_does_not_cover_a_nested_template(harness, admin):
 async def test_recipe_starts_its_own_version_whichever_resource_is_applied_first(harness, admin):
     for version in ("1.14.0", "1.15.0"):
         template, run = yaml.safe_load_all(RECIPE.read_text().replace("1.14.0", version))
-        await apply(harness, "FlowRun", run)
-        await apply(harness, "FlowTemplate", template)
+        await harness.apply("FlowRun", run)
+        await harness.apply("FlowTemplate", template)
         status = harness.status("FlowRun", f"migrate-{version}")
         assert status["templateHash"] == harness.status("FlowTemplate", "migrate")["appliedHash"]
         assert "flowId" in status
@@ -295,8 +289,7 @@ async def test_deletion_policy_applies_to_a_run_that_has_just_been_retried(
 ):
     flow_id = await fail_run(harness, admin, deletionPolicy=policy)
     await retry(admin, flow_id)
-    await harness.delete(*RUN)
-    await harness.settle()
+    await harness.remove(*RUN)
     assert ((await root(admin, flow_id)).state == types_pb2.JOB_STATE_CANCELLED) == is_cancelled
 
 
@@ -392,8 +385,7 @@ async def test_namespaced_installation_cancels_without_waiting(tmp_path):
         await harness.broker_ready()
         await put_template(harness, **{"finally": [step("unlock")]})
         flow_id = await put_run(harness, deletionPolicy="CancelAndWait")
-        await harness.delete(*RUN)
-        await harness.settle()
+        await harness.remove(*RUN)
         job = await root(Admin(harness.link._loopback), flow_id)
         assert (job.cancel_requested, job.finished_at_ms) == (True, 0)
 
@@ -422,8 +414,7 @@ async def test_deleting_a_template_fails_the_runs_that_need_its_pods(harness, ad
         step("deploy", dependsOn=["build", "scan"]),
     )
     await put_run(harness)
-    await harness.delete("FlowTemplate", deleted)
-    await harness.settle()
+    await harness.remove("FlowTemplate", deleted)
     await work(admin, COMPLETE)
     await poll(harness)
     assert (outcome(harness)[0], harness.status(*RUN)["steps"][-1]["state"]) == (
@@ -439,8 +430,7 @@ async def test_deleting_a_template_reports_the_clean_up_that_it_prevents(harness
         harness, step("test", POD), **{"finally": [step("destroy", POD), step("alert")]}
     )
     await put_run(harness)
-    await harness.delete("FlowTemplate", "import")
-    await harness.settle()
+    await harness.remove("FlowTemplate", "import")
     await work(admin, COMPLETE)
     await poll(harness)
     assert "clean-up step 'destroy'" in outcome(harness)[1]
@@ -460,8 +450,7 @@ async def test_deleting_a_template_leaves_a_run_that_does_not_need_its_pods(harn
         )
     ).flow_id
     await put_template(harness, step("build", POD))
-    await harness.delete("FlowTemplate", "import")
-    await harness.settle()
+    await harness.remove("FlowTemplate", "import")
     await work(admin, COMPLETE)
     assert (await root(admin, flow_id)).state == types_pb2.JOB_STATE_COMPLETED
 
@@ -615,7 +604,7 @@ async def test_waiting_run_names_the_flow_run_that_holds_its_slot(harness, admin
         "name": "earlier",
         "creationTimestamp": conditions.rfc3339(harness.clock.wall_ms()),
     }
-    await apply(harness, "FlowRun", holder)
+    await harness.apply("FlowRun", holder)
     await put_run(harness)
     assert (await poll(harness))["message"].endswith("(number 1 in line, held by FlowRun earlier)")
 

@@ -17,8 +17,7 @@ KEY = model.Key("JobScheduler", "shop", "nightly")
 
 async def test_audit_finds_an_edit_that_the_watch_missed(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.api.put("JobScheduler", make_scheduler(schedule="0 9 * * *"))
     await harness.reconciler.resync.audit()
     assert harness.reconciler.resync.dead_watches == 0, "the event may be on its scenario"
@@ -35,8 +34,7 @@ async def test_audit_finds_an_edit_that_the_watch_missed(harness: OperatorHarnes
 async def test_dead_watch_is_counted_once_per_audit(harness: OperatorHarness) -> None:
     await harness.broker_ready()
     for number in range(3):
-        harness.api.put("JobScheduler", make_scheduler(f"s{number}"))
-        await harness.converge("JobScheduler", f"s{number}")
+        await harness.apply("JobScheduler", make_scheduler(f"s{number}"))
     for number in range(3):
         harness.api.put("JobScheduler", make_scheduler(f"s{number}", schedule="0 9 * * *"))
     await harness.reconciler.resync.audit()
@@ -47,8 +45,7 @@ async def test_dead_watch_is_counted_once_per_audit(harness: OperatorHarness) ->
 
 async def test_frequent_edits_are_not_mistaken_for_a_dead_watch(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     for hour in range(5):
         harness.api.put("JobScheduler", make_scheduler(schedule=f"0 {hour} * * *"))
         await harness.reconciler.resync.audit()
@@ -59,10 +56,8 @@ async def test_frequent_edits_are_not_mistaken_for_a_dead_watch(harness: Operato
 async def test_waiting_definition_that_changes_during_resync_is_sent(
     harness: OperatorHarness,
 ) -> None:
-    harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {}})
-    await harness.converge("Broker", "default")
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("Broker", {"metadata": {"name": "default"}, "spec": {}})
+    await harness.apply("JobScheduler", make_scheduler())
     assert harness.reason("JobScheduler", "nightly") == "BrokerNotReady"
 
     def listed(_: object) -> system_service_pb2.ListDefinitionsResponse:
@@ -78,8 +73,7 @@ async def test_waiting_definition_that_changes_during_resync_is_sent(
 
 async def test_missed_deletion_is_detected_and_cleaned_up(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.api.drop("JobScheduler", "nightly")
     await harness.reconciler.resync.audit()
     await harness.settle()
@@ -90,11 +84,9 @@ async def test_missed_deletion_is_detected_and_cleaned_up(harness: OperatorHarne
 
 async def test_broker_is_recreated_after_a_missed_deletion(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.api.drop("Broker", "default")
-    await harness.reconciler.resync.sync_namespace("shop")
-    await harness.settle()
+    await harness.resync()
     await harness.settle(within_s=5)
     assert ("Broker", "shop", "default") in harness.api.objects
 
@@ -119,8 +111,7 @@ async def test_audit_removes_an_overdue_finalizer(harness: OperatorHarness) -> N
 async def test_repeated_resyncs_do_not_accumulate_write_delays(harness: OperatorHarness) -> None:
     await harness.broker_ready()
     for name in ("a", "b"):
-        harness.api.put("JobScheduler", make_scheduler(name))
-        await harness.converge("JobScheduler", name)
+        await harness.apply("JobScheduler", make_scheduler(name))
     for name in ("a", "b"):
         harness.api.get("JobScheduler", name)["status"]["nextScheduleTime"] = "2027-01-15T08:00:00Z"
         harness.reconciler.handle_event(
@@ -153,11 +144,9 @@ async def test_namespaced_installation_lists_only_its_namespaces(tmp_path: Path)
 
 async def test_recreated_resource_takes_over_the_definition(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     old = harness.api.drop("JobScheduler", "nightly")["metadata"]["uid"]
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     (stored,) = await harness.definitions()
     assert stored.owner.uid == harness.api.get("JobScheduler", "nightly")["metadata"]["uid"] != old
 
@@ -175,8 +164,7 @@ async def test_broker_lane_is_available_when_the_bulk_lane_is_full(
 
 async def test_audit_and_resync_run_when_the_bulk_lane_is_full(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.api.drop("JobScheduler", "nightly")
     harness.ctx.registry.forget(KEY)
     await harness.ctx.brokers.forget("shop")

@@ -44,8 +44,7 @@ class Release:
         spec = {"steps": [{"name": step, "job": job}]}
         if self.policy:
             spec["updatePolicy"] = self.policy
-        self.harness.api.put(KIND, {"metadata": {"name": "release"}, "spec": spec})
-        await self.harness.converge(KIND, "release")
+        await self.harness.apply(KIND, {"metadata": {"name": "release"}, "spec": spec})
 
     async def job(self):
         return (await self.admin.list_jobs(ListJobsRequest(filter={"name": "release/test"}))).jobs[

@@ -17,7 +17,7 @@ from anvilmq_proto.v1 import (
 )
 from tests.unit.operator_.builders import make_run, make_template
 from tests.unit.operator_.harness import MANAGER, make_scheduler, manual_reconciler
-from tests.unit.operator_.runs import COMPLETE, RUN, apply, make_graph, poll, resync, work
+from tests.unit.operator_.runs import COMPLETE, RUN, make_graph, poll, resync, work
 
 NIGHTLY = ("JobScheduler", "nightly")
 FAIL = {"outcome": "SETTLE_OUTCOME_FAIL", "non_retryable": True}
@@ -33,8 +33,8 @@ CHILD = {"name": "load", "parent": "publish", "job": {"queue": "reports", "name"
 @pytest.fixture(autouse=True)
 async def admin(harness):
     await harness.broker_ready()
-    await apply(
-        harness, "FlowTemplate", make_template(nodes=[ROOT, CHILD | {"onFailure": "BlockParent"}])
+    await harness.apply(
+        "FlowTemplate", make_template(nodes=[ROOT, CHILD | {"onFailure": "BlockParent"}])
     )
     return Admin(harness.link._loopback)
 
@@ -44,7 +44,7 @@ async def restore(harness, kind, name, new_name=None):
     live = harness.api.drop(kind, name)
     harness.ctx.registry.forget(model.Key(kind, "shop", name))
     metadata = {"name": new_name or name, "annotations": live["metadata"].get("annotations", {})}
-    await apply(harness, kind, {"metadata": metadata, "spec": copy.deepcopy(live["spec"])})
+    await harness.apply(kind, {"metadata": metadata, "spec": copy.deepcopy(live["spec"])})
 
 
 async def count_flows(admin):
@@ -52,7 +52,7 @@ async def count_flows(admin):
 
 
 async def test_run_names_whatever_blocks_it(harness, admin):
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     assert (await poll(harness))["message"].startswith("no worker serves queue reports")
     await admin.pause_queue(queue_service_pb2.PauseQueueRequest(queue="reports"))
     assert (await poll(harness))["message"].startswith("queue reports is paused")
@@ -68,7 +68,7 @@ async def test_run_names_whatever_blocks_it(harness, admin):
 
 
 async def test_run_names_the_failed_child_that_blocks_it(harness, admin):
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     await work(admin, FAIL)
     assert (await poll(harness))["message"].startswith("job publish waits for child")
 
@@ -81,8 +81,7 @@ async def test_run_names_the_failed_child_that_blocks_it(harness, admin):
     ],
 )
 async def test_scheduler_names_the_missing_handler_within_one_resync(harness, admin, target, name):
-    await apply(
-        harness,
+    await harness.apply(
         "JobScheduler",
         {"metadata": {"name": "nightly"}, "spec": {"schedule": "@manual", **target}},
     )
@@ -116,9 +115,9 @@ async def test_scheduler_names_a_wait_for_a_slot_without_sending_a_notice_or_hid
 
     template = make_graph([{"name": "publish", "job": ROOT["job"]}])
     template["spec"]["concurrency"] = {}
-    await apply(harness, "FlowTemplate", template)
+    await harness.apply("FlowTemplate", template)
     spec = {"schedule": "@manual", "flow": {"templateRef": {"name": "import"}}}
-    await apply(harness, "JobScheduler", {"metadata": {"name": "nightly"}, "spec": spec})
+    await harness.apply("JobScheduler", {"metadata": {"name": "nightly"}, "spec": spec})
     wait = await run_behind_another()
     assert await health() == ("False/AwaitingSlot", wait, [])
     await work(admin, COMPLETE)
@@ -138,7 +137,7 @@ async def test_scheduler_names_a_wait_for_a_slot_without_sending_a_notice_or_hid
 
 
 async def edit_template(harness):
-    await apply(harness, "FlowTemplate", make_template(nodes=[ROOT]))
+    await harness.apply("FlowTemplate", make_template(nodes=[ROOT]))
 
 
 async def delete_template(harness):
@@ -158,7 +157,7 @@ async def edit_broker(harness):
 
 async def add_and_delete_pool(harness):
     spec = {"queues": ["reports"], "image": "shop", "app": "shop:app"}
-    await apply(harness, "WorkerPool", {"metadata": {"name": "reports"}, "spec": spec})
+    await harness.apply("WorkerPool", {"metadata": {"name": "reports"}, "spec": spec})
     await harness.delete("WorkerPool", "reports")
 
 
@@ -177,7 +176,7 @@ async def restart_operator_without_template(harness):
 
 @pytest.mark.parametrize("last", [COMPLETE, FAIL], ids=["succeeded", "failed"])
 async def test_no_event_causes_a_read_for_a_finished_run(harness, admin, last):
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     await work(admin, COMPLETE)
     await work(admin, last)
     await poll(harness)
@@ -201,7 +200,7 @@ async def test_no_event_causes_a_read_for_a_finished_run(harness, admin, last):
 
 
 async def test_finished_run_of_a_scheduler_is_looked_up_once(harness, admin):
-    await apply(harness, "JobScheduler", make_scheduler())
+    await harness.apply("JobScheduler", make_scheduler())
     await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))
     await work(admin, COMPLETE)
     for _ in range(3):
@@ -210,7 +209,7 @@ async def test_finished_run_of_a_scheduler_is_looked_up_once(harness, admin):
 
 
 async def test_failed_run_is_stalled(harness, admin):
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     await work(admin, COMPLETE)
     await work(admin, FAIL)
     await poll(harness)
@@ -223,7 +222,7 @@ async def test_failed_run_is_stalled(harness, admin):
     ids=["running", "succeeded", "failed"],
 )
 async def test_restored_run_is_not_repeated(harness, admin, settlements):
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     for settlement in settlements:
         await work(admin, settlement)
     await poll(harness)
@@ -238,7 +237,7 @@ async def test_restored_run_is_not_repeated(harness, admin, settlements):
 
 
 async def test_renamed_copy_of_a_run_starts_a_new_flow(harness, admin):
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     await restore(harness, *RUN, new_name="run-2")
     assert await count_flows(admin) == 2
 
@@ -249,7 +248,7 @@ async def test_definition_from_another_namespace_is_taken_over_only_on_request(h
     await admin.upsert_scheduler(
         definitions.scheduler_request(model.resource("JobScheduler", original), MANAGER)
     )
-    await apply(harness, "JobScheduler", make_scheduler())
+    await harness.apply("JobScheduler", make_scheduler())
     assert harness.reason(*NIGHTLY) == "NameConflict"
     harness.api.get(*NIGHTLY)["metadata"]["annotations"] = {"anvilmq.io/adopt": "true"}
     await harness.converge(*NIGHTLY)
@@ -276,10 +275,10 @@ async def test_status_lists_the_steps_of_a_graph_in_running_order(harness, admin
             for step in harness.status(*RUN)["steps"]
         ]
 
-    await apply(harness, "FlowTemplate", make_graph(STEPS))
+    await harness.apply("FlowTemplate", make_graph(STEPS))
     template = harness.status("FlowTemplate", "import")
     assert (template["nodeCount"], template["queues"]) == (3, ["mail", "reports"])
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     await poll(harness)
     assert states() == [
         ("load", "Running", "1 unfinished"),
@@ -306,8 +305,8 @@ async def test_status_lists_the_steps_of_a_graph_in_running_order(harness, admin
 
 
 async def test_a_cycle_is_reported_with_the_field_of_the_manifest(harness):
-    await apply(
-        harness, "FlowTemplate", make_graph([*STEPS[:2], STEPS[2] | {"dependsOn": ["alert"]}])
+    await harness.apply(
+        "FlowTemplate", make_graph([*STEPS[:2], STEPS[2] | {"dependsOn": ["alert"]}])
     )
     message = conditions.find(harness.status("FlowTemplate", "import"), "Ready")["message"]
     assert (

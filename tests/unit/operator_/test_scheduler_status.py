@@ -11,17 +11,13 @@ from tests.unit.operator_ import runs
 from tests.unit.operator_.builders import make_template
 from tests.unit.operator_.harness import make_scheduler
 
+pytestmark = pytest.mark.usefixtures("admin")
+
 NIGHTLY = ("JobScheduler", "nightly")
 
 
-@pytest.fixture(autouse=True)
-async def ready(harness):
-    await harness.broker_ready()
-
-
 async def apply(harness, **spec):
-    harness.api.put("JobScheduler", make_scheduler(**spec))
-    await harness.converge(*NIGHTLY)
+    await harness.apply("JobScheduler", make_scheduler(**spec))
     return harness.status(*NIGHTLY)
 
 
@@ -142,9 +138,9 @@ async def test_template_shows_its_failed_run_and_stays_ready(harness):
 
 async def test_active_counts_unfinished_runs_and_not_their_jobs(harness):
     steps = [{"name": name, "job": {"queue": "reports", "name": name}} for name in "ab"]
-    await runs.apply(harness, "FlowTemplate", runs.make_graph(steps))
+    await harness.apply("FlowTemplate", runs.make_graph(steps))
     scheduler = make_scheduler(concurrencyPolicy="Allow", flow={"templateRef": {"name": "import"}})
-    await runs.apply(harness, "JobScheduler", scheduler)
+    await harness.apply("JobScheduler", scheduler)
     assert (await resync(harness))["active"] == 0
 
     admin = Admin(harness.link._loopback)

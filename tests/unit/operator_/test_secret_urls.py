@@ -16,14 +16,13 @@ from anvilmq_operator.runner import senders
 from tests.e2e.grpc.serving import serving
 from tests.support.broker_process import free_ports
 from tests.unit.operator_.harness import make_scheduler
-from tests.unit.operator_.runs import apply
 
 HTTP = {"urlFrom": {"secretName": "chat"}}
 
 
 async def test_runner_mounts_the_secret(harness):
     await harness.broker_ready()
-    await apply(harness, "JobScheduler", make_scheduler(jobTemplate={"http": HTTP}))
+    await harness.apply("JobScheduler", make_scheduler(jobTemplate={"http": HTTP}))
     assert harness.reason("JobScheduler", "nightly") == "Applied"
     await harness.converge("WorkerPool", MANAGED_POOL)
     [spec] = [

@@ -27,8 +27,7 @@ async def test_resync_interval_controls_when_a_deleted_secret_is_restored(harnes
 
 async def test_implicit_broker_is_created_after_the_configured_delay(harness):
     configure(harness, implicit_broker_seconds=1_000)
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     await harness.settle(within_s=500)
     assert "POST Broker" not in harness.api.writes()
     await harness.settle(within_s=1_000)

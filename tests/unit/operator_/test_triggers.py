@@ -10,7 +10,7 @@ from anvilmq_operator import model
 from anvilmq_proto.v1.job_service_pb2 import ListJobsRequest
 from tests.support.waiting import until
 from tests.unit.operator_.harness import make_scheduler
-from tests.unit.operator_.runs import apply, resync
+from tests.unit.operator_.runs import resync
 
 NIGHTLY = ("JobScheduler", "nightly")
 
@@ -18,7 +18,7 @@ NIGHTLY = ("JobScheduler", "nightly")
 @pytest.fixture(autouse=True)
 async def _scheduler(harness):
     await harness.broker_ready()
-    await apply(harness, "JobScheduler", make_scheduler(suspend=True))
+    await harness.apply("JobScheduler", make_scheduler(suspend=True))
 
 
 async def request(harness, request_id):
@@ -47,14 +47,14 @@ async def test_each_request_starts_one_run(harness):
 
 
 async def test_edit_and_trigger_that_repeat_a_tick_get_events(harness):
-    await apply(harness, "JobScheduler", make_scheduler(timeZone="UTC"))
+    await harness.apply("JobScheduler", make_scheduler(timeZone="UTC"))
     scheduler = await harness.scheduler("nightly")
     harness.clock.advance(scheduler.next_tick_at_ms - harness.clock.wall_ms())
     await until(lambda: jobs(harness))
     assert "TickWarning" not in harness.api.events()
     await request(harness, "1")
     assert harness.api.events().count("TickWarning") == 1
-    await apply(harness, "JobScheduler", make_scheduler(timeZone="UTC", schedule="30 23 * * *"))
+    await harness.apply("JobScheduler", make_scheduler(timeZone="UTC", schedule="30 23 * * *"))
     await resync(harness)
     assert harness.api.events().count("TickWarning") == 2
 
@@ -65,8 +65,8 @@ async def test_copy_or_restore_starts_no_run(harness):
     await harness.delete(*NIGHTLY)
     for name in ("nightly", "copy"):
         metadata = {"name": name, "annotations": live["metadata"]["annotations"]}
-        await apply(
-            harness, "JobScheduler", {"metadata": metadata, "spec": copy.deepcopy(live["spec"])}
+        await harness.apply(
+            "JobScheduler", {"metadata": metadata, "spec": copy.deepcopy(live["spec"])}
         )
     assert len(await jobs(harness)) == 1
     assert "TriggerFailed" not in harness.api.events()
@@ -91,12 +91,12 @@ async def test_lost_response_starts_no_second_run(harness):
 
 
 async def test_request_waits_for_a_valid_spec_for_an_hour(harness):
-    await apply(harness, "JobScheduler", make_scheduler(schedule="0 24 * * *"))
+    await harness.apply("JobScheduler", make_scheduler(schedule="0 24 * * *"))
     await request(harness, "1")
     harness.clock.advance(3_601_000)
     await harness.settle(within_s=6)
     assert "not confirmed within an hour" in harness.status(*NIGHTLY)["trigger"]["message"]
-    await apply(harness, "JobScheduler", make_scheduler())
+    await harness.apply("JobScheduler", make_scheduler())
     assert not await jobs(harness)
 
 

@@ -101,8 +101,7 @@ async def test_token_that_is_added_during_a_rotation_is_kept(harness):
 async def test_configured_broker_is_not_replaced_with_a_default_one(harness, spec):
     await harness.set_broker(**spec)
     write_file(harness, tokens := read_file(harness) + ENTRY)
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge(*NIGHTLY)
+    await harness.apply("JobScheduler", make_scheduler())
     await delete_broker(harness)
     assert not harness.api.has("Broker", "default")
     assert harness.conditions(*NIGHTLY)["Ready"] == "False/BrokerRequired"
@@ -116,8 +115,7 @@ async def test_configured_broker_is_not_replaced_with_a_default_one(harness, spe
 async def test_applied_scheduler_is_not_ready_after_its_broker_is_deleted(harness):
     await harness.set_broker(durability="Relaxed")
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge(*NIGHTLY)
+    await harness.apply("JobScheduler", make_scheduler())
     await delete_broker(harness)
     assert harness.conditions(*NIGHTLY)["Ready"] == "False/BrokerRequired"
 
@@ -125,8 +123,7 @@ async def test_applied_scheduler_is_not_ready_after_its_broker_is_deleted(harnes
 async def test_default_broker_is_recreated_with_its_tokens(harness):
     await harness.broker_ready()
     write_file(harness, tokens := read_file(harness) + ENTRY)
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge(*NIGHTLY)
+    await harness.apply("JobScheduler", make_scheduler())
     await delete_broker(harness)
     assert harness.api.has("StatefulSet", "anvilmq")
     assert read_file(harness) == tokens
@@ -140,8 +137,7 @@ async def test_tokens_are_deleted_together_with_the_data(harness):
 
 async def test_default_brokers_can_be_turned_off(harness):
     harness.ctx.settings = msgspec.structs.replace(harness.ctx.settings, implicit_brokers=False)
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge(*NIGHTLY)
+    await harness.apply("JobScheduler", make_scheduler())
     await harness.settle(within_s=6)
     assert not harness.api.has("Broker", "default")
     assert harness.reason(*NIGHTLY) == "BrokerRequired"

@@ -49,8 +49,7 @@ async def test_rejected_expansion_backs_off_without_changing_the_status(
 
 async def test_editing_the_broker_retries_expansion_immediately(harness: OperatorHarness) -> None:
     await reject_expansion(harness, times=1)
-    harness.api.put("Broker", make_broker(storage={"size": "30Gi"}))
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker(storage={"size": "30Gi"}))
     assert requested_size(harness) == "30Gi"
 
 

@@ -8,8 +8,7 @@ from tests.unit.operator_.builders import make_broker, make_claim, message
 
 
 async def apply(harness, **spec):
-    harness.api.put("Broker", make_broker(**spec))
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker(**spec))
 
 
 async def test_quota_error_is_reported_and_retried_once_per_minute(harness):

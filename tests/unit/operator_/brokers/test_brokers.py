@@ -29,8 +29,7 @@ def make_tls_secret(**more: str) -> dict[str, Any]:
 
 
 async def test_objects_are_applied_in_order_before_the_status(harness: OperatorHarness) -> None:
-    harness.api.put("Broker", make_broker())
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker())
     assert harness.api.writes() == [
         "PATCH ServiceAccount/anvilmq",
         "PATCH Secret/anvilmq-admin",
@@ -101,8 +100,7 @@ async def test_resync_restores_deleted_objects(
 ) -> None:
     await harness.broker_ready()
     harness.api.drop(kind, name)
-    await harness.reconciler.resync.sync_namespace("shop")
-    await harness.settle()
+    await harness.resync()
     assert (
         harness.api.get(kind, name)["metadata"]["labels"]["app.kubernetes.io/managed-by"]
         == "anvilmq-operator"
@@ -123,8 +121,7 @@ async def test_recreated_stateful_set_matches_the_existing_claim(harness: Operat
 
 async def test_unmanaged_object_is_not_modified(harness: OperatorHarness) -> None:
     harness.api.put("Service", {"metadata": {"name": "anvilmq"}, "spec": {"ports": []}})
-    harness.api.put("Broker", make_broker())
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker())
     assert harness.api.writes() == ["PATCH Broker/default/status"]
     assert harness.reason("Broker", "default", "Stalled") == "NameConflict"
     assert "Service anvilmq" in message(harness, "Stalled")
@@ -156,8 +153,7 @@ async def test_invalid_object_stalls_with_the_api_error_message(harness: Operato
         method="PATCH",
         times=9,
     )
-    harness.api.put("Broker", make_broker())
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker())
     assert harness.reason("Broker", "default", "Stalled") == "InvalidSpec"
     assert "priorityClassName" in message(harness, "Stalled")
     assert harness.conditions("Broker", "default")["Reconciling"] == "False/Done"
@@ -166,8 +162,7 @@ async def test_invalid_object_stalls_with_the_api_error_message(harness: Operato
 async def test_conflicts_and_throttling_are_retried(harness: OperatorHarness) -> None:
     harness.api.fail(409, kind="Service", method="PATCH")
     harness.api.fail(429, kind="StatefulSet", method="PATCH")
-    harness.api.put("Broker", make_broker())
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker())
     for _ in range(3):
         await harness.settle(within_s=10)
     assert ("StatefulSet", "shop", "anvilmq") in harness.api.objects
@@ -177,8 +172,7 @@ async def test_conflicts_and_throttling_are_retried(harness: OperatorHarness) ->
 async def test_setting_a_spec_removes_the_implicit_label(harness: OperatorHarness) -> None:
     body = make_broker(durability="Relaxed")
     body["metadata"]["labels"] = {"anvilmq.io/implicit": "true", "team": "shop"}
-    harness.api.put("Broker", body)
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", body)
     assert harness.api.get("Broker", "default")["metadata"]["labels"] == {"team": "shop"}
 
 
@@ -186,23 +180,20 @@ async def test_restore_that_arrives_after_the_default_broker_is_reported(harness
     await harness.broker_ready()
     body = make_broker(backup={"claimName": "backups", "restoreFrom": "auto"})
     body["metadata"]["labels"] = {"anvilmq.io/implicit": "true"}
-    harness.api.put("Broker", body)
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", body)
     assert "RestoreSkipped" in harness.api.events()
 
 
 async def test_empty_spec_keeps_the_implicit_label(harness: OperatorHarness) -> None:
     body = make_broker()
     body["metadata"]["labels"] = {"anvilmq.io/implicit": "true"}
-    harness.api.put("Broker", body)
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", body)
     assert "anvilmq.io/implicit" in harness.api.get("Broker", "default")["metadata"]["labels"]
 
 
 async def test_a_suspended_broker_has_no_pod_and_is_not_ready(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("Broker", make_broker(suspend=True))
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker(suspend=True))
     assert harness.api.get("StatefulSet", "anvilmq")["spec"]["replicas"] == 0
     harness.pod_ready()
     await harness.converge("StatefulSet", "anvilmq")
@@ -219,14 +210,11 @@ async def test_a_suspended_broker_has_no_pod_and_is_not_ready(harness: OperatorH
 
 async def test_resumed_broker_receives_pending_definitions(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("Broker", make_broker(suspend=True))
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker(suspend=True))
     harness.pod_ready()
     await harness.converge("StatefulSet", "anvilmq")
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
-    harness.api.put("Broker", make_broker())
-    await harness.converge("Broker", "default")
+    await harness.apply("JobScheduler", make_scheduler())
+    await harness.apply("Broker", make_broker())
     harness.pod_ready()
     await harness.converge("StatefulSet", "anvilmq")
     assert harness.reason("JobScheduler", "nightly") == "Applied"
@@ -236,10 +224,8 @@ async def test_deleted_broker_is_recreated_while_definitions_exist(
     harness: OperatorHarness,
 ) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
-    await harness.delete("Broker", "default")
-    await harness.settle()
+    await harness.apply("JobScheduler", make_scheduler())
+    await harness.remove("Broker", "default")
     await harness.settle(within_s=5)
     assert harness.api.get("Broker", "default")["metadata"]["labels"] == {
         "anvilmq.io/implicit": "true"
@@ -249,11 +235,9 @@ async def test_deleted_broker_is_recreated_while_definitions_exist(
 
 async def test_broker_is_not_recreated_in_a_terminating_namespace(harness: OperatorHarness) -> None:
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     harness.api.get("Namespace", "shop")["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
-    await harness.delete("Broker", "default")
-    await harness.settle()
+    await harness.remove("Broker", "default")
     await harness.settle(within_s=5)
     assert ("Broker", "shop", "default") not in harness.api.objects
 
@@ -261,8 +245,7 @@ async def test_broker_is_not_recreated_in_a_terminating_namespace(harness: Opera
 async def test_paused_broker_is_not_reconciled(harness: OperatorHarness) -> None:
     body = make_broker()
     body["metadata"]["annotations"] = {"anvilmq.io/reconcile": "paused"}
-    harness.api.put("Broker", body)
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", body)
     assert harness.api.writes() == ["PATCH Broker/default/status"]
     assert harness.conditions("Broker", "default") == {"Reconciling": "False/Paused"}
 
@@ -359,8 +342,7 @@ async def test_time_spent_suspended_does_not_count_against_the_deadline(
 
 async def test_new_broker_is_ready_only_after_it_responds(harness: OperatorHarness) -> None:
     harness.link.is_down = True
-    harness.api.put("Broker", make_broker())
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker())
     harness.pod_ready()
     await harness.converge("StatefulSet", "anvilmq")
     assert harness.conditions("Broker", "default")["Ready"].startswith("False/")
@@ -417,8 +399,7 @@ async def test_expansion_patches_the_claim_and_recreates_the_stateful_set(
     harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["status"]["capacity"]["storage"] = (
         "20Gi"
     )
-    await harness.reconciler.resync.sync_namespace("shop")
-    await harness.settle()
+    await harness.resync()
     assert harness.conditions("Broker", "default")["Reconciling"] == "False/Done"
     assert harness.status("Broker", "default")["storage"] == {
         "requested": "20Gi",
@@ -457,8 +438,7 @@ async def test_rbac_denial_during_expansion_is_retried(harness: OperatorHarness)
 async def test_smaller_size_is_reported_without_stalling(harness: OperatorHarness) -> None:
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim("30Gi"))
-    harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker(storage={"size": "20Gi"}))
     harness.pod_ready()
     await harness.converge("StatefulSet", "anvilmq")
     assert "volumes do not shrink" in message(harness, "Ready")
@@ -468,8 +448,7 @@ async def test_smaller_size_is_reported_without_stalling(harness: OperatorHarnes
 async def test_storage_class_mismatch_stalls_the_broker(harness: OperatorHarness) -> None:
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim())
-    harness.api.put("Broker", make_broker(storage={"storageClassName": "slow"}))
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker(storage={"storageClassName": "slow"}))
     assert harness.reason("Broker", "default", "Stalled") == "StorageClassMismatch"
     assert harness.reason("Broker", "default") == "Available"
 
@@ -488,8 +467,7 @@ async def test_changed_chart_defaults_do_not_cause_a_storage_mismatch(tmp_path: 
 async def test_broker_owns_the_claim_only_with_the_delete_policy(harness: OperatorHarness) -> None:
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim())
-    harness.api.put("Broker", make_broker(storage={"deletionPolicy": "Delete"}))
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker(storage={"deletionPolicy": "Delete"}))
     (owner,) = harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["metadata"][
         "ownerReferences"
     ]
@@ -497,8 +475,7 @@ async def test_broker_owns_the_claim_only_with_the_delete_policy(harness: Operat
         "Broker",
         harness.api.get("Broker", "default")["metadata"]["uid"],
     )
-    harness.api.put("Broker", make_broker(storage={"deletionPolicy": "Retain"}))
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker(storage={"deletionPolicy": "Retain"}))
     assert (
         harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["metadata"]["ownerReferences"]
         == []
@@ -584,8 +561,7 @@ async def test_operator_reconnects_after_tls_or_ca_changes(harness: OperatorHarn
         await harness.converge("Broker", "default")
         harness.pod_ready()
         await harness.settle(within_s=6)
-        harness.api.put("JobScheduler", make_scheduler(authority))
-        await harness.converge("JobScheduler", authority)
+        await harness.apply("JobScheduler", make_scheduler(authority))
         assert harness.reason("JobScheduler", authority) == "Applied"
 
 
@@ -613,10 +589,8 @@ async def test_tls_is_used_without_a_custom_ca(harness: OperatorHarness) -> None
 async def test_dependents_are_queued_when_a_read_precedes_the_ready_event(
     harness: OperatorHarness,
 ) -> None:
-    harness.api.put("Broker", make_broker())
-    await harness.converge("Broker", "default")
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("Broker", make_broker())
+    await harness.apply("JobScheduler", make_scheduler())
     harness.pod_ready()
     await harness.work(broker_key("shop"))
     await harness.work(broker_key("shop"))  # Reads the status that the first call wrote.
@@ -635,8 +609,7 @@ async def test_broker_stays_ready_while_its_stateful_set_is_recreated(
     pod["status"] = {"conditions": [{"type": "Ready", "status": "True"}]}
     harness.api.put("Pod", pod)
     harness.api.put("PersistentVolumeClaim", make_claim())
-    harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
-    await harness.converge("Broker", "default")
+    await harness.apply("Broker", make_broker(storage={"size": "20Gi"}))
     assert "status" not in harness.api.get("StatefulSet", "anvilmq"), (
         "its controller has not seen it yet"
     )

@@ -37,10 +37,9 @@ async def stop_serving(harness, status, overdue_s=None, **spec):
 
 
 async def apply_pool(harness, **spec):
-    harness.api.put(
+    await harness.apply(
         "WorkerPool", {"metadata": {"name": "web"}, "spec": {"queues": ["web"], **spec}}
     )
-    await harness.converge("WorkerPool", "web")
 
 
 @pytest.mark.parametrize(
@@ -74,12 +73,10 @@ async def test_schedulers_and_the_metric_follow_the_loss_and_the_recovery(harnes
         ), METRIC in harness.ctx.telemetry.text().decode()
 
     await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.converge("JobScheduler", "nightly")
+    await harness.apply("JobScheduler", make_scheduler())
     await stop_serving(harness, running())
     assert await report() == (REMEDY, True)
-    harness.api.put("JobScheduler", make_scheduler("new"))
-    await harness.converge("JobScheduler", "new")
+    await harness.apply("JobScheduler", make_scheduler("new"))
     assert harness.status("JobScheduler", "new")["problem"] == REMEDY
 
     await stop_serving(harness, {"phase": "Pending"})

@@ -4,13 +4,13 @@ from msgspec.structs import replace
 
 from tests.unit.operator_.builders import make_run
 from tests.unit.operator_.harness import make_scheduler
-from tests.unit.operator_.runs import apply, resync
+from tests.unit.operator_.runs import resync
 
 NIGHTLY = ("JobScheduler", "nightly")
 
 
 async def apply_scheduler(harness):
-    await apply(harness, "JobScheduler", make_scheduler())
+    await harness.apply("JobScheduler", make_scheduler())
     await harness.settle(within_s=5)
 
 
@@ -49,12 +49,12 @@ async def test_broker_is_created_after_an_outage_of_the_api_server(harness):
 
 
 async def test_flow_run_that_is_not_from_git_gets_its_broker_after_five_seconds(harness):
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     await harness.settle(within_s=5)
     assert harness.api.has("Broker", "default")
 
 
 async def test_broker_that_the_watch_has_not_reported_is_not_missing(harness):
     harness.api.put("Broker", {"metadata": {"name": "default"}, "spec": {"suspend": True}})
-    await apply(harness, "JobScheduler", make_scheduler())
+    await harness.apply("JobScheduler", make_scheduler())
     assert harness.reason(*NIGHTLY) == "BrokerSuspended"

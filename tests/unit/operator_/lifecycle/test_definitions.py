@@ -10,7 +10,7 @@ from anvilmq_operator import definitions, model
 from anvilmq_proto.v1.scheduler_service_pb2 import TriggerSchedulerRequest
 from tests.unit.operator_.builders import make_template
 from tests.unit.operator_.harness import MANAGER, NAMESPACE, make_scheduler
-from tests.unit.operator_.runs import COMPLETE, apply, resync, work
+from tests.unit.operator_.runs import COMPLETE, resync, work
 
 NIGHTLY = ("JobScheduler", "nightly")
 KEY = model.Key("JobScheduler", NAMESPACE, "nightly")
@@ -19,7 +19,7 @@ KEY = model.Key("JobScheduler", NAMESPACE, "nightly")
 @pytest.fixture(autouse=True)
 async def applied(harness):
     await harness.broker_ready()
-    await apply(harness, "JobScheduler", make_scheduler())
+    await harness.apply("JobScheduler", make_scheduler())
 
 
 async def stored_names(harness):
@@ -49,23 +49,22 @@ async def test_resync_keeps_the_scheduler_of_a_recreated_resource_that_the_watch
 
 async def test_deleted_template_stays_until_no_scheduler_uses_it(harness):
     await harness.reconciler.resync.audit()
-    await apply(harness, "FlowTemplate", make_template())
+    await harness.apply("FlowTemplate", make_template())
     spec = {"schedule": "@manual", "flow": {"templateRef": {"name": "import"}}}
-    await apply(harness, "JobScheduler", {"metadata": {"name": "importer"}, "spec": spec})
+    await harness.apply("JobScheduler", {"metadata": {"name": "importer"}, "spec": spec})
     await harness.delete("FlowTemplate", "import")
     await resync(harness)
     assert await stored_names(harness) == ["import", "importer", "nightly"]
 
-    await harness.delete("JobScheduler", "importer")
-    await harness.settle()
+    await harness.remove("JobScheduler", "importer")
     await resync(harness)
     assert await stored_names(harness) == ["nightly"]
 
 
 async def test_event_of_a_deleted_template_in_use_does_not_blame_the_broker(harness):
-    await apply(harness, "FlowTemplate", make_template())
+    await harness.apply("FlowTemplate", make_template())
     spec = {"schedule": "@manual", "flow": {"templateRef": {"name": "import"}}}
-    await apply(harness, "JobScheduler", {"metadata": {"name": "importer"}, "spec": spec})
+    await harness.apply("JobScheduler", {"metadata": {"name": "importer"}, "spec": spec})
     await harness.delete("FlowTemplate", "import")
     for _ in range(4):
         await harness.settle(within_s=20)
@@ -83,7 +82,7 @@ async def test_event_of_a_deleted_template_in_use_does_not_blame_the_broker(harn
 async def test_outdated_event_does_not_resume_a_suspended_scheduler(harness):
     outdated = copy.deepcopy(harness.api.get(*NIGHTLY))
     del outdated["status"]
-    await apply(harness, "JobScheduler", make_scheduler(suspend=True))
+    await harness.apply("JobScheduler", make_scheduler(suspend=True))
     harness.ctx.registry.from_watch[KEY] = model.resource("JobScheduler", outdated)
     await harness.work(KEY)
     assert (await harness.scheduler("nightly")).spec.suspended
@@ -104,7 +103,7 @@ async def test_resync_removes_nothing_if_the_broker_cannot_list_its_definitions(
 
 async def test_late_deletion_event_keeps_the_scheduler_of_a_recreated_resource(harness):
     deleted = harness.api.drop(*NIGHTLY)
-    await apply(harness, "JobScheduler", make_scheduler())
+    await harness.apply("JobScheduler", make_scheduler())
     harness.reconciler.handle_event("JobScheduler", "DELETED", deleted)
     assert KEY in harness.ctx.registry.entries
     await harness.settle()
@@ -132,14 +131,14 @@ async def test_adoption_releases_only_the_definition_with_the_same_name(harness)
     for schedule in ("0 1 * * *", "0 2 * * *"):
         daily = make_scheduler("daily", schedule=schedule)
         daily["metadata"]["annotations"] = {"anvilmq.io/adopt": "true"}
-        await apply(harness, "JobScheduler", daily)
+        await harness.apply("JobScheduler", daily)
     assert (await harness.scheduler("daily")).owner.namespace == "shop"
     assert (await harness.scheduler("weekly")).owner.namespace == "production"
     assert harness.link.calls.count("ReleaseDefinition") == 1
 
 
 async def test_failed_lookup_of_a_run_does_not_keep_a_deleted_scheduler_firing(harness):
-    await apply(harness, "JobScheduler", make_scheduler("deleted"))
+    await harness.apply("JobScheduler", make_scheduler("deleted"))
     await harness.reconciler.resync.audit()
     admin = Admin(harness.link._loopback)
     await admin.trigger_scheduler(TriggerSchedulerRequest(name="nightly"))

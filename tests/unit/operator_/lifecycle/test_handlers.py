@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from anvilmq.admin import Admin
 from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import model
 from anvilmq_operator.controllers.context import REMOVAL
@@ -14,7 +13,9 @@ from anvilmq_proto.v1.flow_template_service_pb2 import RunFlowTemplateRequest
 from tests.support.waiting import until
 from tests.unit.operator_.builders import pod
 from tests.unit.operator_.harness import NAMESPACE, make_scheduler
-from tests.unit.operator_.runs import apply, resync
+from tests.unit.operator_.runs import resync
+
+pytestmark = pytest.mark.usefixtures("admin")
 
 NIGHTLY = ("JobScheduler", "nightly")
 POD_STEPS = [{"name": "load", "job": {"pod": pod("v1")}}]
@@ -22,20 +23,14 @@ WORKERS = {"image": "registry.test/reports:1", "app": "shop:app"}
 REQUEST = {"http": {"url": "http://shop/"}}
 
 
-@pytest.fixture(autouse=True)
-async def admin(harness):
-    await harness.broker_ready()
-    return Admin(harness.link._loopback)
-
-
 async def apply_pool(harness, queue, **spec):
     body = {"metadata": {"name": "own"}, "spec": {"queues": [queue], **WORKERS, **spec}}
-    await apply(harness, "WorkerPool", body)
+    await harness.apply("WorkerPool", body)
 
 
 async def apply_template(harness, steps, **spec):
-    await apply(
-        harness, "FlowTemplate", {"metadata": {"name": "etl"}, "spec": {"steps": steps, **spec}}
+    await harness.apply(
+        "FlowTemplate", {"metadata": {"name": "etl"}, "spec": {"steps": steps, **spec}}
     )
 
 
@@ -48,8 +43,7 @@ async def test_deleted_scheduler_leaves_its_jobs_to_a_pool_that_serves_its_queue
     await apply_scheduler(harness)
     await admin.trigger_scheduler(scheduler_service_pb2.TriggerSchedulerRequest(name="nightly"))
     await apply_pool(harness, "cronjob-nightly")
-    await harness.delete("JobScheduler", "nightly")
-    await harness.settle()
+    await harness.remove("JobScheduler", "nightly")
     assert not harness.api.has("WorkerPool", MANAGED_POOL)
     assert await job_state(admin, "nightly") == "WAITING"
 
@@ -75,8 +69,7 @@ async def test_deleted_template_cancels_other_steps_only_to_free_a_slot(
     ]
     await apply_template(harness, steps, **spec)
     await admin.run_flow_template(RunFlowTemplateRequest(template="etl"))
-    await harness.delete("FlowTemplate", "etl")
-    await harness.settle()
+    await harness.remove("FlowTemplate", "etl")
     assert await job_state(admin, "etl/load") == "CANCELLED"
     assert await job_state(admin, "send") == state
 
@@ -112,7 +105,7 @@ def pooled_handlers(harness):
 
 
 async def apply_scheduler(harness):
-    await apply(harness, "JobScheduler", make_scheduler(jobTemplate={"pod": pod("v1")}))
+    await harness.apply("JobScheduler", make_scheduler(jobTemplate={"pod": pod("v1")}))
 
 
 @pytest.mark.parametrize(
@@ -144,7 +137,7 @@ async def test_full_quota_does_not_reject_a_scheduler_or_a_pool(harness):
     assert "problem" not in harness.status(*NIGHTLY)
 
     spec = {"queues": ["reports"], "handlers": [{"name": "dump", "pod": pod("v1")}]}
-    await apply(harness, "WorkerPool", {"metadata": {"name": "own"}, "spec": spec})
+    await harness.apply("WorkerPool", {"metadata": {"name": "own"}, "spec": spec})
     assert harness.reason("WorkerPool", "own", "Stalled") == "OK"
 
 
@@ -174,8 +167,8 @@ async def test_schedulers_that_share_a_write_all_reach_the_runner(harness, monke
 
 async def test_users_pool_with_the_runners_name_is_not_deleted(harness):
     spec = {"queues": ["reports"], **WORKERS}
-    await apply(harness, "WorkerPool", {"metadata": {"name": MANAGED_POOL}, "spec": spec})
-    await apply(harness, "JobScheduler", make_scheduler())
+    await harness.apply("WorkerPool", {"metadata": {"name": MANAGED_POOL}, "spec": spec})
+    await harness.apply("JobScheduler", make_scheduler())
     await resync(harness)
     assert harness.reason(*NIGHTLY) == "Applied"
     assert harness.api.get("WorkerPool", MANAGED_POOL)["spec"] == spec
@@ -202,8 +195,7 @@ async def test_deleted_scheduler_has_every_page_of_its_jobs_cancelled(harness, a
         return await forward(endpoint, method, request, timeout_s)
 
     harness.link.unary = with_small_pages
-    await harness.delete(*NIGHTLY)
-    await harness.settle()
+    await harness.remove(*NIGHTLY)
     jobs = (await admin.list_jobs(job_service_pb2.ListJobsRequest())).jobs
     assert [job.state for job in jobs] == [types_pb2.JOB_STATE_CANCELLED] * 3
 
@@ -212,8 +204,7 @@ async def test_deleted_template_has_its_jobs_cancelled_outside_its_own_flows(har
     await apply_template(harness, POD_STEPS)
     spec = types_pb2.JobSpec(queue="flowtemplate-etl", name="etl/load")
     await admin.add_job_bulk(job_service_pb2.AddJobBulkRequest(jobs=[spec]))
-    await harness.delete("FlowTemplate", "etl")
-    await harness.settle()
+    await harness.remove("FlowTemplate", "etl")
     assert await job_state(admin, "etl/load") == "CANCELLED"
 
 
@@ -261,7 +252,7 @@ async def test_pool_gets_no_workers_before_the_brokers_secret_exists(harness):
 async def test_failed_dry_run_does_not_make_a_pools_template_invalid(harness):
     harness.api.fail(503, method="POST", kind="Pod", times=100)
     spec = {"queues": ["reports"], "handlers": [{"name": "dump", "pod": pod("v1")}]}
-    await apply(harness, "WorkerPool", {"metadata": {"name": "own"}, "spec": spec})
+    await harness.apply("WorkerPool", {"metadata": {"name": "own"}, "spec": spec})
     assert harness.reason("WorkerPool", "own") == ""
 
     harness.api.stop_failing()
@@ -287,16 +278,14 @@ async def test_deleted_template_frees_its_slots_although_a_listed_flow_has_ended
     await admin.delete_job(job_service_pb2.DeleteJobRequest(job_id=ended.flow_id))
     await admin.run_flow_template(RunFlowTemplateRequest(template="etl"))
     listed.roots.extend((await admin.list_flows(ListFlowsRequest())).roots)
-    await harness.delete("FlowTemplate", "etl")
-    await harness.settle()
+    await harness.remove("FlowTemplate", "etl")
     assert await job_state(admin, "send") == "CANCELLED"
 
 
 async def test_removal_that_was_queued_twice_spares_a_recreated_scheduler(harness):
     await apply_scheduler(harness)
     removal = model.Key(REMOVAL, NAMESPACE, harness.api.get(*NIGHTLY)["metadata"]["uid"])
-    await harness.delete(*NIGHTLY)
-    await harness.settle()
+    await harness.remove(*NIGHTLY)
     await apply_scheduler(harness)
     await harness.work(removal)
     assert [definition.name for definition in await harness.definitions()] == ["nightly"]

@@ -10,7 +10,7 @@ from anvilmq_operator import conditions, model
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, types_pb2
 from tests.unit.operator_.builders import make_run
 from tests.unit.operator_.harness import NAMESPACE
-from tests.unit.operator_.runs import COMPLETE, RUN, apply, make_graph, poll, work
+from tests.unit.operator_.runs import COMPLETE, RUN, make_graph, poll, work
 
 KEY = model.Key("FlowRun", NAMESPACE, "run-1")
 STEPS = [{"name": "pay", "job": {"queue": "reports", "name": "pay"}}]
@@ -20,7 +20,7 @@ INVALID = {"n": "three"}
 @pytest.fixture(autouse=True)
 async def admin(harness):
     await harness.broker_ready()
-    await apply(harness, "FlowTemplate", make_graph(STEPS))
+    await harness.apply("FlowTemplate", make_graph(STEPS))
     return Admin(harness.link._loopback)
 
 
@@ -70,13 +70,13 @@ async def test_late_finalizer_does_not_cancel_the_flow_of_a_new_run_with_the_sam
     harness.api.put("FlowRun", make_run())
     event = mark_deleted(harness)
     harness.api.drop(*RUN)
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     await harness.reconciler.finalize(event)
     assert await flow_states(admin) == ["WAITING_CHILDREN"]
 
 
 async def test_deletion_does_not_wait_for_a_flow_that_has_been_removed(harness, admin):
-    await apply(harness, "FlowRun", make_run(deletionPolicy="CancelAndWait"))
+    await harness.apply("FlowRun", make_run(deletionPolicy="CancelAndWait"))
     await work(admin, COMPLETE)
     await admin.delete_job(job_service_pb2.DeleteJobRequest(job_id=harness.status(*RUN)["flowId"]))
     started_ms = harness.clock.wall_ms()
@@ -98,16 +98,16 @@ async def test_deletion_does_not_wait_for_an_unconfirmed_run_that_the_broker_rej
 
 
 async def test_deletion_cancels_the_flow_after_an_outage_of_the_api_server(harness, admin):
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     harness.api.fail(503, kind="FlowRun", times=3)
     await harness.reconciler.finalize(mark_deleted(harness))
     assert await flow_states(admin) == ["CANCELLED"]
 
 
 async def test_run_that_is_deleted_before_its_submission_starts_no_flow(harness, admin):
-    await apply(harness, "FlowRun", make_run(templateRef={"name": "later"}))
+    await harness.apply("FlowRun", make_run(templateRef={"name": "later"}))
     await harness.delete(*RUN)
-    await apply(harness, "FlowTemplate", make_graph(STEPS) | {"metadata": {"name": "later"}})
+    await harness.apply("FlowTemplate", make_graph(STEPS) | {"metadata": {"name": "later"}})
     assert await flow_states(admin) == []
 
 
@@ -122,14 +122,14 @@ async def test_restored_run_that_had_failed_without_a_flow_is_not_submitted(harn
 
     restored = make_run()
     restored["metadata"]["annotations"] = annotations
-    await apply(harness, "FlowRun", restored)
+    await harness.apply("FlowRun", restored)
 
     assert harness.reason(*RUN, "Succeeded") == "SubmissionUnknown"
     assert await flow_states(admin) == []
 
 
 async def test_denied_deletion_of_an_expired_run_is_reported_and_repeated(harness, admin):
-    await apply(harness, "FlowRun", make_run(ttlSecondsAfterFinished=60))
+    await harness.apply("FlowRun", make_run(ttlSecondsAfterFinished=60))
     await work(admin, COMPLETE)
     await poll(harness)
     harness.clock.advance(60_000)
@@ -146,7 +146,7 @@ async def test_denied_deletion_of_an_expired_run_is_reported_and_repeated(harnes
 
 
 async def test_outcome_of_a_replaced_run_does_not_finish_its_replacement(harness, admin):
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     await work(admin, COMPLETE)
     harness.api.drop(*RUN)
     harness.api.put("FlowRun", make_run())
@@ -158,12 +158,12 @@ async def test_outcome_of_a_replaced_run_does_not_finish_its_replacement(harness
 async def test_run_whose_annotation_names_no_flow_and_no_outcome_starts(harness, admin):
     run = make_run()
     run["metadata"]["annotations"] = {"anvilmq.io/run": '{"name": "run-1"}'}
-    await apply(harness, "FlowRun", run)
+    await harness.apply("FlowRun", run)
     assert await flow_states(admin) == ["WAITING_CHILDREN"]
 
 
 async def test_deletion_does_not_wait_for_a_broker_that_is_being_deleted(harness):
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     event = mark_deleted(harness)
     deleted_at = event["metadata"]["deletionTimestamp"]
     harness.api.get("Broker", "default")["metadata"]["deletionTimestamp"] = deleted_at
@@ -178,7 +178,7 @@ async def test_run_whose_template_is_rejected_does_not_hold_up_its_competitor(ha
     for name in ("first", "second"):
         template = make_graph(STEPS) | {"metadata": {"name": name}}
         template["spec"]["concurrency"] = {"name": "database"}
-        await apply(harness, "FlowTemplate", template)
+        await harness.apply("FlowTemplate", template)
     rejection = errors.from_code(10, "another revision", reason="REVISION_MISMATCH")
     harness.link.failures["RunFlowTemplate"] = [rejection]
     for name in ("first", "second"):
@@ -199,10 +199,10 @@ async def test_run_whose_nested_template_is_rejected_does_not_hold_up_its_compet
         template = make_graph(steps) | {"metadata": {"name": name}}
         if name != "inner":
             template["spec"]["concurrency"] = {"name": "database"}
-        await apply(harness, "FlowTemplate", template)
+        await harness.apply("FlowTemplate", template)
     for name in ("first", "second"):
         run = make_run(templateRef={"name": name}) | {"metadata": {"name": name}}
-        await apply(harness, "FlowRun", run)
+        await harness.apply("FlowRun", run)
     assert harness.reason("FlowRun", "first", "Succeeded") == "TemplateNotReady"
     assert harness.reason("FlowRun", "second", "Succeeded") == "Running"
 
@@ -210,7 +210,7 @@ async def test_run_whose_nested_template_is_rejected_does_not_hold_up_its_compet
 async def limit_concurrency(harness):
     template = make_graph(STEPS)
     template["spec"]["concurrency"] = {"name": "database"}
-    await apply(harness, "FlowTemplate", template)
+    await harness.apply("FlowTemplate", template)
 
 
 def delete_run(harness):
@@ -228,7 +228,7 @@ async def test_run_that_is_deleted_while_its_template_is_read_starts_no_flow(
 
     await limit_concurrency(harness)
     monkeypatch.setattr(harness.ctx, "template", read_during_deletion)
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     assert await flow_states(admin) == []
     assert KEY not in harness.waiting()
 
@@ -241,11 +241,11 @@ async def test_run_that_is_deleted_during_its_rejection_does_not_hold_up_the_nex
 
     await limit_concurrency(harness)
     harness.link.responses["RunFlowTemplate"] = reject_after_deletion
-    await apply(harness, "FlowRun", make_run())
+    await harness.apply("FlowRun", make_run())
     assert KEY not in harness.waiting()
 
     del harness.link.responses["RunFlowTemplate"]
-    await apply(harness, "FlowRun", make_run() | {"metadata": {"name": "run-2"}})
+    await harness.apply("FlowRun", make_run() | {"metadata": {"name": "run-2"}})
     assert harness.reason("FlowRun", "run-2", "Succeeded") == "Running"
     assert await flow_states(admin) == ["WAITING_CHILDREN"]
 

@@ -207,8 +207,7 @@ async def test_source_that_follows_the_default_broker_is_reported_once(harness, 
     harness.ctx.settings = replace(settings, broker_defaults=broker_defaults)
     metadata = {"name": "default", "labels": {"anvilmq.io/implicit": "true"}}
     for spec in ({}, {"backup": AUTO | SOURCE}):
-        harness.api.put("Broker", {"metadata": dict(metadata), "spec": spec})
-        await harness.converge("Broker", "default")
+        await harness.apply("Broker", {"metadata": dict(metadata), "spec": spec})
     (message,) = skipped_restores(harness)
     assert message.startswith("backup.restoreSource is not restored")
 

@@ -114,7 +114,7 @@ async def test_run_of_another_version_of_the_template_runs_again(original, tmp_p
 async def test_run_is_not_submitted_while_its_record_cannot_be_read(original):
     await original.apply(TEMPLATE)
     original.harness.link.failures["ListRunRecords"] = [errors.Unavailable("down")]
-    await runs.apply(original.harness, "FlowRun", copy.deepcopy(RUN))
+    await original.harness.apply("FlowRun", copy.deepcopy(RUN))
     assert outcome(original) == ("BrokerNotReady", None)
     await original.resync()
     assert outcome(original)[0] == "Running"
@@ -134,7 +134,7 @@ async def test_record_decides_a_submission_that_was_not_confirmed_for_days(origi
     await original.apply(TEMPLATE)
     link = original.harness.link
     link.failures["RunFlowTemplate"] = [errors.Unavailable("down")]
-    await runs.apply(original.harness, "FlowRun", copy.deepcopy(RUN))
+    await original.harness.apply("FlowRun", copy.deepcopy(RUN))
     if has_arrived:
         await original.admin.run_flow_template(link.requests[link.calls.index("RunFlowTemplate")])
     original.harness.clock.advance(2 * DAY_MS)
@@ -211,14 +211,14 @@ async def test_suspension_of_a_new_resource_counts_although_it_cannot_be_applied
             await rebuilt.apply(TEMPLATE)
             suspended = with_spec(suspended, flow=flow | {"params": {"unknown": "1"}})
         suspended["metadata"]["uid"] = "recreated"
-        await runs.apply(rebuilt.harness, "JobScheduler", suspended)
+        await rebuilt.harness.apply("JobScheduler", suspended)
         await rebuilt.resync()
         await rebuilt.resume()
         await rebuilt.advance(2 * MINUTE_MS + 1_000)
         shown = suspended_status(rebuilt)
 
-        await runs.apply(rebuilt.harness, "JobScheduler", suspended | {"spec": scheduler["spec"]})
-        await runs.apply(rebuilt.harness, "FlowTemplate", copy.deepcopy(TEMPLATE))
+        await rebuilt.harness.apply("JobScheduler", suspended | {"spec": scheduler["spec"]})
+        await rebuilt.harness.apply("FlowTemplate", copy.deepcopy(TEMPLATE))
         await rebuilt.resync()
         await rebuilt.advance(MINUTE_MS)
         assert await rebuilt.ticks("billing") == ["skipped", "skipped", "unfinished"]
@@ -230,11 +230,11 @@ async def test_suspension_of_a_rejected_resource_counts_again_after_a_restore(or
     await original.apply(SCHEDULER)
     backup = await original.back_up()
     rejected = with_spec(SCHEDULER, suspend=True, jobTemplate=JOB | {"queue": "not a name"})
-    await runs.apply(original.harness, "JobScheduler", rejected)
+    await original.harness.apply("JobScheduler", rejected)
     assert original.harness.reason("JobScheduler", "billing", "Ready") == "InvalidSpec"
     await restore_in_place(original, backup)
     await original.advance(2 * MINUTE_MS)
-    await runs.apply(original.harness, "JobScheduler", copy.deepcopy(SCHEDULER))
+    await original.harness.apply("JobScheduler", copy.deepcopy(SCHEDULER))
     await original.advance(1)
     assert await original.ticks("billing") == ["skipped", "skipped"]
 
@@ -292,7 +292,7 @@ async def test_restored_copy_of_a_paused_scheduler_fires_only_if_it_is_not_suspe
     backup = await original.back_up()
     paused = copy.deepcopy(with_spec(SCHEDULER, suspend=is_suspended))
     paused["metadata"]["annotations"]["anvilmq.io/reconcile"] = "paused"
-    await runs.apply(original.harness, "JobScheduler", paused)
+    await original.harness.apply("JobScheduler", paused)
     await restore_in_place(original, backup)
     await original.advance(MINUTE_MS)
     assert (await original.harness.scheduler("billing")).run_count == run_count
@@ -349,7 +349,7 @@ async def test_jobs_of_a_waiting_scheduler_stay_if_the_first_lookup_of_it_fails(
 async def test_restore_applies_a_suspension_before_it_ends_its_own_hold(original):
     await original.apply(SCHEDULER)
     backup = await original.back_up()
-    await runs.apply(original.harness, "JobScheduler", with_spec(SCHEDULER, suspend=True))
+    await original.harness.apply("JobScheduler", with_spec(SCHEDULER, suspend=True))
     paused = copy.deepcopy(QUEUE)
     paused["metadata"]["annotations"]["anvilmq.io/reconcile"] = "paused"
     rejected = in_git("JobScheduler", "broken", schedule="never", jobTemplate=JOB)

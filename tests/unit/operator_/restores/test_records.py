@@ -8,7 +8,7 @@ from anvilmq_operator import model
 from tests.support.rules import rule
 from tests.unit.operator_.harness import NAMESPACE
 from tests.unit.operator_.restores.sites import in_git, site
-from tests.unit.operator_.runs import RUN, apply
+from tests.unit.operator_.runs import RUN
 
 STEPS = [{"name": "pay", "job": {"queue": "reports", "name": "pay"}}]
 TEMPLATE = in_git("FlowTemplate", "refund", steps=STEPS)
@@ -62,7 +62,7 @@ async def test_invalid_flow_id_in_an_annotation_does_not_keep_other_runs_unrecor
         run = in_git("FlowRun", name, templateRef={"name": "refund"})
         record = f'{{"name": "{name}", "flowId": "{flow_id}", "outcome": "Succeeded"}}'
         run["metadata"]["annotations"]["anvilmq.io/run"] = record
-        await apply(original.harness, "FlowRun", run)
+        await original.harness.apply("FlowRun", run)
     await original.resync()
     assert list(await original.records()) == ["intact"]
     assert await original.flows() == []

@@ -105,7 +105,7 @@ async def test_lost_flow_is_reported_again_if_the_run_is_recreated_between_two_p
         await runs.poll(place.harness)
     assert succeeded(place)["reason"] == "FlowNotFound"
     await place.harness.delete(*RUN)
-    await runs.apply(place.harness, "FlowRun", flow_run("KeepOutcome"))
+    await place.harness.apply("FlowRun", flow_run("KeepOutcome"))
     await runs.poll(place.harness)
     assert succeeded(place)["reason"] == "FlowNotFound"
     assert await place.flows() == []
@@ -234,7 +234,7 @@ async def test_run_that_was_neither_submitted_nor_finished_runs_when_it_returns(
     place.harness.link.failures["RunFlowTemplate"] = [
         errors.from_code(5, "", reason="TEMPLATE_NOT_FOUND")
     ]
-    await runs.apply(place.harness, "FlowRun", flow_run("KeepOutcome"))
+    await place.harness.apply("FlowRun", flow_run("KeepOutcome"))
     await delete(place)
     assert (await place.records())["run-1"].flow_id == ""
     await place.apply(flow_run("KeepOutcome"))
@@ -352,7 +352,7 @@ async def test_resync_leaves_a_record_that_a_waiting_run_will_take_over(place):
     place.harness.link.failures["ListRunRecords"] = [errors.Unavailable("down")]
     replacement = flow_run("KeepOutcome", "Argo CD")
     replacement["metadata"]["uid"] = "replacement"
-    await runs.apply(place.harness, "FlowRun", replacement)
+    await place.harness.apply("FlowRun", replacement)
     await place.resync()
     assert succeeded(place)["reason"] == "Succeeded"
 

@@ -184,7 +184,7 @@ async def recreate_scheduler(place, obstacle, **spec):
         scheduler["metadata"]["annotations"]["anvilmq.io/reconcile"] = "paused"
     else:
         scheduler["spec"]["jobTemplate"]["queue"] = "not a name"
-    await runs.apply(place.harness, "JobScheduler", scheduler)
+    await place.harness.apply("JobScheduler", scheduler)
     await place.cluster.start()
     await place.resync()
 
