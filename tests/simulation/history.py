@@ -1,6 +1,4 @@
-"""Runs one seed: random operations, then only the remedies that the broker suggests, and finally
-retention.
-"""
+"""Runs one seed: random operations, then only the broker's remedies, and finally retention."""
 
 import asyncio
 import re

@@ -33,9 +33,7 @@ class Repairs:
         return [sorted(self.world.select(f"SELECT * FROM {table}"), key=repr) for table in _TABLES]
 
     async def retry(self, method, fields):
-        """Retry after a dry run, which must predict the outcome. Send some repairs a second
-        time.
-        """
+        """Retry after a dry run, which must predict the outcome. Send some repairs twice."""
         world = self.world
         # A pending trim shares the commit of the next request, which must not be the dry run.
         await world.admin.call("GetServerInfo", metadata={"authorization": f"Bearer {TEAM}"})

@@ -1,6 +1,4 @@
-"""Builds a random request for each unary RPC. A builder returns None if there is nothing to act
-on.
-"""
+"""Builds a random request for each unary RPC. A builder returns None without a target."""
 
 from anvilmq_broker.domain.messages.schedulers import ListSchedulers
 from anvilmq_broker.domain.state import State

@@ -1,6 +1,4 @@
-"""Runs one seed about a single scheduler, and compares its records with the ledger after every
-operation.
-"""
+"""Runs one seed about one scheduler, comparing its records with the ledger after each operation."""
 
 import asyncio
 import copy
@@ -58,9 +56,7 @@ WEIGHTS = {
 
 
 async def run(seed, database="memory", calls=None):
-    """Raise AssertionError if the seed meets a fault. Every operation and call is appended to
-    `calls`.
-    """
+    """Raise AssertionError if the seed meets a fault. `calls` gets every operation and call."""
     with databases.temporary(database) as create_database:
         rng = SeededRandom()
         world = World(lambda: SqlStore(create_database(), rng=rng))
@@ -154,9 +150,7 @@ class History:
         await self._skip_time(self.rng.choice((31_000, 58_000, 66_000)), self._wake_engine)
 
     async def set_clock_back(self):
-        """Step far enough for the broker to follow, and often come back to the times that have
-        records.
-        """
+        """Step far enough for the broker to follow, and often return to times that have records."""
         self.latest_ms = max(self.latest_ms, self.now_ms)
         self._allow_for_waiting_ticks(ABSENT)
         self.world.clock.set_wall(self.now_ms - 62_000)

@@ -1,6 +1,4 @@
-"""Builds random jobs, flows and definitions. Names come from small sets, so that the features
-collide.
-"""
+"""Builds random jobs, flows and definitions. Names come from small sets, so features collide."""
 
 import json
 import random

@@ -1,6 +1,4 @@
-"""Each promise of the restart grace period, with real workers and a real broker on a manual
-clock.
-"""
+"""Each promise of the restart grace period, with a real broker and workers on a manual clock."""
 
 import asyncio
 

@@ -1,6 +1,4 @@
-"""Random histories of restarts, crashes, clock changes and failing workers, with a restart grace
-period.
-"""
+"""Random histories of restarts, crashes, clock changes and failing workers, with restart grace."""
 
 import os
 from collections import defaultdict

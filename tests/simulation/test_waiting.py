@@ -48,9 +48,7 @@ def test_waiting_changes_nothing_on_a_persistent_database():
 
 
 def differences(likely_seed):
-    """Yield what each failing pair reports. Starting with a seed that is known to fail only saves
-    time.
-    """
+    """Yield what each failing pair reports. Starting with a known failing seed only saves time."""
     for seed in (*range(likely_seed, 400), *range(likely_seed)):
         try:
             waiting.run_pair(seed)

@@ -138,9 +138,7 @@ class World:
         return dict(self._templates), dict(self._schedulers), self.slots.state()
 
     async def restore(self, load, definitions, *, hold, origin=None):
-        """Stop the broker, let `load` replace its data with a backup, and start it as a restore
-        does.
-        """
+        """Stop the broker, let `load` replace its data with a backup, and start it as restored."""
         await self.engine.settle()
         self.check_health()
         await self.engine.stop()

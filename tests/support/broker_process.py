@@ -148,9 +148,7 @@ class BrokerProcess:
         return self._process
 
     def stop(self) -> int | None:
-        """Send SIGTERM and return the exit code, or None if the broker was killed or never
-        started.
-        """
+        """Send SIGTERM and return the exit code, or None if it was killed or never started."""
         if self._process is None or self._process.poll() is not None:
             code = self._process.poll() if self._process else None
             self._process = None

@@ -39,9 +39,7 @@ class Generator:
         return [self._node(depth, topic) for _ in range(self._rng.randint(1, 3))]
 
     def cancelled_tail(self, join):
-        """Return a last node, in which the job is cancelled once all of its branches are
-        waiting.
-        """
+        """Return a last node, in which the job is cancelled once all its branches are waiting."""
         branches = [self.block(1, f"tail-{index}") for index in range(2 if self._concurrent else 1)]
         return ["cancel", "tail", join if self._concurrent else None, branches, self.block(1)]
 

@@ -244,9 +244,7 @@ class _Flows:
                         yield f"parent: start {start.starts} of {parent} came before {edge.child} finished"
 
     def _ended_s(self, payload: str) -> float:
-        """Return when the job finished according to its handlers, or infinity if that was not
-        observed.
-        """
+        """Return when the job finished according to its handlers, or infinity if unobserved."""
         starts = self._starts.get(payload, ())
         if not starts:
             # A job that never ran can only have finished because a child failed.

@@ -1,6 +1,4 @@
-"""Pods that Kubernetes rejects, and similar ones that it accepts. A test on kind confirms both
-tables.
-"""
+"""Pods that Kubernetes rejects, and similar ones that it accepts. A test on kind confirms both."""
 
 from tests.support.manifests import container
 

@@ -115,9 +115,7 @@ class Server:
         self._run("pg_ctl", "stop", "-m", "immediate")
 
     def restart(self, **settings: object) -> None:
-        """Restart on the loopback address. Settings that are not given return to PostgreSQL's
-        defaults.
-        """
+        """Restart on the loopback address. Omitted settings return to PostgreSQL's defaults."""
         flags = " ".join(f"-c {name}={value}" for name, value in settings.items())
         self._run(
             "pg_ctl",

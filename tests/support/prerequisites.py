@@ -25,9 +25,7 @@ def _engine():
 
 
 def requirements():
-    """Map each suite to its requirements, and to whether each is met or the suite can install
-    it.
-    """
+    """Map each suite to its requirements, and whether each is met or the suite can install it."""
     is_root, has_apt, has_conda = os.geteuid() == 0, shutil.which("apt-get"), packages.conda()
 
     def from_conda(name):

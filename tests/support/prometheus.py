@@ -42,9 +42,7 @@ def serve(
     rules: Path,
     other_targets: Sequence[str] = (),
 ):
-    """Scrape a target and evaluate rules every second. Yield a function that runs an instant
-    query.
-    """
+    """Scrape a target and evaluate rules every second. Yield a function for instant queries."""
     targets = [{"targets": [target], "labels": labels}, {"targets": list(other_targets)}]
     config = {
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},

@@ -1,6 +1,4 @@
-"""Random nested and looping templates with random stubs. Each request names the job that sent
-it.
-"""
+"""Random nested and looping templates with random stubs. Each request names its sending job."""
 
 import random
 import re

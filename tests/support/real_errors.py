@@ -1,6 +1,4 @@
-"""Makes real libraries raise their errors without a network, and reads what handlers usually branch
-on.
-"""
+"""Makes real libraries raise their errors without a network, and reads what handlers branch on."""
 
 import enum
 import functools
@@ -103,6 +101,4 @@ LIBRARIES = {
         lambda error: (error.reason is error.args[0] is Reason.FRAUD, error.severity),
     ),
 }
-"""For each library, a function that raises, the class to catch, and a function that reads the
-error.
-"""
+"""For each library, a function that raises, the class to catch, and a reader of the error."""

@@ -48,9 +48,7 @@ _unused: list[_Reusable] = []
 
 @contextmanager
 def database() -> Iterator[MemoryDatabase]:
-    """Yield an empty database with the current schema. Stop everything that uses it before the
-    block ends.
-    """
+    """Yield an empty database with the current schema. Stop its users before the block ends."""
     reusable = _unused.pop() if _unused else _Reusable()
     # The borrower gets copies of the Python objects, so that it can replace their methods.
     borrowed = copy.copy(reusable.database)

@@ -81,9 +81,7 @@ async def start_all(replicas: Sequence[Replica]) -> Replica:
 
 
 async def wait_for_leader(replicas: Sequence[Replica]) -> Replica:
-    """Wait until all the replicas are ready and agree that one of them leads, and return that
-    one.
-    """
+    """Wait until all replicas are ready and agree that one of them leads, and return that one."""
 
     def agreed_leader() -> Replica | None:
         views = {

@@ -49,9 +49,7 @@ class Recorder(contextlib.AbstractContextManager):
         self._server.server_close()
 
     def step(self, name, path=None, *, job=(), **fields):
-        """Build a step with one attempt, which sends a request to `path`, or else to its own
-        name.
-        """
+        """Build a step with one attempt, which sends a request to `path`, or to its own name."""
         url = f"http://127.0.0.1:{self._server.server_port}/{path or name}"
         return {
             "name": name,

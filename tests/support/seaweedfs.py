@@ -31,9 +31,7 @@ def find_binary() -> Path:
 
 
 def environment(port: int) -> dict[str, str]:
-    """Return AWS settings that select the test server and disable every other source of
-    credentials.
-    """
+    """Return AWS settings that select the test server and disable all other credential sources."""
     return {
         "AWS_ENDPOINT_URL": f"http://127.0.0.1:{port}",
         "AWS_ACCESS_KEY_ID": ACCESS_KEY,

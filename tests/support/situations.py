@@ -18,9 +18,7 @@ ERROR = "ValueError: no such account"
 
 
 class Situation(NamedTuple):
-    """`doctor` lists the checks that name it, and `run_reason` is the reason of the RunsHealthy
-    condition.
-    """
+    """`doctor` lists the checks that name it, and `run_reason` is the RunsHealthy reason."""
 
     name: str
     arrange: Callable

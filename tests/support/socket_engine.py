@@ -18,9 +18,7 @@ from tests.support.clock import FakeClock
 
 
 class SocketEngine(InprocEngine):
-    """An InprocEngine whose frames pass through a Unix socket at `path`, as they do in
-    production.
-    """
+    """An InprocEngine whose frames pass through a Unix socket at `path`, as in production."""
 
     def __init__(self, store: protocol.Store, clock: FakeClock, path: Path) -> None:
         super().__init__(store, clock, held=True)

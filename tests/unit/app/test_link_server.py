@@ -1,6 +1,4 @@
-"""Only replicas of the same broker can use a link, and invalid link settings are rejected at
-startup.
-"""
+"""Only replicas of the same broker can use a link, and startup rejects invalid link settings."""
 
 import asyncio
 import socket

@@ -106,9 +106,7 @@ def damage(database, kind, rng):
 
 
 def run_to_the_end(store):
-    """Run every job. Return what each one received, in which order it ran in its group, and how it
-    ended.
-    """
+    """Run every job. Return what each one received, its order in its group, and how it ended."""
     stored = {number for (number,) in store.store.database.execute("SELECT id FROM jobs")}
     outcomes, groups = defaultdict(list), defaultdict(list)
     for _ in range(2):

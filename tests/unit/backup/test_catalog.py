@@ -1,6 +1,4 @@
-"""A running broker lists and verifies its backups, and records where a restored database came
-from.
-"""
+"""A running broker lists and verifies its backups, and records a restored database's origin."""
 
 import hashlib
 import json

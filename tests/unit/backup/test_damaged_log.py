@@ -42,9 +42,7 @@ def flip(data_dir, where):
 
 @pytest.fixture
 def crashed(tmp_path):
-    """Provide a data directory whose log has one commit for a start, and then one for each of 20
-    jobs.
-    """
+    """Provide a data directory whose log has one commit for a start, then one each for 20 jobs."""
     store = open_store(tmp_path / "live", [])
     store.reopen()
     for number in range(20):

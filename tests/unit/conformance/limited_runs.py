@@ -26,9 +26,7 @@ async def child(api, flow_id, key):
 
 
 async def team_gateway(api, *queues):
-    """Return a gateway that accepts a token for only these queues, and the metadata with that
-    token.
-    """
+    """Return a gateway that accepts a token for only these queues, and that token's metadata."""
     caller = Caller("team", hashlib.sha256(b"team").digest(), dict.fromkeys(SCOPES, queues))
     link = await api.engine.connect()
     gateway = GatewayHarness(

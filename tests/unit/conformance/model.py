@@ -153,9 +153,7 @@ class Side:
         return seen
 
     def prune(self, limit: int, now_ms: int) -> tuple[int, int]:
-        """Prune until nothing is left to delete, and return the numbers of deleted jobs and
-        rows.
-        """
+        """Prune until nothing is left to delete, and return the counts of deleted jobs and rows."""
         jobs = rows = 0
         has_more = True
         while has_more:

@@ -15,9 +15,7 @@ RUNNING = {"active", "stopping"}
 
 @dataclass
 class Node:
-    """An item or a step. Its status is held, started, waiting, one of RUNNING or one of
-    FINISHED.
-    """
+    """An item or a step. Its status is held, started, waiting, or in RUNNING or FINISHED."""
 
     status: str = "held"
     result: Any = None

@@ -35,9 +35,7 @@ class Step:
 
 @dataclass
 class Node:
-    """A job, a loop or a graph. `stop` is the state that it will have once its clean-up has
-    finished.
-    """
+    """A job, a loop or a graph. `stop` is its state once its clean-up has finished."""
 
     step: Step
     status: str = "held"

@@ -245,9 +245,7 @@ class SchedulerMachine(StoreMachine):
         more=more,
     )
     def fire(self, when: tuple[int, int], idle: dict[str, int], others: bool, more: bool) -> None:
-        """Fire the next timer, possibly late. With `others`, also include schedulers that are not
-        due.
-        """
+        """Fire the next timer, possibly late. With `others`, include schedulers not yet due."""
         self._flush()
         late_ms, served_ms = when
         due_ms = min(due for due in self._due.values() if due) + late_ms
@@ -260,9 +258,7 @@ class SchedulerMachine(StoreMachine):
 
     @rule(limit=st.sampled_from([1, 2, 500]))
     def reanchor(self, limit: int) -> None:
-        """Recalculate every scheduler page by page, as the engine does after the clock is set
-        back.
-        """
+        """Recalculate every scheduler page by page, as the engine does after a clock step back."""
         self._flush()
         after, now = "", self._time.now_ms()
         while True:

@@ -24,9 +24,7 @@ HOUR = 3_600_000
 
 
 def spec(*roots: Any, parameters: tuple[Parameter, ...] = (DAY, COUNT)) -> TemplateSpec:
-    """Build a template. By default it has a root and one child that use the day and count
-    parameters.
-    """
+    """Build a template. By default its root and one child use the day and count parameters."""
     child = node("load", data=b'{"day":"$(params.day)","n":"$(params.count)","in":"$(run.id)"}')
     tree = roots[0] if roots else node("root", child, labels={"day": "$(params.day)"})
     return TemplateSpec(flat(tree), list(parameters))

@@ -1,6 +1,4 @@
-"""Counters, counts and producer responses are whole whether or not they have been folded into their
-tables.
-"""
+"""Counters, counts and producer responses are whole both before and after they are folded."""
 
 import pytest
 

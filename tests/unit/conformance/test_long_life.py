@@ -1,6 +1,4 @@
-"""Deleted definitions leave no growing cost. ANVILMQ_TEST_DAYS sets the number of simulated
-days.
-"""
+"""Deleted definitions leave no growing cost. ANVILMQ_TEST_DAYS sets the simulated days."""
 
 import os
 from unittest.mock import Mock

@@ -8,9 +8,7 @@ from tests.support.dashboard_site import text_of
 
 
 async def post(site, path):
-    """Submit an action, and continue it as a browser would until it needs confirmation or
-    finishes.
-    """
+    """Submit an action, and continue it like a browser until it needs confirmation or finishes."""
     response = await site.http.post(path)
     assert response.status_code == 200, text_of(response)
     return await confirm(site, response) if "data-continue" in response.text else response

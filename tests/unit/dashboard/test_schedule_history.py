@@ -1,6 +1,4 @@
-"""A scheduler's calendar, its ticks and its repair, after the weekend that `schedule_year`
-describes.
-"""
+"""A scheduler's calendar, ticks and repair, after the weekend that `schedule_year` describes."""
 
 import re
 from datetime import date

@@ -1,6 +1,4 @@
-"""`queue list`, `doctor`, the dashboard and resource status agree about each unhealthy
-situation.
-"""
+"""`queue list`, `doctor`, the dashboard and resource status agree on each unhealthy situation."""
 
 import asyncio
 import json

@@ -29,8 +29,7 @@ ZONES = (
     "Antarctica/Troll",
 )
 LOOK_BACK_S = 36 * 3600
-"""Longer than any historical backward clock change, so that every repeated local time is detected.
-"""
+"""Longer than any historical backward clock change, so that every repeated local time is found."""
 
 
 class Expression:
@@ -146,9 +145,7 @@ def _wild(
 def _fixed(
     expression: Expression, zone_name: str, after_s: int, until_s: int, step_s: int
 ) -> Iterator[int]:
-    """Yield the first occurrence of each matching local time. Skipped times fire when the gap
-    ends.
-    """
+    """Yield each matching local time's first occurrence. Skipped times fire when the gap ends."""
     step = timedelta(seconds=step_s)
     seen: set[datetime] = set()
     previous: datetime | None = None
@@ -177,9 +174,7 @@ def _walk(
 
 @lru_cache(maxsize=1024)
 def changes(zone_name: str, year: int) -> tuple[int, ...]:
-    """Return the start of each hour of the year in which the zone's offset changes, as Unix
-    seconds.
-    """
+    """Return the start of each hour of the year in which the offset changes, as Unix seconds."""
     zone = ZoneInfo(zone_name)
     begin, end = (int(datetime(each, 1, 1, tzinfo=UTC).timestamp()) for each in (year, year + 1))
 

@@ -16,9 +16,7 @@ RUN = JobRef(7, 1_000)
 
 
 def at(text: str) -> int:
-    """Convert an ISO time to Unix milliseconds. The short form "01T02:00" means a day in June 2027,
-    in UTC.
-    """
+    """Convert an ISO time to Unix milliseconds. A short "01T02:00" is in June 2027, in UTC."""
     timestamp = text if text.count("-") > 1 else f"2027-06-{text}"
     moment = datetime.fromisoformat(timestamp)
     return int(

@@ -48,9 +48,7 @@ class Difference:
         return new - old
 
     def since_shift(self, within_s: int) -> tuple[int, timedelta]:
-        """Return the age in seconds and the size of the last clock change, looking back at most
-        `within_s`.
-        """
+        """Return the age in seconds and the size of the last clock change within `within_s`."""
         for ago in range(self.at_s % 60, within_s, 60):
             if shift := self.shift(self.at_s - ago):
                 return ago, shift

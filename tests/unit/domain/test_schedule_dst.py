@@ -1,6 +1,4 @@
-"""Expected ticks around daylight saving transitions, including half-hour changes and a skipped
-day.
-"""
+"""Expected ticks around daylight saving transitions, with half-hour changes and a skipped day."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""How start and end times, limits, edits, suspension and clock changes affect a scheduler's next
-tick.
-"""
+"""How start and end times, limits, edits, suspension and clock changes affect the next tick."""
 
 from __future__ import annotations
 

@@ -11,9 +11,7 @@ from tests.support.rng import SeededRandom
 
 
 class FailingStore(MemoryStore):
-    """An in-memory store with fault injection. `fail` is called with "begin", "apply", "claim" or
-    "commit".
-    """
+    """An in-memory store that calls `fail` with "begin", "apply", "claim" or "commit"."""
 
     def __init__(self) -> None:
         super().__init__(rng=SeededRandom())

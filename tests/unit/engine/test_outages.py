@@ -1,6 +1,4 @@
-"""A worker gets time to report its result after any period in which it could not reach the
-engine.
-"""
+"""A worker gets time to report its result after any period when it could not reach the engine."""
 
 import pytest
 

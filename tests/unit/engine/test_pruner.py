@@ -25,9 +25,7 @@ HOUR = 3_600_000
 
 
 class PrunerHarness:
-    """A pruner whose simulated store reports its next expiry as `at` and takes `row_ms` to delete a
-    row.
-    """
+    """A pruner whose simulated store reports its next expiry as `at` and takes `row_ms` per row."""
 
     def __init__(self, at: int | None) -> None:
         self.clock = FakeClock()
@@ -42,9 +40,7 @@ class PrunerHarness:
         return self.at
 
     def run(self, ms: int, taken: int = 0, more: bool = False, rows: int | None = None) -> int:
-        """Run the pruner in 10 ms steps. Each pass deletes `rows` rows, or its full limit by
-        default.
-        """
+        """Run the pruner in 10 ms steps. Each pass deletes `rows` rows, by default its limit."""
         self.limits = []
         for _ in range(0, ms, 10):
             self.clock.advance(10)

@@ -126,9 +126,7 @@ class GatewayHarness:
         self.gateway = Gateway(self.context, authenticator or Open(), self.telemetry)
 
     async def call(self, method, request=None, /, *, metadata=None, timeout_s=None, **fields):
-        """Make a unary call, such as "AddJob" or "JobService/AddJob", with either a request or its
-        fields.
-        """
+        """Make a unary call, such as "AddJob" or "JobService/AddJob", with a request or fields."""
         path = PATHS[method.rpartition("/")[2]]
         if request is None:
             request = METHODS[path].request(**fields)

@@ -228,9 +228,7 @@ def with_scopes(start):
 
 @asynccontextmanager
 async def populated(harness, method):
-    """Create the flow, receipt, template, scheduler and worker that the requests in IN_QUEUE_Q
-    refer to.
-    """
+    """Create the flow, receipt, template, scheduler and worker that IN_QUEUE_Q's requests name."""
     if "Redrive" in method:
         await harness.admin.call("UpdateQueue", queue="q", config={"dead_letter_job": "report"})
         await harness.settle(*await harness.start_jobs(), "FAIL", non_retryable=True)

@@ -71,8 +71,7 @@ its own check.
 """
 
 OF_REPEATS = {"call_digest", "match_key_only"}
-"""These fields affect only a later request. tests/unit/sdk/jobs/test_repeated_calls.py checks them.
-"""
+"""These affect only a later request. tests/unit/sdk/jobs/test_repeated_calls.py checks them."""
 FIELDS = [
     *(
         field.name

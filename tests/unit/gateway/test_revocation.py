@@ -1,6 +1,4 @@
-"""A call that is waiting follows changes to its token, and `admin` alone does not reveal
-payloads.
-"""
+"""A waiting call follows changes to its token, and `admin` alone does not reveal payloads."""
 
 import asyncio
 import json

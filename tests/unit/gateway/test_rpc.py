@@ -1,6 +1,4 @@
-"""RPC dispatch: malformed requests, unsupported features, error translation, metrics and
-shutdown.
-"""
+"""RPC dispatch: malformed requests, unsupported features, errors, metrics and shutdown."""
 
 from __future__ import annotations
 
@@ -62,9 +60,7 @@ WIDE = frozenset({FieldDescriptor.TYPE_INT64, FieldDescriptor.TYPE_UINT64})
 def leaves(
     descriptor: Any, path: tuple[FieldDescriptor, ...] = ()
 ) -> Iterator[tuple[FieldDescriptor, ...]]:
-    """Yield the path of every string and 64-bit integer field. Recursive messages are expanded
-    once.
-    """
+    """Yield the path of every string and 64-bit integer field. Recursive messages expand once."""
     for field in descriptor.fields:
         if path[:-1].count(field):
             continue
@@ -96,9 +92,7 @@ def put(message: Any, path: tuple[FieldDescriptor, ...], value: object) -> None:
 async def is_rejected(
     harness, method: str, leaf: tuple[FieldDescriptor, ...], value: object
 ) -> bool:
-    """Return whether a request with this value is rejected, either as a whole or for the affected
-    item.
-    """
+    """Return whether a request with this value is rejected, as a whole or for the affected item."""
     request = METHODS[f"/anvilmq.v1.{method}"].request()
     request.MergeFrom(VALID.get(method, request))
     put(request, leaf, value)

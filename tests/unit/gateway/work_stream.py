@@ -14,9 +14,7 @@ Frame = pb.WorkRequest
 
 
 def opening(**fields: Any) -> pb.WorkRequest:
-    """Build the first frame for worker w. Pool 1 serves queues a and b, and pool 2 serves queue
-    c.
-    """
+    """Build the first frame for worker w. Pool 1 serves queues a and b, and pool 2 queue c."""
     values: dict[str, Any] = {
         "worker": pb.WorkerIdentity(worker_id="w"),
         "pools": [pb.Pool(id=1, queues=["a", "b"], concurrency=4), pb.Pool(id=2, queues=["c"])],

@@ -1,6 +1,4 @@
-"""Builds mostly valid requests for any RPC from its descriptor, mixing the names and IDs of two
-teams.
-"""
+"""Builds mostly valid requests for any RPC from its descriptor, mixing two teams' names and IDs."""
 
 from google.protobuf.descriptor import FieldDescriptor
 

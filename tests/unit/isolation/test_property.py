@@ -59,9 +59,7 @@ async def unread(stream):
 
 
 async def exchange(team, method, requests):
-    """Make one call. Return everything that the client received, and the error reason if the call
-    failed.
-    """
+    """Make one call. Return everything that the client received, and any error's reason."""
     received = []
     try:
         if not method.streams:
@@ -102,9 +100,7 @@ def assert_nothing_disclosed(team, requests, responses):
 
 
 async def run_sequence(start, seed, untested, token="team-a"):
-    """Call every RPC in a random order and check the property. Remove those that succeed from
-    `untested`.
-    """
+    """Call every RPC in random order and check the property. Successful ones leave `untested`."""
     harness, rng = await start(authenticator=authenticator()), random.Random(seed)
     a, b = Team(harness, "team-a"), Team(harness, "team-b")
     async with Streaming(harness, "EventService/WatchEvents", a.metadata) as events:

@@ -14,9 +14,7 @@ from tests.unit.operator_.harness import OperatorHarness, running
 
 @pytest.fixture(autouse=True)
 def _skip_unused_tracebacks(monkeypatch):
-    """The Kubernetes client formats a traceback for every 404, which takes a fifth of these tests'
-    time.
-    """
+    """The Kubernetes client formats a traceback for every 404, a fifth of these tests' time."""
     monkeypatch.setattr(
         "kubernetes.dynamic.exceptions.traceback", SimpleNamespace(format_tb=lambda _: [])
     )

@@ -74,9 +74,7 @@ class BrokerLink:
     async def unary(
         self, endpoint: Endpoint, method: Method[Any, Any], request: Any, timeout_s: float
     ) -> Any:
-        """Record a call, and forward it to the broker unless the test has overridden its
-        outcome.
-        """
+        """Record a call, and forward it to the broker unless the test overrode its outcome."""
         name = method.path.rpartition("/")[2]
         self.calls.append(name)
         self.requests.append(request)
@@ -154,9 +152,7 @@ class OperatorHarness:
         self.reconciler.handle_event(kind, "DELETED", self.api.drop(kind, name, NAMESPACE))
 
     async def settle(self, within_s: float = 0.0) -> None:
-        """Run the work that is due within `within_s` seconds, along with any immediate follow-up
-        work.
-        """
+        """Run the work that is due within `within_s` seconds, and any immediate follow-up work."""
         queue = self.ctx.queue
         queue.release(within_s)
         for _ in range(40):
@@ -388,9 +384,7 @@ def write_kubeconfig(directory: Path, server: str) -> Path:
 
 
 async def delete_broker(harness):
-    """Delete the Broker and the objects that it owns, and give the operator time to create a
-    default one.
-    """
+    """Delete the Broker and its objects, and give the operator time to create a default one."""
     for (kind, _, name), live in list(harness.api.objects.items()):
         if live["metadata"].get("ownerReferences"):
             harness.api.drop(kind, name)

@@ -40,9 +40,7 @@ def job(value, payload, **container):
 
 
 def expanded(value, payload):
-    """Return the variable as the kubelet expands it, in a container where every other variable is
-    LEAKED.
-    """
+    """Return the variable as the kubelet expands it, when every other variable is LEAKED."""
     (container,) = job(value, payload)["spec"]["template"]["spec"]["containers"]
     return re.sub(
         r"\$\$|\$\([^)]*\)",

@@ -1,6 +1,4 @@
-"""The operator's state depends on the resources, and not on the order of their edits or on
-outages.
-"""
+"""The operator's state depends on the resources, not on the order of their edits or on outages."""
 
 import pytest
 

@@ -1,6 +1,4 @@
-"""Neither the operator nor the example manifests pull an image name that the project does not
-publish.
-"""
+"""Neither the operator nor the examples pull an image name that the project does not publish."""
 
 import re
 

@@ -1,6 +1,4 @@
-"""Pods and HTTP requests inside JobSchedulers and FlowTemplates, and the health that their runs
-report.
-"""
+"""Pods and HTTP requests inside JobSchedulers and FlowTemplates, and their runs' health."""
 
 import asyncio
 import copy

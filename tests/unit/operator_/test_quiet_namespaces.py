@@ -1,6 +1,4 @@
-"""The manual's totals for quiet namespaces equal the requests of the objects that the operator
-creates.
-"""
+"""The manual's totals for quiet namespaces equal the requests of the operator's objects."""
 
 import msgspec
 import yaml

@@ -1,6 +1,4 @@
-"""FlowRuns that belong to a release, on a real broker: versions, retries, deletion and the event
-stream.
-"""
+"""A release's FlowRuns, on a real broker: versions, retries, deletion and the event stream."""
 
 import asyncio
 import contextlib
@@ -306,9 +304,7 @@ async def delete_during_run(harness, **spec):
 
 
 async def finalize(harness, monkeypatch, during_wait):
-    """Run the finalizer, and return the minutes that it took. Each of its pauses lasts ten
-    minutes.
-    """
+    """Run the finalizer, and return the minutes that it took. Each pause lasts ten minutes."""
     began = harness.clock.wall_ms()
 
     async def sleep(_):

@@ -1,6 +1,4 @@
-"""An HTTP handler reads its URL from a Secret for each attempt, and its errors do not show that
-URL.
-"""
+"""An HTTP handler reads its URL from a Secret for each attempt, and its errors hide that URL."""
 
 import pytest
 from aiohttp import web

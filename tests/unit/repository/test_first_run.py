@@ -1,6 +1,4 @@
-"""The checks, progress messages and port relay of `make demo`, and the portability of the
-Makefile.
-"""
+"""The checks, progress messages and port relay of `make demo`, and the Makefile's portability."""
 
 import os
 import re
@@ -19,9 +17,7 @@ from tools.cluster.engine import Engine
 
 @pytest.fixture
 def install(tmp_path, monkeypatch):
-    """Empty the PATH, and return a function that adds a program, which records its calls in
-    `calls`.
-    """
+    """Empty the PATH, and return a function that adds a program that logs its calls in `calls`."""
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("CLUSTER_ENGINE", "docker")
     monkeypatch.setattr(settings, "CACHE", tmp_path / "cache")

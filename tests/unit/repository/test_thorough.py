@@ -1,6 +1,4 @@
-"""How `make thorough` runs its parts, and which runs include the tests with the `thorough`
-marker.
-"""
+"""How `make thorough` runs its parts, and which runs include the tests marked `thorough`."""
 
 import os
 import re

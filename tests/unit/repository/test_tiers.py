@@ -16,9 +16,7 @@ MAKE_COMMAND = re.compile(r'(\w+=("[^"]*"|\S+) )*make ')
 
 
 class Selection(NamedTuple):
-    """The files and directories that one run of pytest collects. A sample runs only some of their
-    tests.
-    """
+    """The files and directories that one pytest run collects. A sample runs only some tests."""
 
     paths: list[str]
     ignored: list[str]

@@ -1,6 +1,4 @@
-"""Layout checks. In particular, the operator/ directory must not shadow the standard library
-module.
-"""
+"""Layout checks. In particular, operator/ must not shadow the standard library module."""
 
 import ast
 import operator

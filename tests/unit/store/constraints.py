@@ -60,9 +60,7 @@ OTHERS: Final = {
 
 
 def populate(store: StoreDriver) -> SqlStore:
-    """Create jobs in various states, with receipts, attempts and results, and a scheduler that has
-    fired.
-    """
+    """Create jobs in various states, with receipts, attempts and results, and a fired scheduler."""
     store.add(*(new_job(key=f"k{n}") for n in range(6)))
     first, second, third, fourth, _ = store.claim(5)
     store.settle(complete(first, b"r"), fail(second), fail(third, non_retryable=True))

@@ -25,9 +25,7 @@ class StepRecorder:
         return getattr(self._connection, name)
 
     def execute(self, sql: str, args: Sequence[Any] = ()) -> list[Any]:
-        """Run the statement and read its step count, which is only available while the cursor
-        exists.
-        """
+        """Run the statement and read its step count, which exists only while the cursor does."""
         # sqlite3 caches statements, so their counts include earlier runs.
         earlier = [] if self.driver == "libsql" else self._connection.execute(_STEPS, (sql,))
         cursor = self._connection._inner.execute(sql, tuple(args))

@@ -122,9 +122,7 @@ def test_pruning_is_due_again_after_a_rollback(tmp_path: Path) -> None:
 
 
 def steps_beside_kept_items(data_dir: Path, items: int) -> list[tuple[str, int]]:
-    """Return the statements and step counts of a pass that removes one job from a queue with kept
-    items.
-    """
+    """Return the statements and step counts of pruning one job from a queue with kept items."""
     store = opened(data_dir)
     add_graph(store, step("load", for_each=list(range(items))), step("approve", "load", signal=0))
     run_deferred_work(store)

@@ -1,6 +1,4 @@
-"""The cost of a slot does not depend on the length of its line, and other templates do not pay for
-it.
-"""
+"""A slot's cost does not depend on its line's length, and other templates do not pay for it."""
 
 import pytest
 

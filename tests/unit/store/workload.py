@@ -679,9 +679,7 @@ def history_workload(store: StoreDriver) -> Iterator[str]:
 
 
 def queries(job: JobRef) -> Iterator[Query]:
-    """Yield each kind of query. Lists start from a cursor, because the first page also counts its
-    matches.
-    """
+    """Yield each kind of query. Lists start from a cursor, as a first page also counts matches."""
     yield GetJob(job, full=True, wait=True)
     yield GetJob(job, full=False)
     yield ListJobLogs(job)

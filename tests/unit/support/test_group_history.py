@@ -1,6 +1,4 @@
-"""The group history checker reports each kind of violation, and nothing that timing could
-explain.
-"""
+"""The group history checker reports each kind of violation, and nothing that timing explains."""
 
 import pytest
 

@@ -1,6 +1,4 @@
-"""The hold after a restore is stored with the data, and lets input beat the timeouts that were
-pending.
-"""
+"""The hold after a restore is stored with the data, and lets input beat pending timeouts."""
 
 import pytest
 

@@ -1,6 +1,4 @@
-"""Commands that are split into tasks finish correctly, even if the broker restarts between any two
-tasks.
-"""
+"""Commands that are split into tasks finish correctly despite a restart between any two tasks."""
 
 import pytest
 

@@ -1,6 +1,4 @@
-"""A graph keeps its jobs until its root completes, unless their retention is explicit or the disk
-is full.
-"""
+"""A graph keeps its jobs until its root completes, barring explicit retention or a full disk."""
 
 import pytest
 from msgspec.structs import replace

@@ -1,6 +1,4 @@
-"""Random nested graphs with clean-up, deadlines and tolerant loops behave like
-`model_nested_graphs`.
-"""
+"""Random nested graphs with clean-up, deadlines and tolerant loops match `model_nested_graphs`."""
 
 import json
 import random

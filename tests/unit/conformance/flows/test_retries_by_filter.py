@@ -23,9 +23,7 @@ async def run_payloads(api, queue):
 
 
 async def retry_all(api, **fields):
-    """Retry every failed job after a dry run, check that their counts agree, and return the dry
-    run.
-    """
+    """Retry every failed job after a dry run, check that counts agree, and return the dry run."""
     request = {"filter": fields, "all_queues": "queue" not in fields}
     before = await api.stored()
     plan = await api.call("RetryJobs", **request, dry_run=True)

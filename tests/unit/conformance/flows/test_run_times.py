@@ -1,6 +1,4 @@
-"""A run's time and time zone are inputs, which the broker records and passes to nested
-templates.
-"""
+"""A run's time and time zone are inputs, that the broker stores and passes to nested templates."""
 
 import json
 

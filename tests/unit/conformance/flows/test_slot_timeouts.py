@@ -1,6 +1,4 @@
-"""In a run that holds a slot, an attempt that times out stays active until its handler has
-stopped.
-"""
+"""In a run that holds a slot, a timed-out attempt stays active until its handler has stopped."""
 
 import pytest
 

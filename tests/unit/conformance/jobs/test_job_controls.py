@@ -1,6 +1,4 @@
-"""The options of retries, drains, obliteration, logs and schedulers that the "job_controls" feature
-adds.
-"""
+"""The options that "job_controls" adds to retries, drains, obliteration, logs and schedulers."""
 
 import asyncio
 

@@ -1,6 +1,4 @@
-"""A queue with dead-letter settings adds one dead letter for each permanent failure (rule
-1.16).
-"""
+"""A queue with dead-letter settings adds one dead letter for each permanent failure (rule 1.16)."""
 
 from itertools import pairwise
 

@@ -1,6 +1,4 @@
-"""Jobs and workers can limit how many finished jobs are kept, or keep them indefinitely (rule
-1.18).
-"""
+"""Jobs and workers can limit how many finished jobs are kept, or keep them forever (rule 1.18)."""
 
 import asyncio
 

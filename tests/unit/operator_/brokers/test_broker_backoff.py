@@ -73,9 +73,7 @@ async def test_checks_of_an_unresponsive_broker_back_off_and_reset_on_recovery(
 
 
 async def reject_expansion(harness: OperatorHarness, *, times: int = 999) -> None:
-    """Request an expansion from 10Gi to 20Gi, which the API server rejects the given number of
-    times.
-    """
+    """Request an expansion from 10Gi to 20Gi, which the API server rejects this many times."""
     await harness.broker_ready()
     harness.api.put("PersistentVolumeClaim", make_claim())
     harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))

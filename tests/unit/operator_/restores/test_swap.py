@@ -72,9 +72,7 @@ def test_directory_of_a_running_broker_is_left_alone(tmp_path):
 
 
 def install_broker_command(tmp_path, monkeypatch, body):
-    """Create a replaced database, and an `anvilmq-broker` command that runs the shell code
-    `body`.
-    """
+    """Create a replaced database, and an `anvilmq-broker` command that runs the script `body`."""
     command = tmp_path / "anvilmq-broker"
     command.write_text(f"#!/bin/sh\n{body}\n")
     command.chmod(0o700)

@@ -1,6 +1,4 @@
-"""Several namespaces under one operator that can restart, with a stand-in for the workload
-controllers.
-"""
+"""Several namespaces under one operator that can restart, with stand-in workload controllers."""
 
 import asyncio
 
@@ -96,9 +94,7 @@ class Fleet:
         await self.settle()
 
     async def roll_out(self, namespace, **counts):
-        """Report that a workload's pods have been replaced. They are ready unless their image
-        crashes.
-        """
+        """Report a workload's pods as replaced. They are ready unless their image crashes."""
         self._replace_pods(namespace, **counts)
         await self.reconcile(namespace)
 

@@ -25,9 +25,7 @@ NOT_BACKED_UP = (
 
 @pytest.fixture
 def backups(fleet):
-    """Provide the label of each requested backup, with the image that the first Broker had at that
-    time.
-    """
+    """Provide the label of each requested backup, with the first Broker's image at that time."""
     requests = []
 
     def create(request):
