@@ -65,7 +65,8 @@ Duplicate keys and unknown fields are errors.
 |---|---|
 | Schedule, flow or template file | 16 MiB |
 | YAML after aliases are expanded | 16 MiB and 1,000,000 values per file |
-| YAML nesting | 200 levels |
+| YAML nesting, also through aliases | 200 levels |
+| YAML `%TAG` directives | 1,000 per file |
 | `--data` or `--params` from a file or stdin | 16 MiB |
 | JSON array for `load` | 16 MiB |
 | JSON Lines for `load` | 15 MiB per line, with any number of lines |
