@@ -81,6 +81,8 @@ async def test_pages_say_what_an_older_broker_leaves_out(troubled, monkeypatch):
         text = await troubled.read(path)
         assert fact in text
         assert "The broker is older than the dashboard" in text
+    # The older broker does not say whether these schedulers have any runs.
+    assert "None" not in await troubled.read("/schedulers")
 
 
 async def test_pages_show_only_the_queues_of_the_token(troubled):
