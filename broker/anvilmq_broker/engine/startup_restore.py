@@ -36,7 +36,9 @@ class _Result(msgspec.Struct, frozen=True):
 def restore_if_empty(data_dir: Path, request: Request, warn: Callable[[str], None]) -> None:
     """Restore a backup unless the directory has data. Raises StartupError."""
     if has_data(data_dir):
-        warn(f"ANVILMQ_RESTORE_FROM is ignored because {data_dir} already contains data")
+        # An optional restore is a permanent setting, so skipping it is normal at every restart.
+        if not request.allow_empty:
+            warn(f"ANVILMQ_RESTORE_FROM is ignored because {data_dir} already contains data")
         return
     child = readers.spawn(__name__, [str(data_dir), msgspec.json.encode(request).decode()])
     try:
