@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import random
 import sys
 import time
@@ -109,7 +110,8 @@ class _Filler:
             await self._shop.run_template(name)
 
     def _share(self, least_percent: int, most_percent: int) -> range:
-        return range(int(self._jobs * self._random.uniform(least_percent, most_percent) / 100))
+        percent = self._random.uniform(least_percent, most_percent)
+        return range(math.ceil(self._jobs * percent / 100))
 
     def _job(self, queue: str, **fields: Any) -> types.JobSpec:
         number = self._random.randrange(10**7)
