@@ -1,4 +1,4 @@
-"""The AddJobStream RPC. Batches are forwarded as they arrive, and answered in request order."""
+"""The AddJobStream RPC, which forwards batches as they arrive and responds in request order."""
 
 from __future__ import annotations
 

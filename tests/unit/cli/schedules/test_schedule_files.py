@@ -145,12 +145,12 @@ def daily_schedules(count):
 
 
 def test_apply_sends_schedules_together_and_reports_them_in_the_order_of_the_file(shell, broker):
-    answered_before_third = []
+    sent_before_third = []
     broker.before(
-        "UpsertScheduler", None, None, lambda: answered_before_third.append(len(sent(broker)))
+        "UpsertScheduler", None, None, lambda: sent_before_third.append(len(sent(broker)))
     )
     result = shell.run("schedule apply - -o name", stdin=daily_schedules(70))
-    assert answered_before_third == [0]
+    assert sent_before_third == [0]
     assert result.out.split() == [f"s{n}" for n in range(70)]
 
 
