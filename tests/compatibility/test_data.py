@@ -157,7 +157,7 @@ def test_suspended_jobs_resume_with_their_checkpoints(stored):
                 "wait": "DONE",
                 "approve": encode("yes"),
             },
-            "calling": {"charge": encode({"id": "calling"}), "wait": "DONE"},
+            "calling": {"charge": encode({"id": "calling"}), "wait": encode("new result")},
         }
 
 

@@ -139,7 +139,8 @@ def test_plugin_renders_what_argocd_renders(server, tmp_path, files, source, nam
         (CHART, {"helm": {"valueFiles": ["none.yaml"]}}, "helm template failed"),
         (OVERLAY, {"kustomize": {"images": ["a:2"]}}, "source.kustomize.images: unknown field"),
         (DIRECTORY | {"app/a.jsonnet": "[]"}, {}, "a.jsonnet: the plugin cannot render Jsonnet"),
-        (DIRECTORY | {"app/a.yaml": config_map("a") + "b: ["}, {}, "a.yaml: invalid YAML"),
+        (DIRECTORY | {"app/a.yaml": "kind: CronJob\nb: ["}, {}, "a.yaml: invalid YAML"),
+        (DIRECTORY | {"app/a.yaml": config_map("a") + "b: ["}, {}, "error converting YAML"),
     ],
     ids=[
         "second source",
@@ -147,7 +148,8 @@ def test_plugin_renders_what_argocd_renders(server, tmp_path, files, source, nam
         "missing file",
         "unsupported setting",
         "jsonnet",
-        "invalid manifest",
+        "invalid CronJob",
+        "invalid other resource",
     ],
 )
 def test_plugin_fails_with_the_reason_if_it_cannot_render_the_same(
