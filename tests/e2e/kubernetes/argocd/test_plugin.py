@@ -139,7 +139,11 @@ def test_plugin_renders_what_argocd_renders(server, tmp_path, files, source, nam
         (CHART, {"helm": {"valueFiles": ["none.yaml"]}}, "helm template failed"),
         (OVERLAY, {"kustomize": {"images": ["a:2"]}}, "source.kustomize.images: unknown field"),
         (DIRECTORY | {"app/a.jsonnet": "[]"}, {}, "a.jsonnet: the plugin cannot render Jsonnet"),
-        (DIRECTORY | {"app/a.yaml": "kind: CronJob\nb: ["}, {}, "a.yaml: invalid YAML"),
+        (
+            DIRECTORY | {"app/a.yaml": yaml.safe_dump(cronjob("a")) + "b: ["},
+            {},
+            "a.yaml: invalid YAML",
+        ),
         (DIRECTORY | {"app/a.yaml": config_map("a") + "b: ["}, {}, "error converting YAML"),
     ],
     ids=[
