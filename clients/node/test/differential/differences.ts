@@ -15,7 +15,12 @@ export interface Difference {
    * Returns whether both sides leave out a call, because they would no longer be comparable after
    * it.
    */
-  skips?(call: Call, bullmq: Execution, jobs: NewJob[]): boolean | Promise<boolean>;
+  skips?(
+    call: Call,
+    bullmq: Execution,
+    jobs: NewJob[],
+    earlier: Call[],
+  ): boolean | Promise<boolean>;
 }
 
 const nameOf = (run: string) => run.split(" ")[0] as string;
@@ -126,11 +131,14 @@ export const DIFFERENCES: Difference[] = [
   },
   {
     statement: "If a scheduler runs at most once a day, new times do not repeat a date.",
-    async skips(call, bullmq) {
-      if (call.kind !== "upsert" || call.start !== "soon") return false;
-      const before = Number((await bullmq.queue.getJobScheduler(call.id))?.every ?? 0);
-      const after = "every" in call.repeat ? call.repeat.every : 0;
-      return before !== after && Math.min(before, after) >= 86_400_000;
+    async skips(call, bullmq, _jobs, earlier) {
+      if (call.kind !== "upsert" || !("every" in call.repeat)) return false;
+      const before = await bullmq.queue.getJobScheduler(call.id);
+      if (!before || Number(before.every) === call.repeat.every) return false;
+      // Every interval is at least a day, and only an upsert that starts soon has a tick today.
+      return [...earlier, call].some(
+        (one) => one.kind === "upsert" && one.id === call.id && one.start === "soon",
+      );
     },
   },
   {

@@ -67,7 +67,7 @@ async function compare(t: TestContext, program: Call[]): Promise<void> {
     for (const call of program) {
       const jobs = applied.flatMap(jobsOf);
       const skips = await Promise.all(
-        DIFFERENCES.map((difference) => difference.skips?.(call, real, jobs)),
+        DIFFERENCES.map((difference) => difference.skips?.(call, real, jobs, applied)),
       );
       if (skips.includes(true)) continue;
       applied.push(call);
