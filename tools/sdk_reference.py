@@ -283,7 +283,7 @@ def prose(node: Definition) -> str:
 
 
 def titled_list(title: str, items: list[str]) -> str:
-    """Render a list under a bold title. A single item goes on the title's line."""
+    """Render a list under a bold title. A single item is placed on the title's line."""
     if not items:
         return ""
     if len(items) == 1:

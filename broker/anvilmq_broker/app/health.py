@@ -110,7 +110,7 @@ class Health:
         return any(child.disk_full for child in self._children.values())
 
     async def _live(self) -> Response:
-        """Check that the children answer heartbeats. Liveness deliberately ignores the disk."""
+        """Check that the children respond to heartbeats. Liveness deliberately ignores the disk."""
         children = [
             child for child in self._children.values() if not self.depends_on_database(child)
         ]
