@@ -53,11 +53,14 @@ class WaitingCalls:
 
 def _postpone_limits(lease: Lease[Attempt], by_s: float, now: float) -> None:
     attempt = lease.owner
+    # An unplanned outage may be a partition, in which extra time overlaps the next attempt. The job
+    # of a group therefore gets none.
+    if attempt.delivery.group_id and now >= attempt.restart_grace_until + RECONNECT_S:
+        return
     if attempt.deadline_ms:
         lease.times_out_at += by_s
         attempt.deadline_ms += round(by_s * 1_000)
-    # In a partition, time beyond the lease overlaps the next attempt. It is therefore only for a
-    # handler that continues after its call has given up, and never for the job of a group.
+    # Time beyond the lease is only for a handler that continues after its call has given up.
     if attempt.delivery.group_id or now + SAMPLE_EVERY_S >= lease.expires_at:
         lease.waited_s = 0.0
     elif attempt.restart_grace_until <= now < attempt.gives_up_at:
