@@ -93,7 +93,7 @@ async def _wait_ready(channel: Channel, within_s: float) -> None:
     with contextlib.suppress(errors.AnvilError):
         await retry.call_until(
             deadline,
-            lambda: channel,
+            channel,
             clock,
             random.random,
             GET_SERVER_INFO,

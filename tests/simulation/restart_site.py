@@ -7,6 +7,7 @@ import random
 from concurrent import futures
 from contextlib import aclosing
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
 from anvilmq import Anvil, errors
@@ -76,12 +77,21 @@ class Start:
     job: Job
     node: "Node"
     at: float
+    deadline: datetime | None
     has_ended: bool = False
 
     @property
     def is_held(self):
         """Whether the handler is running, and has not been interrupted."""
         return not self.has_ended and self.job.cause is None
+
+    def may_overlap(self, next_job, now_ms):
+        """Return whether the broker has timed the attempt out while the handler makes up for the
+        time that it waited. The guarantees allow that overlap, except in a group.
+        """
+        if self.deadline is None or self.job.group_id or next_job.attempt == self.job.attempt:
+            return False
+        return self.deadline.timestamp() <= now_ms / 1_000 < self.job.deadline.timestamp()
 
 
 class Link:
@@ -283,8 +293,10 @@ class Site:
     def connect(self, address="test:1", link=None):
         """Return an app with its own connection. Every address leads to the site's broker."""
         link = link or self.link_type(self, is_released=False)
+        # Clients draw in an order that varies between runs, so they must not share a generator.
+        rng = random.Random(self.random.random())
         client = Client(
-            Settings(address=address), InlineIo(self.clock), lambda: link, rng=self.random.random
+            Settings(address=address), InlineIo(self.clock), lambda: link, rng=rng.random
         )
         self._clients.append(client)
         app = Anvil()
@@ -360,11 +372,12 @@ class Site:
         ]
 
     def note_start(self, job, node):
-        if any(earlier.job.id == job.id and earlier.is_held for earlier in self.starts):
+        held = [start for start in self.starts if start.job.id == job.id and start.is_held]
+        if not all(start.may_overlap(job, self.clock.now_ms()) for start in held):
             self.overlaps.append(
                 f"job {job.id} was redelivered at {self.now:.1f} while its worker still held it"
             )
-        self.starts.append(Start(job, node, self.now))
+        self.starts.append(Start(job, node, self.now, job.deadline))
         return self.starts[-1]
 
     async def settle(self):

@@ -367,8 +367,9 @@ async def test_request_whose_response_was_lost_is_recognized_after_a_long_restar
 
 @rule("1.24")
 @pytest.mark.parametrize("name", ["Job.step", "Job.call", "ForeignJob.add", "Queue.info"])
-async def test_waiting_does_not_use_up_the_timeout(shop, name):
-    await shop.start(CALLS[name], attempt_timeout_ms=6_000)
+@pytest.mark.parametrize("group_id", ["", "north"])
+async def test_waiting_does_not_use_up_the_timeout(shop, name, group_id):
+    await shop.start(CALLS[name], attempt_timeout_ms=6_000, group_id=group_id)
     await shop.site.restart(OUTAGE_S)
     await shop.site.advance(5)
     assert (await shop.site.job(shop.job_id)).state == types.JOB_STATE_COMPLETED
@@ -554,6 +555,31 @@ async def test_write_whose_response_was_lost_is_resent_only_while_the_broker_rec
     assert shop.count_added() == 1
 
 
+@pytest.mark.parametrize("name", ADDS)
+@pytest.mark.parametrize("earlier_adds", [0, 1])
+@pytest.mark.parametrize("unnoticed_s", [0.1, 0.4, 1, 3])
+async def test_write_is_not_resent_late_if_it_was_lost_before_the_worker_noticed_the_outage(
+    shop, name, earlier_adds, unnoticed_s
+):
+    """After an earlier bulk add, the next one uses a stream."""
+    site, link = shop.site, shop.app.client.transport()
+
+    async def add(shop):
+        for _ in range(earlier_adds):
+            await ADDS[name](shop.app)
+        link.is_cut_after_next_request = True
+        await ADDS[name](shop.app)
+
+    await shop.start(add, lease_ms=LONG_LEASE_MS)
+    await site.advance(5 + unnoticed_s)
+    await crash(site, 700)
+    link.is_cut = False
+    await site.advance(5)
+    (outcome,) = shop.outcomes
+    assert outcome in ("Unavailable", "Unreachable", "BulkStopped")
+    assert shop.count_added() == earlier_adds + 1
+
+
 async def test_write_that_cannot_be_repeated_is_not_resent_after_a_crash(shop):
     site, link = shop.site, shop.app.client.transport()
     send, retries = link.unary, []
@@ -613,6 +639,18 @@ async def test_handler_in_a_group_never_outlives_its_lease(shop):
     await shop.site.crash_broker()
     await shop.site.advance(101)
     assert shop.job.cause == "lease_lost"
+
+
+async def test_handler_in_a_group_times_out_with_its_attempt_in_a_partition(shop):
+    async def call_late(shop):
+        await shop.site.clock.sleep(50)
+        await CALLS["Job.step"](shop)
+
+    await shop.start(call_late, lease_ms=200_000, attempt_timeout_ms=60_000, group_id="north")
+    shop.site.nodes[0].link.cut()
+    await shop.site.advance(66)
+    assert (await shop.site.job(shop.job_id)).state == types.JOB_STATE_FAILED
+    assert shop.job.cause == "attempt_timeout"
 
 
 @pytest.mark.parametrize("name", ["Job.step", "ForeignJob.add"])

@@ -16,6 +16,7 @@ from anvilmq._producer.bulk_stream import BulkStream
 from anvilmq._producer.entries import BatchResponse, EncodedJob, put_jobs
 from anvilmq._transport import Transport, method_returning, retry
 from anvilmq._transport.clock import Clock
+from anvilmq._transport.restarts import WaitingTransport
 from anvilmq_proto.v1 import job_service_pb2
 
 ADD_BULK: Final = method_returning(job_service_pb2.AddJobBulkResponse)
@@ -75,7 +76,10 @@ class Lanes:
         """Send a batch from the I/O loop, retrying until the timeout."""
         lane.seq += 1
         deadline = self._clock.monotonic() + timeout_s
+        transport = self._transport()
         if self._should_stream(lane, batch):
+            if isinstance(transport, WaitingTransport):
+                transport.note_sent(self._clock.monotonic())
             frame = _build_request(job_service_pb2.AddJobStreamRequest, lane, batch, atomic=atomic)
             response = await self._try_stream(frame, min(timeout_s, BATCH_TIMEOUT_S) / 2)
             if response is not None:
@@ -84,7 +88,7 @@ class Lanes:
         try:
             return await retry.call_until(
                 deadline,
-                self._transport,
+                transport,
                 self._clock,
                 self._rng,
                 ADD_BULK,

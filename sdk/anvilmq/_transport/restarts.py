@@ -113,7 +113,8 @@ class WaitingTransport:
     request again anyway. After any other outage, it includes only those that cannot apply twice.
 
     Args:
-        is_idempotent: Whether the broker recognizes a repeat of each write.
+        is_idempotent: Whether the broker recognizes a repeat of the write. Such a transport serves
+            one call, whose retries must all use it.
     """
 
     def __init__(
@@ -130,6 +131,12 @@ class WaitingTransport:
         self._clock = clock
         self._rng = rng
         self._replay_window_s = REPLAY_WINDOW_S if is_idempotent else 0.0
+        self._first_sent_at = math.inf
+
+    def note_sent(self, sent_at: float) -> None:
+        """Record that the broker may have applied the idempotent write at this time."""
+        if self._replay_window_s:
+            self._first_sent_at = min(self._first_sent_at, sent_at)
 
     async def unary(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
         with self._caller.calling():
@@ -162,7 +169,8 @@ class WaitingTransport:
 
     async def _write(self, method: Method[Req, Resp], request: Req, timeout_s: float) -> Resp:
         began_at = self._clock.monotonic()
-        safe_until = math.inf  # It is finite once the broker may have applied the request.
+        # This is finite once the broker may have applied the request.
+        safe_until = self._first_sent_at + self._replay_window_s
         while True:
             # An outage may not have been noticed yet. A write that is lost in it must fail unless
             # the broker recognizes a repeat, so such a write always follows a read.
@@ -174,6 +182,7 @@ class WaitingTransport:
                 return await self._transport.unary(method, request, timeout_s=timeout_s)
             except errors.CallError as error:
                 if not isinstance(error, errors.Draining):
+                    self.note_sent(sent_at)
                     safe_until = min(safe_until, sent_at + self._replay_window_s)
                 await self._pause_or_raise(error, began_at, sent_at, safe_until)
 

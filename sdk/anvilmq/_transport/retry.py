@@ -65,7 +65,7 @@ async def pause(seconds: float, clock: Clock, transport: Transport) -> None:
 
 async def call_until(
     deadline: float,
-    transport: Callable[[], Transport],
+    transport: Transport,
     clock: Clock,
     rng: Callable[[], float],
     method: Method[Req, Resp],
@@ -80,7 +80,7 @@ async def call_until(
     while True:
         remaining_s = deadline - clock.monotonic()
         try:
-            return await transport().unary(
+            return await transport.unary(
                 method, request, timeout_s=max(0.001, min(try_s, remaining_s))
             )
         except errors.CallError as error:
@@ -88,4 +88,4 @@ async def call_until(
             pause_s = delay_s(now - began_at, rng(), error)
             if not is_transient(error) or now + pause_s >= deadline:
                 raise
-            await pause(pause_s, clock, transport())
+            await pause(pause_s, clock, transport)
