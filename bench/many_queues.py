@@ -28,6 +28,7 @@ from anvilmq_broker.engine.loop import Engine
 from anvilmq_broker.gateway.server import Binding, Server
 from anvilmq_broker.gateway.telemetry import Telemetry
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.store import SqlStore
 from anvilmq_cli.connections import Connection, open_admin
 from anvilmq_dashboard import server as dashboard
 from bench import harness, report, storage
@@ -64,7 +65,7 @@ def run(options: argparse.Namespace) -> report.Result:
     return report.Result(NAME, title, COLUMNS, cases)
 
 
-def _fill(directory: Path, queues: int) -> protocol.Store:
+def _fill(directory: Path, queues: int) -> SqlStore:
     policy = bundles.policy(max_attempts=2, lease_ms=3_600_000)
     with storage.fresh_store(directory) as store:
         for first in range(0, queues, 100):
@@ -92,9 +93,7 @@ def _fill(directory: Path, queues: int) -> protocol.Store:
     return store
 
 
-async def measure(
-    store: protocol.Store, paths: list[str], commands: list[str]
-) -> list[report.Case]:
+async def measure(store: SqlStore, paths: list[str], commands: list[str]) -> list[report.Case]:
     """Load every page of the sample shop and these others, and then run the commands."""
     durations, step = list[float](), Engine.step
 

@@ -15,6 +15,7 @@ from anvilmq_broker.domain.messages.attempts import Settle
 from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.messages.templates import RunTemplate, TemplateSpec, UpsertTemplate
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.store import SqlStore
 from bench import harness, many_queues, report, storage
 from tests.support import bundles, graphs
 
@@ -45,7 +46,7 @@ def run(options: argparse.Namespace) -> report.Result:
     return report.Result(NAME, title, many_queues.COLUMNS, cases)
 
 
-def _fill(directory: Path, templates: int, flows: int) -> protocol.Store:
+def _fill(directory: Path, templates: int, flows: int) -> SqlStore:
     with storage.fresh_store(directory) as store:
         for index in range(templates):
             # Each template has its own queue, because a queue keeps a limited number of completed

@@ -22,6 +22,7 @@ from anvilmq_broker.domain.messages.long_calls import RunDeferred
 from anvilmq_broker.domain.messages.maintenance import Prune
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.store import SqlStore
 from bench import harness, report, storage
 
 NAME = "retention"
@@ -93,7 +94,7 @@ def _waiting_run() -> list[NewNode]:
 class _Driver:
     """Runs commands on a store, with a clock of its own."""
 
-    def __init__(self, store: protocol.Store) -> None:
+    def __init__(self, store: SqlStore) -> None:
         self._store = store
         self._now_ms = time.time_ns() // 1_000_000
 

@@ -30,7 +30,7 @@ class RandomSource:
 
 
 @contextmanager
-def fresh_store(directory: Path) -> Iterator[protocol.Store]:
+def fresh_store(directory: Path) -> Iterator[SqlStore]:
     store = SqlStore(FileDatabase(directory / "data", durability="full"), rng=RandomSource())
     store.start()
     try:

@@ -14,6 +14,7 @@ from pathlib import Path
 from anvilmq_broker.domain.messages.adding import AddJobs, NewJob
 from anvilmq_broker.domain.messages.attempts import Settle, Settled, Settlement
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.store import SqlStore
 from bench import harness, machine, raw_sql, report, storage
 
 NAME = "store"
@@ -86,7 +87,7 @@ def measure(
 class _Steady:
     """A minimal version of the broker's main loop that times each stage of a transaction."""
 
-    def __init__(self, store: protocol.Store, batch: int, payload: bytes, *, direct: bool) -> None:
+    def __init__(self, store: SqlStore, batch: int, payload: bytes, *, direct: bool) -> None:
         self._store = store
         self._jobs = [
             NewJob(storage.QUEUE, "bench", payload, **storage.standard_options())

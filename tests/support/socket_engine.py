@@ -13,14 +13,14 @@ from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.client import SocketBroker
 from anvilmq_broker.ipc.server import InprocHub, SocketHub
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store.store import SqlStore
 from tests.support.clock import FakeClock
 
 
 class SocketEngine(InprocEngine):
     """An InprocEngine whose frames pass through a Unix socket at `path`, as in production."""
 
-    def __init__(self, store: protocol.Store, clock: FakeClock, path: Path) -> None:
+    def __init__(self, store: SqlStore, clock: FakeClock, path: Path) -> None:
         super().__init__(store, clock, held=True)
         self._path = path
         self._brokers: list[SocketBroker] = []

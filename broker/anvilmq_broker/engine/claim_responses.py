@@ -9,12 +9,13 @@ from anvilmq_broker.domain.messages.maintenance import Reap
 from anvilmq_broker.engine.iteration import Item, Iteration, split_deliveries
 from anvilmq_broker.engine.memory import Memory
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.batch import SqlBatch
 
 
 def respond_or_wait(
     memory: Memory,
     clock: Clock,
-    batch: protocol.Batch,
+    batch: SqlBatch,
     iteration: Iteration,
     item: Item,
     outcome: Claimed,
@@ -35,7 +36,7 @@ def respond_or_wait(
     memory.claims.open(peer, item.call, claim, slot, clock.monotonic_ms())
 
 
-def gather(memory: Memory, batch: protocol.Batch, iteration: Iteration) -> None:
+def gather(memory: Memory, batch: SqlBatch, iteration: Iteration) -> None:
     """Collect the jobs assigned to waiting ClaimJobs calls, to be sent after the commit."""
     for effect in iteration.effects:
         if isinstance(effect, protocol.Started) and effect.slot.claim_id and effect.slot.handle:
@@ -47,7 +48,7 @@ def gather(memory: Memory, batch: protocol.Batch, iteration: Iteration) -> None:
 
 
 def _truncate(
-    memory: Memory, batch: protocol.Batch, iteration: Iteration, started: list[Delivery]
+    memory: Memory, batch: SqlBatch, iteration: Iteration, started: list[Delivery]
 ) -> list[Delivery]:
     """Return the deliveries that fit in one response, and requeue the rest without counting an
     attempt.

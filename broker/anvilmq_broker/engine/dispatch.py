@@ -19,6 +19,7 @@ from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.domain.timers import Timers
 from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.batch import SqlBatch
 
 MAX_CREDIT: Final = 1_000
 CLAIM_SLOTS: Final = 256
@@ -231,7 +232,7 @@ class Dispatcher:
 
     def dispatch(
         self,
-        batch: protocol.Batch,
+        batch: SqlBatch,
         now_ms: int,
         in_time: Callable[[], bool],
         effects: list[protocol.Effect],
@@ -268,7 +269,7 @@ class Dispatcher:
                 for slots in plan.values():
                     self._return(slots)
 
-    def apply_handler_limits(self, batch: protocol.Batch, effects: list[protocol.Effect]) -> None:
+    def apply_handler_limits(self, batch: SqlBatch, effects: list[protocol.Effect]) -> None:
         """Update the batch's started jobs whose limits differ from their handler's (rule 1.15)."""
         if not self._handler_limits:
             return
@@ -308,7 +309,7 @@ class Dispatcher:
 
     def _exhaust(
         self,
-        batch: protocol.Batch,
+        batch: SqlBatch,
         state: QueueState,
         unused: list[protocol.Slot],
         now_ms: int,

@@ -19,7 +19,7 @@ from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.client import FramedBroker
 from anvilmq_broker.ipc.server import InprocHub, InprocPeer
 from anvilmq_broker.metrics import Snapshot
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store.store import SqlStore
 
 _IDLE_ITERATIONS: Final = 20
 """The engine counts as idle after this many event loop iterations without a frame."""
@@ -72,7 +72,7 @@ class InprocEngine:
 
     def __init__(
         self,
-        store: protocol.Store,
+        store: SqlStore,
         clock: Clock | ManualClock,
         *,
         held: bool = False,

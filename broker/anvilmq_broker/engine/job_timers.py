@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.store.protocol import JobTimer, Store, TimerKind
+from anvilmq_broker.store.protocol import JobTimer, TimerKind
+from anvilmq_broker.store.store import SqlStore
 
 _BEGINNING: Final = JobTimer(0, 0)
 _END_MS: Final = (1 << 53) - 1
@@ -18,7 +19,7 @@ class JobTimers:
     in the index, as a damaged job does, so that no job can hold up the others.
     """
 
-    def __init__(self, store: Store, kind: TimerKind) -> None:
+    def __init__(self, store: SqlStore, kind: TimerKind) -> None:
         self._store = store
         self._kind = kind
         self._position: JobTimer | None = _BEGINNING

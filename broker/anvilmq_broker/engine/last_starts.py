@@ -19,6 +19,7 @@ from anvilmq_broker.engine.leases import Leases
 from anvilmq_broker.engine.sessions import Session, Sessions
 from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.batch import SqlBatch
 
 RESERVE_MS: Final = 30_000
 """The longest wait for the worker's other jobs, and then for the suspect."""
@@ -95,7 +96,7 @@ class LastStarts:
             )
         ]
 
-    def advance(self, batch: protocol.Batch, effects: list[protocol.Effect]) -> None:
+    def advance(self, batch: SqlBatch, effects: list[protocol.Effect]) -> None:
         """Start the suspects whose workers are ready, and end other reservations that are due."""
         for session in self._due():
             reservation = self._reserved[session]
@@ -109,7 +110,7 @@ class LastStarts:
 
     def _start(
         self,
-        batch: protocol.Batch,
+        batch: SqlBatch,
         session: Session,
         reservation: _Reservation,
         effects: list[protocol.Effect],

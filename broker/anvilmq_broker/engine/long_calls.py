@@ -30,6 +30,7 @@ from anvilmq_broker.engine.renderer import Renderer
 from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.ipc.server import Peer
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.store import SqlStore
 
 OUTCOMES: Final = frozenset(get_args(LongCallOutcome))
 """The types of outcome that must be passed to `LongCalls.record` instead of the client."""
@@ -44,7 +45,7 @@ class LongCalls:
     """
 
     def __init__(
-        self, store: protocol.Store, clock: Clock, telemetry: Telemetry, renderer: Renderer | None
+        self, store: SqlStore, clock: Clock, telemetry: Telemetry, renderer: Renderer | None
     ) -> None:
         self._store = store
         self._clock = clock

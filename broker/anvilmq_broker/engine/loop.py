@@ -51,6 +51,8 @@ from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import Hub, Peer
 from anvilmq_broker.metrics import Snapshot
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.batch import SqlBatch
+from anvilmq_broker.store.store import SqlStore
 
 MAX_ITEMS: Final = 1_000
 """Maximum number of jobs and settlements per batch. The last command may exceed this limit."""
@@ -95,7 +97,7 @@ class Engine:
 
     def __init__(
         self,
-        store: protocol.Store,
+        store: SqlStore,
         hub: Hub,
         clock: Clock,
         telemetry: Telemetry,
@@ -362,7 +364,7 @@ class Engine:
         if self._postponed is None and not iteration.items:
             # Timers that cannot be written yet must not accumulate, so a retry reads no more.
             self.memory.read_job_timers(now_ms)
-        batch: protocol.Batch | None = None
+        batch: SqlBatch | None = None
         try:
             for chunk in chunks:
                 for part, dispatch_first in _split_at_dependent_adds(chunk):
@@ -398,7 +400,7 @@ class Engine:
             self.memory.apply_commit(iteration, now_ms)
         self._long_calls.committed(iteration)
 
-    def _begin(self, iteration: Iteration) -> protocol.Batch:
+    def _begin(self, iteration: Iteration) -> SqlBatch:
         batch = self._store.begin(iteration.now_ms)
         batch.is_replay = iteration.is_replay
         batch.may_use_reserve = iteration.only_deletes
@@ -499,7 +501,7 @@ class Engine:
         items += [Item(None, 0, command) for command in due]
         return items
 
-    def _apply(self, batch: protocol.Batch, iteration: Iteration, chunk: list[Item]) -> None:
+    def _apply(self, batch: SqlBatch, iteration: Iteration, chunk: list[Item]) -> None:
         memory = self.memory
         applied = batch.apply([item.command for item in chunk], memory.dispatcher.take_slot)
         for item, (outcome, effects) in zip(chunk, applied, strict=True):
@@ -523,7 +525,7 @@ class Engine:
         if batch.is_full:
             iteration.bytes = MAX_BYTES
 
-    def _dispatch(self, batch: protocol.Batch, iteration: Iteration, now_ms: int) -> None:
+    def _dispatch(self, batch: SqlBatch, iteration: Iteration, now_ms: int) -> None:
         # Dispatch has its own time budget so that a continuous stream of adds cannot starve the
         # workers.
         began = self._clock.monotonic_ms()
@@ -534,7 +536,7 @@ class Engine:
         if iteration.is_replay:
             self._apply(batch, iteration, [Item(None, 0, Reap())])
 
-    def _commit(self, batch: protocol.Batch, iteration: Iteration) -> None:
+    def _commit(self, batch: SqlBatch, iteration: Iteration) -> None:
         with _dispatching():
             self.memory.dispatcher.apply_handler_limits(batch, iteration.effects)
         if self.memory.claims:

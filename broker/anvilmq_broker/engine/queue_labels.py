@@ -11,7 +11,7 @@ from typing import NamedTuple
 from anvilmq_broker.domain.queues import throttling
 from anvilmq_broker.domain.state import TERMINAL
 from anvilmq_broker.engine.sessions import Sessions
-from anvilmq_broker.store.protocol import Store
+from anvilmq_broker.store.store import SqlStore
 
 
 class QueueUse(NamedTuple):
@@ -28,7 +28,7 @@ class QueueUse(NamedTuple):
     unserved: Collection[str]
 
 
-def read_use(store: Store, sessions: Sessions, ready: Iterable[str], now_ms: int) -> QueueUse:
+def read_use(store: SqlStore, sessions: Sessions, ready: Iterable[str], now_ms: int) -> QueueUse:
     """Return how the queues are used. `ready` names those that have ready jobs."""
     served = set(sessions.worker_counts())
     live = set(served)

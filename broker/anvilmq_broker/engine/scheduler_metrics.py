@@ -9,7 +9,8 @@ from typing import Final, TypeGuard
 from anvilmq_broker.domain.messages.repairs import Repair, RepairState
 from anvilmq_broker.engine import queue_labels
 from anvilmq_broker.metrics import Gauge, Snapshot
-from anvilmq_broker.store.protocol import SchedulerResult, Store
+from anvilmq_broker.store.protocol import SchedulerResult
+from anvilmq_broker.store.store import SqlStore
 
 MAX_SCHEDULERS: Final = 500
 PAGE_SIZE: Final = 2_000
@@ -25,7 +26,7 @@ class SchedulerLabels:
         self._labelled: list[str] = []
         self._after = 0
 
-    def select(self, store: Store, now_ms: int) -> list[SchedulerResult]:
+    def select(self, store: SqlStore, now_ms: int) -> list[SchedulerResult]:
         """Return the results of the chosen schedulers."""
         page = store.scheduler_results(PAGE_SIZE, now_ms, self._after)
         self._after = page[-1].number if len(page) == PAGE_SIZE else 0
@@ -48,7 +49,7 @@ class SchedulerLabels:
         return [results[name] for name in labelled]
 
 
-def snapshot(store: Store, labels: SchedulerLabels, now_ms: int = 0) -> Snapshot:
+def snapshot(store: SqlStore, labels: SchedulerLabels, now_ms: int = 0) -> Snapshot:
     """Return a bounded set of gauges for schedulers, blocked jobs, approvals and waiting runs."""
     successes = Gauge(
         "anvilmq_scheduler_last_success_timestamp_seconds",

@@ -17,7 +17,7 @@ from anvilmq_broker.engine.telemetry import Telemetry
 from anvilmq_broker.ipc import link
 from anvilmq_broker.ipc.server import Hub, Peer
 from anvilmq_broker.metrics import Snapshot
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store.store import SqlStore
 
 _MAINTENANCE_REQUIRED: Final = Rejection(
     "MAINTENANCE_REQUIRED",
@@ -100,7 +100,7 @@ class StorageService:
 
     def __init__(
         self,
-        store: protocol.Store,
+        store: SqlStore,
         tasks: FileTasks,
         hub: Hub,
         dispatcher: Dispatcher,

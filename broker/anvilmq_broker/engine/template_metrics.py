@@ -9,6 +9,7 @@ from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine import queue_labels
 from anvilmq_broker.metrics import Counter, Histogram
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.store import SqlStore
 
 IN_USE_MS: Final = 3_600_000
 """How long a template is sure to keep its label after a run, so that alerts can see that run."""
@@ -46,7 +47,7 @@ class TemplateMetrics:
         if label != metrics.OTHER or len(self._ran_since_scrape) < MAX_CANDIDATES:
             self._ran_since_scrape.add(effect.template)
 
-    def reassign_labels(self, store: protocol.Store, monotonic_ms: float) -> None:
+    def reassign_labels(self, store: SqlStore, monotonic_ms: float) -> None:
         """Give labels to templates that have none, at the expense of deleted and unused ones."""
         self._in_use_until_ms = {
             name: until_ms

@@ -173,13 +173,29 @@ _HANDLERS: dict[type, Handler] = {
 
 
 class SqlBatch(Transaction):
-    """Implements `protocol.Batch`."""
+    """An open transaction."""
 
     is_replay = False
+    """Set this to repeat a batch whose dispatch raised an error, so that the error affects only its
+    job (rule 8.5).
+
+    A job that cannot be claimed is skipped, and the next `apply` fails it.
+    """
+
     may_use_reserve = False
+    """Set this for a batch that only deletes, so that it fits on a full disk."""
 
     def apply(self, batch: Sequence[Command], take_slot: TakeSlot) -> list[Applied]:
-        """Execute the commands in order. After an error, replay them to find the one at fault."""
+        """Execute the commands in order and return one result for each.
+
+        A rejected command changes nothing and does not affect the others. A new job starts
+        immediately if `take_slot` offers a slot and no other job is ready in its queue. A `Claim`
+        command does not wait for a job to become ready. `Renew` commands are handled by the engine,
+        not the store.
+
+        Raises:
+            StoreError: The batch failed and must not be committed.
+        """
         self._slots = SlotPool(take_slot)
         self.take_slot = self._slots.take
         # An error in the deferred statements of a claim must not be attributed to these commands.
@@ -199,6 +215,7 @@ class SqlBatch(Transaction):
         return results
 
     def _execute(self, batch: Sequence[Command]) -> list[Applied]:
+        """Execute the commands in order. After an error, replay them to find the one at fault."""
         runs = [(_HANDLERS[kind], list(group)) for kind, group in groupby(batch, type)]
         results = self.contain(
             lambda: [applied for handler, group in runs for applied in self._run(handler, group)]
@@ -209,6 +226,14 @@ class SqlBatch(Transaction):
         return [applied for handler, group in runs for applied in self._replay(handler, group)]
 
     def claim(self, queue: str, slots: Sequence[Slot]) -> list[protocol.Started]:
+        """Start the queue's next ready jobs in order, up to one per slot.
+
+        Fewer jobs are returned if no more are ready, a queue limit is reached, or the batch has
+        claimed 8 MiB of payloads.
+
+        Slots are normally used in order. A job may take a later slot to avoid the worker that last
+        failed or released it (rule 1.3), or to keep two suspects off one worker (rule 1.14).
+        """
         cached = self.find_queue(queue)
         self._pristine = False
         return claims.claim(self, cached, slots, separately=self.is_replay) if cached else []
@@ -216,6 +241,9 @@ class SqlBatch(Transaction):
     def apply_handler_limits(
         self, starts: Sequence[tuple[protocol.Started, HandlerLimits]]
     ) -> list[protocol.Effect]:
+        """Apply handlers' limits to jobs that started in this batch (rule 1.15). Return their
+        effects, then any reports.
+        """
         self._pristine = False
         return (
             handler_limits.apply_separately(self, starts)
@@ -224,6 +252,11 @@ class SqlBatch(Transaction):
         )
 
     def next_ready_at(self, queue: str) -> int | None:
+        """Return when the queue's next job can start, or 0 if one can start now.
+
+        Return None if the queue is empty, paused or at its concurrency limit. A Queued effect
+        follows when that changes.
+        """
         cached = self.find_queue(queue)
         if cached is None:
             return None
@@ -235,6 +268,7 @@ class SqlBatch(Transaction):
         return None if ready_at == NEVER else 0 if ready_at <= self.now_ms else ready_at
 
     def commit(self) -> None:
+        """Commit the batch. After a StoreError the outcome is unknown, and the engine must stop."""
         staged, unfolded = self.staged, self.cache.unfolded
         first_event = staged.next_event
         staged.next_event += self.log.count
@@ -281,9 +315,11 @@ class SqlBatch(Transaction):
         retention_timers.update(self.cache, self.staged, self.now_ms)
 
     def committed_events(self) -> tuple[list[Run], Position]:
+        """After `commit`, return the batch's events and the position that follows them."""
         return self.log.runs, Position(self.staged.next_event - 1, self.now_ms)
 
     def rollback(self) -> None:
+        """Discard the batch."""
         self.db.rollback()
 
     def _run(self, handler: Handler, group: list[Command]) -> list[Applied]:

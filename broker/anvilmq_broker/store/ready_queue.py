@@ -114,7 +114,7 @@ def load(db: Database, numbers: list[int]) -> list[DeliveryRow]:
 
 
 def waiting_since_ms(db: Database, queues: Mapping[str, Queue], now_ms: int) -> dict[str, int]:
-    """Implement `protocol.Store.waiting_since_ms`."""
+    """Implement `SqlStore.waiting_since_ms`."""
     names = {queue.id: name for name, queue in queues.items() if queue.next_ready_at <= now_ms}
     oldest: dict[str, int] = {}
     unfinished = list(names)

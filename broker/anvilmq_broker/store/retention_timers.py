@@ -26,7 +26,7 @@ _KEPT_MS: Final = (
 
 
 def next_due(cache: Cache, db: Database, limits: Limits) -> int | None:
-    """Implement `protocol.Store.prune_at_ms`."""
+    """Implement `SqlStore.prune_at_ms`."""
     *oldest, oldest_producer_ms, first_event = db.run("oldest_kept")[0]
     if first_event is not None and first_event < cache.next_event - limits.max_events:
         return 0

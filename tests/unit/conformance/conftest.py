@@ -8,7 +8,6 @@ import pytest
 
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.engine.inproc import InprocEngine
-from anvilmq_broker.store import protocol
 from anvilmq_broker.store.store import SqlStore
 from tests.support import databases
 from tests.support.clock import FakeClock
@@ -19,7 +18,7 @@ from tests.unit.conformance.api import Api
 from tests.unit.conformance.lab import Lab
 from tests.unit.conformance.scheduling import Schedules
 
-OpenStore = Callable[[], protocol.Store]
+OpenStore = Callable[[], SqlStore]
 
 
 @pytest.fixture
@@ -69,7 +68,7 @@ def lab(request, rng) -> Iterator[Lab]:
     ):
         path = Path(data_dir) / "engine"
 
-        def make_engine(store: protocol.Store, clock: FakeClock) -> InprocEngine:
+        def make_engine(store: SqlStore, clock: FakeClock) -> InprocEngine:
             if use_socket:
                 return SocketEngine(store, clock, path)
             return InprocEngine(store, clock, held=True)

@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from anvilmq_broker.engine.inproc import InprocEngine
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store.store import SqlStore
 from tests.support.clock import FakeClock
 from tests.unit.engine.rig import Rig
 
-OpenStore = Callable[[], protocol.Store]
-MakeEngine = Callable[[protocol.Store, FakeClock], InprocEngine]
+OpenStore = Callable[[], SqlStore]
+MakeEngine = Callable[[SqlStore, FakeClock], InprocEngine]
 
 
 class LabRig(Rig):
     """A rig that uses the given engine and clock."""
 
-    def __init__(self, store: protocol.Store, clock: FakeClock, engine: InprocEngine) -> None:
+    def __init__(self, store: SqlStore, clock: FakeClock, engine: InprocEngine) -> None:
         self.clock = clock
         self.store = store
         self.engine = engine

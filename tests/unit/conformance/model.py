@@ -121,7 +121,7 @@ more = st.sampled_from([False, False, True])
 class Side:
     """One of the two stores being compared."""
 
-    def __init__(self, open_store: Callable[[protocol.RandomSource], protocol.Store]) -> None:
+    def __init__(self, open_store: Callable[[protocol.RandomSource], SqlStore]) -> None:
         self._rng = SeededRandom()
         self._open_store = open_store
         self.store = open_store(self._rng)

@@ -5,6 +5,7 @@ from typing import Any
 
 from anvilmq_broker.domain.commands import Command
 from anvilmq_broker.store import protocol
+from anvilmq_broker.store.batch import SqlBatch
 from anvilmq_broker.store.memory import MemoryStore
 from tests.support import bundles
 from tests.support.rng import SeededRandom
@@ -42,7 +43,7 @@ class FailingStore(MemoryStore):
 class FailingBatch:
     """Wraps a real batch and injects the store's faults."""
 
-    def __init__(self, store: FailingStore, batch: protocol.Batch) -> None:
+    def __init__(self, store: FailingStore, batch: SqlBatch) -> None:
         self._store = store
         self._batch = batch
 

@@ -35,8 +35,8 @@ from anvilmq_broker.domain.messages.workers import (
 )
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.inproc import InprocBroker, InprocEngine
-from anvilmq_broker.store import protocol
 from anvilmq_broker.store.memory import MemoryStore
+from anvilmq_broker.store.store import SqlStore
 from tests.support import bundles
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
@@ -90,7 +90,7 @@ class Worker:
 class Rig:
     """An async context manager that provides a running engine and one gateway connection."""
 
-    def __init__(self, store: protocol.Store | None = None, renderer=None) -> None:
+    def __init__(self, store: SqlStore | None = None, renderer=None) -> None:
         self.clock = FakeClock()
         self.store = store or MemoryStore(rng=SeededRandom())
         self.engine = InprocEngine(self.store, self.clock, held=True, renderer=renderer)

@@ -20,7 +20,7 @@ from anvilmq_broker.domain.messages.workers import AddCredit, Deliveries
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.engine.inbox import GATHER_MS
 from anvilmq_broker.engine.pruner import FIRST_CHECK_MS
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store.batch import SqlBatch
 from tests.support import bundles
 from tests.support.rules import rule
 from tests.unit.engine.loop_harness import LoopHarness
@@ -289,7 +289,7 @@ def test_expired_lease_is_still_recovered_after_a_full_disk_rollback(
     harness.clock.advance(GATHER_MS)
     begin, failures = harness.store.begin, [errors.StorageFull("no room")]
 
-    def full_once(now_ms: int) -> protocol.Batch:
+    def full_once(now_ms: int) -> SqlBatch:
         if failures:
             raise failures.pop()
         return begin(now_ms)

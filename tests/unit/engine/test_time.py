@@ -7,7 +7,7 @@ import pytest
 from anvilmq_broker.clock import BrokerTime
 from anvilmq_broker.domain.messages.attempts import Delivery, Settlement
 from anvilmq_broker.domain.state import State
-from anvilmq_broker.store import protocol
+from anvilmq_broker.store.batch import SqlBatch
 from anvilmq_broker.store.memory import MemoryStore
 from tests.support import bundles
 from tests.support.clock import START_MS, FakeClock
@@ -227,7 +227,7 @@ async def test_timer_that_becomes_due_during_a_batch_still_fires(
         await rig.engine.advance(995)
         begin = rig.store.begin
 
-        def slow(now_ms: int) -> protocol.Batch:
+        def slow(now_ms: int) -> SqlBatch:
             rig.clock.advance(10)
             return begin(now_ms)
 

@@ -26,7 +26,7 @@ def follow(tx: Transaction, group: list[FollowClock]) -> list[Applied]:
 
 
 def _follow_one(tx: Transaction, back_ms: int) -> list[Effect]:
-    # The engine has normally shifted the rows already, with `Store.rewind_times`.
+    # The engine has normally shifted the rows already, with `SqlStore.rewind_times`.
     shift = time_shifts.load(tx.db) or time_shifts.Shift(tx.cache.now_ms, tx.now_ms, back_ms)
     while not shift.is_finished:
         shift = time_shifts.advance(tx.db, shift)
