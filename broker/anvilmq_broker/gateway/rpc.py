@@ -8,6 +8,7 @@ share it.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
@@ -55,101 +56,43 @@ log: Final = structlog.get_logger()
 
 Handler = Callable[[Context, Call, Any], Awaitable[Message]]
 
+
+def _find_handler(method: Method) -> Handler:
+    """Return the function in `services` that is named after the RPC, such as add_job for AddJob."""
+    rpc_name = method.path.rpartition("/")[2]
+    name = re.sub(r"(?<=.)(?=[A-Z])", "_", rpc_name).lower()
+    handlers: set[Handler] = {
+        getattr(module, name) for module in _SERVICE_MODULES if hasattr(module, name)
+    }
+    if len(handlers) != 1:
+        raise LookupError(f"{method.label} needs one function named {name}, found {len(handlers)}")
+    return handlers.pop()
+
+
+_SERVICE_MODULES: Final = (
+    approvals,
+    broadcasts,
+    bulk_actions,
+    checkpoints,
+    deduplication,
+    flows,
+    groups,
+    job_edits,
+    jobs,
+    queue_details,
+    queues,
+    receipts,
+    retries,
+    run_records,
+    schedulers,
+    storage,
+    system,
+    templates,
+    tick_history,
+    workers,
+)
 HANDLERS: Final[Mapping[str, Handler]] = {
-    "/anvilmq.v1.JobService/AddJob": jobs.add_job,
-    "/anvilmq.v1.JobService/AddJobBulk": jobs.add_job_bulk,
-    "/anvilmq.v1.JobService/GetJob": jobs.get_job,
-    "/anvilmq.v1.JobService/WaitJob": jobs.wait_job,
-    "/anvilmq.v1.JobService/ListJobs": jobs.list_jobs,
-    "/anvilmq.v1.JobService/ListJobLogs": jobs.list_job_logs,
-    "/anvilmq.v1.JobService/CancelJob": jobs.cancel_job,
-    "/anvilmq.v1.JobService/RetryJob": retries.retry_job,
-    "/anvilmq.v1.JobService/DeleteJob": jobs.delete_job,
-    "/anvilmq.v1.JobService/UpdateJob": job_edits.update_job,
-    "/anvilmq.v1.JobService/RedriveJob": job_edits.redrive_job,
-    "/anvilmq.v1.JobService/RedriveJobs": bulk_actions.redrive_jobs,
-    "/anvilmq.v1.JobService/PromoteJob": job_edits.promote_job,
-    "/anvilmq.v1.JobService/SignalJob": checkpoints.signal_job,
-    "/anvilmq.v1.JobService/RetryJobs": bulk_actions.retry_jobs,
-    "/anvilmq.v1.JobService/PromoteJobs": bulk_actions.promote_jobs,
-    "/anvilmq.v1.JobService/CancelJobs": bulk_actions.cancel_jobs,
-    "/anvilmq.v1.JobService/DeleteJobs": bulk_actions.delete_jobs,
-    "/anvilmq.v1.QueueService/DrainQueue": bulk_actions.drain_queue,
-    "/anvilmq.v1.QueueService/CleanQueue": bulk_actions.clean_queue,
-    "/anvilmq.v1.QueueService/ObliterateQueue": bulk_actions.obliterate_queue,
-    "/anvilmq.v1.FlowService/AddFlow": flows.add_flow,
-    "/anvilmq.v1.FlowService/AddFlowBulk": flows.add_flow_bulk,
-    "/anvilmq.v1.FlowService/AddFlowMerge": flows.add_flow_merge,
-    "/anvilmq.v1.FlowService/GetFlow": flows.get_flow,
-    "/anvilmq.v1.FlowService/BatchGetFlows": flows.batch_get_flows,
-    "/anvilmq.v1.FlowService/GetChildrenValues": flows.get_children_values,
-    "/anvilmq.v1.FlowService/ListFlows": flows.list_flows,
-    "/anvilmq.v1.FlowService/RetryFlow": retries.retry_flow,
-    "/anvilmq.v1.FlowService/PlanRetry": retries.plan_retry,
-    "/anvilmq.v1.FlowService/CancelFlow": flows.cancel_flow,
-    "/anvilmq.v1.FlowService/ListApprovals": approvals.list_approvals,
-    "/anvilmq.v1.FlowService/DecideApproval": approvals.decide_approval,
-    "/anvilmq.v1.FlowTemplateService/UpsertFlowTemplate": templates.upsert_flow_template,
-    "/anvilmq.v1.FlowTemplateService/GetFlowTemplate": templates.get_flow_template,
-    "/anvilmq.v1.FlowTemplateService/ListFlowTemplates": templates.list_flow_templates,
-    "/anvilmq.v1.FlowTemplateService/DeleteFlowTemplate": templates.delete_flow_template,
-    "/anvilmq.v1.FlowTemplateService/RunFlowTemplate": templates.run_flow_template,
-    "/anvilmq.v1.QueueService/ListQueues": queues.list_queues,
-    "/anvilmq.v1.QueueService/GetQueue": queues.get_queue,
-    "/anvilmq.v1.QueueService/UpdateQueue": queues.update_queue,
-    "/anvilmq.v1.QueueService/ApplyQueue": queues.apply_queue,
-    "/anvilmq.v1.QueueService/ResetQueue": queues.reset_queue,
-    "/anvilmq.v1.QueueService/PauseQueue": queues.pause_queue,
-    "/anvilmq.v1.QueueService/ResumeQueue": queues.resume_queue,
-    "/anvilmq.v1.QueueService/RateLimitFor": queues.rate_limit_for,
-    "/anvilmq.v1.QueueService/GetQueueMetrics": queues.get_queue_metrics,
-    "/anvilmq.v1.QueueService/GetQueueDetails": queue_details.get_queue_details,
-    "/anvilmq.v1.QueueService/GetQueueDemand": queues.get_queue_demand,
-    "/anvilmq.v1.WorkerService/ClaimJobs": workers.claim_jobs,
-    "/anvilmq.v1.WorkerService/SettleJobs": workers.settle_jobs,
-    "/anvilmq.v1.WorkerService/RenewLeases": workers.renew_leases,
-    "/anvilmq.v1.WorkerService/ReportProgress": workers.report_progress,
-    "/anvilmq.v1.WorkerService/AppendJobLogs": workers.append_job_logs,
-    "/anvilmq.v1.WorkerService/SaveSteps": checkpoints.save_steps,
-    "/anvilmq.v1.WorkerService/ListWorkers": workers.list_workers,
-    "/anvilmq.v1.WorkerService/DrainWorker": workers.drain_worker,
-    "/anvilmq.v1.EventService/Broadcast": broadcasts.broadcast,
-    "/anvilmq.v1.EventService/ReadBroadcasts": broadcasts.read_broadcasts,
-    "/anvilmq.v1.QueueService/ListGroups": groups.list_groups,
-    "/anvilmq.v1.QueueService/GetGroup": groups.get_group,
-    "/anvilmq.v1.QueueService/UpdateGroup": groups.update_group,
-    "/anvilmq.v1.QueueService/PauseGroup": groups.pause_group,
-    "/anvilmq.v1.QueueService/ResumeGroup": groups.resume_group,
-    "/anvilmq.v1.QueueService/GetDeduplication": deduplication.get_deduplication,
-    "/anvilmq.v1.QueueService/ReleaseDeduplication": deduplication.release_deduplication,
-    "/anvilmq.v1.ReceiptService/GetReceipt": receipts.get_receipt,
-    "/anvilmq.v1.ReceiptService/ListReceipts": receipts.list_receipts,
-    "/anvilmq.v1.ReceiptService/ReleaseReceipt": receipts.release_receipt,
-    "/anvilmq.v1.ReceiptService/DeleteReceipt": receipts.delete_receipt,
-    "/anvilmq.v1.SchedulerService/UpsertScheduler": schedulers.upsert_scheduler,
-    "/anvilmq.v1.SchedulerService/GetScheduler": schedulers.get_scheduler,
-    "/anvilmq.v1.SchedulerService/ListSchedulers": schedulers.list_schedulers,
-    "/anvilmq.v1.SchedulerService/DeleteScheduler": schedulers.delete_scheduler,
-    "/anvilmq.v1.SchedulerService/SetSchedulerSuspended": schedulers.set_scheduler_suspended,
-    "/anvilmq.v1.SchedulerService/TriggerScheduler": schedulers.trigger_scheduler,
-    "/anvilmq.v1.SchedulerService/ListTicks": tick_history.list_ticks,
-    "/anvilmq.v1.SchedulerService/RepairScheduler": tick_history.repair_scheduler,
-    "/anvilmq.v1.SchedulerService/CancelRepair": tick_history.cancel_repair,
-    "/anvilmq.v1.SchedulerService/MarkTicksDone": tick_history.mark_ticks_done,
-    "/anvilmq.v1.SchedulerService/PreviewSchedule": schedulers.preview_schedule,
-    "/anvilmq.v1.SystemService/GetServerInfo": system.get_server_info,
-    "/anvilmq.v1.SystemService/GetStorageInfo": storage.get_storage_info,
-    "/anvilmq.v1.SystemService/CreateBackup": storage.create_backup,
-    "/anvilmq.v1.SystemService/ListBackups": storage.list_backups,
-    "/anvilmq.v1.SystemService/VerifyBackup": storage.verify_backup,
-    "/anvilmq.v1.SystemService/CompactStorage": storage.compact_storage,
-    "/anvilmq.v1.SystemService/SetMaintenance": storage.set_maintenance,
-    "/anvilmq.v1.SystemService/ResumeBroker": storage.resume_broker,
-    "/anvilmq.v1.SystemService/ListDefinitions": system.list_definitions,
-    "/anvilmq.v1.SystemService/ReleaseDefinition": system.release_definition,
-    "/anvilmq.v1.SystemService/ListRunRecords": run_records.list_run_records,
-    "/anvilmq.v1.SystemService/UpdateRunRecords": run_records.update_run_records,
-    "/anvilmq.v1.SystemService/ClaimDatabase": system.claim_database,
+    path: _find_handler(method) for path, method in METHODS.items() if not method.streams
 }
 """Handlers of the unary RPCs."""
 

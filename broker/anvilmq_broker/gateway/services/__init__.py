@@ -1,1 +1,1 @@
-"""Handlers of the unary RPCs, with one module per gRPC service."""
+"""Handlers of the unary RPCs. `rpc.py` finds each by its RPC's name, such as add_job for AddJob."""

@@ -74,7 +74,7 @@ async def resume_group(
     return pb.ResumeGroupResponse()
 
 
-async def rate_limit_for(
+async def rate_limit_group(
     context: Context, _call: Call, request: pb.RateLimitForRequest
 ) -> pb.RateLimitForResponse:
     """Handle a RateLimitFor request that names a group."""

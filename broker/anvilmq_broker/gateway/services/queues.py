@@ -144,7 +144,7 @@ async def rate_limit_for(
 ) -> pb.RateLimitForResponse:
     """Stop the jobs of a queue or group from starting for a while."""
     if request.group_id:
-        return await groups.rate_limit_for(context, call, request)
+        return await groups.rate_limit_group(context, call, request)
     command = LimitQueue(
         validate.queue(request.queue),
         validate.duration(request.duration_ms, "duration_ms", MAX_WINDOW_MS),
