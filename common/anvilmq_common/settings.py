@@ -1,8 +1,8 @@
 """Reads the broker's and the operator's settings from command-line flags and environment variables.
 
-Each program declares a table of `Setting` rows. A flag takes precedence over its variable, and an
-empty variable counts as unset. This builds on argparse because importing pydantic for a settings
-library would slow down every start.
+Each program declares its settings as the fields of a struct. A flag takes precedence over its
+variable, and an empty variable counts as unset. This builds on argparse because importing pydantic
+for a settings library would slow down every start.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, NoReturn
+
+import msgspec
 
 from anvilmq_common import durations
 
@@ -85,6 +87,22 @@ class Setting(NamedTuple):
     def default_text(self) -> str:
         """Return the default that applies on this machine."""
         return self.default if isinstance(self.default, str) else self.default()
+
+
+def option(
+    type: ValueType, default: str | Callable[[], str], help: str, repeated_flag: str = ""
+) -> Any:
+    """Declare a struct's field as a setting. `resolve` always supplies its value."""
+    return Setting("", "", type, default, help, repeated_flag)
+
+
+def table_of(prefix: str, struct: type[msgspec.Struct]) -> tuple[Setting, ...]:
+    """Return the settings that a struct declares with `option`."""
+    return tuple(
+        field.default._replace(prefix=prefix, name=field.name)
+        for field in msgspec.structs.fields(struct)
+        if isinstance(field.default, Setting)
+    )
 
 
 def build_parser(

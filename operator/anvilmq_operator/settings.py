@@ -6,7 +6,6 @@ import argparse
 import os
 import re
 from collections.abc import Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -17,12 +16,13 @@ from anvilmq.manifests import quantities
 from anvilmq_common.settings import (
     BOOLEAN,
     LOG_LEVEL,
-    Setting,
     SettingsInvalid,
     ValueType,
     build_parser,
     one_of,
+    option,
     resolve,
+    table_of,
 )
 from anvilmq_operator import model
 
@@ -41,52 +41,6 @@ class Access(msgspec.Struct, frozen=True):
     kubeconfig: str = ""
     """If set, this file replaces the fields above."""
     context: str = ""
-
-
-class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """The parsed settings, and the API server address and pod name that Kubernetes sets."""
-
-    manager: str
-    watch_namespaces: tuple[str, ...]
-    broker_image: str
-    broker_defaults: model.BrokerDefaults
-    broker_address: str
-    http_address: tuple[str, int]
-    access: Access
-    log_level: str
-    log_format: str
-    pod_name: str = ""
-    kinds: tuple[str, ...] = model.KINDS
-    resync_seconds: float = 60.0
-    watch_timeout_seconds: float = 70.0
-    poll_seconds: float = 5.0
-    implicit_broker_seconds: float = 5.0
-    implicit_brokers: bool = True
-    max_concurrent_upgrades: int = 3
-    upgrade_timeout_seconds: float = 600.0
-    runner_image: str = ""
-    runner_image_pull_policy: str = "IfNotPresent"
-    runner_defaults: model.RunnerDefaults = model.RunnerDefaults()
-    inline_handlers: bool = False
-    notice_secret: str = ""
-    notice_hosts: tuple[str, ...] = ()
-    notice_errors: bool = False
-    notice_interval_seconds: float = 60.0
-    notice_settle_seconds: float = 300.0
-    notice_repeat_seconds: float = 0.0
-    notice_cluster: str = ""
-    notice_dashboard_url: str = ""
-    notice_proxy: str = ""
-
-    @property
-    def runs_handlers(self) -> bool:
-        """Whether JobSchedulers and FlowTemplates can contain pods and HTTP requests."""
-        return self.inline_handlers and model.WORKER_POOL in self.kinds
-
-    @property
-    def is_clusterwide(self) -> bool:
-        """Whether the operator watches all namespaces."""
-        return not self.watch_namespaces
 
 
 # Each parser's ValueError completes the message "<setting> is <value>; it must be ...".
@@ -187,187 +141,176 @@ def _parse_runner_defaults(text: str) -> model.RunnerDefaults:
 
 
 _SECONDS: Final = ValueType("SECONDS", _parse_seconds)
-_setting: Final = partial(Setting, PREFIX)
 
-TABLE: Final = (
-    _setting(
-        "manager",
+
+class Settings(msgspec.Struct, frozen=True, kw_only=True):
+    """The parsed settings, and the API server address and pod name that Kubernetes sets."""
+
+    manager: str = option(
         ValueType("NAMESPACE/RELEASE", _parse_manager),
         "",
         "Namespace and release name of this installation, recorded as the owner of the objects that the "
         "operator creates. Required.",
-    ),
-    _setting(
-        "watch_namespaces",
+    )
+    watch_namespaces: tuple[str, ...] = option(
         ValueType("NAMESPACE", _parse_list),
         "",
         "Namespace to watch. Repeat the flag to watch several. By default, all namespaces are watched.",
         repeated_flag="--watch-namespace",
-    ),
-    _setting(
-        "broker_image",
+    )
+    broker_image: str = option(
         ValueType("IMAGE", _parse_image),
         "",
         "Default container image for Brokers. Required.",
-    ),
-    _setting(
-        "broker_defaults",
+    )
+    broker_defaults: model.BrokerDefaults = option(
         ValueType("FILE", _parse_defaults),
         "",
         "YAML file with defaults for Broker fields.",
-    ),
-    _setting(
-        "max_concurrent_upgrades",
+    )
+    max_concurrent_upgrades: int = option(
         ValueType("COUNT", _parse_count),
         "3",
         "Number of Brokers that get a new default image at a time, after the first has succeeded. With 0, all get it at once.",
-    ),
-    _setting(
-        "upgrade_timeout_seconds",
+    )
+    upgrade_timeout_seconds: float = option(
         _SECONDS,
         "600",
         "Time limit for a broker's backup before its image changes, and then for becoming ready with the new image.",
-    ),
-    _setting(
-        "broker_address",
+    )
+    broker_address: str = option(
         ValueType("HOST:PORT", _parse_template),
         "anvilmq.{namespace}.svc:50051",
         "Address of each namespace's broker. Change this when running outside the cluster.",
-    ),
-    _setting(
-        "http_address",
+    )
+    http_address: tuple[str, int] = option(
         ValueType("HOST:PORT", _parse_address),
         ":8080",
         "Address that serves /healthz, /readyz and /metrics.",
-    ),
-    _setting(
-        "service_account",
+    )
+    service_account: Path = option(
         ValueType("DIR", Path),
         SERVICE_ACCOUNT,
         "Directory that contains the token and ca.crt files. Change this when running outside the cluster.",
-    ),
-    _setting(
-        "kubeconfig",
+    )
+    kubeconfig: str = option(
         ValueType("FILE", str),
         "",
         "Kubeconfig file to use instead of the pod's service account.",
-    ),
-    _setting(
-        "context",
+    )
+    context: str = option(
         ValueType("NAME", str),
         "",
         "Kubeconfig context. Defaults to the file's current context.",
-    ),
-    _setting("log_level", LOG_LEVEL, "info", "Minimum severity of log messages."),
-    _setting(
-        "log_format",
+    )
+    log_level: str = option(LOG_LEVEL, "info", "Minimum severity of log messages.")
+    log_format: str = option(
         one_of("json", "console"),
         "json",
         "Log format. Use 'console' for human-readable output.",
-    ),
-    _setting(
-        "resync_seconds",
+    )
+    resync_seconds: float = option(
         _SECONDS,
         "60",
         "Interval between checks that each broker's state matches the custom resources in its namespace.",
-    ),
-    _setting(
-        "watch_timeout_seconds",
+    )
+    watch_timeout_seconds: float = option(
         _SECONDS,
         "70",
         "Reconnect a Kubernetes API watch after this many seconds without activity.",
-    ),
-    _setting(
-        "poll_seconds",
+    )
+    poll_seconds: float = option(
         _SECONDS,
         "5",
         "Initial interval for polling running flows and brokers that are not ready.",
-    ),
-    _setting("implicit_brokers", BOOLEAN, "1", "Set to 0 to never create a default Broker."),
-    _setting("worker_pools", BOOLEAN, "1", "Set to 0 to ignore WorkerPools."),
-    _setting(
-        "runner_image",
+    )
+    implicit_brokers: bool = option(BOOLEAN, "1", "Set to 0 to never create a default Broker.")
+    worker_pools: bool = option(BOOLEAN, "1", "Set to 0 to ignore WorkerPools.")
+    runner_image: str = option(
         ValueType("IMAGE", str),
         "",
         "Image that runs the handlers of a WorkerPool. Use the operator's own image.",
-    ),
-    _setting(
-        "runner_image_pull_policy",
+    )
+    runner_image_pull_policy: str = option(
         one_of("Always", "IfNotPresent", "Never"),
         "IfNotPresent",
         "Pull policy for the runner image.",
-    ),
-    _setting(
-        "runner_defaults",
+    )
+    runner_defaults: model.RunnerDefaults = option(
         ValueType("JSON", _parse_runner_defaults),
         "",
         "Resources and placement of runners, in the format of the chart's runnerDefaults.",
-    ),
-    _setting(
-        "inline_handlers",
+    )
+    inline_handlers: bool = option(
         BOOLEAN,
         "0",
         "Set to 1 to run the pods and HTTP requests in JobSchedulers and FlowTemplates. Without the chart's admission "
         "policy, anyone who can edit those resources can then create pods.",
-    ),
-    _setting(
-        "implicit_broker_seconds",
+    )
+    implicit_broker_seconds: float = option(
         _SECONDS,
         "5",
         "Delay before creating a default Broker in a namespace that needs one.",
-    ),
-    _setting(
-        "notice_secret",
+    )
+    notice_secret: str = option(
         ValueType("DIR", str),
         "",
         "Directory with the file url, and optionally authorization and format, of the receiver of notices.",
-    ),
-    _setting(
-        "notice_hosts",
+    )
+    notice_hosts: tuple[str, ...] = option(
         ValueType("HOST,...", _parse_list),
         "",
         "Hosts to which a namespace can send its notices with its own Secret, anvilmq-notices.",
-    ),
-    _setting(
-        "notice_errors",
+    )
+    notice_errors: bool = option(
         BOOLEAN,
         "0",
         "Set to 1 to include error messages in the changes of a notice.",
-    ),
-    _setting(
-        "notice_interval_seconds",
+    )
+    notice_interval_seconds: float = option(
         _SECONDS,
         "60",
         "Minimum interval between the notices of one namespace.",
-    ),
-    _setting(
-        "notice_settle_seconds",
+    )
+    notice_settle_seconds: float = option(
         _SECONDS,
         "300",
         "Time for which a resource must be unready, a run stuck, or a JobScheduler healthy again, before a notice reports it.",
-    ),
-    _setting(
-        "notice_repeat_seconds",
+    )
+    notice_repeat_seconds: float = option(
         ValueType("SECONDS", _parse_optional_seconds),
         "",
         "Interval at which the notice of a lasting problem is repeated.",
-    ),
-    _setting(
-        "notice_cluster", ValueType("NAME", _parse_cluster), "", "Name of this cluster in notices."
-    ),
-    _setting(
-        "notice_dashboard_url",
+    )
+    notice_cluster: str = option(
+        ValueType("NAME", _parse_cluster), "", "Name of this cluster in notices."
+    )
+    notice_dashboard_url: str = option(
         ValueType("URL", _parse_dashboard_url),
         "",
         "Address of the dashboard, for the links in notices. It can contain {namespace}.",
-    ),
-    _setting(
-        "notice_proxy",
+    )
+    notice_proxy: str = option(
         ValueType("URL", _parse_proxy),
         "",
         "HTTP proxy for notices. Names without a dot, or ending in .svc, bypass it.",
-    ),
-)
+    )
+    access: Access
+    pod_name: str
+    kinds: tuple[str, ...]
+
+    @property
+    def runs_handlers(self) -> bool:
+        """Whether JobSchedulers and FlowTemplates can contain pods and HTTP requests."""
+        return self.inline_handlers and model.WORKER_POOL in self.kinds
+
+    @property
+    def is_clusterwide(self) -> bool:
+        """Whether the operator watches all namespaces."""
+        return not self.watch_namespaces
+
+
+TABLE: Final = table_of(PREFIX, Settings)
 
 
 def read(
@@ -389,15 +332,15 @@ def read(
     }
     values, problems = resolve(TABLE, flags, environ)
     server = api_server(environ)
-    kubeconfig, context = values.pop("kubeconfig"), values.pop("context")
+    kubeconfig, context = values["kubeconfig"], values["context"]
     if context and not kubeconfig:
         problems.append("--context requires --kubeconfig")
     if not (server or kubeconfig):
         problems.append("KUBERNETES_SERVICE_HOST is not set; run in a pod, or pass --kubeconfig")
     if problems:
         raise SettingsInvalid(problems)
-    account = values.pop("service_account")
-    disabled = () if values.pop("worker_pools") else (model.WORKER_POOL,)
+    account = values["service_account"]
+    disabled = () if values["worker_pools"] else (model.WORKER_POOL,)
     return Settings(
         access=Access(server, account / "token", account / "ca.crt", kubeconfig, context),
         pod_name=environ.get("HOSTNAME", ""),

@@ -13,10 +13,10 @@ import os
 import re
 import socket
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -27,14 +27,15 @@ from anvilmq_common.settings import (
     LOG_LEVEL,
     PATH,
     TEXT,
-    Setting,
     SettingsInvalid,
     ValueType,
     build_parser,
     integer,
     one_of,
+    option,
     resolve,
     size,
+    table_of,
 )
 
 PREFIX: Final = "ANVILMQ_"
@@ -162,229 +163,218 @@ _LOCATION: Final = ValueType("LOCATION", _parse_location)
 _ADDRESS: Final = ValueType("HOST:PORT", _parse_address)
 
 
-class _Option(NamedTuple):
-    type: ValueType
-    default: str | Callable[[], str]
-    help: str
-
-
-def _option(type: ValueType, default: str | Callable[[], str], help: str) -> Any:
-    """Declare a field of Settings as a row of TABLE. `read` always supplies its value."""
-    return _Option(type, default, help)
-
-
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The parsed settings. Durations are in milliseconds, and sizes are in bytes."""
 
-    store: str = _option(
+    store: str = option(
         one_of("libsql", "memory", "postgres"),
         "libsql",
         "Database to store jobs in. The memory store loses all jobs when the broker exits.",
     )
-    data_dir: str = _option(PATH, "./anvilmq-data", "Directory for the libsql store's files.")
-    postgres_url: str = _option(
+    data_dir: str = option(PATH, "./anvilmq-data", "Directory for the libsql store's files.")
+    postgres_url: str = option(
         ValueType("URL", str),
         "",
         "Connection URL for the postgres store. If it contains a password, use the environment variable, "
         "because other users can see flags in the process list.",
     )
-    link_address: Address = _option(
+    link_address: Address = option(
         _ADDRESS,
         "127.0.0.1:50052",
         "Address to listen on for other replicas. It is used only if the link certificate is set.",
     )
-    advertise_host: str = _option(
+    advertise_host: str = option(
         ValueType("HOST", _parse_host),
         "",
         "Host name or IP address at which other replicas reach this one. The default is the link address's host.",
     )
-    link_cert_file: str = _option(
+    link_cert_file: str = option(
         PATH,
         "",
         "PEM certificate for mutual TLS between replicas, issued for the DNS name 'anvilmq-replica'. "
         "Set it to run several replicas on one PostgreSQL schema.",
     )
-    link_key_file: str = _option(PATH, "", "Private key for the link certificate, in PEM format.")
-    link_ca_file: str = _option(
+    link_key_file: str = option(PATH, "", "Private key for the link certificate, in PEM format.")
+    link_ca_file: str = option(
         PATH, "", "CA certificates that verify the link certificates of other replicas."
     )
-    replica_name: str = _option(
+    replica_name: str = option(
         TEXT, "", "Name of this replica in status and logs. The default is the host name."
     )
-    generation: int = _option(
+    generation: int = option(
         integer(0, 1 << 52),
         "0",
         "Rollout number. Increase it with each upgrade, so that new replicas take over from an incompatible leader.",
     )
-    failover_timeout: int = _option(
+    failover_timeout: int = option(
         ValueType("DURATION", _parse_timeout),
         "3s",
         "How long the leader can be unresponsive before a standby replaces it.",
     )
-    postgres_schema: str = _option(
+    postgres_schema: str = option(
         ValueType("NAME", _parse_schema),
         "",
         "PostgreSQL schema for the broker's tables. It is created if it does not exist. The default is the first "
         "schema in the connection's search path.",
     )
-    postgres_ca_file: str = _option(
+    postgres_ca_file: str = option(
         PATH,
         "",
         "CA certificates in PEM format. If set, the broker requires TLS and verifies the PostgreSQL server.",
     )
-    postgres_check_fsync: bool = _option(
+    postgres_check_fsync: bool = option(
         BOOLEAN,
         "1",
         "Set to 0 to accept a PostgreSQL server that has fsync off because its storage service makes commits durable, "
         "as on Neon.",
     )
-    grpc_address: Address = _option(
+    grpc_address: Address = option(
         _ADDRESS, "127.0.0.1:50051", "Address to listen on for workers and producers."
     )
-    http_address: Address = _option(
+    http_address: Address = option(
         _ADDRESS,
         "127.0.0.1:9090",
         "Address that serves /metrics, /demand, /statusz and the health probes.",
     )
-    auth: str = _option(
+    auth: str = option(
         one_of("token", "none"),
         "token",
         "Authentication mode. 'token' requires a tokens file. 'none' gives every client full access.",
     )
-    tokens_file: str = _option(
+    tokens_file: str = option(
         PATH, "", "YAML file that lists tokens and their scopes. It is reloaded when it changes."
     )
-    allow_open: bool = _option(
+    allow_open: bool = option(
         BOOLEAN, "0", "Set to 1 to allow ANVILMQ_AUTH=none on a non-loopback address."
     )
-    tls_cert_file: str = _option(
+    tls_cert_file: str = option(
         PATH, "", "TLS certificate chain in PEM format. It is reloaded when it changes."
     )
-    tls_key_file: str = _option(PATH, "", "Private key for the TLS certificate, in PEM format.")
-    tls_client_ca_file: str = _option(
+    tls_key_file: str = option(PATH, "", "Private key for the TLS certificate, in PEM format.")
+    tls_client_ca_file: str = option(
         PATH,
         "",
         "CA certificates for mutual TLS. If set, clients must present a certificate signed by one of them.",
     )
-    gateways: int = _option(
+    gateways: int = option(
         integer(1, 256),
         lambda: str(resources.default_gateways()),
         "Number of gRPC server processes. The default is the number of available CPUs minus one, "
         f"between 1 and {resources.MAX_GATEWAYS}. It respects the container's CPU and memory limits.",
     )
-    gateway_memory: int = _option(
+    gateway_memory: int = option(
         size(128 << 20, resources.MAX_GATEWAY_BYTES),
         lambda: f"{resources.GATEWAY_BYTES >> 20}MiB",
         "Memory limit of each gateway process. Raise it to allow more connections and open calls. The default is "
         f"{resources.GATEWAY_BYTES >> 20}MiB, or a share of the container's memory limit if that is larger. "
         "Without a container limit, the default also grows with the number of connections.",
     )
-    lock_wait: int = _option(
+    lock_wait: int = option(
         DURATION_MS, "0", "How long to wait at startup for another broker to release the database."
     )
-    durability: str = _option(
+    durability: str = option(
         one_of("full", "relaxed"),
         "full",
         "'full' flushes writes to disk before acknowledging them. 'relaxed' can lose recent writes on power loss.",
     )
-    commit_interval: int = _option(
+    commit_interval: int = option(
         ValueType("DURATION", _parse_commit_interval),
         "0",
         "Time to collect requests between commits, up to 100ms. A value such as 20ms reduces "
         "CPU use but delays requests. It does not affect durability. Use 0 to commit immediately.",
     )
-    namespace: str = _option(TEXT, "", "Kubernetes namespace that the broker reports to clients.")
-    grace: int = _option(DURATION_MS, "25s", "Maximum time for a graceful shutdown after SIGTERM.")
-    restart_grace: int = _option(
+    namespace: str = option(TEXT, "", "Kubernetes namespace that the broker reports to clients.")
+    grace: int = option(DURATION_MS, "25s", "Maximum time for a graceful shutdown after SIGTERM.")
+    restart_grace: int = option(
         ValueType("DURATION", _parse_restart_grace),
         "5m",
         "How long workers keep their running jobs after a graceful shutdown, up to 1h. If a worker "
         "dies in the meantime, its jobs wait this long after the restart. Use 0 to disable it. "
         "It applies only to the libsql store.",
     )
-    keepalive: int = _option(
+    keepalive: int = option(
         ValueType("DURATION", _parse_timeout),
         "10s",
         "Interval between pings on a silent connection, which is closed if a ping goes unanswered for as long.",
     )
-    max_flow_depth: int = _option(integer(1, 100), "10", "Maximum number of levels in a flow.")
-    max_flow_nodes: int = _option(integer(1, 100_000), "1000", "Maximum number of jobs in a flow.")
-    max_flow_bulk: int = _option(
+    max_flow_depth: int = option(integer(1, 100), "10", "Maximum number of levels in a flow.")
+    max_flow_nodes: int = option(integer(1, 100_000), "1000", "Maximum number of jobs in a flow.")
+    max_flow_bulk: int = option(
         integer(1, 1_000), "100", "Maximum number of flows in one bulk request."
     )
-    max_payload_bytes: int = _option(
+    max_payload_bytes: int = option(
         size(1 << 10, 15 << 20),
         "1MiB",
         "Maximum size of a job's payload, and normally of its result.",
     )
-    max_queue_jobs: int = _option(
+    max_queue_jobs: int = option(
         integer(0, 1 << 52), "0", "Maximum unfinished jobs per queue. Use 0 for no limit."
     )
-    max_events: int = _option(
+    max_events: int = option(
         integer(1, 1 << 52),
         "1000000",
         "Maximum number of events to store, so that clients can catch up after they disconnect or fall "
         "behind. Events also expire after 24 hours.",
     )
-    max_tick_history: int = _option(
+    max_tick_history: int = option(
         integer(0, 1 << 52),
         "500000",
         "Maximum number of records and daily counts that all schedulers together keep for ticks "
         "older than eight days. The longest histories shrink first.",
     )
-    reflection: bool = _option(
+    reflection: bool = option(
         BOOLEAN, "1", "Set to 0 to disable gRPC server reflection, which tools such as grpcurl use."
     )
-    allow_filesystem: str = _option(
+    allow_filesystem: str = option(
         TEXT,
         "",
         "Comma-separated file system types, such as nfs, to allow for the data directory even though they are unsafe.",
     )
-    startup_check: str = _option(
+    startup_check: str = option(
         one_of("auto", "always"),
         "auto",
         "When to check the database file for corruption. 'auto' checks after an unclean shutdown, "
         "and 'always' checks at every start and also recomputes the counters.",
     )
-    libsql_library: str = _option(
+    libsql_library: str = option(
         PATH,
         "",
         "Shared libSQL library for the engine to use instead of the libsql package, which is slower. The image sets "
         "this. Linux only.",
     )
-    backup_location: str = _option(
+    backup_location: str = option(
         _LOCATION,
         "",
         "Directory or s3://BUCKET/PREFIX to store backups in. The default is 'backups' in the data directory.",
     )
-    backup_schedule: str = _option(
+    backup_schedule: str = option(
         ValueType("CRON", _parse_backup_schedule),
         "",
         "When to create backups, as a cron expression in UTC or an interval such as '@every 6h'. A location without backups also gets one at startup.",
     )
-    backup_keep: int = _option(integer(1, 1_000), "7", "Number of scheduled backups to keep.")
-    restore_from: str = _option(
+    backup_keep: int = option(integer(1, 1_000), "7", "Number of scheduled backups to keep.")
+    restore_from: str = option(
         _LOCATION,
         "",
         "Backup to restore at startup if the data directory has no database. For a directory or S3 prefix, "
         "the newest backup is used.",
     )
-    restore_hold: bool = _option(
+    restore_hold: bool = option(
         BOOLEAN,
         "1",
         "Whether to stay on hold after ANVILMQ_RESTORE_FROM has restored a backup, until `anvilmq admin resume`.",
     )
-    restore_allow_empty: bool = _option(
+    restore_allow_empty: bool = option(
         BOOLEAN,
         "0",
         "Set to 1 to start with an empty database if the location in ANVILMQ_RESTORE_FROM can be "
         "listed and has no backups. Scheduled backups then wait for the end of a hold.",
     )
-    audit: str = _option(
+    audit: str = option(
         one_of("on", "off"), "on", "Whether to log who manages jobs, queues and definitions."
     )
-    log_level: str = _option(LOG_LEVEL, "info", "Minimum severity of log messages.")
-    log_format: str = _option(
+    log_level: str = option(LOG_LEVEL, "info", "Minimum severity of log messages.")
+    log_format: str = option(
         one_of("auto", "json", "console"),
         "auto",
         "Log format. 'auto' selects 'console' on a terminal and 'json' otherwise.",
@@ -398,11 +388,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         return (self.replica_name or socket.gethostname()) if self.store == "postgres" else ""
 
 
-TABLE: Final = tuple(
-    Setting(PREFIX, field.name, *field.default)
-    for field in msgspec.structs.fields(Settings)
-    if isinstance(field.default, _Option)
-)
+TABLE: Final = table_of(PREFIX, Settings)
 
 MIGRATION_TABLE: Final = tuple(
     setting

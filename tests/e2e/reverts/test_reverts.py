@@ -18,10 +18,11 @@ from anvilmq_operator.controllers.brokers import broker
 from anvilmq_operator.controllers.context import Context
 from anvilmq_operator.controllers.pools.pool import PoolController
 from anvilmq_operator.plan.upgrades import runner_upgrade
-from anvilmq_operator.settings import Access, Settings
+from anvilmq_operator.settings import Access
 from anvilmq_operator.telemetry import Telemetry
 from bench.pod_scale import control_plane
 from tests.e2e.reverts import fields
+from tests.unit.operator_ import reading_settings
 from tests.unit.operator_.harness import manual_reconciler
 from tools.cluster import chart
 
@@ -121,17 +122,15 @@ def _content(live):
 async def new_namespace(plane, name, spec):
     """Provide a namespace that has a Broker with this spec."""
     plane.kubectl("create", "namespace", name)
-    settings = Settings(
+    settings = msgspec.structs.replace(
+        reading_settings.read(),
         manager="anvilmq-system/anvilmq",
         watch_namespaces=(name,),
         broker_image="registry.test/broker:1",
-        broker_defaults=model.BrokerDefaults(),
         runner_image="registry.test/operator:1",
         broker_address="",
         http_address=("127.0.0.1", 0),
         access=Access(plane.url, plane.directory / "token", plane.certificate),
-        log_level="info",
-        log_format="json",
     )
     kube = Kube(settings.access, Telemetry())
     try:

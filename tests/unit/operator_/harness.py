@@ -31,7 +31,7 @@ from anvilmq_operator.telemetry import Telemetry
 from anvilmq_proto.v1 import scheduler_service_pb2, system_service_pb2
 from tests.support import recycled_memory
 from tests.support.clock import FakeClock
-from tests.unit.operator_ import direct_requests
+from tests.unit.operator_ import direct_requests, reading_settings
 from tests.unit.operator_.fake_api import FakeApi, Object, serving
 from tests.unit.operator_.manual_queue import ManualQueue
 
@@ -346,7 +346,8 @@ def _settings(
 ) -> Settings:
     import msgspec
 
-    return Settings(
+    return msgspec.structs.replace(
+        reading_settings.read(),
         manager=MANAGER,
         watch_namespaces=namespaces,
         broker_image="registry.test/broker:1",
@@ -356,8 +357,6 @@ def _settings(
         broker_address="broker.test:50051",
         http_address=("127.0.0.1", 0),
         access=Access(url, directory / "token", directory / "ca.crt"),
-        log_level="info",
-        log_format="json",
     )
 
 
