@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
+
+import msgspec
 
 from anvilmq_broker.domain.client_ids import unscoped
 from anvilmq_broker.domain.jobs.error_patterns import group_of, pattern_of
@@ -24,7 +26,7 @@ MAX_SCANNED_ROWS: Final = 10_000
 """Maximum number of rows scanned to fill one page or to count the matches."""
 
 
-class Details(NamedTuple):
+class Details(msgspec.Struct, frozen=True, gc=False):
     """The details of a job that only some filters need.
 
     Attributes:
@@ -134,8 +136,9 @@ def _in_time_range(query: JobFilter, job: Listed) -> bool:
 
 
 def _matches_error(query: JobFilter, job: Listed, error: str) -> bool:
-    is_retrying = bool(error) and not job.terminal
-    return (not query.retrying or is_retrying) and matches_error(query, job.name, error)
+    if query.retrying and (not error or job.terminal):
+        return False
+    return matches_error(query, job.name, error)
 
 
 def matches_error(query: JobFilter, job_name: str, error: str) -> bool:
