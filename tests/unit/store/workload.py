@@ -136,6 +136,7 @@ def workload(store: StoreDriver) -> Iterator[str]:
     store.store.database.commit()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("anvilmq_broker.store.queries.queued_jobs.MAX_SORTED_JOBS", 20)
+        patch.setattr("anvilmq_broker.store.queries.queued_jobs._MAX_COUNTED_AT_ONCE", 20)
         for state, priority in ((State.WAITING, None), (State.WAITING, 1), (State.DELAYED, None)):
             wanted = JobFilter(queue="mail", states=[state], priority=priority)
             store.query(ListJobs(wanted, 5, 0, oldest_first=True))

@@ -20,6 +20,8 @@ MAX_SORTED_JOBS: Final = 25_000
 """Maximum number of jobs to sort for one listing. The queues share it."""
 _SORTED_PER_SKIPPED: Final = 100
 """Sorting is worthwhile if it skips one unwanted job for this many wanted ones."""
+_MAX_COUNTED_AT_ONCE: Final = 1_000
+"""Counting this many wanted jobs costs less than a statement that may avoid the count."""
 END_OF_TIME_MS: Final = 2**53 - 1
 
 
@@ -47,6 +49,7 @@ def narrow(
         if (time_range := _time_range(cache, job_filter, scope, now_ms))
     ]
     ranges = _without_complete_ranges(db, ranges)
+    ranges = _without_dominant_priority(cache, db, ranges, _only_priority(job_filter))
     if not ranges:
         return Narrowed(set(), scopes)
     limit = MAX_SORTED_JOBS // len(ranges)
@@ -83,6 +86,28 @@ def _without_complete_ranges(db: Database, ranges: list[_TimeRange]) -> list[_Ti
     rows = db.run_rows("count_jobs_by_run_at", due, 1) if due else []
     complete = {(queue_id, state) for queue_id, state, jobs in rows if not jobs}
     return [one for one in ranges if (one.queue_id, one.state) not in complete]
+
+
+def _without_dominant_priority(
+    cache: Cache, db: Database, ranges: list[_TimeRange], priority: int | None
+) -> list[_TimeRange]:
+    """Leave out large backlogs in which nearly every job has the wanted priority."""
+    sizes = {
+        queue_id: jobs
+        for queue_id, state, _, _ in ranges
+        if state == State.WAITING
+        and (jobs := cache.jobs_in(count_key(queue_id, state))) > _MAX_COUNTED_AT_ONCE
+    }
+    if not sizes:
+        return ranges
+    limit = MAX_SORTED_JOBS // _SORTED_PER_SKIPPED // len(sizes) + 1
+    rows = db.run_each("count_jobs_of_other_priorities", list(sizes), priority, limit)
+    dominated = {
+        (queue_id, State.WAITING)
+        for queue_id, others in rows
+        if others < min(limit, sizes[queue_id] // _SORTED_PER_SKIPPED)
+    }
+    return [one for one in ranges if (one.queue_id, one.state) not in dominated]
 
 
 def _time_range(

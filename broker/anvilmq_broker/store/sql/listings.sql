@@ -24,6 +24,24 @@ SELECT (
     ) AS checked
 ) FROM (SELECT :queue_id AS queue_id, :state AS state, :after_ms AS after_ms, :until_ms AS until_ms FROM rows) AS q;
 
+-- name: count_jobs_of_other_priorities
+-- For each queue, count the jobs of the ready queue below and above one priority, each up to a limit.
+-- params: priority small, max_rows small
+-- each: queue_id small
+SELECT q.queue_id, (
+    SELECT count(*) FROM (
+        SELECT 1 FROM jobs AS j INDEXED BY jobs_line
+        WHERE j.queue_id IN (q.queue_id) AND j.priority < :priority AND j.ready_at IS NOT NULL
+        ORDER BY j.queue_id, j.priority LIMIT :max_rows
+    ) AS checked
+) + (
+    SELECT count(*) FROM (
+        SELECT 1 FROM jobs AS j INDEXED BY jobs_line
+        WHERE j.queue_id IN (q.queue_id) AND j.priority > :priority AND j.ready_at IS NOT NULL
+        ORDER BY j.queue_id, j.priority LIMIT :max_rows
+    ) AS checked
+) FROM (SELECT :queue_id AS queue_id FROM rows) AS q;
+
 -- name: count_ready_jobs_of_priority
 -- For each queue, count the jobs with one priority that are ready to start, up to a limit.
 -- params: priority small, now_ms int, max_rows small

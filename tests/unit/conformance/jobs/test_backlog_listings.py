@@ -57,6 +57,19 @@ def test_thousands_of_waiting_jobs_are_not_hidden_either(
     assert [job.name for job in page.jobs] == ["wanted"] * 10
 
 
+@pytest.mark.parametrize("other_priority", [4, 6])
+@pytest.mark.parametrize(("others", "listed"), [(3, 7), (20, 10)])
+def test_other_priorities_are_examined_only_if_they_are_rare(
+    store: StoreDriver, other_priority: int, others: int, listed: int
+) -> None:
+    for _ in range(2):
+        store.add(*[new_job(priority=5)] * 600)
+    store.add(*[new_job(priority=other_priority)] * others)
+    waiting = JobFilter(queue="mail", states=[State.WAITING], priority=5)
+    page = store.query(ListJobs(waiting, scan_limit=10))
+    assert [job.priority for job in page.jobs] == [5] * listed
+
+
 @pytest.mark.parametrize("max_sorted", [2, 100])
 @pytest.mark.parametrize(("oldest_first", "expected"), [(True, "abcde"), (False, "edcba")])
 def test_pages_list_each_waiting_job_once_in_order(
