@@ -8,7 +8,6 @@ from typing import Any, Self
 from anvilmq import errors
 from anvilmq._producer.client import Client
 from anvilmq._transport import threads
-from anvilmq._transport.iothread import forbid_on_loop
 from anvilmq._transport.routines import blocking
 from anvilmq._transport.settings import Settings, read_settings
 from anvilmq.jobs import JobRef
@@ -116,13 +115,7 @@ class AppConnection:
             # A client inherited through a fork is skipped, because the parent process owns it.
             await client.close()
 
-    def close_sync(self) -> None:
-        """Blocking version of `close`, for code that is not running in an event loop."""
-        forbid_on_loop("close")
-        if self._client is not None and self._client.outlives_app:
-            self.flush_sync()
-        elif (client := self.use_client(None)) is not None and not client.inherited:
-            client.close_sync()
+    close_sync = blocking(close)
 
     async def __aenter__(self) -> Self:
         return self
