@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from anvilmq_cli import exits
-from anvilmq_cli.plugin.kubectl import Kubectl
+from anvilmq_cli.plugin.kubectl import Kubectl, find_condition
 
 
 def find_flow(kubectl: Kubectl, text: str) -> str:
@@ -16,10 +16,8 @@ def find_flow(kubectl: Kubectl, text: str) -> str:
         raise exits.CommandExit(exits.NOT_FOUND, f"error: {problem}")
     status = run.get("status", {})
     if "flowId" not in status:
-        messages = (
-            item["message"] for item in status.get("conditions", ()) if item["type"] == "Succeeded"
-        )
-        cause = next(messages, "") or "the operator has not seen it yet"
+        message = find_condition(run, "Succeeded").get("message")
+        cause = message or "the operator has not seen it yet"
         raise exits.CommandExit(
             exits.CONFLICT, f"error: FlowRun {name!r} has not started a flow: {cause}"
         )

@@ -135,7 +135,7 @@ def survey(
         package: The handler's top-level package, which is never a library.
     """
     idle, timer = set(idle), ""
-    stacks = {task: list(_frames(coroutine)) for task, coroutine in coroutines.items()}
+    stacks = {task: list(await_frames(coroutine)) for task, coroutine in coroutines.items()}
     wakers = functools.cache(lambda: _wakers(stacks))
     joins = {
         task: _joined(task, frames, wakers) for task, frames in stacks.items() if task not in idle
@@ -261,7 +261,8 @@ def _references(value: Any) -> list[Any]:
     return list(value if type(value) is deque else getattr(value, "__dict__", {}).values())
 
 
-def _frames(awaiting: Any) -> Iterator[FrameType]:
+def await_frames(awaiting: Any) -> Iterator[FrameType]:
+    """Yield the frames of a coroutine, down to the coroutine that it is waiting in."""
     while (frame := getattr(awaiting, "cr_frame", None)) is not None:
         yield frame
         awaiting = awaiting.cr_await

@@ -6,9 +6,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
-from types import FrameType
-from typing import Any, Final
+from typing import Final
 
+from anvilmq._durable.branches import await_frames
 from anvilmq._jobs.attempts import Attempt, Cause
 from anvilmq._transport.clock import ManualClock
 from anvilmq._worker import logs
@@ -50,17 +50,9 @@ class HandlerWaits:
 
 def waits_for_clock(attempt: Attempt) -> bool:
     """Return whether an attempt sleeps in simulated time, as a stub with a duration does."""
-    return any(frame.f_code is ManualClock.sleep.__code__ for frame in _frames(attempt))
-
-
-def _frames(attempt: Attempt) -> list[FrameType]:
-    """Return the frames of an async handler, down to the coroutine that it is waiting in."""
-    frames: list[FrameType] = []
-    awaiting: Any = attempt.coroutine
-    while (frame := getattr(awaiting, "cr_frame", None)) is not None:
-        frames.append(frame)
-        awaiting = awaiting.cr_await
-    return frames
+    return any(
+        frame.f_code is ManualClock.sleep.__code__ for frame in await_frames(attempt.coroutine)
+    )
 
 
 def _depends_on_test(attempt: Attempt) -> bool:
@@ -75,7 +67,7 @@ def _depends_on_test(attempt: Attempt) -> bool:
         return False
     if waits_for_clock(attempt):
         return True
-    frames = _frames(attempt)
+    frames = list(await_frames(attempt.coroutine))
     if len(frames) < 2:
         return False  # The handler is not inside another coroutine that would show what it awaits.
     innermost = frames[-1]

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import enum
 import itertools
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from anvilmq.context import Job
 from anvilmq.pods import attempt, lineage
 from anvilmq.pods.lineage import Lineage
+from anvilmq.tooling import proto_values
 from anvilmq_proto.v1 import types_pb2
 from anvilmq_proto.v1.flow_service_pb2 import STEP_KIND_FOR_EACH, FlowTree
 
@@ -122,7 +123,7 @@ def unsettled_jobs(tree: FlowTree) -> set[str] | None:
     """Return the IDs of the jobs in a subtree that may still have a pod, or None if the tree is
     truncated.
     """
-    nodes = list(_walk(tree))
+    nodes = list(proto_values.walk(tree))
     if any(node.truncated for node in nodes):
         return None
     return {node.job.job_id for node in nodes if _is_unsettled(node.job)}
@@ -138,12 +139,6 @@ def _is_unsettled(job: types_pb2.Job) -> bool:
     # as done, which sets `finish_message` and may leave its pod running.
     was_completed_by_worker = job.state == types_pb2.JOB_STATE_COMPLETED and not job.finish_message
     return job.starts > 0 and not job.jobless and not was_completed_by_worker
-
-
-def _walk(tree: FlowTree) -> Iterator[FlowTree]:
-    yield tree
-    for child in tree.children:
-        yield from _walk(child)
 
 
 def _width(nodes: Lineage) -> int:
