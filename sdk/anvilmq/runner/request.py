@@ -26,7 +26,6 @@ MAX_HOLD_S: Final = 600
 
 The job that received the response can be delayed for longer.
 """
-METHODS: Final = ("POST", "PUT", "PATCH", "DELETE", "GET")
 _RETRIED: Final = frozenset({408, 425, *range(500, 600)})
 _MAX_HEADER_BYTES: Final = 64 << 10
 _MIN_SECRET_LENGTH: Final = 16

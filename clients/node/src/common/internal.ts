@@ -47,7 +47,6 @@ export const fail = Symbol("fail");
 export const recordOutcome = Symbol("recordOutcome");
 export const owner = Symbol("owner");
 export const brokerId = Symbol("brokerId");
-export const attempt = Symbol("attempt");
 export const keepsOutcomeForParent = Symbol("keepsOutcomeForParent");
 export const keepsEveryProgress = Symbol("keepsEveryProgress");
 export const keepLogLines = Symbol("keepLogLines");

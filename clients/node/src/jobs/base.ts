@@ -574,10 +574,6 @@ export abstract class JobBase<
     return this.#brokerId;
   }
 
-  protected get [internal.attempt](): Attempt | undefined {
-    return this.#attempt;
-  }
-
   protected get [internal.keepsOutcomeForParent](): boolean {
     return false;
   }
