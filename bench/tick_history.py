@@ -131,7 +131,7 @@ def _year(options: argparse.Namespace) -> report.Result:
 
 def _count_rows(store: StoreDriver, table: str, condition: str) -> Counter[str]:
     sql = f"SELECT s.name, count(*) FROM {table} JOIN schedulers AS s ON s.id = scheduler_id WHERE {condition} GROUP BY 1"
-    return Counter(dict(store.store.database.execute(sql)))  # type: ignore[attr-defined]
+    return Counter(dict(store.store.database.execute(sql)))
 
 
 def _page(options: argparse.Namespace) -> report.Result:
