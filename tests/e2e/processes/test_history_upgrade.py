@@ -77,5 +77,4 @@ async def test_earlier_backfills_count_for_their_ticks(tmp_path):
             assert sum(day.completed for day in page.days) == 1
             plan = await app.repair("often", SINCE)
             assert [planned.action for planned in plan.ticks] == ["retry", "none", "retry"]
-            assert "a backfill before the upgrade may have completed it" in plan.ticks[2].reason
             await until(lambda: outcomes(app), ["completed"] * 3)

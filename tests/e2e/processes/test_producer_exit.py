@@ -61,9 +61,12 @@ add()
 }
 if sys.version_info < (3, 12):  # Later versions cannot start a thread at exit.
     PROGRAMS["exit handler"] = "atexit.register(add_and_close)"
+VERSIONS = ["1.66.2", "1.67.0", version("grpcio")]
+if sys.version_info < (3, 13):  # The oldest grpcio has no wheel for later versions.
+    VERSIONS.append("1.62.0")
 
 
-@pytest.fixture(scope="module", params=["1.62.0", "1.66.2", "1.67.0", version("grpcio")])
+@pytest.fixture(scope="module", params=VERSIONS)
 def grpcio(request, tmp_path_factory):
     """Install a version of grpcio, and return the version and its directory."""
     target = tmp_path_factory.mktemp("grpcio")
