@@ -55,6 +55,13 @@ STORES = SINCE_SCHEMA_7 if SUFFIX else ["schema-1", *SINCE_SCHEMA_7]
 BACKUPS = [f"schema-{version}-backup" for version in (7, 15, 20, 22, 23, 27, 29, 32, 38, 41)]
 
 
+@pytest.fixture
+def client(stored):
+    """Run a broker on the stored data, two hours after it was recorded."""
+    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+        yield client
+
+
 @pytest.mark.parametrize("stored", [*STORES, *BACKUPS], indirect=True)
 def test_reads_and_repeated_writes_return_the_recorded_responses(stored):
     with stored.running(RECORDED_AT_MS) as client:
@@ -96,96 +103,91 @@ def test_unfinished_work_runs_once_and_in_order(stored):
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_7, indirect=True)
-def test_groups_deduplication_and_policies_stay_in_effect(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+def test_groups_deduplication_and_policies_stay_in_effect(client):
 
-        def names(queue):
-            return [delivery["name"] for delivery in drain(client, queue)]
+    def names(queue):
+        return [delivery["name"] for delivery in drain(client, queue)]
 
-        # The clock is frozen, so the group's rate limit holds its second job until it is changed.
-        assert names("groups") == ["earlier"]
-        faster = {"max": 100, "window_ms": 1000}
-        client.call("Queue/UpdateGroup", queue="groups", group_id="ordered", rate_limit=faster)
-        assert names("groups") == ["later"]
-        client.call("Queue/ResumeGroup", queue="groups", group_id="paused")
-        client.call("Queue/ResumeGroup", queue="groups", group_id="halted")
-        assert sorted(names("groups")) == ["after-halt", "paused"]
+    # The clock is frozen, so the group's rate limit holds its second job until it is changed.
+    assert names("groups") == ["earlier"]
+    faster = {"max": 100, "window_ms": 1000}
+    client.call("Queue/UpdateGroup", queue="groups", group_id="ordered", rate_limit=faster)
+    assert names("groups") == ["later"]
+    client.call("Queue/ResumeGroup", queue="groups", group_id="paused")
+    client.call("Queue/ResumeGroup", queue="groups", group_id="halted")
+    assert sorted(names("groups")) == ["after-halt", "paused"]
 
-        duplicate = {"queue": "unique", "name": "duplicate", "deduplication": {"id": "SIMPLE"}}
-        client.call("Job/AddJob", job=duplicate)
-        # The job named "kept" still waits for its active holder.
-        assert sorted(names("unique")) == ["debounced", "simple", "throttled"]
+    duplicate = {"queue": "unique", "name": "duplicate", "deduplication": {"id": "SIMPLE"}}
+    client.call("Job/AddJob", job=duplicate)
+    # The job named "kept" still waits for its active holder.
+    assert sorted(names("unique")) == ["debounced", "simple", "throttled"]
 
-        client.call("FlowTemplate/RunFlowTemplate", template="policy")
-        limits = {
-            job["name"]: (job["max_attempts"], int(job["lease_ms"]))
-            for job in drain(client, "policies")
-        }
-        assert limits == dict.fromkeys(
-            ["scheduled", "templated"], (POLICY["max_attempts"], POLICY["lease_ms"])
-        )
+    client.call("FlowTemplate/RunFlowTemplate", template="policy")
+    limits = {
+        job["name"]: (job["max_attempts"], int(job["lease_ms"]))
+        for job in drain(client, "policies")
+    }
+    assert limits == dict.fromkeys(
+        ["scheduled", "templated"], (POLICY["max_attempts"], POLICY["lease_ms"])
+    )
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_15, indirect=True)
-def test_suspended_jobs_resume_with_their_checkpoints(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+def test_suspended_jobs_resume_with_their_checkpoints(client):
 
-        def resumed():
-            return {
-                delivery["name"]: {
-                    saved["name"]: saved["value"]
-                    or saved["status"].removeprefix("CHECKPOINT_STATUS_")
-                    for saved in delivery["checkpoints"]
-                }
-                for delivery in drain(client, "durable")
+    def resumed():
+        return {
+            delivery["name"]: {
+                saved["name"]: saved["value"] or saved["status"].removeprefix("CHECKPOINT_STATUS_")
+                for saved in delivery["checkpoints"]
             }
+            for delivery in drain(client, "durable")
+        }
 
-        assert resumed() == {
-            "sleeping": {
-                "charge": encode({"id": "sleeping"}),
-                "wait": "DONE",
-                "early": encode("sent early"),
-            },
-            "timing-out": {"charge": encode({"id": "timing-out"}), "wait": "TIMED_OUT"},
-        }
-        [awaiting] = (job["job_id"] for job in client.jobs() if job["name"] == "awaiting")
-        client.call("Job/SignalJob", job_id=awaiting, name="approve", value=encode("yes"))
-        assert [delivery["name"] for delivery in drain(client, "called")] == ["label"]
-        assert resumed() == {
-            "awaiting": {
-                "charge": encode({"id": "awaiting"}),
-                "wait": "DONE",
-                "approve": encode("yes"),
-            },
-            "calling": {"charge": encode({"id": "calling"}), "wait": encode("new result")},
-        }
+    assert resumed() == {
+        "sleeping": {
+            "charge": encode({"id": "sleeping"}),
+            "wait": "DONE",
+            "early": encode("sent early"),
+        },
+        "timing-out": {"charge": encode({"id": "timing-out"}), "wait": "TIMED_OUT"},
+    }
+    [awaiting] = (job["job_id"] for job in client.jobs() if job["name"] == "awaiting")
+    client.call("Job/SignalJob", job_id=awaiting, name="approve", value=encode("yes"))
+    assert [delivery["name"] for delivery in drain(client, "called")] == ["label"]
+    assert resumed() == {
+        "awaiting": {
+            "charge": encode({"id": "awaiting"}),
+            "wait": "DONE",
+            "approve": encode("yes"),
+        },
+        "calling": {"charge": encode({"id": "calling"}), "wait": encode("new result")},
+    }
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_15, indirect=True)
-def test_half_finished_graph_continues_through_its_approval(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        items = list(drain(client, "graph"))
-        assert [item["data"] for item in items] == [encode("e2e"), encode("docs")]
-        flow_id = items[0]["flow_id"]
-        client.call("Job/SignalJob", job_id=flow_id, name="approve")
-        publish, tidy = drain(client, "graph")
-        assert (publish["name"], publish["data"], tidy["name"]) == ("publish", encode("v1"), "tidy")
-        assert client.call("Job/GetJob", job_id=flow_id)["job"]["state"] == "JOB_STATE_COMPLETED"
+def test_half_finished_graph_continues_through_its_approval(client):
+    items = list(drain(client, "graph"))
+    assert [item["data"] for item in items] == [encode("e2e"), encode("docs")]
+    flow_id = items[0]["flow_id"]
+    client.call("Job/SignalJob", job_id=flow_id, name="approve")
+    publish, tidy = drain(client, "graph")
+    assert (publish["name"], publish["data"], tidy["name"]) == ("publish", encode("v1"), "tidy")
+    assert client.call("Job/GetJob", job_id=flow_id)["job"]["state"] == "JOB_STATE_COMPLETED"
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_15, indirect=True)
-def test_dead_letters_and_strict_limits_stay_in_effect(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        assert client.claim("strict") == []
-        letters = client.claim("dead", max_jobs=10)
-        assert [letter["data"] for letter in letters] == [
-            job_spec("", name)["data"] for name in ("first", "second")
-        ]
-        # The queue of these follow-up jobs names them as its own follow-up job, which must not
-        # start a loop.
-        for letter in letters:
-            client.settle(letter, "FAIL", non_retryable=True)
-        assert client.claim("dead") == []
+def test_dead_letters_and_strict_limits_stay_in_effect(client):
+    assert client.claim("strict") == []
+    letters = client.claim("dead", max_jobs=10)
+    assert [letter["data"] for letter in letters] == [
+        job_spec("", name)["data"] for name in ("first", "second")
+    ]
+    # The queue of these follow-up jobs names them as its own follow-up job, which must not
+    # start a loop.
+    for letter in letters:
+        client.settle(letter, "FAIL", non_retryable=True)
+    assert client.claim("dead") == []
 
 
 @pytest.mark.parametrize("stored", STORES, indirect=True)
@@ -206,22 +208,21 @@ def test_stored_events_lead_to_the_state_of_each_job(stored):
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_20, indirect=True)
-def test_cleanup_and_nested_templates_continue(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
+def test_cleanup_and_nested_templates_continue(client):
 
-        def finish(queue):
-            deliveries = list(drain(client, queue))
-            root = client.call("Job/GetJob", job_id=deliveries[0]["flow_id"])["job"]
-            return [delivery["name"] for delivery in deliveries], root["state"].removeprefix(
-                "JOB_STATE_"
-            )
+    def finish(queue):
+        deliveries = list(drain(client, queue))
+        root = client.call("Job/GetJob", job_id=deliveries[0]["flow_id"])["job"]
+        return [delivery["name"] for delivery in deliveries], root["state"].removeprefix(
+            "JOB_STATE_"
+        )
 
-        assert finish("cleanup") == (["destroy", "audit"], "CANCELLED")
-        for expected in (["roll-out"], "WAITING_CHILDREN"), (["roll-out", "notify"], "COMPLETED"):
-            assert client.claim("nested") == []
-            gate = [job for job in client.jobs() if job["name"] == "inner-gate"][-1]
-            client.call("Job/SignalJob", job_id=gate["job_id"], name="inner-gate")
-            assert finish("nested") == expected
+    assert finish("cleanup") == (["destroy", "audit"], "CANCELLED")
+    for expected in (["roll-out"], "WAITING_CHILDREN"), (["roll-out", "notify"], "COMPLETED"):
+        assert client.claim("nested") == []
+        gate = [job for job in client.jobs() if job["name"] == "inner-gate"][-1]
+        client.call("Job/SignalJob", job_id=gate["job_id"], name="inner-gate")
+        assert finish("nested") == expected
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_20, indirect=True)
@@ -261,29 +262,26 @@ async def test_keys_find_their_jobs_and_patched_and_held_jobs_continue(stored, m
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_22, indirect=True)
-def test_pinned_pipeline_continues_with_its_first_revision(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        first_revision = pod_template.upsert_request("shop/importer:1", 1).template.owner.spec_hash
-        waiting = next(job["job_id"] for job in client.jobs() if job["name"] == "import/report")
-        assert client.call("Job/GetJob", job_id=waiting)["pinned_spec_hashes"] == {
-            "import": first_revision
-        }
-        steps = list(drain(client, "flowtemplate-import"))
-        payloads = [
-            pod_references.detach(base64.b64decode(step["data"]).decode())[0] for step in steps
-        ]
-        assert [
-            (step["name"], json.loads(data or "null"))
-            for step, data in zip(steps, payloads, strict=True)
-        ] == [
-            ("import/load", {"file": "a.csv"}),
-            ("import/load", {"file": "b.csv"}),
-            ("import/report", None),
-        ]
-        assert (
-            client.call("Job/GetJob", job_id=steps[0]["flow_id"])["job"]["state"]
-            == "JOB_STATE_COMPLETED"
-        )
+def test_pinned_pipeline_continues_with_its_first_revision(client):
+    first_revision = pod_template.upsert_request("shop/importer:1", 1).template.owner.spec_hash
+    waiting = next(job["job_id"] for job in client.jobs() if job["name"] == "import/report")
+    assert client.call("Job/GetJob", job_id=waiting)["pinned_spec_hashes"] == {
+        "import": first_revision
+    }
+    steps = list(drain(client, "flowtemplate-import"))
+    payloads = [pod_references.detach(base64.b64decode(step["data"]).decode())[0] for step in steps]
+    assert [
+        (step["name"], json.loads(data or "null"))
+        for step, data in zip(steps, payloads, strict=True)
+    ] == [
+        ("import/load", {"file": "a.csv"}),
+        ("import/load", {"file": "b.csv"}),
+        ("import/report", None),
+    ]
+    assert (
+        client.call("Job/GetJob", job_id=steps[0]["flow_id"])["job"]["state"]
+        == "JOB_STATE_COMPLETED"
+    )
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_23, indirect=True)
@@ -309,64 +307,56 @@ def test_only_a_lost_result_makes_the_result_of_its_flow_unavailable(stored):
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_23, indirect=True)
-def test_run_keeps_its_version_and_scheduler_keeps_its_history(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        [migration] = client.claim("versioned")
-        client.settle(migration, "FAIL", non_retryable=True)
-        client.call("FlowTemplate/UpsertFlowTemplate", template=VERSIONED | {"version": "1.3.0"})
-        with pytest.raises(grpc.RpcError, match=r"1\.2\.0"):
-            client.call("Flow/RetryFlow", flow_id=migration["flow_id"])
+def test_run_keeps_its_version_and_scheduler_keeps_its_history(client):
+    [migration] = client.claim("versioned")
+    client.settle(migration, "FAIL", non_retryable=True)
+    client.call("FlowTemplate/UpsertFlowTemplate", template=VERSIONED | {"version": "1.3.0"})
+    with pytest.raises(grpc.RpcError, match=r"1\.2\.0"):
+        client.call("Flow/RetryFlow", flow_id=migration["flow_id"])
 
-        def runs():
-            roots = (
-                job for job in client.jobs() if (job["queue"], job["name"]) == ("history", "flow")
-            )
-            return [job["state"].removeprefix("JOB_STATE_") for job in roots]
+    def runs():
+        roots = (job for job in client.jobs() if (job["queue"], job["name"]) == ("history", "flow"))
+        return [job["state"].removeprefix("JOB_STATE_") for job in roots]
 
-        assert runs() == ["COMPLETED", "FAILED", "COMPLETED"]
-        client.call("Scheduler/TriggerScheduler", name="history")
-        list(drain(client, "history"))
-        wait_until(runs, ["FAILED", "COMPLETED", "COMPLETED"])
+    assert runs() == ["COMPLETED", "FAILED", "COMPLETED"]
+    client.call("Scheduler/TriggerScheduler", name="history")
+    list(drain(client, "history"))
+    wait_until(runs, ["FAILED", "COMPLETED", "COMPLETED"])
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_27, indirect=True)
-def test_limited_runs_keep_their_slot_and_their_places_in_line(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        for name in ("holder", "first", "second"):
-            [delivery] = client.claim("limited", max_jobs=10)
-            assert delivery["data"] == encode(name)
-            client.settle(delivery)
+def test_limited_runs_keep_their_slot_and_their_places_in_line(client):
+    for name in ("holder", "first", "second"):
+        [delivery] = client.claim("limited", max_jobs=10)
+        assert delivery["data"] == encode(name)
+        client.settle(delivery)
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_27, indirect=True)
-def test_step_that_was_marked_as_done_does_not_run(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        assert [delivery["name"] for delivery in drain(client, "repaired")] == ["publish"]
+def test_step_that_was_marked_as_done_does_not_run(client):
+    assert [delivery["name"] for delivery in drain(client, "repaired")] == ["publish"]
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_29, indirect=True)
-def test_run_keeps_its_date_and_time_zone(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        assert [delivery["data"] for delivery in drain(client, "dated")] == [encode("2026-09-21")]
+def test_run_keeps_its_date_and_time_zone(client):
+    assert [delivery["data"] for delivery in drain(client, "dated")] == [encode("2026-09-21")]
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_29, indirect=True)
-def test_retry_of_a_failed_backfill_keeps_its_completed_loop(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        [flow_id] = {job["flow_id"] for job in client.jobs() if job["queue"] == "billing"}
-        client.call("Flow/RetryFlow", flow_id=flow_id)
-        [report] = drain(client, "billing")
-        assert json.loads(base64.b64decode(report["data"])) == ["paid a", "paid b"]
+def test_retry_of_a_failed_backfill_keeps_its_completed_loop(client):
+    [flow_id] = {job["flow_id"] for job in client.jobs() if job["queue"] == "billing"}
+    client.call("Flow/RetryFlow", flow_id=flow_id)
+    [report] = drain(client, "billing")
+    assert json.loads(base64.b64decode(report["data"])) == ["paid a", "paid b"]
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_29, indirect=True)
-def test_clean_up_keeps_its_time_while_it_waits_for_a_slot(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        _holder, cleanup = drain(client, "unlock")
-        assert (
-            client.call("Job/GetJob", job_id=cleanup["flow_id"])["job"]["state"]
-            == "JOB_STATE_COMPLETED"
-        )
+def test_clean_up_keeps_its_time_while_it_waits_for_a_slot(client):
+    _holder, cleanup = drain(client, "unlock")
+    assert (
+        client.call("Job/GetJob", job_id=cleanup["flow_id"])["job"]["state"]
+        == "JOB_STATE_COMPLETED"
+    )
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_32, indirect=True)
@@ -402,20 +392,19 @@ def test_catch_up_and_repairs_run_each_waiting_tick_once_and_in_turn(stored):
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_38, indirect=True)
-def test_work_that_was_done_in_another_way_does_not_run_again(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        repair = {"name": "by-hand", "from_at_ms": JANUARY_MS[0], "dry_run": True}
-        assert client.call("Scheduler/RepairScheduler", **repair)["selected_count"] == "0"
-        first = {"from_at_ms": JANUARY_MS[0], "to_at_ms": JANUARY_MS[0] + 1}
-        client.call("Scheduler/MarkTicksDone", name="by-hand", **first)
-        include = ["REPAIR_INCLUSION_MANUAL"]
-        plan = client.call("Scheduler/RepairScheduler", **repair, include=include)["ticks"]
-        selected = [row["tick"] for row in plan if row["action"] != "REPAIR_ACTION_NONE"]
-        assert [int(tick["at_ms"]) for tick in selected] == [JANUARY_MS[2]]
+def test_work_that_was_done_in_another_way_does_not_run_again(client):
+    repair = {"name": "by-hand", "from_at_ms": JANUARY_MS[0], "dry_run": True}
+    assert client.call("Scheduler/RepairScheduler", **repair)["selected_count"] == "0"
+    first = {"from_at_ms": JANUARY_MS[0], "to_at_ms": JANUARY_MS[0] + 1}
+    client.call("Scheduler/MarkTicksDone", name="by-hand", **first)
+    include = ["REPAIR_INCLUSION_MANUAL"]
+    plan = client.call("Scheduler/RepairScheduler", **repair, include=include)["ticks"]
+    selected = [row["tick"] for row in plan if row["action"] != "REPAIR_ACTION_NONE"]
+    assert [int(tick["at_ms"]) for tick in selected] == [JANUARY_MS[2]]
 
-        redrive = client.call("Job/RedriveJobs", filter={"queue": "retried-dead"})
-        assert redrive["already_retried_count"] == "1"
-        assert client.claim("retried") == []
+    redrive = client.call("Job/RedriveJobs", filter={"queue": "retried-dead"})
+    assert redrive["already_retried_count"] == "1"
+    assert client.claim("retried") == []
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_38, indirect=True)
@@ -430,22 +419,20 @@ def test_record_of_a_flow_run_follows_its_flow(stored):
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_41, indirect=True)
-def test_calendar_keeps_its_dates_and_other_inputs_do_not_complete_a_tick(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        assert [delivery["tick_date"] for delivery in drain(client, "calendar")] == ["2026-01-02"]
-        scheduler = client.call("Scheduler/GetScheduler", name="calendar")["scheduler"]
-        assert int(scheduler["next_tick_at_ms"]) == CALENDAR_TICKS_MS[1]
+def test_calendar_keeps_its_dates_and_other_inputs_do_not_complete_a_tick(client):
+    assert [delivery["tick_date"] for delivery in drain(client, "calendar")] == ["2026-01-02"]
+    scheduler = client.call("Scheduler/GetScheduler", name="calendar")["scheduler"]
+    assert int(scheduler["next_tick_at_ms"]) == CALENDAR_TICKS_MS[1]
 
-        [manual] = drain(client, "inputs")
-        assert json.loads(base64.b64decode(manual["data"])) == {"region": "us"}
-        [tick] = client.call("Scheduler/ListTicks", name="inputs")["ticks"]
-        assert tick["outcome"] == "TICK_OUTCOME_FAILED"
+    [manual] = drain(client, "inputs")
+    assert json.loads(base64.b64decode(manual["data"])) == {"region": "us"}
+    [tick] = client.call("Scheduler/ListTicks", name="inputs")["ticks"]
+    assert tick["outcome"] == "TICK_OUTCOME_FAILED"
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_41, indirect=True)
-def test_database_remembers_its_broker(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        assert client.call("System/ClaimDatabase", broker_uid="second-broker")["changed"]
+def test_database_remembers_its_broker(client):
+    assert client.call("System/ClaimDatabase", broker_uid="second-broker")["changed"]
 
 
 @pytest.mark.parametrize(
@@ -463,18 +450,17 @@ def test_restored_scheduler_keeps_waiting_for_its_resource(stored):
     [f"schema-{version}-held{SUFFIX}" for version in (23, 27, 29, 32, 38, 41)],
     indirect=True,
 )
-def test_restore_hold_lasts_until_the_broker_is_resumed(stored):
-    with stored.running(RECORDED_AT_MS + 2 * HOUR_MS) as client:
-        assert client.call("System/GetServerInfo")["restore_held_at_ms"] == str(RECORDED_AT_MS)
-        assert client.claim("order") == []
-        client.call("System/ResumeBroker")
-        assert [job["name"] for job in drain(client, "order")] == [
-            "lifo",
-            "first",
-            "second",
-            "delayed",
-            "low",
-        ]
+def test_restore_hold_lasts_until_the_broker_is_resumed(client):
+    assert client.call("System/GetServerInfo")["restore_held_at_ms"] == str(RECORDED_AT_MS)
+    assert client.claim("order") == []
+    client.call("System/ResumeBroker")
+    assert [job["name"] for job in drain(client, "order")] == [
+        "lifo",
+        "first",
+        "second",
+        "delayed",
+        "low",
+    ]
 
 
 @pytest.mark.parametrize("stored", SINCE_SCHEMA_20, indirect=True)

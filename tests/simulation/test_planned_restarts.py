@@ -39,6 +39,11 @@ def jobs_in_grace(site):
     return family.samples[0].value
 
 
+@pytest.fixture
+async def node(site):
+    return await site.start_worker()
+
+
 @rule("1.24")
 @pytest.mark.parametrize("runs_s", [40, 150])
 async def test_job_starts_once_whether_it_ends_during_the_outage_or_after_it(site, runs_s):
@@ -69,8 +74,7 @@ async def test_period_does_not_shorten_a_longer_lease(site):
     assert site.starts[0].job.cause is None
 
 
-async def test_job_of_a_dead_worker_waits_for_the_whole_period_and_says_why(site):
-    node = await site.start_worker()
+async def test_job_of_a_dead_worker_waits_for_the_whole_period_and_says_why(site, node):
     job_id = await site.add()
     await site.stop_broker()
     await node.kill()
@@ -87,8 +91,7 @@ async def test_job_of_a_dead_worker_waits_for_the_whole_period_and_says_why(site
 @pytest.mark.parametrize(
     "event", ["restart", "crash", "clock forward", "clock back", "unary renewal"]
 )
-async def test_period_of_a_cut_off_worker_is_granted_in_full(site, event):
-    node = await site.start_worker()
+async def test_period_of_a_cut_off_worker_is_granted_in_full(node, site, event):
     job_id = await site.add()
     await site.stop_broker()
     node.link.cut()
@@ -107,8 +110,7 @@ async def test_period_of_a_cut_off_worker_is_granted_in_full(site, event):
     assert await seconds_until_redelivery(site) == 120
 
 
-async def test_renewal_in_a_new_session_ends_the_period_on_both_sides(site):
-    node = await site.start_worker()
+async def test_renewal_in_a_new_session_ends_the_period_on_both_sides(site, node):
     job_id = await site.add()
     await site.restart(1)
     await site.advance(3)
@@ -174,8 +176,7 @@ async def test_workers_return_within_two_seconds_of_a_long_restart(site):
     assert [node.worker.ready for node in nodes] == [True] * 8
 
 
-async def test_cancellation_that_a_worker_missed_reaches_it_after_a_restart(site):
-    node = await site.start_worker()
+async def test_cancellation_that_a_worker_missed_reaches_it_after_a_restart(site, node):
     job_id = await site.add(lease_ms=600_000)
     node.link.cut()
     await site.admin.cancel_job(CancelJobRequest(job_id=job_id))
@@ -220,8 +221,9 @@ async def test_worker_that_stops_during_the_outage_frees_its_jobs_if_the_broker_
 
 
 @rule("1.24")
-async def test_job_of_a_worker_that_stops_and_exits_during_the_outage_waits_for_the_period(site):
-    node = await site.start_worker()
+async def test_job_of_a_worker_that_stops_and_exits_during_the_outage_waits_for_the_period(
+    site, node
+):
     await site.add()
     await site.stop_broker()
     await node.drain()
@@ -242,8 +244,9 @@ async def test_stopping_worker_waits_for_the_broker_to_take_its_result(site):
     assert node.has_exited
 
 
-async def test_worker_that_exits_before_the_broker_returns_logs_its_unreported_jobs(site, caplog):
-    node = await site.start_worker()
+async def test_worker_that_exits_before_the_broker_returns_logs_its_unreported_jobs(
+    node, site, caplog
+):
     await site.add(5)
     await site.stop_broker()
     await node.drain()
@@ -289,8 +292,7 @@ async def test_stopping_worker_reports_its_result_after_a_crash_that_outlasts_th
     assert node.has_exited
 
 
-async def test_worker_that_reports_every_outcome_logs_no_unreported_jobs(site, caplog):
-    node = await site.start_worker()
+async def test_worker_that_reports_every_outcome_logs_no_unreported_jobs(node, site, caplog):
     await site.add(5)
     await site.add()
     await node.drain()
@@ -310,8 +312,7 @@ async def test_jobs_survive_an_outage_that_ends_just_before_the_period(site):
     assert [start.is_held for start in site.starts] == [True] * 8
 
 
-async def test_cancelled_job_of_a_dead_worker_says_what_its_cancellation_waits_for(site):
-    node = await site.start_worker()
+async def test_cancelled_job_of_a_dead_worker_says_what_its_cancellation_waits_for(site, node):
     job_id = await site.add()
     await site.stop_broker()
     await node.kill()
@@ -331,8 +332,7 @@ async def test_older_worker_gets_no_period(site):
 
 
 @pytest.mark.parametrize("reconnects", [False, True])
-async def test_handler_can_waive_the_period_of_its_own_job(site, reconnects):
-    node = await site.start_worker()
+async def test_handler_can_waive_the_period_of_its_own_job(node, site, reconnects):
     waiving_id, other_id = await site.add(), await site.add()
     embedding.waive_restart_grace(site.starts[0].job)
     if reconnects:
@@ -381,8 +381,7 @@ async def test_job_of_a_handler_that_hangs_after_its_timeout_is_freed_before_the
         may_return.set()
 
 
-async def test_restore_clears_the_periods(site):
-    node = await site.start_worker()
+async def test_restore_clears_the_periods(site, node):
     await site.add()
     await site.stop_broker()
     await node.kill()
@@ -405,8 +404,7 @@ async def test_no_period_is_announced_if_it_cannot_be_stored(site, monkeypatch):
     assert site.starts[0].job.cause == "lease_lost"
 
 
-async def test_stopping_engine_neither_delivers_nor_expires_nor_opens_sessions(site):
-    node = await site.start_worker()
+async def test_stopping_engine_neither_delivers_nor_expires_nor_opens_sessions(site, node):
     running_id = await site.add(lease_ms=1_000)
     await site.engine.prepare_restart(120_000)
     waiting_id = await site.add()

@@ -77,6 +77,12 @@ def lab(request, rng) -> Iterator[Lab]:
 
 
 @pytest.fixture
+async def rig(lab: Lab):
+    async with lab.open() as rig:
+        yield rig
+
+
+@pytest.fixture
 def schedules(store: StoreDriver) -> Schedules:
     return Schedules(store)
 

@@ -41,28 +41,26 @@ async def count(rig: LabRig, **criteria: object) -> int:
 
 
 @rule("1.10")
-async def test_batch_is_atomic_unless_disabled(lab: Lab) -> None:
-    async with lab.open() as rig:
-        await rig.add_one(key="taken")
-        bad = [new_job(), new_job(key="taken", data=b"other"), new_job()]
-        refused = await rig.broker.submit(AddJobs(bad))
-        assert isinstance(refused, Rejection)
-        assert (refused.reason, refused.index) == ("IDEMPOTENCY_KEY_REUSED", 1)
-        assert await count(rig) == 1
-        result = await rig.broker.submit(AddJobs(bad, atomic=False))
-        assert isinstance(result, AddedJobs)
-        assert [rejection.index for rejection in result.rejected] == [1]
-        assert await count(rig) == 3
+async def test_batch_is_atomic_unless_disabled(rig: LabRig) -> None:
+    await rig.add_one(key="taken")
+    bad = [new_job(), new_job(key="taken", data=b"other"), new_job()]
+    refused = await rig.broker.submit(AddJobs(bad))
+    assert isinstance(refused, Rejection)
+    assert (refused.reason, refused.index) == ("IDEMPOTENCY_KEY_REUSED", 1)
+    assert await count(rig) == 1
+    result = await rig.broker.submit(AddJobs(bad, atomic=False))
+    assert isinstance(result, AddedJobs)
+    assert [rejection.index for rejection in result.rejected] == [1]
+    assert await count(rig) == 3
 
 
 @rule("1.10")
-async def test_rejected_call_does_not_affect_concurrent_calls(lab: Lab) -> None:
-    async with lab.open() as rig:
-        await rig.add_one(key="taken")
-        calls = [new_job(name="a"), new_job(key="taken", data=b"other"), new_job(name="b")]
-        results = await asyncio.gather(*(rig.broker.submit(AddJobs([job])) for job in calls))
-        assert [isinstance(result, Rejection) for result in results] == [False, True, False]
-        assert await count(rig) == 3
+async def test_rejected_call_does_not_affect_concurrent_calls(rig: LabRig) -> None:
+    await rig.add_one(key="taken")
+    calls = [new_job(name="a"), new_job(key="taken", data=b"other"), new_job(name="b")]
+    results = await asyncio.gather(*(rig.broker.submit(AddJobs([job])) for job in calls))
+    assert [isinstance(result, Rejection) for result in results] == [False, True, False]
+    assert await count(rig) == 3
 
 
 @rule("1.10")
@@ -108,93 +106,84 @@ async def test_idempotency_key_survives_restart_and_completion(lab: Lab) -> None
 
 
 @rule("2.1")
-async def test_concurrent_adds_with_one_key_create_one_job(lab: Lab) -> None:
-    async with lab.open() as rig:
-        job = new_job(key="k", singleton=True)
-        results = await asyncio.gather(*(rig.broker.submit(AddJobs([job])) for _ in range(10)))
-        created = [
-            result for result in results if isinstance(result, AddedJobs) and not result.earlier
-        ]
-        assert len(created) == 1
-        assert await count(rig) == 1
+async def test_concurrent_adds_with_one_key_create_one_job(rig: LabRig) -> None:
+    job = new_job(key="k", singleton=True)
+    results = await asyncio.gather(*(rig.broker.submit(AddJobs([job])) for _ in range(10)))
+    created = [result for result in results if isinstance(result, AddedJobs) and not result.earlier]
+    assert len(created) == 1
+    assert await count(rig) == 1
 
 
 @rule("2.2")
-async def test_receipts_are_found_listed_and_freed(lab: Lab) -> None:
-    async with lab.open() as rig:
-        one, _ = await rig.add(new_job(key="a-1"), new_job(key="a-2"))
-        result = await rig.broker.query(GetReceipt(QUEUE, NAME, "a-1"))
-        assert isinstance(result, ReceiptFound)
-        assert result.receipt.ref == one
-        page = await rig.broker.query(ListReceipts(QUEUE, key_prefix="a-"))
-        assert isinstance(page, ReceiptPage)
-        assert [receipt.key for receipt in page.receipts] == ["a-1", "a-2"]
-        freed = await rig.broker.submit(ReleaseReceipt(QUEUE, NAME, "a-1", one))
-        assert freed == FreedReceipt(True, one)
-        assert await rig.add_one(key="a-1") != one
+async def test_receipts_are_found_listed_and_freed(rig: LabRig) -> None:
+    one, _ = await rig.add(new_job(key="a-1"), new_job(key="a-2"))
+    result = await rig.broker.query(GetReceipt(QUEUE, NAME, "a-1"))
+    assert isinstance(result, ReceiptFound)
+    assert result.receipt.ref == one
+    page = await rig.broker.query(ListReceipts(QUEUE, key_prefix="a-"))
+    assert isinstance(page, ReceiptPage)
+    assert [receipt.key for receipt in page.receipts] == ["a-1", "a-2"]
+    freed = await rig.broker.submit(ReleaseReceipt(QUEUE, NAME, "a-1", one))
+    assert freed == FreedReceipt(True, one)
+    assert await rig.add_one(key="a-1") != one
 
 
 @rule("1.1")
-async def test_wait_reason_is_no_worker_until_one_connects(lab: Lab) -> None:
-    async with lab.open() as rig:
-        ref = await rig.add_one()
-        assert (await _wait_reason(rig, ref)) is WaitReason.NO_WORKER
-        # A connected worker counts even if it has no credit.
-        await rig.working(credit=0)
-        assert (await _wait_reason(rig, ref)) is WaitReason.NEXT
+async def test_wait_reason_is_no_worker_until_one_connects(rig: LabRig) -> None:
+    ref = await rig.add_one()
+    assert (await _wait_reason(rig, ref)) is WaitReason.NO_WORKER
+    # A connected worker counts even if it has no credit.
+    await rig.working(credit=0)
+    assert (await _wait_reason(rig, ref)) is WaitReason.NEXT
 
 
 @rule("1.1")
-async def test_active_job_reports_its_lease_expiry(lab: Lab) -> None:
-    async with lab.open() as rig:
-        await rig.working()
-        ref = await rig.add_one(policy=policy(lease_ms=7_000))
-        assert (await rig.job(ref)).lease_expires_at_ms == lab.clock.wall_ms() + 7_000
+async def test_active_job_reports_its_lease_expiry(lab: Lab, rig: LabRig) -> None:
+    await rig.working()
+    ref = await rig.add_one(policy=policy(lease_ms=7_000))
+    assert (await rig.job(ref)).lease_expires_at_ms == lab.clock.wall_ms() + 7_000
 
 
 @rule("1.8")
-async def test_wait_job_returns_when_the_job_finishes(lab: Lab) -> None:
-    async with lab.open() as rig:
-        worker = await rig.working()
-        ref = await rig.add_one()
-        waiting = asyncio.ensure_future(rig.broker.query(WaitJob(ref, 60 * SECOND)))
-        await rig.engine.advance(5 * SECOND)
-        assert not waiting.done()
-        await rig.settle(complete(worker.deliveries[0], b"42"))
-        result = await waiting
-        assert isinstance(result, JobFound)
-        assert (result.job.state, result.job.result) == (State.COMPLETED, b"42")
+async def test_wait_job_returns_when_the_job_finishes(rig: LabRig) -> None:
+    worker = await rig.working()
+    ref = await rig.add_one()
+    waiting = asyncio.ensure_future(rig.broker.query(WaitJob(ref, 60 * SECOND)))
+    await rig.engine.advance(5 * SECOND)
+    assert not waiting.done()
+    await rig.settle(complete(worker.deliveries[0], b"42"))
+    result = await waiting
+    assert isinstance(result, JobFound)
+    assert (result.job.state, result.job.result) == (State.COMPLETED, b"42")
 
 
 @rule("1.8")
-async def test_progress_and_logs_of_a_running_attempt_are_kept(lab: Lab) -> None:
-    async with lab.open() as rig:
-        worker = await rig.working()
-        ref = await rig.add_one()
-        (running,) = worker.deliveries
-        lease = LeaseRef(running.number, running.created_ms, running.token)
-        report = Report(lease, '{"done":1}', [LogLine(5, "info", "hello")])
-        assert await rig.broker.submit(report) == Done()
-        assert (await rig.job(ref)).progress_json == '{"done":1}'
-        page = await rig.broker.query(ListJobLogs(ref))
-        assert page == LogPage([LogLine(5, "info", "hello", 1)], None)
+async def test_progress_and_logs_of_a_running_attempt_are_kept(rig: LabRig) -> None:
+    worker = await rig.working()
+    ref = await rig.add_one()
+    (running,) = worker.deliveries
+    lease = LeaseRef(running.number, running.created_ms, running.token)
+    report = Report(lease, '{"done":1}', [LogLine(5, "info", "hello")])
+    assert await rig.broker.submit(report) == Done()
+    assert (await rig.job(ref)).progress_json == '{"done":1}'
+    page = await rig.broker.query(ListJobLogs(ref))
+    assert page == LogPage([LogLine(5, "info", "hello", 1)], None)
 
 
 @rule("1.12")
-async def test_retention_prunes_an_idle_queue(lab: Lab) -> None:
-    async with lab.open() as rig:
-        worker = await rig.working()
-        usual, own, kept = await rig.add(
-            new_job(),
-            new_job(policy=policy(retain_completed_ms=0)),
-            new_job(policy=policy(retain_completed_ms=9 * DAY)),
-        )
-        await rig.settle(*(complete(delivery) for delivery in worker.deliveries))
-        await rig.engine.advance(2 * 60 * SECOND)
-        assert await _exist(rig, usual, own, kept) == [True, False, True]
-        lab.clock.set_wall(lab.clock.wall_ms() + DAY)
-        await rig.engine.advance(2 * 60 * SECOND)
-        assert await _exist(rig, usual, kept) == [False, True]
+async def test_retention_prunes_an_idle_queue(lab: Lab, rig: LabRig) -> None:
+    worker = await rig.working()
+    usual, own, kept = await rig.add(
+        new_job(),
+        new_job(policy=policy(retain_completed_ms=0)),
+        new_job(policy=policy(retain_completed_ms=9 * DAY)),
+    )
+    await rig.settle(*(complete(delivery) for delivery in worker.deliveries))
+    await rig.engine.advance(2 * 60 * SECOND)
+    assert await _exist(rig, usual, own, kept) == [True, False, True]
+    lab.clock.set_wall(lab.clock.wall_ms() + DAY)
+    await rig.engine.advance(2 * 60 * SECOND)
+    assert await _exist(rig, usual, kept) == [False, True]
 
 
 @rule("8")

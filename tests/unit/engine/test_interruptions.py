@@ -35,19 +35,17 @@ async def test_lease_outlasts_a_slow_broker_restart(tmp_path):
 
 
 @rule("1.5")
-async def test_lease_outlasts_a_restart_of_the_only_gateway():
-    async with Rig() as rig:
-        await rig.working()
-        ref = await rig.add_one(policy=SHORT_LEASE)
-        await rig.broker.close()
-        await assert_lease_starts_when_a_gateway_connects(rig, ref)
+async def test_lease_outlasts_a_restart_of_the_only_gateway(rig):
+    await rig.working()
+    ref = await rig.add_one(policy=SHORT_LEASE)
+    await rig.broker.close()
+    await assert_lease_starts_when_a_gateway_connects(rig, ref)
 
 
 @rule("1.7")
-async def test_max_starts_limits_deliveries_to_a_worker_that_keeps_its_id_across_crashes():
-    async with Rig() as rig:
-        ref = await rig.add_one(policy=PolicyPatch(max_starts=3))
-        sessions = [await rig.working(worker_id=bundles.WORKER) for _ in range(6)]
-        assert [len(session.deliveries) for session in sessions] == [1, 1, 1, 0, 0, 0]
-        job = await rig.job(ref)
-        assert (job.state, job.finish_reason) == (State.FAILED, FinishReason.MAX_STARTS)
+async def test_max_starts_limits_deliveries_to_a_worker_that_keeps_its_id_across_crashes(rig):
+    ref = await rig.add_one(policy=PolicyPatch(max_starts=3))
+    sessions = [await rig.working(worker_id=bundles.WORKER) for _ in range(6)]
+    assert [len(session.deliveries) for session in sessions] == [1, 1, 1, 0, 0, 0]
+    job = await rig.job(ref)
+    assert (job.state, job.finish_reason) == (State.FAILED, FinishReason.MAX_STARTS)

@@ -8,198 +8,185 @@ from tests.unit.engine.rig import Rig
 
 
 @rule("1.5")
-async def test_expired_lease_is_recovered_within_one_second() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        ref = await rig.add_one()
-        await rig.engine.advance(29_999)
-        assert await rig.state(ref) is State.ACTIVE
-        await rig.engine.advance(1_000)
-        job = await rig.job(ref)
-        assert (job.state, job.stalled, job.attempt) == (State.WAITING, 1, 0)
-        (interrupt,) = worker.interrupts
-        assert (interrupt.token, interrupt.cause) == (
-            worker.deliveries[0].token,
-            InterruptCause.LEASE_LOST,
-        )
+async def test_expired_lease_is_recovered_within_one_second(rig: Rig) -> None:
+    worker = await rig.working(credit=1)
+    ref = await rig.add_one()
+    await rig.engine.advance(29_999)
+    assert await rig.state(ref) is State.ACTIVE
+    await rig.engine.advance(1_000)
+    job = await rig.job(ref)
+    assert (job.state, job.stalled, job.attempt) == (State.WAITING, 1, 0)
+    (interrupt,) = worker.interrupts
+    assert (interrupt.token, interrupt.cause) == (
+        worker.deliveries[0].token,
+        InterruptCause.LEASE_LOST,
+    )
 
 
 @rule("1.4")
-async def test_renewal_extends_a_lease_without_a_write() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        ref = await rig.add_one()
-        before = rig.store.export()
-        for _ in range(5):
-            await rig.engine.advance(20_000)
-            assert await rig.renew(worker.deliveries[0]) == []
-        assert await rig.state(ref) is State.ACTIVE
-        assert {table: rows for table, rows in rig.store.export().items() if table == "jobs"} == {
-            "jobs": before["jobs"]
-        }
-
-
-@rule("1.4")
-async def test_renewing_a_lost_lease_returns_an_interrupt() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        await rig.add_one()
-        await rig.engine.advance(31_000)
-        (interrupt,) = await rig.renew(worker.deliveries[0])
-        assert interrupt.cause == InterruptCause.LEASE_LOST
-
-
-@rule("1.5")
-async def test_stale_token_cannot_settle_a_reassigned_job() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=2)
-        ref = await rig.add_one()
-        await rig.engine.advance(31_000)
-        worker.credit(0)
-        await rig.engine.advance(0)
-        old, new = worker.deliveries
-        settled = await rig.settle(bundles.complete(old))
-        assert [item.reason for item in settled.rejected] == ["LEASE_LOST"]
-        assert (await rig.settle(bundles.complete(new))).rejected == []
-        assert await rig.state(ref) is State.COMPLETED
-
-
-@rule("1.5")
-async def test_unresponsive_worker_receives_no_jobs_until_it_sends_a_message() -> None:
-    async with Rig() as rig:
-        frozen = await rig.working(credit=5)
-        ref = await rig.add_one()
-        await rig.engine.advance(31_000)
-        await rig.engine.advance(31_000)
-        job = await rig.job(ref)
-        assert (job.state, job.stalled) == (State.WAITING, 1)
-        healthy = await rig.working(credit=1, worker_id="healthy")
-        assert [delivery.number for delivery in healthy.deliveries] == [ref.number]
-        later = await rig.add_one()
-        assert len(frozen.deliveries) == 1
-        frozen.credit(0)
-        await rig.engine.advance(0)
-        assert frozen.deliveries[-1].number == later.number
-
-
-@rule("1.5")
-async def test_jobs_that_stall_together_are_redelivered_oldest_first() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=3)
-        jobs = await rig.add(*(bundles.new_job() for _ in range(3)))
-        await rig.engine.advance(31_000)
-        worker.credit(3)
-        await rig.engine.settle()
-        assert [item.number for item in worker.deliveries[3:]] == [ref.number for ref in jobs]
-
-
-@rule("1.5")
-async def test_expired_leases_beyond_the_batch_limit_are_all_recovered() -> None:
-    async with Rig() as rig:
-        await rig.working(credit=1_000)
-        await rig.add(*(bundles.new_job() for _ in range(1_000)))
-        await rig.engine.advance(31_000)
-        counts = rig.store.counts()
-        assert counts[bundles.QUEUE, State.WAITING] == 1_000
-
-
-@rule("1.4")
-async def test_renewals_do_not_extend_the_attempt_timeout() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        policy = bundles.policy(attempt_timeout_ms=45_000, max_attempts=1)
-        ref = await rig.add_one(policy=policy)
+async def test_renewal_extends_a_lease_without_a_write(rig: Rig) -> None:
+    worker = await rig.working(credit=1)
+    ref = await rig.add_one()
+    before = rig.store.export()
+    for _ in range(5):
         await rig.engine.advance(20_000)
-        await rig.renew(worker.deliveries[0])
-        await rig.engine.advance(24_999)
-        assert await rig.state(ref) is State.ACTIVE
-        await rig.engine.advance(1)
-        job = await rig.job(ref)
-        assert (job.state, job.finish_reason) == (State.FAILED, FinishReason.ATTEMPT_TIMEOUT)
-        assert [item.cause for item in worker.interrupts] == [InterruptCause.ATTEMPT_TIMEOUT]
-        (late,) = await rig.renew(worker.deliveries[0])
-        assert late.cause == InterruptCause.LEASE_LOST
+        assert await rig.renew(worker.deliveries[0]) == []
+    assert await rig.state(ref) is State.ACTIVE
+    assert {table: rows for table, rows in rig.store.export().items() if table == "jobs"} == {
+        "jobs": before["jobs"]
+    }
 
 
-async def test_settled_attempt_does_not_time_out_later() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        ref = await rig.add_one(policy=bundles.policy(attempt_timeout_ms=45_000))
-        await rig.settle(bundles.complete(worker.deliveries[0]))
-        assert len(rig.engine._engine.memory.leases._timeouts) == 0
-        await rig.engine.advance(60_000)
-        assert await rig.state(ref) is State.COMPLETED
-        assert worker.interrupts == []
+@rule("1.4")
+async def test_renewing_a_lost_lease_returns_an_interrupt(rig: Rig) -> None:
+    worker = await rig.working(credit=1)
+    await rig.add_one()
+    await rig.engine.advance(31_000)
+    (interrupt,) = await rig.renew(worker.deliveries[0])
+    assert interrupt.cause == InterruptCause.LEASE_LOST
+
+
+@rule("1.5")
+async def test_stale_token_cannot_settle_a_reassigned_job(rig: Rig) -> None:
+    worker = await rig.working(credit=2)
+    ref = await rig.add_one()
+    await rig.engine.advance(31_000)
+    worker.credit(0)
+    await rig.engine.advance(0)
+    old, new = worker.deliveries
+    settled = await rig.settle(bundles.complete(old))
+    assert [item.reason for item in settled.rejected] == ["LEASE_LOST"]
+    assert (await rig.settle(bundles.complete(new))).rejected == []
+    assert await rig.state(ref) is State.COMPLETED
+
+
+@rule("1.5")
+async def test_unresponsive_worker_receives_no_jobs_until_it_sends_a_message(rig: Rig) -> None:
+    frozen = await rig.working(credit=5)
+    ref = await rig.add_one()
+    await rig.engine.advance(31_000)
+    await rig.engine.advance(31_000)
+    job = await rig.job(ref)
+    assert (job.state, job.stalled) == (State.WAITING, 1)
+    healthy = await rig.working(credit=1, worker_id="healthy")
+    assert [delivery.number for delivery in healthy.deliveries] == [ref.number]
+    later = await rig.add_one()
+    assert len(frozen.deliveries) == 1
+    frozen.credit(0)
+    await rig.engine.advance(0)
+    assert frozen.deliveries[-1].number == later.number
+
+
+@rule("1.5")
+async def test_jobs_that_stall_together_are_redelivered_oldest_first(rig: Rig) -> None:
+    worker = await rig.working(credit=3)
+    jobs = await rig.add(*(bundles.new_job() for _ in range(3)))
+    await rig.engine.advance(31_000)
+    worker.credit(3)
+    await rig.engine.settle()
+    assert [item.number for item in worker.deliveries[3:]] == [ref.number for ref in jobs]
+
+
+@rule("1.5")
+async def test_expired_leases_beyond_the_batch_limit_are_all_recovered(rig: Rig) -> None:
+    await rig.working(credit=1_000)
+    await rig.add(*(bundles.new_job() for _ in range(1_000)))
+    await rig.engine.advance(31_000)
+    counts = rig.store.counts()
+    assert counts[bundles.QUEUE, State.WAITING] == 1_000
+
+
+@rule("1.4")
+async def test_renewals_do_not_extend_the_attempt_timeout(rig: Rig) -> None:
+    worker = await rig.working(credit=1)
+    policy = bundles.policy(attempt_timeout_ms=45_000, max_attempts=1)
+    ref = await rig.add_one(policy=policy)
+    await rig.engine.advance(20_000)
+    await rig.renew(worker.deliveries[0])
+    await rig.engine.advance(24_999)
+    assert await rig.state(ref) is State.ACTIVE
+    await rig.engine.advance(1)
+    job = await rig.job(ref)
+    assert (job.state, job.finish_reason) == (State.FAILED, FinishReason.ATTEMPT_TIMEOUT)
+    assert [item.cause for item in worker.interrupts] == [InterruptCause.ATTEMPT_TIMEOUT]
+    (late,) = await rig.renew(worker.deliveries[0])
+    assert late.cause == InterruptCause.LEASE_LOST
+
+
+async def test_settled_attempt_does_not_time_out_later(rig: Rig) -> None:
+    worker = await rig.working(credit=1)
+    ref = await rig.add_one(policy=bundles.policy(attempt_timeout_ms=45_000))
+    await rig.settle(bundles.complete(worker.deliveries[0]))
+    assert len(rig.engine._engine.memory.leases._timeouts) == 0
+    await rig.engine.advance(60_000)
+    assert await rig.state(ref) is State.COMPLETED
+    assert worker.interrupts == []
 
 
 @rule("1.9")
-async def test_cancellation_interrupts_the_worker_immediately_and_on_every_renewal() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        ref = await rig.add_one()
-        response = await rig.broker.submit(CancelJob(ref, "wrong tenant"))
-        assert response == CancelledJob(State.ACTIVE, True)
-        await rig.engine.settle()
-        expected = (InterruptCause.CANCEL_REQUESTED, "wrong tenant")
-        assert [(item.cause, item.reason) for item in worker.interrupts] == [expected]
-        assert [(item.cause, item.reason) for item in await rig.renew(worker.deliveries[0])] == [
-            expected
-        ]
-        await rig.settle(bundles.complete(worker.deliveries[0]))
-        assert await rig.state(ref) is State.CANCELLED
+async def test_cancellation_interrupts_the_worker_immediately_and_on_every_renewal(
+    rig: Rig,
+) -> None:
+    worker = await rig.working(credit=1)
+    ref = await rig.add_one()
+    response = await rig.broker.submit(CancelJob(ref, "wrong tenant"))
+    assert response == CancelledJob(State.ACTIVE, True)
+    await rig.engine.settle()
+    expected = (InterruptCause.CANCEL_REQUESTED, "wrong tenant")
+    assert [(item.cause, item.reason) for item in worker.interrupts] == [expected]
+    assert [(item.cause, item.reason) for item in await rig.renew(worker.deliveries[0])] == [
+        expected
+    ]
+    await rig.settle(bundles.complete(worker.deliveries[0]))
+    assert await rig.state(ref) is State.CANCELLED
 
 
 @rule("1.9")
-async def test_cancelled_job_of_a_lost_worker_finishes_when_its_lease_expires() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        ref = await rig.add_one()
-        worker.close()
-        await rig.broker.submit(CancelJob(ref))
-        await rig.engine.advance(31_000)
-        assert await rig.state(ref) is State.CANCELLED
+async def test_cancelled_job_of_a_lost_worker_finishes_when_its_lease_expires(rig: Rig) -> None:
+    worker = await rig.working(credit=1)
+    ref = await rig.add_one()
+    worker.close()
+    await rig.broker.submit(CancelJob(ref))
+    await rig.engine.advance(31_000)
+    assert await rig.state(ref) is State.CANCELLED
 
 
 @rule("1.9")
-async def test_a_job_that_has_not_started_by_its_expiry_is_cancelled() -> None:
-    async with Rig() as rig:
-        ref = await rig.add_one(expires_after_ms=10_000)
-        await rig.engine.advance(9_999)
-        assert await rig.state(ref) is State.WAITING
-        await rig.engine.advance(1)
-        job = await rig.job(ref)
-        assert (job.state, job.finish_reason) == (State.CANCELLED, FinishReason.EXPIRED)
+async def test_a_job_that_has_not_started_by_its_expiry_is_cancelled(rig: Rig) -> None:
+    ref = await rig.add_one(expires_after_ms=10_000)
+    await rig.engine.advance(9_999)
+    assert await rig.state(ref) is State.WAITING
+    await rig.engine.advance(1)
+    job = await rig.job(ref)
+    assert (job.state, job.finish_reason) == (State.CANCELLED, FinishReason.EXPIRED)
 
 
 @rule("1.9")
-async def test_a_started_job_does_not_expire() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        ref = await rig.add_one(expires_after_ms=10_000)
-        await rig.settle(bundles.fail(worker.deliveries[0], retry_after_ms=60_000))
-        await rig.engine.advance(20_000)
-        assert await rig.state(ref) is State.DELAYED
+async def test_a_started_job_does_not_expire(rig: Rig) -> None:
+    worker = await rig.working(credit=1)
+    ref = await rig.add_one(expires_after_ms=10_000)
+    await rig.settle(bundles.fail(worker.deliveries[0], retry_after_ms=60_000))
+    await rig.engine.advance(20_000)
+    assert await rig.state(ref) is State.DELAYED
 
 
 @rule("1.7")
-async def test_job_released_with_a_delay_returns_to_the_front_of_the_queue() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        first, second = await rig.add(bundles.new_job(), bundles.new_job())
-        await rig.settle(bundles.release(worker.deliveries[0], delay_ms=5_000))
-        await rig.engine.advance(5_000)
-        worker.credit(2)
-        await rig.engine.settle()
-        assert [item.number for item in worker.deliveries[1:]] == [first.number, second.number]
+async def test_job_released_with_a_delay_returns_to_the_front_of_the_queue(rig: Rig) -> None:
+    worker = await rig.working(credit=1)
+    first, second = await rig.add(bundles.new_job(), bundles.new_job())
+    await rig.settle(bundles.release(worker.deliveries[0], delay_ms=5_000))
+    await rig.engine.advance(5_000)
+    worker.credit(2)
+    await rig.engine.settle()
+    assert [item.number for item in worker.deliveries[1:]] == [first.number, second.number]
 
 
 @rule("1.9")
-async def test_cancelled_parked_job_is_not_requeued() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=2)
-        ref = await rig.add_one()
-        await rig.settle(bundles.release(worker.deliveries[0], delay_ms=5_000))
-        await rig.broker.submit(CancelJob(ref))
-        await rig.engine.advance(10_000)
-        assert await rig.state(ref) is State.CANCELLED
-        assert len(worker.deliveries) == 1
+async def test_cancelled_parked_job_is_not_requeued(rig: Rig) -> None:
+    worker = await rig.working(credit=2)
+    ref = await rig.add_one()
+    await rig.settle(bundles.release(worker.deliveries[0], delay_ms=5_000))
+    await rig.broker.submit(CancelJob(ref))
+    await rig.engine.advance(10_000)
+    assert await rig.state(ref) is State.CANCELLED
+    assert len(worker.deliveries) == 1

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator
 
+import pytest
+
 from anvilmq_broker.domain.messages.attempts import Delivery
 from anvilmq_broker.domain.messages.common import LeaseRef
 from anvilmq_broker.engine.leases import BUCKET_MS, Lease, Leases
@@ -27,9 +29,13 @@ def _held(
     return lease
 
 
+@pytest.fixture
+def leases():
+    return Leases(FakeClock())
+
+
 @rule("1.5")
-def test_expiry_is_detected_within_100_ms() -> None:
-    leases = Leases(FakeClock())
+def test_expiry_is_detected_within_100_ms(leases: Leases) -> None:
     _held(leases, 1, lease_ms=1_234)
     assert leases.pop_expired(1_233, 10) == []
     at = leases.next_ms()
@@ -39,8 +45,7 @@ def test_expiry_is_detected_within_100_ms() -> None:
 
 
 @rule("1.4")
-def test_renewal_restores_the_full_duration() -> None:
-    leases = Leases(FakeClock())
+def test_renewal_restores_the_full_duration(leases: Leases) -> None:
     _held(leases, 1)
     assert leases.renew(_ref(1), "w", 20_000) is not None
     assert leases.pop_expired(30_100, 10) == []
@@ -48,8 +53,7 @@ def test_renewal_restores_the_full_duration() -> None:
     assert len(leases.pop_expired(50_000, 10)) == 1
 
 
-def test_renewal_does_not_move_the_lease_between_buckets() -> None:
-    leases = Leases(FakeClock())
+def test_renewal_does_not_move_the_lease_between_buckets(leases: Leases) -> None:
     lease = _held(leases, 1)
     bucket = lease.bucket
     for now in range(0, 20_000, 100):
@@ -59,23 +63,20 @@ def test_renewal_does_not_move_the_lease_between_buckets() -> None:
 
 
 @rule("1.4")
-def test_unknown_or_mismatched_token_is_not_renewed() -> None:
-    leases = Leases(FakeClock())
+def test_unknown_or_mismatched_token_is_not_renewed(leases: Leases) -> None:
     _held(leases, 1)
     assert leases.renew(_ref(2, "token-1"), "w", 0) is None
     assert leases.renew(_ref(1, "made up"), "w", 0) is None
 
 
-def test_renewal_by_another_worker_transfers_the_lease() -> None:
-    leases = Leases(FakeClock())
+def test_renewal_by_another_worker_transfers_the_lease(leases: Leases) -> None:
     _held(leases, 1, worker_id="a")
     leases.renew(_ref(1), "b", 0)
     assert leases.count_held_by("a") == 0
     assert [lease.number for lease in leases.held_by("b")] == [1]
 
 
-def test_ended_lease_is_removed_from_every_index() -> None:
-    leases = Leases(FakeClock())
+def test_ended_lease_is_removed_from_every_index(leases: Leases) -> None:
     _held(leases, 1)
     assert leases.end("token-1") is not None
     assert leases.end("token-1") is None
@@ -85,8 +86,7 @@ def test_ended_lease_is_removed_from_every_index() -> None:
     assert leases.next_ms() is None
 
 
-def test_expired_leases_over_the_limit_are_returned_by_the_next_call() -> None:
-    leases = Leases(FakeClock())
+def test_expired_leases_over_the_limit_are_returned_by_the_next_call(leases: Leases) -> None:
     for number in range(5):
         _held(leases, number)
     assert len(leases.pop_expired(30_000, 3)) == 3
@@ -121,16 +121,14 @@ class _LookupOnly(dict[str, Lease]):
     values = items = __iter__  # type: ignore[assignment]
 
 
-def test_expiry_lookup_does_not_scan_other_leases() -> None:
-    leases = Leases(FakeClock())
+def test_expiry_lookup_does_not_scan_other_leases(leases: Leases) -> None:
     for number in range(100):
         _held(leases, number)
     leases._by_token = _LookupOnly(leases._by_token)
     assert leases.expires_at_ms(42) == START_MS + 30_000
 
 
-def test_ending_an_earlier_attempt_keeps_the_current_lease() -> None:
-    leases = Leases(FakeClock())
+def test_ending_an_earlier_attempt_keeps_the_current_lease(leases: Leases) -> None:
     _held(leases, 1)
     second = Delivery(1, START_MS, "token-b", "mail", "send", b"", "", 2, 3, 50_000, 0)
     leases.start([Started(Slot("w"), second)], 0)

@@ -57,6 +57,11 @@ class LingerHarness(LoopHarness):
         return 2 in dict(self.resume)
 
 
+@pytest.fixture
+def harness():
+    return LingerHarness()
+
+
 @rule("1.18")
 def test_one_commit_removes_a_job_completes_the_next_and_starts_a_third() -> None:
     harness = LingerHarness(AddJobs([bundles.new_job(policy=bundles.policy(keep_completed=0))] * 5))
@@ -79,8 +84,7 @@ def test_one_commit_removes_a_job_completes_the_next_and_starts_a_third() -> Non
     assert harness.store.counts() == {(bundles.QUEUE, State.ACTIVE): 2}
 
 
-def test_completions_are_gathered_while_jobs_keep_being_added() -> None:
-    harness = LingerHarness()
+def test_completions_are_gathered_while_jobs_keep_being_added(harness: LingerHarness) -> None:
     harness.settle(bundles.complete(harness.running))
     assert not harness.is_acknowledged
     assert harness.engine.wait_ms() == GATHER_MS
@@ -116,8 +120,9 @@ def test_add_is_not_a_duplicate_of_a_job_whose_completion_is_deferred(add) -> No
     }
 
 
-def test_deferred_completion_is_written_before_any_command_but_an_add() -> None:
-    harness = LingerHarness()
+def test_deferred_completion_is_written_before_any_command_but_an_add(
+    harness: LingerHarness,
+) -> None:
     harness.settle(bundles.complete(harness.running))
     harness.send(CancelJob(bundles.ref(harness.running)), 3)
     harness.engine.step()
@@ -125,8 +130,7 @@ def test_deferred_completion_is_written_before_any_command_but_an_add() -> None:
     assert harness.store.counts() == {(bundles.QUEUE, State.COMPLETED): 1}
 
 
-def test_waiting_for_a_result_writes_its_deferred_completion() -> None:
-    harness = LingerHarness()
+def test_waiting_for_a_result_writes_its_deferred_completion(harness: LingerHarness) -> None:
     harness.settle(bundles.complete(harness.running))
     harness.send(WaitJob(bundles.ref(harness.running), wait_ms=60_000), 3)
     harness.engine.step()
@@ -134,8 +138,9 @@ def test_waiting_for_a_result_writes_its_deferred_completion() -> None:
     assert isinstance(dict(harness.resume)[3], JobFound)
 
 
-def test_completion_that_arrives_with_the_wait_for_its_result_is_written_immediately() -> None:
-    harness = LingerHarness()
+def test_completion_that_arrives_with_the_wait_for_its_result_is_written_immediately(
+    harness: LingerHarness,
+) -> None:
     harness.send(WaitJob(bundles.ref(harness.running), wait_ms=60_000), 3)
     harness.settle(bundles.complete(harness.running))
     assert harness.is_acknowledged
@@ -158,8 +163,9 @@ def wait_for_events(harness):
     [(lambda _: None, GATHER_MS), (wait_for_another_job, LINGER_MS), (wait_for_events, LINGER_MS)],
     ids=["unobserved", "result", "events"],
 )
-def test_completion_is_written_sooner_while_a_client_is_waiting(observe, deferred_ms) -> None:
-    harness = LingerHarness()
+def test_completion_is_written_sooner_while_a_client_is_waiting(
+    harness: LingerHarness, observe, deferred_ms
+) -> None:
     observe(harness)
     harness.engine.step()
     harness.settle(bundles.complete(harness.running))
@@ -187,8 +193,7 @@ def test_hundred_jobs_per_second_need_one_commit_each(monkeypatch) -> None:
     assert begin.call_count == jobs
 
 
-def test_deferred_completion_does_not_delay_the_next_delivery() -> None:
-    harness = LingerHarness()
+def test_deferred_completion_does_not_delay_the_next_delivery(harness: LingerHarness) -> None:
     harness.send(AddJobs([bundles.new_job(), bundles.new_job()]), 3)
     harness.engine.step()
     assert len(harness.delivered()) == 2
@@ -199,20 +204,17 @@ def test_deferred_completion_does_not_delay_the_next_delivery() -> None:
     assert len(harness.delivered()) == 3
 
 
-def test_settlement_with_a_waiting_caller_is_written_immediately() -> None:
-    harness = LingerHarness()
+def test_settlement_with_a_waiting_caller_is_written_immediately(harness: LingerHarness) -> None:
     harness.settle(bundles.complete(harness.running), patient=False)
     assert harness.is_acknowledged
 
 
-def test_failure_is_written_immediately() -> None:
-    harness = LingerHarness()
+def test_failure_is_written_immediately(harness: LingerHarness) -> None:
     harness.settle(bundles.fail(harness.running))
     assert harness.is_acknowledged
 
 
-def test_completion_of_a_watched_job_is_written_immediately() -> None:
-    harness = LingerHarness()
+def test_completion_of_a_watched_job_is_written_immediately(harness: LingerHarness) -> None:
     harness.send(WaitJob(bundles.ref(harness.running), wait_ms=60_000), 3)
     harness.engine.step()
     harness.settle(bundles.complete(harness.running))
@@ -222,8 +224,9 @@ def test_completion_of_a_watched_job_is_written_immediately() -> None:
 
 
 @pytest.mark.parametrize("child", [True, False])
-def test_completion_of_a_flow_job_is_written_immediately(child: bool) -> None:
-    harness = LingerHarness()
+def test_completion_of_a_flow_job_is_written_immediately(
+    harness: LingerHarness, child: bool
+) -> None:
     nodes = [NewNode(bundles.new_job(queue="parents" if child else bundles.QUEUE))]
     if child:
         nodes.append(NewNode(bundles.new_job(), parent=0, key="a"))
@@ -235,8 +238,7 @@ def test_completion_of_a_flow_job_is_written_immediately(child: bool) -> None:
     assert harness.is_acknowledged
 
 
-def test_completion_of_a_grouped_job_is_written_immediately() -> None:
-    harness = LingerHarness()
+def test_completion_of_a_grouped_job_is_written_immediately(harness: LingerHarness) -> None:
     harness.send(AddJobs([bundles.new_job(group_id="g")]), 3)
     harness.engine.step()
     assert len(harness.delivered()) == 2
@@ -245,15 +247,15 @@ def test_completion_of_a_grouped_job_is_written_immediately() -> None:
     assert harness.is_acknowledged
 
 
-def test_lost_lease_is_reported_immediately() -> None:
-    harness = LingerHarness()
+def test_lost_lease_is_reported_immediately(harness: LingerHarness) -> None:
     stale = Settlement(harness.running.number, harness.running.created_ms, "no-such-token", 1)
     harness.settle(stale)
     assert harness.is_acknowledged
 
 
-def test_completion_is_not_deferred_when_it_frees_a_concurrency_slot() -> None:
-    harness = LingerHarness()
+def test_completion_is_not_deferred_when_it_frees_a_concurrency_slot(
+    harness: LingerHarness,
+) -> None:
     harness.send(bundles.configure(max_active=1), 3)
     harness.engine.step()
     harness.settle(bundles.complete(harness.running))
@@ -261,8 +263,7 @@ def test_completion_is_not_deferred_when_it_frees_a_concurrency_slot() -> None:
 
 
 @rule("1.12")
-def test_deferred_completion_is_written_with_a_pruning_pass() -> None:
-    harness = LingerHarness()
+def test_deferred_completion_is_written_with_a_pruning_pass(harness: LingerHarness) -> None:
     harness.send(AddJobs([bundles.new_job(policy=bundles.policy(retain_completed_ms=0))]), 3)
     harness.engine.step()
     *_, short = harness.delivered()
@@ -279,9 +280,8 @@ def test_deferred_completion_is_written_with_a_pruning_pass() -> None:
 
 @rule("1.5")
 def test_expired_lease_is_still_recovered_after_a_full_disk_rollback(
-    monkeypatch: pytest.MonkeyPatch,
+    harness: LingerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    harness = LingerHarness()
     harness.send(AddJobs([bundles.new_job()]), 3)
     harness.engine.step()
     harness.clock.advance(LEASE_MS - 1)
@@ -303,7 +303,6 @@ def test_expired_lease_is_still_recovered_after_a_full_disk_rollback(
     }
 
 
-def test_large_result_is_not_deferred() -> None:
-    harness = LingerHarness()
+def test_large_result_is_not_deferred(harness: LingerHarness) -> None:
     harness.settle(bundles.complete(harness.running, result=bytes(1 << 20)))
     assert harness.is_acknowledged

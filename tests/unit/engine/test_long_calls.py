@@ -77,80 +77,74 @@ async def start_bulk(rig):
     return call
 
 
-async def test_unrelated_requests_are_served_during_a_bulk_add():
-    async with Rig() as rig:
-        call = await start_bulk(rig)
-        (running,) = (await rig.broker.submit(Claim(identity(), ["other"], 1))).deliveries
-        assert not (await rig.broker.submit(Settle([complete(running)]))).rejected
-        assert (await rig.broker.query(ListJobs(JobFilter("other")))).total == 1
-        rig.clock.advance(5)
-        assert isinstance(await rig.broker.submit(AddJobs([new_job()])), AddedJobs)
-        assert not call.done()
-        assert [(await rig.job(root)).name for root in (await call).roots] == ["root"] * FLOWS
-        assert rig.store.violations() == []
+async def test_unrelated_requests_are_served_during_a_bulk_add(rig):
+    call = await start_bulk(rig)
+    (running,) = (await rig.broker.submit(Claim(identity(), ["other"], 1))).deliveries
+    assert not (await rig.broker.submit(Settle([complete(running)]))).rejected
+    assert (await rig.broker.query(ListJobs(JobFilter("other")))).total == 1
+    rig.clock.advance(5)
+    assert isinstance(await rig.broker.submit(AddJobs([new_job()])), AddedJobs)
+    assert not call.done()
+    assert [(await rig.job(root)).name for root in (await call).roots] == ["root"] * FLOWS
+    assert rig.store.violations() == []
 
 
-async def test_schedulers_of_other_queues_fire_during_a_bulk_add():
-    async with Rig() as rig:
-        worker = await rig.working(1, "w", "cron")
-        call = await start_bulk(rig)
-        await rig.broker.submit(
-            UpsertScheduler("s", SchedulerSpec(every_ms=1_000, job=new_job("cron")))
-        )
-        rig.clock.advance(1_000)
-        for _ in range(2):
-            await rig.broker.submit(OTHER_ADD)
-        assert (len(worker.deliveries), call.done()) == (1, False)
+async def test_schedulers_of_other_queues_fire_during_a_bulk_add(rig):
+    worker = await rig.working(1, "w", "cron")
+    call = await start_bulk(rig)
+    await rig.broker.submit(
+        UpsertScheduler("s", SchedulerSpec(every_ms=1_000, job=new_job("cron")))
+    )
+    rig.clock.advance(1_000)
+    for _ in range(2):
+        await rig.broker.submit(OTHER_ADD)
+    assert (len(worker.deliveries), call.done()) == (1, False)
 
 
-async def test_requests_to_the_same_queue_are_served_unless_they_conflict():
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        call = await start_bulk(rig)
-        waiting = rig.broker.ask(AddJobs([new_job(group_id="g1")], producer_id="a", seq=1))
-        for command in (
-            AddJobs([new_job(key="free", group_id="free")], producer_id="b", seq=1),
-            upsert(),
-            RunTemplate("t"),
-            UpdateQueue(QUEUE, paused=False),
-            BulkBatch(BulkAction.OBLITERATE, JobFilter("other")),
-        ):
-            assert not isinstance(await rig.broker.submit(command), errors.Rejection)
-        assert (await rig.broker.submit(Claim(identity(), [QUEUE], 1))).deliveries
-        assert (await rig.broker.query(ListJobs(JobFilter(QUEUE)))).total
-        assert (len(worker.deliveries), call.done(), waiting.done()) == (1, False, False)
+async def test_requests_to_the_same_queue_are_served_unless_they_conflict(rig):
+    worker = await rig.working(credit=1)
+    call = await start_bulk(rig)
+    waiting = rig.broker.ask(AddJobs([new_job(group_id="g1")], producer_id="a", seq=1))
+    for command in (
+        AddJobs([new_job(key="free", group_id="free")], producer_id="b", seq=1),
+        upsert(),
+        RunTemplate("t"),
+        UpdateQueue(QUEUE, paused=False),
+        BulkBatch(BulkAction.OBLITERATE, JobFilter("other")),
+    ):
+        assert not isinstance(await rig.broker.submit(command), errors.Rejection)
+    assert (await rig.broker.submit(Claim(identity(), [QUEUE], 1))).deliveries
+    assert (await rig.broker.query(ListJobs(JobFilter(QUEUE)))).total
+    assert (len(worker.deliveries), call.done(), waiting.done()) == (1, False, False)
 
 
-async def test_obliterate_deletes_all_of_a_bulk_add():
-    async with Rig() as rig:
-        call, cursor = await start_bulk(rig), None
-        obliterate = partial(BulkBatch, BulkAction.OBLITERATE, JobFilter(QUEUE))
-        while cursor := (await rig.broker.submit(obliterate(cursor=cursor))).next:
-            pass
-        await call
-        assert job_count(rig) == 0
+async def test_obliterate_deletes_all_of_a_bulk_add(rig):
+    call, cursor = await start_bulk(rig), None
+    obliterate = partial(BulkBatch, BulkAction.OBLITERATE, JobFilter(QUEUE))
+    while cursor := (await rig.broker.submit(obliterate(cursor=cursor))).next:
+        pass
+    await call
+    assert job_count(rig) == 0
 
 
-async def test_scheduled_run_in_a_reserved_group_fires_after_the_bulk_add():
-    async with Rig() as rig:
-        for command in (upsert("g1"), schedule("s")):
-            await rig.send(command)
-        call = await start_bulk(rig)
-        rig.clock.advance(1_000)
-        await call
-        assert job_count(rig) == 2 * FLOWS
-        await rig.engine.advance(600)
-        assert job_count(rig) == 2 * FLOWS + 2
+async def test_scheduled_run_in_a_reserved_group_fires_after_the_bulk_add(rig):
+    for command in (upsert("g1"), schedule("s")):
+        await rig.send(command)
+    call = await start_bulk(rig)
+    rig.clock.advance(1_000)
+    await call
+    assert job_count(rig) == 2 * FLOWS
+    await rig.engine.advance(600)
+    assert job_count(rig) == 2 * FLOWS + 2
 
 
-async def test_bulk_add_keeps_its_keys_and_waiting_adds_keep_their_order():
-    async with Rig() as rig:
-        await start_bulk(rig)
-        adds = [AddJobs([job]) for job in (new_job(group_id="g1"), new_job())]
-        rival = AddFlows([flat(node("root", key="k1"))])
-        first, second, rejected = await asyncio.gather(*map(rig.broker.ask, [*adds, rival]))
-        assert rejected.reason == "IDEMPOTENCY_KEY_REUSED"
-        assert first.first_number < second.first_number
+async def test_bulk_add_keeps_its_keys_and_waiting_adds_keep_their_order(rig):
+    await start_bulk(rig)
+    adds = [AddJobs([job]) for job in (new_job(group_id="g1"), new_job())]
+    rival = AddFlows([flat(node("root", key="k1"))])
+    first, second, rejected = await asyncio.gather(*map(rig.broker.ask, [*adds, rival]))
+    assert rejected.reason == "IDEMPOTENCY_KEY_REUSED"
+    assert first.first_number < second.first_number
 
 
 async def test_bulk_add_keeps_its_queue_capacity():
@@ -163,13 +157,12 @@ async def test_bulk_add_keeps_its_queue_capacity():
         assert job_count(rig) == 2 * FLOWS
 
 
-async def test_concurrent_bulk_adds_run_one_after_another():
-    async with Rig() as rig:
-        first, repeated, second = await asyncio.gather(
-            *map(rig.broker.ask, [bulk(), bulk(), bulk("other")])
-        )
-        assert repeated.reason == "IDEMPOTENCY_KEY_REUSED"
-        assert [root.number for root in first.roots + second.roots] == list(range(1, 4 * FLOWS, 2))
+async def test_concurrent_bulk_adds_run_one_after_another(rig):
+    first, repeated, second = await asyncio.gather(
+        *map(rig.broker.ask, [bulk(), bulk(), bulk("other")])
+    )
+    assert repeated.reason == "IDEMPOTENCY_KEY_REUSED"
+    assert [root.number for root in first.roots + second.roots] == list(range(1, 4 * FLOWS, 2))
 
 
 async def test_bulk_add_finishes_when_a_full_disk_has_space_again():
@@ -203,13 +196,12 @@ async def test_jobs_can_finish_while_a_step_does_not_fit_on_the_disk():
         assert not settled.result().rejected
 
 
-async def test_waiting_add_is_not_overtaken_by_its_producers_next_sequence_number():
-    async with Rig() as rig:
-        await start_bulk(rig)
-        jobs = [new_job(group_id="g1"), new_job("other")]
-        adds = [AddJobs([job], producer_id="p", seq=seq) for seq, job in enumerate(jobs, 1)]
-        first, second = await asyncio.gather(*map(rig.broker.ask, adds))
-        assert first.first_number < second.first_number
+async def test_waiting_add_is_not_overtaken_by_its_producers_next_sequence_number(rig):
+    await start_bulk(rig)
+    jobs = [new_job(group_id="g1"), new_job("other")]
+    adds = [AddJobs([job], producer_id="p", seq=seq) for seq, job in enumerate(jobs, 1)]
+    first, second = await asyncio.gather(*map(rig.broker.ask, adds))
+    assert first.first_number < second.first_number
 
 
 async def test_waiting_add_is_not_overtaken_after_a_compaction(monkeypatch):

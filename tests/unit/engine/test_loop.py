@@ -35,8 +35,12 @@ class AdvancingClock(FakeClock):
         return self._monotonic_ms
 
 
-def test_pending_commands_share_one_batch() -> None:
-    harness = LoopHarness()
+@pytest.fixture
+def harness():
+    return LoopHarness()
+
+
+def test_pending_commands_share_one_batch(harness: LoopHarness) -> None:
     for call in range(1, 6):
         harness.send(AddJobs([bundles.new_job() for _ in range(10)]), call)
     harness.engine.step()
@@ -46,8 +50,7 @@ def test_pending_commands_share_one_batch() -> None:
     assert len(harness.store.export()["events"]) >= 50
 
 
-def test_batch_is_limited_to_a_thousand_jobs() -> None:
-    harness = LoopHarness()
+def test_batch_is_limited_to_a_thousand_jobs(harness: LoopHarness) -> None:
     for call in range(1, 8):
         harness.send(AddJobs([bundles.new_job() for _ in range(300)]), call)
     harness.engine.step()
@@ -103,8 +106,7 @@ def test_continuous_adds_do_not_starve_dispatch() -> None:
     assert harness.delivered()
 
 
-def test_continuous_adds_to_one_queue_do_not_starve_another() -> None:
-    harness = LoopHarness()
+def test_continuous_adds_to_one_queue_do_not_starve_another(harness: LoopHarness) -> None:
     harness.send(AddJobs([bundles.new_job("waits") for _ in range(20)]), 1)
     harness.engine.step()
     harness.worker(1, "arrives", "waits")
@@ -117,8 +119,7 @@ def test_continuous_adds_to_one_queue_do_not_starve_another() -> None:
 
 
 @rule("1.5")
-def test_leases_are_extended_after_an_engine_pause() -> None:
-    harness = LoopHarness()
+def test_leases_are_extended_after_an_engine_pause(harness: LoopHarness) -> None:
     harness.worker(1)
     harness.send(AddJobs([bundles.new_job()]), 1)
     harness.engine.step()
@@ -132,8 +133,7 @@ def test_leases_are_extended_after_an_engine_pause() -> None:
     assert harness.store.counts() == {(bundles.QUEUE, State.WAITING): 1}
 
 
-def test_invalid_message_disconnects_only_its_sender() -> None:
-    harness = LoopHarness()
+def test_invalid_message_disconnects_only_its_sender(harness: LoopHarness) -> None:
     bad = harness.hub.connect(lambda data: None)
     harness.hub.feed(bad, link.LENGTH.pack(1) + b"\xc1")
     harness.send(AddJobs([bundles.new_job()]), 1)
@@ -142,8 +142,7 @@ def test_invalid_message_disconnects_only_its_sender() -> None:
     assert [call for call, _ in harness.resume] == [1]
 
 
-def test_settlements_free_slots_for_adds_in_the_same_batch() -> None:
-    harness = LoopHarness()
+def test_settlements_free_slots_for_adds_in_the_same_batch(harness: LoopHarness) -> None:
     harness.worker(1)
     harness.send(AddJobs([bundles.new_job(key="k", singleton=True)]), 1)
     harness.engine.step()
@@ -157,9 +156,8 @@ def test_settlements_free_slots_for_adds_in_the_same_batch() -> None:
 
 
 def test_new_leaves_start_directly_when_a_parent_becomes_ready_in_the_same_batch(
-    monkeypatch: pytest.MonkeyPatch,
+    harness: LoopHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    harness = LoopHarness()
     harness.worker(10)
     harness.send(AddFlows([flat(node("first", node("child")))]), 1)
     harness.engine.step()
@@ -183,8 +181,7 @@ def test_new_leaves_start_directly_when_a_parent_becomes_ready_in_the_same_batch
 
 
 @rule("1.12")
-def test_pruning_keeps_up_under_full_load() -> None:
-    harness = LoopHarness()
+def test_pruning_keeps_up_under_full_load(harness: LoopHarness) -> None:
     harness.clock.advance(15_000)
     harness.worker(0)
     own = bundles.policy(retain_completed_ms=0)
@@ -202,28 +199,28 @@ def test_pruning_keeps_up_under_full_load() -> None:
 
 
 @rule("1.8")
-async def test_attempt_errors_count_towards_the_page_size_limit() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=100)
-        await rig.add(*(bundles.new_job() for _ in range(100)))
-        error = ErrorInfo("E", "m" * 4_096, "s" * 32_768, "d" * 16_384)
-        await rig.settle(
-            *(bundles.fail(delivery, error, non_retryable=True) for delivery in worker.deliveries)
-        )
-        pages: list[int] = []
-        after: int | None = None
-        while not pages or after is not None:
-            page = await rig.broker.query(ListJobs(JobFilter(), after=after, full=True))
-            assert isinstance(page, JobPage)
-            pages.append(len(page.jobs))
-            after = page.next
-        assert len(pages) == 2
-        assert (sum(pages), pages[0] > pages[1]) == (100, True)
+async def test_attempt_errors_count_towards_the_page_size_limit(rig: Rig) -> None:
+    worker = await rig.working(credit=100)
+    await rig.add(*(bundles.new_job() for _ in range(100)))
+    error = ErrorInfo("E", "m" * 4_096, "s" * 32_768, "d" * 16_384)
+    await rig.settle(
+        *(bundles.fail(delivery, error, non_retryable=True) for delivery in worker.deliveries)
+    )
+    pages: list[int] = []
+    after: int | None = None
+    while not pages or after is not None:
+        page = await rig.broker.query(ListJobs(JobFilter(), after=after, full=True))
+        assert isinstance(page, JobPage)
+        pages.append(len(page.jobs))
+        after = page.next
+    assert len(pages) == 2
+    assert (sum(pages), pages[0] > pages[1]) == (100, True)
 
 
 @pytest.mark.parametrize("kind", ["query", "claim"])
-def test_large_responses_wait_until_the_gateway_reads_earlier_ones(kind, monkeypatch) -> None:
-    harness = LoopHarness()
+def test_large_responses_wait_until_the_gateway_reads_earlier_ones(
+    harness: LoopHarness, kind, monkeypatch
+) -> None:
     harness.send(AddJobs([bundles.new_job(data=bytes(1 << 20))]))
     harness.engine.step()
     harness.resume.clear()

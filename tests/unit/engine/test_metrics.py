@@ -60,49 +60,42 @@ def test_queues_beyond_two_hundred_are_counted_together() -> None:
     assert names("q5") == "q5"
 
 
-async def test_job_lifecycle_updates_the_metrics() -> None:
-    async with Rig() as rig:
-        worker = await rig.working()
-        await rig.add_one(key="k")
-        await rig.add_one(key="k")
-        await rig.engine.advance(2_000)
-        await rig.settle(bundles.complete(worker.deliveries[0]))
-        assert rig.metric("anvilmq_jobs_added_total", bundles.QUEUE, "api") == 1
-        assert rig.metric("anvilmq_jobs_existing_total", bundles.QUEUE, "receipt") == 1
-        assert rig.metric("anvilmq_attempts_total", bundles.QUEUE, "completed") == 1
-        assert (
-            rig.metric("anvilmq_jobs_finished_total", bundles.QUEUE, "completed", "completed") == 1
-        )
-        assert rig.metric("anvilmq_jobs", bundles.QUEUE, "completed") == 1
-        assert rig.metric("anvilmq_job_wait_seconds", bundles.QUEUE) == 1
-        assert rig.metric("anvilmq_job_run_seconds", bundles.QUEUE) == 1
-        assert rig.metric("anvilmq_workers", bundles.QUEUE, "working") == 1
-        assert rig.metric("anvilmq_worker_slots", bundles.QUEUE, "open") == 9
-        assert rig.metric("anvilmq_store_batch_commands") > 0
+async def test_job_lifecycle_updates_the_metrics(rig: Rig) -> None:
+    worker = await rig.working()
+    await rig.add_one(key="k")
+    await rig.add_one(key="k")
+    await rig.engine.advance(2_000)
+    await rig.settle(bundles.complete(worker.deliveries[0]))
+    assert rig.metric("anvilmq_jobs_added_total", bundles.QUEUE, "api") == 1
+    assert rig.metric("anvilmq_jobs_existing_total", bundles.QUEUE, "receipt") == 1
+    assert rig.metric("anvilmq_attempts_total", bundles.QUEUE, "completed") == 1
+    assert rig.metric("anvilmq_jobs_finished_total", bundles.QUEUE, "completed", "completed") == 1
+    assert rig.metric("anvilmq_jobs", bundles.QUEUE, "completed") == 1
+    assert rig.metric("anvilmq_job_wait_seconds", bundles.QUEUE) == 1
+    assert rig.metric("anvilmq_job_run_seconds", bundles.QUEUE) == 1
+    assert rig.metric("anvilmq_workers", bundles.QUEUE, "working") == 1
+    assert rig.metric("anvilmq_worker_slots", bundles.QUEUE, "open") == 9
+    assert rig.metric("anvilmq_store_batch_commands") > 0
 
 
-async def test_a_delayed_job_is_measured_from_its_due_time() -> None:
-    async with Rig() as rig:
-        await rig.add_one(delay_ms=10_000)
-        await rig.engine.advance(15_000)
-        await rig.working()
-        assert rig.metric("anvilmq_job_due_lag_seconds", bundles.QUEUE) == 1
-        (family,) = [
-            one for one in rig.engine.snapshot() if one.name == "anvilmq_job_due_lag_seconds"
-        ]
-        assert family.samples[0].value == 5.0
+async def test_a_delayed_job_is_measured_from_its_due_time(rig: Rig) -> None:
+    await rig.add_one(delay_ms=10_000)
+    await rig.engine.advance(15_000)
+    await rig.working()
+    assert rig.metric("anvilmq_job_due_lag_seconds", bundles.QUEUE) == 1
+    (family,) = [one for one in rig.engine.snapshot() if one.name == "anvilmq_job_due_lag_seconds"]
+    assert family.samples[0].value == 5.0
 
 
-async def test_undelivered_attempt_is_not_counted() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        await rig.add_one()
-        worker.close()
-        rig.worker().open()
-        await rig.engine.settle()
-        assert rig.metric("anvilmq_attempts_total", bundles.QUEUE, "released") == 0
-        (family,) = [one for one in rig.engine.snapshot() if one.name == "anvilmq_attempts_total"]
-        assert not any(sample.value for sample in family.samples)
+async def test_undelivered_attempt_is_not_counted(rig: Rig) -> None:
+    worker = await rig.working(credit=1)
+    await rig.add_one()
+    worker.close()
+    rig.worker().open()
+    await rig.engine.settle()
+    assert rig.metric("anvilmq_attempts_total", bundles.QUEUE, "released") == 0
+    (family,) = [one for one in rig.engine.snapshot() if one.name == "anvilmq_attempts_total"]
+    assert not any(sample.value for sample in family.samples)
 
 
 def test_lease_tokens_are_unique_and_24_characters_long() -> None:
@@ -113,18 +106,17 @@ def test_lease_tokens_are_unique_and_24_characters_long() -> None:
     assert all(0 <= rng.spread() < 1 for _ in range(100))
 
 
-async def test_oldest_waiting_job_age_is_reported_per_queue() -> None:
-    async with Rig() as rig:
-        await rig.add_one(delay_ms=3_000)
-        assert rig.metric("anvilmq_queue_oldest_waiting_age_seconds", bundles.QUEUE) == 0
-        await rig.engine.advance(5_000)
-        await rig.add_one()
-        await rig.add_one(queue="other")
-        await rig.engine.advance(1_000)
-        assert rig.metric("anvilmq_queue_oldest_waiting_age_seconds", bundles.QUEUE) == 3
-        assert rig.metric("anvilmq_queue_oldest_waiting_age_seconds", "other") == 1
-        await rig.working(2)
-        assert rig.metric("anvilmq_queue_oldest_waiting_age_seconds", bundles.QUEUE) == 0
+async def test_oldest_waiting_job_age_is_reported_per_queue(rig: Rig) -> None:
+    await rig.add_one(delay_ms=3_000)
+    assert rig.metric("anvilmq_queue_oldest_waiting_age_seconds", bundles.QUEUE) == 0
+    await rig.engine.advance(5_000)
+    await rig.add_one()
+    await rig.add_one(queue="other")
+    await rig.engine.advance(1_000)
+    assert rig.metric("anvilmq_queue_oldest_waiting_age_seconds", bundles.QUEUE) == 3
+    assert rig.metric("anvilmq_queue_oldest_waiting_age_seconds", "other") == 1
+    await rig.working(2)
+    assert rig.metric("anvilmq_queue_oldest_waiting_age_seconds", bundles.QUEUE) == 0
 
 
 async def test_file_store_reports_used_and_free_bytes(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 from anvilmq_broker import metrics
 from anvilmq_broker.engine.name_metrics import NameMetrics
 from tests.support.bundles import QUEUE, complete, fail, new_job, policy
-from tests.unit.engine.rig import Rig
 
 ATTEMPTS = "anvilmq_job_name_attempts_total"
 RUN = "anvilmq_job_name_run_seconds"
@@ -14,24 +13,23 @@ def values(snapshot, name):
     return {tuple(sample.labels): sample.value for sample in family.samples}
 
 
-async def test_attempts_are_counted_by_name_and_add_up_to_those_of_the_queue():
-    async with Rig() as rig:
-        await rig.add(
-            *(new_job(name=name, policy=policy(max_attempts=1)) for name in ("a", "a", "b", "b"))
-        )
-        deliveries = (await rig.working()).deliveries
-        assert values(rig.engine.snapshot(), ATTEMPTS)[QUEUE, "b", "failed"] == 0
-        await rig.engine.advance(2_000)
-        await rig.settle(*map(complete, deliveries[:3]), fail(deliveries[3]))
+async def test_attempts_are_counted_by_name_and_add_up_to_those_of_the_queue(rig):
+    await rig.add(
+        *(new_job(name=name, policy=policy(max_attempts=1)) for name in ("a", "a", "b", "b"))
+    )
+    deliveries = (await rig.working()).deliveries
+    assert values(rig.engine.snapshot(), ATTEMPTS)[QUEUE, "b", "failed"] == 0
+    await rig.engine.advance(2_000)
+    await rig.settle(*map(complete, deliveries[:3]), fail(deliveries[3]))
 
-        counts = {
-            labels[1:]: count
-            for labels, count in values(rig.engine.snapshot(), ATTEMPTS).items()
-            if count
-        }
-        assert counts == {("a", "completed"): 2, ("b", "completed"): 1, ("b", "failed"): 1}
-        assert rig.metric("anvilmq_attempts_total", QUEUE, "completed") == 3
-        assert values(rig.engine.snapshot(), RUN) == {(QUEUE, "a"): 4, (QUEUE, "b"): 4}
+    counts = {
+        labels[1:]: count
+        for labels, count in values(rig.engine.snapshot(), ATTEMPTS).items()
+        if count
+    }
+    assert counts == {("a", "completed"): 2, ("b", "completed"): 1, ("b", "failed"): 1}
+    assert rig.metric("anvilmq_attempts_total", QUEUE, "completed") == 3
+    assert values(rig.engine.snapshot(), RUN) == {(QUEUE, "a"): 4, (QUEUE, "b"): 4}
 
 
 def test_generated_names_of_one_queue_do_not_hide_the_others():

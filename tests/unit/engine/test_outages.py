@@ -61,21 +61,20 @@ async def test_forward_clock_step_before_a_restart_does_not_shorten_the_timeout(
 
 @rule("1.5")
 @pytest.mark.parametrize("lost", ["session", "one gateway", "every gateway"])
-async def test_result_is_accepted_when_the_connection_was_lost_just_before_the_timeout(lost):
-    async with Rig() as rig:
-        other = await rig.engine.connect()
-        worker, ref = await start_job(rig)
-        await rig.engine.advance(5_999)
-        if lost == "session":
-            worker.close()
-        else:
-            await rig.broker.close()
-        if lost == "every gateway":
-            await other.close()
-            await rig.engine.advance(600_000)
-        rig.broker = await rig.engine.connect()
-        await rig.engine.advance(3_000)
-        await assert_completes(rig, worker, ref)
+async def test_result_is_accepted_when_the_connection_was_lost_just_before_the_timeout(rig, lost):
+    other = await rig.engine.connect()
+    worker, ref = await start_job(rig)
+    await rig.engine.advance(5_999)
+    if lost == "session":
+        worker.close()
+    else:
+        await rig.broker.close()
+    if lost == "every gateway":
+        await other.close()
+        await rig.engine.advance(600_000)
+    rig.broker = await rig.engine.connect()
+    await rig.engine.advance(3_000)
+    await assert_completes(rig, worker, ref)
 
 
 @rule("1.5")

@@ -45,96 +45,86 @@ async def views(rig, queue=QUEUE):
     }
 
 
-async def test_worker_without_a_job_counts_for_a_minute():
-    async with Rig() as rig:
-        await claim(rig)
-        await rig.engine.advance(60 * SECOND)
-        assert await views(rig) == PRESENT
-        await rig.engine.advance(1)
-        assert await views(rig) == ABSENT
+async def test_worker_without_a_job_counts_for_a_minute(rig):
+    await claim(rig)
+    await rig.engine.advance(60 * SECOND)
+    assert await views(rig) == PRESENT
+    await rig.engine.advance(1)
+    assert await views(rig) == ABSENT
 
 
-async def test_worker_counts_between_two_of_the_longest_waits():
-    async with Rig() as rig:
-        waiting = rig.broker.ask(Claim(WorkerIdentity("w"), [QUEUE], 1, 60 * SECOND, "c"))
-        await rig.engine.settle()
-        await rig.engine.advance(61 * SECOND)
-        assert (await waiting).deliveries == []
-        assert await views(rig) == PRESENT
+async def test_worker_counts_between_two_of_the_longest_waits(rig):
+    waiting = rig.broker.ask(Claim(WorkerIdentity("w"), [QUEUE], 1, 60 * SECOND, "c"))
+    await rig.engine.settle()
+    await rig.engine.advance(61 * SECOND)
+    assert (await waiting).deliveries == []
+    assert await views(rig) == PRESENT
 
 
-async def test_busy_worker_counts_for_every_queue_of_its_claim_until_its_lease_expires():
-    async with Rig() as rig:
-        await hold_job(rig, QUEUE, "other")
-        await rig.engine.advance(10 * MINUTE - SECOND)
-        assert await views(rig) == PRESENT
-        assert await views(rig, "other") == PRESENT
-        await rig.engine.advance(2 * SECOND)
-        assert await views(rig) == ABSENT
-        assert await views(rig, "other") == ABSENT
+async def test_busy_worker_counts_for_every_queue_of_its_claim_until_its_lease_expires(rig):
+    await hold_job(rig, QUEUE, "other")
+    await rig.engine.advance(10 * MINUTE - SECOND)
+    assert await views(rig) == PRESENT
+    assert await views(rig, "other") == PRESENT
+    await rig.engine.advance(2 * SECOND)
+    assert await views(rig) == ABSENT
+    assert await views(rig, "other") == ABSENT
 
 
-async def test_worker_counts_between_a_long_job_and_its_next_claim():
-    async with Rig() as rig:
-        delivery = await hold_job(rig)
-        await rig.engine.advance(5 * MINUTE)
-        await rig.settle(bundles.complete(delivery))
-        assert await views(rig) == PRESENT
-        await rig.engine.advance(61 * SECOND)
-        assert await views(rig) == ABSENT
+async def test_worker_counts_between_a_long_job_and_its_next_claim(rig):
+    delivery = await hold_job(rig)
+    await rig.engine.advance(5 * MINUTE)
+    await rig.settle(bundles.complete(delivery))
+    assert await views(rig) == PRESENT
+    await rig.engine.advance(61 * SECOND)
+    assert await views(rig) == ABSENT
 
 
-async def test_renewal_updates_the_time_at_which_the_worker_was_seen():
-    async with Rig() as rig:
-        delivery = await hold_job(rig)
-        await rig.engine.advance(3 * MINUTE)
-        await rig.renew(delivery)
-        (record,) = await rig.workers()
-        assert record.last_seen_at_ms - record.connected_at_ms == 3 * MINUTE
-        assert (record.running, record.session) == (1, False)
+async def test_renewal_updates_the_time_at_which_the_worker_was_seen(rig):
+    delivery = await hold_job(rig)
+    await rig.engine.advance(3 * MINUTE)
+    await rig.renew(delivery)
+    (record,) = await rig.workers()
+    assert record.last_seen_at_ms - record.connected_at_ms == 3 * MINUTE
+    assert (record.running, record.session) == (1, False)
 
 
-async def test_separate_claims_of_one_worker_do_not_replace_each_other():
-    async with Rig() as rig:
-        await claim(rig, QUEUE)
-        await claim(rig, "other")
-        assert await views(rig) == PRESENT
-        assert await views(rig, "other") == PRESENT
-        assert len(await rig.workers()) == 1
+async def test_separate_claims_of_one_worker_do_not_replace_each_other(rig):
+    await claim(rig, QUEUE)
+    await claim(rig, "other")
+    assert await views(rig) == PRESENT
+    assert await views(rig, "other") == PRESENT
+    assert len(await rig.workers()) == 1
 
 
-async def test_job_of_one_queue_does_not_keep_an_earlier_claim_for_another():
-    async with Rig() as rig:
-        await claim(rig, "other")
-        await hold_job(rig)
-        await rig.engine.advance(2 * MINUTE)
-        assert await views(rig, "other") == ABSENT
+async def test_job_of_one_queue_does_not_keep_an_earlier_claim_for_another(rig):
+    await claim(rig, "other")
+    await hold_job(rig)
+    await rig.engine.advance(2 * MINUTE)
+    assert await views(rig, "other") == ABSENT
 
 
-async def test_worker_that_also_has_a_session_counts_once():
-    async with Rig() as rig:
-        await rig.working(0, "w")
-        await claim(rig, QUEUE, QUEUE)
-        assert await views(rig) == PRESENT
+async def test_worker_that_also_has_a_session_counts_once(rig):
+    await rig.working(0, "w")
+    await claim(rig, QUEUE, QUEUE)
+    assert await views(rig) == PRESENT
 
 
-async def test_lease_of_a_closed_session_does_not_count_even_if_a_unary_call_renews_it():
-    async with Rig() as rig:
-        await rig.add_one()
-        worker = await rig.working(1)
-        worker.close()
-        await rig.renew(*worker.deliveries)
-        assert await views(rig) == ABSENT
+async def test_lease_of_a_closed_session_does_not_count_even_if_a_unary_call_renews_it(rig):
+    await rig.add_one()
+    worker = await rig.working(1)
+    worker.close()
+    await rig.renew(*worker.deliveries)
+    assert await views(rig) == ABSENT
 
 
-async def test_scheduler_reports_no_worker_only_after_the_busy_worker_has_gone():
-    async with Rig() as rig:
-        await hold_job(rig)
-        await rig.send(UpsertScheduler("s", spec(every_ms=MINUTE)))
-        await rig.engine.advance(9 * MINUTE)
-        assert (await rig.broker.query(GetScheduler("s"))).scheduler.health.unserved_queue == ""
-        await rig.engine.advance(2 * MINUTE)
-        assert (await rig.broker.query(GetScheduler("s"))).scheduler.health.unserved_queue == QUEUE
+async def test_scheduler_reports_no_worker_only_after_the_busy_worker_has_gone(rig):
+    await hold_job(rig)
+    await rig.send(UpsertScheduler("s", spec(every_ms=MINUTE)))
+    await rig.engine.advance(9 * MINUTE)
+    assert (await rig.broker.query(GetScheduler("s"))).scheduler.health.unserved_queue == ""
+    await rig.engine.advance(2 * MINUTE)
+    assert (await rig.broker.query(GetScheduler("s"))).scheduler.health.unserved_queue == QUEUE
 
 
 @pytest.mark.parametrize("queue_count", [1, 100_000])

@@ -117,26 +117,25 @@ def test_empty_pass_delays_the_next_one() -> None:
 
 
 @rule("1.12")
-async def test_idle_broker_opens_no_transaction_until_a_row_expires() -> None:
-    async with Rig() as rig:
-        ref = await rig.add_one(policy=bundles.policy(retain_completed_ms=HOUR))
-        worker = await rig.working(1)
-        await rig.settle(bundles.complete(worker.deliveries[0]))
-        begun = 0
-        begin = rig.store.begin
+async def test_idle_broker_opens_no_transaction_until_a_row_expires(rig: Rig) -> None:
+    ref = await rig.add_one(policy=bundles.policy(retain_completed_ms=HOUR))
+    worker = await rig.working(1)
+    await rig.settle(bundles.complete(worker.deliveries[0]))
+    begun = 0
+    begin = rig.store.begin
 
-        def counted(now_ms: int) -> object:
-            nonlocal begun
-            begun += 1
-            return begin(now_ms)
+    def counted(now_ms: int) -> object:
+        nonlocal begun
+        begun += 1
+        return begin(now_ms)
 
-        rig.store.begin = counted  # type: ignore[method-assign,assignment]
-        await rig.engine.advance(HOUR - 60_000)
-        assert begun == 0
-        assert await rig.state(ref) is State.COMPLETED
-        await rig.engine.advance(75_000)
-        assert begun == 1
-        assert rig.store.counts() == {}
+    rig.store.begin = counted  # type: ignore[method-assign,assignment]
+    await rig.engine.advance(HOUR - 60_000)
+    assert begun == 0
+    assert await rig.state(ref) is State.COMPLETED
+    await rig.engine.advance(75_000)
+    assert begun == 1
+    assert rig.store.counts() == {}
 
 
 @rule("1.8")

@@ -17,28 +17,25 @@ async def history(rig, queue=QUEUE, **fields):
     return (await rig.broker.query(GetQueueMetrics(queue, **fields))).points
 
 
-async def test_activity_is_reported_in_the_minute_when_it_happened():
-    async with Rig() as rig:
-        await rig.add(*[new_job(policy=policy(max_attempts=1))] * 3)
-        await rig.engine.advance(2 * MINUTE)
-        first, *others = (await rig.working()).deliveries
-        await rig.engine.advance(700)
-        await rig.settle(fail(first), *map(complete, others))
-        await rig.engine.advance(MINUTE)
+async def test_activity_is_reported_in_the_minute_when_it_happened(rig):
+    await rig.add(*[new_job(policy=policy(max_attempts=1))] * 3)
+    await rig.engine.advance(2 * MINUTE)
+    first, *others = (await rig.working()).deliveries
+    await rig.engine.advance(700)
+    await rig.settle(fail(first), *map(complete, others))
+    await rig.engine.advance(MINUTE)
 
-        points = await history(rig)
-        counts = [(point.added, point.completed, point.failed) for point in points]
-        assert counts == [(3, 0, 0), (0, 0, 0), (0, 2, 1), (0, 0, 0)]
-        assert 500 < points[2].run_p95_ms <= 1_000
-        assert MINUTE < points[2].wait_p95_ms <= 5 * MINUTE
-        assert await history(rig, start_at_ms=points[2].at_ms, end_at_ms=points[3].at_ms) == [
-            points[2]
-        ]
-        (hour,) = await history(rig, step_ms=60 * MINUTE)
-        assert (hour.added, hour.completed, hour.failed) == (3, 2, 1)
+    points = await history(rig)
+    counts = [(point.added, point.completed, point.failed) for point in points]
+    assert counts == [(3, 0, 0), (0, 0, 0), (0, 2, 1), (0, 0, 0)]
+    assert 500 < points[2].run_p95_ms <= 1_000
+    assert MINUTE < points[2].wait_p95_ms <= 5 * MINUTE
+    assert await history(rig, start_at_ms=points[2].at_ms, end_at_ms=points[3].at_ms) == [points[2]]
+    (hour,) = await history(rig, step_ms=60 * MINUTE)
+    assert (hour.added, hour.completed, hour.failed) == (3, 2, 1)
 
-        rig.clock.advance(25 * 60 * MINUTE)
-        assert [point.added for point in await history(rig, start_at_ms=1)] == [0] * (24 * 60 + 1)
+    rig.clock.advance(25 * 60 * MINUTE)
+    assert [point.added for point in await history(rig, start_at_ms=1)] == [0] * (24 * 60 + 1)
 
 
 async def test_queue_beyond_the_label_limit_has_no_points_rather_than_zeros(monkeypatch):

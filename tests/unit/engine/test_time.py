@@ -51,21 +51,21 @@ def test_time_never_starts_before_the_last_commit() -> None:
     assert BrokerTime(clock, START_MS + 1_000).now_ms() == START_MS + 1_000
 
 
-async def test_a_job_that_waits_is_claimable_after_the_clock_was_set_back_by_hours() -> None:
-    async with Rig() as rig:
-        ref = await rig.add_one()
-        rig.clock.set_wall(START_MS - 7_200_000)
-        worker = await rig.working()
-        assert [item.number for item in worker.deliveries] == [ref.number]
+async def test_a_job_that_waits_is_claimable_after_the_clock_was_set_back_by_hours(
+    rig: Rig,
+) -> None:
+    ref = await rig.add_one()
+    rig.clock.set_wall(START_MS - 7_200_000)
+    worker = await rig.working()
+    assert [item.number for item in worker.deliveries] == [ref.number]
 
 
-async def test_leases_ignore_wall_clock_changes() -> None:
-    async with Rig() as rig:
-        await rig.working(credit=1)
-        ref = await rig.add_one()
-        rig.clock.set_wall(START_MS + 7_200_000)
-        await rig.engine.advance(29_000)
-        assert await rig.state(ref) is State.ACTIVE
+async def test_leases_ignore_wall_clock_changes(rig: Rig) -> None:
+    await rig.working(credit=1)
+    ref = await rig.add_one()
+    rig.clock.set_wall(START_MS + 7_200_000)
+    await rig.engine.advance(29_000)
+    assert await rig.state(ref) is State.ACTIVE
 
 
 @rule("1.6")
@@ -79,28 +79,26 @@ async def test_leases_ignore_wall_clock_changes() -> None:
     ids=["failed", "handed back"],
 )
 async def test_job_delay_survives_a_backward_clock_step(
-    settle: Callable[[Delivery], Settlement],
+    rig: Rig, settle: Callable[[Delivery], Settlement]
 ) -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=2)
-        await rig.add_one()
-        await rig.settle(settle(worker.deliveries[0]))
-        rig.clock.set_wall(START_MS - DAY_MS)
-        await rig.engine.advance(49_999)
-        assert len(worker.deliveries) == 1
-        await rig.engine.advance(1)
-        assert len(worker.deliveries) == 2
+    worker = await rig.working(credit=2)
+    await rig.add_one()
+    await rig.settle(settle(worker.deliveries[0]))
+    rig.clock.set_wall(START_MS - DAY_MS)
+    await rig.engine.advance(49_999)
+    assert len(worker.deliveries) == 1
+    await rig.engine.advance(1)
+    assert len(worker.deliveries) == 2
 
 
 @rule("1.9")
-async def test_job_expiry_survives_a_backward_clock_step() -> None:
-    async with Rig() as rig:
-        ref = await rig.add_one(expires_after_ms=50_000)
-        rig.clock.set_wall(START_MS - DAY_MS)
-        await rig.engine.advance(49_999)
-        assert await rig.state(ref) is State.WAITING
-        await rig.engine.advance(1)
-        assert await rig.state(ref) is State.CANCELLED
+async def test_job_expiry_survives_a_backward_clock_step(rig: Rig) -> None:
+    ref = await rig.add_one(expires_after_ms=50_000)
+    rig.clock.set_wall(START_MS - DAY_MS)
+    await rig.engine.advance(49_999)
+    assert await rig.state(ref) is State.WAITING
+    await rig.engine.advance(1)
+    assert await rig.state(ref) is State.CANCELLED
 
 
 async def test_backward_clock_step_during_downtime_does_not_delay_jobs() -> None:
@@ -119,17 +117,16 @@ async def test_backward_clock_step_during_downtime_does_not_delay_jobs() -> None
 
 @rule("1.4")
 @pytest.mark.parametrize("step_ms", [-DAY_MS, DAY_MS])
-async def test_attempt_timeout_ignores_wall_clock_changes(step_ms: int) -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        ref = await rig.add_one(policy=bundles.policy(attempt_timeout_ms=60_000, max_attempts=1))
-        rig.clock.set_wall(START_MS + step_ms)
-        for _ in range(3):
-            await rig.engine.advance(19_999)
-            await rig.renew(worker.deliveries[0])
-        assert await rig.state(ref) is State.ACTIVE
-        await rig.engine.advance(3)
-        assert await rig.state(ref) is State.FAILED
+async def test_attempt_timeout_ignores_wall_clock_changes(rig: Rig, step_ms: int) -> None:
+    worker = await rig.working(credit=1)
+    ref = await rig.add_one(policy=bundles.policy(attempt_timeout_ms=60_000, max_attempts=1))
+    rig.clock.set_wall(START_MS + step_ms)
+    for _ in range(3):
+        await rig.engine.advance(19_999)
+        await rig.renew(worker.deliveries[0])
+    assert await rig.state(ref) is State.ACTIVE
+    await rig.engine.advance(3)
+    assert await rig.state(ref) is State.FAILED
 
 
 @rule("1.4")
@@ -145,13 +142,12 @@ async def test_attempt_timeout_survives_a_backward_clock_step_during_downtime() 
         assert await rig.state(ref) is State.FAILED
 
 
-async def test_a_wall_clock_set_forward_is_noticed_by_an_idle_engine() -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=1)
-        await rig.add_one(delay_ms=3_600_000)
-        rig.clock.set_wall(START_MS + 3_600_000)
-        await rig.engine.advance(10_000)
-        assert len(worker.deliveries) == 1
+async def test_a_wall_clock_set_forward_is_noticed_by_an_idle_engine(rig: Rig) -> None:
+    worker = await rig.working(credit=1)
+    await rig.add_one(delay_ms=3_600_000)
+    rig.clock.set_wall(START_MS + 3_600_000)
+    await rig.engine.advance(10_000)
+    assert len(worker.deliveries) == 1
 
 
 @rule("1.5")
@@ -217,23 +213,22 @@ async def test_backlog_is_delivered_after_a_restart() -> None:
 @rule("1.7")
 @rule("1.9")
 async def test_timer_that_becomes_due_during_a_batch_still_fires(
-    monkeypatch: pytest.MonkeyPatch,
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with Rig() as rig:
-        worker = await rig.working(credit=3)
-        await rig.add_one(name="parked")
-        await rig.settle(bundles.release(worker.deliveries[0], delay_ms=1_000))
-        expiring = await rig.add_one(queue="nobody's", expires_after_ms=1_000)
-        await rig.engine.advance(995)
-        begin = rig.store.begin
+    worker = await rig.working(credit=3)
+    await rig.add_one(name="parked")
+    await rig.settle(bundles.release(worker.deliveries[0], delay_ms=1_000))
+    expiring = await rig.add_one(queue="nobody's", expires_after_ms=1_000)
+    await rig.engine.advance(995)
+    begin = rig.store.begin
 
-        def slow(now_ms: int) -> SqlBatch:
-            rig.clock.advance(10)
-            return begin(now_ms)
+    def slow(now_ms: int) -> SqlBatch:
+        rig.clock.advance(10)
+        return begin(now_ms)
 
-        with monkeypatch.context() as during:
-            during.setattr(rig.store, "begin", slow)
-            await rig.add_one(name="other")
-        await rig.engine.advance(1)
-        assert [item.name for item in worker.deliveries] == ["parked", "other", "parked"]
-        assert await rig.state(expiring) is State.CANCELLED
+    with monkeypatch.context() as during:
+        during.setattr(rig.store, "begin", slow)
+        await rig.add_one(name="other")
+    await rig.engine.advance(1)
+    assert [item.name for item in worker.deliveries] == ["parked", "other", "parked"]
+    assert await rig.state(expiring) is State.CANCELLED

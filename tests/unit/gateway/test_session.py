@@ -51,6 +51,12 @@ def renew(seq: int = 1, token: str = TOKEN) -> pb.RenewLeasesRequest:
     )
 
 
+@pytest.fixture
+async def work(harness):
+    async with Work(harness) as work:
+        yield work
+
+
 async def test_open_forwards_worker_pools_and_resumed_leases(harness) -> None:
     await harness.start_jobs()
     resume = [
@@ -143,16 +149,14 @@ async def test_stream_closed_before_open_ends_cleanly(harness) -> None:
     assert harness.link.sent == []
 
 
-async def test_malformed_frame_ends_session(harness) -> None:
-    async with Work(harness) as work:
-        work.wire.send(b"\xff\xff")
-        assert (await work.rejection()).reason == "MALFORMED_MESSAGE"
+async def test_malformed_frame_ends_session(work: Work) -> None:
+    work.wire.send(b"\xff\xff")
+    assert (await work.rejection()).reason == "MALFORMED_MESSAGE"
 
 
-async def test_second_open_is_protocol_error(harness) -> None:
-    async with Work(harness) as work:
-        work.wire.send(opening())
-        assert (await work.rejection()).reason == "SESSION_PROTOCOL"
+async def test_second_open_is_protocol_error(work: Work) -> None:
+    work.wire.send(opening())
+    assert (await work.rejection()).reason == "SESSION_PROTOCOL"
 
 
 @rule("1.4")
@@ -194,72 +198,66 @@ async def test_settle_response_has_seq_and_per_item_results(harness) -> None:
     ],
 )
 async def test_invalid_frame_field_ends_session(
-    harness, frame: pb.WorkRequest, reason: str, field: str
+    work: Work, frame: pb.WorkRequest, reason: str, field: str
 ) -> None:
-    async with Work(harness) as work:
-        work.wire.send(frame)
-        error = await work.rejection()
-        assert (error.reason, error.field) == (reason, field)
+    work.wire.send(frame)
+    error = await work.rejection()
+    assert (error.reason, error.field) == (reason, field)
 
 
-async def test_frame_parts_reach_engine_in_the_documented_order(harness) -> None:
-    async with Work(harness) as work:
-        frame = settle(1)
-        frame.credits.add(pool=1, jobs=4)
-        frame.renew.CopyFrom(renew())
-        frame.progress.add(job_id=JOB_ID, lease_token=TOKEN, progress_json="1")
-        frame.logs.add(job_id=JOB_ID, lease_token=TOKEN).lines.add(line="x")
-        frame.drain.pools.append(2)
-        frame.ping.at_ms = 3
-        work.wire.send(frame)
-        await run_loop()
-        assert [type(message) for message in harness.link.sent] == [
-            OpenSession,
-            Renew,
-            Report,
-            Report,
-            Settle,
-            AddCredit,
-            DrainSession,
-        ]
+async def test_frame_parts_reach_engine_in_the_documented_order(harness, work: Work) -> None:
+    frame = settle(1)
+    frame.credits.add(pool=1, jobs=4)
+    frame.renew.CopyFrom(renew())
+    frame.progress.add(job_id=JOB_ID, lease_token=TOKEN, progress_json="1")
+    frame.logs.add(job_id=JOB_ID, lease_token=TOKEN).lines.add(line="x")
+    frame.drain.pools.append(2)
+    frame.ping.at_ms = 3
+    work.wire.send(frame)
+    await run_loop()
+    assert [type(message) for message in harness.link.sent] == [
+        OpenSession,
+        Renew,
+        Report,
+        Report,
+        Settle,
+        AddCredit,
+        DrainSession,
+    ]
 
 
-async def test_credit_and_drain_are_forwarded_in_order(harness) -> None:
-    async with Work(harness) as work:
-        work.wire.send(Frame(credits=[pb.Credit(pool=1, jobs=1_000), pb.Credit(pool=2, jobs=0)]))
-        work.wire.send(Frame(drain=Frame.Drain(pools=[2])))
-        work.wire.send(Frame(drain=Frame.Drain()))
-        await run_loop()
-        assert harness.link.sent[1:] == [
-            AddCredit(work.number, [(1, 1_000), (2, 0)]),
-            DrainSession(work.number, [2]),
-            DrainSession(work.number, []),
-        ]
-        assert list((await work.wire.receive()).drained.pools) == [1, 2]
+async def test_credit_and_drain_are_forwarded_in_order(harness, work: Work) -> None:
+    work.wire.send(Frame(credits=[pb.Credit(pool=1, jobs=1_000), pb.Credit(pool=2, jobs=0)]))
+    work.wire.send(Frame(drain=Frame.Drain(pools=[2])))
+    work.wire.send(Frame(drain=Frame.Drain()))
+    await run_loop()
+    assert harness.link.sent[1:] == [
+        AddCredit(work.number, [(1, 1_000), (2, 0)]),
+        DrainSession(work.number, [2]),
+        DrainSession(work.number, []),
+    ]
+    assert list((await work.wire.receive()).drained.pools) == [1, 2]
 
 
-async def test_renew_response_has_seq_and_lost_leases(harness) -> None:
-    async with Work(harness) as work:
-        work.wire.send(Frame(renew=renew(seq=8)))
-        renewed = (await work.wire.receive()).renewed
-        assert (renewed.seq, renewed.interrupts[0].job_id, renewed.interrupts[0].cause) == (
-            8,
-            JOB_ID,
-            2,
-        )
-        assert harness.link.one(Renew) == Renew([LEASE], "w")
+async def test_renew_response_has_seq_and_lost_leases(harness, work: Work) -> None:
+    work.wire.send(Frame(renew=renew(seq=8)))
+    renewed = (await work.wire.receive()).renewed
+    assert (renewed.seq, renewed.interrupts[0].job_id, renewed.interrupts[0].cause) == (
+        8,
+        JOB_ID,
+        2,
+    )
+    assert harness.link.one(Renew) == Renew([LEASE], "w")
 
 
-async def test_renewal_without_leases_is_acknowledged(harness) -> None:
-    async with Work(harness) as work:
-        work.wire.send(Frame(renew=pb.RenewLeasesRequest(seq=8)))
-        assert (await work.wire.receive()).renewed == pb.RenewLeasesResponse(seq=8)
+async def test_renewal_without_leases_is_acknowledged(work: Work) -> None:
+    work.wire.send(Frame(renew=pb.RenewLeasesRequest(seq=8)))
+    assert (await work.wire.receive()).renewed == pb.RenewLeasesResponse(seq=8)
 
 
-async def test_pong_echoes_ping_timestamp(harness) -> None:
-    async with Work(harness) as work:
-        work.wire.send(Frame(ping=Frame.Ping(at_ms=77)))
-        assert (await work.wire.receive()).pong.at_ms == 77
+async def test_pong_echoes_ping_timestamp(work: Work) -> None:
+    work.wire.send(Frame(ping=Frame.Ping(at_ms=77)))
+    assert (await work.wire.receive()).pong.at_ms == 77
 
 
 @rule("1.8")
@@ -281,13 +279,12 @@ async def test_invalid_reports_are_dropped_and_counted(harness) -> None:
     assert family.samples[0].value == 3
 
 
-async def test_report_with_lost_lease_causes_interrupt(harness) -> None:
-    async with Work(harness) as work:
-        frame = Frame()
-        frame.progress.add(job_id=JOB_ID, lease_token=TOKEN, progress_json="2")
-        work.wire.send(frame)
-        (interrupt,) = (await work.wire.receive()).interrupts
-        assert (interrupt.lease_token, interrupt.cause) == (TOKEN, pb.INTERRUPT_CAUSE_LEASE_LOST)
+async def test_report_with_lost_lease_causes_interrupt(work: Work) -> None:
+    frame = Frame()
+    frame.progress.add(job_id=JOB_ID, lease_token=TOKEN, progress_json="2")
+    work.wire.send(frame)
+    (interrupt,) = (await work.wire.receive()).interrupts
+    assert (interrupt.lease_token, interrupt.cause) == (TOKEN, pb.INTERRUPT_CAUSE_LEASE_LOST)
 
 
 async def test_in_flight_settlements_are_bounded(harness) -> None:
@@ -304,13 +301,12 @@ async def test_in_flight_settlements_are_bounded(harness) -> None:
 
 
 @rule("1.4")
-async def test_deliveries_and_interrupts_are_pushed_to_worker(harness) -> None:
-    async with Work(harness) as work:
-        job_ids = await work.dispatch(2)
-        assert [job.job_id for job in (await work.wire.receive()).deliveries] == job_ids
-        await harness.admin.call("CancelJob", job_id=JOB_ID, reason="stop")
-        (interrupt,) = (await work.wire.receive()).interrupts
-        assert (interrupt.lease_token, interrupt.reason) == (TOKEN, "stop")
+async def test_deliveries_and_interrupts_are_pushed_to_worker(harness, work: Work) -> None:
+    job_ids = await work.dispatch(2)
+    assert [job.job_id for job in (await work.wire.receive()).deliveries] == job_ids
+    await harness.admin.call("CancelJob", job_id=JOB_ID, reason="stop")
+    (interrupt,) = (await work.wire.receive()).interrupts
+    assert (interrupt.lease_token, interrupt.reason) == (TOKEN, "stop")
 
 
 async def test_frame_limit_always_fits_one_job(start) -> None:
@@ -425,21 +421,20 @@ async def test_session_cannot_open_without_engine(harness) -> None:
         assert (await stream.rejection()).reason == "NOT_READY"
 
 
-async def test_session_times_out_after_three_idle_intervals(harness) -> None:
-    async with Work(harness) as work:
-        harness.timers.advance(29_999)
-        await run_loop()
-        assert not work.task.done()
-        harness.timers.advance(1)
-        error = await work.rejection()
-        assert (error.code, error.reason, error.metadata) == (
-            14,
-            "SESSION_TIMEOUT",
-            {"worker_id": "w"},
-        )
-        assert error.retry_ms > 0
-        await run_loop()
-        assert harness.link.one(CloseSession).session == work.number
+async def test_session_times_out_after_three_idle_intervals(harness, work: Work) -> None:
+    harness.timers.advance(29_999)
+    await run_loop()
+    assert not work.task.done()
+    harness.timers.advance(1)
+    error = await work.rejection()
+    assert (error.code, error.reason, error.metadata) == (
+        14,
+        "SESSION_TIMEOUT",
+        {"worker_id": "w"},
+    )
+    assert error.retry_ms > 0
+    await run_loop()
+    assert harness.link.one(CloseSession).session == work.number
 
 
 async def test_unopened_stream_times_out(harness) -> None:
@@ -450,52 +445,53 @@ async def test_unopened_stream_times_out(harness) -> None:
 
 
 @pytest.mark.parametrize("later", range(12))
-async def test_cancellation_during_cleanup_still_closes_engine_session(harness, later: int) -> None:
-    async with Work(harness) as work:
-        work.wire.broken = True
-        work.wire.send(Frame(ping=Frame.Ping()))
-        await run_loop(later)
-        work.task.cancel()
-        await asyncio.gather(work.task, return_exceptions=True)
-        assert harness.link.one(CloseSession) == CloseSession(work.number)
+async def test_cancellation_during_cleanup_still_closes_engine_session(
+    work: Work, harness, later: int
+) -> None:
+    work.wire.broken = True
+    work.wire.send(Frame(ping=Frame.Ping()))
+    await run_loop(later)
+    work.task.cancel()
+    await asyncio.gather(work.task, return_exceptions=True)
+    assert harness.link.one(CloseSession) == CloseSession(work.number)
 
 
-async def test_frames_reset_idle_timeout_and_notify_engine_once_per_interval(harness) -> None:
-    async with Work(harness) as work:
-        for _ in range(12):
-            harness.timers.advance(6_000)
-            work.wire.send(Frame(ping=Frame.Ping(at_ms=1)))
-            await run_loop()
-        assert not work.task.done()
-        assert len(harness.link.of(SessionSeen)) == 6
-
-
-async def test_drain_worker_sends_go_away(harness) -> None:
-    async with Work(harness) as work:
-        await harness.admin.call("DrainWorker", worker_id="w", reason="node leaves")
-        go_away = (await work.wire.receive()).go_away
-        assert (go_away.drain, go_away.reason, go_away.within_ms) == (True, "node leaves", 0)
-
-
-async def test_shutdown_sends_go_away_and_ends_stream_after_grace_period(harness) -> None:
-    async with Work(harness) as work:
-        draining = asyncio.ensure_future(harness.gateway.drain(1_000))
-        go_away = (await work.wire.receive()).go_away
-        assert (go_away.within_ms, go_away.drain) == (1_000, False)
-        work.wire.send(settle(4))
-        assert (await work.wire.receive()).settled[0].seq == 4, "running jobs can still be settled"
-        harness.timers.advance(1_000)
-        assert (await work.rejection()).reason == "DRAINING"
-        await draining
-
-
-async def test_shutdown_finishes_early_when_workers_disconnect(harness) -> None:
-    async with Work(harness) as work:
-        draining = asyncio.ensure_future(harness.gateway.drain(1_000))
+async def test_frames_reset_idle_timeout_and_notify_engine_once_per_interval(
+    harness, work: Work
+) -> None:
+    for _ in range(12):
+        harness.timers.advance(6_000)
+        work.wire.send(Frame(ping=Frame.Ping(at_ms=1)))
         await run_loop()
-        work.wire.close()
-        await work.finished()
-        await draining
+    assert not work.task.done()
+    assert len(harness.link.of(SessionSeen)) == 6
+
+
+async def test_drain_worker_sends_go_away(harness, work: Work) -> None:
+    await harness.admin.call("DrainWorker", worker_id="w", reason="node leaves")
+    go_away = (await work.wire.receive()).go_away
+    assert (go_away.drain, go_away.reason, go_away.within_ms) == (True, "node leaves", 0)
+
+
+async def test_shutdown_sends_go_away_and_ends_stream_after_grace_period(
+    harness, work: Work
+) -> None:
+    draining = asyncio.ensure_future(harness.gateway.drain(1_000))
+    go_away = (await work.wire.receive()).go_away
+    assert (go_away.within_ms, go_away.drain) == (1_000, False)
+    work.wire.send(settle(4))
+    assert (await work.wire.receive()).settled[0].seq == 4, "running jobs can still be settled"
+    harness.timers.advance(1_000)
+    assert (await work.rejection()).reason == "DRAINING"
+    await draining
+
+
+async def test_shutdown_finishes_early_when_workers_disconnect(harness, work: Work) -> None:
+    draining = asyncio.ensure_future(harness.gateway.drain(1_000))
+    await run_loop()
+    work.wire.close()
+    await work.finished()
+    await draining
 
 
 @rule("1.8")

@@ -38,3 +38,10 @@ async def admin(harness: OperatorHarness) -> Admin:
     """Make the Broker ready, and return a client of it."""
     await harness.broker_ready()
     return Admin(harness.link._loopback)
+
+
+@pytest.fixture
+async def ready(harness: OperatorHarness) -> OperatorHarness:
+    """Provide the harness once its Broker is ready."""
+    await harness.broker_ready()
+    return harness

@@ -58,11 +58,10 @@ async def test_only_lasting_failures_stall_a_broker(harness, method, code, messa
     assert harness.reason("Broker", "default", "Stalled") == reason
 
 
-async def test_broker_is_not_reported_as_suspended_while_the_write_is_denied(harness):
-    await harness.broker_ready()
-    harness.api.fail(403, kind="StatefulSet", method="PATCH", times=99)
-    await harness.set_broker(suspend=True)
-    conditions = harness.conditions("Broker", "default")
+async def test_broker_is_not_reported_as_suspended_while_the_write_is_denied(ready):
+    ready.api.fail(403, kind="StatefulSet", method="PATCH", times=99)
+    await ready.set_broker(suspend=True)
+    conditions = ready.conditions("Broker", "default")
     assert (conditions["Ready"], conditions["Suspended"]) == ("True/Available", "False/Active")
 
 
@@ -90,19 +89,16 @@ async def test_denied_status_write_is_reported_as_an_event(harness):
 @pytest.mark.parametrize(
     ("method", "spec"), [("PATCH", {}), ("DELETE", {"ttlSecondsAfterFinished": 0})]
 )
-async def test_denied_write_to_a_finished_run_is_reported_until_it_is_allowed(
-    harness, method, spec
-):
-    await harness.broker_ready()
-    await harness.apply("FlowTemplate", make_template())
-    harness.api.fail(403, kind="FlowRun", method=method, subresource="", times=99)
-    await harness.apply("FlowRun", make_run(params={"unknown": 1}, **spec))
-    assert harness.conditions("FlowRun", "run-1")["Reconciling"] == "False/RequestDenied"
-    harness.api.stop_failing()
-    await harness.settle(within_s=61)
+async def test_denied_write_to_a_finished_run_is_reported_until_it_is_allowed(ready, method, spec):
+    await ready.apply("FlowTemplate", make_template())
+    ready.api.fail(403, kind="FlowRun", method=method, subresource="", times=99)
+    await ready.apply("FlowRun", make_run(params={"unknown": 1}, **spec))
+    assert ready.conditions("FlowRun", "run-1")["Reconciling"] == "False/RequestDenied"
+    ready.api.stop_failing()
+    await ready.settle(within_s=61)
     assert (
-        not harness.api.has("FlowRun", "run-1")
-        or harness.reason("FlowRun", "run-1", "Reconciling") == "Done"
+        not ready.api.has("FlowRun", "run-1")
+        or ready.reason("FlowRun", "run-1", "Reconciling") == "Done"
     )
 
 

@@ -83,15 +83,14 @@ async def test_status_says_that_the_database_has_no_backup_until_it_has_one(harn
     assert (await harness.broker_status())["Ready"] == "True/Available: "
 
 
-async def test_invalid_schedule_is_reported_without_restarting_the_broker(harness):
-    await harness.broker_ready()
+async def test_invalid_schedule_is_reported_without_restarting_the_broker(ready):
     for schedule, reason in (("61 * * * *", "InvalidSchedule"), ("1 * * * *", "OK")):
-        harness.api.forget()
+        ready.api.forget()
         spec = {"backup": {"claimName": "anvilmq-backups", "schedule": schedule}}
-        await harness.apply("Broker", {"metadata": {"name": "default"}, "spec": spec})
-        assert harness.reason("Broker", "default", "Stalled") == reason
-        assert harness.reason("Broker", "default") == "Available"
-        assert ("PATCH StatefulSet/anvilmq" in harness.api.writes()) == (reason == "OK")
+        await ready.apply("Broker", {"metadata": {"name": "default"}, "spec": spec})
+        assert ready.reason("Broker", "default", "Stalled") == reason
+        assert ready.reason("Broker", "default") == "Available"
+        assert ("PATCH StatefulSet/anvilmq" in ready.api.writes()) == (reason == "OK")
 
 
 def test_private_ca_is_mounted_without_blocking_startup():

@@ -41,22 +41,18 @@ async def test_pod_gets_no_token_and_is_replaced_when_the_ca_changes(harness):
     assert [item["key"] for item in volume["secret"]["items"]] == ["ca.crt"]
 
 
-async def test_api_reaches_the_pod_as_a_variable(harness):
-    await harness.broker_ready()
-    await harness.set_broker(dashboard=ENABLED | {"api": True})
-    roll_out(harness, n.DASHBOARD)
-    status = await harness.broker_status()
+async def test_api_reaches_the_pod_as_a_variable(ready):
+    await ready.set_broker(dashboard=ENABLED | {"api": True})
+    roll_out(ready, n.DASHBOARD)
+    status = await ready.broker_status()
     assert (status["reason"], conditions.is_true(status, "Ready")) == ("Available", True)
-    assert environment(harness, n.DASHBOARD)["ANVILMQ_DASHBOARD_API"] == "1"
+    assert environment(ready, n.DASHBOARD)["ANVILMQ_DASHBOARD_API"] == "1"
 
 
-async def test_log_url_reaches_the_pod_as_a_variable(harness):
-    await harness.broker_ready()
-    await harness.set_broker(
-        dashboard=ENABLED | {"logUrl": "https://logs.test/?pod={pod}&q=$(HOME)"}
-    )
+async def test_log_url_reaches_the_pod_as_a_variable(ready):
+    await ready.set_broker(dashboard=ENABLED | {"logUrl": "https://logs.test/?pod={pod}&q=$(HOME)"})
     assert (
-        environment(harness, n.DASHBOARD)["ANVILMQ_DASHBOARD_LOG_URL"]
+        environment(ready, n.DASHBOARD)["ANVILMQ_DASHBOARD_LOG_URL"]
         == "https://logs.test/?pod={pod}&q=$$(HOME)"
     )
 

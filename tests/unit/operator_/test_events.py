@@ -32,22 +32,20 @@ async def test_waiting_definitions_post_no_events(harness: OperatorHarness) -> N
     assert harness.api.events() == []
 
 
-async def test_broker_outage_posts_one_event(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    await harness.apply("JobScheduler", make_scheduler())
-    harness.pod_ready(ready=False)
+async def test_broker_outage_posts_one_event(ready: OperatorHarness) -> None:
+    await ready.apply("JobScheduler", make_scheduler())
+    ready.pod_ready(ready=False)
     for _ in range(3):
-        await harness.deliver("StatefulSet", "anvilmq")
-        await harness.settle()
-    assert harness.reason("Broker", "default") != "Available"
-    assert involved_kinds(harness, "BrokerUnavailable") == ["Broker"]
+        await ready.deliver("StatefulSet", "anvilmq")
+        await ready.settle()
+    assert ready.reason("Broker", "default") != "Available"
+    assert involved_kinds(ready, "BrokerUnavailable") == ["Broker"]
 
 
-async def test_suspending_a_broker_posts_no_warning(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    await harness.apply("Broker", {"metadata": {"name": "default"}, "spec": {"suspend": True}})
-    assert harness.reason("Broker", "default") == "Suspended"
-    assert involved_kinds(harness, "BrokerUnavailable") == []
+async def test_suspending_a_broker_posts_no_warning(ready: OperatorHarness) -> None:
+    await ready.apply("Broker", {"metadata": {"name": "default"}, "spec": {"suspend": True}})
+    assert ready.reason("Broker", "default") == "Suspended"
+    assert involved_kinds(ready, "BrokerUnavailable") == []
 
 
 async def test_events_are_rate_limited(harness: OperatorHarness) -> None:

@@ -27,8 +27,7 @@ async def apply(harness: OperatorHarness, name: str) -> list[tuple[str, str]]:
     return applied
 
 
-async def test_definition_examples_are_applied(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
+async def test_definition_examples_are_applied(ready: OperatorHarness) -> None:
     for file in (
         "scheduler.yaml",
         "flowtemplate.yaml",
@@ -36,20 +35,19 @@ async def test_definition_examples_are_applied(harness: OperatorHarness) -> None
         "queue.yaml",
         "graph.yaml",
     ):
-        for kind, name in await apply(harness, file):
-            assert kind == "WorkerPool" or harness.reason(kind, name) == "Applied", harness.status(
+        for kind, name in await apply(ready, file):
+            assert kind == "WorkerPool" or ready.reason(kind, name) == "Applied", ready.status(
                 kind, name
             )
-    assert (await harness.scheduler("nightly-import")).problem_reason == ""
+    assert (await ready.scheduler("nightly-import")).problem_reason == ""
 
 
-async def test_the_run_starts_a_flow_of_five_jobs(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    await apply(harness, "flowtemplate.yaml")
-    ((kind, name),) = await apply(harness, "flowrun.yaml")
-    assert harness.reason(kind, name, "Succeeded") == "Running", harness.status(kind, name)
-    request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=[harness.status(kind, name)["flowId"]])
-    (flow,) = (await Admin(harness.link._loopback).batch_get_flows(request)).flows
+async def test_the_run_starts_a_flow_of_five_jobs(ready: OperatorHarness) -> None:
+    await apply(ready, "flowtemplate.yaml")
+    ((kind, name),) = await apply(ready, "flowrun.yaml")
+    assert ready.reason(kind, name, "Succeeded") == "Running", ready.status(kind, name)
+    request = flow_service_pb2.BatchGetFlowsRequest(flow_ids=[ready.status(kind, name)["flowId"]])
+    (flow,) = (await Admin(ready.link._loopback).batch_get_flows(request)).flows
     # split-products, load-prices and thumbnails may start; load-products and publish wait for them.
     assert (flow.counts.waiting, flow.counts.waiting_children) == (3, 2)
 

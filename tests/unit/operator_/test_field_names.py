@@ -28,10 +28,9 @@ BAD_NODE = {
         ("FlowRun", make_run(params={"part_count": 3}), "part_count"),
     ],
 )
-async def test_rejection_uses_the_manifests_field_names(harness, kind, manifest, expected):
-    await harness.broker_ready()
-    await harness.apply("FlowTemplate", make_template())
-    await harness.apply(kind, manifest)
-    message = harness.status(kind, manifest["metadata"]["name"])["conditions"][0]["message"]
+async def test_rejection_uses_the_manifests_field_names(ready, kind, manifest, expected):
+    await ready.apply("FlowTemplate", make_template())
+    await ready.apply(kind, manifest)
+    message = ready.status(kind, manifest["metadata"]["name"])["conditions"][0]["message"]
     assert expected in message
     assert not re.search(r"_ms|_json|template\.root", message)

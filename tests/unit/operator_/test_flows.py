@@ -142,8 +142,7 @@ async def test_rejected_template_is_stalled(
 
 
 @pytest.mark.parametrize("node", range(4))
-async def test_rejection_names_the_node_and_a_remedy(harness: OperatorHarness, node: int) -> None:
-    await harness.broker_ready()
+async def test_rejection_names_the_node_and_a_remedy(ready: OperatorHarness, node: int) -> None:
     template = make_template()
     nodes = template["spec"]["nodes"]
     nodes.insert(
@@ -155,11 +154,11 @@ async def test_rejection_names_the_node_and_a_remedy(harness: OperatorHarness, n
         },
     )
     nodes[node]["job"]["data"] = {"bulk": "b" * 1_100_000}
-    await harness.apply("FlowTemplate", template)
-    assert harness.reason("FlowTemplate", "import", "Stalled") == "PayloadTooLarge"
+    await ready.apply("FlowTemplate", template)
+    assert ready.reason("FlowTemplate", "import", "Stalled") == "PayloadTooLarge"
     (status_report,) = [
         one
-        for one in harness.status("FlowTemplate", "import")["conditions"]
+        for one in ready.status("FlowTemplate", "import")["conditions"]
         if one["type"] == "Stalled"
     ]
     assert status_report["message"].startswith(f"node {nodes[node]['name']}: ")

@@ -71,18 +71,17 @@ async def test_only_the_workers_that_predate_the_outage_stay_until_the_broker_ha
     assert size(fixed) == 4
 
 
-async def test_pool_returns_to_the_size_of_its_last_demand_after_a_long_outage(harness):
-    await harness.broker_ready()
+async def test_pool_returns_to_the_size_of_its_last_demand_after_a_long_outage(ready):
     jobs = [types_pb2.JobSpec(queue="reports", name="build")] * 5
-    await Admin(harness.link._loopback).add_job_bulk(job_service_pb2.AddJobBulkRequest(jobs=jobs))
-    await apply_pool(harness, **APP, replicas={"min": 0, "max": 6})
-    await refuse_broker(harness)
-    harness.clock.advance(3_600_000)
-    await harness.settle(within_s=5)
-    assert harness.reason("Broker", "default", "Stalled") == "DeadlineExceeded"
-    assert size(harness) == 0
-    await create_broker_pod(harness)
-    assert size(harness) == 5
+    await Admin(ready.link._loopback).add_job_bulk(job_service_pb2.AddJobBulkRequest(jobs=jobs))
+    await apply_pool(ready, **APP, replicas={"min": 0, "max": 6})
+    await refuse_broker(ready)
+    ready.clock.advance(3_600_000)
+    await ready.settle(within_s=5)
+    assert ready.reason("Broker", "default", "Stalled") == "DeadlineExceeded"
+    assert size(ready) == 0
+    await create_broker_pod(ready)
+    assert size(ready) == 5
 
 
 async def test_worker_that_stops_during_the_outage_is_not_replaced(fixed):
@@ -138,13 +137,12 @@ async def test_other_pod_errors_change_nothing(fixed):
     assert size(fixed) == 4
 
 
-async def test_runner_is_exempt(harness):
-    await harness.broker_ready()
-    await apply_pool(harness, **RUNNER)
-    add_worker(harness, "runner", running_s=0)
-    await refuse_broker(harness)
-    assert size(harness) == 1
-    assert workers(harness) == ["runner"]
+async def test_runner_is_exempt(ready):
+    await apply_pool(ready, **RUNNER)
+    add_worker(ready, "runner", running_s=0)
+    await refuse_broker(ready)
+    assert size(ready) == 1
+    assert workers(ready) == ["runner"]
 
 
 @pytest.mark.parametrize(
@@ -155,20 +153,18 @@ async def test_runner_is_exempt(harness):
     ],
     ids=["env", "podTemplate"],
 )
-async def test_pool_that_serves_another_broker_is_exempt(harness, override):
-    await harness.broker_ready()
-    await apply_pool(harness, **APP, **override, replicas={"min": 2, "max": 2})
-    add_worker(harness, "busy", running_s=0)
-    await refuse_broker(harness)
-    assert size(harness) == 2
-    assert workers(harness) == ["busy"]
+async def test_pool_that_serves_another_broker_is_exempt(ready, override):
+    await apply_pool(ready, **APP, **override, replicas={"min": 2, "max": 2})
+    add_worker(ready, "busy", running_s=0)
+    await refuse_broker(ready)
+    assert size(ready) == 2
+    assert workers(ready) == ["busy"]
 
 
-async def test_new_pool_starts_without_workers(harness):
-    await harness.broker_ready()
-    await refuse_broker(harness)
-    await apply_pool(harness, **APP)
-    assert size(harness) == 0
+async def test_new_pool_starts_without_workers(ready):
+    await refuse_broker(ready)
+    await apply_pool(ready, **APP)
+    assert size(ready) == 0
 
 
 @pytest.mark.parametrize(

@@ -22,12 +22,6 @@ HTTP = {"name": "warm", "http": {"url": "http://shop/warm", "headersFrom": {"sec
 ELASTIC = {**APP, "concurrency": 2, "replicas": {"min": 0, "max": 4}}
 
 
-@pytest.fixture
-async def ready(harness):
-    await harness.broker_ready()
-    return harness
-
-
 async def apply(harness, **spec):
     await harness.apply(
         POOL, {"metadata": {"name": "reports"}, "spec": {"queues": ["reports", "mail"], **spec}}

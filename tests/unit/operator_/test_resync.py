@@ -15,42 +15,39 @@ from tests.unit.operator_.harness import OperatorHarness, make_scheduler, runnin
 KEY = model.Key("JobScheduler", "shop", "nightly")
 
 
-async def test_audit_finds_an_edit_that_the_watch_missed(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    await harness.apply("JobScheduler", make_scheduler())
-    harness.api.put("JobScheduler", make_scheduler(schedule="0 9 * * *"))
-    await harness.reconciler.resync.audit()
-    assert harness.reconciler.resync.dead_watches == 0, "the event may be on its scenario"
-    harness.clock.advance(61_000)
-    await harness.reconciler.resync.audit()
-    assert harness.reconciler.resync.dead_watches == 1
-    await harness.settle()
-    assert (await harness.scheduler("nightly")).spec.schedule.cron == "0 9 * * *"
-    harness.clock.advance(61_000)
-    await harness.reconciler.resync.audit()
-    assert harness.reconciler.resync.dead_watches == 1
+async def test_audit_finds_an_edit_that_the_watch_missed(ready: OperatorHarness) -> None:
+    await ready.apply("JobScheduler", make_scheduler())
+    ready.api.put("JobScheduler", make_scheduler(schedule="0 9 * * *"))
+    await ready.reconciler.resync.audit()
+    assert ready.reconciler.resync.dead_watches == 0, "the event may be on its scenario"
+    ready.clock.advance(61_000)
+    await ready.reconciler.resync.audit()
+    assert ready.reconciler.resync.dead_watches == 1
+    await ready.settle()
+    assert (await ready.scheduler("nightly")).spec.schedule.cron == "0 9 * * *"
+    ready.clock.advance(61_000)
+    await ready.reconciler.resync.audit()
+    assert ready.reconciler.resync.dead_watches == 1
 
 
-async def test_dead_watch_is_counted_once_per_audit(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
+async def test_dead_watch_is_counted_once_per_audit(ready: OperatorHarness) -> None:
     for number in range(3):
-        await harness.apply("JobScheduler", make_scheduler(f"s{number}"))
+        await ready.apply("JobScheduler", make_scheduler(f"s{number}"))
     for number in range(3):
-        harness.api.put("JobScheduler", make_scheduler(f"s{number}", schedule="0 9 * * *"))
-    await harness.reconciler.resync.audit()
-    harness.clock.advance(61_000)
-    await harness.reconciler.resync.audit()
-    assert harness.reconciler.resync.dead_watches == 1
+        ready.api.put("JobScheduler", make_scheduler(f"s{number}", schedule="0 9 * * *"))
+    await ready.reconciler.resync.audit()
+    ready.clock.advance(61_000)
+    await ready.reconciler.resync.audit()
+    assert ready.reconciler.resync.dead_watches == 1
 
 
-async def test_frequent_edits_are_not_mistaken_for_a_dead_watch(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    await harness.apply("JobScheduler", make_scheduler())
+async def test_frequent_edits_are_not_mistaken_for_a_dead_watch(ready: OperatorHarness) -> None:
+    await ready.apply("JobScheduler", make_scheduler())
     for hour in range(5):
-        harness.api.put("JobScheduler", make_scheduler(schedule=f"0 {hour} * * *"))
-        await harness.reconciler.resync.audit()
-        harness.clock.advance(61_000)
-    assert harness.reconciler.resync.dead_watches == 0
+        ready.api.put("JobScheduler", make_scheduler(schedule=f"0 {hour} * * *"))
+        await ready.reconciler.resync.audit()
+        ready.clock.advance(61_000)
+    assert ready.reconciler.resync.dead_watches == 0
 
 
 async def test_waiting_definition_that_changes_during_resync_is_sent(
@@ -71,24 +68,22 @@ async def test_waiting_definition_that_changes_during_resync_is_sent(
     assert harness.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_missed_deletion_is_detected_and_cleaned_up(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    await harness.apply("JobScheduler", make_scheduler())
-    harness.api.drop("JobScheduler", "nightly")
-    await harness.reconciler.resync.audit()
-    await harness.settle()
-    assert KEY not in harness.ctx.registry.entries
-    await harness.reconciler.resync.sync_namespace("shop")
-    assert await harness.definitions() == []
+async def test_missed_deletion_is_detected_and_cleaned_up(ready: OperatorHarness) -> None:
+    await ready.apply("JobScheduler", make_scheduler())
+    ready.api.drop("JobScheduler", "nightly")
+    await ready.reconciler.resync.audit()
+    await ready.settle()
+    assert KEY not in ready.ctx.registry.entries
+    await ready.reconciler.resync.sync_namespace("shop")
+    assert await ready.definitions() == []
 
 
-async def test_broker_is_recreated_after_a_missed_deletion(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    await harness.apply("JobScheduler", make_scheduler())
-    harness.api.drop("Broker", "default")
-    await harness.resync()
-    await harness.settle(within_s=5)
-    assert ("Broker", "shop", "default") in harness.api.objects
+async def test_broker_is_recreated_after_a_missed_deletion(ready: OperatorHarness) -> None:
+    await ready.apply("JobScheduler", make_scheduler())
+    ready.api.drop("Broker", "default")
+    await ready.resync()
+    await ready.settle(within_s=5)
+    assert ("Broker", "shop", "default") in ready.api.objects
 
 
 async def test_audit_removes_an_overdue_finalizer(harness: OperatorHarness) -> None:
@@ -108,18 +103,17 @@ async def test_audit_removes_an_overdue_finalizer(harness: OperatorHarness) -> N
     assert harness.api.get("FlowRun", "run-1")["metadata"]["finalizers"] == ["theirs"]
 
 
-async def test_repeated_resyncs_do_not_accumulate_write_delays(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
+async def test_repeated_resyncs_do_not_accumulate_write_delays(ready: OperatorHarness) -> None:
     for name in ("a", "b"):
-        await harness.apply("JobScheduler", make_scheduler(name))
+        await ready.apply("JobScheduler", make_scheduler(name))
     for name in ("a", "b"):
-        harness.api.get("JobScheduler", name)["status"]["nextScheduleTime"] = "2027-01-15T08:00:00Z"
-        harness.reconciler.handle_event(
-            "JobScheduler", "MODIFIED", harness.api.get("JobScheduler", name)
+        ready.api.get("JobScheduler", name)["status"]["nextScheduleTime"] = "2027-01-15T08:00:00Z"
+        ready.reconciler.handle_event(
+            "JobScheduler", "MODIFIED", ready.api.get("JobScheduler", name)
         )
     for _ in range(100):
-        await harness.reconciler.resync.sync_namespace("shop")
-    assert harness.reconciler.resync._slot_s() < 1
+        await ready.reconciler.resync.sync_namespace("shop")
+    assert ready.reconciler.resync._slot_s() < 1
 
 
 async def test_list_follows_pagination(
@@ -142,13 +136,12 @@ async def test_namespaced_installation_lists_only_its_namespaces(tmp_path: Path)
         assert harness.ctx.registry.is_listed
 
 
-async def test_recreated_resource_takes_over_the_definition(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    await harness.apply("JobScheduler", make_scheduler())
-    old = harness.api.drop("JobScheduler", "nightly")["metadata"]["uid"]
-    await harness.apply("JobScheduler", make_scheduler())
-    (stored,) = await harness.definitions()
-    assert stored.owner.uid == harness.api.get("JobScheduler", "nightly")["metadata"]["uid"] != old
+async def test_recreated_resource_takes_over_the_definition(ready: OperatorHarness) -> None:
+    await ready.apply("JobScheduler", make_scheduler())
+    old = ready.api.drop("JobScheduler", "nightly")["metadata"]["uid"]
+    await ready.apply("JobScheduler", make_scheduler())
+    (stored,) = await ready.definitions()
+    assert stored.owner.uid == ready.api.get("JobScheduler", "nightly")["metadata"]["uid"] != old
 
 
 async def test_broker_lane_is_available_when_the_bulk_lane_is_full(
@@ -162,16 +155,15 @@ async def test_broker_lane_is_available_when_the_bulk_lane_is_full(
         await asyncio.wait_for(harness.ctx.kube.find("Namespace", "", "shop"), 0.05)
 
 
-async def test_audit_and_resync_run_when_the_bulk_lane_is_full(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    await harness.apply("JobScheduler", make_scheduler())
-    harness.api.drop("JobScheduler", "nightly")
-    harness.ctx.registry.forget(KEY)
-    await harness.ctx.brokers.forget("shop")
-    await asyncio.gather(*(harness.ctx.kube._lanes["bulk"].acquire() for _ in range(10)))
-    await asyncio.wait_for(harness.reconciler.resync.audit(), TIMEOUT_S)
-    await asyncio.wait_for(harness.reconciler.resync.sync_namespace("shop"), TIMEOUT_S)
-    assert await harness.definitions() == []
+async def test_audit_and_resync_run_when_the_bulk_lane_is_full(ready: OperatorHarness) -> None:
+    await ready.apply("JobScheduler", make_scheduler())
+    ready.api.drop("JobScheduler", "nightly")
+    ready.ctx.registry.forget(KEY)
+    await ready.ctx.brokers.forget("shop")
+    await asyncio.gather(*(ready.ctx.kube._lanes["bulk"].acquire() for _ in range(10)))
+    await asyncio.wait_for(ready.reconciler.resync.audit(), TIMEOUT_S)
+    await asyncio.wait_for(ready.reconciler.resync.sync_namespace("shop"), TIMEOUT_S)
+    assert await ready.definitions() == []
 
 
 # ---------------------------------------------------------------------------------------- the queue
@@ -303,15 +295,14 @@ async def test_retry_backoff_grows_up_to_a_limit_and_resets() -> None:
     await queue.stop()
 
 
-async def test_success_resets_the_failure_count(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    harness.api.fail(500, kind="JobScheduler", method="PATCH", subresource="status", times=3)
+async def test_success_resets_the_failure_count(ready: OperatorHarness) -> None:
+    ready.api.put("JobScheduler", make_scheduler())
+    ready.api.fail(500, kind="JobScheduler", method="PATCH", subresource="status", times=3)
     for _ in range(3):
-        await harness.deliver("JobScheduler", "nightly")
-    assert harness.ctx.queue._failures == {KEY: 3}
-    await harness.deliver("JobScheduler", "nightly")
-    assert harness.ctx.queue._failures == {}
+        await ready.deliver("JobScheduler", "nightly")
+    assert ready.ctx.queue._failures == {KEY: 3}
+    await ready.deliver("JobScheduler", "nightly")
+    assert ready.ctx.queue._failures == {}
 
 
 async def test_stopped_queue_cancels_work_and_ignores_new_keys() -> None:

@@ -82,8 +82,12 @@ class Release:
         )
 
 
-async def test_pinned_run_keeps_its_pod_until_it_ends(harness):
-    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+@pytest.fixture
+async def release(harness):
+    return await Release(harness, "NewRuns").start(pod=pod("v1"))
+
+
+async def test_pinned_run_keeps_its_pod_until_it_ends(harness, release):
     await release.apply("test", pod=pod("v2"))
     assert ((await release.handler())["pod"], await release.revisions()) == (pod("v1"), [1, 2])
     await release.apply("mail", queue="mail", name="send")
@@ -101,8 +105,7 @@ async def test_pinned_run_keeps_its_pod_until_it_ends(harness):
     )
 
 
-async def test_pinned_run_keeps_its_pod_after_a_restore_has_changed_the_uids(harness):
-    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+async def test_pinned_run_keeps_its_pod_after_a_restore_has_changed_the_uids(harness, release):
     await release.apply("test", pod=pod("v2"))
     harness.api.drop(KIND, "release")
     async for item in harness.ctx.kube.list(REVISION, NAMESPACE):
@@ -122,8 +125,7 @@ async def test_pinned_run_keeps_its_pod_after_a_restore_has_changed_the_uids(har
     assert [owner and owner[0]["uid"] for owner in owners] == [uid, uid, None]
 
 
-async def test_revisions_do_not_hold_up_a_deletion_that_orphans_the_pods(harness):
-    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+async def test_revisions_do_not_hold_up_a_deletion_that_orphans_the_pods(harness, release):
     harness.api.get(KIND, "release")["metadata"] |= {
         "deletionTimestamp": "2027-01-15T08:00:00Z",
         "finalizers": ["orphan"],
@@ -132,8 +134,7 @@ async def test_revisions_do_not_hold_up_a_deletion_that_orphans_the_pods(harness
     assert await release.revisions() == []
 
 
-async def test_retry_gives_a_pinned_run_the_current_pod(harness):
-    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+async def test_retry_gives_a_pinned_run_the_current_pod(release):
     await release.apply("test", pod=pod("v2"))
     await release.admin.cancel_flow(CancelFlowRequest(flow_id=release.flow_id))
     await release.admin.retry_flow(RetryFlowRequest(flow_id=release.flow_id))
@@ -167,17 +168,15 @@ async def test_secret_of_a_pinned_request_stays_in_the_pool(harness):
     assert model.parse(harness.api.get("WorkerPool", MANAGED_POOL)["spec"], PoolSpec).needs_account
 
 
-async def test_deleting_the_template_cancels_the_steps_of_every_revision(harness):
-    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+async def test_deleting_the_template_cancels_the_steps_of_every_revision(harness, release):
     await release.apply("renamed", pod=pod("v2"))
     await harness.delete(KIND, "release")
     await harness.ctx.managed_pools.sync(NAMESPACE)
     assert "no longer defines" in (await release.job()).finish_message
 
 
-async def test_run_whose_revision_is_gone_names_a_retry_as_the_remedy(harness):
+async def test_run_whose_revision_is_gone_names_a_retry_as_the_remedy(harness, release):
     """A restored backup can contain runs whose revision was deleted when they finished."""
-    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
     await release.apply("test", pod=pod("v2"))
     stored = [item async for item in harness.ctx.kube.list(REVISION, NAMESPACE)]
     oldest = min(stored, key=lambda item: item["revision"])
@@ -189,8 +188,7 @@ async def test_run_whose_revision_is_gone_names_a_retry_as_the_remedy(harness):
     assert (await release.handler())["pod"] == pod("v2")
 
 
-async def test_disabling_inline_handlers_revokes_a_pinned_revision(harness):
-    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+async def test_disabling_inline_handlers_revokes_a_pinned_revision(harness, release):
     await release.apply("test", pod=pod("v2"))
     harness.ctx.settings = replace(harness.ctx.settings, inline_handlers=False)
     await harness.converge(KIND, "release")
@@ -214,8 +212,7 @@ async def lose_revisions(harness):
         harness.api.drop(REVISION, item["metadata"]["name"])
 
 
-async def test_pinned_run_without_its_revision_uses_the_unchanged_template(harness):
-    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+async def test_pinned_run_without_its_revision_uses_the_unchanged_template(harness, release):
     await lose_revisions(harness)
     assert (await release.handler())["pod"] == pod("v1")
 
@@ -224,8 +221,7 @@ async def test_pinned_run_without_its_revision_uses_the_unchanged_template(harne
         await release.handler()
 
 
-async def test_pinned_run_waits_for_its_restored_template_to_be_applied(harness):
-    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+async def test_pinned_run_waits_for_its_restored_template_to_be_applied(harness, release):
     await lose_revisions(harness)
     spec = harness.api.drop(KIND, "release")["spec"]
     harness.api.put(KIND, {"metadata": {"name": "release"}, "spec": spec})
@@ -246,8 +242,7 @@ async def test_step_of_a_deleted_template_never_runs_a_placeholder(harness, poli
         await release.handler()
 
 
-async def test_pinned_step_runs_its_own_pod_among_those_of_its_revision(harness):
-    release = await Release(harness, "NewRuns").start(pod=pod("v1"))
+async def test_pinned_step_runs_its_own_pod_among_those_of_its_revision(harness, release):
     (revision,) = [item async for item in harness.ctx.kube.list(REVISION, NAMESPACE)]
     handlers = harness.api.get(REVISION, revision["metadata"]["name"])["data"]["handlers"]
     handlers.insert(0, handlers[0] | {"name": "release/build", "pod": pod("other")})

@@ -18,14 +18,13 @@ from tests.unit.operator_.harness import make_scheduler
 HTTP = {"urlFrom": {"secretName": "chat"}}
 
 
-async def test_runner_mounts_the_secret(harness):
-    await harness.broker_ready()
-    await harness.apply("JobScheduler", make_scheduler(jobTemplate={"http": HTTP}))
-    assert harness.reason("JobScheduler", "nightly") == "Applied"
-    await harness.converge("WorkerPool", MANAGED_POOL)
+async def test_runner_mounts_the_secret(ready):
+    await ready.apply("JobScheduler", make_scheduler(jobTemplate={"http": HTTP}))
+    assert ready.reason("JobScheduler", "nightly") == "Applied"
+    await ready.converge("WorkerPool", MANAGED_POOL)
     [spec] = [
         body["spec"]["template"]["spec"]
-        for key, body in harness.api.objects.items()
+        for key, body in ready.api.objects.items()
         if key[0] == "Deployment"
     ]
     [volume] = [

@@ -14,15 +14,14 @@ def configure(harness, **timers):
     harness.ctx.settings = msgspec.structs.replace(harness.ctx.settings, **timers)
 
 
-async def test_resync_interval_controls_when_a_deleted_secret_is_restored(harness):
-    await harness.broker_ready()
-    configure(harness, resync_seconds=0.1)
-    harness.api.drop("Secret", "anvilmq-binding")
+async def test_resync_interval_controls_when_a_deleted_secret_is_restored(ready):
+    configure(ready, resync_seconds=0.1)
+    ready.api.drop("Secret", "anvilmq-binding")
     async with asyncio.timeout(TIMEOUT_S), asyncio.TaskGroup() as tasks:
-        resync = tasks.create_task(harness.reconciler.resync.run())
-        await harness.api.wait_changed()
+        resync = tasks.create_task(ready.reconciler.resync.run())
+        await ready.api.wait_changed()
         resync.cancel()
-    assert ("Secret", "shop", "anvilmq-binding") in harness.api.objects
+    assert ("Secret", "shop", "anvilmq-binding") in ready.api.objects
 
 
 async def test_implicit_broker_is_created_after_the_configured_delay(harness):
@@ -34,12 +33,11 @@ async def test_implicit_broker_is_created_after_the_configured_delay(harness):
     assert "POST Broker" in harness.api.writes()
 
 
-async def test_unresponsive_broker_is_rechecked_after_the_poll_interval(harness):
-    await harness.broker_ready()
-    configure(harness, poll_seconds=1_000)
-    harness.link.is_down = True
-    await harness.deliver("Broker", "default")
-    assert 500 < next_check_s(harness) <= 1_000
+async def test_unresponsive_broker_is_rechecked_after_the_poll_interval(ready):
+    configure(ready, poll_seconds=1_000)
+    ready.link.is_down = True
+    await ready.deliver("Broker", "default")
+    assert 500 < next_check_s(ready) <= 1_000
 
 
 async def test_watch_timeout_is_passed_to_kopf(harness):

@@ -46,53 +46,50 @@ async def rotate(harness):
         b"# \xff",
     ],
 )
-async def test_invalid_token_file_is_reported_and_left_alone(harness, mistake):
-    await harness.broker_ready()
-    valid = read_file(harness) + ENTRY
-    write_file(harness, valid.encode() + mistake)
-    harness.api.forget()
-    await harness.set_broker(durability="Relaxed")
-    status = await rotate(harness)
-    assert set(harness.api.writes()) == {"PATCH Broker/default/status"}
+async def test_invalid_token_file_is_reported_and_left_alone(ready, mistake):
+    valid = read_file(ready) + ENTRY
+    write_file(ready, valid.encode() + mistake)
+    ready.api.forget()
+    await ready.set_broker(durability="Relaxed")
+    status = await rotate(ready)
+    assert set(ready.api.writes()) == {"PATCH Broker/default/status"}
     assert status["Stalled"].startswith("True/TokensInvalid: tokens.yaml in Secret anvilmq-admin")
     assert "s3cret" not in str(status)
-    assert "Invalid" in harness.api.events()
+    assert "Invalid" in ready.api.events()
 
-    write_file(harness, valid)
-    await harness.settle(within_s=61)
-    assert harness.reason("Broker", "default", "Stalled") == "OK"
-    assert "importer" in read_file(harness)
+    write_file(ready, valid)
+    await ready.settle(within_s=61)
+    assert ready.reason("Broker", "default", "Stalled") == "OK"
+    assert "importer" in read_file(ready)
 
 
-async def test_edits_to_the_token_file_survive_resyncs_and_rotation(harness):
-    await harness.broker_ready()
-    admin, binding, viewer = yaml.safe_load(read_file(harness))
+async def test_edits_to_the_token_file_survive_resyncs_and_rotation(ready):
+    admin, binding, viewer = yaml.safe_load(read_file(ready))
     narrowed = binding["scopes"] = [{"scope": "produce", "queues": ["mail"]}]
     namesake = {"name": "binding", "token": "second", "scopes": []}
     text = f"# Owned by the shop team.\n{yaml.safe_dump([admin, binding, namesake, viewer])}"
-    write_file(harness, text)
-    await harness.broker_status()
-    assert read_file(harness) == text
+    write_file(ready, text)
+    await ready.broker_status()
+    assert read_file(ready) == text
 
-    await rotate(harness)
-    entries = yaml.safe_load(read_file(harness))
+    await rotate(ready)
+    entries = yaml.safe_load(read_file(ready))
     current, previous, added = (entry for entry in entries if entry["name"].startswith("binding"))
     assert current["token"] != previous["token"] == binding["token"]
     assert (current["scopes"], previous["scopes"], added) == (narrowed, narrowed, namesake)
 
 
-async def test_token_that_is_added_during_a_rotation_is_kept(harness):
-    await harness.broker_ready()
+async def test_token_that_is_added_during_a_rotation_is_kept(ready):
 
     def edit_concurrently(body):
         if body["metadata"]["name"] == "anvilmq-admin":
-            harness.api.mutate = lambda _: None
-            write_file(harness, read_file(harness) + ENTRY)
+            ready.api.mutate = lambda _: None
+            write_file(ready, read_file(ready) + ENTRY)
 
-    harness.api.mutate = edit_concurrently
-    await rotate(harness)
-    await harness.settle(within_s=6)
-    assert all(name in read_file(harness) for name in ("importer", "binding-previous"))
+    ready.api.mutate = edit_concurrently
+    await rotate(ready)
+    await ready.settle(within_s=6)
+    assert all(name in read_file(ready) for name in ("importer", "binding-previous"))
 
 
 @pytest.mark.parametrize(
@@ -120,13 +117,12 @@ async def test_applied_scheduler_is_not_ready_after_its_broker_is_deleted(harnes
     assert harness.conditions(*NIGHTLY)["Ready"] == "False/BrokerRequired"
 
 
-async def test_default_broker_is_recreated_with_its_tokens(harness):
-    await harness.broker_ready()
-    write_file(harness, tokens := read_file(harness) + ENTRY)
-    await harness.apply("JobScheduler", make_scheduler())
-    await delete_broker(harness)
-    assert harness.api.has("StatefulSet", "anvilmq")
-    assert read_file(harness) == tokens
+async def test_default_broker_is_recreated_with_its_tokens(ready):
+    write_file(ready, tokens := read_file(ready) + ENTRY)
+    await ready.apply("JobScheduler", make_scheduler())
+    await delete_broker(ready)
+    assert ready.api.has("StatefulSet", "anvilmq")
+    assert read_file(ready) == tokens
 
 
 async def test_tokens_are_deleted_together_with_the_data(harness):

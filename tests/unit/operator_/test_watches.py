@@ -37,48 +37,44 @@ async def applied(harness: OperatorHarness, generation: int) -> None:
             await harness.api.wait_changed()
 
 
-async def test_each_edit_causes_one_write(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.forget()
-    async with watching(harness):
+async def test_each_edit_causes_one_write(ready: OperatorHarness) -> None:
+    ready.api.forget()
+    async with watching(ready):
         for generation in (1, 2):
-            harness.api.put("JobScheduler", make_scheduler(schedule=f"{generation} 3 * * *"))
-            await applied(harness, generation)
-    assert harness.api.writes() == ["PATCH JobScheduler/nightly/status"] * 2
+            ready.api.put("JobScheduler", make_scheduler(schedule=f"{generation} 3 * * *"))
+            await applied(ready, generation)
+    assert ready.api.writes() == ["PATCH JobScheduler/nightly/status"] * 2
 
 
-async def test_own_status_write_does_not_trigger_reconciliation(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.put("JobScheduler", make_scheduler())
-    await harness.deliver("JobScheduler", "nightly")
-    harness.reconciler.handle_event(
-        "JobScheduler", "MODIFIED", harness.api.get("JobScheduler", "nightly")
+async def test_own_status_write_does_not_trigger_reconciliation(ready: OperatorHarness) -> None:
+    ready.api.put("JobScheduler", make_scheduler())
+    await ready.deliver("JobScheduler", "nightly")
+    ready.reconciler.handle_event(
+        "JobScheduler", "MODIFIED", ready.api.get("JobScheduler", "nightly")
     )
-    assert harness.waiting() == set()
+    assert ready.waiting() == set()
 
 
-async def test_new_resource_is_reconciled_without_a_get_request(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.forget()
-    harness.reconciler.handle_event(
-        "JobScheduler", "ADDED", harness.api.put("JobScheduler", make_scheduler())
+async def test_new_resource_is_reconciled_without_a_get_request(ready: OperatorHarness) -> None:
+    ready.api.forget()
+    ready.reconciler.handle_event(
+        "JobScheduler", "ADDED", ready.api.put("JobScheduler", make_scheduler())
     )
-    await harness.settle()
-    assert [str(call) for call in harness.api.calls if call.kind == "JobScheduler"] == [
+    await ready.settle()
+    assert [str(call) for call in ready.api.calls if call.kind == "JobScheduler"] == [
         "PATCH JobScheduler/nightly/status"
     ]
 
 
-async def test_stale_event_does_not_repeat_a_status_write(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.forget()
-    before = copy.deepcopy(harness.api.put("JobScheduler", make_scheduler()))
-    harness.reconciler.handle_event("JobScheduler", "ADDED", before)
-    await harness.settle()
+async def test_stale_event_does_not_repeat_a_status_write(ready: OperatorHarness) -> None:
+    ready.api.forget()
+    before = copy.deepcopy(ready.api.put("JobScheduler", make_scheduler()))
+    ready.reconciler.handle_event("JobScheduler", "ADDED", before)
+    await ready.settle()
     before["metadata"]["annotations"] = {"anvilmq.io/adopt": "true"}
-    harness.reconciler.handle_event("JobScheduler", "MODIFIED", before)
-    await harness.settle()
-    assert harness.api.writes() == ["PATCH JobScheduler/nightly/status"]
+    ready.reconciler.handle_event("JobScheduler", "MODIFIED", before)
+    await ready.settle()
+    assert ready.api.writes() == ["PATCH JobScheduler/nightly/status"]
 
 
 async def test_broker_deleted_before_reconciliation_creates_no_objects(
@@ -91,13 +87,12 @@ async def test_broker_deleted_before_reconciliation_creates_no_objects(
     assert harness.api.writes() == []
 
 
-async def test_edit_before_the_first_reconciliation_is_applied(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
+async def test_edit_before_the_first_reconciliation_is_applied(ready: OperatorHarness) -> None:
     for hour in (3, 4):
         body = copy.deepcopy(
-            harness.api.put("JobScheduler", make_scheduler(schedule=f"0 {hour} * * *"))
+            ready.api.put("JobScheduler", make_scheduler(schedule=f"0 {hour} * * *"))
         )
-        harness.reconciler.handle_event("JobScheduler", "MODIFIED", body)
-    await harness.settle()
-    assert (await harness.scheduler("nightly")).spec.schedule.cron == "0 4 * * *"
-    assert harness.link.calls.count("UpsertScheduler") == 1
+        ready.reconciler.handle_event("JobScheduler", "MODIFIED", body)
+    await ready.settle()
+    assert (await ready.scheduler("nightly")).spec.schedule.cron == "0 4 * * *"
+    assert ready.link.calls.count("UpsertScheduler") == 1

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from anvilmq import testing
+from anvilmq import Anvil, testing
 from tests.support.faulty_transport import FaultyTransport
 from tests.unit.sdk.harness import SdkHarness
 
@@ -30,3 +30,8 @@ async def harness(transport):
     harness = SdkHarness(transport)
     yield harness
     await harness.client.adds.close()
+
+
+@pytest.fixture
+def app():
+    return Anvil()

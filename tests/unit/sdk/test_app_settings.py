@@ -26,16 +26,14 @@ def test_configure_replaces_only_the_given_settings(monkeypatch, tmp_path):
         )
 
 
-async def test_factory_cannot_take_an_app_out_of_its_test_environment():
-    app = Anvil()
+async def test_factory_cannot_take_an_app_out_of_its_test_environment(app):
     async with testing.env(app) as env:
         app.configure("production.invalid:1")
         handle = await app.ref("q", "n").add(1)
         assert [job.job_id for job in await env.jobs()] == [handle.id]
 
 
-async def test_handle_reads_any_job():
-    app = Anvil()
+async def test_handle_reads_any_job(app):
 
     @app.job(queue="q")
     async def declared(tags: set[str]) -> set[str]:
@@ -69,8 +67,7 @@ def test_option_of_another_queue_gets_a_hint(option, hint):
         Anvil().job(queue="q", **{option: 1})(lambda: None)
 
 
-async def test_unserializable_result_is_called_a_result():
-    app = Anvil()
+async def test_unserializable_result_is_called_a_result(app):
 
     @app.job(queue="q")
     async def render() -> dict:

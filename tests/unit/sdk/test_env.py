@@ -65,109 +65,105 @@ def shop() -> Shop:
     return Shop()
 
 
-async def test_added_job_runs_and_returns_its_result(shop: Shop) -> None:
+@pytest.fixture
+async def env(shop):
     async with testing.env(shop.app) as env:
-        handle = await shop.resize.add(Resize("u"))
-        assert await handle.result() == "u at 800"
-        assert await handle.state() == "completed"
-        assert [job.job_id for job in await env.jobs(shop.resize, state="completed")] == [handle.id]
-        assert await env.jobs(shop.resize, state="failed") == []
+        yield env
 
 
-async def test_delayed_job_starts_when_due(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        begun = env.now
-        handle = await shop.resize.add(Resize("u"), delay="5m")
-        await env.advance("4m59s")
-        assert shop.seen == []
-        await env.advance("1s")
-        assert shop.seen == [("resize", 1, 1)]
-        assert (env.now - begun).total_seconds() == 300
-        assert await handle.state() == "completed"
+async def test_added_job_runs_and_returns_its_result(shop: Shop, env) -> None:
+    handle = await shop.resize.add(Resize("u"))
+    assert await handle.result() == "u at 800"
+    assert await handle.state() == "completed"
+    assert [job.job_id for job in await env.jobs(shop.resize, state="completed")] == [handle.id]
+    assert await env.jobs(shop.resize, state="failed") == []
+
+
+async def test_delayed_job_starts_when_due(shop: Shop, env) -> None:
+    begun = env.now
+    handle = await shop.resize.add(Resize("u"), delay="5m")
+    await env.advance("4m59s")
+    assert shop.seen == []
+    await env.advance("1s")
+    assert shop.seen == [("resize", 1, 1)]
+    assert (env.now - begun).total_seconds() == 300
+    assert await handle.state() == "completed"
 
 
 @rule("1.6")
-async def test_failing_job_is_retried_until_attempts_are_exhausted(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        handle = await shop.failing.add(None)
-        await env.run_until_idle()
-        assert await handle.state() == "delayed"
-        await env.advance("1s")
-        await env.advance("2s")
-        assert shop.seen == [("failing", 1), ("failing", 2), ("failing", 3)]
-        with pytest.raises(JobFailed, match="attempt 3"):
-            await handle.result()
+async def test_failing_job_is_retried_until_attempts_are_exhausted(shop: Shop, env) -> None:
+    handle = await shop.failing.add(None)
+    await env.run_until_idle()
+    assert await handle.state() == "delayed"
+    await env.advance("1s")
+    await env.advance("2s")
+    assert shop.seen == [("failing", 1), ("failing", 2), ("failing", 3)]
+    with pytest.raises(JobFailed, match="attempt 3"):
+        await handle.result()
 
 
 @rule("1.5")
-async def test_worker_crash_does_not_use_an_attempt(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        env.crash_worker(on=shop.resize)
-        handle = await shop.resize.add(Resize("u"))
-        await env.run_until_idle()
-        assert await handle.state() == "active"
-        await env.advance("31s")
-        assert shop.seen == [("resize", 1, 2)]
-        assert await handle.result() == "u at 800"
+async def test_worker_crash_does_not_use_an_attempt(shop: Shop, env) -> None:
+    env.crash_worker(on=shop.resize)
+    handle = await shop.resize.add(Resize("u"))
+    await env.run_until_idle()
+    assert await handle.state() == "active"
+    await env.advance("31s")
+    assert shop.seen == [("resize", 1, 2)]
+    assert await handle.result() == "u at 800"
 
 
 @rule("1.5")
-async def test_crash_before_settlement_runs_the_job_twice(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        env.crash_worker(on=shop.resize, at="end")
-        await shop.resize.add(Resize("u"))
-        await env.advance("31s")
-        assert shop.seen == [("resize", 1, 1), ("resize", 1, 2)]
+async def test_crash_before_settlement_runs_the_job_twice(shop: Shop, env) -> None:
+    env.crash_worker(on=shop.resize, at="end")
+    await shop.resize.add(Resize("u"))
+    await env.advance("31s")
+    assert shop.seen == [("resize", 1, 1), ("resize", 1, 2)]
 
 
 @rule("1.5")
-async def test_sync_job_survives_a_worker_crash(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        env.crash_worker(on=shop.sync_job)
-        handle = await shop.sync_job.add(Resize("u", 3))
-        await env.advance("31s")
-        assert await handle.result() == 3
+async def test_sync_job_survives_a_worker_crash(shop: Shop, env) -> None:
+    env.crash_worker(on=shop.sync_job)
+    handle = await shop.sync_job.add(Resize("u", 3))
+    await env.advance("31s")
+    assert await handle.result() == 3
 
 
 @rule("1.4")
-async def test_long_running_job_keeps_its_lease(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        handle = await shop.holding.add(None, lease="30s")
-        await env.advance("10m")
-        assert await handle.state() == "active"
-        shop.held.set()
-        assert await handle.result() == "let go"
-        assert shop.seen == ["holding"]
+async def test_long_running_job_keeps_its_lease(shop: Shop, env) -> None:
+    handle = await shop.holding.add(None, lease="30s")
+    await env.advance("10m")
+    assert await handle.state() == "active"
+    shop.held.set()
+    assert await handle.result() == "let go"
+    assert shop.seen == ["holding"]
 
 
 @rule("1.4")
-async def test_a_job_that_exceeds_its_attempt_timeout_is_interrupted(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        handle = await shop.holding.add(None, attempt_timeout="20s", max_attempts=1)
-        await env.advance("21s")
-        assert shop.seen == ["holding", "attempt_timeout"]
-        with pytest.raises(JobFailed) as failed:
-            await handle.result()
-        assert failed.value.finish_reason == "attempt_timeout"
+async def test_a_job_that_exceeds_its_attempt_timeout_is_interrupted(shop: Shop, env) -> None:
+    handle = await shop.holding.add(None, attempt_timeout="20s", max_attempts=1)
+    await env.advance("21s")
+    assert shop.seen == ["holding", "attempt_timeout"]
+    with pytest.raises(JobFailed) as failed:
+        await handle.result()
+    assert failed.value.finish_reason == "attempt_timeout"
 
 
 @rule("1.9")
-async def test_running_job_can_be_cancelled(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        handle = await shop.holding.add(None)
-        await env.run_until_idle()
-        await handle.cancel()
-        with pytest.raises(JobCancelled):
-            await handle.result()
-        assert shop.seen == ["holding", "cancel_requested"]
+async def test_running_job_can_be_cancelled(shop: Shop, env) -> None:
+    handle = await shop.holding.add(None)
+    await env.run_until_idle()
+    await handle.cancel()
+    with pytest.raises(JobCancelled):
+        await handle.result()
+    assert shop.seen == ["holding", "cancel_requested"]
 
 
-async def test_sync_handler_runs_in_a_thread_and_can_add_jobs(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        handle = await shop.sync_job.add(Resize("u", 3))
-        await env.run_until_idle()
-        assert await handle.result() == 3
-        assert shop.seen == [False, ("resize", 1, 1)]
+async def test_sync_handler_runs_in_a_thread_and_can_add_jobs(shop: Shop, env) -> None:
+    handle = await shop.sync_job.add(Resize("u", 3))
+    await env.run_until_idle()
+    assert await handle.result() == 3
+    assert shop.seen == [False, ("resize", 1, 1)]
 
 
 async def test_run_until_idle_waits_for_sync_settlements(
@@ -222,26 +218,24 @@ async def test_lost_add_response_creates_no_duplicate(shop: Shop) -> None:
 
 
 @rule("1.4")
-async def test_lost_delivery_is_repeated_without_a_stall(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        env.lose_answer("Work")
-        handle = await shop.resize.add(Resize("u"))
-        await env.run_until_idle()
-        assert await handle.result() == "u at 800"
-        (job,) = await env.jobs(shop.resize)
-        assert (job.attempt, job.stalled_count) == (1, 0)
+async def test_lost_delivery_is_repeated_without_a_stall(shop: Shop, env) -> None:
+    env.lose_answer("Work")
+    handle = await shop.resize.add(Resize("u"))
+    await env.run_until_idle()
+    assert await handle.result() == "u at 800"
+    (job,) = await env.jobs(shop.resize)
+    assert (job.attempt, job.stalled_count) == (1, 0)
 
 
 @rule("1.4")
-async def test_lost_settlement_response_does_not_rerun_the_job(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        handle = await shop.holding.add(None)
-        await env.run_until_idle()
-        env.lose_answer("Work")
-        shop.held.set()
-        await env.run_until_idle()
-        assert await handle.result() == "let go"
-        assert shop.seen == ["holding"]
+async def test_lost_settlement_response_does_not_rerun_the_job(shop: Shop, env) -> None:
+    handle = await shop.holding.add(None)
+    await env.run_until_idle()
+    env.lose_answer("Work")
+    shop.held.set()
+    await env.run_until_idle()
+    assert await handle.result() == "let go"
+    assert shop.seen == ["holding"]
 
 
 @rule("1.7")
@@ -335,30 +329,27 @@ async def test_previous_client_is_restored_on_exit(shop: Shop) -> None:
         assert await env.jobs() == []
 
 
-async def test_job_that_starts_during_advance_keeps_its_lease(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        await shop.holding.add(None, delay="1m", lease="30s")
-        await env.advance("5m")
-        assert shop.seen == ["holding"]
+async def test_job_that_starts_during_advance_keeps_its_lease(shop: Shop, env) -> None:
+    await shop.holding.add(None, delay="1m", lease="30s")
+    await env.advance("5m")
+    assert shop.seen == ["holding"]
 
 
-async def test_advancing_a_day_runs_a_delayed_job(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        await shop.resize.add(Resize("u"), delay="1d")
-        await env.advance("1d")
-        assert shop.seen == [("resize", 1, 1)]
+async def test_advancing_a_day_runs_a_delayed_job(shop: Shop, env) -> None:
+    await shop.resize.add(Resize("u"), delay="1d")
+    await env.advance("1d")
+    assert shop.seen == [("resize", 1, 1)]
 
 
 @rule("1.12")
-async def test_advance_applies_retention(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        await shop.app.add_bulk(
-            shop.resize.spec(Resize("u"), retain_completed="30m") for _ in range(500)
-        )
-        await env.advance("29m")
-        assert len(await env.jobs()) == 500
-        await env.advance("2m")
-        assert await env.jobs() == []
+async def test_advance_applies_retention(shop: Shop, env) -> None:
+    await shop.app.add_bulk(
+        shop.resize.spec(Resize("u"), retain_completed="30m") for _ in range(500)
+    )
+    await env.advance("29m")
+    assert len(await env.jobs()) == 500
+    await env.advance("2m")
+    assert await env.jobs() == []
 
 
 async def test_exit_interrupts_blocked_handlers(shop: Shop) -> None:
@@ -411,15 +402,14 @@ async def test_waiting_for_a_delayed_job_suggests_advance(
         assert await waiting == "u at 800"
 
 
-async def test_result_timeout_uses_simulated_time(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        handle = await shop.resize.add(Resize("u"), delay="5m")
-        waiting = asyncio.create_task(handle.result(timeout="1m"))
-        await env.advance("59s")
-        assert not waiting.done()
-        await env.advance("1s")
-        with pytest.raises(errors.WaitTimeout):
-            await waiting
+async def test_result_timeout_uses_simulated_time(shop: Shop, env) -> None:
+    handle = await shop.resize.add(Resize("u"), delay="5m")
+    waiting = asyncio.create_task(handle.result(timeout="1m"))
+    await env.advance("59s")
+    assert not waiting.done()
+    await env.advance("1s")
+    with pytest.raises(errors.WaitTimeout):
+        await waiting
 
 
 async def test_two_tasks_can_advance_the_clock_at_the_same_time():

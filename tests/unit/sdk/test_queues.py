@@ -93,8 +93,7 @@ async def test_handler_can_limit_its_queue_and_requeue_its_job():
 
 
 @rule("4.1")
-async def test_worker_of_a_limited_queue_stops_without_waiting_for_the_limit():
-    app = Anvil()
+async def test_worker_of_a_limited_queue_stops_without_waiting_for_the_limit(app):
 
     @app.job(queue="mail")
     async def send(job: Job, number: int) -> None:

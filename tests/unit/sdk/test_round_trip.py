@@ -218,8 +218,7 @@ def test_invalid_nested_union_names_the_field(annotation, data):
         _codec.decode(data, "", annotation)
 
 
-async def test_nan_is_rejected_in_results_and_payload_updates():
-    app = Anvil()
+async def test_nan_is_rejected_in_results_and_payload_updates(app):
 
     @app.job(queue="q")
     async def mean(job, args: float) -> float:
@@ -246,8 +245,7 @@ async def test_strict_mode_rejects_a_missing_result():
             await (await count.add(None)).result()
 
 
-async def test_worker_needs_only_the_payload_annotation():
-    app = Anvil()
+async def test_worker_needs_only_the_payload_annotation(app):
 
     async def scale(job: "Job", args: "Card", factor: "Real") -> "Real":
         return args.number * factor

@@ -47,10 +47,14 @@ def statuses(delivery):
     return {one.name: one.status for one in delivery.checkpoints if one.kind is not Kind.SIGNAL}
 
 
+@pytest.fixture
+def running(store):
+    return start_job(store)
+
+
 @rule("10.1")
 @pytest.mark.parametrize("interruption", ["failure", "stall", "restart", "manual retry"])
-def test_first_value_of_each_step_reaches_later_runs(store, interruption):
-    running = start_job(store)
+def test_first_value_of_each_step_reaches_later_runs(running, store, interruption):
     assert running.checkpoints is None
     assert [
         save(store, running, name, value) for name, value in [("b", b"1"), ("a", b"2"), ("b", b"3")]
@@ -83,8 +87,7 @@ def test_step_needs_the_current_lease(store):
 
 
 @rule("10.1")
-def test_steps_and_waits_are_limited_but_a_repeated_save_still_succeeds(store):
-    running = start_job(store)
+def test_steps_and_waits_are_limited_but_a_repeated_save_still_succeeds(store, running):
     assert not store.send(
         SaveSteps([NewStep(lease(running), str(n), b"") for n in range(2_500)])
     ).rejected
@@ -165,8 +168,7 @@ def test_suspended_job_blocks_its_group_and_says_what_it_waits_for(store):
 
 
 @rule("10.2")
-def test_cancellation_takes_precedence_over_suspension(store):
-    running = start_job(store)
+def test_cancellation_takes_precedence_over_suspension(store, running):
     store.cancel(ref(running))
     assert store.settle_one(suspend(running, sleep("nap", DAY))) is State.CANCELLED
 
@@ -248,8 +250,9 @@ def test_signal_is_never_lost(store, sent, group_id):
 @rule("10.4")
 @pytest.mark.parametrize("claimed_first", [False, True])
 @pytest.mark.parametrize(("after_ms", "status"), [(99, Status.DONE), (100, Status.TIMED_OUT)])
-def test_either_the_signal_or_the_timeout_wins_for_good(store, after_ms, status, claimed_first):
-    running = start_job(store)
+def test_either_the_signal_or_the_timeout_wins_for_good(
+    running, store, after_ms, status, claimed_first
+):
     store.settle(suspend(running, for_signal("go", 100)))
     store.clock.advance(after_ms)
     early = store.claim() if claimed_first else []
@@ -262,8 +265,7 @@ def test_either_the_signal_or_the_timeout_wins_for_good(store, after_ms, status,
 
 
 @rule("10.4")
-def test_later_wait_receives_a_signal_that_was_too_late_for_an_earlier_one(store):
-    running = start_job(store)
+def test_later_wait_receives_a_signal_that_was_too_late_for_an_earlier_one(store, running):
     store.settle(suspend(running, for_signal("go", 0, name="first")))
     running = store.start()
     assert store.send(SendSignal(ref(running), "go")).late
@@ -272,8 +274,7 @@ def test_later_wait_receives_a_signal_that_was_too_late_for_an_earlier_one(store
 
 
 @rule("10.4")
-def test_signal_keeps_its_first_value_and_cannot_pose_as_a_step(store):
-    running = start_job(store)
+def test_signal_keeps_its_first_value_and_cannot_pose_as_a_step(store, running):
     job = ref(running)
     store.send(SendSignal(job, "a", b"sent"))
     assert save(store, running, "a", b"saved") is None
@@ -298,8 +299,7 @@ def test_signals_are_limited(store):
 
 
 @rule("10.4")
-def test_signalled_job_still_waits_for_children_that_it_added(store):
-    running = start_job(store)
+def test_signalled_job_still_waits_for_children_that_it_added(store, running):
     merge(store, node("child", queue="other"), lease=lease(running))
     assert store.settle_one(suspend(running, for_signal("go"))) is State.WAITING_CHILDREN
     store.send(SendSignal(ref(running), "go"))
@@ -311,8 +311,7 @@ def test_signalled_job_still_waits_for_children_that_it_added(store):
 @rule("10.5")
 @pytest.mark.parametrize("order", ["before", "same batch before", "same batch after", "after"])
 @pytest.mark.parametrize("ending", ["completes", "fails", "is cancelled", "is deleted"])
-def test_caller_wakes_when_its_child_ends(store, ending, order):
-    running = start_job(store)
+def test_caller_wakes_when_its_child_ends(running, store, ending, order):
     (child,) = call(
         store, running, node("child", queue="other", policy=policy(retain_completed_ms=0))
     ).nodes
@@ -339,8 +338,9 @@ def test_caller_wakes_when_its_child_ends(store, ending, order):
 @pytest.mark.parametrize(
     ("saved_bytes", "delivered"), [(1_000, b"1" * 500), ((2 << 20) - 100, b"")]
 )
-def test_result_of_a_call_is_delivered_if_the_checkpoints_leave_room(store, saved_bytes, delivered):
-    running = start_job(store)
+def test_result_of_a_call_is_delivered_if_the_checkpoints_leave_room(
+    running, store, saved_bytes, delivered
+):
     store.send(SaveSteps([NewStep(lease(running), "step", b"1" * saved_bytes)]))
     call(store, running, node("child", queue="other"))
     store.settle(suspend(running, for_call("child")))
@@ -350,8 +350,7 @@ def test_result_of_a_call_is_delivered_if_the_checkpoints_leave_room(store, save
 
 
 @rule("10.5")
-def test_child_that_starts_directly_wakes_its_caller(store):
-    running = start_job(store)
+def test_child_that_starts_directly_wakes_its_caller(store, running):
     store.send(
         MergeFlow(flat(node("child", queue="other")), lease=lease(running), call=True),
         idle=bundles.slots(1),
@@ -384,8 +383,7 @@ def test_waiting_for_an_unknown_call_is_rejected(store):
 
 
 @rule("10.6")
-def test_restart_clears_checkpoints_and_called_children_unless_one_is_active(store):
-    running = start_job(store)
+def test_restart_clears_checkpoints_and_called_children_unless_one_is_active(store, running):
     save(store, running, "a")
     store.send(SendSignal(ref(running), "go"))
     (called,) = call(store, running, node("called", queue="other")).nodes
@@ -406,8 +404,7 @@ def test_restart_clears_checkpoints_and_called_children_unless_one_is_active(sto
 
 @rule("10.5")
 @pytest.mark.parametrize("action", ["clean", "delete"])
-def test_bulk_removal_keeps_a_finished_call_until_its_caller_has_completed(store, action):
-    running = start_job(store)
+def test_bulk_removal_keeps_a_finished_call_until_its_caller_has_completed(running, store, action):
     (child,) = call(store, running, node("child", queue="other")).nodes
     store.settle(complete(store.start("other")))
     assert run_bulk(store, action, "other", states=[State.COMPLETED]).skipped == (
@@ -419,8 +416,7 @@ def test_bulk_removal_keeps_a_finished_call_until_its_caller_has_completed(store
 
 
 @rule("10.6")
-def test_retry_leaves_a_failed_call_in_a_queue_that_the_token_cannot_use(store):
-    running = start_job(store)
+def test_retry_leaves_a_failed_call_in_a_queue_that_the_token_cannot_use(store, running):
     (child,) = call(store, running, node("child", queue="other")).nodes
     store.settle(fail(store.start("other"), non_retryable=True))
     for allowed, state in [([bundles.QUEUE], State.FAILED), (None, State.WAITING)]:
@@ -432,8 +428,7 @@ def test_retry_leaves_a_failed_call_in_a_queue_that_the_token_cannot_use(store):
 
 
 @rule("10.7")
-def test_repeating_a_failed_try_changes_nothing_and_the_last_failure_is_final(store):
-    running = start_job(store)
+def test_repeating_a_failed_try_changes_nothing_and_the_last_failure_is_final(store, running):
     first = fail_step(store, running, "a", 1, Status.PENDING)
     assert 750 <= first.backoffs_ms[0] <= 1_000
     assert fail_step(store, running, "a", 1, Status.PENDING) == first
@@ -450,8 +445,9 @@ def test_repeating_a_failed_try_changes_nothing_and_the_last_failure_is_final(st
 
 @rule("10.9")
 @pytest.mark.parametrize("consumed", [False, True])
-def test_message_that_arrives_during_a_run_wakes_the_job_unless_it_was_consumed(store, consumed):
-    running = start_job(store)
+def test_message_that_arrives_during_a_run_wakes_the_job_unless_it_was_consumed(
+    running, store, consumed
+):
     store.send(SendSignal(ref(running), "approval", message_id="m"))
     if consumed:
         record(store, running, Kind.MESSAGE_WAIT, "first", message_id="m", turn=1, sequence=1)
@@ -481,8 +477,7 @@ def test_cancelled_run_is_followed_by_compensation_however_it_ends(store, ending
 
 
 @pytest.mark.parametrize("order", ["before", "after"])
-def test_late_branch_wakes_its_job_once(store, order):
-    running = start_job(store)
+def test_late_branch_wakes_its_job_once(running, store, order):
     actions = [
         lambda: record(store, running, Kind.LATE_BRANCH, "b"),
         lambda: store.settle(suspend(running, for_signal("go"))),
@@ -496,8 +491,7 @@ def test_late_branch_wakes_its_job_once(store, order):
 
 
 @rule("10.10")
-def test_compensation_does_not_wait_for_a_call_that_was_deleted_meanwhile(store):
-    running = start_job(store)
+def test_compensation_does_not_wait_for_a_call_that_was_deleted_meanwhile(store, running):
     record(store, running, Kind.COMPENSATION, "compensation", duration_ms=DAY)
     call(store, running, node("child", queue="other"))
     store.settle(suspend(running, for_call("child")))

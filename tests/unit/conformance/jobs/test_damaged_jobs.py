@@ -294,15 +294,12 @@ async def test_job_whose_handler_limits_cannot_be_stored_runs_with_its_own(lab, 
 
 
 @rule("1.15")
-async def test_handler_limit_is_capped_for_a_job_past_its_thousandth_attempt(lab):
-    async with lab.open() as rig:
-        await rig.add_one(name="deliver")
-        rig.store.database.execute(
-            "UPDATE jobs SET attempt = 1000, starts = 1000, past_starts = 1000"
-        )
-        (delivery,) = (await work_with_limits(rig, "deliver")).deliveries
-        assert (delivery.attempt, delivery.max_attempts) == (1_001, 1_000)
-        assert rig.metric("anvilmq_internal_errors_total") == 0
+async def test_handler_limit_is_capped_for_a_job_past_its_thousandth_attempt(rig):
+    await rig.add_one(name="deliver")
+    rig.store.database.execute("UPDATE jobs SET attempt = 1000, starts = 1000, past_starts = 1000")
+    (delivery,) = (await work_with_limits(rig, "deliver")).deliveries
+    assert (delivery.attempt, delivery.max_attempts) == (1_001, 1_000)
+    assert rig.metric("anvilmq_internal_errors_total") == 0
 
 
 def always_broken(*_):

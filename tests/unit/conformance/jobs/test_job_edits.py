@@ -115,15 +115,13 @@ def test_promoted_jobs_run_now_behind_the_waiting_jobs(store):
     assert claim_order(store) == [waiting, delayed, released, backing_off]
 
 
-async def test_idle_worker_receives_edited_and_promoted_jobs_and_metrics_count_them(lab):
-    async with lab.open() as rig:
-        worker = await rig.working()
-        edited, promoted = [await rig.add_one(delay_ms=9_000) for _ in range(2)]
-        await rig.send(UpdateJob(edited, delay_ms=100))
-        await rig.send(PromoteJob(promoted))
-        await rig.engine.advance(100)
-        assert list(map(ref, worker.deliveries)) == [promoted, edited]
-        assert [
-            rig.metric("anvilmq_admin_jobs_total", "mail", action)
-            for action in ("update", "promote")
-        ] == [1, 1]
+async def test_idle_worker_receives_edited_and_promoted_jobs_and_metrics_count_them(rig):
+    worker = await rig.working()
+    edited, promoted = [await rig.add_one(delay_ms=9_000) for _ in range(2)]
+    await rig.send(UpdateJob(edited, delay_ms=100))
+    await rig.send(PromoteJob(promoted))
+    await rig.engine.advance(100)
+    assert list(map(ref, worker.deliveries)) == [promoted, edited]
+    assert [
+        rig.metric("anvilmq_admin_jobs_total", "mail", action) for action in ("update", "promote")
+    ] == [1, 1]

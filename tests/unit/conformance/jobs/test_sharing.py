@@ -21,30 +21,28 @@ def connect(rig, name, concurrency, credit):
     ("concurrency", "credit"), [(4, 4), (4, 12), (10, 100), (64, 300), (500, 1_000)]
 )
 async def test_jobs_that_become_due_one_at_a_time_reach_each_worker_in_turn(
-    lab, concurrency, credit
+    rig, concurrency, credit
 ):
-    async with lab.open() as rig:
-        workers = [connect(rig, name, concurrency, credit) for name in "abc"]
-        await rig.add(*(new_job(delay_ms=1_000 * number) for number in range(1, 10)))
-        for _ in range(9):
-            await rig.engine.advance(1_000)
-        assert [len(worker.deliveries) for worker in workers] == [3, 3, 3]
+    workers = [connect(rig, name, concurrency, credit) for name in "abc"]
+    await rig.add(*(new_job(delay_ms=1_000 * number) for number in range(1, 10)))
+    for _ in range(9):
+        await rig.engine.advance(1_000)
+    assert [len(worker.deliveries) for worker in workers] == [3, 3, 3]
 
 
 @rule("1.3")
 @pytest.mark.parametrize("settings", [{}, {"max_active": 1}])
 @pytest.mark.parametrize("concurrency", [4, 500])
 async def test_promoted_job_that_a_worker_is_holding_reaches_the_other_worker(
-    lab, settings, concurrency
+    rig, settings, concurrency
 ):
-    async with lab.open() as rig:
-        await rig.send(configure(**settings))
-        old = connect(rig, "old", concurrency, 2 * concurrency)
-        held = await rig.add_one()
-        await rig.settle(release(old.deliveries[0], delay_ms=60_000))
-        new = connect(rig, "new", concurrency, 2 * concurrency)
-        await rig.send(PromoteJob(held))
-        assert (len(old.deliveries), list(map(ref, new.deliveries))) == (1, [held])
+    await rig.send(configure(**settings))
+    old = connect(rig, "old", concurrency, 2 * concurrency)
+    held = await rig.add_one()
+    await rig.settle(release(old.deliveries[0], delay_ms=60_000))
+    new = connect(rig, "new", concurrency, 2 * concurrency)
+    await rig.send(PromoteJob(held))
+    assert (len(old.deliveries), list(map(ref, new.deliveries))) == (1, [held])
 
 
 def claim_for(store, offered):

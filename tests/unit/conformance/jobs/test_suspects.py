@@ -114,12 +114,11 @@ async def run_fleet(rig, poison, count):
 
 @rule("1.14")
 @pytest.mark.parametrize("count", [1, 2])
-async def test_several_jobs_that_kill_their_workers_fail_no_healthy_job(lab, count):
-    async with lab.open() as rig:
-        jobs = await rig.add(*[new_job(policy=policy(lease_ms=1_000))] * 80)
-        poison = jobs[3::10]
-        await run_fleet(rig, poison, count)
-        assert [job for job in jobs if await rig.state(job) is State.FAILED] == poison
+async def test_several_jobs_that_kill_their_workers_fail_no_healthy_job(rig, count):
+    jobs = await rig.add(*[new_job(policy=policy(lease_ms=1_000))] * 80)
+    poison = jobs[3::10]
+    await run_fleet(rig, poison, count)
+    assert [job for job in jobs if await rig.state(job) is State.FAILED] == poison
 
 
 async def suspect_on_its_last_start(rig, worker):
@@ -139,69 +138,62 @@ def names(worker):
 
 
 @rule("1.14")
-async def test_last_start_waits_for_the_running_jobs_and_runs_alone(lab):
-    async with lab.open() as rig:
-        worker = await rig.working()
-        await suspect_on_its_last_start(rig, worker)
-        await rig.settle(complete(worker.deliveries[0]))
-        await rig.engine.advance(RESERVE_MS - 1)
-        assert names(worker) == ["running", "suspect"]
-        await rig.settle(complete(worker.deliveries[1]))
-        assert names(worker) == ["running", "suspect", "later"]
+async def test_last_start_waits_for_the_running_jobs_and_runs_alone(rig):
+    worker = await rig.working()
+    await suspect_on_its_last_start(rig, worker)
+    await rig.settle(complete(worker.deliveries[0]))
+    await rig.engine.advance(RESERVE_MS - 1)
+    assert names(worker) == ["running", "suspect"]
+    await rig.settle(complete(worker.deliveries[1]))
+    assert names(worker) == ["running", "suspect", "later"]
 
 
 @rule("1.14")
-async def test_long_jobs_do_not_keep_a_worker_reserved(lab):
-    async with lab.open() as rig:
-        worker = await rig.working()
-        await suspect_on_its_last_start(rig, worker)
-        await rig.engine.advance(RESERVE_MS)
-        assert names(worker) == ["running", "suspect"]
-        await rig.engine.advance(RESERVE_MS)
-        assert names(worker) == ["running", "suspect", "later"]
+async def test_long_jobs_do_not_keep_a_worker_reserved(rig):
+    worker = await rig.working()
+    await suspect_on_its_last_start(rig, worker)
+    await rig.engine.advance(RESERVE_MS)
+    assert names(worker) == ["running", "suspect"]
+    await rig.engine.advance(RESERVE_MS)
+    assert names(worker) == ["running", "suspect", "later"]
 
 
 @rule("1.14")
-async def test_last_start_takes_the_next_free_slot_if_the_reserved_worker_stays_full(lab):
-    async with lab.open() as rig:
-        long = policy(lease_ms=3_600_000)
-        suspect, *_ = await rig.add(
-            new_job(name="suspect", policy=long), *[new_job(policy=long)] * 3
-        )
-        rig.store.database.execute(
-            f"UPDATE jobs SET stalled = 3, starts = 3 WHERE id = {suspect.number}"
-        )
-        worker = await rig.working(credit=1)
-        await rig.engine.advance(RESERVE_MS)
-        worker.credit(1)
-        await rig.engine.advance(RECHECK_MS)
-        assert [name == "suspect" for name in names(worker)] == [False, True]
+async def test_last_start_takes_the_next_free_slot_if_the_reserved_worker_stays_full(rig):
+    long = policy(lease_ms=3_600_000)
+    suspect, *_ = await rig.add(new_job(name="suspect", policy=long), *[new_job(policy=long)] * 3)
+    rig.store.database.execute(
+        f"UPDATE jobs SET stalled = 3, starts = 3 WHERE id = {suspect.number}"
+    )
+    worker = await rig.working(credit=1)
+    await rig.engine.advance(RESERVE_MS)
+    worker.credit(1)
+    await rig.engine.advance(RECHECK_MS)
+    assert [name == "suspect" for name in names(worker)] == [False, True]
 
 
 @rule("1.14")
-async def test_another_worker_is_reserved_if_the_first_one_leaves(lab):
-    async with lab.open() as rig:
-        first = await rig.working()
-        await suspect_on_its_last_start(rig, first)
-        first.close()
-        second = await rig.working(10, "second")
-        await rig.settle(*map(complete, second.deliveries))
-        await rig.engine.advance(RECHECK_MS)
-        assert names(second) == ["later", "suspect"]
+async def test_another_worker_is_reserved_if_the_first_one_leaves(rig):
+    first = await rig.working()
+    await suspect_on_its_last_start(rig, first)
+    first.close()
+    second = await rig.working(10, "second")
+    await rig.settle(*map(complete, second.deliveries))
+    await rig.engine.advance(RECHECK_MS)
+    assert names(second) == ["later", "suspect"]
 
 
 @rule("1.14")
-async def test_backlog_under_a_rate_limit_does_not_starve_a_last_start(lab):
-    async with lab.open() as rig:
-        await rig.send(configure(rate_limit=RateLimit(1, 5_000)))
-        suspect, *_ = await rig.add(new_job(name="suspect"), *[new_job()] * 3)
-        rig.store.database.execute(
-            f"UPDATE jobs SET stalled = 3, starts = 3 WHERE id = {suspect.number}"
-        )
-        worker = await rig.working()
-        await rig.settle(complete(worker.deliveries[0]))
-        await rig.engine.advance(5_000)
-        assert [name == "suspect" for name in names(worker)] == [False, True]
+async def test_backlog_under_a_rate_limit_does_not_starve_a_last_start(rig):
+    await rig.send(configure(rate_limit=RateLimit(1, 5_000)))
+    suspect, *_ = await rig.add(new_job(name="suspect"), *[new_job()] * 3)
+    rig.store.database.execute(
+        f"UPDATE jobs SET stalled = 3, starts = 3 WHERE id = {suspect.number}"
+    )
+    worker = await rig.working()
+    await rig.settle(complete(worker.deliveries[0]))
+    await rig.engine.advance(5_000)
+    assert [name == "suspect" for name in names(worker)] == [False, True]
 
 
 @rule("1.14")

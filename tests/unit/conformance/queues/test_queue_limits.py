@@ -42,21 +42,20 @@ def delivered(*workers):
     return [delivery for worker in workers for delivery in worker.deliveries]
 
 
-async def test_max_active_applies_across_workers_and_can_be_changed(lab):
-    async with lab.open() as rig:
-        await rig.send(configure(max_active=3))
-        workers = [await rig.working(worker_id=name, credit=10) for name in "ab"]
-        await rig.add(*jobs(10))
-        first, second, third = delivered(*workers)
-        assert (await rig.send(Claim(identity("c"), [QUEUE], 5))).deliveries == []
+async def test_max_active_applies_across_workers_and_can_be_changed(rig):
+    await rig.send(configure(max_active=3))
+    workers = [await rig.working(worker_id=name, credit=10) for name in "ab"]
+    await rig.add(*jobs(10))
+    first, second, third = delivered(*workers)
+    assert (await rig.send(Claim(identity("c"), [QUEUE], 5))).deliveries == []
 
-        await rig.send(configure(max_active=1))
-        await rig.send(Settle([complete(first), complete(second)]))
-        assert len(delivered(*workers)) == 3
-        await rig.send(Settle([complete(third)]))
-        assert len(delivered(*workers)) == 4
-        await rig.send(configure(max_active=0))
-        assert len(delivered(*workers)) == 10
+    await rig.send(configure(max_active=1))
+    await rig.send(Settle([complete(first), complete(second)]))
+    assert len(delivered(*workers)) == 3
+    await rig.send(Settle([complete(third)]))
+    assert len(delivered(*workers)) == 4
+    await rig.send(configure(max_active=0))
+    assert len(delivered(*workers)) == 10
 
 
 @pytest.mark.parametrize(
@@ -68,13 +67,12 @@ async def test_max_active_applies_across_workers_and_can_be_changed(lab):
     ],
     ids=["failure", "release", "removal"],
 )
-async def test_job_that_stops_running_frees_its_slot(lab, finish):
-    async with lab.open() as rig:
-        await rig.send(configure(max_active=1))
-        worker = await rig.working(credit=10)
-        await rig.add(*jobs(3))
-        await rig.send(finish(worker.deliveries[0]))
-        assert [job.name for job in worker.deliveries] == ["0", "1"]
+async def test_job_that_stops_running_frees_its_slot(rig, finish):
+    await rig.send(configure(max_active=1))
+    worker = await rig.working(credit=10)
+    await rig.add(*jobs(3))
+    await rig.send(finish(worker.deliveries[0]))
+    assert [job.name for job in worker.deliveries] == ["0", "1"]
 
 
 async def test_active_job_keeps_its_slot_across_a_restart_until_it_stalls(lab):
@@ -89,36 +87,34 @@ async def test_active_job_keeps_its_slot_across_a_restart_until_it_stalls(lab):
         assert [job.name for job in worker.deliveries] == ["1"]
 
 
-async def test_rate_limit_applies_across_workers_while_delayed_jobs_fall_due(lab):
-    async with lab.open() as rig:
-        await rig.send(configure(rate_limit=RateLimit(2, 1_000)))
-        workers = [await rig.working(worker_id=name, credit=10) for name in "ab"]
-        added = await rig.add(*jobs(4), new_job(name="delayed", delay_ms=100))
-        start_ms = rig.clock.wall_ms()
-        await rig.engine.advance(2_000)
-        assert [(await rig.job(job)).started_at_ms - start_ms for job in added] == [
-            0,
-            0,
-            1_000,
-            1_000,
-            2_000,
-        ]
-        assert [(job.attempt, job.starts) for job in delivered(*workers)] == [(1, 1)] * 5
+async def test_rate_limit_applies_across_workers_while_delayed_jobs_fall_due(rig):
+    await rig.send(configure(rate_limit=RateLimit(2, 1_000)))
+    workers = [await rig.working(worker_id=name, credit=10) for name in "ab"]
+    added = await rig.add(*jobs(4), new_job(name="delayed", delay_ms=100))
+    start_ms = rig.clock.wall_ms()
+    await rig.engine.advance(2_000)
+    assert [(await rig.job(job)).started_at_ms - start_ms for job in added] == [
+        0,
+        0,
+        1_000,
+        1_000,
+        2_000,
+    ]
+    assert [(job.attempt, job.starts) for job in delivered(*workers)] == [(1, 1)] * 5
 
 
-async def test_job_released_for_a_rate_limit_keeps_its_place_and_attempt(lab):
-    async with lab.open() as rig:
-        await rig.add(*jobs(4, priority=7))
-        worker = await rig.working(credit=1)
-        await rig.send(LimitQueue(QUEUE, 2_000))
-        await rig.send(Settle([release(worker.deliveries[0])]))
-        worker.credit(10)
-        await rig.engine.advance(1_999)
-        assert len(worker.deliveries) == 1
-        await rig.engine.advance(1)
-        assert [(job.name, job.attempt) for job in worker.deliveries[1:]] == [
-            (name, 1) for name in "0123"
-        ]
+async def test_job_released_for_a_rate_limit_keeps_its_place_and_attempt(rig):
+    await rig.add(*jobs(4, priority=7))
+    worker = await rig.working(credit=1)
+    await rig.send(LimitQueue(QUEUE, 2_000))
+    await rig.send(Settle([release(worker.deliveries[0])]))
+    worker.credit(10)
+    await rig.engine.advance(1_999)
+    assert len(worker.deliveries) == 1
+    await rig.engine.advance(1)
+    assert [(job.name, job.attempt) for job in worker.deliveries[1:]] == [
+        (name, 1) for name in "0123"
+    ]
 
 
 @rule("1.11")
@@ -175,21 +171,20 @@ RESTRICTIONS = pytest.mark.parametrize(
 
 @RESTRICTIONS
 async def test_restricted_queue_is_not_polled_and_does_not_block_other_queues(
-    lab, monkeypatch, restriction, reason
+    rig, monkeypatch, restriction, reason
 ):
-    async with lab.open() as rig:
-        *_, last = await rig.add(*jobs(3, policy=policy(lease_ms=HOUR)))
-        await rig.send(restriction)
-        worker = await rig.working(2, "worker", QUEUE, "other")
-        assert (await rig.job(last)).wait.reason == reason
-        await rig.engine.advance(15_000)
-        with monkeypatch.context() as patch:
-            calls = []
-            patch.setattr(rig.store.database, "run", lambda *arguments: calls.append(arguments))
-            await rig.engine.advance(120_000)
-            assert calls == []
-        await rig.add(new_job("other"))
-        assert worker.deliveries[-1].queue == "other"
+    *_, last = await rig.add(*jobs(3, policy=policy(lease_ms=HOUR)))
+    await rig.send(restriction)
+    worker = await rig.working(2, "worker", QUEUE, "other")
+    assert (await rig.job(last)).wait.reason == reason
+    await rig.engine.advance(15_000)
+    with monkeypatch.context() as patch:
+        calls = []
+        patch.setattr(rig.store.database, "run", lambda *arguments: calls.append(arguments))
+        await rig.engine.advance(120_000)
+        assert calls == []
+    await rig.add(new_job("other"))
+    assert worker.deliveries[-1].queue == "other"
 
 
 @RESTRICTIONS
@@ -248,15 +243,14 @@ def test_setting_the_clock_back_does_not_extend_a_rate_limit(store, limit):
     ],
     ids=["queue", "group"],
 )
-async def test_only_a_job_without_a_handler_gives_its_start_back(lab, limit, starts, no_handler):
-    async with lab.open() as rig:
-        await rig.send(configure(**limit))
-        worker = await rig.working(credit=10)
-        await rig.add(*jobs(6, group_id="g" if "group_concurrency" in limit else ""))
-        handed_back = Settle([release(worker.deliveries[0], no_handler=no_handler)])
-        for _ in range(2):  # A repeated settlement must not give it back again.
-            await rig.send(handed_back)
-            assert len(worker.deliveries) == (starts + 1 if no_handler else starts)
+async def test_only_a_job_without_a_handler_gives_its_start_back(rig, limit, starts, no_handler):
+    await rig.send(configure(**limit))
+    worker = await rig.working(credit=10)
+    await rig.add(*jobs(6, group_id="g" if "group_concurrency" in limit else ""))
+    handed_back = Settle([release(worker.deliveries[0], no_handler=no_handler)])
+    for _ in range(2):  # A repeated settlement must not give it back again.
+        await rig.send(handed_back)
+        assert len(worker.deliveries) == (starts + 1 if no_handler else starts)
 
 
 @rule("4.2")

@@ -54,22 +54,21 @@ async def test_editing_the_broker_retries_expansion_immediately(harness: Operato
 
 
 async def test_checks_of_an_unresponsive_broker_back_off_and_reset_on_recovery(
-    harness: OperatorHarness,
+    ready: OperatorHarness,
 ) -> None:
-    await harness.broker_ready()
-    harness.link.is_down = True
-    await harness.deliver("Broker", "default")
+    ready.link.is_down = True
+    await ready.deliver("Broker", "default")
     pauses = []
     for _ in range(6):
-        pauses.append(next_check_s(harness))
-        await harness.settle(within_s=pauses[-1] + 1)
+        pauses.append(next_check_s(ready))
+        await ready.settle(within_s=pauses[-1] + 1)
     assert pauses == [5, 10, 20, 40, 60, 60]
-    harness.link.is_down = False
-    await harness.settle(within_s=61)
-    assert broker_key("shop") not in harness.waiting()
-    harness.link.is_down = True
-    await harness.deliver("Broker", "default")
-    assert next_check_s(harness) == 5
+    ready.link.is_down = False
+    await ready.settle(within_s=61)
+    assert broker_key("shop") not in ready.waiting()
+    ready.link.is_down = True
+    await ready.deliver("Broker", "default")
+    assert next_check_s(ready) == 5
 
 
 async def reject_expansion(harness: OperatorHarness, *, times: int = 999) -> None:

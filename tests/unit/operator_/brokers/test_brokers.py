@@ -51,13 +51,12 @@ async def test_objects_are_applied_in_order_before_the_status(harness: OperatorH
     }
 
 
-async def test_ready_broker_reports_its_version_and_endpoint(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    status = harness.status("Broker", "default")
+async def test_ready_broker_reports_its_version_and_endpoint(ready: OperatorHarness) -> None:
+    status = ready.status("Broker", "default")
     assert status["endpoint"] == "anvilmq.shop.svc:50051"
     assert status["binding"] == {"name": "anvilmq-binding"}
     assert status["version"]
-    assert harness.conditions("Broker", "default") == {
+    assert ready.conditions("Broker", "default") == {
         "Ready": "True/Available",
         "Reachable": "True/Responding",
         "UpToDate": "True/Current",
@@ -78,12 +77,11 @@ async def test_terminating_namespace_is_not_counted_as_a_failure(harness: Operat
     assert harness.waiting() == set()
 
 
-async def test_converged_broker_causes_no_writes(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.forget()
+async def test_converged_broker_causes_no_writes(ready: OperatorHarness) -> None:
+    ready.api.forget()
     for _ in range(3):
-        await harness.converge("Broker", "default")
-    assert harness.api.writes() == []
+        await ready.converge("Broker", "default")
+    assert ready.api.writes() == []
 
 
 @pytest.mark.parametrize(
@@ -96,25 +94,23 @@ async def test_converged_broker_causes_no_writes(harness: OperatorHarness) -> No
     ],
 )
 async def test_resync_restores_deleted_objects(
-    harness: OperatorHarness, kind: str, name: str
+    ready: OperatorHarness, kind: str, name: str
 ) -> None:
-    await harness.broker_ready()
-    harness.api.drop(kind, name)
-    await harness.resync()
+    ready.api.drop(kind, name)
+    await ready.resync()
     assert (
-        harness.api.get(kind, name)["metadata"]["labels"]["app.kubernetes.io/managed-by"]
+        ready.api.get(kind, name)["metadata"]["labels"]["app.kubernetes.io/managed-by"]
         == "anvilmq-operator"
     )
 
 
-async def test_recreated_stateful_set_matches_the_existing_claim(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.put("PersistentVolumeClaim", make_claim("30Gi"))
-    harness.reconciler.handle_event(
-        "StatefulSet", "DELETED", harness.api.drop("StatefulSet", "anvilmq")
+async def test_recreated_stateful_set_matches_the_existing_claim(ready: OperatorHarness) -> None:
+    ready.api.put("PersistentVolumeClaim", make_claim("30Gi"))
+    ready.reconciler.handle_event(
+        "StatefulSet", "DELETED", ready.api.drop("StatefulSet", "anvilmq")
     )
-    await harness.settle()
-    (template,) = harness.api.get("StatefulSet", "anvilmq")["spec"]["volumeClaimTemplates"]
+    await ready.settle()
+    (template,) = ready.api.get("StatefulSet", "anvilmq")["spec"]["volumeClaimTemplates"]
     assert template["spec"]["resources"]["requests"]["storage"] == "30Gi"
     assert template["spec"]["storageClassName"] == "fast"
 
@@ -127,22 +123,19 @@ async def test_unmanaged_object_is_not_modified(harness: OperatorHarness) -> Non
     assert "Service anvilmq" in message(harness, "Stalled")
 
 
-async def test_new_broker_waits_for_previous_objects_to_be_deleted(
-    harness: OperatorHarness,
-) -> None:
-    await harness.broker_ready()
-    old = harness.api.drop("Broker", "default")
-    harness.api.put("Broker", make_broker())
-    assert harness.api.get("Broker", "default")["metadata"]["uid"] != old["metadata"]["uid"]
-    harness.api.forget()
-    await harness.converge("Broker", "default")
-    assert [call for call in harness.api.writes() if "Broker/" not in call] == []
-    assert harness.reason("Broker", "default") == "Provisioning"
+async def test_new_broker_waits_for_previous_objects_to_be_deleted(ready: OperatorHarness) -> None:
+    old = ready.api.drop("Broker", "default")
+    ready.api.put("Broker", make_broker())
+    assert ready.api.get("Broker", "default")["metadata"]["uid"] != old["metadata"]["uid"]
+    ready.api.forget()
+    await ready.converge("Broker", "default")
+    assert [call for call in ready.api.writes() if "Broker/" not in call] == []
+    assert ready.reason("Broker", "default") == "Provisioning"
     for kind in ("Secret", "Service", "ServiceAccount", "StatefulSet"):
-        for place in [place for place in harness.api.objects if place[0] == kind]:
-            del harness.api.objects[place]
-    await harness.settle(within_s=5)
-    assert ("StatefulSet", "shop", "anvilmq") in harness.api.objects
+        for place in [place for place in ready.api.objects if place[0] == kind]:
+            del ready.api.objects[place]
+    await ready.settle(within_s=5)
+    assert ("StatefulSet", "shop", "anvilmq") in ready.api.objects
 
 
 async def test_invalid_object_stalls_with_the_api_error_message(harness: OperatorHarness) -> None:
@@ -176,12 +169,11 @@ async def test_setting_a_spec_removes_the_implicit_label(harness: OperatorHarnes
     assert harness.api.get("Broker", "default")["metadata"]["labels"] == {"team": "shop"}
 
 
-async def test_restore_that_arrives_after_the_default_broker_is_reported(harness):
-    await harness.broker_ready()
+async def test_restore_that_arrives_after_the_default_broker_is_reported(ready):
     body = make_broker(backup={"claimName": "backups", "restoreFrom": "auto"})
     body["metadata"]["labels"] = {"anvilmq.io/implicit": "true"}
-    await harness.apply("Broker", body)
-    assert "RestoreSkipped" in harness.api.events()
+    await ready.apply("Broker", body)
+    assert "RestoreSkipped" in ready.api.events()
 
 
 async def test_empty_spec_keeps_the_implicit_label(harness: OperatorHarness) -> None:
@@ -191,13 +183,12 @@ async def test_empty_spec_keeps_the_implicit_label(harness: OperatorHarness) -> 
     assert "anvilmq.io/implicit" in harness.api.get("Broker", "default")["metadata"]["labels"]
 
 
-async def test_a_suspended_broker_has_no_pod_and_is_not_ready(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    await harness.apply("Broker", make_broker(suspend=True))
-    assert harness.api.get("StatefulSet", "anvilmq")["spec"]["replicas"] == 0
-    harness.pod_ready()
-    await harness.converge("StatefulSet", "anvilmq")
-    assert harness.conditions("Broker", "default") == {
+async def test_a_suspended_broker_has_no_pod_and_is_not_ready(ready: OperatorHarness) -> None:
+    await ready.apply("Broker", make_broker(suspend=True))
+    assert ready.api.get("StatefulSet", "anvilmq")["spec"]["replicas"] == 0
+    ready.pod_ready()
+    await ready.converge("StatefulSet", "anvilmq")
+    assert ready.conditions("Broker", "default") == {
         "Ready": "False/Suspended",
         "Reachable": "Unknown/NotServing",
         "UpToDate": "True/Current",
@@ -208,38 +199,33 @@ async def test_a_suspended_broker_has_no_pod_and_is_not_ready(harness: OperatorH
     }
 
 
-async def test_resumed_broker_receives_pending_definitions(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    await harness.apply("Broker", make_broker(suspend=True))
-    harness.pod_ready()
-    await harness.converge("StatefulSet", "anvilmq")
-    await harness.apply("JobScheduler", make_scheduler())
-    await harness.apply("Broker", make_broker())
-    harness.pod_ready()
-    await harness.converge("StatefulSet", "anvilmq")
-    assert harness.reason("JobScheduler", "nightly") == "Applied"
+async def test_resumed_broker_receives_pending_definitions(ready: OperatorHarness) -> None:
+    await ready.apply("Broker", make_broker(suspend=True))
+    ready.pod_ready()
+    await ready.converge("StatefulSet", "anvilmq")
+    await ready.apply("JobScheduler", make_scheduler())
+    await ready.apply("Broker", make_broker())
+    ready.pod_ready()
+    await ready.converge("StatefulSet", "anvilmq")
+    assert ready.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_deleted_broker_is_recreated_while_definitions_exist(
-    harness: OperatorHarness,
-) -> None:
-    await harness.broker_ready()
-    await harness.apply("JobScheduler", make_scheduler())
-    await harness.remove("Broker", "default")
-    await harness.settle(within_s=5)
-    assert harness.api.get("Broker", "default")["metadata"]["labels"] == {
+async def test_deleted_broker_is_recreated_while_definitions_exist(ready: OperatorHarness) -> None:
+    await ready.apply("JobScheduler", make_scheduler())
+    await ready.remove("Broker", "default")
+    await ready.settle(within_s=5)
+    assert ready.api.get("Broker", "default")["metadata"]["labels"] == {
         "anvilmq.io/implicit": "true"
     }
-    assert harness.reason("JobScheduler", "nightly") == "Applied"
+    assert ready.reason("JobScheduler", "nightly") == "Applied"
 
 
-async def test_broker_is_not_recreated_in_a_terminating_namespace(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    await harness.apply("JobScheduler", make_scheduler())
-    harness.api.get("Namespace", "shop")["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
-    await harness.remove("Broker", "default")
-    await harness.settle(within_s=5)
-    assert ("Broker", "shop", "default") not in harness.api.objects
+async def test_broker_is_not_recreated_in_a_terminating_namespace(ready: OperatorHarness) -> None:
+    await ready.apply("JobScheduler", make_scheduler())
+    ready.api.get("Namespace", "shop")["metadata"]["deletionTimestamp"] = "2027-01-15T08:00:00Z"
+    await ready.remove("Broker", "default")
+    await ready.settle(within_s=5)
+    assert ("Broker", "shop", "default") not in ready.api.objects
 
 
 async def test_paused_broker_is_not_reconciled(harness: OperatorHarness) -> None:
@@ -253,41 +239,38 @@ async def test_paused_broker_is_not_reconciled(harness: OperatorHarness) -> None
 # --------------------------------------------------------------------------------------------- pods
 
 
-async def test_unready_pod_with_an_old_revision_is_deleted(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.pod_ready(ready=False)
-    harness.api.get("StatefulSet", "anvilmq")["status"]["updateRevision"] = "anvilmq-2"
-    harness.api.put(
+async def test_unready_pod_with_an_old_revision_is_deleted(ready: OperatorHarness) -> None:
+    ready.pod_ready(ready=False)
+    ready.api.get("StatefulSet", "anvilmq")["status"]["updateRevision"] = "anvilmq-2"
+    ready.api.put(
         "Pod",
         {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}},
     )
-    harness.api.forget()
-    await harness.converge("StatefulSet", "anvilmq")
-    assert "DELETE Pod/anvilmq-0" in harness.api.writes()
+    ready.api.forget()
+    await ready.converge("StatefulSet", "anvilmq")
+    assert "DELETE Pod/anvilmq-0" in ready.api.writes()
 
 
-async def test_unready_pod_with_the_current_revision_is_kept(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.clock.advance(60_000)
-    harness.pod_ready(ready=False)
-    harness.api.put(
+async def test_unready_pod_with_the_current_revision_is_kept(ready: OperatorHarness) -> None:
+    ready.clock.advance(60_000)
+    ready.pod_ready(ready=False)
+    ready.api.put(
         "Pod",
         {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}},
     )
-    await harness.converge("StatefulSet", "anvilmq")
-    assert ("Pod", "shop", "anvilmq-0") in harness.api.objects
-    assert harness.reason("Broker", "default") == "PodNotReady"
+    await ready.converge("StatefulSet", "anvilmq")
+    assert ("Pod", "shop", "anvilmq-0") in ready.api.objects
+    assert ready.reason("Broker", "default") == "PodNotReady"
 
 
-async def test_missing_pod_message_includes_the_claim_phase(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.clock.advance(60_000)
-    harness.pod_ready(ready=False)
-    harness.api.put("PersistentVolumeClaim", make_claim() | {"status": {"phase": "Pending"}})
-    await harness.converge("StatefulSet", "anvilmq")
-    assert harness.reason("Broker", "default") == "PodNotReady"
-    assert "Pending" in message(harness, "Ready")
-    assert "kubectl describe statefulset anvilmq" in message(harness, "Ready")
+async def test_missing_pod_message_includes_the_claim_phase(ready: OperatorHarness) -> None:
+    ready.clock.advance(60_000)
+    ready.pod_ready(ready=False)
+    ready.api.put("PersistentVolumeClaim", make_claim() | {"status": {"phase": "Pending"}})
+    await ready.converge("StatefulSet", "anvilmq")
+    assert ready.reason("Broker", "default") == "PodNotReady"
+    assert "Pending" in message(ready, "Ready")
+    assert "kubectl describe statefulset anvilmq" in message(ready, "Ready")
 
 
 @pytest.mark.parametrize(
@@ -295,38 +278,36 @@ async def test_missing_pod_message_includes_the_claim_phase(harness: OperatorHar
     [("SettingsInvalid", "InvalidSpec"), ("SchemaTooNew", "DowngradeRefused")],
 )
 async def test_termination_message_is_copied_to_the_status(
-    harness: OperatorHarness, exit_reason: str, reason: str
+    ready: OperatorHarness, exit_reason: str, reason: str
 ) -> None:
-    await harness.broker_ready()
-    harness.pod_ready(ready=False)
+    ready.pod_ready(ready=False)
     words = f'a line before\n{{"reason": "{exit_reason}", "message": "what is wrong"}}'
     pod: dict[str, Any] = {
         "metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}
     }
     pod["status"] = {"containerStatuses": [{"lastState": {"terminated": {"message": words}}}]}
-    harness.api.put("Pod", pod)
-    await harness.converge("StatefulSet", "anvilmq")
-    assert harness.reason("Broker", "default", "Stalled") == reason
-    assert message(harness, "Stalled") == f"{exit_reason}: what is wrong"
+    ready.api.put("Pod", pod)
+    await ready.converge("StatefulSet", "anvilmq")
+    assert ready.reason("Broker", "default", "Stalled") == reason
+    assert message(ready, "Stalled") == f"{exit_reason}: what is wrong"
 
 
 async def test_broker_exceeds_its_deadline_after_ten_unready_minutes(
-    harness: OperatorHarness,
+    ready: OperatorHarness,
 ) -> None:
-    await harness.broker_ready()
-    harness.pod_ready(ready=False)
-    harness.api.put(
+    ready.pod_ready(ready=False)
+    ready.api.put(
         "Pod",
         {"metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}},
     )
-    await harness.converge("StatefulSet", "anvilmq")
-    assert harness.conditions("Broker", "default")["Reconciling"] == "True/Progressing"
-    harness.clock.advance(601_000)
-    await harness.converge("StatefulSet", "anvilmq")
-    assert harness.conditions("Broker", "default")["Reconciling"] == "False/DeadlineExceeded"
-    assert (await harness.broker_status())["Stalled"].startswith("True/DeadlineExceeded")
-    await harness.set_broker(image="registry.test/broker:fixed")
-    assert (await harness.broker_status())["Stalled"] == "False/OK: "
+    await ready.converge("StatefulSet", "anvilmq")
+    assert ready.conditions("Broker", "default")["Reconciling"] == "True/Progressing"
+    ready.clock.advance(601_000)
+    await ready.converge("StatefulSet", "anvilmq")
+    assert ready.conditions("Broker", "default")["Reconciling"] == "False/DeadlineExceeded"
+    assert (await ready.broker_status())["Stalled"].startswith("True/DeadlineExceeded")
+    await ready.set_broker(image="registry.test/broker:fixed")
+    assert (await ready.broker_status())["Stalled"] == "False/OK: "
 
 
 async def test_time_spent_suspended_does_not_count_against_the_deadline(
@@ -351,106 +332,100 @@ async def test_new_broker_is_ready_only_after_it_responds(harness: OperatorHarne
     assert harness.reason("Broker", "default") == "Available"
 
 
-async def test_failed_call_does_not_make_a_ready_broker_unready(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.link.is_down = True
-    harness.api.forget()
-    await harness.converge("Broker", "default")
-    assert harness.conditions("Broker", "default")["Ready"] == "True/Available"
-    assert "cannot reach" in message(harness, "Reachable")
-    conditions = harness.conditions("Broker", "default")
+async def test_failed_call_does_not_make_a_ready_broker_unready(ready: OperatorHarness) -> None:
+    ready.link.is_down = True
+    ready.api.forget()
+    await ready.converge("Broker", "default")
+    assert ready.conditions("Broker", "default")["Ready"] == "True/Available"
+    assert "cannot reach" in message(ready, "Reachable")
+    conditions = ready.conditions("Broker", "default")
     assert (conditions["Reachable"], conditions["Reconciling"]) == (
         "False/Unreachable",
         "True/Retrying",
     )
-    assert harness.status("Broker", "default")["reason"] == "Unreachable"
-    assert harness.api.events() == ["Unreachable"]
-    harness.link.is_down = False
-    assert (await harness.broker_status())["reason"] == "Available"
+    assert ready.status("Broker", "default")["reason"] == "Unreachable"
+    assert ready.api.events() == ["Unreachable"]
+    ready.link.is_down = False
+    assert (await ready.broker_status())["reason"] == "Available"
 
 
 # --------------------------------------------------------------------------------------- the volume
 
 
 async def test_expansion_patches_the_claim_and_recreates_the_stateful_set(
-    harness: OperatorHarness,
+    ready: OperatorHarness,
 ) -> None:
-    await harness.broker_ready()
-    harness.api.put("PersistentVolumeClaim", make_claim())
-    harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
-    harness.api.forget()
-    await harness.deliver("Broker", "default")
-    assert harness.api.writes()[1:3] == [
+    ready.api.put("PersistentVolumeClaim", make_claim())
+    ready.api.put("Broker", make_broker(storage={"size": "20Gi"}))
+    ready.api.forget()
+    await ready.deliver("Broker", "default")
+    assert ready.api.writes()[1:3] == [
         "PATCH PersistentVolumeClaim/data-anvilmq-0",
         "DELETE StatefulSet/anvilmq",
     ]
     deletion = next(
         body
-        for call, body in zip(harness.api.calls, harness.api.bodies, strict=True)
+        for call, body in zip(ready.api.calls, ready.api.bodies, strict=True)
         if call.method == "DELETE"
     )
     assert deletion["propagationPolicy"] == "Orphan"
     assert deletion["preconditions"]["uid"]
-    (template,) = harness.api.get("StatefulSet", "anvilmq")["spec"]["volumeClaimTemplates"]
+    (template,) = ready.api.get("StatefulSet", "anvilmq")["spec"]["volumeClaimTemplates"]
     assert template["spec"]["resources"]["requests"]["storage"] == "20Gi"
-    harness.pod_ready()
-    await harness.converge("StatefulSet", "anvilmq")
-    assert harness.conditions("Broker", "default")["Reconciling"] == "True/Resizing"
-    harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["status"]["capacity"]["storage"] = (
+    ready.pod_ready()
+    await ready.converge("StatefulSet", "anvilmq")
+    assert ready.conditions("Broker", "default")["Reconciling"] == "True/Resizing"
+    ready.api.get("PersistentVolumeClaim", "data-anvilmq-0")["status"]["capacity"]["storage"] = (
         "20Gi"
     )
-    await harness.resync()
-    assert harness.conditions("Broker", "default")["Reconciling"] == "False/Done"
-    assert harness.status("Broker", "default")["storage"] == {
+    await ready.resync()
+    assert ready.conditions("Broker", "default")["Reconciling"] == "False/Done"
+    assert ready.status("Broker", "default")["storage"] == {
         "requested": "20Gi",
         "capacity": "20Gi",
     }
-    assert "Resized" in harness.api.events()
+    assert "Resized" in ready.api.events()
 
 
-async def test_interrupted_expansion_resumes(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
-    harness.api.put("PersistentVolumeClaim", make_claim("20Gi"))
-    harness.api.forget()
-    await harness.converge("Broker", "default")
-    assert harness.api.writes()[:2] == ["PATCH Secret/anvilmq-admin", "DELETE StatefulSet/anvilmq"]
+async def test_interrupted_expansion_resumes(ready: OperatorHarness) -> None:
+    ready.api.put("Broker", make_broker(storage={"size": "20Gi"}))
+    ready.api.put("PersistentVolumeClaim", make_claim("20Gi"))
+    ready.api.forget()
+    await ready.converge("Broker", "default")
+    assert ready.api.writes()[:2] == ["PATCH Secret/anvilmq-admin", "DELETE StatefulSet/anvilmq"]
 
 
-async def test_rbac_denial_during_expansion_is_retried(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.put("PersistentVolumeClaim", make_claim())
-    harness.api.put("Broker", make_broker(storage={"size": "20Gi"}))
-    harness.api.fail(
+async def test_rbac_denial_during_expansion_is_retried(ready: OperatorHarness) -> None:
+    ready.api.put("PersistentVolumeClaim", make_claim())
+    ready.api.put("Broker", make_broker(storage={"size": "20Gi"}))
+    ready.api.fail(
         403, "cannot patch persistentvolumeclaims", kind="PersistentVolumeClaim", method="PATCH"
     )
-    await harness.deliver("Broker", "default")
-    assert broker_key("shop") in harness.waiting()
-    await harness.settle(within_s=5)
+    await ready.deliver("Broker", "default")
+    assert broker_key("shop") in ready.waiting()
+    await ready.settle(within_s=5)
     assert (
-        harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["spec"]["resources"]["requests"][
+        ready.api.get("PersistentVolumeClaim", "data-anvilmq-0")["spec"]["resources"]["requests"][
             "storage"
         ]
         == "20Gi"
     )
 
 
-async def test_smaller_size_is_reported_without_stalling(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.put("PersistentVolumeClaim", make_claim("30Gi"))
-    await harness.apply("Broker", make_broker(storage={"size": "20Gi"}))
-    harness.pod_ready()
-    await harness.converge("StatefulSet", "anvilmq")
-    assert "volumes do not shrink" in message(harness, "Ready")
-    assert harness.conditions("Broker", "default")["Stalled"] == "False/OK"
+async def test_smaller_size_is_reported_without_stalling(ready: OperatorHarness) -> None:
+    ready.api.put("PersistentVolumeClaim", make_claim("30Gi"))
+    await ready.apply("Broker", make_broker(storage={"size": "20Gi"}))
+    ready.pod_ready()
+    await ready.converge("StatefulSet", "anvilmq")
+    assert "volumes do not shrink" in message(ready, "Ready")
+    assert ready.conditions("Broker", "default")["Stalled"] == "False/OK"
 
 
-async def test_storage_class_mismatch_stalls_the_broker(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.put("PersistentVolumeClaim", make_claim())
-    await harness.apply("Broker", make_broker(storage={"storageClassName": "slow"}))
-    assert harness.reason("Broker", "default", "Stalled") == "StorageClassMismatch"
-    assert harness.reason("Broker", "default") == "Available"
+async def test_storage_class_mismatch_stalls_the_broker(ready: OperatorHarness) -> None:
+    ready.api.put("PersistentVolumeClaim", make_claim())
+    await ready.apply("Broker", make_broker(storage={"storageClassName": "slow"}))
+    assert ready.reason("Broker", "default", "Stalled") == "StorageClassMismatch"
+    assert ready.reason("Broker", "default") == "Available"
 
 
 async def test_changed_chart_defaults_do_not_cause_a_storage_mismatch(tmp_path: Path) -> None:
@@ -464,20 +439,19 @@ async def test_changed_chart_defaults_do_not_cause_a_storage_mismatch(tmp_path: 
         assert template["spec"]["storageClassName"] == "fast"
 
 
-async def test_broker_owns_the_claim_only_with_the_delete_policy(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.put("PersistentVolumeClaim", make_claim())
-    await harness.apply("Broker", make_broker(storage={"deletionPolicy": "Delete"}))
-    (owner,) = harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["metadata"][
+async def test_broker_owns_the_claim_only_with_the_delete_policy(ready: OperatorHarness) -> None:
+    ready.api.put("PersistentVolumeClaim", make_claim())
+    await ready.apply("Broker", make_broker(storage={"deletionPolicy": "Delete"}))
+    (owner,) = ready.api.get("PersistentVolumeClaim", "data-anvilmq-0")["metadata"][
         "ownerReferences"
     ]
     assert (owner["kind"], owner["uid"]) == (
         "Broker",
-        harness.api.get("Broker", "default")["metadata"]["uid"],
+        ready.api.get("Broker", "default")["metadata"]["uid"],
     )
-    await harness.apply("Broker", make_broker(storage={"deletionPolicy": "Retain"}))
+    await ready.apply("Broker", make_broker(storage={"deletionPolicy": "Retain"}))
     assert (
-        harness.api.get("PersistentVolumeClaim", "data-anvilmq-0")["metadata"]["ownerReferences"]
+        ready.api.get("PersistentVolumeClaim", "data-anvilmq-0")["metadata"]["ownerReferences"]
         == []
     )
 
@@ -485,84 +459,75 @@ async def test_broker_owns_the_claim_only_with_the_delete_policy(harness: Operat
 # ------------------------------------------------------------------------------------------- tokens
 
 
-async def test_tokens_are_generated_once(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    before = tokens(harness)
+async def test_tokens_are_generated_once(ready: OperatorHarness) -> None:
+    before = tokens(ready)
     assert set(before) == {"admin", "binding", "anvilmq-viewer"}
-    assert secret(harness, "anvilmq-admin", "token") == before["admin"] != before["binding"]
-    assert secret(harness, "anvilmq-binding", "token") == before["binding"]
-    await harness.converge("Broker", "default")
-    assert tokens(harness) == before
+    assert secret(ready, "anvilmq-admin", "token") == before["admin"] != before["binding"]
+    assert secret(ready, "anvilmq-binding", "token") == before["binding"]
+    await ready.converge("Broker", "default")
+    assert tokens(ready) == before
 
 
 async def test_rotated_token_is_published_only_after_the_broker_accepts_it(
-    harness: OperatorHarness,
+    ready: OperatorHarness,
 ) -> None:
-    await harness.broker_ready()
-    old = tokens(harness)
-    harness.api.get("Broker", "default")["metadata"]["annotations"] = {
-        "anvilmq.io/rotate-token": "1"
-    }
-    harness.link.token = old["admin"]
-    await harness.converge("Broker", "default")
-    new = tokens(harness)
+    old = tokens(ready)
+    ready.api.get("Broker", "default")["metadata"]["annotations"] = {"anvilmq.io/rotate-token": "1"}
+    ready.link.token = old["admin"]
+    await ready.converge("Broker", "default")
+    new = tokens(ready)
     assert (new["binding-previous"], new["admin-previous"]) == (old["binding"], old["admin"])
     assert new["binding"] != old["binding"]
-    assert secret(harness, "anvilmq-binding", "token") == old["binding"]
-    assert harness.conditions("Broker", "default")["Reconciling"] == "True/Progressing"
-    await harness.settle(within_s=6)
-    assert secret(harness, "anvilmq-binding", "token") == old["binding"]
-    harness.link.token = ""
-    await harness.settle(within_s=6)
-    assert secret(harness, "anvilmq-binding", "token") == new["binding"]
-    assert secret(harness, "anvilmq-admin", "token") == new["admin"]
-    assert tokens(harness) == new, "the previous tokens remain valid until the next rotation"
-    harness.api.forget()
-    await harness.converge("Broker", "default")
-    assert harness.api.writes() == []
+    assert secret(ready, "anvilmq-binding", "token") == old["binding"]
+    assert ready.conditions("Broker", "default")["Reconciling"] == "True/Progressing"
+    await ready.settle(within_s=6)
+    assert secret(ready, "anvilmq-binding", "token") == old["binding"]
+    ready.link.token = ""
+    await ready.settle(within_s=6)
+    assert secret(ready, "anvilmq-binding", "token") == new["binding"]
+    assert secret(ready, "anvilmq-admin", "token") == new["admin"]
+    assert tokens(ready) == new, "the previous tokens remain valid until the next rotation"
+    ready.api.forget()
+    await ready.converge("Broker", "default")
+    assert ready.api.writes() == []
 
 
-async def test_second_rotation_revokes_the_original_tokens(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    first = tokens(harness)
+async def test_second_rotation_revokes_the_original_tokens(ready: OperatorHarness) -> None:
+    first = tokens(ready)
     for round_ in ("1", "2"):
-        harness.api.get("Broker", "default")["metadata"]["annotations"] = {
+        ready.api.get("Broker", "default")["metadata"]["annotations"] = {
             "anvilmq.io/rotate-token": round_
         }
-        await harness.converge("Broker", "default")
-        await harness.settle(within_s=6)
-    assert not set(first.values()) & set(tokens(harness).values())
+        await ready.converge("Broker", "default")
+        await ready.settle(within_s=6)
+    assert not set(first.values()) & set(tokens(ready).values())
 
 
-async def test_rotation_preserves_user_added_tokens(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
+async def test_rotation_preserves_user_added_tokens(ready: OperatorHarness) -> None:
     mine = {
         "name": "importer",
         "token": "t-1",
         "scopes": [{"scope": "produce", "queues": ["imports"]}],
     }
-    entries = [*yaml.safe_load(secret(harness, "anvilmq-admin", "tokens.yaml")), mine]
-    live = harness.api.get("Secret", "anvilmq-admin")
+    entries = [*yaml.safe_load(secret(ready, "anvilmq-admin", "tokens.yaml")), mine]
+    live = ready.api.get("Secret", "anvilmq-admin")
     live["data"]["tokens.yaml"] = base64.b64encode(yaml.safe_dump(entries).encode()).decode()
-    harness.api.get("Broker", "default")["metadata"]["annotations"] = {
-        "anvilmq.io/rotate-token": "1"
-    }
-    await harness.converge("Broker", "default")
-    await harness.settle(within_s=6)
-    assert mine in yaml.safe_load(secret(harness, "anvilmq-admin", "tokens.yaml"))
+    ready.api.get("Broker", "default")["metadata"]["annotations"] = {"anvilmq.io/rotate-token": "1"}
+    await ready.converge("Broker", "default")
+    await ready.settle(within_s=6)
+    assert mine in yaml.safe_load(secret(ready, "anvilmq-admin", "tokens.yaml"))
 
 
-async def test_operator_reconnects_after_tls_or_ca_changes(harness: OperatorHarness) -> None:
-    await harness.broker_ready()
-    harness.api.put("Broker", make_broker(tls={"enabled": True}))
+async def test_operator_reconnects_after_tls_or_ca_changes(ready: OperatorHarness) -> None:
+    ready.api.put("Broker", make_broker(tls={"enabled": True}))
     for authority in ("first", "second"):
-        harness.api.put("Secret", make_tls_secret(**{"ca.crt": authority}))
-        harness.link.tls = (True, authority)
-        await harness.converge("Broker", "default")
-        harness.pod_ready()
-        await harness.settle(within_s=6)
-        await harness.apply("JobScheduler", make_scheduler(authority))
-        assert harness.reason("JobScheduler", authority) == "Applied"
+        ready.api.put("Secret", make_tls_secret(**{"ca.crt": authority}))
+        ready.link.tls = (True, authority)
+        await ready.converge("Broker", "default")
+        ready.pod_ready()
+        await ready.settle(within_s=6)
+        await ready.apply("JobScheduler", make_scheduler(authority))
+        assert ready.reason("JobScheduler", authority) == "Applied"
 
 
 @pytest.mark.parametrize(("days_left", "reported"), [(1, "tls_ca"), (90, None)])
@@ -599,18 +564,17 @@ async def test_dependents_are_queued_when_a_read_precedes_the_ready_event(
 
 
 async def test_broker_stays_ready_while_its_stateful_set_is_recreated(
-    harness: OperatorHarness,
+    ready: OperatorHarness,
 ) -> None:
-    await harness.broker_ready()
     pod: dict[str, Any] = {
         "metadata": {"name": "anvilmq-0", "labels": {"controller-revision-hash": "anvilmq-1"}}
     }
-    pod["spec"] = harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]
+    pod["spec"] = ready.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]
     pod["status"] = {"conditions": [{"type": "Ready", "status": "True"}]}
-    harness.api.put("Pod", pod)
-    harness.api.put("PersistentVolumeClaim", make_claim())
-    await harness.apply("Broker", make_broker(storage={"size": "20Gi"}))
-    assert "status" not in harness.api.get("StatefulSet", "anvilmq"), (
+    ready.api.put("Pod", pod)
+    ready.api.put("PersistentVolumeClaim", make_claim())
+    await ready.apply("Broker", make_broker(storage={"size": "20Gi"}))
+    assert "status" not in ready.api.get("StatefulSet", "anvilmq"), (
         "its controller has not seen it yet"
     )
-    assert harness.reason("Broker", "default") == "Available"
+    assert ready.reason("Broker", "default") == "Available"

@@ -54,13 +54,12 @@ async def apply_pool(harness, **spec):
     ],
 )
 async def test_broker_on_a_volume_names_a_lost_node_and_leaves_its_pod_alone(
-    harness, status, overdue_s, spec, is_lost
+    ready, status, overdue_s, spec, is_lost
 ):
-    await harness.broker_ready()
-    result = await stop_serving(harness, status, overdue_s, **spec)
+    result = await stop_serving(ready, status, overdue_s, **spec)
     assert (result["Ready"] == f"False/NodeNotReady: {REMEDY}") == is_lost
     assert result.get("lostNode") == ("n1" if is_lost else None)
-    assert "DELETE Pod/anvilmq-0" not in harness.api.writes()
+    assert "DELETE Pod/anvilmq-0" not in ready.api.writes()
 
 
 async def test_schedulers_and_the_metric_follow_the_loss_and_the_recovery(harness):
@@ -106,13 +105,12 @@ async def test_replicas_that_share_a_node_are_reported(harness, second, is_repor
     assert ready.startswith("True/Available: all replicas are on node n1") == is_reported
 
 
-async def test_pool_names_the_lost_node_of_its_worker(harness):
-    await harness.broker_ready()
-    await apply_pool(harness, **RUNNER)
-    metadata = template(harness, "anvilmq-pool-web")["metadata"] | {"name": "a"}
-    harness.api.put("Pod", {"metadata": metadata, "spec": {"nodeName": "n1"}, "status": running()})
-    await harness.converge("WorkerPool", "web")
-    ready = conditions.find(harness.status("WorkerPool", "web"), "Ready")
+async def test_pool_names_the_lost_node_of_its_worker(ready):
+    await apply_pool(ready, **RUNNER)
+    metadata = template(ready, "anvilmq-pool-web")["metadata"] | {"name": "a"}
+    ready.api.put("Pod", {"metadata": metadata, "spec": {"nodeName": "n1"}, "status": running()})
+    await ready.converge("WorkerPool", "web")
+    ready = conditions.find(ready.status("WorkerPool", "web"), "Ready")
     assert ready["message"].endswith("node n1 of pod a is not responding")
 
 
@@ -137,28 +135,23 @@ async def test_replicas_and_runners_leave_a_lost_node_early_unless_the_user_cove
     ] == [expected] * 2
 
 
-async def test_workers_and_a_broker_on_a_volume_keep_the_clusters_tolerations(harness):
-    await harness.broker_ready()
-    await apply_pool(harness, image="registry.test/web:1", app="shop:app")
-    assert "tolerations" not in template(harness, "anvilmq-pool-web")["spec"]
-    assert (
-        "tolerations" not in harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]
-    )
+async def test_workers_and_a_broker_on_a_volume_keep_the_clusters_tolerations(ready):
+    await apply_pool(ready, image="registry.test/web:1", app="shop:app")
+    assert "tolerations" not in template(ready, "anvilmq-pool-web")["spec"]
+    assert "tolerations" not in ready.api.get("StatefulSet", "anvilmq")["spec"]["template"]["spec"]
 
 
 @pytest.mark.parametrize("spec", [RUNNER, {"image": "registry.test/web:1", "app": "shop:app"}])
-async def test_pools_have_no_local_volume_that_would_hold_back_an_autoscaler(harness, spec):
-    await harness.broker_ready()
-    await apply_pool(harness, **spec)
-    volumes = template(harness, "anvilmq-pool-web")["spec"]["volumes"]
+async def test_pools_have_no_local_volume_that_would_hold_back_an_autoscaler(ready, spec):
+    await apply_pool(ready, **spec)
+    volumes = template(ready, "anvilmq-pool-web")["spec"]["volumes"]
     assert {kind for volume in volumes for kind in volume} <= {"name", "secret", "downwardAPI"}
 
 
 @pytest.mark.parametrize("tolerations", ["system", ["system"], [{"key": ["system"]}]])
-async def test_malformed_tolerations_are_reported(harness, tolerations):
-    await harness.broker_ready()
-    await apply_pool(harness, **RUNNER, podTemplate={"spec": {"tolerations": tolerations}})
-    ready = conditions.find(harness.status("WorkerPool", "web"), "Ready")
+async def test_malformed_tolerations_are_reported(ready, tolerations):
+    await apply_pool(ready, **RUNNER, podTemplate={"spec": {"tolerations": tolerations}})
+    ready = conditions.find(ready.status("WorkerPool", "web"), "Ready")
     assert (ready["reason"], ready["message"].partition(":")[0]) == (
         "InvalidSpec",
         "spec.podTemplate.spec.tolerations",

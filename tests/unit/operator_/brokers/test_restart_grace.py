@@ -57,10 +57,9 @@ def test_broker_reads_the_rendered_period(spec, period_ms):
     assert settings.read([], environ).restart_grace == period_ms
 
 
-async def test_new_broker_gets_the_default_and_keeps_it(harness):
-    await harness.broker_ready()
-    await harness.converge("Broker", "default")
-    assert period(harness) == "300s"
+async def test_new_broker_gets_the_default_and_keeps_it(ready):
+    await ready.converge("Broker", "default")
+    assert period(ready) == "300s"
 
 
 async def test_broker_loses_its_pre_stop_sleep_only_with_a_new_image(released):

@@ -46,26 +46,25 @@ async def run_periodic_checks(harness):
 
 @pytest.mark.parametrize("policy", ["", "KeepOutcome"])
 @pytest.mark.parametrize("count", [3, pytest.param(4_000, marks=pytest.mark.thorough)])
-async def test_finished_runs_cost_an_idle_operator_no_requests(harness, count, policy):
-    await harness.broker_ready()
-    await harness.reconciler.resync.audit()
+async def test_finished_runs_cost_an_idle_operator_no_requests(ready, count, policy):
+    await ready.reconciler.resync.audit()
 
     async def count_requests():
-        await run_periodic_checks(harness)
-        harness.api.forget()
-        harness.link.calls.clear()
-        harness.clock.advance(60_000)
-        await run_periodic_checks(harness)
-        return Counter([*map(str, harness.api.calls), *harness.link.calls])
+        await run_periodic_checks(ready)
+        ready.api.forget()
+        ready.link.calls.clear()
+        ready.clock.advance(60_000)
+        await run_periodic_checks(ready)
+        return Counter([*map(str, ready.api.calls), *ready.link.calls])
 
     without_runs = await count_requests()
     for number in range(1, count + 1):
         body = finished_run(number, policy)
-        harness.api.put("FlowRun", body)
-        harness.api.get("FlowRun", f"run-{number}")["status"] = body["status"]
-        live = harness.api.get("FlowRun", f"run-{number}")
-        harness.reconciler.handle_event("FlowRun", None, live)
-    await harness.settle()
+        ready.api.put("FlowRun", body)
+        ready.api.get("FlowRun", f"run-{number}")["status"] = body["status"]
+        live = ready.api.get("FlowRun", f"run-{number}")
+        ready.reconciler.handle_event("FlowRun", None, live)
+    await ready.settle()
     with_runs = await count_requests()
     assert with_runs == without_runs
     assert "ListRunRecords" not in with_runs

@@ -11,7 +11,6 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from anvilmq import (
-    Anvil,
     CancelRequested,
     Fail,
     Job,
@@ -25,11 +24,6 @@ from anvilmq import (
 )
 from tests.support.rules import rule
 from tests.unit.sdk.durable.failures import failing
-
-
-@pytest.fixture
-def app():
-    return Anvil()
 
 
 @pytest.fixture

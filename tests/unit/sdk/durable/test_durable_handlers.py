@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from anvilmq import Anvil, Fail, Job, errors, testing
+from anvilmq import Fail, Job, errors, testing
 from anvilmq._jobs import flow_calls
 from anvilmq.outcomes import Suspended
 from tests.support.rules import rule
@@ -18,11 +18,6 @@ from tests.support.rules import rule
 class Charge:
     id: str
     amounts: tuple[int, ...]
-
-
-@pytest.fixture
-def app():
-    return Anvil()
 
 
 @pytest.fixture

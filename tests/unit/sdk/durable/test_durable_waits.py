@@ -6,14 +6,9 @@ from datetime import timedelta
 
 import pytest
 
-from anvilmq import Anvil, Fail, Graph, Job, errors, testing
+from anvilmq import Fail, Graph, Job, errors, testing
 from anvilmq._durable import branches
 from tests.support.rules import rule
-
-
-@pytest.fixture
-def app():
-    return Anvil()
 
 
 @pytest.fixture

@@ -55,49 +55,52 @@ def shop() -> Shop:
     return Shop()
 
 
-async def test_parent_runs_after_its_children_and_reads_their_results(shop: Shop) -> None:
+@pytest.fixture
+async def env(shop):
     async with testing.env(shop.app) as env:
-        tree = shop.chapter.spec(
-            "book",
-            children={"one": shop.chapter_spec("a", "bb"), "two": shop.page.spec(Page("ccc"))},
+        yield env
+
+
+async def test_parent_runs_after_its_children_and_reads_their_results(shop: Shop, env) -> None:
+    tree = shop.chapter.spec(
+        "book",
+        children={"one": shop.chapter_spec("a", "bb"), "two": shop.page.spec(Page("ccc"))},
+    )
+    flow = await shop.app.add_flow(tree)
+    assert await flow.result() == 6
+    assert shop.ran[-2:] == ["chapter", "book"]
+    snapshot = await flow.tree()
+    assert [(node.key, node.state) for node in snapshot.root.walk()] == [
+        *(
+            ("", "completed"),
+            ("one", "completed"),
+            ("p0", "completed"),
+            ("p1", "completed"),
+            ("two", "completed"),
         )
-        flow = await shop.app.add_flow(tree)
-        assert await flow.result() == 6
-        assert shop.ran[-2:] == ["chapter", "book"]
-        snapshot = await flow.tree()
-        assert [(node.key, node.state) for node in snapshot.root.walk()] == [
-            *(
-                ("", "completed"),
-                ("one", "completed"),
-                ("p0", "completed"),
-                ("p1", "completed"),
-                ("two", "completed"),
-            )
-        ]
-        assert snapshot.counts == {"completed": 5}
-        assert {job.flow_id for job in await env.jobs()} == {flow.id}
+    ]
+    assert snapshot.counts == {"completed": 5}
+    assert {job.flow_id for job in await env.jobs()} == {flow.id}
 
 
-async def test_parent_waits_for_delayed_children(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        flow = await shop.app.add_flow(shop.chapter_spec("a", "bb", delay="5m"))
-        await env.advance("4m")
-        assert await flow.state() == "waiting_children"
-        why = await flow.why()
-        assert why is not None
-        assert (why.reason, why.pending_children) == ("children", 2)
-        await env.advance("1m")
-        assert await flow.result() == 3
+async def test_parent_waits_for_delayed_children(shop: Shop, env) -> None:
+    flow = await shop.app.add_flow(shop.chapter_spec("a", "bb", delay="5m"))
+    await env.advance("4m")
+    assert await flow.state() == "waiting_children"
+    why = await flow.why()
+    assert why is not None
+    assert (why.reason, why.pending_children) == ("children", 2)
+    await env.advance("1m")
+    assert await flow.result() == 3
 
 
-async def test_parent_waits_for_a_child_whose_worker_crashed(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        env.crash_worker(on=shop.page)
-        flow = await shop.app.add_flow(shop.chapter_spec("a"))
-        await env.run_until_idle()
-        assert await flow.state() == "waiting_children"
-        await env.advance("31s")
-        assert await flow.result() == 1
+async def test_parent_waits_for_a_child_whose_worker_crashed(shop: Shop, env) -> None:
+    env.crash_worker(on=shop.page)
+    flow = await shop.app.add_flow(shop.chapter_spec("a"))
+    await env.run_until_idle()
+    assert await flow.state() == "waiting_children"
+    await env.advance("31s")
+    assert await flow.result() == 1
 
 
 @pytest.mark.parametrize(
@@ -110,33 +113,31 @@ async def test_parent_waits_for_a_child_whose_worker_crashed(shop: Shop) -> None
     ],
 )
 async def test_failure_policy_determines_the_parent_state(
-    shop: Shop, policy: Any, final_state: str, pages: int
+    env, shop: Shop, policy: Any, final_state: str, pages: int
 ) -> None:
-    async with testing.env(shop.app) as env:
-        flow = await shop.app.add_flow(shop.chapter_spec("blot", "a", on_failure=policy))
-        await env.run_until_idle()
-        assert await flow.state() == final_state
-        if final_state == "failed":
-            with pytest.raises(errors.JobFailed, match="child_failed") as caught:
-                await flow.result()
-            assert caught.value.finish_reason == "child_failed"
-        else:
-            assert await flow.result() in {0, 1}
-        assert len(await env.jobs(shop.page)) == pages
+    flow = await shop.app.add_flow(shop.chapter_spec("blot", "a", on_failure=policy))
+    await env.run_until_idle()
+    assert await flow.state() == final_state
+    if final_state == "failed":
+        with pytest.raises(errors.JobFailed, match="child_failed") as caught:
+            await flow.result()
+        assert caught.value.finish_reason == "child_failed"
+    else:
+        assert await flow.result() in {0, 1}
+    assert len(await env.jobs(shop.page)) == pages
 
 
-async def test_retrying_a_child_unblocks_its_parent(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        flow = await shop.app.add_flow(shop.chapter_spec("blot", "a", on_failure="block_parent"))
-        await env.run_until_idle()
-        assert await flow.state() == "waiting_children"
-        why = await flow.why()
-        assert why is not None
-        assert (why.reason, why.holder_state) == ("children", "failed")
-        handler, shop.page.fn = shop.page.fn, _returning(7)
-        assert await flow.retry() == 1
-        assert await flow.result() == 8
-        shop.page.fn = handler
+async def test_retrying_a_child_unblocks_its_parent(shop: Shop, env) -> None:
+    flow = await shop.app.add_flow(shop.chapter_spec("blot", "a", on_failure="block_parent"))
+    await env.run_until_idle()
+    assert await flow.state() == "waiting_children"
+    why = await flow.why()
+    assert why is not None
+    assert (why.reason, why.holder_state) == ("children", "failed")
+    handler, shop.page.fn = shop.page.fn, _returning(7)
+    assert await flow.retry() == 1
+    assert await flow.result() == 8
+    shop.page.fn = handler
 
 
 def _returning(value: int) -> Callable[..., Any]:
@@ -201,39 +202,37 @@ async def test_returning_with_pending_children_fails_permanently(
         )
 
 
-async def test_merge_is_idempotent(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        later = shop.page.spec(Page("a"), delay="1m")
-        flow = await shop.app.add_flow(
-            shop.chapter.spec("t", children={"first": later}, idempotency_key="k")
-        )
-        more = {"second": shop.page.spec(Page("bb"))}
-        merged = await shop.app.add_flow_merge(shop.chapter, "k", more)
-        assert (merged.flow_id, merged.target.id, merged.existing) == (flow.id, flow.id, False)
-        assert (await shop.app.add_flow_merge(shop.chapter, "k", more)).existing
-        await env.advance("1m")
-        assert await flow.result() == 3
-        assert await merged.children["second"].result() == 2
-        with pytest.raises(errors.FlowTargetTerminal):
-            await shop.app.add_flow_merge(shop.chapter, "k", {"third": shop.page.spec(Page("c"))})
-        with pytest.raises(errors.FlowTargetNotFound):
-            await shop.app.add_flow_merge(shop.chapter, "other", more)
+async def test_merge_is_idempotent(shop: Shop, env) -> None:
+    later = shop.page.spec(Page("a"), delay="1m")
+    flow = await shop.app.add_flow(
+        shop.chapter.spec("t", children={"first": later}, idempotency_key="k")
+    )
+    more = {"second": shop.page.spec(Page("bb"))}
+    merged = await shop.app.add_flow_merge(shop.chapter, "k", more)
+    assert (merged.flow_id, merged.target.id, merged.existing) == (flow.id, flow.id, False)
+    assert (await shop.app.add_flow_merge(shop.chapter, "k", more)).existing
+    await env.advance("1m")
+    assert await flow.result() == 3
+    assert await merged.children["second"].result() == 2
+    with pytest.raises(errors.FlowTargetTerminal):
+        await shop.app.add_flow_merge(shop.chapter, "k", {"third": shop.page.spec(Page("c"))})
+    with pytest.raises(errors.FlowTargetNotFound):
+        await shop.app.add_flow_merge(shop.chapter, "other", more)
 
 
-async def test_lost_add_response_creates_no_duplicate_flow(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        env.lose_answer("AddFlow")
-        adding = asyncio.create_task(shop.app.add_flow(shop.chapter_spec("a")))
-        await env.advance("1s")
-        flow = await adding
-        assert (flow.existing, await flow.result()) == (False, 1)
-        env.lose_answer("AddFlowBulk")
-        bulk = asyncio.create_task(
-            shop.app.add_flow_bulk([shop.chapter_spec("bb"), shop.chapter_spec("ccc")])
-        )
-        await env.advance("1s")
-        assert [await each.result() for each in await bulk] == [2, 3]
-        assert len(await env.jobs(shop.chapter)) == 3
+async def test_lost_add_response_creates_no_duplicate_flow(shop: Shop, env) -> None:
+    env.lose_answer("AddFlow")
+    adding = asyncio.create_task(shop.app.add_flow(shop.chapter_spec("a")))
+    await env.advance("1s")
+    flow = await adding
+    assert (flow.existing, await flow.result()) == (False, 1)
+    env.lose_answer("AddFlowBulk")
+    bulk = asyncio.create_task(
+        shop.app.add_flow_bulk([shop.chapter_spec("bb"), shop.chapter_spec("ccc")])
+    )
+    await env.advance("1s")
+    assert [await each.result() for each in await bulk] == [2, 3]
+    assert len(await env.jobs(shop.chapter)) == 3
 
 
 async def test_idempotency_key_deduplicates_flows(shop: Shop) -> None:
@@ -279,30 +278,28 @@ def _template() -> templates.UpsertFlowTemplateRequest:
     )
 
 
-async def test_template_substitutes_parameters_and_honours_the_run_key(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        await Admin(shop.app.client.transport()).upsert_flow_template(_template())
-        flow = await shop.app.run_template("chapter", {"text": "four"}, run_key="monday")
-        assert await flow.result() == 4
-        assert shop.ran == ["four", "2027-01-15"]
-        again = await shop.app.run_template("chapter", {"text": "four"}, run_key="monday")
-        assert (again.id, again.existing) == (flow.id, True)
-        with pytest.raises(errors.IdempotencyKeyReused):
-            await shop.app.run_template("chapter", {"text": "five"}, run_key="monday")
-        with pytest.raises(errors.ParameterInvalid) as caught:
-            await shop.app.run_template("chapter", {"txt": "four"})
-        assert caught.value.metadata["parameter"] == "txt"
-        with pytest.raises(errors.TemplateNotFound):
-            await shop.app.run_template("none")
-        assert len(await env.jobs(shop.page)) == 1
+async def test_template_substitutes_parameters_and_honours_the_run_key(shop: Shop, env) -> None:
+    await Admin(shop.app.client.transport()).upsert_flow_template(_template())
+    flow = await shop.app.run_template("chapter", {"text": "four"}, run_key="monday")
+    assert await flow.result() == 4
+    assert shop.ran == ["four", "2027-01-15"]
+    again = await shop.app.run_template("chapter", {"text": "four"}, run_key="monday")
+    assert (again.id, again.existing) == (flow.id, True)
+    with pytest.raises(errors.IdempotencyKeyReused):
+        await shop.app.run_template("chapter", {"text": "five"}, run_key="monday")
+    with pytest.raises(errors.ParameterInvalid) as caught:
+        await shop.app.run_template("chapter", {"txt": "four"})
+    assert caught.value.metadata["parameter"] == "txt"
+    with pytest.raises(errors.TemplateNotFound):
+        await shop.app.run_template("none")
+    assert len(await env.jobs(shop.page)) == 1
 
 
-async def test_lost_template_response_creates_no_duplicate_flow(shop: Shop) -> None:
-    async with testing.env(shop.app) as env:
-        await Admin(shop.app.client.transport()).upsert_flow_template(_template())
-        env.lose_answer("RunFlowTemplate")
-        running = asyncio.create_task(shop.app.run_template("chapter", {"text": "a"}))
-        await env.advance("1s")
-        flow = await running
-        assert (flow.existing, await flow.result()) == (False, 1)
-        assert len(await env.jobs(shop.chapter)) == 1
+async def test_lost_template_response_creates_no_duplicate_flow(shop: Shop, env) -> None:
+    await Admin(shop.app.client.transport()).upsert_flow_template(_template())
+    env.lose_answer("RunFlowTemplate")
+    running = asyncio.create_task(shop.app.run_template("chapter", {"text": "a"}))
+    await env.advance("1s")
+    flow = await running
+    assert (flow.existing, await flow.result()) == (False, 1)
+    assert len(await env.jobs(shop.chapter)) == 1

@@ -11,8 +11,7 @@ from anvilmq.graphs import Concurrency
 from anvilmq_proto.v1.flow_service_pb2 import PlanRetryResponse
 
 
-async def test_plan_names_the_steps_and_several_can_be_marked_as_done():
-    app = Anvil()
+async def test_plan_names_the_steps_and_several_can_be_marked_as_done(app):
     paid = []
 
     @app.job(queue="bank")
@@ -36,8 +35,7 @@ async def test_plan_names_the_steps_and_several_can_be_marked_as_done():
     assert sorted(paid) == ["ada", "bob", "cy"]
 
 
-async def test_graph_is_retried_from_a_step_through_the_handle_of_its_job():
-    app = Anvil()
+async def test_graph_is_retried_from_a_step_through_the_handle_of_its_job(app):
     calls = []
 
     @app.job(queue="etl")
@@ -57,8 +55,7 @@ async def test_graph_is_retried_from_a_step_through_the_handle_of_its_job():
     assert calls == ["download", "load", "download", "load"]
 
 
-async def test_next_run_starts_as_soon_as_a_handler_that_timed_out_has_stopped(caplog):
-    app = Anvil()
+async def test_next_run_starts_as_soon_as_a_handler_that_timed_out_has_stopped(app, caplog):
     events = []
     may_stop = asyncio.Event()
 
@@ -89,8 +86,7 @@ async def test_next_run_starts_as_soon_as_a_handler_that_timed_out_has_stopped(c
     assert "settlement_came_too_late" not in caplog.text
 
 
-async def test_one_retry_gives_each_done_step_its_result():
-    app = Anvil()
+async def test_one_retry_gives_each_done_step_its_result(app):
     paid = []
     notified = []
 

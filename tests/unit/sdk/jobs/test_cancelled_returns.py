@@ -6,14 +6,13 @@ import threading
 
 import pytest
 
-from anvilmq import Anvil, Job, parallel, testing
+from anvilmq import Job, parallel, testing
 from tests.support.rules import rule
 
 
 @rule("1.9")
 @pytest.mark.parametrize("route", ["job", "flow", "filter"])
-async def test_retry_warns_that_a_cancelled_handler_returned(route, caplog):
-    app = Anvil()
+async def test_retry_warns_that_a_cancelled_handler_returned(app, route, caplog):
     started = threading.Event()
     may_return = threading.Event()
 
@@ -42,8 +41,7 @@ async def test_retry_warns_that_a_cancelled_handler_returned(route, caplog):
 
 
 @rule("1.9")
-async def test_tick_says_that_a_cancelled_handler_returned():
-    app = Anvil()
+async def test_tick_says_that_a_cancelled_handler_returned(app):
 
     @app.job(queue="billing")
     async def charge(job: Job) -> None:

@@ -6,12 +6,7 @@ import logging
 
 import pytest
 
-from anvilmq import Anvil, AwaitChildren, Job, JobFailed, Retry, fixed, testing
-
-
-@pytest.fixture
-def app():
-    return Anvil()
+from anvilmq import AwaitChildren, Job, JobFailed, Retry, fixed, testing
 
 
 def passing_through(function):

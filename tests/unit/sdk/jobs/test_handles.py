@@ -22,6 +22,11 @@ async def add(harness, **options):
     return await harness.app.ref("images", "resize", str, Thumb).add("u", **options)
 
 
+@pytest.fixture
+async def handle(harness):
+    return await add(harness)
+
+
 async def test_state_returns_the_state_name(harness: SdkHarness) -> None:
     handle = await add(harness, delay="1m")
     assert await handle.state() == "delayed"
@@ -30,16 +35,14 @@ async def test_state_returns_the_state_name(harness: SdkHarness) -> None:
     ]
 
 
-async def test_state_retries_connection_errors(harness: SdkHarness) -> None:
-    handle = await add(harness)
+async def test_state_retries_connection_errors(harness: SdkHarness, handle) -> None:
     harness.transport.inject("GetJob", DROP_REQUEST, DROP_RESPONSE)
     state = asyncio.create_task(handle.state())
     await harness.advance(2)
     assert await state == "waiting"
 
 
-async def test_state_gives_up_after_five_seconds(harness: SdkHarness) -> None:
-    handle = await add(harness)
+async def test_state_gives_up_after_five_seconds(harness: SdkHarness, handle) -> None:
     harness.transport.down = DROP_REQUEST
     state = asyncio.create_task(handle.state())
     await harness.advance(5)
@@ -67,8 +70,7 @@ async def test_cancel_returns_the_new_state(harness: SdkHarness) -> None:
 
 
 @rule("1.5")
-async def test_retry_returns_the_new_state_and_is_sent_once(harness: SdkHarness) -> None:
-    handle = await add(harness)
+async def test_retry_returns_the_new_state_and_is_sent_once(harness: SdkHarness, handle) -> None:
     await handle.cancel()
     assert await handle.retry(reset_attempts=True) == "waiting"
     assert harness.transport.requests("RetryJob") == [
@@ -80,14 +82,12 @@ async def test_retry_returns_the_new_state_and_is_sent_once(harness: SdkHarness)
 
 
 @rule("1.8")
-async def test_result_is_decoded_to_the_declared_type(harness: SdkHarness) -> None:
-    handle = await add(harness)
+async def test_result_is_decoded_to_the_declared_type(harness: SdkHarness, handle) -> None:
     await harness.settle_next(result=b'{"url":"u"}')
     assert await handle.result(timeout="60s") == Thumb("u")
 
 
-async def test_result_type_error_includes_job_and_path(harness: SdkHarness) -> None:
-    handle = await add(harness)
+async def test_result_type_error_includes_job_and_path(harness: SdkHarness, handle) -> None:
     await harness.settle_next(result=b'{"url":5}')
     with pytest.raises(
         errors.PayloadInvalid, match=f"result of job {handle.id}: Expected `str`, got `int`"
@@ -96,8 +96,7 @@ async def test_result_type_error_includes_job_and_path(harness: SdkHarness) -> N
     assert caught.value.path == "$.url"
 
 
-async def test_result_polls_until_the_job_finishes(harness: SdkHarness) -> None:
-    handle = await add(harness)
+async def test_result_polls_until_the_job_finishes(harness: SdkHarness, handle) -> None:
     harness.transport.inject("WaitJob", None, DROP_REQUEST)
     waiting = asyncio.create_task(handle.result())
     await harness.advance(130)
@@ -106,8 +105,7 @@ async def test_result_polls_until_the_job_finishes(harness: SdkHarness) -> None:
     assert [request.wait_ms for request in harness.transport.requests("WaitJob")] == [60_000] * 4
 
 
-async def test_timeout_includes_the_wait_reason(harness: SdkHarness) -> None:
-    handle = await add(harness)
+async def test_timeout_includes_the_wait_reason(harness: SdkHarness, handle) -> None:
     waiting = asyncio.create_task(handle.result(timeout="90s"))
     await harness.advance(90)
     with pytest.raises(
@@ -149,8 +147,7 @@ async def test_unresponsive_broker_cannot_extend_the_timeout(harness, monkeypatc
     assert timeouts[0] == 0.01
 
 
-async def test_timeout_applies_during_an_outage(harness: SdkHarness) -> None:
-    handle = await add(harness)
+async def test_timeout_applies_during_an_outage(harness: SdkHarness, handle) -> None:
     harness.transport.down = DROP_REQUEST
     waiting = asyncio.create_task(handle.result(timeout="10s"))
     await harness.advance(10)
@@ -182,37 +179,32 @@ async def test_failed_job_raises_its_last_error(harness: SdkHarness) -> None:
 
 
 @rule("1.9")
-async def test_cancelled_job_raises_with_the_reason(harness: SdkHarness) -> None:
-    handle = await add(harness)
+async def test_cancelled_job_raises_with_the_reason(handle) -> None:
     await handle.cancel("not needed")
     with pytest.raises(errors.JobCancelled, match="cancelled: not needed"):
         await handle.result()
 
 
-async def test_deleted_job_raises_not_found(harness: SdkHarness) -> None:
-    handle = await add(harness)
+async def test_deleted_job_raises_not_found(harness: SdkHarness, handle) -> None:
     await harness.admin.delete_job(wire.DeleteJobRequest(job_id=handle.id))
     with pytest.raises(errors.JobNotFound):
         await handle.result()
 
 
 @pytest.mark.parametrize("name", ["state", "why", "cancel", "result"])
-async def test_sync_methods_raise_inside_an_event_loop(harness: SdkHarness, name: str) -> None:
-    handle = await add(harness)
+async def test_sync_methods_raise_inside_an_event_loop(handle, name: str) -> None:
     with pytest.raises(RuntimeError, match=rf"{name}_sync\(\) blocks.*await {name}\(\)"):
         getattr(handle, f"{name}_sync")()
 
 
-async def test_unknown_state_is_unspecified(harness: SdkHarness) -> None:
-    handle = await add(harness)
+async def test_unknown_state_is_unspecified(harness: SdkHarness, handle) -> None:
     harness.transport.inject("GetJob", lambda response: setattr(response.job, "state", 99))
     assert await handle.state() == "unspecified"
 
 
 async def test_proxys_response_timeout_does_not_delay_the_next_poll(
-    harness: SdkHarness, monkeypatch
+    handle, harness: SdkHarness, monkeypatch
 ) -> None:
-    handle = await add(harness)
     sent_at = []
 
     async def time_out(*_, **__):

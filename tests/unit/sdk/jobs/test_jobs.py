@@ -29,8 +29,7 @@ def wire_of(**options: Any) -> types.JobSpec:
     return job.spec(Resize("u"), **options).wire
 
 
-def test_definition_reflects_its_handler() -> None:
-    app = Anvil()
+def test_definition_reflects_its_handler(app: Anvil) -> None:
     job = app.job(queue="images", no_retry_on=[ValueError])(resize)
     assert (job.queue, job.name, job.is_async, job.no_retry_on) == (
         "images",
@@ -45,8 +44,7 @@ def test_definition_reflects_its_handler() -> None:
     assert list(app.registry) == [job]
 
 
-async def test_calling_a_definition_calls_its_handler() -> None:
-    app = Anvil()
+async def test_calling_a_definition_calls_its_handler(app: Anvil) -> None:
     job = app.job(queue="images")(resize)
     assert await job(cast("Job", None), Resize("u")) == "u"
 
@@ -58,8 +56,7 @@ async def test_calling_a_definition_calls_its_handler() -> None:
     assert plain(cast("Job", None), [1, 2]) == 2
 
 
-def test_duplicate_definition_is_rejected() -> None:
-    app = Anvil()
+def test_duplicate_definition_is_rejected(app: Anvil) -> None:
     app.job(queue="images")(resize)
     with pytest.raises(ValueError, match=r"defined twice: .*test_jobs\.resize and"):
         app.job(queue="images")(resize)
@@ -83,8 +80,7 @@ def test_positional_queue_suggests_the_keyword() -> None:
         job(resize)
 
 
-def test_forward_references_are_resolved() -> None:
-    app = Anvil()
+def test_forward_references_are_resolved(app: Anvil) -> None:
 
     @app.job(queue="images")
     async def later(job: Job, args: Later) -> Later:

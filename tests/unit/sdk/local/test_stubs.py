@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from anvilmq import Anvil, Job, errors, testing
+from anvilmq import Job, errors, testing
 from anvilmq.admin import Admin
 from anvilmq_proto.v1.flow_template_service_pb2 import (
     DeleteFlowTemplateRequest,
@@ -248,8 +248,7 @@ async def test_stubbed_pod_gets_the_secrets_in_the_manifests_and_needs_no_others
         assert stub.calls[0].env["USER"] == "shop"
 
 
-async def test_handlers_of_the_app_run_unless_they_are_stubbed(environment):
-    app = Anvil()
+async def test_handlers_of_the_app_run_unless_they_are_stubbed(app, environment):
 
     @app.job(queue="shop")
     async def double(job: Job, number: int) -> int:

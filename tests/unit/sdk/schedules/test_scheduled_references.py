@@ -20,8 +20,7 @@ async def test_reference_in_a_payload_is_rejected_unless_it_is_escaped():
     assert days == ["$(run.date) $(date) $$"]
 
 
-async def test_expression_of_another_system_is_rejected():
-    app = Anvil()
+async def test_expression_of_another_system_is_rejected(app):
     async with testing.env(app, work=False):
         with pytest.raises(errors.InvalidArgument, match="Write weekdays as names"):
             await app.schedule("bill", app.ref("billing", "bill").spec(None), cron="0 0 9 ? * 2-6")

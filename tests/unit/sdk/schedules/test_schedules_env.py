@@ -13,8 +13,7 @@ from tests.support.rules import rule
 
 @rule("6.2")
 @rule("6.4")
-async def test_cron_job_runs_at_local_time_and_receives_its_tick() -> None:
-    app = Anvil()
+async def test_cron_job_runs_at_local_time_and_receives_its_tick(app: Anvil) -> None:
 
     @app.job(queue="reports")
     async def report(job: Job, args: str) -> str:
@@ -39,8 +38,7 @@ async def test_cron_job_runs_at_local_time_and_receives_its_tick() -> None:
 
 
 @rule("6.6")
-async def test_forbid_policy_skips_overlapping_runs() -> None:
-    app = Anvil()
+async def test_forbid_policy_skips_overlapping_runs(app: Anvil) -> None:
 
     @app.job(queue="reports", attempt_timeout="25s", max_attempts=1)
     async def stuck(job: Job, args: None) -> None:
@@ -58,8 +56,7 @@ async def test_forbid_policy_skips_overlapping_runs() -> None:
 
 
 @rule("6.7")
-async def test_lost_responses_create_no_duplicates() -> None:
-    app = Anvil()
+async def test_lost_responses_create_no_duplicates(app: Anvil) -> None:
 
     @app.job(queue="reports")
     async def report(job: Job, args: None) -> None: ...
@@ -75,8 +72,7 @@ async def test_lost_responses_create_no_duplicates() -> None:
 
 
 @rule("6.7")
-async def test_unschedule_stops_new_runs_and_keeps_existing_jobs() -> None:
-    app = Anvil()
+async def test_unschedule_stops_new_runs_and_keeps_existing_jobs(app: Anvil) -> None:
 
     @app.job(queue="reports")
     async def report(job: Job, args: None) -> str:

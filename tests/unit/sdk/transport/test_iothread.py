@@ -221,8 +221,7 @@ def test_in_process_client_cannot_be_used_after_a_fork(program: Program) -> None
     assert program.job.add_sync(b"c").id == program.stored_ids()[1]
 
 
-async def test_sync_methods_raise_inside_an_event_loop() -> None:
-    app = Anvil()
+async def test_sync_methods_raise_inside_an_event_loop(app: Anvil) -> None:
     for use, text in (
         (lambda: app.ref("a", "b").add_sync(1), r"add_sync\(\) blocks.*await add\(\)"),
         (app.flush_sync, r"await flush\(\)"),

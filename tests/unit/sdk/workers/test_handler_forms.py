@@ -51,8 +51,7 @@ def unannotated_payload(task):
         (unannotated_payload, ["text"], ["text"], "text"),
     ],
 )
-async def test_handler_can_omit_the_job_and_the_payload(handler, payload, direct, expected):
-    app = Anvil()
+async def test_handler_can_omit_the_job_and_the_payload(app, handler, payload, direct, expected):
     definition = app.job(queue="q")(handler)
     async with testing.env(app):
         assert await (await definition.add(*payload)).result() == expected
@@ -70,8 +69,7 @@ def test_payload_cannot_be_omitted_if_the_handler_takes_one():
     ("options", "state"),
     [({"ignore_result": True}, "completed"), ({"retain_completed": "0"}, None)],
 )
-def test_unused_result_does_not_fail_the_job(options, state):
-    app = Anvil()
+def test_unused_result_does_not_fail_the_job(app, options, state):
     sign_up = app.job(queue="q", name="sign_up", **options)(
         lambda: app.ref("mail", "send").add_sync(1)
     )

@@ -96,8 +96,7 @@ async def test_scheduler_with_the_options_does_not_hide_one_without_them(caplog)
     )
 
 
-async def test_handler_is_compared_with_at_most_twenty_schedulers(caplog):
-    app = Anvil()
+async def test_handler_is_compared_with_at_most_twenty_schedulers(app, caplog):
 
     @app.job(queue="q", backoff=exponential("7s"))
     async def charge(job, args):

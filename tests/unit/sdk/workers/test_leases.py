@@ -2,6 +2,8 @@
 
 import math
 
+import pytest
+
 from anvilmq._worker.leases import Lease, LeaseTable
 from tests.support.rules import rule
 
@@ -19,8 +21,12 @@ def tokens(leases: list[Lease[str]]) -> list[str]:
     return [lease.token for lease in leases]
 
 
-def test_nothing_is_due_before_a_third_of_the_lease() -> None:
-    table = table_with("a")
+@pytest.fixture
+def table():
+    return table_with("a")
+
+
+def test_nothing_is_due_before_a_third_of_the_lease(table) -> None:
     assert table.next_at == 10.0
     assert table.due(9.9, connected=True).renew == []
     assert tokens(table.due(10.0, connected=True).renew) == ["a"]
@@ -34,8 +40,7 @@ def test_each_lease_is_renewed_at_a_third_of_its_own_length() -> None:
     assert table.next_at == 2.0
 
 
-def test_nearly_due_renewals_are_batched() -> None:
-    table = table_with("a")
+def test_nearly_due_renewals_are_batched(table) -> None:
     table.add("j", "b", 30_000, 0, "o", 2.0)
     table.add("j", "c", 30_000, 0, "o", 4.0)
     assert tokens(table.due(10.0, connected=True).renew) == ["a", "b"]
@@ -43,15 +48,13 @@ def test_nearly_due_renewals_are_batched() -> None:
 
 
 @rule("1.4")
-def test_new_lease_expires_ten_percent_early() -> None:
-    table = table_with("a")
+def test_new_lease_expires_ten_percent_early(table) -> None:
     assert table.due(26.9, connected=False).expired == []
     assert tokens(table.due(27.0, connected=False).expired) == ["a"]
     assert len(table) == 0
 
 
-def test_acknowledged_renewal_counts_from_its_send_time() -> None:
-    table = table_with("a")
+def test_acknowledged_renewal_counts_from_its_send_time(table) -> None:
     due = table.due(10.0, connected=True)
     table.renewing(1, due.renew, 10.0)
     table.renewed(1, set())
@@ -59,8 +62,7 @@ def test_acknowledged_renewal_counts_from_its_send_time() -> None:
     assert tokens(table.due(40.0, connected=False).expired) == ["a"]
 
 
-def test_unacknowledged_renewal_is_retried_without_extending_the_lease() -> None:
-    table = table_with("a")
+def test_unacknowledged_renewal_is_retried_without_extending_the_lease(table) -> None:
     table.renewing(1, table.due(10.0, connected=True).renew, 10.0)
     again = table.due(20.0, connected=True).renew
     assert tokens(again) == ["a"]
@@ -68,8 +70,7 @@ def test_unacknowledged_renewal_is_retried_without_extending_the_lease() -> None
     assert tokens(table.due(27.0, connected=True).expired) == ["a"]
 
 
-def test_disconnect_discards_pending_renewals() -> None:
-    table = table_with("a")
+def test_disconnect_discards_pending_renewals(table) -> None:
     table.renewing(1, table.due(10.0, connected=True).renew, 10.0)
     table.disconnected()
     table.renewed(1, set())
@@ -83,16 +84,14 @@ def test_lost_lease_is_not_extended() -> None:
     assert tokens(table.due(27.0, connected=False).expired) == ["b"]
 
 
-def test_settling_lease_is_held_without_renewal_or_expiry() -> None:
-    table = table_with("a")
+def test_settling_lease_is_held_without_renewal_or_expiry(table) -> None:
     assert table.settle("a") is not None
     due = table.due(1_000.0, connected=True)
     assert (due.renew, due.expired, due.timed_out) == ([], [], [])
     assert tokens(table.held()) == ["a"]
 
 
-def test_lease_is_settled_at_most_once() -> None:
-    table = table_with("a")
+def test_lease_is_settled_at_most_once(table) -> None:
     assert table.settle("a") is not None
     assert table.settle("a") is None
     assert table.settle("unknown") is None
@@ -112,14 +111,12 @@ def test_reconnect_renews_all_leases() -> None:
     assert tokens(table.due(3.0, connected=True).renew) == ["a", "b"]
 
 
-def test_leases_are_not_renewed_while_disconnected() -> None:
-    table = table_with("a")
+def test_leases_are_not_renewed_while_disconnected(table) -> None:
     assert table.due(12.0, connected=False).renew == []
     assert table.next_at == 27.0
 
 
-def test_empty_table_has_no_deadline() -> None:
-    table = table_with("a")
+def test_empty_table_has_no_deadline(table) -> None:
     table.drop("a")
     table.due(10.0, connected=True)
     assert table.next_at == math.inf

@@ -31,11 +31,6 @@ class Recorder(Middleware):
         self.events.append(f"exit {self.name}")
 
 
-@pytest.fixture
-def app():
-    return Anvil()
-
-
 @pytest.fixture(params=["async", "sync"])
 def thread_id(request, app):
     async def on_loop(job, args: int):
