@@ -16,6 +16,7 @@ from anvilmq_dashboard import server
 from anvilmq_proto.v1.job_service_pb2 import GetJobRequest
 from anvilmq_proto.v1.queue_service_pb2 import GetQueueRequest
 from tests.e2e.grpc.serving import serving
+from tests.support import schedule_year
 from tests.support.sample_shop import Shop
 
 GRANTS = {
@@ -102,3 +103,13 @@ async def running_site(log_url="", **broker_options):
             yield Site(Admin(channel, timeout_s=60), settings, url, http, callers)
         finally:
             await channel.close()
+
+
+@asynccontextmanager
+async def site_with_history(days):
+    """Run a signed-in dashboard whose schedulers have that many days of history."""
+    engine, clock = schedule_year.engine_after(days)
+    async with running_site(engine=engine, clock=clock) as site:
+        site.engine = engine
+        await site.sign_in()
+        yield site

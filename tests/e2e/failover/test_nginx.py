@@ -8,17 +8,10 @@ import pytest
 
 from anvilmq import Anvil, Job, Worker, errors
 from tests.support import nginx
-from tests.support.broker_process import BrokerProcess
 from tests.support.waiting import until
 from tools.cluster.settings import ROOT
 
 PAYLOAD, COUNT = "x" * 100_000, 30
-
-
-@pytest.fixture(scope="module")
-def broker(tmp_path_factory):
-    with BrokerProcess(tmp_path_factory.mktemp("broker")) as running:
-        yield running
 
 
 @pytest.mark.parametrize("transport", ["grpcio", "grpclib"])

@@ -11,7 +11,6 @@ from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.store.store import SqlStore
 from tests.support import databases
 from tests.support.clock import FakeClock
-from tests.support.rng import SeededRandom
 from tests.support.socket_engine import SocketEngine
 from tests.support.store_driver import StoreDriver
 from tests.unit.conformance.api import Api
@@ -19,16 +18,6 @@ from tests.unit.conformance.lab import Lab
 from tests.unit.conformance.scheduling import Schedules
 
 OpenStore = Callable[[], SqlStore]
-
-
-@pytest.fixture
-def clock() -> FakeClock:
-    return FakeClock()
-
-
-@pytest.fixture
-def rng() -> SeededRandom:
-    return SeededRandom()
 
 
 @pytest.fixture

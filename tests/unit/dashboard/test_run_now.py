@@ -6,8 +6,7 @@ from html import unescape
 import pytest
 
 from anvilmq_proto.v1.scheduler_service_pb2 import GetSchedulerRequest, TriggerSchedulerRequest
-from tests.support import schedule_year
-from tests.support.dashboard_site import running_site, text_of
+from tests.support.dashboard_site import site_with_history, text_of
 from tests.unit.dashboard.forms import actions_of, confirm, post
 
 RUN_NOW = "/actions/run-scheduler?id=close-books"
@@ -15,10 +14,7 @@ RUN_NOW = "/actions/run-scheduler?id=close-books"
 
 @pytest.fixture
 async def site():
-    engine, clock = schedule_year.engine_after(25)
-    async with running_site(engine=engine, clock=clock) as site:
-        site.engine = engine
-        await site.sign_in()
+    async with site_with_history(25) as site:
         yield site
 
 

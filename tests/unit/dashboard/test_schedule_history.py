@@ -14,7 +14,7 @@ from anvilmq_proto.v1 import scheduler_service_pb2 as scheduler_api
 from anvilmq_proto.v1.job_service_pb2 import CancelJobRequest, ListJobsRequest
 from anvilmq_proto.v1.queue_service_pb2 import UpdateQueueRequest
 from tests.support import schedule_year
-from tests.support.dashboard_site import running_site, text_of
+from tests.support.dashboard_site import running_site, site_with_history, text_of
 from tests.support.sample_shop import spec
 from tests.unit.dashboard.forms import confirm, post, settle
 
@@ -23,10 +23,7 @@ PAGE = "/scheduler?name=billing"
 
 @pytest.fixture
 async def site():
-    engine, clock = schedule_year.engine_after(25)
-    async with running_site(engine=engine, clock=clock) as site:
-        site.engine = engine
-        await site.sign_in()
+    async with site_with_history(25) as site:
         yield site
 
 

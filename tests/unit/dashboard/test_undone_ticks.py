@@ -8,18 +8,14 @@ import pytest
 from anvilmq_dashboard.presentation.tick_calendar import Calendar, Share
 from anvilmq_proto.v1.queue_service_pb2 import UpdateQueueRequest
 from anvilmq_proto.v1.scheduler_service_pb2 import TickDay
-from tests.support import schedule_year
-from tests.support.dashboard_site import running_site
+from tests.support.dashboard_site import site_with_history
 
 TODAY = date(2030, 12, 24)
 
 
 @pytest.fixture
 async def site():
-    engine, clock = schedule_year.engine_after(0)
-    async with running_site(engine=engine, clock=clock) as site:
-        site.engine = engine
-        await site.sign_in()
+    async with site_with_history(0) as site:
         yield site
 
 

@@ -191,9 +191,3 @@ class Rig:
 
 def _value(sample: metrics.Sample) -> float:
     return float(sum(sample.buckets)) if sample.buckets else sample.value
-
-
-def rejection(outcome: object) -> errors.Rejection:
-    """Assert that the outcome is a rejection, and return it."""
-    assert isinstance(outcome, errors.Rejection), outcome
-    return outcome

@@ -21,8 +21,9 @@ from anvilmq_broker.store.memory import MemoryStore
 from tests.support import bundles
 from tests.support.rng import SeededRandom
 from tests.support.rules import rule
+from tests.support.store_driver import expect_rejection
 from tests.unit.engine.failing_store import FailingStore
-from tests.unit.engine.rig import Rig, rejection
+from tests.unit.engine.rig import Rig
 
 
 def _once(
@@ -88,7 +89,7 @@ async def test_full_disk_rejects_adds_but_commits_settlements(
         rig.broker.submit(Settle([bundles.complete(worker.deliveries[0])]))
     )
     adding = asyncio.ensure_future(rig.broker.submit(AddJobs([bundles.new_job()])))
-    outcome = rejection(await adding)
+    outcome = expect_rejection(await adding)
     assert outcome.reason == "STORAGE_FULL"
     assert outcome.retry_after_ms > 0
     assert await settling == Settled(bytes([State.COMPLETED]))
@@ -99,7 +100,7 @@ async def test_full_disk_rejects_adds_but_commits_settlements(
 async def test_slot_of_a_rejected_add_is_reused(rig: Rig, store: FailingStore) -> None:
     worker = await rig.working(credit=1)
     store.fail = _once("apply", errors.StorageFull("disk full"))
-    rejection(await rig.broker.submit(AddJobs([bundles.new_job()])))
+    expect_rejection(await rig.broker.submit(AddJobs([bundles.new_job()])))
     assert worker.deliveries == []
     await rig.add_one()
     assert len(worker.deliveries) == 1
@@ -142,7 +143,7 @@ async def test_low_disk_space_rejects_new_payloads_but_allows_other_edits_and_dr
 ) -> None:
     job = await rig.add_one()
     store.accepting = False
-    assert rejection(await rig.broker.submit(UpdateJob(job, b"1"))).reason == "STORAGE_FULL"
+    assert expect_rejection(await rig.broker.submit(UpdateJob(job, b"1"))).reason == "STORAGE_FULL"
     assert (await rig.broker.submit(UpdateJob(job, priority=1))).job.priority == 1
     drain = BulkBatch(BulkAction.DRAIN, JobFilter(bundles.QUEUE))
     assert (await rig.broker.submit(drain)).changed == 1
@@ -150,11 +151,11 @@ async def test_low_disk_space_rejects_new_payloads_but_allows_other_edits_and_dr
 
 async def test_low_disk_space_rejects_adds_without_a_query(rig: Rig, store: FailingStore) -> None:
     store.accepting = False
-    outcome = rejection(await rig.broker.submit(AddJobs([bundles.new_job()])))
+    outcome = expect_rejection(await rig.broker.submit(AddJobs([bundles.new_job()])))
     assert outcome.reason == "STORAGE_FULL"
     assert store.began == 0
     response = await rig.broker.submit(CancelJob(JobRef(1, 1)))
-    assert rejection(response).reason == "JOB_NOT_FOUND"
+    assert expect_rejection(response).reason == "JOB_NOT_FOUND"
 
 
 async def test_an_idle_engine_executes_no_statement(rig: Rig, store: FailingStore) -> None:
@@ -186,7 +187,7 @@ async def test_idle_queue_is_pruned() -> None:
         await rig.settle(bundles.complete(worker.deliveries[0]))
         await rig.engine.advance(24 * 3_600_000 + 60_000)
         response = await rig.broker.query(GetJob(ref))
-        assert rejection(response).reason == "JOB_NOT_FOUND"
+        assert expect_rejection(response).reason == "JOB_NOT_FOUND"
 
 
 class OversizedResponseStore(MemoryStore):
@@ -201,5 +202,5 @@ class OversizedResponseStore(MemoryStore):
 @rule("7")
 async def test_oversized_response_is_rejected_without_stopping_the_engine() -> None:
     async with Rig(OversizedResponseStore(rng=SeededRandom())) as rig:
-        assert rejection(await rig.broker.query(ListTemplates())).reason == "BATCH_TOO_LARGE"
+        assert expect_rejection(await rig.broker.query(ListTemplates())).reason == "BATCH_TOO_LARGE"
         await rig.add(bundles.new_job())

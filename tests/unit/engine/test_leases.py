@@ -94,8 +94,7 @@ def test_expired_leases_over_the_limit_are_returned_by_the_next_call(leases: Lea
 
 
 @rule("1.5")
-def test_restored_lease_gets_its_full_duration() -> None:
-    clock = FakeClock()
+def test_restored_lease_gets_its_full_duration(clock: FakeClock) -> None:
     leases = Leases(clock)
     leases.restore(
         HeldLease(1, START_MS, "token-1", "mail", "w", "", 30_000, 0, START_MS), 5_000, START_MS
@@ -104,8 +103,7 @@ def test_restored_lease_gets_its_full_duration() -> None:
     assert len(leases.pop_expired(35_000, 10)) == 1
 
 
-def test_expiry_is_reported_in_unix_time() -> None:
-    clock = FakeClock()
+def test_expiry_is_reported_in_unix_time(clock: FakeClock) -> None:
     clock.advance(1_000)
     leases = Leases(clock)
     _held(leases, 7, now_ms=clock.monotonic_ms())

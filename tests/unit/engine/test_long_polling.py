@@ -14,7 +14,8 @@ from anvilmq_broker.engine.inbox import CHUNK_ITEMS
 from anvilmq_broker.engine.loop import MAX_JOBS_PER_READ
 from tests.support import bundles
 from tests.support.rules import rule
-from tests.unit.engine.rig import Rig, rejection
+from tests.support.store_driver import expect_rejection
+from tests.unit.engine.rig import Rig
 
 
 def _claim(
@@ -312,7 +313,7 @@ async def test_wait_job_returns_immediately_for_a_finished_or_missing_job(rig: R
     result = await rig.broker.query(WaitJob(ref, 60_000))
     assert isinstance(result, JobFound)
     missing = await rig.broker.query(WaitJob(JobRef(99, 1), 60_000))
-    assert rejection(missing).reason == "JOB_NOT_FOUND"
+    assert expect_rejection(missing).reason == "JOB_NOT_FOUND"
 
 
 async def test_wait_job_does_not_wait_for_an_active_job_with_another_creation_time(
@@ -321,7 +322,7 @@ async def test_wait_job_does_not_wait_for_an_active_job_with_another_creation_ti
     await rig.working()
     ref = await rig.add_one()
     missing = await rig.broker.query(WaitJob(JobRef(ref.number, ref.created_ms + 1), 60_000))
-    assert rejection(missing).reason == "JOB_NOT_FOUND"
+    assert expect_rejection(missing).reason == "JOB_NOT_FOUND"
 
 
 async def test_all_waiters_except_cancelled_ones_receive_the_result(rig: Rig) -> None:

@@ -9,7 +9,6 @@ from anvilmq_broker.domain.state import WaitReason
 from anvilmq_broker.engine import pollers
 from anvilmq_broker.engine.leases import Leases
 from tests.support import bundles
-from tests.support.clock import FakeClock
 from tests.support.rules import rule
 from tests.unit.conformance.scheduling import MINUTE, SECOND, spec
 from tests.unit.engine.rig import Rig
@@ -128,8 +127,7 @@ async def test_scheduler_reports_no_worker_only_after_the_busy_worker_has_gone(r
 
 
 @pytest.mark.parametrize("queue_count", [1, 100_000])
-def test_100_000_worker_ids_leave_a_bounded_number_of_entries(queue_count):
-    clock = FakeClock()
+def test_100_000_worker_ids_leave_a_bounded_number_of_entries(clock, queue_count):
     registry = pollers.Pollers(Leases(clock), clock)
     for number in range(100_000):
         queues = [f"q{number % queue_count}"]

@@ -28,8 +28,9 @@ from anvilmq_broker.store import protocol
 from tests.support import bundles
 from tests.support.clock import START_MS, FakeClock
 from tests.support.rules import rule
+from tests.support.store_driver import expect_rejection
 from tests.unit.engine.failing_store import FailingStore
-from tests.unit.engine.rig import Rig, rejection
+from tests.unit.engine.rig import Rig
 
 MINUTE = 60_000
 SPEC = SchedulerSpec(every_ms=MINUTE, catch_up=2, job=bundles.new_job())
@@ -171,8 +172,7 @@ def test_large_backward_clock_step_recomputes_all_schedulers_in_batches() -> Non
 
 
 @rule("6.4")
-def test_stopped_schedulers_are_retried_at_startup_and_hourly() -> None:
-    clock = FakeClock()
+def test_stopped_schedulers_are_retried_at_startup_and_hourly(clock: FakeClock) -> None:
     timers = Scheduler(clock)
     stopped = [protocol.Ticks(f"u{n}", None, "problem") for n in range(MAX_FIRED + 1)]
     timers.restore([*stopped, protocol.Ticks("ended", None, "ended")], START_MS)
@@ -221,7 +221,7 @@ async def test_full_volume_delays_only_scheduled_runs() -> None:
         assert store.began - began <= 3, "only pruning may open a transaction"
         assert store.counts() == {}
         for command in (UpsertScheduler("t", SPEC), TriggerScheduler("s")):
-            assert rejection(await rig.broker.submit(command)).reason == "STORAGE_FULL"
+            assert expect_rejection(await rig.broker.submit(command)).reason == "STORAGE_FULL"
         assert isinstance(await rig.broker.submit(SuspendScheduler("none", True)), errors.Rejection)
         store.accepting = True
         await rig.engine.advance(2 * RECHECK_MS)

@@ -25,7 +25,8 @@ from anvilmq_broker.engine.waits import MAX_CALLERS
 from anvilmq_broker.ipc import link
 from tests.support import bundles
 from tests.support.rules import rule
-from tests.unit.engine.rig import Rig, rejection
+from tests.support.store_driver import expect_rejection
+from tests.unit.engine.rig import Rig
 
 
 async def test_opened_is_the_first_notice(rig: Rig) -> None:
@@ -202,7 +203,7 @@ async def test_worker_can_be_drained_through_any_gateway(rig: Rig) -> None:
 
 
 async def test_draining_an_unknown_worker_is_rejected(rig: Rig) -> None:
-    outcome = rejection(await rig.broker.submit(DrainWorker("unknown")))
+    outcome = expect_rejection(await rig.broker.submit(DrainWorker("unknown")))
     assert outcome.reason == "WORKER_NOT_FOUND"
     assert outcome.metadata == {"worker_id": "unknown"}
 

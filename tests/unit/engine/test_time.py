@@ -18,16 +18,14 @@ from tests.unit.engine.rig import Rig
 DAY_MS = 86_400_000
 
 
-def test_time_follows_the_wall_clock_forwards() -> None:
-    clock = FakeClock()
+def test_time_follows_the_wall_clock_forwards(clock: FakeClock) -> None:
     time = BrokerTime(clock)
     assert time.now_ms() == START_MS
     clock.advance(5)
     assert time.now_ms() == START_MS + 5
 
 
-def test_time_stands_still_while_the_wall_clock_is_up_to_a_minute_behind() -> None:
-    clock = FakeClock()
+def test_time_stands_still_while_the_wall_clock_is_up_to_a_minute_behind(clock: FakeClock) -> None:
     time = BrokerTime(clock)
     time.now_ms()
     clock.set_wall(START_MS - 60_000)
@@ -36,8 +34,7 @@ def test_time_stands_still_while_the_wall_clock_is_up_to_a_minute_behind() -> No
     assert time.until_ms(START_MS + 10) == 60_010
 
 
-def test_large_backward_step_is_followed_and_reported_once() -> None:
-    clock = FakeClock()
+def test_large_backward_step_is_followed_and_reported_once(clock: FakeClock) -> None:
     time = BrokerTime(clock)
     time.now_ms()
     clock.set_wall(START_MS - 60_001)
@@ -46,8 +43,7 @@ def test_large_backward_step_is_followed_and_reported_once() -> None:
     assert not time.stepped_back()
 
 
-def test_time_never_starts_before_the_last_commit() -> None:
-    clock = FakeClock()
+def test_time_never_starts_before_the_last_commit(clock: FakeClock) -> None:
     assert BrokerTime(clock, START_MS + 1_000).now_ms() == START_MS + 1_000
 
 

@@ -9,7 +9,7 @@ from anvilmq_broker.gateway.certificates import Certificates
 from anvilmq_broker.gateway.cpu_load import CpuLoad
 from anvilmq_common import certificate_dates
 from tests.support.certificates import self_signed
-from tests.support.clock import START_MS, FakeClock
+from tests.support.clock import START_MS
 
 NOW = datetime.fromtimestamp(START_MS / 1_000, UTC)
 DAY = timedelta(days=1)
@@ -66,8 +66,7 @@ def test_damaged_certificate_has_no_expiry(text):
     )
 
 
-def test_late_renewal_is_logged_and_exported_until_the_file_is_replaced():
-    clock = FakeClock()
+def test_late_renewal_is_logged_and_exported_until_the_file_is_replaced(clock):
     certificates = Certificates(clock)
     files = {
         "link": [issue(NOW, NOW + 90 * DAY), b"key", issue(NOW, NOW + 900 * DAY)],

@@ -11,7 +11,6 @@ from anvilmq_broker.gateway.methods import METHODS
 from anvilmq_broker.gateway.overload.intake import Intake
 from anvilmq_broker.gateway.status import Failure
 from anvilmq_cli.admin import gateway_checks
-from tests.support.clock import FakeClock
 
 WORK = "WorkerService/Work"
 
@@ -56,8 +55,7 @@ async def test_sessions_that_never_reach_their_handler_are_reported(harness):
 
 
 @pytest.mark.parametrize(("interval_ms", "expected"), [(20_000, ["sessions"]), (100_000, [])])
-def test_only_frequent_failures_are_reported(interval_ms, expected):
-    clock = FakeClock()
+def test_only_frequent_failures_are_reported(clock, interval_ms, expected):
     errors = InternalErrors(clock)
     for _ in range(100):
         errors.dispatched(WORK)
@@ -65,8 +63,7 @@ def test_only_frequent_failures_are_reported(interval_ms, expected):
     assert errors.failing() == expected
 
 
-def test_third_crash_of_the_engine_is_reported_for_five_minutes():
-    clock = FakeClock()
+def test_third_crash_of_the_engine_is_reported_for_five_minutes(clock):
     errors = InternalErrors(clock)
     for _ in range(3):
         assert errors.failing() == []
@@ -77,8 +74,7 @@ def test_third_crash_of_the_engine_is_reported_for_five_minutes():
     assert errors.failing() == []
 
 
-def test_abandoned_calls_are_not_reported_while_others_start():
-    clock = FakeClock()
+def test_abandoned_calls_are_not_reported_while_others_start(clock):
     errors = InternalErrors(clock)
     for _ in range(100):
         errors.dispatched(WORK)

@@ -389,3 +389,7 @@ async def delete_broker(harness):
             harness.api.drop(kind, name)
     await harness.remove("Broker", "default")
     await harness.settle(within_s=6)
+
+
+def pod_template(harness):
+    return harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]

@@ -3,7 +3,6 @@
 import pytest
 
 from anvilmq import errors
-from anvilmq.admin import Admin
 from anvilmq.pods.handlers import MANAGED_POOL
 from anvilmq_operator import conditions, model
 from anvilmq_operator.controllers.context import Context
@@ -20,10 +19,9 @@ DATABASE = {"name": "database"}
 
 
 @pytest.fixture(autouse=True)
-async def admin(harness):
-    await harness.broker_ready()
+async def admin(harness, admin):
     await harness.reconciler.resync.audit()
-    return Admin(harness.link._loopback)
+    return admin
 
 
 async def define(harness, name, *steps, **spec):

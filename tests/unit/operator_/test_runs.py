@@ -4,7 +4,6 @@ import copy
 
 import pytest
 
-from anvilmq.admin import Admin
 from anvilmq_operator import conditions, definitions, model
 from anvilmq_operator.controllers.registry import Registry
 from anvilmq_operator.plan.notices import notice_subjects
@@ -31,12 +30,11 @@ CHILD = {"name": "load", "parent": "publish", "job": {"queue": "reports", "name"
 
 
 @pytest.fixture(autouse=True)
-async def admin(harness):
-    await harness.broker_ready()
+async def admin(harness, admin):
     await harness.apply(
         "FlowTemplate", make_template(nodes=[ROOT, CHILD | {"onFailure": "BlockParent"}])
     )
-    return Admin(harness.link._loopback)
+    return admin
 
 
 async def restore(harness, kind, name, new_name=None):

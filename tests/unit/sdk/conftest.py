@@ -35,3 +35,8 @@ async def harness(transport):
 @pytest.fixture
 def app():
     return Anvil()
+
+
+@pytest.fixture
+def effects():
+    return []

@@ -1,6 +1,6 @@
 """Helpers for testing the SDK against a real broker through `FaultyTransport`."""
 
-from anvilmq import Anvil
+from anvilmq import Anvil, testing
 from anvilmq._producer.client import Client
 from anvilmq._transport.iothread import InlineIo
 from anvilmq._transport.settings import Settings
@@ -119,3 +119,12 @@ def delivery(token="t1", **fields):
     """Build a delivery for components that are tested without a broker."""
     defaults = {"queue": "images", "name": "resize", "attempt": 1, "max_attempts": 3}
     return workers.Delivery(job_id=f"job-{token}", lease_token=token, **defaults | fields)
+
+
+async def run_handler(app, handler, duration="1h", **options):
+    """Run a handler as a job until the test clock has advanced, and return its result."""
+    definition = app.job(queue="q", **options)(handler)
+    async with testing.env(app) as env:
+        handle = await definition.add(None)
+        await env.advance(duration)
+        return await handle.result()

@@ -26,16 +26,6 @@ def pytest_collection_modifyitems(config, items):
 
 
 @pytest.fixture
-def clock() -> FakeClock:
-    return FakeClock()
-
-
-@pytest.fixture
-def rng() -> SeededRandom:
-    return SeededRandom()
-
-
-@pytest.fixture
 def data_dir(tmp_path: Path) -> Path:
     return tmp_path / "data"
 

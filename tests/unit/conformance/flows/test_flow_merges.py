@@ -1,7 +1,5 @@
 """Adding children to an existing job, including from its own running attempt."""
 
-from typing import Any
-
 import pytest
 
 from anvilmq_broker.domain.errors import Rejection
@@ -14,15 +12,10 @@ from anvilmq_broker.store import protocol
 from tests.support import bundles
 from tests.support.bundles import NO_BACKOFF, await_children, complete, fail, lease, policy, release
 from tests.support.rules import rule
-from tests.support.store_driver import StoreDriver
+from tests.support.store_driver import StoreDriver, expect_rejection
 from tests.support.trees import add_flow, flat, merge, node
 
 KEY = FlowKey(bundles.QUEUE, "parent", "k")
-
-
-def rejection_reason(outcome: Any) -> str:
-    assert isinstance(outcome, Rejection), outcome
-    return outcome.reason
 
 
 @rule("5.5")
@@ -79,7 +72,10 @@ def test_repeated_merge_is_detected_even_after_completion(store: StoreDriver) ->
     ended = merge(store, node("a", node("deep")), node("b"), key=KEY)
     assert (ended.existing, ended.target_state) == (True, State.COMPLETED)
     partly = merge(store, node("a"), node("new"), key=KEY)
-    assert (rejection_reason(partly), partly.field) == ("FLOW_CHILD_EXISTS", "children[0].key")
+    assert (expect_rejection(partly).reason, partly.field) == (
+        "FLOW_CHILD_EXISTS",
+        "children[0].key",
+    )
     assert partly.metadata["key"] == "a"
 
 
@@ -95,29 +91,31 @@ def test_active_job_that_is_named_by_its_id_waits_for_the_new_children(store: St
     store.settle(complete(store.start()))
     assert store.state(parent) == State.COMPLETED
     assert (
-        rejection_reason(store.send(MergeFlow(flat(node("b")), job=parent)))
+        expect_rejection(store.send(MergeFlow(flat(node("b")), job=parent))).reason
         == "FLOW_TARGET_TERMINAL"
     )
     assert (
-        rejection_reason(store.send(MergeFlow(flat(node("b")), job=JobRef(99, 1))))
+        expect_rejection(store.send(MergeFlow(flat(node("b")), job=JobRef(99, 1)))).reason
         == "JOB_NOT_FOUND"
     )
 
 
 @rule("5.5")
 def test_merge_into_an_invalid_target_is_rejected(store: StoreDriver) -> None:
-    assert rejection_reason(merge(store, node("a"), key=KEY)) == "FLOW_TARGET_NOT_FOUND"
+    assert expect_rejection(merge(store, node("a"), key=KEY)).reason == "FLOW_TARGET_NOT_FOUND"
     store.add_one(name="parent", key="k")
     running = store.start()
     before = store.rows()
-    assert rejection_reason(merge(store, node("a"), key=KEY)) == "FLOW_TARGET_ACTIVE"
+    assert expect_rejection(merge(store, node("a"), key=KEY)).reason == "FLOW_TARGET_ACTIVE"
     wrong_lease = LeaseRef(running.number, running.created_ms, "other")
-    assert rejection_reason(merge(store, node("a"), lease=wrong_lease)) == "LEASE_LOST"
-    assert rejection_reason(merge(store, node("a"), lease=LeaseRef(99, 1, "t"))) == "LEASE_LOST"
+    assert expect_rejection(merge(store, node("a"), lease=wrong_lease)).reason == "LEASE_LOST"
+    assert (
+        expect_rejection(merge(store, node("a"), lease=LeaseRef(99, 1, "t"))).reason == "LEASE_LOST"
+    )
     assert store.rows() == before
     store.settle(complete(running))
-    assert rejection_reason(merge(store, node("a"), key=KEY)) == "FLOW_TARGET_TERMINAL"
-    assert rejection_reason(merge(store, node("a"), lease=lease(running))) == "LEASE_LOST"
+    assert expect_rejection(merge(store, node("a"), key=KEY)).reason == "FLOW_TARGET_TERMINAL"
+    assert expect_rejection(merge(store, node("a"), lease=lease(running))).reason == "LEASE_LOST"
     assert len(store.rows()["jobs"]) == 1
 
 
@@ -128,19 +126,19 @@ def test_limits_apply_to_the_merged_tree_and_rejection_writes_nothing(store: Sto
     add_flow(store, node("root", node("parent", key="k"), node("other")))
     before = store.rows()
     deep = merge(store, node("a", node("b")), key=KEY)
-    assert (rejection_reason(deep), deep.metadata) == (
+    assert (expect_rejection(deep).reason, deep.metadata) == (
         "FLOW_TOO_DEEP",
         {"value": "4", "limit": "3"},
     )
     large = merge(store, *map(node, "abc"), key=KEY)
-    assert (rejection_reason(large), large.metadata) == (
+    assert (expect_rejection(large).reason, large.metadata) == (
         "FLOW_TOO_LARGE",
         {"value": "6", "limit": "5"},
     )
     store.add_one(name="x", key="held")
     before = store.rows()
     held = merge(store, node("a"), node("x", key="held"), key=KEY)
-    assert (rejection_reason(held), held.field) == (
+    assert (expect_rejection(held).reason, held.field) == (
         "IDEMPOTENCY_KEY_REUSED",
         "children[1].job.idempotency_key",
     )

@@ -1,10 +1,7 @@
 """Manual retry and deletion of standalone jobs and jobs in flows."""
 
-from typing import Any
-
 import pytest
 
-from anvilmq_broker.domain.errors import Rejection
 from anvilmq_broker.domain.messages.adding import NewJob
 from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.messages.flows import CancelFlow, GetChildren, RetriedFlow, RetryFlow
@@ -13,15 +10,10 @@ from anvilmq_broker.domain.state import ChildFailure, FinishReason, InterruptCau
 from anvilmq_broker.store import protocol
 from tests.support.bundles import complete, fail, lease, policy, release
 from tests.support.rules import rule
-from tests.support.store_driver import StoreDriver
+from tests.support.store_driver import StoreDriver, expect_rejection
 from tests.support.trees import add_flow, node
 
 ONCE = policy(max_attempts=1)
-
-
-def rejection_reason(outcome: Any) -> str:
-    assert isinstance(outcome, Rejection), outcome
-    return outcome.reason
 
 
 @rule("1.5")
@@ -38,8 +30,8 @@ def test_retry_grants_an_attempt_and_clears_stalls_and_expiry(store: StoreDriver
     assert (job.attempt, job.stalled, job.finish_reason, job.finished_at_ms) == (1, 0, 0, 0)
     assert job.expires_at_ms == 0
     assert store.start().attempt == 2
-    assert rejection_reason(store.send(RetryJob(added))) == "JOB_STATE"
-    assert rejection_reason(store.send(RetryJob(JobRef(99, 1)))) == "JOB_NOT_FOUND"
+    assert expect_rejection(store.send(RetryJob(added))).reason == "JOB_STATE"
+    assert expect_rejection(store.send(RetryJob(JobRef(99, 1)))).reason == "JOB_NOT_FOUND"
 
 
 @rule("1.5")
@@ -80,7 +72,7 @@ def test_retry_reacquires_a_singleton_key_unless_it_is_held(store: StoreDriver) 
     store.cancel(first)
     second = store.add_one(key="k", singleton=True)
     outcome = store.send(RetryJob(first))
-    assert rejection_reason(outcome) == "KEY_HELD"
+    assert expect_rejection(outcome).reason == "KEY_HELD"
     store.cancel(second)
     store.send(RetryJob(first))
     assert store.add_one(key="k", singleton=True) == first
@@ -145,7 +137,7 @@ def test_flow_retry_reruns_failed_jobs_children_first(store: StoreDriver) -> Non
         assert running_now.name == name
         store.settle(complete(running_now))
     assert store.send(RetryFlow(flow.ref)) == RetriedFlow(0)
-    assert rejection_reason(store.send(RetryFlow(flow["leaf"]))) == "FLOW_NOT_FOUND"
+    assert expect_rejection(store.send(RetryFlow(flow["leaf"]))).reason == "FLOW_NOT_FOUND"
 
 
 @rule("1.12")
@@ -164,7 +156,7 @@ def test_held_key_rejects_the_whole_flow_retry(store: StoreDriver) -> None:
     store.send(CancelFlow(flow.ref))
     store.add_one(name="a", key="k", singleton=True)
     before = store.rows()
-    assert rejection_reason(store.send(RetryFlow(flow.ref))) == "KEY_HELD"
+    assert expect_rejection(store.send(RetryFlow(flow.ref))).reason == "KEY_HELD"
     assert store.rows() == before
 
 
@@ -172,7 +164,7 @@ def test_held_key_rejects_the_whole_flow_retry(store: StoreDriver) -> None:
 def test_deleting_an_active_job_requires_force(store: StoreDriver) -> None:
     running_ref, waiting = store.add(*(job_named(name) for name in ("runs", "waits")))
     running = store.start()
-    assert rejection_reason(store.send(DeleteJob(running_ref))) == "JOB_ACTIVE"
+    assert expect_rejection(store.send(DeleteJob(running_ref))).reason == "JOB_ACTIVE"
     assert store.send(DeleteJob(waiting)) == DeletedJobs(1)
     assert store.claim(9) == []
     assert store.send(DeleteJob(running_ref, force=True)) == DeletedJobs(1)
@@ -180,7 +172,7 @@ def test_deleting_an_active_job_requires_force(store: StoreDriver) -> None:
         InterruptCause.REMOVED
     ]
     assert [item.reason for item in store.settle(complete(running)).rejected] == ["LEASE_LOST"]
-    assert rejection_reason(store.send(DeleteJob(waiting))) == "JOB_NOT_FOUND"
+    assert expect_rejection(store.send(DeleteJob(waiting))).reason == "JOB_NOT_FOUND"
     assert store.send(DeleteJob(waiting, allow_missing=True)) == DeletedJobs(0)
     assert store.store.counts() == {}
 
@@ -218,7 +210,7 @@ def test_deleting_a_parent_deletes_its_descendants_atomically(store: StoreDriver
     store.settle(complete(running["b"]))
     before = store.rows()
     outcome = store.send(DeleteJob(flow.ref))
-    assert (rejection_reason(outcome), outcome.metadata["state"]) == ("JOB_ACTIVE", "ACTIVE")
+    assert (expect_rejection(outcome).reason, outcome.metadata["state"]) == ("JOB_ACTIVE", "ACTIVE")
     assert store.rows() == before
     assert store.send(DeleteJob(flow.ref, force=True)) == DeletedJobs(4)
     assert flow.states() == {}

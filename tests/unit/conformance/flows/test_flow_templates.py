@@ -45,7 +45,7 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.rows import definition_scopes
 from tests.support.bundles import complete, lease, policy, ref
 from tests.support.rules import rule
-from tests.support.store_driver import StoreDriver
+from tests.support.store_driver import StoreDriver, expect_rejection
 from tests.support.trees import merge, node
 from tests.unit.conformance.templates import COUNT, DAY, HOUR, define, spec, tick, upsert
 
@@ -54,11 +54,6 @@ OWNER = Owner("FlowTemplate", "team", "nightly", "u1", 3, "sha:1", "m")
 
 def run(store: StoreDriver, parameters_json: str = '{"day":"mon"}', **options: Any) -> Any:
     return store.send(RunTemplate("nightly", parameters_json, **options))
-
-
-def expect_rejection(outcome: Any) -> Rejection:
-    assert isinstance(outcome, Rejection), outcome
-    return outcome
 
 
 def children_of(store: StoreDriver, root: JobRef) -> list[JobRecord]:

@@ -28,15 +28,10 @@ from anvilmq_broker.store import protocol
 from tests.support import bundles
 from tests.support.bundles import complete, fail, policy, ref, slots
 from tests.support.rules import rule
-from tests.support.store_driver import StoreDriver
+from tests.support.store_driver import StoreDriver, expect_rejection
 from tests.support.trees import add_flow, flat, node
 
 SMALL = limits.Limits(max_flow_depth=3, max_flow_nodes=5, max_queue_jobs=7)
-
-
-def expect_rejection(outcome: object) -> Rejection:
-    assert isinstance(outcome, Rejection), outcome
-    return outcome
 
 
 @rule("5.1")

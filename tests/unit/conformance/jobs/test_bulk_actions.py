@@ -20,7 +20,7 @@ from tests.support.bundles import QUEUE, complete, configure, fail, new_job, ref
 from tests.support.rules import rule
 from tests.support.trees import add_flow, flat, node
 
-pytestmark = rule("1.11")
+pytestmark = [rule("1.11"), pytest.mark.usefixtures("consistent_store")]
 
 STATES = {
     "retry": [State.FAILED],
@@ -31,12 +31,6 @@ STATES = {
     "clean": [State.FAILED],
     "obliterate": [],
 }
-
-
-@pytest.fixture(autouse=True)
-def check_invariants(store):
-    yield
-    assert store.store.violations() == []
 
 
 def fail_ready_jobs(store):

@@ -45,6 +45,8 @@ from tests.support.rules import rule
 from tests.support.store_driver import refs
 from tests.support.trees import merge, node
 
+pytestmark = pytest.mark.usefixtures("consistent_store")
+
 TTL = 1_000
 SIMPLE = Deduplication("d")
 THROTTLE = Deduplication("d", Mode.THROTTLE, TTL)
@@ -59,12 +61,6 @@ ENDINGS = {
     "delete": lambda job: [DeleteJob(ref(job), force=True)],
     "release the ID": lambda job: [ReleaseDeduplication(QUEUE, "d", ref(job))],
 }
-
-
-@pytest.fixture(autouse=True)
-def check_invariants(store):
-    yield
-    assert store.store.violations() == []
 
 
 def bulk(option, *jobs, **fields):

@@ -11,3 +11,9 @@ def billing(schedules):
     billing = Billing(schedules)
     billing.fail_until(at(2, 9))
     return billing
+
+
+@pytest.fixture
+def nightly(schedules):
+    """Provide a nightly schedule that has not run yet."""
+    return Billing(schedules)

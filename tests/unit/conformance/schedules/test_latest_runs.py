@@ -42,48 +42,45 @@ def own_run(billing):
 @every_target
 @pytest.mark.parametrize("end", [CancelJob, DeleteJob])
 @pytest.mark.parametrize("ends_first", [True, False])
-def test_filter_retries_the_replacement_of_a_cancelled_run(schedules, target, end, ends_first):
-    billing = Billing(schedules)
-    billing.edit(**target)
-    billing.advance_to(at(2, 9))
-    first = own_run(billing)
+def test_filter_retries_the_replacement_of_a_cancelled_run(nightly, target, end, ends_first):
+    nightly.edit(**target)
+    nightly.advance_to(at(2, 9))
+    first = own_run(nightly)
     if ends_first:
-        billing.store.send(end(first))
-        fail_by_hand(billing)
+        nightly.store.send(end(first))
+        fail_by_hand(nightly)
     else:
-        [held] = billing.store.claim(1)
-        fail_by_hand(billing)
-        billing.advance_to(billing.store.now_ms + SECOND)
-        billing.store.send(CancelJob(first))
-        billing.store.settle(fail(held))
-    assert billing.retry_by_filter()[0] == {}
-    billing.work()
-    assert billing.invoiced == [2]
+        [held] = nightly.store.claim(1)
+        fail_by_hand(nightly)
+        nightly.advance_to(nightly.store.now_ms + SECOND)
+        nightly.store.send(CancelJob(first))
+        nightly.store.settle(fail(held))
+    assert nightly.retry_by_filter()[0] == {}
+    nightly.work()
+    assert nightly.invoiced == [2]
 
 
 @every_target
-def test_filter_retries_only_run_now_if_that_failed_after_the_tick(schedules, target):
-    billing = Billing(schedules)
-    billing.edit(**target)
-    billing.fail_until(at(2, 9))
-    manual = fail_by_hand(billing)
-    assert billing.retry_by_filter(dry_run=True) == billing.retry_by_filter()
-    billing.work()
-    assert billing.invoiced == [2]
-    assert billing.outcomes() == ["failed"]
-    assert billing.store.job(manual).state is State.COMPLETED
+def test_filter_retries_only_run_now_if_that_failed_after_the_tick(nightly, target):
+    nightly.edit(**target)
+    nightly.fail_until(at(2, 9))
+    manual = fail_by_hand(nightly)
+    assert nightly.retry_by_filter(dry_run=True) == nightly.retry_by_filter()
+    nightly.work()
+    assert nightly.invoiced == [2]
+    assert nightly.outcomes() == ["failed"]
+    assert nightly.store.job(manual).state is State.COMPLETED
 
 
-def test_filter_keeps_the_completed_steps_of_run_now(schedules, store):
-    billing = Billing(schedules)
+def test_filter_keeps_the_completed_steps_of_run_now(nightly, schedules, store):
     charge = graphs.step("charge")
     invoice = graphs.step("invoice", "charge", data="$(run.date)")
-    billing.put_template(graphs.template_nodes(charge, invoice))
-    billing.fail_until(at(2, 9))
+    nightly.put_template(graphs.template_nodes(charge, invoice))
+    nightly.fail_until(at(2, 9))
     schedules.trigger()
     store.settle(complete(store.start()))
-    billing.work(fail)
-    billing.retry_by_filter()
+    nightly.work(fail)
+    nightly.retry_by_filter()
     assert [delivery.name for delivery in store.claim(10)] == ["invoice"]
 
 
@@ -97,15 +94,16 @@ def test_day_completes_once_after_run_now_and_a_repair_have_failed(billing):
     assert billing.invoiced == [2]
 
 
-def test_repair_keeps_the_completed_steps_of_its_tick_after_run_now_failed(schedules, store):
-    billing = Billing(schedules)
+def test_repair_keeps_the_completed_steps_of_its_tick_after_run_now_failed(
+    nightly, schedules, store
+):
     charge = graphs.step("charge")
     invoice = graphs.step("invoice", "charge", data="$(run.date)")
-    billing.put_template(graphs.template_nodes(charge, invoice))
-    billing.advance_to(at(2, 9))
+    nightly.put_template(graphs.template_nodes(charge, invoice))
+    nightly.advance_to(at(2, 9))
     store.settle(complete(store.start()))
-    billing.work(fail)
-    fail_by_hand(billing)
+    nightly.work(fail)
+    fail_by_hand(nightly)
     schedules.send(RepairScheduler("s", RepairOptions(0, include=(Inclusion.MANUAL,))))
     schedules.fire()
     assert [delivery.name for delivery in store.claim(10)] == ["invoice"]
@@ -237,29 +235,29 @@ def complete_next(store):
     "use_time",
     [time_in_step, time_in_tree, time_in_header, time_in_nested_template, time_in_parameter],
 )
-def test_run_now_leaves_its_tick_out_whatever_the_template_reads(schedules, store, use_time):
-    billing = Billing(schedules)
-    use_time(billing)
-    billing.fail_until(at(2, 9))
+def test_run_now_leaves_its_tick_out_whatever_the_template_reads(
+    nightly, schedules, store, use_time
+):
+    use_time(nightly)
+    nightly.fail_until(at(2, 9))
     run = schedules.trigger()
     complete_next(store)
-    [planned] = billing.plan().ticks
+    [planned] = nightly.plan().ticks
     assert planned.action is Action.NONE
     assert f"run {ids.encode(run.created_ms, run.number)} may have done" in planned.reason
-    assert list(billing.retry_by_filter()[0]) == ["TICK_HAS_OTHER_RUN"]
+    assert list(nightly.retry_by_filter()[0]) == ["TICK_HAS_OTHER_RUN"]
 
 
 @pytest.mark.parametrize("run_time_ms", [0, at(2, 2), at(2, 3)])
 @pytest.mark.parametrize("hour", [2, 3])
-def test_template_run_leaves_a_tick_out_whatever_time_it_names(schedules, store, run_time_ms, hour):
-    billing = Billing(schedules)
-    time_in_parameter(billing)
-    billing.fail_until(at(2, 9))
+def test_template_run_leaves_a_tick_out_whatever_time_it_names(nightly, store, run_time_ms, hour):
+    time_in_parameter(nightly)
+    nightly.fail_until(at(2, 9))
     given = json.dumps({"at": f"2040-04-02T0{hour}:00:00.000Z"})
-    billing.run_template(run_time_ms=run_time_ms, parameters_json=given)
+    nightly.run_template(run_time_ms=run_time_ms, parameters_json=given)
     complete_next(store)
-    assert billing.plan().ticks[0].action is Action.NONE
-    assert billing.plan(include=(Inclusion.MANUAL,)).ticks[0].action is Action.RETRY
+    assert nightly.plan().ticks[0].action is Action.NONE
+    assert nightly.plan(include=(Inclusion.MANUAL,)).ticks[0].action is Action.RETRY
 
 
 @pytest.mark.parametrize(
@@ -313,21 +311,19 @@ def test_trigger_on_a_later_date_concerns_the_tick_before_it(schedules):
 
 
 @pytest.mark.parametrize("hour", [-1, 1])
-def test_trigger_does_not_concern_a_later_tick(schedules, hour):
-    billing = Billing(schedules)
-    billing.live_until(at(3) + hour * 3_600_000)
+def test_trigger_does_not_concern_a_later_tick(nightly, schedules, hour):
+    nightly.live_until(at(3) + hour * 3_600_000)
     schedules.trigger()
-    billing.work()
-    billing.fail_until(at(3, 9))
-    planned = billing.plan().ticks[-1]
+    nightly.work()
+    nightly.fail_until(at(3, 9))
+    planned = nightly.plan().ticks[-1]
     assert planned.action is Action.RETRY
     assert planned.reason == ""
 
 
-def test_filter_retries_a_trigger_that_came_after_a_completed_tick(schedules):
-    billing = Billing(schedules)
-    billing.live_until(at(3, 1))
+def test_filter_retries_a_trigger_that_came_after_a_completed_tick(schedules, nightly):
+    nightly.live_until(at(3, 1))
     schedules.trigger()
-    billing.work(fail)
-    billing.live_until(at(3, 9))
-    assert billing.retry_by_filter() == ({}, [])
+    nightly.work(fail)
+    nightly.live_until(at(3, 9))
+    assert nightly.retry_by_filter() == ({}, [])

@@ -154,13 +154,12 @@ def test_repair_stops_if_the_scheduler_leaves_a_queue_before_the_turn_of_a_tick(
     assert "which the scheduler no longer uses" in schedules.get().health.repair.failure
 
 
-def test_plan_names_each_old_queue_of_an_included_retry(schedules):
-    billing = Billing(schedules)
+def test_plan_names_each_old_queue_of_an_included_retry(nightly):
     second = graphs.step("mail", "invoice", job={"queue": "second"})
-    billing.put_template(graphs.template_nodes(graphs.step("invoice"), second))
-    billing.fail_until(at(2, 9))
-    billing.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
-    [planned] = billing.plan(include=(Inclusion.OLD_QUEUE,)).ticks
+    nightly.put_template(graphs.template_nodes(graphs.step("invoice"), second))
+    nightly.fail_until(at(2, 9))
+    nightly.put_template(graphs.template_nodes(graphs.step("invoice", job={"queue": "large"})))
+    [planned] = nightly.plan(include=(Inclusion.OLD_QUEUE,)).ticks
     assert f"queue {QUEUE!r}" in planned.reason
     assert "queue 'second'" in planned.reason
 
@@ -193,14 +192,13 @@ def test_removed_job_without_steps_starts_again(single_job, store):
     ],
     ids=["kept step", "kept item", "nothing kept", "only clean-up failed"],
 )
-def test_plan_warns_if_steps_resume_after_clean_up(schedules, store, settlements, warns):
-    billing = Billing(schedules)
+def test_plan_warns_if_steps_resume_after_clean_up(nightly, store, settlements, warns):
     steps = (graphs.step("stage", for_each=[1, 2]), graphs.step("publish", "stage"))
-    billing.put_template(graphs.template_nodes(*steps, finally_steps=[graphs.step("truncate")]))
-    billing.advance_to(at(2, 9))
+    nightly.put_template(graphs.template_nodes(*steps, finally_steps=[graphs.step("truncate")]))
+    nightly.advance_to(at(2, 9))
     for settle in settlements:
         store.settle(settle(store.start()))
-    [planned] = billing.plan().ticks
+    [planned] = nightly.plan().ticks
     assert planned.action is Action.RETRY
     assert (
         "work of 'stage', which `finally` ('truncate') may have undone" in planned.reason
@@ -208,22 +206,20 @@ def test_plan_warns_if_steps_resume_after_clean_up(schedules, store, settlements
 
 
 @rule("6.15")
-def test_replaced_run_has_a_cause(schedules):
-    billing = Billing(schedules)
-    billing.edit(concurrency_policy=Concurrency.REPLACE)
-    billing.advance_to(at(3, 9))
-    assert billing.history().ticks[1].message == "a later run replaced it"
-    assert billing.plan().ticks[0].reason == "a later run replaced it; add --include cancelled"
+def test_replaced_run_has_a_cause(nightly):
+    nightly.edit(concurrency_policy=Concurrency.REPLACE)
+    nightly.advance_to(at(3, 9))
+    assert nightly.history().ticks[1].message == "a later run replaced it"
+    assert nightly.plan().ticks[0].reason == "a later run replaced it; add --include cancelled"
 
 
 @rule("6.20")
-def test_ticks_that_were_missed_behind_a_waiting_one_can_be_planned_and_marked(schedules, store):
-    billing = Billing(schedules)
-    billing.edit(concurrency_policy=Concurrency.FORBID, catch_up=CatchUp.ALL, max_catch_up_runs=2)
-    billing.miss_until(at(3, 9))
-    billing.miss_until(at(6, 9))
-    store.send(CancelJob(billing.backfill(at(3, 2))))
-    plan = billing.plan(include=tuple(Inclusion))
+def test_ticks_that_were_missed_behind_a_waiting_one_can_be_planned_and_marked(nightly, store):
+    nightly.edit(concurrency_policy=Concurrency.FORBID, catch_up=CatchUp.ALL, max_catch_up_runs=2)
+    nightly.miss_until(at(3, 9))
+    nightly.miss_until(at(6, 9))
+    store.send(CancelJob(nightly.backfill(at(3, 2))))
+    plan = nightly.plan(include=tuple(Inclusion))
     assert [one.tick.at_ms for one in plan.ticks if one.action is not Action.NONE] == [at(4, 2)]
     assert [tick.at_ms for tick in store.send(MarkTicksDone("s", 0, at(7))).ticks] == [at(4, 2)]
 

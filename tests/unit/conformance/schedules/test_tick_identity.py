@@ -43,18 +43,17 @@ def test_new_time_zone_leaves_no_gap_in_the_history(billing):
     assert billing.plan(include=NOT_RUN).unrecorded == []
 
 
-def test_later_hour_passes_over_a_date_that_has_run(schedules):
-    billing = Billing(schedules)
-    billing.live_until(at(2, 12))
-    assert edit_warnings(billing, "30 23 * * *") == (
+def test_later_hour_passes_over_a_date_that_has_run(nightly):
+    nightly.live_until(at(2, 12))
+    assert edit_warnings(nightly, "30 23 * * *") == (
         (
             "The next tick of s is at 2040-04-03T23:30:00+00:00 instead of 2040-04-03T02:00:00+00:00. "
             "The last tick was at 2040-04-02T02:00:00+00:00."
         ),
     )
-    billing.live_until(at(2, 23, 45))
-    billing.live_until(at(3, 23, 45))
-    assert billing.invoiced == [2, 3]
+    nightly.live_until(at(2, 23, 45))
+    nightly.live_until(at(3, 23, 45))
+    assert nightly.invoiced == [2, 3]
 
 
 @pytest.mark.parametrize(
@@ -115,19 +114,17 @@ def test_edit_that_keeps_the_next_tick_has_no_warning(billing):
     assert edit_warnings(billing, "0 2 * * MON-FRI") == ()
 
 
-def test_resume_passes_over_a_date_that_has_run(schedules):
-    billing = Billing(schedules)
-    billing.live_until(at(2, 12))
-    suspend(billing, True)
-    billing.edit("0 22 * * *")
-    suspend(billing, False)
+def test_resume_passes_over_a_date_that_has_run(schedules, nightly):
+    nightly.live_until(at(2, 12))
+    suspend(nightly, True)
+    nightly.edit("0 22 * * *")
+    suspend(nightly, False)
     assert schedules.get().next_tick_at_ms == at(3, 22)
 
 
-def test_clock_that_is_set_back_passes_over_a_date_that_has_run(schedules):
-    billing = Billing(schedules)
-    billing.live_until(at(2, 12))
-    billing.edit("0 22 * * *")
+def test_clock_that_is_set_back_passes_over_a_date_that_has_run(schedules, nightly):
+    nightly.live_until(at(2, 12))
+    nightly.edit("0 22 * * *")
     schedules.send(ReanchorSchedulers())
     assert schedules.get().next_tick_at_ms == at(3, 22)
 
@@ -154,17 +151,16 @@ def test_new_zone_records_a_date_whose_time_is_inside_a_range(schedules):
     assert sorted(billing.invoiced) == [2, 3, 4, 5]
 
 
-def test_edit_names_a_date_whose_new_time_is_that_of_the_previous_date(schedules):
-    billing = Billing(schedules)
-    billing.edit("0 23 * * *", time_zone="America/New_York")
-    billing.live_until(at(3, 12))
-    [warning] = edit_warnings(billing, "0 12 * * *", time_zone="Asia/Tokyo")
+def test_edit_names_a_date_whose_new_time_is_that_of_the_previous_date(schedules, nightly):
+    nightly.edit("0 23 * * *", time_zone="America/New_York")
+    nightly.live_until(at(3, 12))
+    [warning] = edit_warnings(nightly, "0 12 * * *", time_zone="Asia/Tokyo")
     assert "at 2040-04-03T12:00:00+09:00 does not run" in warning
     assert "anvilmq schedule run s" in warning
     schedules.trigger()
-    billing.work()
-    billing.live_until(at(4, 12))
-    assert billing.invoiced == [1, 2, 3, 4]
+    nightly.work()
+    nightly.live_until(at(4, 12))
+    assert nightly.invoiced == [1, 2, 3, 4]
 
 
 @pytest.mark.parametrize("recover", [Billing.retry_by_filter, Billing.repair])
@@ -269,33 +265,30 @@ def test_edit_that_reorders_the_ticks_of_a_day_hides_no_failure(schedules):
 
 @pytest.mark.parametrize("late_ms", [0, 1_000, 3_600_000])
 @pytest.mark.parametrize(("cron", "hours"), [("0 2,5 * * *", [2, 5]), ("0 5 * * *", [2])])
-def test_edit_keeps_a_due_tick_at_its_time(schedules, late_ms, cron, hours):
-    billing = Billing(schedules)
+def test_edit_keeps_a_due_tick_at_its_time(nightly, schedules, late_ms, cron, hours):
     schedules.store.clock.advance(at(2, 2) + late_ms - schedules.store.now_ms)
-    billing.edit(cron)
-    billing.live_until(at(2, 4))
-    billing.live_until(at(2, 6))
-    assert [tick.at_ms for tick in billing.history(outcomes=(Outcome.COMPLETED,)).ticks] == [
+    nightly.edit(cron)
+    nightly.live_until(at(2, 4))
+    nightly.live_until(at(2, 6))
+    assert [tick.at_ms for tick in nightly.history(outcomes=(Outcome.COMPLETED,)).ticks] == [
         at(2, hour) for hour in reversed(hours)
     ]
 
 
-def test_waiting_tick_keeps_its_date_after_an_edit_of_the_zone(schedules):
-    billing = Billing(schedules)
+def test_waiting_tick_keeps_its_date_after_an_edit_of_the_zone(nightly):
     in_turn = {"catch_up": CatchUp.ALL, "concurrency_policy": Concurrency.FORBID}
-    billing.edit(**in_turn)
-    billing.miss_until(at(4, 12))
-    billing.edit(time_zone="America/New_York", **in_turn)
+    nightly.edit(**in_turn)
+    nightly.miss_until(at(4, 12))
+    nightly.edit(time_zone="America/New_York", **in_turn)
     for minute in range(1, 4):
-        billing.live_until(at(4, 12, minute))
-    assert billing.invoiced == [2, 3, 4]
+        nightly.live_until(at(4, 12, minute))
+    assert nightly.invoiced == [2, 3, 4]
 
 
-def test_record_of_another_date_at_the_same_time_leaves_no_date_out(schedules):
-    billing = Billing(schedules)
-    billing.edit("0 23 * * *", time_zone="America/New_York")
-    billing.edit("0 12 * * *", time_zone="Asia/Tokyo")
-    billing.fail_until(at(2, 9))
-    billing.live_until(at(3, 9))
-    billing.repair()
-    assert billing.invoiced == [3, 2]
+def test_record_of_another_date_at_the_same_time_leaves_no_date_out(nightly):
+    nightly.edit("0 23 * * *", time_zone="America/New_York")
+    nightly.edit("0 12 * * *", time_zone="Asia/Tokyo")
+    nightly.fail_until(at(2, 9))
+    nightly.live_until(at(3, 9))
+    nightly.repair()
+    assert nightly.invoiced == [3, 2]

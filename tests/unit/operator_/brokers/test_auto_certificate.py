@@ -11,7 +11,7 @@ from cryptography.x509 import verification
 from anvilmq_operator import certificates
 from anvilmq_operator.render import tokens
 from tests.e2e.docs import snippets
-from tests.unit.operator_.harness import delete_broker, running
+from tests.unit.operator_.harness import delete_broker, pod_template, running
 
 DAY_MS = 86_400_000
 AUTO = {"autoCertificate": True}
@@ -19,10 +19,6 @@ AUTO = {"autoCertificate": True}
 
 def read(harness, secret, key):
     return tokens.decoded(harness.api.get("Secret", secret), key)
-
-
-def pod_template(harness):
-    return harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]
 
 
 def mounted_certificate(harness):

@@ -6,6 +6,7 @@ import pytest
 
 from anvilmq_broker.app import resources, settings
 from anvilmq_operator.plan.brokers import gateways
+from tests.unit.operator_.harness import pod_template
 
 LARGER = {"requests": {"cpu": "4", "memory": "1Gi"}}
 
@@ -17,12 +18,8 @@ def _large_node(monkeypatch):
     monkeypatch.setattr(resources, "_cgroups", lambda *_: iter(()))
 
 
-def template(harness):
-    return harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]
-
-
 def started_gateways(harness):
-    (container,) = template(harness)["spec"]["containers"]
+    (container,) = pod_template(harness)["spec"]["containers"]
     variables = {variable["name"]: variable["value"] for variable in container["env"]}
     variables["ANVILMQ_TOKENS_FILE"] = __file__  # The pod's own file does not exist here.
     return settings.read([], variables).gateways
@@ -30,12 +27,12 @@ def started_gateways(harness):
 
 async def test_new_broker_has_one_gateway_while_its_resources_are_the_defaults(harness):
     await harness.set_broker()
-    original = copy.deepcopy(template(harness))
+    original = copy.deepcopy(pod_template(harness))
     assert started_gateways(harness) == 1
     await harness.set_broker(resources=LARGER)
     assert started_gateways(harness) == 4
     await harness.set_broker()
-    assert template(harness) == original
+    assert pod_template(harness) == original
 
 
 async def test_setting_overrides_the_default(harness):

@@ -7,22 +7,19 @@ import pytest
 from anvilmq_broker.app import settings
 from anvilmq_operator.render.revisions import Revision
 from tests.unit.operator_.builders import make_claim
+from tests.unit.operator_.harness import pod_template
 from tests.unit.operator_.rendering import rendered
 
 VARIABLE = "OPTIONAL_ANVILMQ_RESTART_GRACE"
 
 
-def template(harness):
-    return harness.api.get("StatefulSet", "anvilmq")["spec"]["template"]
-
-
 def period(harness):
-    (container,) = template(harness)["spec"]["containers"]
+    (container,) = pod_template(harness)["spec"]["containers"]
     return {item["name"]: item["value"] for item in container["env"]}.get(VARIABLE)
 
 
 def lifecycle(harness):
-    (container,) = template(harness)["spec"]["containers"]
+    (container,) = pod_template(harness)["spec"]["containers"]
     return container.get("lifecycle")
 
 
@@ -71,13 +68,13 @@ async def test_broker_loses_its_pre_stop_sleep_only_with_a_new_image(released):
 
 
 async def test_existing_broker_is_not_restarted_for_the_default(released):
-    before = copy.deepcopy(template(released))
+    before = copy.deepcopy(pod_template(released))
     await released.converge("Broker", "default")
-    assert template(released) == before
+    assert pod_template(released) == before
 
 
 async def test_existing_broker_is_not_restarted_when_its_volume_grows(released):
-    before = copy.deepcopy(template(released))
+    before = copy.deepcopy(pod_template(released))
     released.api.put(
         "Pod", {"metadata": before["metadata"] | {"name": "anvilmq-0"}, "spec": before["spec"]}
     )
@@ -85,7 +82,7 @@ async def test_existing_broker_is_not_restarted_when_its_volume_grows(released):
     await released.set_broker(storage={"size": "20Gi"})
     (claim,) = released.api.get("StatefulSet", "anvilmq")["spec"]["volumeClaimTemplates"]
     assert claim["spec"]["resources"]["requests"]["storage"] == "20Gi"
-    assert template(released) == before
+    assert pod_template(released) == before
 
 
 @pytest.mark.parametrize(

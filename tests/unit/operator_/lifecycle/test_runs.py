@@ -5,7 +5,6 @@ import copy
 import pytest
 
 from anvilmq import errors
-from anvilmq.admin import Admin
 from anvilmq_operator import conditions, model
 from anvilmq_proto.v1 import flow_service_pb2, job_service_pb2, types_pb2
 from tests.unit.operator_.builders import make_run
@@ -18,10 +17,9 @@ INVALID = {"n": "three"}
 
 
 @pytest.fixture(autouse=True)
-async def admin(harness):
-    await harness.broker_ready()
+async def admin(harness, admin):
     await harness.apply("FlowTemplate", make_graph(STEPS))
-    return Admin(harness.link._loopback)
+    return admin
 
 
 async def flow_states(admin):

@@ -24,20 +24,7 @@ from anvilmq import (
 )
 from tests.support.rules import rule
 from tests.unit.sdk.durable.failures import failing
-
-
-@pytest.fixture
-def effects():
-    return []
-
-
-async def run(app, handler, duration="1h", **options):
-    """Run a handler as a job until the test clock has advanced, and return its result."""
-    definition = app.job(queue="q", **options)(handler)
-    async with testing.env(app) as env:
-        handle = await definition.add(None)
-        await env.advance(duration)
-        return await handle.result()
+from tests.unit.sdk.harness import run_handler
 
 
 class DeclinedError(Exception):
@@ -77,7 +64,7 @@ async def test_each_step_has_its_own_tries_and_the_handler_sees_none_of_them(app
             await job.step("destroy", effects.append, "destroy")
         return job.attempt
 
-    assert await run(app, work, strict=False) == 1
+    assert await run_handler(app, work, strict=False) == 1
     assert effects == [*"aaabbbccc", "destroy"]
 
 
@@ -115,7 +102,7 @@ async def test_every_run_sees_the_same_exception(app, effects, error, seen):
             )
             await job.sleep("nap", "1s")
 
-    await run(app, work, max_attempts=1)
+    await run_handler(app, work, max_attempts=1)
     assert (caught, effects) == ([seen, seen], ["charge"])
 
 
@@ -135,7 +122,7 @@ async def test_class_that_is_not_loaded_is_replaced_by_its_base_and_never_import
             return repr(error)
         return "charged"
 
-    assert await run(app, work, max_attempts=1) == "ConnectionError('down')"
+    assert await run_handler(app, work, max_attempts=1) == "ConnectionError('down')"
 
 
 @rule("10.7")
@@ -154,7 +141,7 @@ async def test_uncaught_failure_ends_the_job_without_further_attempts(
         await job.step("a", failing(effects, "a", error))
 
     with pytest.raises(errors.JobFailed) as caught:
-        await run(app, work, no_retry_on=(KeyError,))
+        await run_handler(app, work, no_retry_on=(KeyError,))
     assert (len(effects), caught.value.attempts, caught.value.finish_reason) == (tries, 1, reason)
 
 
@@ -196,7 +183,7 @@ async def test_step_that_exceeds_its_timeout_is_tried_again(app, effects, is_asy
         job.step_sync(options, lambda: effects.append("try") or stop.wait())
 
     with pytest.raises(errors.JobFailed, match="step 'slow' did not finish within its timeout"):
-        await run(app, in_loop if is_async else in_thread)
+        await run_handler(app, in_loop if is_async else in_thread)
     stop.set()
     assert effects == ["try", "try"]
 
@@ -210,7 +197,7 @@ async def test_handler_that_asks_for_a_retry_runs_the_failed_step_again(app, eff
         except KeyError as error:
             raise outcome from error
 
-    await run(app, work, no_retry_on=(KeyError,))
+    await run_handler(app, work, no_retry_on=(KeyError,))
     assert effects == ["a", "a"]
 
 
@@ -219,7 +206,7 @@ async def test_nested_step_is_retried_by_the_outer_one(app, effects):
         await job.step("outer", lambda: job.step("inner", failing(effects, "inner", OSError())))
 
     with pytest.raises(errors.JobFailed):
-        await run(app, work)
+        await run_handler(app, work)
     assert effects == ["inner"] * 3
 
 
@@ -350,7 +337,7 @@ async def test_steps_keep_the_types_of_threads_and_the_standard_library_and_repo
         await job.sleep("nap", "1s")
         return [type(value).__name__ for value in values]
 
-    assert await run(app, work) == ["Charge", "datetime", "UUID", "dict"]
+    assert await run_handler(app, work) == ["Charge", "datetime", "UUID", "dict"]
     assert (
         caplog.text.count("step 'lambda' returned Charge, which the handler receives as dict") == 1
     )
@@ -365,7 +352,7 @@ async def test_agent_loop_of_200_large_steps_fits_the_default_limits(app, effect
                 await job.sleep(f"rest-{index}", "1s")
         return total
 
-    assert (await run(app, work), len(effects)) == (200 * 8_192, 200)
+    assert (await run_handler(app, work), len(effects)) == (200 * 8_192, 200)
 
 
 def define_booking(app, effects, block, *, is_async=True, timeout="1h"):

@@ -9,20 +9,7 @@ import pytest
 from anvilmq import Fail, Graph, Job, errors, testing
 from anvilmq._durable import branches
 from tests.support.rules import rule
-
-
-@pytest.fixture
-def effects():
-    return []
-
-
-async def run(app, handler, duration="1h", **options):
-    """Run a handler as a job until the test clock has advanced, and return its result."""
-    definition = app.job(queue="q", **options)(handler)
-    async with testing.env(app) as env:
-        handle = await definition.add(None)
-        await env.advance(duration)
-        return await handle.result()
+from tests.unit.sdk.harness import run_handler
 
 
 @dataclasses.dataclass
@@ -171,7 +158,7 @@ async def test_gather_raises_the_same_error_in_every_run(app, effects):
             effects.append(type(error))
             await job.sleep("nap", "1s")
 
-    await run(app, work, max_attempts=1)
+    await run_handler(app, work, max_attempts=1)
     assert effects == [OSError, OSError]
 
 
@@ -189,7 +176,7 @@ async def test_job_fails_only_after_its_other_branches_have_finished(app, effect
         await asyncio.gather(job.step("a", decline), pay(job))
 
     with pytest.raises(errors.JobFailed, match="declined"):
-        await run(app, work)
+        await run_handler(app, work)
     assert effects == ["c", "c"]
 
 
@@ -215,7 +202,7 @@ async def test_step_that_the_handler_cancelled_does_not_run_again(app, effects, 
             return repr(getattr(error, "exceptions", ["timeout"]))
         return "finished"
 
-    assert await run(app, work, max_attempts=1) in (
+    assert await run_handler(app, work, max_attempts=1) in (
         "['timeout']",
         "(ValueError(\"invalid literal for int() with base 10: 'x'\"),)",
     )
@@ -233,7 +220,7 @@ async def test_real_timer_around_a_wait_logs_a_warning_that_names_the_call(app, 
     async def work(job: Job, args: None) -> None:
         await race(job.sleep("nap", "1s"))
 
-    await run(app, work)
+    await run_handler(app, work)
     assert f"the timeout of {name}() cannot cover 'nap'" in caplog.text
 
 
@@ -242,7 +229,7 @@ async def test_timeout_block_around_a_wait_logs_a_warning(app, caplog):
         async with asyncio.timeout(60):
             await job.sleep("nap", "1s")
 
-    await run(app, work)
+    await run_handler(app, work)
     assert "the timeout of asyncio.timeout() cannot cover 'nap'" in caplog.text
 
 
@@ -287,7 +274,7 @@ async def test_endless_task_delays_a_suspension_only_briefly_and_is_reported(
             beating.cancel()
         return "done"
 
-    assert await run(app, work) == "done"
+    assert await run_handler(app, work) == "done"
     assert "still busy outside any step" in caplog.text
     assert "heartbeat, line" in caplog.text
 
@@ -308,7 +295,7 @@ async def test_many_calls_wake_their_caller_only_a_few_times(app, count, limit, 
 
         return [await asyncio.gather(*map(call, range(count))), job.starts]
 
-    results, starts = await run(app, work, "1m")
+    results, starts = await run_handler(app, work, "1m")
     assert (results, starts <= most_starts) == (list(range(count)), True)
 
 
