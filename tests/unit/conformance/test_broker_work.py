@@ -45,15 +45,17 @@ async def test_jobs_are_delivered_in_priority_order(rig: LabRig) -> None:
 
 
 @rule("1.3")
-async def test_due_job_starts_within_five_ms_when_a_worker_is_idle(rig: LabRig) -> None:
+async def test_due_job_starts_on_time_when_a_worker_is_idle(rig: LabRig) -> None:
     worker = await rig.working()
     await rig.add(
         new_job(name="later", delay_ms=60 * SECOND), new_job(name="soon", delay_ms=10 * SECOND)
     )
     await rig.engine.advance(10 * SECOND - 1)
     assert worker.deliveries == []
-    await rig.engine.advance(5)
+    await rig.engine.advance(1)
     assert [delivery.name for delivery in worker.deliveries] == ["soon"]
+    await rig.engine.advance(50 * SECOND)
+    assert [delivery.name for delivery in worker.deliveries] == ["soon", "later"]
 
 
 @rule("1.3")
@@ -91,11 +93,12 @@ async def test_batch_wakes_one_idle_worker_per_job(rig: LabRig) -> None:
 @rule("1.4")
 async def test_nothing_is_delivered_beyond_the_credit_or_for_another_queue(rig: LabRig) -> None:
     worker, other = await rig.working(credit=2), await rig.working(5, "w2", "other")
-    await rig.add(*(new_job() for _ in range(5)))
+    jobs = await rig.add(*(new_job() for _ in range(5)))
     assert (len(worker.deliveries), other.deliveries) == (2, [])
+    assert [await rig.state(ref) for ref in jobs] == [State.ACTIVE] * 2 + [State.WAITING] * 3
     worker.credit(2)
     await rig.engine.settle()
-    assert len(worker.deliveries) == 4
+    assert [bundles.ref(delivery) for delivery in worker.deliveries] == jobs[:4]
 
 
 @rule("1.4")
@@ -255,6 +258,8 @@ async def test_reconnecting_worker_keeps_only_the_leases_it_resumes(rig: LabRig)
     await rig.engine.settle()
     assert [notice.interrupts for notice in again.of(Opened)] == [[]]
     assert [await rig.state(ref) for ref in (kept, lost)] == [State.ACTIVE, State.WAITING]
+    requeued = await rig.job(lost)
+    assert (requeued.attempt, requeued.starts) == (0, 1)
     assert (await rig.settle(complete(worker.deliveries[0]))).rejected == []
 
 
@@ -291,7 +296,7 @@ async def test_job_released_with_a_delay_goes_first_when_the_delay_is_over(rig: 
     await rig.add(new_job(name="first"), new_job(name="second"), new_job(name="third"))
     await rig.settle(release(worker.deliveries[0], delay_ms=5 * SECOND))
     worker.credit(1)
-    await rig.engine.advance(5 * SECOND + 5)
+    await rig.engine.advance(5 * SECOND)
     worker.credit(2)
     await rig.engine.settle()
     assert [delivery.name for delivery in worker.deliveries] == [
@@ -336,8 +341,9 @@ async def test_unstarted_job_expires_on_time(rig: LabRig) -> None:
     )
     await rig.engine.advance(5 * SECOND - 1)
     assert await rig.state(waiting) is State.WAITING
-    await rig.engine.advance(2)
+    await rig.engine.advance(1)
     assert [await rig.state(ref) for ref in (waiting, delayed)] == [State.CANCELLED] * 2
+    assert (await rig.job(waiting)).finish_reason == FinishReason.EXPIRED
     worker = await rig.working()
     assert worker.deliveries == []
 

@@ -16,7 +16,7 @@ from anvilmq_broker.domain.messages.attempts import (
 )
 from anvilmq_broker.domain.messages.common import JobRef, LeaseRef
 from anvilmq_broker.domain.messages.jobs import CancelJob, GetJob, ListJobLogs
-from anvilmq_broker.domain.messages.maintenance import Prune, Reap
+from anvilmq_broker.domain.messages.maintenance import Prune, Pruned, Reap
 from anvilmq_broker.domain.messages.receipts import DeleteReceipt, ReleaseReceipt
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store import protocol
@@ -89,7 +89,8 @@ def test_number_of_a_job_added_and_pruned_in_one_transaction_is_not_reused(
     store: StoreDriver,
 ) -> None:
     gone = JobRef(1, store.now_ms)
-    store.batch(AddJobs([new_job(policy=policy(retain_failed_ms=0))]), CancelJob(gone), Prune())
+    add = AddJobs([new_job(policy=policy(retain_failed_ms=0))])
+    assert store.batch(add, CancelJob(gone), Prune())[2].outcome == Pruned(1, 1, False)
     assert store.store.counts() == {}
     store.reopen()
     assert store.add_one().number == 2

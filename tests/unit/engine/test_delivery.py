@@ -29,22 +29,6 @@ async def test_job_added_for_an_idle_worker_is_already_active_in_the_response(ri
     assert (delivery.number, delivery.data, delivery.pool) == (added.first_number, b"x", 1)
 
 
-async def test_waiting_jobs_start_when_credit_arrives(rig: Rig) -> None:
-    jobs = await rig.add(*(bundles.new_job() for _ in range(5)))
-    worker = await rig.working(credit=2)
-    assert [item.number for item in worker.deliveries] == [ref.number for ref in jobs[:2]]
-    worker.credit(3)
-    await rig.engine.settle()
-    assert [item.number for item in worker.deliveries] == [ref.number for ref in jobs]
-
-
-async def test_deliveries_never_exceed_credit(rig: Rig) -> None:
-    worker = await rig.working(credit=3)
-    jobs = await rig.add(*(bundles.new_job() for _ in range(5)))
-    assert len(worker.deliveries) == 3
-    assert [await rig.state(ref) for ref in jobs] == [State.ACTIVE] * 3 + [State.WAITING] * 2
-
-
 async def test_rejected_add_releases_its_reserved_credit(rig: Rig) -> None:
     worker = await rig.working(credit=1)
     key = {"key": "k"}
@@ -138,26 +122,6 @@ async def test_large_backlog_is_fully_delivered_given_enough_credit(rig: Rig) ->
     assert sorted(numbers) == list(range(1, 1501))
 
 
-@rule("1.3")
-async def test_delayed_job_starts_as_soon_as_it_is_due(rig: Rig) -> None:
-    worker = await rig.working()
-    await rig.add_one(delay_ms=60_000)
-    await rig.engine.advance(59_999)
-    assert worker.deliveries == []
-    await rig.engine.advance(1)
-    assert len(worker.deliveries) == 1
-
-
-@rule("1.3")
-async def test_adding_a_job_with_an_earlier_due_time_reschedules_the_wakeup(rig: Rig) -> None:
-    worker = await rig.working()
-    late, early = await rig.add(bundles.new_job(delay_ms=40_000), bundles.new_job(delay_ms=20_000))
-    await rig.engine.advance(20_000)
-    assert [item.number for item in worker.deliveries] == [early.number]
-    await rig.engine.advance(20_000)
-    assert [item.number for item in worker.deliveries] == [early.number, late.number]
-
-
 async def test_large_deliveries_are_split_across_frames(rig: Rig) -> None:
     for _ in range(12):
         await rig.add(bundles.new_job(data=bytes(1_500_000)))
@@ -165,13 +129,6 @@ async def test_large_deliveries_are_split_across_frames(rig: Rig) -> None:
     frames = [len(notice.deliveries) for notice in worker.of(Deliveries)]
     assert sum(frames) == 12
     assert max(frames) == 2
-
-
-async def test_job_in_a_queue_without_workers_does_not_start(rig: Rig) -> None:
-    worker = await rig.working(10, "w", "other")
-    ref = await rig.add_one()
-    assert worker.deliveries == []
-    assert await rig.state(ref) is State.WAITING
 
 
 @rule("1.8")

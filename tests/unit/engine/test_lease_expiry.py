@@ -1,6 +1,6 @@
 """Lease expiry, attempt timeouts and cancellation of running jobs."""
 
-from anvilmq_broker.domain.messages.jobs import CancelJob, CancelledJob
+from anvilmq_broker.domain.messages.jobs import CancelJob
 from anvilmq_broker.domain.state import FinishReason, InterruptCause, State
 from tests.support import bundles
 from tests.support.rules import rule
@@ -44,20 +44,6 @@ async def test_renewing_a_lost_lease_returns_an_interrupt(rig: Rig) -> None:
     await rig.engine.advance(31_000)
     (interrupt,) = await rig.renew(worker.deliveries[0])
     assert interrupt.cause == InterruptCause.LEASE_LOST
-
-
-@rule("1.5")
-async def test_stale_token_cannot_settle_a_reassigned_job(rig: Rig) -> None:
-    worker = await rig.working(credit=2)
-    ref = await rig.add_one()
-    await rig.engine.advance(31_000)
-    worker.credit(0)
-    await rig.engine.advance(0)
-    old, new = worker.deliveries
-    settled = await rig.settle(bundles.complete(old))
-    assert [item.reason for item in settled.rejected] == ["LEASE_LOST"]
-    assert (await rig.settle(bundles.complete(new))).rejected == []
-    assert await rig.state(ref) is State.COMPLETED
 
 
 @rule("1.5")
@@ -124,24 +110,6 @@ async def test_settled_attempt_does_not_time_out_later(rig: Rig) -> None:
 
 
 @rule("1.9")
-async def test_cancellation_interrupts_the_worker_immediately_and_on_every_renewal(
-    rig: Rig,
-) -> None:
-    worker = await rig.working(credit=1)
-    ref = await rig.add_one()
-    response = await rig.broker.submit(CancelJob(ref, "wrong tenant"))
-    assert response == CancelledJob(State.ACTIVE, True)
-    await rig.engine.settle()
-    expected = (InterruptCause.CANCEL_REQUESTED, "wrong tenant")
-    assert [(item.cause, item.reason) for item in worker.interrupts] == [expected]
-    assert [(item.cause, item.reason) for item in await rig.renew(worker.deliveries[0])] == [
-        expected
-    ]
-    await rig.settle(bundles.complete(worker.deliveries[0]))
-    assert await rig.state(ref) is State.CANCELLED
-
-
-@rule("1.9")
 async def test_cancelled_job_of_a_lost_worker_finishes_when_its_lease_expires(rig: Rig) -> None:
     worker = await rig.working(credit=1)
     ref = await rig.add_one()
@@ -152,33 +120,12 @@ async def test_cancelled_job_of_a_lost_worker_finishes_when_its_lease_expires(ri
 
 
 @rule("1.9")
-async def test_a_job_that_has_not_started_by_its_expiry_is_cancelled(rig: Rig) -> None:
-    ref = await rig.add_one(expires_after_ms=10_000)
-    await rig.engine.advance(9_999)
-    assert await rig.state(ref) is State.WAITING
-    await rig.engine.advance(1)
-    job = await rig.job(ref)
-    assert (job.state, job.finish_reason) == (State.CANCELLED, FinishReason.EXPIRED)
-
-
-@rule("1.9")
 async def test_a_started_job_does_not_expire(rig: Rig) -> None:
     worker = await rig.working(credit=1)
     ref = await rig.add_one(expires_after_ms=10_000)
     await rig.settle(bundles.fail(worker.deliveries[0], retry_after_ms=60_000))
     await rig.engine.advance(20_000)
     assert await rig.state(ref) is State.DELAYED
-
-
-@rule("1.7")
-async def test_job_released_with_a_delay_returns_to_the_front_of_the_queue(rig: Rig) -> None:
-    worker = await rig.working(credit=1)
-    first, second = await rig.add(bundles.new_job(), bundles.new_job())
-    await rig.settle(bundles.release(worker.deliveries[0], delay_ms=5_000))
-    await rig.engine.advance(5_000)
-    worker.credit(2)
-    await rig.engine.settle()
-    assert [item.number for item in worker.deliveries[1:]] == [first.number, second.number]
 
 
 @rule("1.9")

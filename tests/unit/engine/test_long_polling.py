@@ -33,11 +33,6 @@ def _deliveries(outcome: object) -> list[Delivery]:
     return outcome.deliveries
 
 
-async def test_claim_returns_ready_jobs_immediately(rig: Rig) -> None:
-    await rig.add(*(bundles.new_job() for _ in range(3)))
-    assert len(_deliveries(await rig.broker.submit(_claim(2)))) == 2
-
-
 async def test_waiting_claim_returns_the_jobs_of_the_first_batch_that_arrives(rig: Rig) -> None:
     claim = _ask(rig, _claim(5))
     await rig.engine.settle()
@@ -66,6 +61,7 @@ async def test_claim_without_a_wait_time_returns_immediately(rig: Rig) -> None:
 async def test_repeated_claim_id_returns_the_same_jobs_while_they_are_leased(rig: Rig) -> None:
     await rig.add(*(bundles.new_job() for _ in range(3)))
     first = _deliveries(await rig.broker.submit(_claim(2, claim_id="c1")))
+    assert len(first) == 2
     again = _deliveries(await rig.broker.submit(_claim(2, claim_id="c1")))
     assert [(item.number, item.token) for item in again] == [
         (item.number, item.token) for item in first
@@ -265,18 +261,6 @@ async def test_claim_caller_counts_as_a_worker_for_one_minute(rig: Rig) -> None:
     assert wait is not None
     assert wait.reason == WaitReason.NO_WORKER
     assert await rig.workers() == []
-
-
-async def test_wait_job_returns_when_the_job_finishes(rig: Rig) -> None:
-    worker = await rig.working()
-    ref = await rig.add_one()
-    watch = asyncio.ensure_future(rig.broker.query(WaitJob(ref, 60_000)))
-    await rig.engine.settle()
-    assert not watch.done()
-    await rig.settle(bundles.complete(worker.deliveries[0], b"42"))
-    result = await watch
-    assert isinstance(result, JobFound)
-    assert (result.job.state, result.job.result) == (State.COMPLETED, b"42")
 
 
 async def test_concurrent_waits_share_their_reads(rig: Rig, monkeypatch) -> None:

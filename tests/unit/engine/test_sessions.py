@@ -45,21 +45,6 @@ async def test_closing_a_session_discards_credit_and_keeps_leases(rig: Rig) -> N
     assert await rig.renew(worker.deliveries[0]) == []
 
 
-@rule("1.4")
-async def test_resume_keeps_listed_leases_and_requeues_the_others(rig: Rig) -> None:
-    worker = await rig.working()
-    kept, lost = await rig.add(bundles.new_job(), bundles.new_job())
-    worker.close()
-    again = rig.worker()
-    again.open(bundles.lease(worker.deliveries[0]))
-    await rig.engine.settle()
-    assert again.of(Opened)[0].interrupts == []
-    assert (await rig.job(kept)).state == State.ACTIVE
-    back = await rig.job(lost)
-    assert (back.state, back.attempt, back.starts) == (State.WAITING, 0, 1)
-    assert (await rig.settle(bundles.complete(worker.deliveries[0]))).rejected == []
-
-
 async def test_resuming_a_lost_lease_returns_an_interrupt(rig: Rig) -> None:
     worker = await rig.working()
     await rig.add_one()

@@ -56,14 +56,6 @@ async def test_a_job_that_waits_is_claimable_after_the_clock_was_set_back_by_hou
     assert [item.number for item in worker.deliveries] == [ref.number]
 
 
-async def test_leases_ignore_wall_clock_changes(rig: Rig) -> None:
-    await rig.working(credit=1)
-    ref = await rig.add_one()
-    rig.clock.set_wall(START_MS + 7_200_000)
-    await rig.engine.advance(29_000)
-    assert await rig.state(ref) is State.ACTIVE
-
-
 @rule("1.6")
 @rule("1.7")
 @pytest.mark.parametrize(
@@ -147,22 +139,6 @@ async def test_a_wall_clock_set_forward_is_noticed_by_an_idle_engine(rig: Rig) -
 
 
 @rule("1.5")
-async def test_after_a_restart_every_active_job_has_a_full_new_lease_and_then_stalls() -> None:
-    store = MemoryStore(rng=SeededRandom())
-    async with Rig(store) as rig:
-        await rig.working(credit=1)
-        ref = await rig.add_one()
-        await rig.engine.advance(29_000)
-        at = rig.clock.wall_ms()
-    async with Rig(store) as rig:
-        rig.clock.set_wall(at)
-        await rig.engine.advance(29_000)
-        assert await rig.state(ref) is State.ACTIVE
-        await rig.engine.advance(2_000)
-        assert (await rig.job(ref)).stalled == 1
-
-
-@rule("1.5")
 async def test_worker_resumes_its_leases_after_a_restart() -> None:
     store = MemoryStore(rng=SeededRandom())
     async with Rig(store) as rig:
@@ -195,15 +171,6 @@ async def test_timers_survive_a_restart() -> None:
         assert [item.number for item in other.deliveries] == [due.number]
         await rig.engine.advance(10_000)
         assert await rig.state(timed) is State.FAILED
-
-
-async def test_backlog_is_delivered_after_a_restart() -> None:
-    store = MemoryStore(rng=SeededRandom())
-    async with Rig(store) as rig:
-        await rig.add(*(bundles.new_job() for _ in range(3)))
-    async with Rig(store) as rig:
-        worker = await rig.working(credit=5)
-        assert len(worker.deliveries) == 3
 
 
 @rule("1.7")

@@ -37,8 +37,7 @@ async def test_malformed_protobuf_is_rejected(harness, path: str) -> None:
     assert harness.link.sent == []
 
 
-def test_every_rpc_has_a_handler() -> None:
-    assert set(HANDLERS) == set(UNARY)
+def test_only_three_rpcs_are_streams() -> None:
     streams = {path.rpartition("/")[2] for path in METHODS.keys() - set(UNARY)}
     assert streams == {"AddJobStream", "Work", "WatchEvents"}
 

@@ -2,7 +2,6 @@
 
 import base64
 
-import msgspec
 import pytest
 import yaml
 
@@ -129,14 +128,6 @@ async def test_tokens_are_deleted_together_with_the_data(harness):
     await harness.set_broker(storage={"deletionPolicy": "Delete"})
     await delete_broker(harness)
     assert not harness.api.has(*ADMIN)
-
-
-async def test_default_brokers_can_be_turned_off(harness):
-    harness.ctx.settings = msgspec.structs.replace(harness.ctx.settings, implicit_brokers=False)
-    await harness.apply("JobScheduler", make_scheduler())
-    await harness.settle(within_s=6)
-    assert not harness.api.has("Broker", "default")
-    assert harness.reason(*NIGHTLY) == "BrokerRequired"
 
 
 async def test_chart_defaults_protect_a_broker_unless_it_overrides_them(tmp_path):

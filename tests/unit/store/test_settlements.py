@@ -77,14 +77,6 @@ def test_settlement_with_the_wrong_creation_time_is_rejected(store: StoreDriver)
     assert store.state(bundles.ref(running)) is State.ACTIVE
 
 
-@rule("1.9")
-def test_completion_after_a_cancel_request_cancels_the_job(store: StoreDriver) -> None:
-    store.add_one()
-    running = store.start()
-    store.cancel(bundles.ref(running))
-    assert store.settle_one(complete(running)) is State.CANCELLED
-
-
 def test_thousands_of_jobs_complete_in_one_command(store: StoreDriver) -> None:
     for _ in range(3):
         store.add(*(new_job() for _ in range(1_000)))

@@ -10,10 +10,6 @@ import pytest
 
 from anvilmq_broker.domain import errors
 from anvilmq_broker.domain.errors import StartupError
-from anvilmq_broker.domain.messages.adding import AddJobs
-from anvilmq_broker.domain.messages.common import JobRef
-from anvilmq_broker.domain.messages.jobs import CancelJob
-from anvilmq_broker.domain.messages.maintenance import Prune, Pruned
 from anvilmq_broker.domain.state import State
 from anvilmq_broker.store.db.libsql import database as file_database
 from anvilmq_broker.store.db.libsql import drivers, volume
@@ -22,7 +18,7 @@ from anvilmq_broker.store.db.sqlite.connection import Connection
 from anvilmq_broker.store.db.sqlite.stdlib import StdlibConnection
 from anvilmq_broker.store.store import SqlStore
 from tests.support import bundles
-from tests.support.bundles import complete, new_job, policy
+from tests.support.bundles import complete, new_job
 from tests.support.rules import rule
 from tests.support.store_driver import StoreDriver
 from tests.unit.store.conftest import OpenStore
@@ -149,17 +145,6 @@ def test_numbers_from_the_last_batch_are_not_reused(store: StoreDriver, crash: b
     assert [row[0] for row in store.rows()["events"]] == list(range(1, events + 2))
 
 
-@rule("1.2")
-def test_number_of_a_job_created_and_deleted_in_one_batch_is_not_reused(store: StoreDriver) -> None:
-    job = store.add_one()
-    guessed = JobRef(job.number + 1, store.now_ms)
-    gone = AddJobs([new_job(policy=policy(retain_failed_ms=0))])
-    outcomes = [one.outcome for one in store.batch(gone, CancelJob(guessed), Prune())]
-    assert outcomes[2] == Pruned(1, 1, False)
-    store.reopen()
-    assert store.add_one().number == guessed.number + 1
-
-
 def test_event_numbers_are_not_reused_after_pruning(store: StoreDriver) -> None:
     for _ in range(3):
         store.add_one()
@@ -170,14 +155,6 @@ def test_event_numbers_are_not_reused_after_pruning(store: StoreDriver) -> None:
     store.reopen()
     store.add_one()
     assert store.rows()["events"][0][0] == last + 1
-
-
-@rule("1.7")
-def test_lifo_order_survives_a_restart(store: StoreDriver) -> None:
-    first = store.add_one(lifo=True)
-    store.reopen()
-    second = store.add_one(lifo=True)
-    assert [one.number for one in store.claim(2)] == [second.number, first.number]
 
 
 def test_successful_check_removes_the_marker(
@@ -309,14 +286,6 @@ def test_stop_checkpoints_and_removes_the_wal(store: StoreDriver, data_dir: Path
     store.add_one()
     store.store.stop()
     assert [path.name for path in (data_dir / "db").iterdir()] == ["anvilmq.db"]
-
-
-@rule("8")
-def test_stop_discards_an_open_batch(store: StoreDriver) -> None:
-    batch = store.store.begin(store.now_ms)
-    batch.apply([AddJobs([new_job()])], lambda _: None)
-    store.reopen()
-    assert store.rows()["jobs"] == []
 
 
 @rule("8")

@@ -140,16 +140,6 @@ def test_wrong_token_is_rejected_without_affecting_the_holder(store: StoreDriver
 
 
 @rule("1.4")
-def test_lease_lost_reports_the_current_worker(store: StoreDriver) -> None:
-    store.add_one()
-    zombie = store.start(worker_id="zombie")
-    store.stall(zombie)
-    store.start(worker_id="holder")
-    (rejection,) = store.settle(complete(zombie)).rejected
-    assert rejection.metadata["worker_id"] == "holder"
-
-
-@rule("1.4")
 def test_expired_lease_cannot_settle_a_reassigned_job(store: StoreDriver) -> None:
     added = store.add_one()
     zombie = store.start(worker_id="zombie")
@@ -157,6 +147,7 @@ def test_expired_lease_cannot_settle_a_reassigned_job(store: StoreDriver) -> Non
     holder = store.start(worker_id="holder")
     for item in (complete(zombie, b"late"), fail(zombie), release(zombie)):
         assert_lease_lost(store, item)
+    assert store.settle(complete(zombie)).rejected[0].metadata["worker_id"] == "holder"
     assert store.settle_one(complete(holder, b"right")) is State.COMPLETED
     assert store.job(added).result == b"right"
 

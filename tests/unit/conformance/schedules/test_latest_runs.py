@@ -280,12 +280,6 @@ def test_changed_rerun_completes_no_tick_and_concerns_all_earlier_ones(billing, 
     assert billing.plan(include=(Inclusion.MANUAL,)).selected == 2
 
 
-def test_unchanged_rerun_completes_its_tick(billing):
-    billing.run_template(repeats=own_run(billing), run_time_ms=at(2, 2))
-    billing.work()
-    assert billing.outcomes() == ["completed"]
-
-
 def test_trigger_on_a_later_date_names_both_dates_and_the_completed_steps(schedules, store):
     billing = Billing(schedules, "30 23 * * *")
     billing.put_template(

@@ -56,15 +56,6 @@ async def test_probe_responses(request_line: str, status: str, body: str) -> Non
         server.stop()
 
 
-async def test_readyz_succeeds_when_ready() -> None:
-    server = HttpServer("127.0.0.1:0", ready=lambda: True, metrics=bytes)
-    await server.start()
-    try:
-        assert await http_request(server, "GET /readyz") == ("200 OK", "ok\n")
-    finally:
-        server.stop()
-
-
 async def test_ipv6_wildcard_also_accepts_ipv4() -> None:
     server = HttpServer("[::]:0", ready=lambda: True, metrics=bytes)
     await server.start()
