@@ -4,6 +4,7 @@ import pytest
 
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
+from tests.unit.engine.rig import Rig
 
 
 @pytest.fixture
@@ -14,3 +15,15 @@ def clock() -> FakeClock:
 @pytest.fixture
 def rng() -> SeededRandom:
     return SeededRandom()
+
+
+@pytest.fixture
+async def rig():
+    async with Rig() as rig:
+        yield rig
+
+
+@pytest.fixture
+async def worker(rig):
+    """Provide a connected worker with credit for ten jobs."""
+    return await rig.working()

@@ -41,3 +41,9 @@ def run(tmp_path, monkeypatch):
 def server():
     with Recorder() as recorder:
         yield recorder
+
+
+@pytest.fixture
+def job_id(broker):
+    """Add a job."""
+    return broker.add()

@@ -92,8 +92,7 @@ def test_preview_reports_a_chosen_broker_that_is_unreachable(shell, broker):
         ({"rows": 5}, True),
     ],
 )
-def test_only_json_output_has_the_runners_progress(shell, broker, progress, is_shown):
-    job_id = broker.add()
+def test_only_json_output_has_the_runners_progress(job_id, shell, broker, progress, is_shown):
     text = json.dumps(progress)
     broker.call("ReportProgress", **broker.claim(), progress_json=text)
     assert ("Progress" in shell.run(f"job get {job_id}").out) == is_shown

@@ -283,8 +283,9 @@ def test_redrive_reports_a_job_as_already_retried(shell, broker, template):
 @pytest.mark.parametrize(
     ("outcome", "has_returned"), [("COMPLETE", True), ("FAIL", False), ("RELEASE", False)]
 )
-def test_cancelled_attempt_says_whether_its_handler_returned(shell, broker, outcome, has_returned):
-    job_id = broker.add()
+def test_cancelled_attempt_says_whether_its_handler_returned(
+    job_id, shell, broker, outcome, has_returned
+):
     lease = broker.claim()
     broker.call("CancelJob", job_id=job_id)
     broker.settle(lease, outcome)

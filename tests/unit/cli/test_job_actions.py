@@ -44,8 +44,7 @@ def test_cancel_by_filter_confirms_the_number_of_unfinished_matches(shell, broke
 
 
 @pytest.mark.parametrize("reply", ["n\n", "\n", ""])
-def test_declining_the_prompt_cancels_nothing(shell, broker, reply):
-    job_id = broker.add()
+def test_declining_the_prompt_cancels_nothing(job_id, shell, broker, reply):
     assert shell.run("job cancel --queue mail", stdin=reply, tty=True) == (
         1,
         "",
@@ -184,8 +183,7 @@ def test_rm_deletes_and_counts_descendants(shell, broker):
     assert not broker.jobs()
 
 
-def test_rm_requires_force_for_an_active_job(shell, broker):
-    job_id = broker.add()
+def test_rm_requires_force_for_an_active_job(job_id, shell, broker):
     broker.claim()
     result = shell.run("job rm", job_id)
     assert (result.code, result.out) == (4, "0 removed, 1 skipped\n")

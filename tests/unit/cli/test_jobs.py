@@ -77,8 +77,7 @@ def test_pages_are_combined_up_to_the_limit(shell, broker, monkeypatch):
     ] == job_ids
 
 
-def test_options_after_the_command_override_those_before_it(shell, broker):
-    job_id = broker.add()
+def test_options_after_the_command_override_those_before_it(job_id, shell):
     assert shell.run("-o name job list").lines == [job_id]
     assert shell.run("-o name job list -o json").json["items"][0]["jobId"] == job_id
     shell.run("--url a:1 --timeout 9s job list --url b:2")
@@ -191,8 +190,7 @@ def test_every_wait_reason_has_an_explanation(reason):
     assert "{" not in explanation
 
 
-def test_why_shows_the_release_reason_until_the_next_attempt(shell, broker):
-    job_id = broker.add()
+def test_why_shows_the_release_reason_until_the_next_attempt(job_id, shell, broker):
     broker.settle(broker.claim(), "RELEASE", reason="no handler")
     assert "no handler" in shell.run("job why", job_id).out
     broker.fail(broker.claim())
@@ -222,15 +220,13 @@ def test_wait_prints_only_the_result(shell, broker):
     assert shell.run("job wait", job_id) == (0, '{"ok":true}\n', "")
 
 
-def test_binary_result_is_written_unchanged_except_to_a_terminal(shell, broker):
-    job_id = broker.add()
+def test_binary_result_is_written_unchanged_except_to_a_terminal(job_id, shell, broker):
     broker.complete(broker.claim(), b"\xff\x00\x01", result_content_type="image/png")
     assert shell.run("job wait", job_id).out.encode(errors="surrogateescape") == b"\xff\x00\x01"
     assert "3 bytes of binary data" in shell.run("job wait", job_id, tty=True).out
 
 
-def test_unavailable_result_is_explained_and_never_printed_as_data(shell, broker):
-    job_id = broker.add()
+def test_unavailable_result_is_explained_and_never_printed_as_data(job_id, shell, broker):
     broker.complete(
         broker.claim(), b"pod p was deleted", result_content_type="text/vnd.anvilmq.unavailable"
     )
@@ -251,8 +247,7 @@ def test_wait_reports_a_failed_job(shell, broker):
 
 
 @pytest.mark.parametrize("flags", ["", "--log"])
-def test_wait_explains_once_why_the_job_has_not_started(shell, broker, flags):
-    job_id = broker.add()
+def test_wait_explains_once_why_the_job_has_not_started(job_id, shell, flags):
     result = shell.run(f"job wait --timeout 70s {flags}", job_id)
     note, error = result.err.splitlines()
     assert result.code == 5
@@ -263,8 +258,7 @@ def test_wait_explains_once_why_the_job_has_not_started(shell, broker, flags):
     assert len(shell.run(f"job wait --timeout 9s -q {flags}", job_id).err.splitlines()) == 1
 
 
-def test_wait_explains_a_released_job_before_it_is_redelivered(shell, broker):
-    job_id = broker.add()
+def test_wait_explains_a_released_job_before_it_is_redelivered(job_id, shell, broker):
     broker.settle(broker.claim(), "RELEASE", reason="no handler", delay_ms=5_000)
     assert shell.run("job wait --timeout 9s", job_id).err.startswith(f"job {job_id} is delayed")
 
@@ -283,8 +277,7 @@ def test_wait_reports_each_reason_that_blocks_a_running_job_once(shell, broker):
     ]
 
 
-def test_why_explains_how_to_replace_a_pod_that_cannot_start(shell, broker):
-    job_id = broker.add()
+def test_why_explains_how_to_replace_a_pod_that_cannot_start(job_id, shell, broker):
     broker.block(broker.claim(), "PodNotStarting", "ErrImagePull")
     assert (
         f"ErrImagePull. If you change the pod's spec, run `anvilmq job cancel {job_id}`"
@@ -292,22 +285,19 @@ def test_why_explains_how_to_replace_a_pod_that_cannot_start(shell, broker):
     )
 
 
-def test_logs_reports_an_empty_log_on_stderr(shell, broker):
-    job_id = broker.add()
+def test_logs_reports_an_empty_log_on_stderr(job_id, shell):
     advice = (
         "a Python handler writes them with job.log, or adds anvilmq.JobLogHandler() to its logger"
     )
     assert shell.run("job logs", job_id) == (0, "", f"job {job_id} has no log lines; {advice}\n")
 
 
-def test_wait_does_not_explain_a_job_between_attempts(shell, broker):
-    job_id = broker.add()
+def test_wait_does_not_explain_a_job_between_attempts(job_id, shell, broker):
     broker.fail(broker.claim())
     assert shell.run("job wait --timeout 9s", job_id).err.startswith("error: timed out")
 
 
-def test_timeout_is_reported_even_if_the_reason_is_unavailable(shell, broker):
-    job_id = broker.add()
+def test_timeout_is_reported_even_if_the_reason_is_unavailable(job_id, shell, broker):
     broker.inject("GetJob", UNREACHABLE, UNREACHABLE)
     assert shell.run("job wait --timeout 15s", job_id) == (
         5,

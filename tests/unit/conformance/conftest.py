@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from anvilmq_broker.domain.messages.common import JobRef
 from anvilmq_broker.domain.queues import limits
 from anvilmq_broker.engine.inproc import InprocEngine
 from anvilmq_broker.store.store import SqlStore
@@ -85,3 +86,9 @@ async def api(open_store: OpenStore):
     violations = broker.store.violations()
     await broker.engine.stop()
     assert violations == []
+
+
+@pytest.fixture
+def added(store: StoreDriver) -> JobRef:
+    """Add a job with the default options."""
+    return store.add_one()

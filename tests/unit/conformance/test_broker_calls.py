@@ -28,6 +28,7 @@ from anvilmq_broker.domain.state import State, WaitReason
 from tests.support.bundles import NAME, QUEUE, complete, new_job, policy
 from tests.support.rules import rule
 from tests.unit.conformance.lab import Lab, LabRig
+from tests.unit.engine.rig import Worker
 
 SECOND = 1_000
 DAY = 86_400_000
@@ -145,8 +146,7 @@ async def test_active_job_reports_its_lease_expiry(lab: Lab, rig: LabRig) -> Non
 
 
 @rule("1.8")
-async def test_wait_job_returns_when_the_job_finishes(rig: LabRig) -> None:
-    worker = await rig.working()
+async def test_wait_job_returns_when_the_job_finishes(rig: LabRig, worker: Worker) -> None:
     ref = await rig.add_one()
     waiting = asyncio.ensure_future(rig.broker.query(WaitJob(ref, 60 * SECOND)))
     await rig.engine.advance(5 * SECOND)
@@ -158,8 +158,7 @@ async def test_wait_job_returns_when_the_job_finishes(rig: LabRig) -> None:
 
 
 @rule("1.8")
-async def test_progress_and_logs_of_a_running_attempt_are_kept(rig: LabRig) -> None:
-    worker = await rig.working()
+async def test_progress_and_logs_of_a_running_attempt_are_kept(rig: LabRig, worker: Worker) -> None:
     ref = await rig.add_one()
     (running,) = worker.deliveries
     lease = LeaseRef(running.number, running.created_ms, running.token)
@@ -171,8 +170,7 @@ async def test_progress_and_logs_of_a_running_attempt_are_kept(rig: LabRig) -> N
 
 
 @rule("1.12")
-async def test_retention_prunes_an_idle_queue(lab: Lab, rig: LabRig) -> None:
-    worker = await rig.working()
+async def test_retention_prunes_an_idle_queue(worker: Worker, lab: Lab, rig: LabRig) -> None:
     usual, own, kept = await rig.add(
         new_job(),
         new_job(policy=policy(retain_completed_ms=0)),

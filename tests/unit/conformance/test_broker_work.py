@@ -9,6 +9,7 @@ from tests.support import bundles
 from tests.support.bundles import complete, fail, lease, new_job, policy, release
 from tests.support.rules import rule
 from tests.unit.conformance.lab import Lab, LabRig
+from tests.unit.engine.rig import Worker
 
 SECOND = 1_000
 
@@ -45,8 +46,7 @@ async def test_jobs_are_delivered_in_priority_order(rig: LabRig) -> None:
 
 
 @rule("1.3")
-async def test_due_job_starts_on_time_when_a_worker_is_idle(rig: LabRig) -> None:
-    worker = await rig.working()
+async def test_due_job_starts_on_time_when_a_worker_is_idle(rig: LabRig, worker: Worker) -> None:
     await rig.add(
         new_job(name="later", delay_ms=60 * SECOND), new_job(name="soon", delay_ms=10 * SECOND)
     )
@@ -59,8 +59,9 @@ async def test_due_job_starts_on_time_when_a_worker_is_idle(rig: LabRig) -> None
 
 
 @rule("1.3")
-async def test_earlier_due_time_added_later_wakes_a_sleeping_worker(rig: LabRig) -> None:
-    worker = await rig.working()
+async def test_earlier_due_time_added_later_wakes_a_sleeping_worker(
+    rig: LabRig, worker: Worker
+) -> None:
     await rig.add_one(name="later", delay_ms=60 * SECOND)
     await rig.engine.advance(SECOND)
     await rig.add_one(name="earlier", delay_ms=2 * SECOND)
@@ -71,8 +72,9 @@ async def test_earlier_due_time_added_later_wakes_a_sleeping_worker(rig: LabRig)
 
 
 @rule("1.3")
-async def test_failed_job_starts_again_when_its_backoff_is_over(rig: LabRig) -> None:
-    worker = await rig.working()
+async def test_failed_job_starts_again_when_its_backoff_is_over(
+    rig: LabRig, worker: Worker
+) -> None:
     await rig.add_one()
     await rig.settle(fail(worker.deliveries[0], retry_after_ms=3 * SECOND))
     await rig.engine.advance(3 * SECOND - 1)
@@ -102,8 +104,7 @@ async def test_nothing_is_delivered_beyond_the_credit_or_for_another_queue(rig: 
 
 
 @rule("1.4")
-async def test_renewal_protects_a_long_job(rig: LabRig) -> None:
-    worker = await rig.working()
+async def test_renewal_protects_a_long_job(rig: LabRig, worker: Worker) -> None:
     ref = await rig.add_one()
     for _ in range(10):
         await rig.engine.advance(20 * SECOND)
@@ -113,8 +114,7 @@ async def test_renewal_protects_a_long_job(rig: LabRig) -> None:
 
 
 @rule("1.4")
-async def test_attempt_times_out_despite_renewals(rig: LabRig) -> None:
-    worker = await rig.working()
+async def test_attempt_times_out_despite_renewals(rig: LabRig, worker: Worker) -> None:
     ref = await rig.add_one(policy=policy(attempt_timeout_ms=50 * SECOND, max_attempts=1))
     (running,) = worker.deliveries
     for _ in range(2):
@@ -148,8 +148,7 @@ async def test_expired_lease_cannot_settle_a_reassigned_job(rig: LabRig) -> None
 
 
 @rule("1.4")
-async def test_repeated_settlement_returns_the_original_result(rig: LabRig) -> None:
-    worker = await rig.working()
+async def test_repeated_settlement_returns_the_original_result(rig: LabRig, worker: Worker) -> None:
     await rig.add_one()
     item = complete(worker.deliveries[0])
     assert await rig.settle(item) == await rig.settle(item) == Settled(bytes([State.COMPLETED]))
@@ -309,8 +308,9 @@ async def test_job_released_with_a_delay_goes_first_when_the_delay_is_over(rig: 
 
 
 @rule("1.9")
-async def test_cancellation_interrupts_the_worker_and_keeps_the_lease_valid(rig: LabRig) -> None:
-    worker = await rig.working()
+async def test_cancellation_interrupts_the_worker_and_keeps_the_lease_valid(
+    rig: LabRig, worker: Worker
+) -> None:
     ref = await rig.add_one()
     (running,) = worker.deliveries
     assert await rig.broker.submit(CancelJob(ref, "stop")) == CancelledJob(State.ACTIVE, True)

@@ -15,12 +15,13 @@ from anvilmq_broker.store import protocol
 from anvilmq_broker.store.batch import SqlBatch
 from tests.support import bundles
 from tests.support.rules import rule
-from tests.unit.engine.rig import Rig
+from tests.unit.engine.rig import Rig, Worker
 
 
 @rule("1.4")
-async def test_job_added_for_an_idle_worker_is_already_active_in_the_response(rig: Rig) -> None:
-    worker = await rig.working()
+async def test_job_added_for_an_idle_worker_is_already_active_in_the_response(
+    rig: Rig, worker: Worker
+) -> None:
     added = await rig.broker.submit(AddJobs([bundles.new_job(data=b"x")]))
     assert isinstance(added, AddedJobs)
     assert added.states == bytes([State.ACTIVE])
@@ -133,9 +134,8 @@ async def test_large_deliveries_are_split_across_frames(rig: Rig) -> None:
 
 @rule("1.8")
 async def test_progress_report_is_kept_when_the_settlement_arrives_in_the_same_batch(
-    rig: Rig,
+    rig: Rig, worker: Worker
 ) -> None:
-    worker = await rig.working()
     ref = await rig.add_one()
     (delivery,) = worker.deliveries
     lease = LeaseRef(delivery.number, delivery.created_ms, delivery.token)

@@ -23,7 +23,7 @@ from tests.support.rng import SeededRandom
 from tests.support.rules import rule
 from tests.support.store_driver import expect_rejection
 from tests.unit.engine.failing_store import FailingStore
-from tests.unit.engine.rig import Rig
+from tests.unit.engine.rig import Rig, Worker
 
 
 def _once(
@@ -68,8 +68,9 @@ async def test_store_error_stops_the_engine_without_a_response(
 
 
 @rule("8")
-async def test_a_failed_commit_delivers_nothing(rig: Rig, store: FailingStore) -> None:
-    worker = await rig.working()
+async def test_a_failed_commit_delivers_nothing(
+    worker: Worker, rig: Rig, store: FailingStore
+) -> None:
     store.fail = _once("commit", errors.StorageIO("I/O error"))
     with pytest.raises(EngineLost):
         await rig.broker.submit(AddJobs([bundles.new_job()]))

@@ -9,7 +9,7 @@ from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.metrics import Counter, Gauge, Histogram, QueueNames
 from tests.support import bundles
 from tests.support.store_driver import file_store
-from tests.unit.engine.rig import Rig
+from tests.unit.engine.rig import Rig, Worker
 
 
 def test_snapshots_from_several_processes_are_summed() -> None:
@@ -60,8 +60,7 @@ def test_queues_beyond_two_hundred_are_counted_together() -> None:
     assert names("q5") == "q5"
 
 
-async def test_job_lifecycle_updates_the_metrics(rig: Rig) -> None:
-    worker = await rig.working()
+async def test_job_lifecycle_updates_the_metrics(rig: Rig, worker: Worker) -> None:
     await rig.add_one(key="k")
     await rig.add_one(key="k")
     await rig.engine.advance(2_000)

@@ -26,7 +26,7 @@ from anvilmq_broker.ipc import link
 from tests.support import bundles
 from tests.support.rules import rule
 from tests.support.store_driver import expect_rejection
-from tests.unit.engine.rig import Rig
+from tests.unit.engine.rig import Rig, Worker
 
 
 async def test_opened_is_the_first_notice(rig: Rig) -> None:
@@ -35,8 +35,7 @@ async def test_opened_is_the_first_notice(rig: Rig) -> None:
     assert [type(notice) for notice in worker.notices] == [Opened, Deliveries]
 
 
-async def test_closing_a_session_discards_credit_and_keeps_leases(rig: Rig) -> None:
-    worker = await rig.working()
+async def test_closing_a_session_discards_credit_and_keeps_leases(rig: Rig, worker: Worker) -> None:
     first = await rig.add_one()
     worker.close()
     second = await rig.add_one()
@@ -45,8 +44,7 @@ async def test_closing_a_session_discards_credit_and_keeps_leases(rig: Rig) -> N
     assert await rig.renew(worker.deliveries[0]) == []
 
 
-async def test_resuming_a_lost_lease_returns_an_interrupt(rig: Rig) -> None:
-    worker = await rig.working()
+async def test_resuming_a_lost_lease_returns_an_interrupt(rig: Rig, worker: Worker) -> None:
     await rig.add_one()
     (delivery,) = worker.deliveries
     await rig.settle(bundles.complete(delivery))
@@ -58,8 +56,7 @@ async def test_resuming_a_lost_lease_returns_an_interrupt(rig: Rig) -> None:
 
 
 @rule("1.9")
-async def test_resuming_a_cancelled_job_reports_the_cancellation(rig: Rig) -> None:
-    worker = await rig.working()
+async def test_resuming_a_cancelled_job_reports_the_cancellation(rig: Rig, worker: Worker) -> None:
     ref = await rig.add_one()
     worker.close()
     await rig.broker.submit(CancelJob(ref, "enough"))
@@ -70,8 +67,7 @@ async def test_resuming_a_cancelled_job_reports_the_cancellation(rig: Rig) -> No
     assert (interrupt.cause, interrupt.reason) == (InterruptCause.CANCEL_REQUESTED, "enough")
 
 
-async def test_resuming_a_lease_renews_it(rig: Rig) -> None:
-    worker = await rig.working()
+async def test_resuming_a_lease_renews_it(rig: Rig, worker: Worker) -> None:
     ref = await rig.add_one()
     worker.close()
     await rig.engine.advance(29_000)
@@ -107,8 +103,7 @@ async def test_closing_a_replaced_session_leaves_its_successor_alone(rig: Rig) -
     assert len(second.deliveries) == 1
 
 
-async def test_drained_session_receives_no_jobs(rig: Rig) -> None:
-    worker = await rig.working()
+async def test_drained_session_receives_no_jobs(rig: Rig, worker: Worker) -> None:
     worker.drain()
     await rig.add_one()
     assert worker.of(Drained) == [Drained(worker.session, [1])]
@@ -116,8 +111,7 @@ async def test_drained_session_receives_no_jobs(rig: Rig) -> None:
     assert [record.draining for record in await rig.workers()] == [True]
 
 
-async def test_a_drained_pool_works_again_after_new_credit(rig: Rig) -> None:
-    worker = await rig.working()
+async def test_a_drained_pool_works_again_after_new_credit(rig: Rig, worker: Worker) -> None:
     worker.drain(1)
     worker.credit(1)
     await rig.add_one()
@@ -178,8 +172,7 @@ async def test_gateway_disconnect_closes_sessions_and_keeps_leases(rig: Rig) -> 
     assert await rig.state(second) is State.WAITING
 
 
-async def test_worker_can_be_drained_through_any_gateway(rig: Rig) -> None:
-    worker = await rig.working()
+async def test_worker_can_be_drained_through_any_gateway(rig: Rig, worker: Worker) -> None:
     gateway = await rig.engine.connect()
     assert await gateway.submit(DrainWorker(bundles.WORKER, "rollout")) == Done()
     await rig.engine.settle()
@@ -211,8 +204,7 @@ async def test_worker_list_is_paginated_and_includes_running_jobs(rig: Rig) -> N
     assert await rig.workers(allowed=["x*"]) == []
 
 
-async def test_worker_list_reports_the_last_seen_time(rig: Rig) -> None:
-    worker = await rig.working()
+async def test_worker_list_reports_the_last_seen_time(rig: Rig, worker: Worker) -> None:
     await rig.engine.advance(5_000)
     rig.broker.attach(SessionSeen(worker.session))
     await rig.engine.settle()
@@ -220,8 +212,9 @@ async def test_worker_list_reports_the_last_seen_time(rig: Rig) -> None:
     assert record.last_seen_at_ms - record.connected_at_ms == 5_000
 
 
-async def test_backlogged_worker_receives_no_jobs_until_it_catches_up(rig: Rig) -> None:
-    worker = await rig.working()
+async def test_backlogged_worker_receives_no_jobs_until_it_catches_up(
+    rig: Rig, worker: Worker
+) -> None:
     rig.broker.attach(link.Backlog(worker.session, True))
     ref = await rig.add_one()
     worker.credit(1)

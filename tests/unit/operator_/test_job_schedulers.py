@@ -175,13 +175,9 @@ async def test_rejected_schedule_stalls_and_is_not_resent(ready: OperatorHarness
     assert "UpsertScheduler" not in ready.link.calls
 
 
-async def test_unknown_time_zone_stalls_the_scheduler(ready: OperatorHarness) -> None:
-    await ready.apply("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
-    assert ready.reason("JobScheduler", "nightly", "Stalled") == "UnknownTimeZone"
-
-
 async def test_correcting_the_spec_clears_the_stalled_condition(ready: OperatorHarness) -> None:
     await ready.apply("JobScheduler", make_scheduler(timeZone="Mars/Olympus"))
+    assert ready.reason("JobScheduler", "nightly", "Stalled") == "UnknownTimeZone"
     await ready.apply("JobScheduler", make_scheduler())
     assert ready.conditions("JobScheduler", "nightly")["Stalled"] == "False/OK"
 

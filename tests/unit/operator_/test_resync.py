@@ -183,25 +183,32 @@ class Work:
         return self.succeeded
 
 
+@pytest.fixture
+def work() -> Work:
+    return Work()
+
+
+@pytest.fixture
+async def queue(work: Work):
+    queue = Workqueue(work)
+    yield queue
+    await queue.stop()
+
+
 async def run_event_loop(count: int = 5) -> None:
     for _ in range(count):
         await asyncio.sleep(0)
 
 
-async def test_queued_keys_are_deduplicated() -> None:
-    work = Work()
-    queue = Workqueue(work)
+async def test_queued_keys_are_deduplicated(work: Work, queue: Workqueue) -> None:
     work.go.set()
     for _ in range(5):
         queue.add(KEY)
     await run_event_loop()
     assert work.started == [KEY]
-    await queue.stop()
 
 
-async def test_key_added_while_running_is_processed_again() -> None:
-    work = Work()
-    queue = Workqueue(work)
+async def test_key_added_while_running_is_processed_again(work: Work, queue: Workqueue) -> None:
     queue.add(KEY)
     await run_event_loop()
     queue.add(KEY)
@@ -210,12 +217,11 @@ async def test_key_added_while_running_is_processed_again() -> None:
     work.go.set()
     await run_event_loop(10)
     assert work.started == [KEY, KEY]
-    await queue.stop()
 
 
-async def test_key_added_while_waiting_for_capacity_is_processed_once() -> None:
-    work = Work()
-    queue = Workqueue(work)
+async def test_key_added_while_waiting_for_capacity_is_processed_once(
+    work: Work, queue: Workqueue
+) -> None:
     others = [model.Key("JobScheduler", "shop", f"s{number}") for number in range(MAX_CONCURRENCY)]
     for key in (*others, KEY):
         queue.add(key)
@@ -225,7 +231,6 @@ async def test_key_added_while_waiting_for_capacity_is_processed_once() -> None:
     work.go.set()
     await run_event_loop(10)
     assert work.started == [*others, KEY]
-    await queue.stop()
 
 
 async def test_priority_key_bypasses_a_busy_namespace() -> None:
@@ -240,16 +245,13 @@ async def test_priority_key_bypasses_a_busy_namespace() -> None:
     await queue.stop()
 
 
-async def test_busy_namespace_does_not_block_other_namespaces() -> None:
-    work = Work()
-    queue = Workqueue(work)
+async def test_busy_namespace_does_not_block_other_namespaces(work: Work, queue: Workqueue) -> None:
     for number in range(MAX_CONCURRENCY + 1):
         queue.add(model.Key("JobScheduler", "slow", f"s{number}"))
     await run_event_loop()
     queue.add(KEY)
     await run_event_loop()
     assert work.started[MAX_CONCURRENCY:] == [KEY]
-    await queue.stop()
 
 
 async def test_work_does_not_inherit_the_callers_lane() -> None:
@@ -267,16 +269,13 @@ async def test_work_does_not_inherit_the_callers_lane() -> None:
     await queue.stop()
 
 
-async def test_earliest_due_time_wins() -> None:
-    work = Work()
+async def test_earliest_due_time_wins(work: Work, queue: Workqueue) -> None:
     work.go.set()
-    queue = Workqueue(work)
     queue.add(KEY, 3_600)
     queue.add(KEY)
     queue.add(KEY, 7_200)
     await run_event_loop()
     assert work.started == [KEY]
-    await queue.stop()
 
 
 async def test_retry_backoff_grows_up_to_a_limit_and_resets() -> None:
@@ -305,13 +304,12 @@ async def test_success_resets_the_failure_count(ready: OperatorHarness) -> None:
     assert ready.ctx.queue._failures == {}
 
 
-async def test_stopped_queue_cancels_work_and_ignores_new_keys() -> None:
-    work = Work()
-    queue = Workqueue(work)
+async def test_stopped_queue_cancels_work_and_ignores_new_keys(
+    work: Work, queue: Workqueue
+) -> None:
     queue.add(KEY)
     await run_event_loop()
     await queue.stop()
     queue.add(KEY)
     await run_event_loop()
     assert work.started == [KEY]
-    await queue.stop()

@@ -35,8 +35,7 @@ def test_retry_grants_an_attempt_and_clears_stalls_and_expiry(store: StoreDriver
 
 
 @rule("1.5")
-def test_retry_can_reset_attempts_and_clears_the_result(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_retry_can_reset_attempts_and_clears_the_result(store: StoreDriver, added) -> None:
     store.settle(complete(store.start(), b"old"))
     store.send(RetryJob(added, reset_attempts=True, force=True))
     assert store.job(added).result == b""

@@ -44,8 +44,7 @@ async def test_group_moves_to_another_worker_after_a_crash(rig):
 
 
 @rule("3.4")
-async def test_blocked_groups_run_no_statements_until_they_are_unblocked(rig):
-    worker = await rig.working()
+async def test_blocked_groups_run_no_statements_until_they_are_unblocked(rig, worker):
     await rig.broker.submit(PauseGroup(QUEUE, "b"))
     active, *_ = await rig.add(
         member("a1", policy=policy(lease_ms=600_000)),

@@ -45,8 +45,7 @@ def delays(store: StoreDriver, job: JobRef, failures: int) -> list[int]:
 
 
 @rule("1.6")
-def test_job_has_three_attempts_by_default(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_job_has_three_attempts_by_default(store: StoreDriver, added) -> None:
     assert len(delays(store, added, 2)) == 2
     assert store.settle_one(fail(store.start())) is State.FAILED
     job = store.job(added)
@@ -165,8 +164,7 @@ def test_final_failure_sets_a_truncated_message_until_retried(
 
 
 @rule("1.6")
-def test_final_failure_emits_freed_and_ended_effects(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_final_failure_emits_freed_and_ended_effects(store: StoreDriver, added) -> None:
     running = store.start()
     store.settle_one(fail(running, non_retryable=True))
     assert store.effects == [
@@ -208,8 +206,7 @@ def test_delayed_release_goes_to_the_front_after_its_delay(store: StoreDriver) -
 
 
 @rule("1.7")
-def test_delayed_release_timer_is_restored_after_a_restart(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_delayed_release_timer_is_restored_after_a_restart(store: StoreDriver, added) -> None:
     store.settle_one(release(store.start(), delay_ms=1_000))
     until = store.now_ms + 1_000
     store.reopen()
@@ -238,8 +235,7 @@ def test_repeated_releases_stop_at_max_starts(store: StoreDriver) -> None:
 
 
 @rule("1.7")
-def test_max_starts_defaults_to_100(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_max_starts_defaults_to_100(store: StoreDriver, added) -> None:
     for _ in range(99):
         assert store.settle_one(release(store.start())) is State.WAITING
     assert store.settle_one(release(store.start())) is State.FAILED
@@ -270,8 +266,7 @@ def test_stalls_and_retries_respect_max_starts(store: StoreDriver) -> None:
 
 
 @rule("1.7")
-def test_release_reason_is_recorded(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_release_reason_is_recorded(store: StoreDriver, added) -> None:
     store.settle_one(release(store.start(), reason="no room"))
     (attempt,) = store.job(added).attempts
     assert attempt.outcome == AttemptOutcome.RELEASED
@@ -280,8 +275,7 @@ def test_release_reason_is_recorded(store: StoreDriver) -> None:
 
 @rule("1.8")
 @pytest.mark.parametrize("result", [b"\x00", b'{"sum":3}', bytes(256 * 1024)])
-def test_result_of_a_completed_job_is_stored(store: StoreDriver, result: bytes) -> None:
-    added = store.add_one()
+def test_result_of_a_completed_job_is_stored(added, store: StoreDriver, result: bytes) -> None:
     assert store.settle_one(complete(store.start(), result, "text/plain")) is State.COMPLETED
     job = store.job(added)
     assert (job.result, job.result_content_type) == (result, "text/plain")
@@ -290,8 +284,7 @@ def test_result_of_a_completed_job_is_stored(store: StoreDriver, result: bytes) 
 
 
 @rule("1.8")
-def test_result_is_empty_by_default(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_result_is_empty_by_default(store: StoreDriver, added) -> None:
     store.settle_one(complete(store.start()))
     assert (store.job(added).result, store.job(added).result_content_type) == (b"", "")
 
@@ -349,8 +342,7 @@ def test_progress_is_passed_to_the_next_attempt(store: StoreDriver) -> None:
 
 
 @rule("1.8")
-def test_logging_does_not_change_progress(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_logging_does_not_change_progress(store: StoreDriver, added) -> None:
     running = store.start()
     store.send(Report(lease(running), "1"))
     store.send(Report(lease(running), None, [LogLine(5, "info", "hello")]))
@@ -374,8 +366,7 @@ def test_log_lines_are_kept_in_order_with_the_attempt_that_wrote_them(store: Sto
 
 
 @rule("1.8")
-def test_first_and_last_log_lines_are_kept_and_paginated(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_first_and_last_log_lines_are_kept_and_paginated(store: StoreDriver, added) -> None:
     running = store.start()
     for start in range(0, 1_150, 50):
         lines = [LogLine(start + n, "info", f"line {start + n}") for n in range(50)]

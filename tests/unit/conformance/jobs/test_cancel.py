@@ -42,8 +42,7 @@ def test_delayed_retried_and_parked_jobs_are_cancelled_immediately(store: StoreD
 
 
 @rule("1.9")
-def test_cancellation_emits_an_ended_effect(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_cancellation_emits_an_ended_effect(store: StoreDriver, added) -> None:
     store.cancel(added)
     assert store.effects == [
         protocol.Ended(
@@ -53,8 +52,9 @@ def test_cancellation_emits_an_ended_effect(store: StoreDriver) -> None:
 
 
 @rule("1.9")
-def test_cancelling_an_active_job_interrupts_it_and_keeps_the_lease(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_cancelling_an_active_job_interrupts_it_and_keeps_the_lease(
+    store: StoreDriver, added
+) -> None:
     running = store.start()
     assert store.cancel(added, "stop") == CancelledJob(State.ACTIVE, True)
     assert store.effects == [
@@ -69,8 +69,9 @@ def test_cancelling_an_active_job_interrupts_it_and_keeps_the_lease(store: Store
 
 @rule("1.9")
 @pytest.mark.parametrize("settle", [complete, fail, release])
-def test_cancellation_overrides_the_reported_outcome(store: StoreDriver, settle: object) -> None:
-    added = store.add_one()
+def test_cancellation_overrides_the_reported_outcome(
+    added, store: StoreDriver, settle: object
+) -> None:
     running = store.start()
     store.cancel(added, "stop")
     assert store.settle_one(settle(running)) is State.CANCELLED
@@ -94,8 +95,7 @@ def test_cancellation_completes_on_stall_or_timeout(store: StoreDriver) -> None:
 
 
 @rule("1.9")
-def test_cancellation_completes_if_the_job_was_undelivered(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_cancellation_completes_if_the_job_was_undelivered(store: StoreDriver, added) -> None:
     running = store.start()
     store.cancel(added)
     store.reap(undelivered=[lease(running)])
@@ -104,8 +104,7 @@ def test_cancellation_completes_if_the_job_was_undelivered(store: StoreDriver) -
 
 @rule("1.9")
 @pytest.mark.parametrize("state", [State.COMPLETED, State.FAILED, State.CANCELLED])
-def test_cancelling_a_finished_job_changes_nothing(store: StoreDriver, state: State) -> None:
-    added = store.add_one()
+def test_cancelling_a_finished_job_changes_nothing(added, store: StoreDriver, state: State) -> None:
     if state is State.CANCELLED:
         store.cancel(added, "first")
     else:
@@ -123,8 +122,7 @@ def test_cancelling_a_finished_job_changes_nothing(store: StoreDriver, state: St
 
 
 @rule("1.9")
-def test_cancelling_twice_keeps_the_first_reason(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_cancelling_twice_keeps_the_first_reason(store: StoreDriver, added) -> None:
     running = store.start()
     store.cancel(added, "first")
     assert store.cancel(added, "second") == CancelledJob(State.ACTIVE, True)
@@ -133,8 +131,7 @@ def test_cancelling_twice_keeps_the_first_reason(store: StoreDriver) -> None:
 
 
 @rule("1.9")
-def test_cancelling_a_missing_job_is_rejected(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_cancelling_a_missing_job_is_rejected(store: StoreDriver, added) -> None:
     for absent in (JobRef(99, added.created_ms), JobRef(added.number, added.created_ms - 1)):
         assert store.cancel(absent).reason == "JOB_NOT_FOUND"
 

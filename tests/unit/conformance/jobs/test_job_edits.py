@@ -115,8 +115,7 @@ def test_promoted_jobs_run_now_behind_the_waiting_jobs(store):
     assert claim_order(store) == [waiting, delayed, released, backing_off]
 
 
-async def test_idle_worker_receives_edited_and_promoted_jobs_and_metrics_count_them(rig):
-    worker = await rig.working()
+async def test_idle_worker_receives_edited_and_promoted_jobs_and_metrics_count_them(rig, worker):
     edited, promoted = [await rig.add_one(delay_ms=9_000) for _ in range(2)]
     await rig.send(UpdateJob(edited, delay_ms=100))
     await rig.send(PromoteJob(promoted))

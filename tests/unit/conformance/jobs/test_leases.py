@@ -56,8 +56,7 @@ def assert_lease_lost(store: StoreDriver, item: Settlement) -> None:
 
 
 @rule("1.4")
-def test_claim_makes_the_job_active_and_counts_the_attempt(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_claim_makes_the_job_active_and_counts_the_attempt(store: StoreDriver, added) -> None:
     delivery = store.start(worker_id="w7")
     job = store.job(added)
     assert (delivery.attempt, delivery.starts, delivery.lease_ms) == (1, 1, 30_000)
@@ -140,8 +139,7 @@ def test_wrong_token_is_rejected_without_affecting_the_holder(store: StoreDriver
 
 
 @rule("1.4")
-def test_expired_lease_cannot_settle_a_reassigned_job(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_expired_lease_cannot_settle_a_reassigned_job(store: StoreDriver, added) -> None:
     zombie = store.start(worker_id="zombie")
     store.stall(zombie)
     holder = store.start(worker_id="holder")
@@ -226,8 +224,7 @@ def test_same_token_with_a_different_outcome_is_rejected(store: StoreDriver) -> 
 
 
 @rule("1.4")
-def test_complete_and_fail_race_with_one_token_and_one_wins(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_complete_and_fail_race_with_one_token_and_one_wins(store: StoreDriver, added) -> None:
     running = store.start()
     first, second = store.batch(Settle([fail(running)]), Settle([complete(running)]))
     rejection = [len(item.outcome.rejected) for item in (first, second)]
@@ -346,8 +343,7 @@ def test_exceeding_max_stalled_fails_the_job(store: StoreDriver, max_stalled: in
 
 
 @rule("1.5")
-def test_stalled_attempt_is_kept_in_the_history(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_stalled_attempt_is_kept_in_the_history(store: StoreDriver, added) -> None:
     store.clock.advance(5)
     store.start(worker_id="w1")
     began = store.now_ms
@@ -360,8 +356,7 @@ def test_stalled_attempt_is_kept_in_the_history(store: StoreDriver) -> None:
 
 
 @rule("1.5")
-def test_stall_emits_freed_and_queued_effects(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_stall_emits_freed_and_queued_effects(store: StoreDriver, added) -> None:
     running = store.start()
     store.stall(running)
     freed, queued, setback = store.effects

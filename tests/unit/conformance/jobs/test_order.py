@@ -117,8 +117,7 @@ def test_ids_sort_by_creation(store: StoreDriver) -> None:
 
 
 @rule("1.2")
-def test_lookup_requires_both_parts_of_the_id(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_lookup_requires_both_parts_of_the_id(store: StoreDriver, added) -> None:
     assert store.exists(added)
     assert not store.exists(JobRef(added.number, added.created_ms + 1))
     assert not store.exists(JobRef(added.number + 1, added.created_ms))

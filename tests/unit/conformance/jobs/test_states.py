@@ -92,8 +92,7 @@ def test_delayed_job_reports_its_due_time(store: StoreDriver) -> None:
 
 
 @rule("1.1")
-def test_retrying_job_reports_when_its_last_attempt_ended(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_retrying_job_reports_when_its_last_attempt_ended(store: StoreDriver, added) -> None:
     store.clock.advance(100)
     running = store.start()
     store.clock.advance(100)
@@ -106,8 +105,7 @@ def test_retrying_job_reports_when_its_last_attempt_ended(store: StoreDriver) ->
 
 
 @rule("1.1")
-def test_released_job_reports_its_due_time(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_released_job_reports_its_due_time(store: StoreDriver, added) -> None:
     store.settle_one(release(store.start(), delay_ms=700))
     wait = store.job(added).wait
     assert wait is not None
@@ -146,8 +144,7 @@ def test_active_and_finished_jobs_have_no_wait_reason(store: StoreDriver) -> Non
 
 
 @rule("1.1")
-def test_wait_reason_is_included_only_on_request(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_wait_reason_is_included_only_on_request(store: StoreDriver, added) -> None:
     assert store.query(GetJob(added)).job.wait is None
     assert store.query(GetJob(added, full=False, wait=True)).job.wait.reason == WaitReason.NEXT
 
@@ -242,8 +239,7 @@ def test_only_the_full_view_includes_payloads(store: StoreDriver) -> None:
 
 
 @rule("1.1")
-def test_store_does_not_handle_engine_queries(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_store_does_not_handle_engine_queries(store: StoreDriver, added) -> None:
     for query in (WaitJob(added, 0), ListWorkers(), GetInfo()):
         with pytest.raises(TypeError):
             store.store.query(query, store.now_ms)

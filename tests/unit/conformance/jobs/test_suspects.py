@@ -138,8 +138,7 @@ def names(worker):
 
 
 @rule("1.14")
-async def test_last_start_waits_for_the_running_jobs_and_runs_alone(rig):
-    worker = await rig.working()
+async def test_last_start_waits_for_the_running_jobs_and_runs_alone(rig, worker):
     await suspect_on_its_last_start(rig, worker)
     await rig.settle(complete(worker.deliveries[0]))
     await rig.engine.advance(RESERVE_MS - 1)
@@ -149,8 +148,7 @@ async def test_last_start_waits_for_the_running_jobs_and_runs_alone(rig):
 
 
 @rule("1.14")
-async def test_long_jobs_do_not_keep_a_worker_reserved(rig):
-    worker = await rig.working()
+async def test_long_jobs_do_not_keep_a_worker_reserved(rig, worker):
     await suspect_on_its_last_start(rig, worker)
     await rig.engine.advance(RESERVE_MS)
     assert names(worker) == ["running", "suspect"]

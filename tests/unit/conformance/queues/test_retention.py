@@ -35,8 +35,7 @@ def test_retention_age_depends_on_the_terminal_state(
 
 
 @rule("1.12")
-def test_age_is_measured_from_the_finish_time(store: StoreDriver) -> None:
-    added = store.add_one()
+def test_age_is_measured_from_the_finish_time(store: StoreDriver, added) -> None:
     store.clock.advance(30 * DAY)
     running = store.start()
     store.clock.advance(30 * DAY)

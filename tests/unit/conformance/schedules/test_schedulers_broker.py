@@ -19,6 +19,7 @@ from tests.support.clock import START_MS
 from tests.support.rules import rule
 from tests.unit.conformance.lab import Lab, LabRig
 from tests.unit.conformance.scheduling import DAY, HOUR, MINUTE, SECOND, spec
+from tests.unit.engine.rig import Worker
 
 
 async def define(rig: LabRig, name: str = "s", **fields: Any) -> SchedulerRecord:
@@ -60,8 +61,9 @@ async def test_idle_broker_fires_each_tick_exactly_on_time(rig: LabRig) -> None:
 
 
 @rule("6.3")
-async def test_new_scheduler_with_an_earlier_tick_wakes_the_broker(rig: LabRig) -> None:
-    worker = await rig.working()
+async def test_new_scheduler_with_an_earlier_tick_wakes_the_broker(
+    rig: LabRig, worker: Worker
+) -> None:
     await define(rig, "late", every_ms=HOUR)
     await rig.engine.advance(SECOND)
     await define(rig, "soon", every_ms=2 * SECOND)
@@ -167,8 +169,7 @@ async def test_thousand_simultaneous_schedulers_each_fire_once(rig: LabRig) -> N
 
 
 @rule("6.6")
-async def test_worker_of_a_replaced_run_is_interrupted(rig: LabRig) -> None:
-    worker = await rig.working()
+async def test_worker_of_a_replaced_run_is_interrupted(rig: LabRig, worker: Worker) -> None:
     await define(rig, concurrency_policy=Concurrency.REPLACE, every_ms=10 * SECOND)
     await rig.engine.advance(20 * SECOND)
     first, second = worker.deliveries

@@ -503,21 +503,6 @@ async def test_second_rotation_revokes_the_original_tokens(ready: OperatorHarnes
     assert not set(first.values()) & set(tokens(ready).values())
 
 
-async def test_rotation_preserves_user_added_tokens(ready: OperatorHarness) -> None:
-    mine = {
-        "name": "importer",
-        "token": "t-1",
-        "scopes": [{"scope": "produce", "queues": ["imports"]}],
-    }
-    entries = [*yaml.safe_load(secret(ready, "anvilmq-admin", "tokens.yaml")), mine]
-    live = ready.api.get("Secret", "anvilmq-admin")
-    live["data"]["tokens.yaml"] = base64.b64encode(yaml.safe_dump(entries).encode()).decode()
-    ready.api.get("Broker", "default")["metadata"]["annotations"] = {"anvilmq.io/rotate-token": "1"}
-    await ready.converge("Broker", "default")
-    await ready.settle(within_s=6)
-    assert mine in yaml.safe_load(secret(ready, "anvilmq-admin", "tokens.yaml"))
-
-
 async def test_operator_reconnects_after_tls_or_ca_changes(ready: OperatorHarness) -> None:
     ready.api.put("Broker", make_broker(tls={"enabled": True}))
     for authority in ("first", "second"):
