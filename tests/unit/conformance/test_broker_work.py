@@ -48,13 +48,13 @@ async def test_jobs_are_delivered_in_priority_order(rig: LabRig) -> None:
 @rule("1.3")
 async def test_due_job_starts_on_time_when_a_worker_is_idle(rig: LabRig, worker: Worker) -> None:
     await rig.add(
-        new_job(name="later", delay_ms=60 * SECOND), new_job(name="soon", delay_ms=10 * SECOND)
+        new_job(name="later", delay_ms=20 * SECOND), new_job(name="soon", delay_ms=10 * SECOND)
     )
     await rig.engine.advance(10 * SECOND - 1)
     assert worker.deliveries == []
     await rig.engine.advance(1)
     assert [delivery.name for delivery in worker.deliveries] == ["soon"]
-    await rig.engine.advance(50 * SECOND)
+    await rig.engine.advance(10 * SECOND)
     assert [delivery.name for delivery in worker.deliveries] == ["soon", "later"]
 
 
