@@ -1,14 +1,17 @@
 """Global pytest configuration. A skipped test fails the run."""
 
 import fcntl
+import functools
 import gc
 import os
 import signal
 import sys
 from contextlib import suppress
+from importlib import metadata
 
 import hypothesis
 import pytest
+import structlog
 from hypothesis.internal.conjecture import providers
 
 from tests.support import thorough
@@ -18,6 +21,10 @@ hypothesis.settings.load_profile("repeatable")
 # Hypothesis also draws literals from every imported module of the project, which would make the
 # examples of a seeded test depend on the other tests in its process.
 providers.is_local_module_file = lambda _path: False
+# Rich takes up to half a second to draw each traceback that a test logs.
+structlog.get_config()["processors"][-1].exception_formatter = structlog.dev.plain_traceback
+# Every broker and operator reads the project's version, which parses its metadata again.
+metadata.version = functools.cache(metadata.version)
 
 
 def pytest_configure() -> None:

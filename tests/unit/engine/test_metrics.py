@@ -7,7 +7,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from anvilmq_broker import metrics
 from anvilmq_broker.engine.random_source import SystemRandomSource
 from anvilmq_broker.metrics import Counter, Gauge, Histogram, QueueNames
-from tests.support import bundles
+from tests.support import bundles, databases
 from tests.support.store_driver import file_store
 from tests.unit.engine.rig import Rig, Worker
 
@@ -119,6 +119,7 @@ async def test_oldest_waiting_job_age_is_reported_per_queue(rig: Rig) -> None:
 
 
 async def test_file_store_reports_used_and_free_bytes(tmp_path: Path) -> None:
+    databases.skip_migrations(tmp_path)
     store = file_store(tmp_path, rng=SystemRandomSource(), free_space=lambda _: (5 << 30, 9 << 30))
     async with Rig(store) as rig:
         await rig.add_one(data=bytes(100_000))

@@ -37,6 +37,7 @@ from tests.unit.operator_.manual_queue import ManualQueue
 
 MANAGER = "anvilmq-system/anvilmq"
 NAMESPACE = "shop"
+_DEFAULT_SETTINGS = reading_settings.read()
 
 
 class OperatorClock(FakeClock):
@@ -347,7 +348,7 @@ def _settings(
     import msgspec
 
     return msgspec.structs.replace(
-        reading_settings.read(),
+        _DEFAULT_SETTINGS,
         manager=MANAGER,
         watch_namespaces=namespaces,
         broker_image="registry.test/broker:1",

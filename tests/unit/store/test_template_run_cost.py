@@ -2,7 +2,7 @@
 
 from anvilmq_broker.domain.messages.schedulers import FlowTarget, SchedulerSpec, UpsertScheduler
 from anvilmq_broker.domain.messages.templates import RunTemplate
-from tests.support import graphs
+from tests.support import databases, graphs
 from tests.support.clock import FakeClock
 from tests.support.rng import SeededRandom
 from tests.support.store_driver import StoreDriver, file_store
@@ -14,6 +14,7 @@ ADD_COMPLETED_DAY = """INSERT INTO tick_days
 
 
 def run_steps(data_dir, days):
+    databases.skip_migrations(data_dir)
     store = StoreDriver(lambda: file_store(data_dir, rng=SeededRandom()), FakeClock())
     graphs.store_template(store, "billing", graphs.step("work"))
     spec = SchedulerSpec(cron="0 2 * * *", flow=FlowTarget("billing"))
